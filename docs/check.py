@@ -47,7 +47,7 @@ MESSAGES = """engine/src/failure.rs net/src/transport/tokens.rs net/src/transpor
     core/types/src/transaction.rs core/types/src/store.rs core/src/limits.rs
     kv/src/error.rs kv/src/identity/mismatch.rs
     kv/src/store.rs kv/src/store/fjall/error.rs formats/wire/src/members.rs engine/quorum/src/raft/bootstrap.rs engine/quorum/src/raft/persistent_state.rs
-    engine/quorum/src/two_phase.rs kv/src/coordinator.rs wal/src/archive.rs cli/src/time_arg.rs
+    engine/quorum/src/two_phase.rs kv/src/sequencer.rs wal/src/archive.rs cli/src/time_arg.rs
     formats/tephra/src/snapshot.rs cli/discovery/src/error.rs tables/src/server.rs""".split()
 SETTINGS = {"packaging/seriatim.toml": ["config"], "packaging/tables.toml": ["config", "tables"]}
 LOGGING = (

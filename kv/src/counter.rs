@@ -16,13 +16,14 @@
 pub(crate) mod fold;
 pub(crate) mod rows;
 pub(crate) mod scan;
+pub(crate) mod stock;
 mod total;
 
 use seriatim_core::{Snapshot, WritePointer};
 
 use crate::error::Error;
+use crate::read::row;
 use crate::read::{Buffer, Entry, Reader, Source};
-use crate::row;
 use crate::store::{PageLimits, Row, StoreError, Version};
 use rows::Kind;
 use total::{Gap, Total};

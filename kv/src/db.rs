@@ -1,5 +1,10 @@
 //! A database: a store and a sequencer, and transactions over both.
 
+pub(crate) mod backend;
+pub(crate) mod cleaned;
+pub mod cleaner;
+pub(crate) mod fork;
+
 use std::ops::ControlFlow;
 use std::panic::Location;
 #[cfg(all(feature = "fjall", feature = "embedded"))]
@@ -14,28 +19,28 @@ use seriatim_core::feed::{FeedId, FeedReply, FeedRequest};
 use seriatim_core::retry::{Attempts, Next};
 use seriatim_core::{BeginOptions, ChangeId, CommitError, CommitNumber, StoreName, WritePointer};
 
-use crate::attempt::Beginning;
-use crate::backend::{Backend, Mode};
-#[cfg(all(feature = "fjall", feature = "embedded"))]
-use crate::box_error::BoxError;
-use crate::cleaned::Cleaned;
-use crate::cleaner::Cleaner;
-use crate::coordinator::Coordinator;
-use crate::driver::report::{self, FeedReport};
+use crate::db::backend::{Backend, Mode};
+use crate::db::cleaned::Cleaned;
+use crate::db::cleaner::Cleaner;
+use crate::direct::recorded::{Replayed, replay};
 use crate::error::Error;
-use crate::finish::{End, changes_of};
-use crate::hot_keys::CallSite;
+#[cfg(all(feature = "fjall", feature = "embedded"))]
+use crate::error::boxed::BoxError;
 use crate::identity::guard::Guarded;
+use crate::identity::shards::Shards;
 use crate::identity::{Identity, StoreIdentity};
+use crate::logged::blocking::report::{self, FeedReport};
 use crate::logged::{Manifest, Map, PARTITIONS_DEFAULT};
-use crate::options::RunOptions;
 use crate::read::Lifetime;
-use crate::recorded::{Replayed, replay};
-use crate::row::Table;
-use crate::shards::Shards;
+use crate::read::row::Table;
+use crate::sequencer::Coordinator;
 use crate::store::AnyStore;
 use crate::tx::Tx;
-use crate::view::View;
+use crate::tx::attempt::Beginning;
+use crate::tx::finish::{End, changes_of};
+use crate::tx::hot_keys::CallSite;
+use crate::tx::options::RunOptions;
+use crate::tx::view::View;
 
 /// Tables in a store, with transactions that a sequencer orders. Clones share both.
 ///
@@ -150,7 +155,7 @@ impl Db {
     /// [`Error::Transport`] if the sequencer is a server, which has flags for these settings, or if a size is out of range.
     #[cfg(feature = "embedded")]
     pub fn set_feed_settings(&self, settings: crate::FeedSettings) -> Result<(), Error> {
-        let refused = |why: crate::BoxError| Error::Transport(crate::coordinator::TransportError::new(why, false));
+        let refused = |why: crate::BoxError| Error::Transport(crate::sequencer::TransportError::new(why, false));
         match self.shards().sequencer().registry_access().and_then(|registry| registry.0.embedded()) {
             Some(sequencer) => sequencer.set_feed_settings(settings).map_err(|error| refused(error.into())),
             None => Err(refused("a server has the feed's settings as flags: pass them to `seriatim serve`".into())),

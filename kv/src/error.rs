@@ -1,5 +1,7 @@
 //! The error type of transactions and reads.
 
+pub(crate) mod boxed;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,11 +10,11 @@ use seriatim_core::feed::FeedError;
 use seriatim_core::text::{conflict_winner, escape, invalid_reason, quote, with_causes};
 use seriatim_core::{BeginError, CommitError, CommitNumber, InvalidCause, StoreName, StoreRefusal, WritePointer};
 
-pub use crate::box_error::BoxError;
-use crate::coordinator::{BeginFailure, FeedFailure, StoreFailure, TransportError};
+pub use crate::error::boxed::BoxError;
 use crate::identity::mismatch::Mismatch;
+use crate::logged::moves::change::MoveError;
+use crate::sequencer::{BeginFailure, FeedFailure, StoreFailure, TransportError};
 use crate::store::StoreError;
-use crate::store_change::MoveError;
 
 /// The known outcome of a transaction that returned an error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -22,18 +22,18 @@ use seriatim_wire::SequencerId;
 pub use self::held::Held;
 use self::kinds::KnownKinds;
 pub use self::watch::{Reach, StoreWatch};
-use crate::attempt::Beginning;
-use crate::backend::Mode;
-use crate::coordinator::TransportError;
-use crate::coordinator::registry::Registry;
+use crate::db::backend::Mode;
 use crate::db::{Db, contended_id};
 use crate::error::Error;
-use crate::finish::{End, changes_of};
-use crate::follower::{self, Follower};
-use crate::hot_keys::CallSite;
 use crate::identity::Mismatch;
-use crate::options::RunOptions;
-use crate::retry::RetryPolicy;
+use crate::logged::follower::{self, Follower};
+use crate::sequencer::TransportError;
+use crate::sequencer::registry::Registry;
+use crate::tx::attempt::Beginning;
+use crate::tx::finish::{End, changes_of};
+use crate::tx::hot_keys::CallSite;
+use crate::tx::options::RunOptions;
+use crate::tx::retry::RetryPolicy;
 
 /// A database as a table server uses it.
 pub struct Host {

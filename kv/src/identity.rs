@@ -15,6 +15,7 @@
 pub(crate) mod guard;
 pub(crate) mod mismatch;
 pub(crate) mod records;
+pub(crate) mod shards;
 
 use seriatim_core::feed::FeedId;
 use seriatim_core::{ChangeId, IN_MEMORY_SUFFIX, StoreName, WritePointer};

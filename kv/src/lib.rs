@@ -50,81 +50,42 @@
 //! - Calls block. From async code use `spawn_blocking`: everything here is `Send + Sync + 'static`.
 #![forbid(unsafe_code)]
 
-mod attempt;
-mod backend;
-#[doc(hidden)]
-pub mod backup;
-mod box_error;
-mod catalog;
-mod clean;
-mod cleaned;
-#[doc(hidden)]
-pub mod cleaner;
-#[doc(hidden)]
-pub mod convert;
-mod coordinator;
+mod admin;
 mod counter;
 mod db;
-mod driver;
-#[cfg(all(feature = "client", feature = "embedded"))]
-mod embedded_service;
+mod direct;
 mod error;
-mod finish;
-mod follower;
-mod fork;
 #[doc(hidden)]
 pub mod hosted;
-mod hot_keys;
 mod identity;
-mod key_range;
 #[doc(hidden)]
 pub mod logged;
-mod moves;
-mod options;
-mod predicate;
-mod range;
 mod read;
-mod recorded;
-mod retry;
-mod row;
-mod scan;
-mod shards;
-mod source;
-mod stock;
+mod sequencer;
 pub mod store;
-mod store_change;
-#[cfg(feature = "_servers")]
-#[doc(hidden)]
-pub mod stores_file;
 #[doc(hidden)]
 pub mod testing;
-mod touched;
-#[doc(hidden)]
-pub mod transfer;
 mod tx;
-mod view;
 
-pub use cleaned::Cleaned;
-pub use coordinator::registry::Registry;
-pub use coordinator::{
+pub use counter::stock::Stock;
+pub use db::cleaned::Cleaned;
+pub use db::{Db, Done};
+pub use direct::recorded::Replayed;
+pub use error::{BoxError, Error, Outcome};
+pub use identity::{Identity, Mismatch, Progress, StoreIdentity};
+pub use logged::blocking::report::{FeedReport, PartitionReport, PartitionState, StoreReport};
+pub use logged::follower::{Change, ChangeKind, Committed, FollowOptions, Follower, Message};
+pub use logged::moves::change::{MoveError, Moved, PartitionMove, StoreChange};
+pub use read::Entry;
+pub use read::key_range::KeyRange;
+pub use read::row::{KEY_BYTES_MAX, TABLE_BYTES_MAX, Table};
+#[cfg(all(feature = "client", feature = "embedded"))]
+pub use sequencer::embedded_service::EmbeddedService;
+pub use sequencer::registry::Registry;
+pub use sequencer::{
     BeginFailure, Begun, CommitFailure, Coordinator, FeedFailure, SNAPSHOT_AGE_MAX, StoreFailure, TransportError,
     WritesFailure,
 };
-pub use db::{Db, Done};
-pub use driver::report::{FeedReport, PartitionReport, PartitionState, StoreReport};
-#[cfg(all(feature = "client", feature = "embedded"))]
-pub use embedded_service::EmbeddedService;
-pub use error::{BoxError, Error, Outcome};
-pub use follower::{Change, ChangeKind, Committed, FollowOptions, Follower, Message};
-pub use identity::{Identity, Mismatch, Progress, StoreIdentity};
-pub use key_range::KeyRange;
-pub use options::RunOptions;
-pub use read::Entry;
-pub use recorded::Replayed;
-pub use retry::RetryPolicy;
-pub use row::{KEY_BYTES_MAX, TABLE_BYTES_MAX, Table};
-pub use scan::Scan;
-pub use stock::Stock;
 #[cfg(feature = "fjall")]
 pub use store::fjall::FjallStore;
 pub use store::memory::MemoryStore;
@@ -135,10 +96,21 @@ pub use store::redis::RedisStore;
 pub use store::{
     AnyStore, Durability, Location, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions, Write,
 };
-pub use store_change::{MoveError, Moved, PartitionMove, StoreChange};
-pub use touched::TX_BYTES_MAX;
+pub use tx::options::RunOptions;
+pub use tx::retry::RetryPolicy;
+pub use tx::scan::Scan;
+pub use tx::touched::TX_BYTES_MAX;
+pub use tx::view::View;
 pub use tx::{Checkpoint, TOPIC_BYTES_MAX, Tx, VALUE_BYTES_MAX};
-pub use view::View;
+
+// Modules for the `seriatim` binary. They keep these paths.
+#[cfg(feature = "_servers")]
+#[doc(hidden)]
+pub use admin::stores_file;
+#[doc(hidden)]
+pub use admin::{backup, convert, transfer};
+#[doc(hidden)]
+pub use db::cleaner;
 
 // Core types that appear in this crate's signatures.
 pub use seriatim_core as core;

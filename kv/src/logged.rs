@@ -29,35 +29,17 @@
 //! positions that the primary has, and the sequencer's history covers what a replica lacks or a sync has not kept. Where the feed does not
 //! rely on a history for that, the tail is released only up to positions that all replicas have.
 
-mod apply;
-mod cache;
-mod collect;
-mod compare;
-pub(crate) mod conversion;
-mod copy;
-mod dependency;
-mod entry;
-mod follow;
+mod applier;
+pub(crate) mod blocking;
+pub(crate) mod feed;
+pub(crate) mod follower;
 mod garbage;
 mod injected_bugs;
 mod io;
 mod maintenance;
-mod manifest;
-mod map;
-mod merged;
-mod mirror;
-mod mover;
-mod moves;
-mod overflow;
-mod recent;
-mod repair;
-mod restore;
-mod room;
-mod routes;
-mod setup;
-mod standing;
-mod sweep;
-mod totals;
+pub(crate) mod moves;
+pub(crate) mod reads;
+pub(crate) mod setup;
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -66,29 +48,29 @@ use std::time::Duration;
 use seriatim_core::feed::{FeedWrites, PIECE_BYTES_MAX};
 use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 
-use self::entry::Decoded;
-pub use self::entry::{Change, Pieces, add_row, changes, encode, kind_write, row};
+use self::applier::repair::Repairs;
+use self::feed::entry::Decoded;
+pub use self::feed::entry::{Change, Pieces, add_row, changes, encode, kind_write, row};
+use self::feed::mirror::Mirror;
 use self::injected_bugs::Hooks;
 pub use self::injected_bugs::LoggedBug;
 pub use self::io::Io;
 pub(crate) use self::io::history_info;
 use self::maintenance::Maintenance;
-pub use self::manifest::{Manifest, PARTITIONS_DEFAULT, PARTITIONS_MAX};
-pub use self::map::Map;
-pub use self::merged::Merged;
-use self::mirror::Mirror;
-pub use self::mover::MOVE_HOLDER;
 pub use self::moves::CheckedChange;
-use self::overflow::Summaries;
-use self::repair::Repairs;
-pub(crate) use self::restore::Restore;
-use self::routes::Routes;
+pub use self::moves::map::Map;
+pub use self::moves::mover::MOVE_HOLDER;
+use self::moves::routes::Routes;
+pub use self::reads::merged::Merged;
+use self::reads::overflow::Summaries;
+use self::reads::totals::Totals;
+pub use self::setup::manifest::{Manifest, PARTITIONS_DEFAULT, PARTITIONS_MAX};
+pub(crate) use self::setup::restore::Restore;
 pub use self::setup::{Report, StoreReport, create, verify};
-use self::totals::Totals;
-use crate::coordinator::TransportError;
 use crate::error::Error;
-pub use crate::range::Entries;
+pub use crate::read::range::Entries;
 pub use crate::read::{Buffer, Had, NO_WRITES, Reader, Source, ready};
+use crate::sequencer::TransportError;
 
 /// How often a call starts over because the feed or a partition has changed under it.
 const ATTEMPTS_MAX: usize = 16;

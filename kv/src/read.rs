@@ -2,6 +2,11 @@
 //!
 //! Reads are `async` so that one path serves blocking callers, the simulator and servers.
 
+pub(crate) mod key_range;
+pub(crate) mod range;
+pub(crate) mod row;
+pub(crate) mod source;
+
 use std::collections::{BTreeMap, btree_map};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,9 +16,9 @@ use std::vec;
 
 use seriatim_core::{Snapshot, Status, WritePointer};
 
-use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::row::Table;
+use crate::read::row::Table;
+use crate::sequencer::Coordinator;
 use crate::store::{Page, PageLimits, Row, VERSIONS_FIRST, Version, Versions};
 
 /// Versions asked for when the first ones are all excluded.

@@ -30,7 +30,7 @@ use seriatim_core::{StoreName, WritePointer};
 pub use self::any::AnyStore;
 use self::partitions::Partitions;
 
-use crate::box_error::BoxError;
+use crate::error::boxed::BoxError;
 
 /// The maximum number of rows written between two checks of a deadline.
 pub(crate) const ROWS_PER_DEADLINE_CHECK: usize = 1024;

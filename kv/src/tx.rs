@@ -1,25 +1,35 @@
 //! A transaction inside its closure: reads at the snapshot, writes into a buffer.
 
+pub(crate) mod attempt;
+pub(crate) mod finish;
+pub(crate) mod hot_keys;
+pub(crate) mod options;
+pub(crate) mod predicate;
+pub(crate) mod retry;
+pub(crate) mod scan;
+pub(crate) mod touched;
+pub(crate) mod view;
+
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use rustc_hash::FxHashSet;
 use seriatim_core::{ChangeId, Isolation, Snapshot, WritePointer};
 
-use crate::attempt::{Source, Started};
-use crate::backend::Mode;
 use crate::counter;
 use crate::counter::rows::{self, Kind};
+use crate::db::backend::Mode;
 use crate::error::Error;
-use crate::key_range::KeyRange;
-use crate::predicate::{Predicate, mark};
+use crate::identity::shards::Shards;
+use crate::read::key_range::KeyRange;
+use crate::read::row::{self, Table};
+use crate::read::source::Stores;
 use crate::read::{Buffer, Entry, Reader, ready, values};
-use crate::row::{self, Table};
-use crate::scan::Scan;
-use crate::shards::Shards;
-use crate::source::Stores;
 use crate::store::DynStore;
-use crate::touched::{Reads, TX_BYTES_MAX, Touched};
+use crate::tx::attempt::{Source, Started};
+use crate::tx::predicate::{Predicate, mark};
+use crate::tx::scan::Scan;
+use crate::tx::touched::{Reads, TX_BYTES_MAX, Touched};
 
 /// The longest value: 16 MiB.
 pub const VALUE_BYTES_MAX: usize = 16 << 20;

@@ -1,4 +1,4 @@
-//! `seriatim tables convert`: turns a direct database into a logged one. `kv/src/convert.rs` has the steps.
+//! `seriatim tables convert`: turns a direct database into a logged one. `kv/src/admin/convert.rs` has the steps.
 
 use std::error::Error;
 use std::io::{self, Write};

@@ -11,7 +11,7 @@ use std::ops::Range;
 
 use seriatim_core::WritePointer;
 
-use crate::row::{self, table_end};
+use crate::read::row::{self, table_end};
 
 /// The last byte of a row. A total includes the add of its own pointer, and so comes before it.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -66,7 +66,7 @@ pub(crate) fn is_of_a_table(row: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::row::Table;
+    use crate::read::row::Table;
 
     #[test]
     fn adds_sort_by_key_then_newest_first_outside_all_tables() {

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 use super::{decode, rows};
 use crate::error::Error;
+use crate::read::row::{self, Table};
 use crate::read::{Buffer, Entry, Reader, RowScan, Source};
-use crate::row::{self, Table};
 use crate::store::PageLimits;
 
 pub(crate) struct CounterScan<'a, S> {

@@ -15,14 +15,14 @@ use seriatim_wire::tables::{Action, ITEMS_MAX, Keys, PAGE_BYTES, Range, Step, Wr
 
 use super::Host;
 use super::kinds::Known;
-use crate::attempt::Started;
-use crate::backend::Mode;
+use crate::db::backend::Mode;
 use crate::error::Error;
-use crate::finish::Open;
 use crate::identity::Mismatch;
 use crate::read::ready;
-use crate::row::Table;
-use crate::touched::Touched;
+use crate::read::row::Table;
+use crate::tx::attempt::Started;
+use crate::tx::finish::Open;
+use crate::tx::touched::Touched;
 use crate::tx::{Suspended, Tx};
 
 /// The keys of the first read for one request, and of later ones. Values that nobody has expected may be long.

@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use seriatim_core::Snapshot;
 
-use crate::backend::Mode;
+use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::identity::Mismatch;
-use crate::row::{TABLE_BYTES_MAX, Table};
+use crate::read::row::{TABLE_BYTES_MAX, Table};
 
 const TABLES_MAX: usize = 4096;
 

@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use seriatim_core::{CommitNumber, StoreName};
 
 use super::Host;
-use crate::backend::Mode;
-use crate::driver::probe::Probed;
+use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::identity::guard::Guarded;
+use crate::logged::blocking::probe::Probed;
 
 /// The releases of a lost store that prove another process at work. This process may have had one under way.
 const RELEASES_OF_OTHERS: u32 = 2;

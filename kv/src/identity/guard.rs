@@ -19,9 +19,9 @@ use seriatim_core::{StoreName, StoreRefusal, WritePointer};
 use self::stamper::Stamper;
 use super::records::{self, Field, ProgressRows};
 use super::{Identity, Mismatch, Progress, StoreIdentity};
-use crate::coordinator::registry::{self, Entries};
-use crate::coordinator::{Coordinator, TransportError};
 use crate::error::Error;
+use crate::sequencer::registry::{self, Entries};
+use crate::sequencer::{Coordinator, TransportError};
 use crate::store::partitions::Partitions;
 use crate::store::partitions::convertible::Convertible;
 use crate::store::{

@@ -7,7 +7,7 @@ use seriatim_core::text::quote;
 use seriatim_core::{CommitNumber, StoreName, WritePointer};
 use seriatim_wire::SequencerId;
 
-use crate::row::Table;
+use crate::read::row::Table;
 
 const ATTACH: &str = "`seriatim tables attach` accepts the stores of a direct database as they are";
 

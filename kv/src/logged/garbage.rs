@@ -10,15 +10,20 @@
 //!
 //! A record is written and deleted in the same steps as what it lists, so the two agree after any failover.
 
+pub(crate) mod collect;
+pub(crate) mod dependency;
+pub(crate) mod room;
+pub(crate) mod sweep;
+
 use std::collections::BTreeMap;
 
 use seriatim_core::{CommitNumber, WritePointer};
 use seriatim_wire::{Writes, put_write};
 
-use super::entry::{Kind, Write};
+use super::feed::entry::{Kind, Write};
 use crate::counter::rows::{self, key_row};
 use crate::identity::records;
-use crate::row::table_end;
+use crate::read::row::table_end;
 use crate::store::partitions::{Position, Put, Reach, Removal};
 use crate::store::{Page, StoreError};
 
@@ -27,7 +32,7 @@ const EXPIRING: u8 = b'e';
 
 /// What a listed version is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Listed {
+pub(crate) enum Listed {
     Value = 0,
     Tombstone = 1,
     Add = 2,
@@ -38,7 +43,7 @@ pub(super) enum Listed {
 
 /// A listed version.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Item {
+pub(crate) struct Item {
     pub kind: Listed,
     pub row: Vec<u8>,
     pub version: WritePointer,
@@ -47,7 +52,7 @@ pub(super) struct Item {
     pub csn: CommitNumber,
 }
 
-pub(super) struct Record {
+pub(crate) struct Record {
     pub row: Vec<u8>,
     /// Also the record's own version.
     pub due: WritePointer,
@@ -82,7 +87,7 @@ impl Record {
 }
 
 /// The records that are due below a pointer: those of expiring versions in the table with this prefix, or else the ordinary ones.
-pub(super) fn range(table: Option<&[u8]>, below: WritePointer) -> (Vec<u8>, Vec<u8>) {
+pub(crate) fn range(table: Option<&[u8]>, below: WritePointer) -> (Vec<u8>, Vec<u8>) {
     let start = table.map_or_else(|| records::row(WRITTEN, &[]), |prefix| records::row(EXPIRING, prefix));
     let end = [&start[..], &below.0.to_be_bytes()].concat();
     (start, end)
@@ -90,10 +95,10 @@ pub(super) fn range(table: Option<&[u8]>, below: WritePointer) -> (Vec<u8>, Vec<
 
 /// The records of a step, while it is built.
 #[derive(Default)]
-pub(super) struct Garbage<'a>(BTreeMap<Option<&'a [u8]>, (WritePointer, Vec<u8>)>);
+pub(crate) struct Garbage<'a>(BTreeMap<Option<&'a [u8]>, (WritePointer, Vec<u8>)>);
 
 /// The row, the version and the value of a record.
-pub(super) struct Encoded(Vec<u8>, WritePointer, Vec<u8>);
+pub(crate) struct Encoded(Vec<u8>, WritePointer, Vec<u8>);
 
 impl Encoded {
     pub fn put(&self) -> Put<'_> {
@@ -153,7 +158,7 @@ fn record(row: &[u8], due: WritePointer, value: &[u8]) -> Option<Record> {
 }
 
 /// The first records of a page, until they list `items_max` versions, and the row at which the others start.
-pub(super) fn decode(page: Page, items_max: usize) -> Result<(Vec<Record>, Option<Vec<u8>>), StoreError> {
+pub(crate) fn decode(page: Page, items_max: usize) -> Result<(Vec<Record>, Option<Vec<u8>>), StoreError> {
     let (mut records, mut items) = (Vec::new(), 0);
     for found in page.rows {
         if items >= items_max.max(1) {
@@ -170,7 +175,7 @@ pub(super) fn decode(page: Page, items_max: usize) -> Result<(Vec<Record>, Optio
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::row::Table;
+    use crate::read::row::Table;
 
     #[test]
     fn records_round_trip_and_sort_by_when_they_are_due() {

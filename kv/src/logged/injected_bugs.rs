@@ -5,7 +5,7 @@
 use seriatim_core::feed::FeedPosition;
 use seriatim_core::{CommitNumber, StoreName, WritePointer};
 
-use super::entry::{Decoded, Write};
+use super::feed::entry::{Decoded, Write};
 use super::garbage::{Item, Listed};
 use crate::store::partitions::{Confirmation, Header, Partition, Position, Reach};
 
@@ -53,7 +53,7 @@ pub enum LoggedBug {
 }
 
 #[derive(Clone, Copy, Default)]
-pub(super) struct Hooks(pub Option<LoggedBug>);
+pub(crate) struct Hooks(pub Option<LoggedBug>);
 
 impl Hooks {
     fn has(self, bug: LoggedBug) -> bool {

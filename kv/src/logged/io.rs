@@ -8,8 +8,8 @@ use seriatim_core::feed::{
 };
 use seriatim_core::{CleanBound, CommitNumber, Snapshot, StoreName, WritePointer};
 
-use crate::coordinator::{Begun, TransportError};
 use crate::error::Error;
+use crate::sequencer::{Begun, TransportError};
 use crate::store::StoreError;
 use crate::store::partitions::{Answer, Confirmation, Header, Partition, Read, Step};
 
@@ -105,7 +105,7 @@ fn unexpected() -> Error {
     Error::Transport(TransportError::new("its reply does not fit the request about a feed", false))
 }
 
-pub(super) async fn follow(io: &impl Io, follow: Follow) -> Result<FeedPage, Error> {
+pub(crate) async fn follow(io: &impl Io, follow: Follow) -> Result<FeedPage, Error> {
     match io.feed(FeedRequest::Follow(follow)).await? {
         FeedReply::Page(page) => Ok(page),
         _ => Err(unexpected()),
@@ -113,7 +113,7 @@ pub(super) async fn follow(io: &impl Io, follow: Follow) -> Result<FeedPage, Err
 }
 
 /// `None` if the sequencer has no such feed.
-pub(super) async fn feed_info(io: &impl Io, feed: FeedId) -> Result<Option<FeedInfo>, Error> {
+pub(crate) async fn feed_info(io: &impl Io, feed: FeedId) -> Result<Option<FeedInfo>, Error> {
     match io.feed(FeedRequest::List(Some(feed))).await {
         Ok(FeedReply::Feeds(mut feeds)) => Ok(feeds.pop()),
         Ok(_) => Err(unexpected()),

@@ -13,12 +13,12 @@ use std::time::Duration;
 use seriatim_core::feed::{FeedError, FeedInfo, FeedPosition, HolderKind, PIECE_OVERHEAD_BYTES};
 use seriatim_core::{CommitNumber, WritePointer};
 
-use super::apply::ReleaseTerms;
+use super::applier::ReleaseTerms;
+use super::garbage::room::Pass;
 use super::io::Io;
-use super::overflow::Summaries;
-use super::room::Pass;
+use super::reads::overflow::Summaries;
 use super::{Logged, lock};
-use crate::cleaned::Cleaned;
+use crate::db::cleaned::Cleaned;
 use crate::error::Error;
 
 /// A committer releases at this multiple of the backlog at which it applies.
@@ -86,7 +86,7 @@ struct Schedule {
     reported: WritePointer,
 }
 
-pub(super) struct Maintenance {
+pub(crate) struct Maintenance {
     schedule: Mutex<Schedule>,
     /// The bytes that this process has committed since it last began to apply, and to release.
     unapplied: AtomicU64,
@@ -148,7 +148,7 @@ fn take(backlog: &AtomicU64, limit: u64) -> bool {
 impl Logged {
     /// Takes over what earlier processes have left, each of which may have committed once and ended. If that is over the limit, one
     /// of them has failed to release. Then only the commit that takes the tail past the next step tries again.
-    pub(super) fn inherit(&self, info: &FeedInfo) {
+    pub(crate) fn inherit(&self, info: &FeedInfo) {
         self.note_releases(info);
         let stores = info.holders.iter().filter(|holder| matches!(holder.kind, HolderKind::Store { .. }));
         self.maintenance.tail_bytes_max.store(info.bytes_max, Ordering::Relaxed);

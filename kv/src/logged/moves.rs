@@ -28,6 +28,13 @@
 //! at the end of the feed, and a store that lacks a partition releases nothing. So some store still has a whole copy within the tail.
 //! Clients refuse the partition until the next mover has found that copy, and switched to it.
 
+pub(crate) mod change;
+pub(crate) mod compare;
+pub(crate) mod copy;
+pub(crate) mod map;
+pub(crate) mod mover;
+pub(crate) mod routes;
+
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -35,17 +42,17 @@ use seriatim_core::feed::{FeedError, FeedInfo, FeedPosition, FeedRequest, Releas
 use seriatim_core::{CommitNumber, StoreName, WritePointer};
 use seriatim_wire::SequencerId;
 
-use super::entry::encode_folds;
+use super::feed::entry::encode_folds;
 use super::io::Io;
-use super::manifest::Manifest;
-use super::map::Map;
-use super::mover::{Halt, Mover};
+use super::moves::map::Map;
+use super::moves::mover::{Halt, Mover};
+use super::setup::manifest::Manifest;
 use super::setup::{Survey, join, survey};
 use super::{ATTEMPTS_MAX, Logged, Settings, unsteady};
 use crate::error::Error;
 use crate::identity::Mismatch;
+use crate::logged::moves::change::{MoveError, Moved, PartitionMove, StoreChange};
 use crate::store::partitions::{Confirmation, Partition, Step};
-use crate::store_change::{MoveError, Moved, PartitionMove, StoreChange};
 
 /// A change that was checked against the stores and the map.
 pub struct CheckedChange {

@@ -10,6 +10,10 @@
 //! A program may list stores that are not members, so that it can be deployed before one is added and after one is removed. Each store
 //! with partitions must have the manifest under its name, and each other store must have that or none.
 
+pub(crate) mod conversion;
+pub(crate) mod manifest;
+pub(crate) mod restore;
+
 use std::sync::Arc;
 
 use seriatim_core::feed::{FeedError, FeedInfo, FeedPosition, FeedRequest, Release, Timeline};
@@ -17,9 +21,9 @@ use seriatim_core::{CommitNumber, StoreName};
 use seriatim_wire::SequencerId;
 
 use super::io::{Io, feed_info};
-use super::manifest::Manifest;
-use super::map::Map;
-use super::routes::Routes;
+use super::moves::map::Map;
+use super::moves::routes::Routes;
+use super::setup::manifest::Manifest;
 use super::{ATTEMPTS_MAX, Logged, Settings, unsteady};
 use crate::error::Error;
 use crate::identity::Mismatch;
@@ -137,7 +141,7 @@ async fn existing_feed(io: &impl Io, manifest: &Manifest) -> Result<FeedInfo, Er
 }
 
 /// Makes a store a part of the database, unless it is that part already.
-pub(super) async fn create_store(
+pub(crate) async fn create_store(
     io: &impl Io,
     manifest: &Manifest,
     listed: &[StoreName],
@@ -210,7 +214,7 @@ pub async fn create(io: &impl Io, proposal: &Manifest) -> Result<Manifest, Error
 }
 
 /// Gives a store the manifest under this name, unless it has it. One with partitions has then lost them.
-pub(super) async fn join(io: &impl Io, db: &Logged, map: &Map, name: &StoreName) -> Result<(), Error> {
+pub(crate) async fn join(io: &impl Io, db: &Logged, map: &Map, name: &StoreName) -> Result<(), Error> {
     let (store, members) = (db.number_of(io, name), Vec::from_iter(map.stores.iter().cloned()));
     // A repeated call also waits for the replicas.
     let stored = match map.partitions_in(name).is_empty() {
@@ -229,7 +233,7 @@ pub(super) async fn join(io: &impl Io, db: &Logged, map: &Map, name: &StoreName)
 }
 
 /// The stores of a database, checked against their manifests and the map.
-pub(super) struct Survey {
+pub(crate) struct Survey {
     pub logged: Logged,
     pub info: FeedInfo,
     pub map: Arc<Map>,
@@ -260,7 +264,7 @@ fn names_in_map(manifest: &Manifest, map: &Map, listed: &[StoreName], all: &[Sto
 }
 
 /// `None` if no store is logged.
-pub(super) async fn survey(
+pub(crate) async fn survey(
     io: &impl Io,
     listed: &[StoreName],
     sequencer: Option<SequencerId>,
@@ -305,7 +309,7 @@ pub(super) async fn survey(
 
 impl Logged {
     /// Whether a store has this database's manifest. Fails if it has another.
-    pub(super) async fn manifest_in(&self, io: &impl Io, store: usize) -> Result<bool, Error> {
+    pub(crate) async fn manifest_in(&self, io: &impl Io, store: usize) -> Result<bool, Error> {
         let (name, (listed, map)) = (self.name_of(store), &self.routes.first);
         let Some(stored) = read_manifest(io, store, &name).await? else { return Ok(false) };
         let members = Vec::from_iter(map.stores.iter().cloned());

@@ -15,7 +15,7 @@ use seriatim_core::text::with_causes;
 use super::pool::Pool;
 use super::socket::TIMEOUT;
 use super::{Budget, PartlyDone, ROWS_PER_DEADLINE_CHECK, RequiredVersionMissing, RowVersion, StoreError, Write};
-use crate::box_error::BoxError;
+use crate::error::boxed::BoxError;
 
 /// A connection that was idle for longer is pinged before a put: a firewall or a reboot may have ended it silently.
 const IDLE_MAX: Duration = Duration::from_secs(1);

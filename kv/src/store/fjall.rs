@@ -43,8 +43,8 @@ use self::shared_sync::{SharedSync, SyncError};
 use self::writes::KEY_BYTES_MAX;
 use super::partitions::{Partitions, StoreIsLogged};
 use super::{Budget, Durability, Location, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions};
-use crate::box_error::BoxError;
-use crate::fork::process_id;
+use crate::db::fork::process_id;
+use crate::error::boxed::BoxError;
 
 const KEYSPACE: &str = "seriatim_rows";
 const POINTER_BYTES: usize = 8;

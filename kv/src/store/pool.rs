@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 
-use crate::fork::process_id;
+use crate::db::fork::process_id;
 
 /// How long a pool with a limit keeps a connection beyond its spare ones, and how long a full server lowers that limit.
 const HOLD: Duration = Duration::from_secs(10);

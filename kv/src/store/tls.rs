@@ -26,7 +26,7 @@ use x509_cert::der::{Decode, Encode};
 
 use self::chain::Chain;
 use self::revocation::RevocationList;
-use crate::box_error::BoxError;
+use crate::error::boxed::BoxError;
 
 /// What a client checks in the server's certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,7 +13,7 @@ use std::time::Duration;
 use seriatim_core::WritePointer;
 
 use super::Guarded;
-use crate::coordinator::registry::briefly;
+use crate::sequencer::registry::briefly;
 
 /// The interval between stamps. Each takes two syncs of the store and one of the sequencer.
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -20,7 +20,7 @@ use super::files::{if_found, numbered, sync_directory_of};
 use super::journal::{JOURNAL_SUFFIX, first_number, journal_path, sealed_position};
 use super::mark::{Mark, SEALED_MAX};
 use super::{ANCHOR, encode};
-use crate::box_error::BoxError;
+use crate::error::boxed::BoxError;
 
 /// The least time between two updates of the mark's file, if a log has the exact position.
 const MARK_INTERVAL: Duration = Duration::from_millis(10);

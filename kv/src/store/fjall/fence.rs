@@ -20,7 +20,7 @@ use fjall::Database;
 
 use super::error::{OpenError, failed_to};
 use super::files::{self, if_found};
-use crate::box_error::BoxError;
+use crate::error::boxed::BoxError;
 
 pub(super) const VERSION_FILE: &str = "version";
 /// fjall refuses a table whose name is no number.

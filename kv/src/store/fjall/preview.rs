@@ -11,7 +11,7 @@ use super::fence::INNER_FILE;
 use super::files::if_found;
 use super::recovery::{Content, Verified};
 use super::{ANCHOR, decode, split};
-use crate::box_error::BoxError;
+use crate::error::boxed::BoxError;
 use crate::identity::records;
 use crate::store::Store;
 use crate::store::memory::MemoryStore;

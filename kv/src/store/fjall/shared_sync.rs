@@ -2,7 +2,7 @@
 
 use std::sync::{Condvar, Mutex, PoisonError};
 
-use crate::box_error::BoxError;
+use crate::error::boxed::BoxError;
 
 /// Group commit for journal syncs: each caller waits for the first sync that starts after its request.
 #[derive(Default)]

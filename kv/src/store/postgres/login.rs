@@ -17,7 +17,7 @@ use tokio_postgres::{AsyncMessage, Client, Config, Error};
 
 use super::address::{Address, Server};
 use super::ssl::{Mode, Secured, Stream};
-use crate::box_error::BoxError;
+use crate::error::boxed::BoxError;
 use crate::store::connections::{Failure, Fault};
 use crate::store::socket::{self, TIMEOUT};
 use crate::store::tls;

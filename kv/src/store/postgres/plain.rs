@@ -5,7 +5,7 @@ use tokio_postgres::Client;
 use super::address::Address;
 use super::hosts;
 use super::login::{Login, announced_pid};
-use crate::box_error::BoxError;
+use crate::error::boxed::BoxError;
 use crate::store::connections::Failure;
 
 /// A connection that its caller's thread drives, and that checks and repeats nothing.

@@ -20,7 +20,7 @@ use x509_cert::der::oid::db::rfc5912 as oid;
 use x509_cert::der::{Decode, TagNumber, Tagged};
 use x509_cert::spki::AlgorithmIdentifierRef;
 
-use crate::box_error::BoxError;
+use crate::error::boxed::BoxError;
 use crate::store::tls::{self, Tls, Verify};
 
 /// The protocol's `SSLRequest`.

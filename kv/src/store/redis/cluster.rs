@@ -65,7 +65,7 @@ impl Attempts {
         Attempts { action, request, began: Instant::now(), rounds: 0, failed: Vec::new(), in_doubt: false }
     }
 
-    fn error(&self, source: impl Into<crate::box_error::BoxError>) -> StoreError {
+    fn error(&self, source: impl Into<crate::error::boxed::BoxError>) -> StoreError {
         match self.in_doubt {
             true => StoreError::Doubtful { action: self.action, source: source.into() },
             false => StoreError::Refused { action: self.action, source: source.into() },

@@ -4,7 +4,7 @@ use redis::{Cmd, Value};
 
 use super::RedisStore;
 use super::transport::Transport;
-use crate::box_error::BoxError;
+use crate::error::boxed::BoxError;
 
 /// A connection that checks and repeats nothing.
 pub struct PlainConnection(Transport);

@@ -13,7 +13,7 @@ use super::rounds::{Plan, Proof, Round, prove};
 use super::sentinel::Sentinels;
 use super::session::{Batch, Call, IsCluster, SPARE_MAX, Session, Terms};
 use super::transport::{Dialer, first_of};
-use crate::box_error::BoxError;
+use crate::error::boxed::BoxError;
 use crate::store::connections::{Connections, Failure, Request};
 use crate::store::partitions::Wait;
 use crate::store::{Durability, StoreError};

@@ -251,7 +251,7 @@ impl Stores<'_> {
             None if keys.has_rows() && is("zset")? => {
                 let first = ask(about("ZRANGE", ROWS).arg(0).arg(0).clone())?.remove(0);
                 let rows = Vec::<Vec<u8>>::from_redis_value(first).unwrap_or_default();
-                rows.iter().any(|row| crate::store::is_reserved(row) || crate::row::table_end(row).is_some())
+                rows.iter().any(|row| crate::store::is_reserved(row) || crate::read::row::table_end(row).is_some())
             }
             None => false,
         };

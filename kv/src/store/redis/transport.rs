@@ -15,7 +15,7 @@ use seriatim_core::text::with_causes;
 use socket2::{SockAddr, Socket};
 
 use super::address::{Address, DEFAULT_USER, Endpoint, Login};
-use crate::box_error::BoxError;
+use crate::error::boxed::BoxError;
 use crate::store::connections::{Connection, Failure, Fault, Request};
 use crate::store::logins::{HasLogin, Logins};
 use crate::store::socket::{self, TIMEOUT};

@@ -1,0 +1,86 @@
+//! The stores file: TOML with the name and the address of each store. Errors do not quote it, because it may contain a password.
+
+use std::path::{Path, PathBuf};
+
+use seriatim_core::StoreName;
+use seriatim_core::text::escape;
+
+use crate::db::Db;
+use crate::error::Error;
+use crate::sequencer::Coordinator;
+use crate::store::partitions::Partitions;
+use crate::store::{AnyStore, Durability, StoreError};
+
+/// The stores in `text`, which was read from `file`.
+pub fn parse(file: &Path, text: &str) -> Result<Vec<(StoreName, String)>, String> {
+    let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
+        let line = error.span().and_then(|span| text.get(..span.start)).map_or(1, |before| before.split('\n').count());
+        format!("the stores in {}, line {line}: {}", file.display(), error.message())
+    })?;
+    if table.is_empty() {
+        return Err(format!("{} names no store", file.display()));
+    }
+    let store = |(name, address): (String, toml::Value)| match (StoreName::new(&name), address) {
+        (Ok(name), toml::Value::String(address)) => Ok((name, address)),
+        (Err(error), _) => Err(format!("{}: {error}", file.display())),
+        (Ok(_), _) => {
+            let like = format!("{} = \"redis://127.0.0.1:6379\"", escape(&name));
+            Err(format!("{}: a store is a name and its address, as in {like}, under no [header]", file.display()))
+        }
+    };
+    table.into_iter().map(store).collect()
+}
+
+fn read(file: &Path) -> Result<Vec<(StoreName, String)>, StoreError> {
+    let text = seriatim_files::read(file).and_then(|bytes| seriatim_files::text::decode(&bytes));
+    let text = text.map_err(|error| format!("read the stores in {}: {error}", file.display()));
+    text.and_then(|text| parse(file, &text))
+        .map_err(|why| StoreError::Refused { action: "connect", source: why.into() })
+}
+
+fn address_of(file: &Path, name: &StoreName) -> Result<Option<String>, StoreError> {
+    Ok(read(file)?.into_iter().find(|(listed, _)| listed == name).map(|(_, address)| address))
+}
+
+fn follow_login(store: Option<&dyn Partitions>, file: &Path, name: &StoreName) {
+    let (file, name) = (file.to_owned(), name.clone());
+    if let Some(store) = store {
+        store.follow_login(Box::new(move || address_of(&file, &name).ok()?));
+    }
+}
+
+impl Db {
+    /// A database over the stores in a file of `seriatim tables --stores`. It [follows](Db::with_stores_file) that file.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or a store in it cannot be connected.
+    pub fn from_stores_file(
+        file: impl AsRef<Path>,
+        durability: Durability,
+        coordinator: impl Coordinator,
+    ) -> Result<Db, Error> {
+        let connect = |(name, address): (StoreName, String)| match AnyStore::connect(&address, durability) {
+            Ok(store) => Ok((name, store)),
+            Err(error) => Err(error.in_store(&name)),
+        };
+        let stores = read(file.as_ref())?.into_iter().map(connect).collect::<Result<Vec<_>, _>>()?;
+        Ok(Db::sharded(stores, coordinator).with_stores_file(file, durability))
+    }
+
+    /// A [connector](Db::with_connector) that reads this stores file again whenever it needs an address. Each new connection
+    /// to a store also takes its user and password from the file, so rotating them needs no restart.
+    #[must_use]
+    pub fn with_stores_file(self, file: impl AsRef<Path>, durability: Durability) -> Db {
+        // The program may change its directory.
+        let file = std::path::absolute(&file).unwrap_or_else(|_| PathBuf::from(file.as_ref()));
+        for store in self.shards().all() {
+            follow_login(store.unguarded().partitions(), &file, &store.name);
+        }
+        self.with_connector(move |name| {
+            let Some(address) = address_of(&file, name)? else { return Ok(None) };
+            let store = AnyStore::connect_lazily(&address, durability)?;
+            follow_login(store.0.partitions(), &file, name);
+            Ok(Some(store))
+        })
+    }
+}

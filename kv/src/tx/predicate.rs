@@ -1,0 +1,140 @@
+//! Prefix predicates, which represent key ranges in a conflict check that compares only single change IDs.
+//!
+//! ```text
+//! a write of "accounts/7/open" marks     ""  "acco"  "accounts"                  its prefixes of 0, 4, 8, 16, 32 bytes
+//! a scan of "accounts/".."accounts0"     reads       "accounts"                  the longest of them that covers the scan
+//! ```
+//!
+//! A key matches one predicate for each of these lengths up to its own; the empty prefix is the whole table. A
+//! serializable writer marks all predicates of its keys. A serializable scan reads one predicate that covers every
+//! possible key in its range, which prevents phantoms. A write outside the range with the same prefix is a false
+//! conflict, and costs one retry.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+use seriatim_core::ChangeId;
+
+use crate::error::Error;
+use crate::read::key_range::KeyRange;
+use crate::read::row::Table;
+
+/// The lengths of marked prefixes. Keys with a common prefix share its mark. The list is fixed, because all readers and
+/// writers of a table must agree on it.
+const PREFIX_BYTES: [usize; 5] = [0, 4, 8, 16, 32];
+
+/// All keys of a table that start with these bytes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Predicate {
+    pub table: Table,
+    pub prefix: Vec<u8>,
+}
+
+impl Predicate {
+    /// The narrowest predicate to which every key of the range belongs.
+    pub fn covering(table: &Table, range: &impl KeyRange) -> Predicate {
+        let shared = shared_prefix(range.bounds());
+        let longest = PREFIX_BYTES.into_iter().rfind(|len| *len <= shared.len()).unwrap_or_default();
+        Predicate { table: table.clone(), prefix: shared[..longest].to_vec() }
+    }
+
+    /// The predicate of a key that has this change ID.
+    pub fn of_mark(table: &Table, key: &[u8], id: ChangeId) -> Option<Predicate> {
+        let mut prefixes = PREFIX_BYTES.into_iter().filter_map(|len| key.get(..len));
+        let prefix = prefixes.find(|prefix| table.predicate_id(prefix).is_ok_and(|own| own == id))?;
+        Some(Predicate { table: table.clone(), prefix: prefix.to_vec() })
+    }
+
+    /// The predicate's change ID.
+    pub fn id(&self) -> Result<ChangeId, Error> {
+        self.table.predicate_id(&self.prefix)
+    }
+}
+
+/// Adds a key's predicates.
+pub(crate) fn mark(table: &Table, key: &[u8], marks: &mut BTreeSet<ChangeId>) -> Result<(), Error> {
+    for len in PREFIX_BYTES {
+        let Some(prefix) = key.get(..len) else { break };
+        marks.insert(table.predicate_id(prefix)?);
+    }
+    Ok(())
+}
+
+/// A prefix of every key within the bounds.
+fn shared_prefix<'k>((start, end): (Bound<&'k [u8]>, Bound<&'k [u8]>)) -> &'k [u8] {
+    let (Bound::Included(first) | Bound::Excluded(first)) = start else { return &[] };
+    let (Bound::Included(last) | Bound::Excluded(last)) = end else { return &[] };
+    let mut shared = first.iter().zip(last).take_while(|(a, b)| a == b).count();
+    // "ab".."ac" holds exactly the keys with prefix "ab": the end's last byte is one above the start's.
+    if let (Bound::Excluded(_), Some(one), [next]) = (end, first.get(shared), &last[shared..])
+        && one.checked_add(1) == Some(*next)
+    {
+        shared += 1;
+    }
+    &first[..shared]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn covering(range: impl KeyRange) -> Vec<u8> {
+        Predicate::covering(&Table::new("t"), &range).prefix
+    }
+
+    #[test]
+    fn range_uses_longest_covering_prefix() {
+        assert_eq!(covering(..), b"");
+        assert_eq!(covering("accounts"..), b"", "there is no telling how far it goes");
+        assert_eq!(covering(.."accounts"), b"");
+        assert_eq!(covering("acc".."acd"), b"");
+        assert_eq!(covering("acco".."accp"), b"acco", "written as the end of a prefix");
+        assert_eq!(covering("acco".."accq"), b"");
+        assert_eq!(covering("acco"..="accp"), b"", "with its end, it holds a key that starts otherwise");
+        assert_eq!(covering("accounts/1".."accounts/2"), b"accounts");
+        assert_eq!(covering("accounts/1"..="accounts/999"), b"accounts");
+        assert_eq!(covering("accounts/1".."accounts/10"), b"accounts");
+        assert_eq!(covering([0xff; 8].to_vec()..=[0xff; 9].to_vec()), [0xff; 8]);
+    }
+
+    #[test]
+    fn every_key_in_range_marks_its_predicate() {
+        for seed in 0..20_000_u64 {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            // Keys with long common prefixes and extreme byte values.
+            let stem: Vec<u8> = (0..rng.usize(..40)).map(|_| rng.choice([0, 1, 0xff]).unwrap()).collect();
+            let mut key = || {
+                let mut key = stem[..rng.usize(..=stem.len())].to_vec();
+                key.extend((0..rng.usize(..3)).map(|_| rng.choice([0_u8, 1, 2, 0xfe, 0xff]).unwrap()));
+                key
+            };
+            let (key, low, high) = (key(), key(), key());
+            let bound = |key: Vec<u8>, which| match which {
+                0 => Bound::Included(key),
+                1 => Bound::Excluded(key),
+                _ => Bound::Unbounded,
+            };
+            let range = (bound(low, rng.u8(..3)), bound(high, rng.u8(..3)));
+            if std::ops::RangeBounds::<Vec<u8>>::contains(&range, &key) {
+                let table = Table::new("t");
+                let mut marks = BTreeSet::new();
+                mark(&table, &key, &mut marks).unwrap();
+                let read = Predicate::covering(&table, &range).id().unwrap();
+                assert!(marks.contains(&read), "seed {seed}: {key:02x?} in {range:02x?}");
+            }
+        }
+    }
+
+    #[test]
+    fn predicates_rows_and_tables_have_distinct_ids() {
+        let mut ids = BTreeSet::new();
+        for table in ["", "t", "tt"].map(Table::new) {
+            for key in [&b""[..], b"tttt", b"tttttttt"] {
+                ids.insert(table.change_id(key).unwrap());
+                mark(&table, key, &mut ids).unwrap();
+            }
+        }
+        // For each table three rows, and the predicates of 0, 4 and 8 bytes.
+        assert_eq!(ids.len(), 3 * (3 + 3));
+    }
+}

@@ -1,0 +1,93 @@
+//! A read-only view: one snapshot, no transaction.
+
+use std::sync::Arc;
+
+use seriatim_core::Snapshot;
+
+use crate::counter;
+use crate::db::backend::{Backend, Mode};
+use crate::error::Error;
+use crate::read::key_range::KeyRange;
+use crate::read::row::Table;
+use crate::read::source::Stores;
+use crate::read::{Entry, Lifetime, NO_WRITES, Reader, ready, values};
+use crate::tx::scan::Scan;
+
+/// A read-only view of exactly the commits before it was taken. It never conflicts, and needs no commit or abort.
+#[derive(Clone)]
+pub struct View {
+    backend: Arc<Backend>,
+    snapshot: Arc<Snapshot>,
+    lifetime: Lifetime<'static>,
+    /// Whether it is of a direct database. A conversion keeps no version for an earlier snapshot.
+    is_direct: bool,
+}
+
+impl View {
+    pub(crate) fn new(
+        backend: Arc<Backend>,
+        snapshot: Arc<Snapshot>,
+        lifetime: Lifetime<'static>,
+        is_direct: bool,
+    ) -> View {
+        // A view of stores that were still empty sees no row in either way.
+        let is_direct = is_direct && backend.store.binding.is_direct();
+        View { backend, snapshot, lifetime, is_direct }
+    }
+
+    /// The same view without a limit to its age, for a caller that keeps its versions by other means.
+    pub(crate) fn unlimited(self) -> View {
+        View { lifetime: Lifetime::unlimited(), ..self }
+    }
+
+    /// The view's snapshot.
+    pub fn snapshot(&self) -> &Arc<Snapshot> {
+        &self.snapshot
+    }
+
+    /// The value of a key.
+    ///
+    /// # Errors
+    /// If the view is too old, see [`crate::SNAPSHOT_AGE_MAX`], the key too long, or the store fails.
+    pub fn get(&self, table: &Table, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        Ok(self.entry(table, key)?.map(|entry| entry.value))
+    }
+
+    /// The value of a key, with its version.
+    ///
+    /// # Errors
+    /// As for [`View::get`].
+    pub fn entry(&self, table: &Table, key: &[u8]) -> Result<Option<Entry>, Error> {
+        ready(self.reader(table)?.get(table, key, &NO_WRITES))
+    }
+
+    /// The values of several keys, as [`Tx::get_many`](crate::Tx::get_many) reads them.
+    ///
+    /// # Errors
+    /// As for [`View::get`].
+    pub fn get_many<K: AsRef<[u8]>>(&self, table: &Table, keys: &[K]) -> Result<Vec<Option<Vec<u8>>>, Error> {
+        ready(self.reader(table)?.get_many(table, keys, &NO_WRITES)).map(values)
+    }
+
+    /// The value of a counter; 0 if the key is absent.
+    ///
+    /// # Errors
+    /// As for [`View::get`], and if the value is not a number.
+    pub fn counter(&self, table: &Table, key: &[u8]) -> Result<i64, Error> {
+        counter::number(&table.row(key)?, self.entry(table, key)?)
+    }
+
+    /// The entries of a range of keys, ascending. Take `..` for the whole table.
+    ///
+    /// # Errors
+    /// If a bound is too long. The iterator reports an expired view and store failures.
+    pub fn scan(&self, table: &Table, range: impl KeyRange) -> Result<Scan<'_>, Error> {
+        Scan::new(self.reader(table)?, table, &NO_WRITES, table.rows(&range)?)
+    }
+
+    fn reader(&self, table: &Table) -> Result<Reader<'_, Stores<'_>>, Error> {
+        let mode = if self.is_direct { Mode::Direct(&self.backend.store) } else { self.backend.known_mode() };
+        let source = mode.source(table, &self.snapshot, self.lifetime)?;
+        Ok(Reader { source, snapshot: &self.snapshot })
+    }
+}
