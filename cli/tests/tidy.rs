@@ -31,7 +31,7 @@ const CRATES: [(&str, &str); 25] = [
     ("cli/console", "core files client"),
     ("cli/discovery", "finding kit"),
     ("cli/server", "core files wal quorum wire net client console discovery kit"),
-    ("cli/check", "core wal wire net client kv perf history console kit"),
+    ("verify/check", "core wal wire net client kv perf history console kit"),
     ("cli", "console server check core files wal quorum wire tephra net client kv tables perf kit"),
 ];
 
@@ -289,7 +289,7 @@ fn core_has_no_io_or_clock_and_takes_atomics_from_sync() {
 /// for "unknown" would turn its feature off without a word.
 #[test]
 fn services_read_only_their_own_part_of_proc() {
-    let tools = ["cli/check/", "perf/", "verify/kit/"];
+    let tools = ["verify/check/", "perf/", "verify/kit/"];
     let is_tool = |name: &str| tools.iter().any(|tool| name.starts_with(tool)) || !name.contains("/src/");
     for (name, text) in sources().into_iter().filter(|(name, _)| !is_tool(name)) {
         for path in text.lines().flat_map(|line| code(line).split("proc/").skip(1)) {

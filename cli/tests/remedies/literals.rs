@@ -10,9 +10,9 @@ const SKIPPED: [&str; 9] = [
     "verify/",
     "perf/src/peers",
     "cli/server/src/main.rs",
-    "cli/check/src/harness/child_process.rs",
-    "cli/check/src/shards.rs",
-    "cli/check/src/workload/host/redis.rs",
+    "verify/check/src/harness/child_process.rs",
+    "verify/check/src/shards.rs",
+    "verify/check/src/workload/host/redis.rs",
 ];
 
 pub struct Literal {

@@ -61,7 +61,7 @@ const SHARED: &[(&str, &str, Readers)] = &[
     ("cli/server/src/serve/reload.rs", "", SERVERS),
     ("cli/server/src/serve/warnings.rs", "", SERVERS),
     ("cli/server/src/serve", "", SEQUENCER),
-    ("cli/check/src/workload", "", Among(&["bench", "check"])),
+    ("verify/check/src/workload", "", Among(&["bench", "check"])),
     ("cli/src/config.rs", "", Among(&["config", "serve"])),
     ("cli/src/confirm.rs", "", WithFlag("yes", &[])),
     ("cli/src/conflicts.rs", "", These(&["tx conflicts"])),
@@ -96,7 +96,7 @@ pub fn printers_of(Literal { file, text }: &Literal, help: &Help) -> Printers {
 
 /// The command that a file, or its nearest folder, is named after.
 fn command_of(file: &str, help: &Help) -> Option<String> {
-    let path = file.replace("cli/check/src/", "cli/src/check/");
+    let path = file.replace("verify/check/src/", "cli/src/check/");
     let words: Vec<&str> = path.strip_prefix("cli/src/")?.trim_end_matches(".rs").split('/').collect();
     (1..=words.len()).rev().map(|count| words[..count].join(" ")).find(|command| help.has_command(command))
 }
