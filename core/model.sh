@@ -5,4 +5,4 @@
 #   core/model.sh [STEPS]       steps for each of the two tests; default: 1 000 000
 set -euo pipefail
 cd "$(dirname "$0")/.."
-MODEL_STEPS=${1:-1000000} exec cargo test --release -p seriatim-core --test model -- --nocapture
+MODEL_STEPS=${1:-1000000} exec cargo test --release -p seriatim-core --test suite model:: -- --nocapture

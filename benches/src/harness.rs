@@ -4,18 +4,27 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use seriatim_core::{
-    Advice, BeginOptions, ChangeSet, Decision, Limits, OUTCOMES_MAX_DEFAULT, Published, Scratch, Sequencer,
+    Advice, BeginOptions, ChangeId, ChangeSet, Decision, Limits, OUTCOMES_MAX_DEFAULT, Published, Scratch, Sequencer,
     WritePointer,
 };
 
 use crate::core_harness::{self, NOW};
-use crate::{TURN, change_sets};
 
 /// IDs of a commit that only fills the index.
 const FILL_IDS: usize = 64;
 /// The first pointer, and a window end that no benchmark reaches.
 const FIRST: WritePointer = WritePointer(1 << 20);
 const WINDOW_END: WritePointer = WritePointer(1 << 60);
+
+/// Transactions per turn, as sent by one connection with a pipeline depth of 64.
+pub const TURN: usize = 64;
+
+/// `sets` change sets of `ids` random IDs each, determined by the seed.
+pub fn change_sets(seed: u64, sets: usize, ids: usize) -> Vec<ChangeSet> {
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let mut set = || ChangeSet { writes: (0..ids).map(|_| ChangeId(rng.u64(..))).collect(), ..ChangeSet::default() };
+    (0..sets).map(|_| set()).collect()
+}
 
 /// Options for a SHORT transaction that does not expire during a benchmark.
 pub fn options() -> BeginOptions {

@@ -8,8 +8,10 @@
 mod args;
 mod backup;
 mod batch;
+#[cfg(feature = "lab")]
 mod bench;
 mod bytes;
+#[cfg(feature = "lab")]
 mod check;
 mod cluster;
 mod completions;
@@ -83,6 +85,7 @@ enum Command {
         subcommand,
         after_help = "Examples:\n  seriatim bench tx\n  seriatim bench tx --rate 100000 --secs 30 -o json\n  seriatim bench tx --embedded\n  seriatim bench transfer --store postgres --baseline"
     )]
+    #[cfg(feature = "lab")]
     Bench(bench::BenchCommand),
     /// List, inspect, abort and invalidate transactions
     #[command(
@@ -177,6 +180,7 @@ enum Command {
         subcommand,
         after_help = "Examples:\n  seriatim check perf --data seriatim-data\n  seriatim check bank --kill-every 3\n  seriatim check history h.jsonl"
     )]
+    #[cfg(feature = "lab")]
     Check(check::Check),
     /// Print a shell completion script
     Completions(completions::CompletionsArgs),
@@ -205,6 +209,7 @@ fn run(Arguments { command }: Arguments) -> Outcome {
         Command::Serve(args) => entry::run_server(&args),
         Command::Status(args) => status::run(&args),
         Command::Top(args) => top::run(&args),
+        #[cfg(feature = "lab")]
         Command::Bench(command) => bench::run(&command),
         Command::Tx(command) => tx::run(&command),
         Command::Ts(command) => ts::run(&command),
@@ -222,6 +227,7 @@ fn run(Arguments { command }: Arguments) -> Outcome {
         Command::Config(command) => config::run(&command),
         Command::Backup(command) => backup::run(&command),
         Command::Tephra(command) => tephra::run(&command),
+        #[cfg(feature = "lab")]
         Command::Check(command) => check::run(&command),
         Command::Completions(args) => completions::completions(&args, Arguments::command()),
         Command::Man(args) => completions::man(&args, Arguments::command()),

@@ -1,11 +1,8 @@
 //! Bulk decisions and the application of whole groups, compared with the same steps taken one by one.
-#![cfg(not(loom))]
-
-mod harness;
 
 use std::sync::Arc;
 
-use harness::{Harness, NOW, Random, change_set, harness};
+use crate::harness::{Harness, NOW, Random, change_set, harness};
 use seriatim_core::event::{Event, PointerContext};
 use seriatim_core::feed::{FeedId, FeedWrites};
 use seriatim_core::*;
@@ -129,7 +126,7 @@ fn compare(seed: u64, index_bytes: usize, keys: u64) -> (usize, usize) {
         let events = events_of(&mut bulk_log);
         assert_eq!(events, events_of(&mut single_log), "seed {seed}, round {round}");
         for event in events {
-            harness::apply(&mut stepwise, event);
+            crate::harness::apply(&mut stepwise, event);
         }
         assert_eq!(stepwise.next_snapshot().in_progress, bulk.snapshot().in_progress, "seed {seed}, round {round}");
         assert!(stepwise.save_image() == bulk_log.published.save_image(), "seed {seed}, round {round}");
@@ -177,7 +174,7 @@ fn bulk_ends_where_the_feed_changes_or_its_tail_is_full() {
     }
     let mut list = CommitList::default();
     for feed in [0, 0, 1, 1, 2, 0, 1, 1] {
-        list.push(harness::begin(&sequencer).first, (&ChangeSet::default()).into());
+        list.push(crate::harness::begin(&sequencer).first, (&ChangeSet::default()).into());
         if feed > 0 {
             list.attach(&FeedWrites { feed: FeedId(feed), staged: 0, bytes: &[] });
         }
@@ -198,7 +195,7 @@ fn bulk_ends_where_the_feed_changes_or_its_tail_is_full() {
 #[test]
 fn group_with_a_repeated_end_names_that_record() {
     let commit = |tx| Event::Commit { tx: WritePointer(FIRST + tx), stored: ChangeIds::new() };
-    let events = [Event::Begin(harness::begin_record(FIRST, 3)), commit(1), commit(0), commit(1), commit(2)];
+    let events = [Event::Begin(crate::harness::begin_record(FIRST, 3)), commit(1), commit(0), commit(1), commit(2)];
     let mut context = PointerContext::default();
     let records = events.map(|event| {
         let mut payload = Vec::new();
@@ -206,7 +203,7 @@ fn group_with_a_repeated_end_names_that_record() {
         (event.kind() as u8, payload)
     });
     let records = records.iter().map(|(kind, payload)| (*kind, &payload[..]));
-    let mut published = harness::started(16, NOW, FIRST, 1 << 40);
+    let mut published = crate::harness::started(16, NOW, FIRST, 1 << 40);
     let (index, _) = published.apply_records::<Box<dyn std::error::Error>>(records, &mut drop).unwrap_err();
     assert_eq!(index, 3);
 }

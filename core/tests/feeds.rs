@@ -1,9 +1,6 @@
 //! The bound of all tails. It is a constant, so this test fills a whole GiB.
-#![cfg(not(loom))]
 
-mod harness;
-
-use harness::{Harness, NOW, begin, harness};
+use crate::harness::{Harness, NOW, begin, harness};
 use seriatim_core::feed::*;
 use seriatim_core::*;
 

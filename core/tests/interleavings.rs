@@ -1,13 +1,10 @@
 //! Interleavings that would break a naive sequencer.
-#![cfg(not(loom))]
-
-mod harness;
 
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use harness::{Harness, NOW, Random, begin, change_set, commit, harness, open_transaction, writes};
+use crate::harness::{Harness, NOW, Random, begin, change_set, commit, harness, open_transaction, writes};
 use seriatim_core::event::Event;
 use seriatim_core::*;
 

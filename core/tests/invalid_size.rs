@@ -1,12 +1,10 @@
 //! Size of an invalid transaction in memory and in an image, for a million consecutive pointers and for a million that
 //! are a millisecond apart.
 
-mod harness;
-
 use std::process::Command;
 use std::time::Instant;
 
-use harness::{apply, begin_record, started};
+use crate::harness::{apply, begin_record, started};
 use seriatim_core::event::{Begin, Event};
 use seriatim_core::*;
 
@@ -54,8 +52,12 @@ fn an_invalid_transaction_costs_few_bytes() {
     }
     for distance in [1, POINTERS_PER_MS] {
         let mut child = Command::new(std::env::current_exe().unwrap());
-        let status = child.arg("--nocapture").env(DISTANCE, distance.to_string()).status().unwrap();
-        assert!(status.success(), "{distance} apart: {status}");
+        child.args(["--nocapture", "--exact", "invalid_size::an_invalid_transaction_costs_few_bytes"]);
+        let output = child.env(DISTANCE, distance.to_string()).output().unwrap();
+        let printed = String::from_utf8_lossy(&output.stdout);
+        println!("{printed}");
+        assert!(output.status.success(), "{distance} apart: {}", String::from_utf8_lossy(&output.stderr));
+        assert!(printed.contains("bytes in memory"), "the child has run no test");
     }
 }
 

@@ -1,14 +1,11 @@
 //! Stress tests on real threads: the first committer wins, snapshots are prefixes of the commit order, every
 //! transaction ends once, and limits stay exact.
-#![cfg(not(loom))]
-
-mod harness;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::thread;
 
-use harness::{NOW, Random, SET_COST, begin, check_keeps, harness, writes};
+use crate::harness::{NOW, Random, SET_COST, begin, check_keeps, harness, writes};
 use seriatim_core::*;
 
 const ROUNDS: u64 = 120_000;

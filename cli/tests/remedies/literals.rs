@@ -3,11 +3,15 @@
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
 /// Sources that are no part of the binary, that only tests reach, or that build the command lines of other processes.
-const SKIPPED: [&str; 9] = [
+const SKIPPED: [&str; 13] = [
     "/tests",
     "/injected_bugs.rs",
     "benches/",
-    "verify/",
+    "verify/compat/",
+    "verify/conformance/",
+    "verify/history/",
+    "verify/kit/",
+    "verify/sim/",
     "perf/src/peers",
     "cli/server/src/main.rs",
     "verify/check/src/harness/child_process.rs",

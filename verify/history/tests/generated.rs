@@ -1,8 +1,6 @@
 //! Randomly generated histories: valid ones pass, and every mutation is detected.
 
-mod common;
-
-use common::{Generated, Options, SMALL, run};
+use crate::common::{Generated, Options, SMALL, run};
 use seriatim_history::{History, Isolation, Kind, Outcome, Report, Row};
 
 fn check(rows: &[Row]) -> Report {

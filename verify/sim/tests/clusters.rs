@@ -1,9 +1,8 @@
 //! Short campaigns on clusters. The binary runs the long ones.
 
-mod common;
-
-use common::assert_passes;
-use seriatim_sim::{Bug, Campaign, RunOptions};
+use crate::common::assert_passes;
+use crate::known_seeds::assert_found;
+use seriatim_sim::{Bug, Campaign, RunOptions, bugs_of_cluster};
 
 fn campaign(first_seed: u64, seeds: u64, nodes: usize) -> Campaign {
     let run = RunOptions { nodes, events: 500, ..RunOptions::default() };
@@ -37,8 +36,7 @@ fn injected_founder_and_disk_stall_bugs_are_found() {
     ] {
         let mut campaign = campaign(1, 200, nodes);
         (campaign.run.plant, campaign.run.events) = (Some(bug), 100);
-        let found = campaign.run().failure.and_then(|failure| failure.violation);
-        assert!(found.as_ref().is_some_and(|found| found.text.contains(symptom)), "{bug:?}: {found:?}");
+        assert_found(&format!("cluster {bug:?}"), campaign, symptom, Campaign::run);
     }
 }
 
@@ -46,8 +44,7 @@ fn injected_founder_and_disk_stall_bugs_are_found() {
 fn leader_that_believes_its_own_clock_is_found() {
     let mut campaign = campaign(1, 100, 3);
     campaign.run.plant = Some(Bug::OwnClockBelieved);
-    let found = campaign.run().failure.and_then(|failure| failure.violation);
-    assert!(found.as_ref().is_some_and(|found| found.text.contains("logged time has jumped")), "{found:?}");
+    assert_found("cluster OwnClockBelieved", campaign, "logged time has jumped", Campaign::run);
 }
 
 #[test]
@@ -58,8 +55,18 @@ fn same_seed_gives_the_same_run() {
 #[test]
 fn easily_triggered_injected_bugs_are_caught() {
     for bug in [Bug::StateNotSaved, Bug::FollowerAnswers, Bug::AckBeforeSync, Bug::HalfBatch, Bug::UnloggedCheckpoint] {
-        let Campaign { run, .. } = campaign(1, 100, 3);
-        let tally = Campaign { run: RunOptions { plant: Some(bug), ..run }, ..campaign(1, 100, 3) }.run();
-        assert!(tally.failure.is_some(), "{bug:?} is not caught within 100 seeds");
+        let mut campaign = campaign(1, 100, 3);
+        campaign.run.plant = Some(bug);
+        assert_found(&format!("cluster {bug:?}"), campaign, "", Campaign::run);
+    }
+}
+
+#[test]
+fn injected_bugs_that_need_long_runs_are_caught() {
+    let names = "answer-before-sync serve-when-chosen last-entry-forgotten lease-ignored half-batch cleaned-beyond";
+    for name in names.split(' ') {
+        let (_, bug, _) = bugs_of_cluster().find(|(known, ..)| *known == name).unwrap();
+        let run = RunOptions { nodes: 3, plant: Some(*bug), ..RunOptions::default() };
+        assert_found(&format!("long cluster {bug:?}"), Campaign { run, ..campaign(1, 400, 3) }, "", Campaign::run);
     }
 }

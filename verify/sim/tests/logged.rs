@@ -1,8 +1,7 @@
 //! Short campaigns with a logged database in every run. The binary runs the long ones.
 
-mod common;
-
-use common::assert_passes;
+use crate::common::assert_passes;
+use crate::known_seeds::assert_found;
 use seriatim_sim::{Campaign, LOGGED_BUGS, RunOptions};
 
 fn campaign(first_seed: u64, seeds: u64, nodes: usize) -> Campaign {
@@ -38,7 +37,7 @@ fn same_seed_gives_the_same_logged_run() {
 
 #[test]
 fn every_injected_bug_of_logged_databases_is_caught() {
-    let is_missed = |bug| campaign(1, 100, 0).run_logged(Some(bug)).failure.is_none();
-    let missed: Vec<_> = LOGGED_BUGS.iter().filter(|(_, bug, _)| is_missed(*bug)).collect();
-    assert!(missed.is_empty(), "{missed:?}");
+    for (_, bug, _) in LOGGED_BUGS {
+        assert_found(&format!("logged {bug:?}"), campaign(1, 100, 0), "", |campaign| campaign.run_logged(Some(*bug)));
+    }
 }

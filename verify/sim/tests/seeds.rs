@@ -1,11 +1,10 @@
 //! Short campaigns on a standalone server, and the command line. The binary runs the long campaigns.
 
-mod common;
-
 use std::fs::File;
 use std::process::{Command, Stdio};
 
-use common::assert_passes;
+use crate::common::assert_passes;
+use crate::known_seeds::assert_found;
 use seriatim_sim::{BUGS, Campaign, RunOptions};
 
 /// Number of seeds within which an injected bug must be caught.
@@ -39,15 +38,10 @@ fn fuzzed_frames_do_not_affect_other_clients() {
 
 #[test]
 fn every_injected_bug_is_caught() {
-    let missed: Vec<&str> = BUGS
-        .iter()
-        .filter(|(_, bug, _)| {
-            let run = RunOptions { plant: Some(*bug), ..RunOptions::default() };
-            Campaign { run, ..campaign(1, SEEDS_PER_BUG) }.run().failure.is_none()
-        })
-        .map(|(name, _, _)| *name)
-        .collect();
-    assert!(missed.is_empty(), "not caught within {SEEDS_PER_BUG} seeds: {missed:?}");
+    for (_, bug, _) in BUGS {
+        let run = RunOptions { plant: Some(*bug), ..RunOptions::default() };
+        assert_found(&format!("standalone {bug:?}"), Campaign { run, ..campaign(1, SEEDS_PER_BUG) }, "", Campaign::run);
+    }
 }
 
 /// Runs the binary. Returns its exit code, standard output and standard error.

@@ -1,16 +1,13 @@
 //! Model-based test: runs random steps on the sequencer and on a naive reference, and compares every result and event.
 //! Publishing lags by random amounts, limits are small so that they are often reached, and occasional crashes lose all
 //! unpublished events.
-#![cfg(not(loom))]
 
-#[path = "../harness/mod.rs"]
-mod harness;
 mod ledger;
 mod naive;
 
 use std::collections::BTreeMap;
 
-use harness::{Harness, Random, harness};
+use crate::harness::{Harness, Random, harness};
 use ledger::Ledger;
 use naive::{Naive, Tx};
 use seriatim_core::event::Event;
@@ -59,7 +56,7 @@ impl Run {
         let (sequencer, harness) = harness(limits.clone(), FIRST, FIRST + WINDOW);
         let naive = Naive::new(limits, exact_index, FIRST, FIRST + WINDOW);
         let ledger = Ledger::new(FIRST, FIRST + WINDOW);
-        Run { random: Random::new(seed), now: harness::NOW, sequencer, harness, naive, ledger, known: vec![3] }
+        Run { random: Random::new(seed), now: crate::harness::NOW, sequencer, harness, naive, ledger, known: vec![3] }
     }
 
     fn some_tx(&mut self) -> u64 {

@@ -1,0 +1,6 @@
+//! All integration tests of this crate in one binary, to save build time.
+
+mod anomalies;
+mod common;
+mod counters;
+mod generated;
