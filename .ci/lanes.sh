@@ -1,0 +1,129 @@
+# shellcheck shell=bash
+# Runs the parts of `.ci/run`. A lane is a list of parts that run one after another, and all lanes run side by side. A failed part stops
+# only the parts that need it, so one run reports every failure.
+#
+# Lanes share their state through the scratch directory: `results/PART` appears when a part has ended, and contains `passed`, `skipped`,
+# `FAILED`, `blocked` (a part that it needs has failed) or `unwanted` (other parts were named).
+
+started=$SECONDS
+scratch=$(mktemp -d)
+mkdir "$scratch"/{results,output}
+lanes=()
+wanted=()
+
+stop_lanes() {
+    local process
+    for process in "${lanes[@]}"; do kill -- "-$process" 2>/dev/null || true; done
+    rm -rf "$scratch"
+}
+trap stop_lanes EXIT
+
+minutes() { awk -v seconds="$1" 'BEGIN { printf "%5.1f", seconds / 60 }'; }
+
+# The processor time of a shell's finished children, in seconds.
+processor_seconds() { awk -v ticks="$(getconf CLK_TCK)" '{ print int(($16 + $17) / ticks) }' "/proc/$1/stat"; }
+
+# Starts a function as a lane. Job control gives it a process group, so that an interrupted run can stop all its processes.
+start_lane() { # start_lane FUNCTION
+    set -m
+    (
+        set +m
+        lane=$1 is_blocked=false
+        trap '(($? == 0)) || : >"$scratch/broken"' EXIT
+        "$1"
+    ) </dev/null &
+    lanes+=($!)
+    set +m
+}
+
+# From here on, the lane gets only the processor time that no other lane wants.
+lower_priority() { chrt --idle --pid 0 "$BASHPID" || renice -n 19 -p "$BASHPID" || true; }
+
+# Waits until a part of another lane has ended, with any result.
+after() { # after PART
+    until [ -s "$scratch/results/$1" ]; do
+        if [ -e "$scratch/broken" ]; then exit 1; fi
+        sleep 0.5
+    done
+}
+
+# Waits for a part whose products the rest of this lane uses. If that part has failed, the rest does not run.
+needs() { # needs PART
+    after "$1"
+    if grep -q FAILED "$scratch/results/$1"; then is_blocked=true; fi
+}
+
+is_wanted() { ((${#wanted[@]} == 0)) || [[ " ${wanted[*]} " == *" $1 "* ]]; }
+
+end_part() { # end_part NAME RESULT [SECONDS PROCESSOR_SECONDS]
+    if [ "$2" != unwanted ]; then
+        printf '%-14s %-8s %s %s %s\n' "$1" "$2" "$(minutes "${3:-0}")" "$(minutes "${4:-0}")" "$(minutes $((SECONDS - started)))" \
+            >>"$scratch/table-$lane"
+    fi
+    echo "$2" >"$scratch/results/$1"
+}
+
+part() { # part NAME [COMMAND...]; the default command is NAME
+    local name=$1 command=("${@:2}") from=$SECONDS shell=$BASHPID before result=passed
+    local output=$scratch/output/$name
+    if ! is_wanted "$name"; then end_part "$name" unwanted && return; fi
+    if $is_blocked; then end_part "$name" blocked && return; fi
+    echo "== $name starts"
+    before=$(processor_seconds "$shell")
+    # In a condition, bash would ignore `set -e` throughout the command.
+    set +e
+    if ((${#wanted[@]} > 0)); then
+        (set -e && "${command[@]:-$name}")
+    else
+        (set -e && "${command[@]:-$name}") >"$output" 2>&1
+    fi
+    (($? == 0)) || result=FAILED
+    set -e
+    # The lock keeps the output of two lanes apart.
+    { flock 9 && printf '\n== %s %s\n' "$name" "$result" && if [ -e "$output" ]; then cat "$output"; fi; } 9>"$scratch/lock"
+    end_part "$name" "$result" $((SECONDS - from)) $(($(processor_seconds "$shell") - before))
+}
+
+# A part whose result follows from its input files alone. It is skipped if exactly these inputs have passed before, unless it was named.
+deterministic_part() { # deterministic_part NAME 'PATHSPEC...' [COMMAND...]
+    local name=$1 inputs record
+    if ! is_wanted "$name"; then end_part "$name" unwanted && return; fi
+    read -r -d '' -a inputs <<<"$2" || true
+    record=$(record_of "$name" "${inputs[@]}")
+    if ((${#wanted[@]} == 0)) && [ -e "$record" ]; then
+        echo "== $name is skipped: the same inputs passed on $(date -r "$record" '+%F at %R'); --cold runs it"
+        end_part "$name" skipped
+        return
+    fi
+    part "$name" "${@:3}"
+    # An input may have been edited while the part ran.
+    if grep -q passed "$scratch/results/$name" && [ -n "$record" ] && [ "$record" = "$(record_of "$name" "${inputs[@]}")" ]; then
+        mkdir -p "${record%/*}"
+        : >"$record"
+    fi
+}
+
+# Waits for all lanes, and prints the end of each failed part's output and the table of minutes. Fails if a part or a lane has failed.
+finish_lanes() {
+    local process name table code=0
+    for process in "${lanes[@]}"; do wait "$process" || code=1; done
+    if ((code != 0)); then echo "a lane has failed between two parts" >&2; fi
+    for name in "${wanted[@]}"; do
+        if [ ! -e "$scratch/results/$name" ]; then
+            echo "there is no part $name; there are: $(ls "$scratch/results" | xargs)" >&2
+            code=2
+        fi
+    done
+    for name in $(cd "$scratch/results" && grep -l FAILED -- *); do
+        printf '\n== %s FAILED\n' "$name"
+        tail -n 100 "$scratch/output/$name" 2>/dev/null || true
+        code=1
+    done
+    for table in $(compgen -G "$scratch/table-*"); do
+        printf '\n== %s; minutes elapsed, of a processor, and since the start\n' "${table##*/table-}"
+        cat "$table"
+    done
+    cat "$scratch/remarks" 2>/dev/null || true
+    printf '\n%-14s %s of 45\n' all "$(minutes $((SECONDS - started)))"
+    return "$code"
+}

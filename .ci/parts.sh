@@ -1,0 +1,252 @@
+# shellcheck shell=bash
+# The parts of `.ci/run` that take more than one command. Each runs in a shell of its own, and fails at its first error.
+
+# The checks reuse the debug binaries: a release build would cost more time than it saves.
+seriatim=$PWD/target/debug/seriatim sim=target/debug/seriatim-sim perf=target/debug/seriatim-perf
+export SERIATIM_BIN=$seriatim SERIATIM_ADAPTER=$seriatim-adapter
+
+# The Python client against the protocol specification and this server.
+python() {
+    (cd clients/python && python3 -W error -m unittest)
+}
+
+# The clients in Java, Go and Node: `lint`, or their own tests and pages, and their packages outside the tree.
+each_client() {
+    local language
+    for language in java go node; do "clients/$language/check" "$@"; done
+}
+
+# All five clients on one store of accounts, under kills.
+accounts() {
+    local code=0
+    # A busy machine can stall any process for seconds.
+    verify/conformance/bank.py --secs 20 --kill-every 1.5 --lateness-max-ms 10000
+    verify/conformance/bank.py --secs 20 --kill-every 8 --lateness-max-ms 10000 --bad-network --no-build
+    verify/conformance/bank.py --clients go --secs 20 --lateness-max-ms 10000 --inject-bug undeclared-write --no-build || code=$?
+    ((code == 3))
+}
+
+# The same through two table servers, over a cluster and three stores; then the example application.
+tables() {
+    local code=0
+    verify/conformance/table_bank.py --secs 15 --kill-every 0.5 --no-build
+    verify/conformance/table_bank.py --clients go --secs 20 --inject-bug half-transfer --no-build || code=$?
+    ((code == 3))
+    examples/shop/check
+}
+
+# The StatefulSet's command, probes and start-up order, with local processes.
+kubernetes() {
+    local interpreter=python3
+    if ! python3 -c "import yaml" 2>/dev/null; then
+        python3 -m venv "$scratch/yaml"
+        "$scratch/yaml/bin/pip" install --quiet --disable-pip-version-check PyYAML==6.0.3
+        interpreter=$scratch/yaml/bin/python
+    fi
+    "$interpreter" packaging/kubernetes/check.py
+}
+
+# Deterministic simulation with fixed seeds. Longer runs try new seeds, and their findings become tests.
+# `verify/sim/tests` verifies that it finds every injected bug.
+simulation() {
+    # The tests have run the first 200 seeds.
+    "$sim" --first-seed 201 --seeds 2800
+    "$sim" --seeds 100 --twice --quiet
+    "$sim" --frames 100000
+}
+
+# Simulated clusters of one to five members.
+clusters() {
+    "$sim" --nodes 1 --seeds 40 --quiet
+    "$sim" --nodes 2 --seeds 40 --quiet
+    "$sim" --nodes 3 --seeds 240 --quiet
+    "$sim" --nodes 5 --seeds 30 --quiet
+    "$sim" --nodes 3 --seeds 20 --twice --quiet
+}
+
+# Contended transactions under faults, verified by the history checker.
+anomalies() {
+    "$seriatim" check anomalies --rounds 1 --secs 10 -o json
+}
+
+# An injected bug may show only if a kill is well timed, so a check gets five attempts to find it.
+must_fail() { # must_fail CHECK ARGUMENTS...
+    local code
+    for _ in 1 2 3 4 5; do
+        code=0
+        "$seriatim" check "$@" -o json 2>/dev/null || code=$?
+        if ((code == 3)); then return; fi
+        if ((code != 0)); then break; fi
+    done
+    echo "check $* ended with $code, not 3: the injected bug was not found" >&2
+    return 1
+}
+
+# One outcome for each commit, unique pointers, one winner for each key, and no lost update by an old transaction.
+# `cli/tests` runs these checks, `bank` and `anomalies` against their injected bugs.
+outcomes() {
+    "$seriatim" check once --commits 3000 --kills 4 -o json
+    "$seriatim" check pointers --restarts 20 -o json
+    "$seriatim" check storm --rounds 5000 -o json
+    "$seriatim" check held --thousands 200 -o json
+}
+
+# Repeated kills: on a real disk, on storage that drops unsynced writes, with power loss, and on a full disk.
+kills() {
+    "$seriatim" check kills --cycles 12 -o json
+    "$seriatim" check kills --cycles 12 --storage lossy -o json
+    wal/powerloss.sh 3 -o json
+    wal/powerloss.sh 6 --embedded -o json
+    FILE_SYSTEMS="ext4 btrfs-snapshot" wal/diskfull.sh 1 -o json
+}
+
+# Atomic batches across Redis servers while every process is killed in turn.
+shards() {
+    "$seriatim" check shards --secs 15 --kill-every 2 -o json
+    must_fail shards --secs 5 --kill-every 2 --inject-bug half-batch
+    # This bug needs abandoned batches: many clients, half of which are killed every 4 s.
+    must_fail shards --secs 14 --clients 24 --kill-every 1 --inject-bug replay-older
+    # No kills, because stores postpone cleaning after one.
+    must_fail shards --secs 16 --kill-every 60 --inject-bug late-applier
+}
+
+# Logged databases while replicas that lag are promoted, which a direct one does not survive; then a consumer of the feed.
+logged() {
+    local -x SERIATIM_REDIS_SERVER
+    SERIATIM_REDIS_SERVER=$(.ci/redis-server)
+    "$seriatim" check logged --secs 15 --kill-every 2 --rate 200 -o json
+    # This mostly waits for replicas that are away.
+    "$seriatim" check logged --secs 1 --kill-every 1 --rate 100 --shards 1 --nodes 1 --maintenance -o json &
+    local maintenance=$!
+    "$seriatim" check logged --secs 4 --kill-every 2 --rate 200 --store postgres -o json
+    wait "$maintenance"
+    # These mostly wait for elections.
+    "$seriatim" check logged --secs 2 --kill-every 1 --rate 200 --store cluster --tls --add-store -o json &
+    local cluster=$! code=0
+    "$seriatim" check logged --secs 2 --kill-every 1 --rate 200 --store sentinel --tls --add-store -o json || code=$?
+    wait "$cluster"
+    ((code == 0))
+    TMPDIR=$scratch must_fail logged --secs 2 --kill-every 1 --rate 200 --nodes 1 --direct
+    "$seriatim" check feed --secs 1 --kills 15 --stopped-secs 2 --behind-mb 80 --untimed -o json
+}
+
+# An operator's mistakes under load. `cli/tests/mistakes.rs` runs this check against its injected bugs.
+mistakes() {
+    "$seriatim" check mistakes --rounds 1 -o json
+}
+
+# Counters on four stores under kills and folds, and the queue of a hot key. `cli/tests/hot.rs` runs this check against its injected bugs.
+hot() {
+    local store
+    for store in memory fjall redis postgres; do "$seriatim" check hot --store "$store" --secs 5 -o json; done
+}
+
+# Abusive clients and exhausted limits. Latencies are reported but not enforced, as the machine may be busy.
+hostile() {
+    "$seriatim" check hostile --quick --untimed -o json
+}
+
+# Members are killed, paused and partitioned. Failover times are reported but not enforced. Injected cluster bugs depend on
+# timing, so they are left to the simulation.
+cluster() {
+    "$seriatim" check cluster --secs 10 -o json
+    "$seriatim" check failover --rounds 1 --away-secs 1 --untimed -o json
+}
+
+# The same guarantees with three deciding threads.
+workers() {
+    local -x SERIATIM_THREADS=3
+    "$seriatim" check once --commits 2000 --kills 3 -o json
+    "$seriatim" check storm --rounds 2000 -o json
+    "$seriatim" check held --thousands 100 -o json
+    "$seriatim" check anomalies --rounds 1 --secs 6 -o json
+    "$seriatim" check cluster --secs 8 -o json
+}
+
+# A short run of each fuzz target, with a fixed seed.
+fuzz() {
+    for target in segment image events requests replies tables tephra; do
+        # For so few runs, build time matters more than speed.
+        CARGO_PROFILE_RELEASE_OPT_LEVEL=1 verify/fuzz/run.sh "$target" 5000 -seed=1 2>&1 | tail -n 6
+    done
+}
+
+# Starts a server, and sets the caller's `data`, `server` (the process ID), `address` and `admin`.
+serve() {
+    data=$(mktemp -d)
+    "$seriatim" serve --data "$data/log" --listen 127.0.0.1:0 --ports-file "$data/ports" &
+    server=$!
+    until [ -s "$data/ports" ]; do kill -0 "$server"; sleep 0.1; done
+    address=$(sed 's/.*"client":"\([^"]*\)".*/\1/' "$data/ports")
+    admin=$(sed 's/.*"admin":"\([^"]*\)".*/\1/' "$data/ports")
+}
+
+# The live page in a browser under load; then each alarm in the page, metrics, log and status.
+page() {
+    local data server address admin
+    serve
+    "$seriatim" bench tx --addr "$address" --connections 4 --depth 16 --secs 300 -o json >/dev/null 2>&1 &
+    local load=$!
+    trap "kill $load $server 2>/dev/null || true; rm -rf '$data'" EXIT
+    verify/page/test.py --url "http://$admin/" --client "$address"
+    kill $load
+    verify/page/alarms.py --seriatim "$seriatim"
+}
+
+# Smoke test of the benchmarks. The figures are not enforced.
+bench() {
+    local data server address admin
+    PYTHONPATH=verify/kit python3 -m doctest perf/charts.py perf/handbook.py
+    serve
+    trap "kill $server 2>/dev/null || true; rm -rf '$data'" EXIT
+    "$seriatim" bench tx --addr "$address" --connections 16 --depth 64 --writes 4 --secs 3 -o json
+    "$seriatim" status --addr "$address" -o json
+    # Exit code 3 is a missed latency limit, which a busy machine causes.
+    "$seriatim" check idle --connections 2000 --secs 4 --rounds 1 -o json || [ $? = 3 ]
+    kill -TERM "$server"
+    wait "$server"
+    "$seriatim" bench tx --embedded --connections 16 --depth 64 --writes 4 --secs 3 -o json
+    "$perf" benchmarks --rounds 1 --side-ms 100 --only P1,P4,P5,P6,P7,P23
+    "$perf" peers redis --rounds 1 --side-ms 200 --shapes 1x1
+}
+
+# A build of the workspace turns on every feature that one of its crates wants, which hides code that needs one without saying so.
+features() {
+    local crate
+    for crate in core wal quorum engine net client kv tables perf; do
+        cargo check --quiet -p "seriatim-$crate" --no-default-features
+    done
+    cargo check --quiet -p seriatim-kv --no-default-features --features embedded,fjall
+    cargo check --quiet -p seriatim-cli --no-default-features
+}
+
+format() {
+    cargo fmt --all --check
+    cargo fmt --manifest-path verify/fuzz/Cargo.toml --check
+}
+
+# Runs a command that only checks Rust code. Its own target directory keeps cargo's lock on `target/debug` free for the tests.
+in_lint_directory() {
+    if [ ! -d target/lint ]; then .ci/copy-dependencies target/debug target/lint/debug; fi
+    CARGO_TARGET_DIR=$PWD/target/lint "$@"
+}
+
+# The licences and sources of the third-party crates, and their known faults where the advisory database can be fetched.
+deny() {
+    local version=0.19.0
+    local prefix=$SERIATIM_CI_CACHE/tools/cargo-deny-$version
+    local -x PATH=$PATH:$prefix/bin
+    if ! command -v cargo-deny >/dev/null; then
+        if command -v micromamba >/dev/null; then
+            micromamba create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge "cargo-deny=$version"
+        else
+            cargo install --quiet --locked --debug --root "$prefix" "cargo-deny@$version"
+        fi
+    fi
+    cargo deny --locked check --hide-inclusion-graph licenses bans sources
+    if timeout 60 cargo deny fetch db; then
+        cargo deny --locked check --disable-fetch advisories
+    else
+        echo "advisories were NOT checked, because their database could not be fetched" | tee -a "$scratch/remarks"
+    fi
+}
