@@ -119,6 +119,12 @@ pub use seriatim_core::{Isolation, StoreName};
 #[cfg(feature = "embedded")]
 pub use seriatim_engine::{FeedSettings, HistorySettings};
 
+/// Locks a mutex even if a thread has panicked while it held the lock. The values behind this crate's mutexes stay
+/// usable after a panic, and one failed caller must not take all others down.
+fn lock<T: ?Sized>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}
+
 /// Compiles the examples of the READMEs and of the handbook. `pages/` holds symbolic links, which `cargo package` resolves.
 #[cfg(doctest)]
 mod pages {

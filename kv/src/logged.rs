@@ -42,7 +42,7 @@ pub(crate) mod reads;
 pub(crate) mod setup;
 
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use seriatim_core::feed::{FeedWrites, PIECE_BYTES_MAX};
@@ -68,6 +68,7 @@ pub use self::setup::manifest::{Manifest, PARTITIONS_DEFAULT, PARTITIONS_MAX};
 pub(crate) use self::setup::restore::Restore;
 pub use self::setup::{Report, StoreReport, create, verify};
 use crate::error::Error;
+use crate::lock;
 pub use crate::read::range::Entries;
 pub use crate::read::{Buffer, Had, NO_WRITES, Reader, Source, ready};
 use crate::sequencer::TransportError;
@@ -208,11 +209,6 @@ impl Logged {
     fn hooks(&self) -> Hooks {
         Hooks(self.settings.bug)
     }
-}
-
-/// Only a failed allocation can panic under these locks.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The error after [`ATTEMPTS_MAX`] attempts.

@@ -28,3 +28,9 @@ mod steps;
 pub use counts::{FAILURES, REQUESTS, TableCounts};
 pub use dispatcher::TableLimits;
 pub use server::{ServeError, TableServer};
+
+/// Locks a mutex even if a thread has panicked while it held the lock. The values behind this crate's mutexes stay
+/// usable after a panic, and one failed caller must not take all others down.
+fn lock<T: ?Sized>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}
