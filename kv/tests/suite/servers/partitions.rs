@@ -217,7 +217,7 @@ fn documented_rights_suffice_and_fewer_tear_no_step() {
         _ if word.starts_with(char::is_uppercase) => Some(format!("+{}", word.replace(' ', "|"))),
         _ => Some(format!("~{word}")),
     };
-    let rights: Vec<_> = documented("The user of a logged store needs").filter_map(right).collect();
+    let rights: Vec<_> = documented("The Redis user of a store needs").filter_map(right).collect();
     server.run(&format!("ACL SETUSER app on >secret {}", rights.join(" ")));
     let store = RedisStore::connect(&format!("{}?user=app&pass=secret", server.address()), Sync).unwrap();
     create(&store).apply(&entry(1)).unwrap();

@@ -28,14 +28,14 @@ impl RedisServer {
     /// A server with the settings that the handbook gives for [`Durability::Sync`], and a user `app` with the password
     /// `p@ss` and only the rights that it lists.
     pub fn as_documented() -> Option<RedisServer> {
-        let settings: Vec<_> = documented("`Sync` needs `appendonly").map(|each| format!("--{each}")).collect();
-        let server = RedisServer::with(&settings[1..].join(" "))?;
+        let settings: Vec<_> = documented("Redis needs `appendonly").map(|each| format!("--{each}")).collect();
+        let server = RedisServer::with(&settings.join(" "))?;
         let right = |word: &str| match word {
-            "Sync" => None,
-            _ if word.starts_with(char::is_uppercase) => Some(format!("+{}", word.replace(' ', "|"))),
-            _ => Some(format!("~{word}")),
+            _ if word.starts_with(char::is_uppercase) => format!("+{}", word.replace(' ', "|")),
+            _ => format!("~{word}"),
         };
-        let rights: Vec<_> = documented("The user needs").filter_map(right).collect();
+        let words = documented("The Redis user needs").chain(documented("The user also needs"));
+        let rights: Vec<_> = words.map(right).collect();
         server.run(&format!("ACL SETUSER app on >p@ss {}", rights.join(" ")));
         Some(server)
     }

@@ -137,7 +137,7 @@ fn user_that_names_the_database_is_not_rotated() {
 
 #[test]
 fn options_without_an_effect_are_documented() {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/stores.md")).unwrap();
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/addresses.md")).unwrap();
     let table = page.split_once("have no effect:").unwrap().1.split("\n#").next().unwrap();
     let mut listed: Vec<_> = table.split('`').skip(1).step_by(2).filter_map(known).collect();
     let mut ignored: Vec<_> = IGNORED.split_whitespace().collect();
