@@ -13,9 +13,9 @@ import (
 // wrapper completes a block that is not a whole program.
 const wrapper = `package main
 
-import ("context"; "errors"; "fmt"; "log"; "time"; "seriatim.example/seriatim")
+import ("context"; "errors"; "fmt"; "log"; "os"; "strconv"; "time"; "seriatim.example/seriatim")
 
-var _, _, _ = errors.Is, fmt.Print, time.Now
+var _, _, _, _, _ = errors.Is, fmt.Print, os.Getenv, strconv.Itoa, time.Now
 
 func main() {
 	ctx := context.Background()
@@ -43,9 +43,12 @@ func TestTheBlocksOfThePagesRun(t *testing.T) {
 		check(t, os.MkdirAll(filepath.Dir(path), 0o700))
 		check(t, os.WriteFile(path, []byte(text), 0o600))
 	}
-	pages := string(must(os.ReadFile(root+"/docs/go.md"))) + string(must(os.ReadFile("README.md")))
+	var pages string
+	for _, page := range []string{root + "/docs/go.md", "SEQUENCER.md", "README.md"} {
+		pages += string(must(os.ReadFile(page)))
+	}
 	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(pages, -1)
-	equal(t, len(blocks) > 5, true)
+	equal(t, len(blocks) > 15, true)
 	var imports, mains string
 	var participant int
 	for i, block := range blocks {
@@ -54,6 +57,8 @@ func TestTheBlocksOfThePagesRun(t *testing.T) {
 		case strings.Contains(program, "func (*coins) Rollback"):
 			participant = i
 		case strings.HasPrefix(program, "package main"):
+		case strings.HasPrefix(program, "func "): // A declaration is only compiled.
+			program = fmt.Sprintf(forTables.Replace(wrapper), "return nil\n") + program
 		case strings.Contains(program, "client."):
 			program = fmt.Sprintf(wrapper, program)
 		default:

@@ -1,4 +1,4 @@
-// The programs in the guide and the README, with the package as a user installs it.
+// The programs in the guides and the README, with the package as a user installs it.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -18,9 +18,10 @@ testWithServer("every program compiles, runs and commits", async (client, addres
   copyFileSync(join(PACKAGE, "package.json"), join(directory.path, "node_modules/seriatim/package.json"));
 
   const tables = await startServer(t, "tables", "serve");
-  const pages = readText("docs/node.md") + readText("clients/node/README.md");
+  // The README comes first, because its transfer expects an empty table.
+  const pages = ["clients/node/README.md", "docs/node.md", "clients/node/SEQUENCER.md"].map(readText).join("");
   const blocks = [...pages.matchAll(/^```(\w+)\n(.*?)^```$/gms)].filter(([, language]) => language !== "console");
-  assert.ok(blocks.length >= 8);
+  assert.ok(blocks.length >= 17);
   const files = blocks.map(([, language, code = ""], index) => {
     const file = `block${index}.${code.includes("require(") ? "c" : "m"}${language}`;
     writeFileSync(join(directory.path, file), code.replaceAll("127.0.0.1:7600", address).replaceAll("127.0.0.1:7650", tables));
@@ -29,17 +30,20 @@ testWithServer("every program compiles, runs and commits", async (client, addres
   const types = ["--types", "node", "--typeRoots", join(PACKAGE, "node_modules/@types")];
   await tsc("--strict", "--module", "nodenext", "--target", "es2022", ...types, ...files.filter((file) => file.endsWith("ts")));
 
-  const has = (file: string, text: string) => readFileSync(join(directory.path, file), "utf8").includes(text);
-  let output = "";
+  const source = (file: string) => readFileSync(join(directory.path, file), "utf8");
+  const has = (file: string, text: string) => source(file).includes(text);
   for (const file of files) {
     const before = await client.state();
     const { stdout, stderr } = await run(process.execPath, [file.replace(/ts$/, "js")], { cwd: directory.path, timeout: 30_000 });
     const after = await client.state();
     const commits = !has(file, "storeCleaned") && !has(file, "openTables");
-    if (has(file, "openTables")) output += stdout;
+    if (has(file, "openTables")) {
+      // In the examples of tables, a comment after each `console.log` shows what it prints.
+      const comments = [...source(file).matchAll(/console\.log\(.*; \/\/ (.*\n)/g)];
+      assert.equal(stdout, comments.map(([, line]) => line).join(""), file);
+    }
     assert.deepEqual([stderr, after.csn > before.csn, after.open, after.invalid], ["", commits, 0, 0], file);
   }
-  assert.equal(output, "[ '90', '10' ]\nalice/1 { apples: 2 }\n2n\norder placed alice/1\n[ '80', '20' ]\n");
 
   await t.test("a refused participant leaves nothing invalid", async () => {
     await using rival = await client.begin({ deferred: true });

@@ -45,7 +45,7 @@ class Ends(WithServer):
                 fail(wrapper, State.INVALID)
 
     def test_first_example_leaves_nothing_after_a_conflict(self) -> None:
-        page = (Path(__file__).parents[3] / "docs/python.md").read_text()
+        page = (Path(__file__).parents[3] / "clients/python/SEQUENCER.md").read_text()
         code = re.findall(r"```python\n(.*?)```", page.partition("## Transactions\n")[2], re.DOTALL)[0]
         example: dict[str, Any] = {"print": lambda *_: None}
         exec(code.replace("127.0.0.1:7600", self.server.address), example)

@@ -21,15 +21,18 @@ import java.util.regex.Pattern;
 
 import javax.tools.ToolProvider;
 
-/** Compiles and runs every Java block of the manual, as the body of a main method. */
+/**
+ * Compiles and runs every Java block of the manual, as the body of a main method. A block that
+ * declares a static method is only compiled.
+ */
 public final class PagesTest {
     @ClassRule public static final Server SERVER = new Server();
     @ClassRule public static final Server TABLES = Server.ofTables();
 
     private static final String WRAPPER =
             "import java.nio.file.*; import java.time.*; import java.util.*; import"
-                + " java.util.concurrent.*; import seriatim.*; public class %s { public static void"
-                + " main(String[] args) throws Exception {%n%s} }";
+                + " java.util.concurrent.*; import seriatim.*; public class %s { %s public static"
+                + " void main(String[] args) throws Exception {%n%s} }";
 
     /** Each against a real server. */
     @Test(timeout = 120_000)
@@ -39,7 +42,7 @@ public final class PagesTest {
         List<String> arguments =
                 new ArrayList<>(List.of("-proc:none", "-Xlint:all,-path", "-Werror"));
         arguments.addAll(List.of("-cp", System.getProperty("java.class.path")));
-        String pages = Checkout.read("docs/java.md");
+        String pages = Checkout.read("docs/java.md") + Checkout.read("clients/java/SEQUENCER.md");
         Matcher block = Pattern.compile("```java\n(.*?)```", Pattern.DOTALL).matcher(pages);
         String firstOfClient = null;
         while (block.find()) {
@@ -53,10 +56,14 @@ public final class PagesTest {
                 firstOfClient = name;
             }
             Path source = folder.resolve(name + ".java");
-            Files.writeString(source, String.format(WRAPPER, name, body));
+            if (body.startsWith("static ")) {
+                Files.writeString(source, String.format(WRAPPER, name, body, ""));
+            } else {
+                Files.writeString(source, String.format(WRAPPER, name, "", body));
+            }
             arguments.add(source.toString());
         }
-        assertTrue(names.size() >= 8);
+        assertTrue(names.size() >= 17);
         assertEquals(
                 0,
                 ToolProvider.getSystemJavaCompiler()
