@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks the documentation: links, code blocks, commands, charts, and the tables of errors, warnings and alarms.
+"""Checks the documentation: links, code blocks, commands, charts, the tables of errors, warnings and alarms, and readability.
 
 The commands of the quick start are run. Commands on other pages are only parsed. The recipes for a certificate and
 for nginx are tried with a server.
@@ -23,17 +23,20 @@ import tempfile
 from pathlib import Path
 from typing import Iterator, NamedTuple, Optional
 
-import charts
+from readability import check_languages, check_subjects, check_tables, prose
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "verify/kit"))
+sys.path[:0] = [str(Path(__file__).resolve().parents[1] / folder) for folder in ("", "verify/kit")]
 from kit import Process, Server, TableServer
+from perf import charts
 
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
 OTHERS = ("README.md", "ARCHITECTURE.md", "examples/shop/README.md", "CONTRIBUTING.md", "formats/wire/PROTOCOL.md", "wal/FORMAT.md", "verify/history/FORMAT.md",
           "formats/tephra/PROTOCOL.md", "benches/README.md", "clients/python/README.md", "packaging/README.md",
           "clients/java/README.md", "clients/go/README.md", "clients/node/README.md", "verify/conformance/ADAPTER.md",
-          "verify/TESTS.md", "formats/wire/TABLES.md")  # fmt: skip
+          "verify/TESTS.md", "formats/wire/TABLES.md", "verify/README.md", "verify/compat/README.md", "kv/FORMAT.md", "perf/RESULTS.md",
+          "client/SEQUENCER.md", "clients/python/SEQUENCER.md", "clients/java/SEQUENCER.md", "clients/go/SEQUENCER.md",
+          "clients/node/SEQUENCER.md")  # fmt: skip
 TROUBLESHOOTING = (DOCS / "failures.md", DOCS / "errors.md")
 # A message states its own next step if a clause starts with one of these verbs, or if it says what is expected.
 REMEDIES = """begin call change check choose commit connect correct delete empty end fix free give join keep let list lower name open
@@ -95,11 +98,6 @@ def blocks(page: Path) -> Iterator[Block]:
         start = None
     if start is not None:
         yield Block(page, start + 1, "", "", None)
-
-
-def prose(page: Path) -> str:
-    """A page without its blocks."""
-    return re.sub(r"^ *```.*?^ *```", "", page.read_text(), flags=re.MULTILINE | re.DOTALL)
 
 
 def anchors(page: Path) -> set[str]:
@@ -194,7 +192,7 @@ def check_rows() -> Iterator[str]:
 def check_charts() -> Iterator[str]:
     for file, drawn in charts.drawn():
         if not file.exists() or file.read_text() != drawn:
-            yield f"{file.relative_to(ROOT)} differs from its table: run docs/charts.py"
+            yield f"{file.relative_to(ROOT)} differs from its table: run perf/charts.py"
 
 
 class Runner:
@@ -296,7 +294,7 @@ def check_blocks(every: list[Block], runner: Runner) -> Iterator[Optional[str]]:
             shown = (ROOT / block.file).read_text().split("\n", 2)[2]
             if shown.strip() != block.text.strip():
                 yield f"{block.where()}: the block differs from {block.file}"
-        if block.language == "python" and block.page.parent in (DOCS, ROOT):
+        if block.language == "python" and (block.page.parent in (DOCS, ROOT) or block.page.name == "SEQUENCER.md"):
             yield runner.python(block)
         if block.language == "toml" and block.page.parent == DOCS and not block.text.startswith("[dependencies]"):
             # `config check` would require the files named in the settings to exist.
@@ -326,6 +324,7 @@ def main() -> int:
     pages = sorted(DOCS.glob("*.md")) + [ROOT / name for name in OTHERS]
     every = [block for page in pages for block in blocks(page)]
     wrong = [*check_links(pages), *check_summary(), *check_messages(), *check_rows(), *check_charts()]
+    wrong += [*check_tables(pages), *check_subjects(), *check_languages()]
     with tempfile.TemporaryDirectory(prefix="seriatim-docs-") as name:
         directory = Path(name)
         server = Server(binary, directory / "data", address=ADDRESS).start()

@@ -23,7 +23,15 @@ NEIGHBOURS = {
     "wal/FORMAT.md": "Log format",
     "verify/history/FORMAT.md": "History format",
     "benches/README.md": "Microbenchmarks",
+    "verify/README.md": "Testing",
     "verify/TESTS.md": "Tests by guarantee",
+    "perf/RESULTS.md": "Targets and results",
+    "kv/FORMAT.md": "Layouts in the stores",
+    "client/SEQUENCER.md": "The sequencer from Rust",
+    "clients/python/SEQUENCER.md": "The sequencer from Python",
+    "clients/java/SEQUENCER.md": "The sequencer from Java",
+    "clients/go/SEQUENCER.md": "The sequencer from Go",
+    "clients/node/SEQUENCER.md": "The sequencer from Node",
 }
 LINK = re.compile(r"\[([^\]]*)\]\(([^)\s]+)\)")
 
@@ -67,7 +75,7 @@ def main() -> None:
     _context, book = json.load(sys.stdin)
     items = book["items"]
     rewrite(items)
-    items.append({"PartTitle": "Reference"})
+    items.append({"PartTitle": "From the source tree"})
     for file, name in NEIGHBOURS.items():
         content = linked((ROOT / file).read_text(), file)
         items.append({"Chapter": {"name": name, "content": content, "number": None, "sub_items": [], "path": in_book(file),

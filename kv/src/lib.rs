@@ -130,20 +130,18 @@ fn lock<T: ?Sized>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> 
 mod pages {
     #[doc = include_str!("../README.md")]
     struct Readme;
-    #[doc = include_str!("../pages/overview.md")]
-    struct Overview;
     #[doc = include_str!("../pages/client.md")]
     struct Client;
-    #[doc = include_str!("../pages/start.md")]
-    struct Start;
     #[doc = include_str!("../pages/rust.md")]
     struct Rust;
-    #[doc = include_str!("../pages/feed.md")]
-    struct Feed;
+    #[doc = include_str!("../pages/client-sequencer.md")]
+    struct ClientSequencer;
+    #[doc = include_str!("../pages/embedded.md")]
+    struct Embedded;
+    #[doc = include_str!("../pages/direct.md")]
+    struct Direct;
     #[doc = include_str!("../pages/batches.md")]
     struct Batches;
-    #[doc = include_str!("../pages/hot-keys.md")]
-    struct HotKeys;
     #[doc = include_str!("../pages/migrating.md")]
     struct Migrating;
 }

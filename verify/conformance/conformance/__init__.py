@@ -1,4 +1,4 @@
-"""The driver of the clients' conformance suite: see docs/testing.md."""
+"""The driver of the clients' conformance suite: see verify/README.md."""
 
 import sys
 from pathlib import Path
