@@ -218,6 +218,18 @@ class Runner:
         text = block.text.replace(ADDRESS, self.server.address)
         return self.run(block.where(), [sys.executable, "-c", text], "the Python block")
 
+    def settings(self, block: Block) -> Optional[str]:
+        """Reads a block of TOML as the settings of a server. A comment in its first line may name the file."""
+        first_line = block.text.splitlines()[0]
+        if "stores.toml" in first_line:
+            return None  # Reading a stores file would connect to its stores.
+        is_for_tables = "tables.toml" in first_line or block.page.name == "table-server.md"
+        config = ["config", "tables"] if is_for_tables else ["config"]
+        file = self.directory / "checked.toml"
+        file.write_text(block.text)
+        # `config check` would require the files named in the settings to exist.
+        return self.run(block.where(), [str(self.binary), *config, "show", "-c", str(file)], "the configuration")
+
     def certificate(self, block: Block) -> Optional[str]:
         """Makes a certificate as the block says, for the name localhost, and connects to a server that has it."""
         home = self.directory / "tls"
@@ -297,14 +309,10 @@ def check_blocks(every: list[Block], runner: Runner) -> Iterator[Optional[str]]:
         if block.language == "python" and (block.page.parent in (DOCS, ROOT) or block.page.name == "SEQUENCER.md"):
             yield runner.python(block)
         if block.language == "toml" and block.page.parent == DOCS and not block.text.startswith("[dependencies]"):
-            # `config check` would require the files named in the settings to exist.
-            file = runner.directory / "checked.toml"
-            file.write_text(block.text)
-            config = ["config", "tables"] if block.page.name == "table-server.md" else ["config"]
-            yield runner.run(block.where(), [str(runner.binary), *config, "show", "-c", str(file)], "the configuration")
+            yield runner.settings(block)
         if block.language == "nginx":
             yield runner.nginx(block)
-        if block.text.startswith("$ openssl req"):
+        if block.text.startswith("$ openssl req") and block.page.name == "security.md":
             yield runner.certificate(block)
         if block.language == "console":
             for line in block.text.splitlines():

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Iterator
 
 DOCS = Path(__file__).resolve().parent
-LANGUAGE_PAGES = {"python.md": "python", "java.md": "java", "go.md": "go", "node.md": "js", "rust.md": "rust"}
+LANGUAGE_PAGES = {"python.md": "python", "java.md": "java", "go.md": "go", "node.md": "(js|ts)", "rust.md": "rust"}
 # The parts of SUMMARY.md that a user of tables reads, and the subjects that have pages of their own instead.
 PARTS_FOR_TABLES = ("Deciding", "Writing an application", "Operating tables")
 SPECIAL_SUBJECTS = re.compile(r"write\s+pointer|direct\s+database|earlier\s+release", re.IGNORECASE)
@@ -53,8 +53,9 @@ def check_subjects() -> Iterator[str]:
 
 def sections_with_examples(page: str) -> list[tuple[str, bool]]:
     """Each main heading of a language's page, and whether its section has an example in that language."""
-    sections = (DOCS / page).read_text().split("\n## ")[1:]
-    return [(section.splitlines()[0], f"\n```{LANGUAGE_PAGES[page]}" in section) for section in sections]
+    # A `###` section is about a habit of that language alone, such as Python's asyncio.
+    sections = [section.split("\n### ")[0] for section in (DOCS / page).read_text().split("\n## ")[1:]]
+    return [(section.splitlines()[0], bool(re.search(f"\n```{LANGUAGE_PAGES[page]}", section))) for section in sections]
 
 
 def check_languages() -> Iterator[str]:
