@@ -1,11 +1,15 @@
-//! A consumer of a logged database's feed.
+//! [`Follower`], the public API with which an application consumes the committed transactions of a logged database.
+//!
+//! A follower asks the sequencer for the feed's entries and decodes them. It does not use the mirror in `feed/`, which
+//! serves this process's reads. A consumer may register a *holder*: a name under which the sequencer remembers how far
+//! the consumer has acknowledged the feed, and keeps the later entries for it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use seriatim_core::feed::{
     FeedError, FeedId, FeedPage, FeedPiece, FeedPosition, FeedReply, FeedRequest, Follow, HolderInfo, HolderKind,
-    HolderLimits, Release,
+    HolderLimits, Release, Timeline,
 };
 use seriatim_core::{CommitNumber, StoreName, WritePointer};
 
@@ -15,22 +19,28 @@ use crate::logged::{self, Pieces};
 use crate::sequencer::{Coordinator, TransportError};
 use crate::tx::view::View;
 
-/// The size of the pages that a follower asks for: 1 MiB.
+/// A follower asks the sequencer for pages of the feed of at most this size: 1 MiB.
 const PAGE_BYTES: u32 = 1 << 20;
-/// The longest wait of one request: 10 s. A longer wait takes several, so that a lost server is noticed.
+/// One request waits at most 10 s for new entries. A longer poll sends several requests, so that it notices when the
+/// server is gone.
 const REQUEST_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Options of [`Db::follow`].
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct FollowOptions {
-    /// A name under which the sequencer remembers what is [acknowledged](Follower::acknowledge), and keeps the recent entries after
-    /// that in memory. Without one, a follower depends on the history alone. A sequencer that has no history drops an entry about a
-    /// second after the stores have it, and sooner if a writer is far ahead or ends.
+    /// A name under which the sequencer remembers how far the consumer has [acknowledged](Follower::acknowledge) the
+    /// feed. The sequencer also keeps the recent entries after that position in memory.
+    ///
+    /// Without a holder, a follower that falls behind depends on the history that the sequencer keeps on disk. A
+    /// sequencer without a history drops an entry about a second after the stores have applied it, and sooner if a
+    /// writer is far ahead or shuts down.
     pub holder: Option<StoreName>,
-    /// The position to resume from. Default: where the holder has acknowledged, or else the end of the feed.
+    /// The position after which to resume. By default the follower starts at the position that its holder has
+    /// acknowledged. Without a holder, or with a new holder, it starts at the end of the feed.
     pub after: Option<FeedPosition>,
-    /// How far the holder may lag before it is dropped. Default: the sequencer's limits, which are also the greatest; unless an
-    /// operator has set some, that is as far as the history reaches.
+    /// How far the consumer may lag before the sequencer drops its holder. The default is the sequencer's own limits,
+    /// which are also the greatest allowed. Unless an operator has set such limits, a consumer may lag as far as the
+    /// sequencer's history reaches.
     pub limits: Option<HolderLimits>,
 }
 
@@ -38,22 +48,24 @@ pub struct FollowOptions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Committed {
-    /// Its commit number. A follower that resumes from here goes on with the next transaction.
+    /// The transaction's position in the feed, with its commit number. A follower that resumes from this position
+    /// continues with the next transaction.
     pub position: FeedPosition,
-    /// Its write pointer, which is the version of its writes.
+    /// The transaction's write pointer, which is also the version of its writes.
     pub tx: WritePointer,
-    /// The time of its commit, in ms since the Unix epoch.
+    /// The time of the commit, in ms since the Unix epoch.
     pub at_ms: u64,
-    /// Its [label](Db::with_label).
+    /// The [label](Db::with_label) that the application gave the transaction, if any.
     pub label: Option<Arc<str>>,
-    /// One change for each key that it wrote.
+    /// One change for each key that the transaction wrote.
     pub changes: Vec<Change>,
-    /// Its messages, in the order in which it [emitted](crate::Tx::emit) them.
+    /// The transaction's messages, in the order in which it [emitted](crate::Tx::emit) them.
     pub messages: Vec<Message>,
 }
 
 impl Committed {
-    /// Folds and kinds of tables are the database's own business.
+    /// Whether the transaction has nothing to show to a consumer, so that a poll skips it. Such a transaction has only
+    /// done the database's own bookkeeping, for example summed up a counter's adds or recorded a table's kind.
     fn is_hidden(&self) -> bool {
         self.changes.is_empty() && self.messages.is_empty()
     }
@@ -66,14 +78,14 @@ pub struct Change {
     pub table: String,
     /// The key.
     pub key: Vec<u8>,
-    /// What happened to it.
+    /// The operation that the transaction performed on the key.
     pub kind: ChangeKind,
 }
 
 /// The kind of a [`Change`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChangeKind {
-    /// The key has this value. That of a counter is a big-endian `i64`.
+    /// The key was set to this value. The value of a counter is a big-endian `i64`.
     Put(Vec<u8>),
     /// The key was deleted. It may have been absent before.
     Delete,
@@ -81,55 +93,69 @@ pub enum ChangeKind {
     Add(i64),
 }
 
-/// A message of a transaction.
+/// A message that a transaction has [emitted](crate::Tx::emit) for the consumers of the feed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// Its topic.
+    /// The topic under which the message was emitted.
     pub topic: String,
-    /// Its payload.
+    /// The bytes of the message.
     pub payload: Vec<u8>,
 }
 
-/// A reader of the committed transactions of a logged database, in commit order. It keeps the database open.
+/// A reader of the committed transactions of a logged database, in commit order. The database stays open as long as a
+/// follower of it exists.
 pub struct Follower {
     db: Db,
     feed: FeedId,
     options: FollowOptions,
     position: FeedPosition,
-    /// The start of the entry after `position`.
+    /// The pieces received so far of the entry after `position`, if that entry is too large for one page.
     pieces: Pieces,
     origin: Origin,
 }
 
-/// What vouches that a consumer has seen nothing after a follower's position that a restore has undone.
+/// Where a follower's position came from, which decides how the follower detects a restore of the sequencer. A restore
+/// undoes the last commits, and a consumer that may have seen them must be told.
+///
+/// The discriminants appear in [`Follower::cursor`], so the order of the variants must not change.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Origin {
-    /// The position is the consumer's own, and each request checks it.
+    /// The position is exactly as far as the consumer has read. The sequencer checks it with each request, and refuses
+    /// it if a restore has undone it.
     Consumer,
-    /// It came from the holder, and an earlier follower may have been further. So the holder is asked again on each timeline.
+    /// The position is the last one that was acknowledged under the holder's name. An earlier follower may have read
+    /// further, into commits that a restore has undone. So the follower asks the sequencer about the holder again
+    /// whenever the feed's timeline changes.
     Holder,
-    /// The holder is in doubt, and the consumer has not had [`FeedError::Restored`] yet.
-    Untold,
-    /// The consumer has had that error, and has it again until it acknowledges.
-    Told,
+    /// A restore may have taken the holder back, and [`Follower::poll`] has not returned [`FeedError::Restored`] to the
+    /// consumer yet.
+    RestoreUnreported,
+    /// [`Follower::poll`] has returned [`FeedError::Restored`], and keeps returning that error until the consumer
+    /// acknowledges a position or makes a first copy.
+    RestoreReported,
 }
 
 impl Db {
-    /// Follows the committed transactions of a logged database, with their changes and [messages](crate::Tx::emit), in commit order.
+    /// Follows the committed transactions of a logged database in commit order, with their changes and
+    /// [messages](crate::Tx::emit).
     ///
     /// # Errors
-    /// [`Error::NotLogged`]; or [`Error::Feed`] if the holder was dropped or cannot be registered.
+    /// [`Error::NotLogged`] if the database is not logged. [`Error::Feed`] if the sequencer has dropped the holder, or
+    /// cannot register it.
     pub fn follow(&self, options: FollowOptions) -> Result<Follower, Error> {
         Follower::new(self.clone(), self.feed("follow the feed")?, options)
     }
 
-    /// Removes a consumer's [holder](FollowOptions::holder), if there is one of this name, and so releases its entries.
+    /// Removes the consumer's [holder](FollowOptions::holder) with this name, if it exists. The sequencer then no
+    /// longer keeps entries for that consumer.
     ///
     /// # Errors
-    /// [`Error::NotLogged`]; or [`Error::Feed`] if the name is a store's.
+    /// [`Error::NotLogged`] if the database is not logged. [`Error::Feed`] if the name belongs to a store of the
+    /// database and not to a consumer.
     pub fn remove_holder(&self, name: &StoreName) -> Result<(), Error> {
         let feed = self.feed("remove a holder")?;
-        Ok(self.shards().sequencer().feed(FeedRequest::RemoveHolder { feed, holder: name.clone() }).map(drop)?)
+        self.shards().sequencer().feed(FeedRequest::RemoveHolder { feed, holder: name.clone() })?;
+        Ok(())
     }
 }
 
@@ -137,8 +163,9 @@ impl Follower {
     fn new(db: Db, feed: FeedId, options: FollowOptions) -> Result<Follower, Error> {
         let sequencer = db.shards().sequencer();
         let (position, origin) = match (hold(sequencer, feed, &options, options.after), options.after) {
-            // The error waits for `poll`, so that the consumer gets a follower to make a first copy with.
-            (Err(Error::Feed(FeedError::Restored { at, .. })), _) => (at, Origin::Untold),
+            // The first `poll` reports the restore. If this call failed instead, the consumer would have no follower on
+            // which to call `first_copy`, which is how it recovers.
+            (Err(Error::Feed(FeedError::Restored { at, .. })), _) => (at, Origin::RestoreUnreported),
             (Err(error), Some(after)) => return Err(undone_by_copy(error, after)),
             (Err(error), None) => return Err(error),
             (Ok(_), Some(after)) => (after, Origin::Consumer),
@@ -148,43 +175,49 @@ impl Follower {
         Ok(Follower { db, feed, options, position, pieces: Pieces::default(), origin })
     }
 
-    /// Its state, which the client of a table server keeps. Not a stable API.
+    /// Encodes the follower's state as text. A table server hands this text to its client, which sends it back to
+    /// continue following. Not a stable API.
     #[doc(hidden)]
     pub fn cursor(&self) -> String {
         format!("{}/{}", self.position, self.origin as u8)
     }
 
-    /// The follower that had this cursor; `None` if it is none.
+    /// Rebuilds a follower from the text that [`Follower::cursor`] has returned. Returns `None` if the text is
+    /// malformed.
     pub(crate) fn at_cursor(db: Db, feed: FeedId, holder: Option<StoreName>, cursor: &[u8]) -> Option<Follower> {
         let (position, origin) = str::from_utf8(cursor).ok()?.split_once('/')?;
-        let origin =
-            *[Origin::Consumer, Origin::Holder, Origin::Untold, Origin::Told].get(origin.parse::<usize>().ok()?)?;
+        let by_discriminant = [Origin::Consumer, Origin::Holder, Origin::RestoreUnreported, Origin::RestoreReported];
+        let origin = *by_discriminant.get(origin.parse::<usize>().ok()?)?;
         let options = FollowOptions { holder, ..FollowOptions::default() };
         Some(Follower { db, feed, options, position: position.parse().ok()?, pieces: Pieces::default(), origin })
     }
 
-    /// Fails with [`FeedError::Restored`] while the holder is in doubt.
+    /// Asks the sequencer whether the consumer can still rely on its holder. Fails with [`FeedError::Restored`] if a
+    /// restore may have taken the holder back, and the consumer has not acknowledged a position since.
     fn ask_holder(&self) -> Result<(), Error> {
-        hold(self.db.shards().sequencer(), self.feed, &self.options, None).map(drop)
+        hold(self.db.shards().sequencer(), self.feed, &self.options, None)?;
+        Ok(())
     }
 
-    /// The next transactions: about 1 MiB of them, or one that is larger. If there is none, it waits up to `wait` for one. An empty
-    /// result may still have advanced the [position](Follower::position).
+    /// Returns the next committed transactions: about 1 MiB of them, or a single larger transaction. If there is no new
+    /// transaction, the call waits up to `wait` for one. Even a call with an empty result may have advanced the
+    /// follower's [position](Follower::position).
     ///
     /// # Errors
-    /// [`Error::Feed`] if the feed no longer has the next entries, or a restore has undone some before them. A follower that
-    /// started without a position of its own gets [`FeedError::Restored`] after any restore, until it makes a
-    /// [first copy](Follower::first_copy) or [acknowledges](Follower::acknowledge) the position in that error. After any error the
-    /// follower is at the commit number where it was.
+    /// [`Error::Feed`] if the feed no longer has the next entries, or if a restore of the sequencer has undone entries
+    /// before them. A follower that started without a position of its own gets [`FeedError::Restored`] after any
+    /// restore, until it makes a [first copy](Follower::first_copy) or [acknowledges](Follower::acknowledge) the
+    /// position in that error. After any error, the follower is still at the same commit number as before the call.
     pub fn poll(&mut self, wait: Duration) -> Result<Vec<Committed>, Error> {
         let began = Instant::now();
         loop {
-            if let Origin::Untold | Origin::Told = self.origin {
+            if let Origin::RestoreUnreported | Origin::RestoreReported = self.origin {
                 let asked = self.ask_holder();
                 if let Err(Error::Feed(FeedError::Restored { .. })) = asked {
-                    self.origin = Origin::Told;
+                    self.origin = Origin::RestoreReported;
                 }
-                self.origin = asked.map(|()| Origin::Holder)?;
+                asked?;
+                self.origin = Origin::Holder;
             }
             let left = wait.saturating_sub(began.elapsed()).min(REQUEST_WAIT_MAX);
             let follow = Follow {
@@ -199,23 +232,25 @@ impl Follower {
             let FeedPage { timeline, last, complete_to, pieces, .. } = next?;
             let at = |csn| FeedPosition { timeline, csn };
             if self.origin == Origin::Holder && timeline != self.position.timeline {
-                (self.position, self.origin) = (at(self.position.csn), Origin::Untold);
+                self.position = at(self.position.csn);
+                self.origin = Origin::RestoreUnreported;
                 continue;
             }
-            let mut all = Vec::new();
-            let taken: Result<(), Error> = pieces.into_iter().try_for_each(|piece| {
-                let whole = self.pieces.push(piece)?.map(|entry| decode(at(entry.csn), entry)).transpose()?;
-                all.extend(whole.filter(|it| !it.is_hidden()));
-                Ok(())
-            });
-            taken.inspect_err(|_| self.pieces = Pieces::default())?;
+            let all = match self.assemble(timeline, pieces) {
+                Ok(all) => all,
+                Err(error) => {
+                    self.pieces = Pieces::default();
+                    return Err(error);
+                }
+            };
             self.position = at(complete_to.max(self.position.csn));
             if !all.is_empty() {
                 return Ok(all);
             }
             if self.position.csn >= last {
-                // This is housekeeping, which the next poll tries again. An error must not hide that the position has advanced.
-                drop(self.release_hidden_entries());
+                // A failure of this housekeeping is ignored, and the next poll tries again. Returning the error would
+                // hide from the caller that the position has advanced.
+                let _ = self.release_hidden_entries();
                 if began.elapsed() >= wait {
                     return Ok(all);
                 }
@@ -223,10 +258,31 @@ impl Follower {
         }
     }
 
-    /// A consumer acknowledges only the transactions that it gets. If hidden entries follow the last of them, these would reach the
-    /// holder's age limit in an idle database. So they are released on its behalf, once they have half that age.
+    /// Joins the pieces of a page into entries, and returns the complete transactions that a consumer gets to see. The
+    /// pieces of an incomplete last entry are kept for the next page.
+    fn assemble(&mut self, timeline: Timeline, pieces: Vec<FeedPiece>) -> Result<Vec<Committed>, Error> {
+        let mut transactions = Vec::new();
+        for piece in pieces {
+            let Some(entry) = self.pieces.push(piece)? else { continue };
+            let committed = decode(FeedPosition { timeline, csn: entry.csn }, entry)?;
+            if !committed.is_hidden() {
+                transactions.push(committed);
+            }
+        }
+        Ok(transactions)
+    }
+
+    /// Acknowledges, on the consumer's behalf, the hidden entries that directly follow its acknowledged position. A
+    /// hidden entry has only the database's own bookkeeping, and a poll does not return it.
+    ///
+    /// A consumer acknowledges only the transactions that it gets. In an idle database, hidden entries after the last
+    /// such transaction would therefore reach the holder's age limit, and the sequencer would drop the holder. So these
+    /// entries are released once they have reached half of that age.
     fn release_hidden_entries(&self) -> Result<(), Error> {
-        let Some(name) = self.options.holder.as_ref().filter(|_| self.origin != Origin::Told) else { return Ok(()) };
+        let Some(name) = &self.options.holder else { return Ok(()) };
+        if self.origin == Origin::RestoreReported {
+            return Ok(());
+        }
         let sequencer = self.db.shards().sequencer();
         let FeedReply::Feeds(feeds) = sequencer.feed(FeedRequest::List(Some(self.feed)))? else { return Ok(()) };
         let mut holders = feeds.iter().flat_map(|feed| &feed.holders);
@@ -239,7 +295,7 @@ impl Follower {
         let mut to = held;
         for piece in page(sequencer, follow)?.pieces {
             let position = FeedPosition { csn: piece.csn, ..held };
-            // A hidden entry always fits one piece.
+            // A hidden entry always fits into one piece, so an entry of several pieces is meant for the consumer.
             if piece.count > 1 || piece.csn > self.position.csn || !decode(position, piece)?.is_hidden() {
                 break;
             }
@@ -253,14 +309,17 @@ impl Follower {
         self.position
     }
 
-    /// Durably releases the holder's entries up to `to`, where its next follower will start. Without a holder it does nothing.
-    /// A consumer that resumes from a position of its own stores `to` first.
+    /// Tells the sequencer that the consumer has processed all transactions up to `to`. The sequencer records that
+    /// durably, and stops keeping these entries for the holder. The next follower with the same holder starts after
+    /// `to`. Without a holder, the call does nothing.
+    ///
+    /// A consumer that resumes from a position that it stores itself must store `to` before this call.
     ///
     /// # Errors
-    /// [`Error::Feed`] if the holder was dropped or removed, or the position is not one of this feed; or if
+    /// [`Error::Feed`] if the holder was dropped or removed, if the position does not belong to this feed, or if
     /// [`Follower::poll`] has yet to report a restore.
     pub fn acknowledge(&self, to: FeedPosition) -> Result<(), Error> {
-        if self.origin == Origin::Untold {
+        if self.origin == Origin::RestoreUnreported {
             self.ask_holder()?;
         }
         self.release(to)
@@ -269,15 +328,19 @@ impl Follower {
     fn release(&self, to: FeedPosition) -> Result<(), Error> {
         let Some(holder) = self.options.holder.clone() else { return Ok(()) };
         let release = Release { feed: self.feed, holder, to, replicas: 0, confirmed: 0, map: 0 };
-        let released = self.db.shards().sequencer().feed(FeedRequest::Release(release));
-        released.map(drop).map_err(|error| undone_by_copy(error.into(), to))
+        match self.db.shards().sequencer().feed(FeedRequest::Release(release)) {
+            Ok(_) => Ok(()),
+            Err(error) => Err(undone_by_copy(error.into(), to)),
+        }
     }
 
-    /// A view of everything committed so far. The follower goes on with the first transaction that the view lacks. This also starts
-    /// over after the feed has refused a position, or dropped the holder, and after a restore.
+    /// Returns a view of everything committed so far, from which the consumer can make its initial copy of the data.
+    /// The follower then continues with the first transaction that the view lacks. This is also how a consumer starts
+    /// over after the feed has refused its position or dropped its holder, and after a restore.
     ///
-    /// The holder moves there too, and releases the earlier entries with their messages. It does not know whether the copy was
-    /// finished: store the [position](Follower::position) with the finished copy, and without one make the copy again.
+    /// The holder moves to the view's position too, which releases the earlier entries with their messages. The holder
+    /// does not know whether the consumer has finished its copy. So store the [position](Follower::position) together
+    /// with the finished copy, and make the copy again if no position is stored.
     ///
     /// # Errors
     /// As for [`Db::snapshot`] and [`Db::follow`].
@@ -285,33 +348,42 @@ impl Follower {
         self.first_copy_by(|db| db.snapshot().map(|view| (view.snapshot().csn, view)))
     }
 
-    /// As [`Follower::first_copy`]. `take` takes the snapshot, and returns its commit number.
+    /// Does the work of [`Follower::first_copy`] with any form of snapshot. `take` must take a new snapshot, and return
+    /// its commit number together with the value that this function passes on.
     pub(crate) fn first_copy_by<T>(
         &mut self,
         take: impl FnOnce(&Db) -> Result<(CommitNumber, T), Error>,
     ) -> Result<T, Error> {
         let sequencer = self.db.shards().sequencer();
-        // Both come before the snapshot: the holder keeps all that follows it, and a restore in between is noticed.
+        // The end of the feed is read and the holder is registered before the snapshot is taken. The holder thus keeps
+        // every entry after the snapshot. And if the sequencer is restored in between, the position names the old
+        // timeline, so the restore is noticed.
         let end = end(sequencer, self.feed)?;
         hold(sequencer, self.feed, &self.options, Some(end))?;
         let (csn, view) = take(&self.db)?;
         let position = FeedPosition { csn, ..end };
-        // Otherwise a follower that resumes from the holder would get what the view has.
+        // The holder moves up to the snapshot. Otherwise a later follower that resumes from the holder would get
+        // transactions that the view already includes.
         self.release(position)?;
-        (self.position, self.pieces, self.origin) = (position, Pieces::default(), Origin::Consumer);
+        self.position = position;
+        self.pieces = Pieces::default();
+        self.origin = Origin::Consumer;
         Ok(view)
     }
 }
 
-/// Whether a consumer holds an entry that has half the age at which the consumer is dropped.
+/// Whether the oldest entry that a consumer has not acknowledged is older than half of the consumer's age limit. At the
+/// full limit, the sequencer drops the consumer's holder.
 fn is_half_expired(holder: &HolderInfo) -> bool {
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
     let HolderKind::Consumer(limits) = holder.kind else { return false };
-    // The two clocks may differ either way.
+    // The entry's time comes from the sequencer's clock, which may be ahead of this machine's clock or behind it.
     holder.bytes > 0 && now_ms.abs_diff(holder.oldest_ms) > limits.age_ms / 2
 }
 
-/// Registers the holder, if there is one, and returns the position that it has released.
+/// Registers the holder named in `options` with the sequencer, and returns the position that the holder has
+/// acknowledged. A new holder starts at `from`, or else at the end of the feed. Returns `None` if `options` names no
+/// holder.
 fn hold(
     sequencer: &dyn Coordinator,
     feed: FeedId,
@@ -337,8 +409,11 @@ pub(crate) fn page(sequencer: &dyn Coordinator, follow: Follow) -> Result<FeedPa
     }
 }
 
-/// The feed refuses a position that a copy of its directory lacked as "ahead", so that stores undo nothing. For a consumer that is a
-/// restore like any other.
+/// Turns one form of [`FeedError::Ahead`] into [`FeedError::Forked`], and passes all other errors on.
+///
+/// A sequencer that was started on an older copy of its data directory is on a new timeline. It refuses a position that
+/// the copy lacks as "ahead", so that stores do not undo their writes. For a consumer, the lost commits are the same as
+/// after any restore, so it gets the same error.
 fn undone_by_copy(error: Error, position: FeedPosition) -> Error {
     match error {
         Error::Feed(FeedError::Ahead { end }) if end.timeline != position.timeline => {
@@ -353,7 +428,8 @@ fn unexpected_reply() -> Error {
 }
 
 fn decode(position: FeedPosition, entry: FeedPiece) -> Result<Committed, Error> {
-    let (mut changes, mut messages) = (Vec::new(), Vec::new());
+    let mut changes = Vec::new();
+    let mut messages = Vec::new();
     for change in logged::changes(&entry.bytes)? {
         let (table, key, kind) = match change {
             logged::Change::Put { table, key, value } => (table, key, ChangeKind::Put(value)),

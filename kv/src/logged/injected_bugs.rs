@@ -1,6 +1,8 @@
-//! Injected bugs, with which the simulator shows that it would detect such bugs.
+//! Deliberate bugs of a logged database. The simulator injects each of them to show that its checks would detect such a
+//! bug.
 //!
-//! The core calls the hooks in this file and names no bug. Each hook changes nothing unless `Settings::bug` is set.
+//! The rest of the code names no bug, and only calls the hooks in this file. Unless `Settings::bug` is set, every hook
+//! returns the value that makes its caller behave correctly.
 
 use seriatim_core::feed::FeedPosition;
 use seriatim_core::{CommitNumber, StoreName, WritePointer};
@@ -9,49 +11,60 @@ use super::feed::entry::{Decoded, Write};
 use super::garbage::{Item, Listed};
 use crate::store::partitions::{Confirmation, Header, Partition, Position, Reach};
 
-/// A deliberate bug of a logged database.
+/// A deliberate bug that a test can inject into a logged database.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LoggedBug {
-    /// A release needs only the replicas that the primary sees.
+    /// A store releases entries of the feed once its connected replicas have them, and ignores replicas that are
+    /// absent.
     AbsentReplicasLeftOut,
-    /// A release needs no replica.
+    /// A store releases entries of the feed once its primary has them, whether or not any replica has them.
     OnlyPrimaryConfirms,
-    /// A read does not wait until the mirror has its snapshot.
+    /// A read does not wait until the mirror, the in-memory copy of the feed, has all commits of the read's snapshot.
     SnapshotNotAwaited,
-    /// A read accepts a partition at any position.
+    /// A read accepts a partition's answer even if the partition lacks entries that the mirror no longer has.
     PositionUnchecked,
-    /// A read compares the position with the mirror's start as it was at the request.
+    /// A read compares a partition's position with where the mirror started when the request was sent. It thus misses
+    /// the entries that the mirror has dropped while the request was under way.
     StartAsRequested,
-    /// Adds are removed as soon as their fold is applied, so a failover between the two calls of a read hides both.
+    /// A counter's adds are removed as soon as the fold that sums them up is applied. A read fetches the sum and the
+    /// adds in two calls, so after a failover between the calls it may see neither.
     AddsRemovedWithFold,
-    /// A fold reads the partition alone, however far it lags.
+    /// A fold sums up a counter's adds from the partition alone, and so misses the adds that the partition has not
+    /// applied yet.
     FoldOnLaggingPartition,
-    /// A tombstone is removed without the versions below it.
+    /// Garbage collection removes a tombstone but not the older versions below it, so the deleted value reappears.
     TombstoneRemovedAlone,
-    /// The first step of a large entry has the position of the whole entry.
+    /// When a large entry is applied in several steps, the first step already marks the whole entry as applied.
     PiecesShareOnePosition,
-    /// A partition keeps its position and its versions after a restore.
+    /// After a restore of the sequencer, a partition keeps its position and the versions that the restore has undone.
     TimelineIgnored,
-    /// A partition goes on after a restore, whatever it has removed.
+    /// After a restore of the sequencer, a partition stays in use even if it has removed versions that the restored
+    /// state needs.
     BoundIgnored,
-    /// The cache takes a row as it was read, although the mirror has followed past a later version.
+    /// The cache stores a row as it was read, although the mirror has received a later version of the row.
     CacheIgnoresMirror,
-    /// The cache takes rows from a snapshot that lacks entries which the mirror has dropped.
+    /// The cache stores a row that was read at an old snapshot, although the mirror has dropped later entries that may
+    /// have changed the row.
     CacheTakesOldSnapshots,
-    /// A release speaks for the partitions that the client knew before it asked for the map.
+    /// A client releases entries for a store after checking only the partitions that the client knew of before it
+    /// fetched the current map. It thus overlooks a partition that has just moved to the store.
     ReleaseByOldMap,
-    /// A store that gains a partition does not take back its releases.
+    /// When a partition moves to a store, the store's earlier releases stay in force. The sequencer may then drop
+    /// entries that the moved partition still needs.
     ReleasesStand,
-    /// A copy is put into service without a confirmation.
+    /// A move puts the new copy of a partition into service without confirming that the copy is durable.
     CopyUnconfirmed,
-    /// A copy takes pages from a source that is behind the entries which it gets.
+    /// A move copies pages from a source partition that is behind the position from which the new copy receives
+    /// entries. The entries in between never reach the copy.
     CopyOfLaggingSource,
-    /// A copy keeps its header while it is emptied.
+    /// A move empties an old copy of a partition while the copy still has a valid header, so clients may read from it.
     DropKeepsHeader,
-    /// A store removes rows for a delete that it has not applied, and does not record that.
+    /// A full store frees space by removing rows whose delete it has not applied yet, and does not record that it now
+    /// depends on the entry with that delete.
     DependencyUnrecorded,
 }
 
+/// The injected bug, if there is one, with a method for each place at which a bug can change the behaviour.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Hooks(pub Option<LoggedBug>);
 
@@ -60,7 +73,8 @@ impl Hooks {
         self.0 == Some(bug)
     }
 
-    /// Hook for a store's confirmation.
+    /// Returns a store's report of how many replicas have its data durably. A bug raises the count as if all replicas
+    /// had confirmed, including the `recorded` number that the sequencer expects.
     pub fn confirmation(self, mut confirmation: Confirmation, recorded: u32) -> Confirmation {
         let has_present = self.has(LoggedBug::AbsentReplicasLeftOut) && confirmation.confirmed >= confirmation.replicas;
         if has_present || self.has(LoggedBug::OnlyPrimaryConfirms) {
@@ -69,12 +83,14 @@ impl Hooks {
         confirmation
     }
 
-    /// Hook for the commit number that a read waits for.
+    /// Returns the commit number that the mirror must reach before a read, which is the snapshot's `csn`. With the bug
+    /// it is 0, so the read does not wait.
     pub fn awaited(self, csn: CommitNumber) -> CommitNumber {
         if self.has(LoggedBug::SnapshotNotAwaited) { CommitNumber(0) } else { csn }
     }
 
-    /// Hook before a read's request: what to take for the mirror's start when the answer is there.
+    /// Is called before a read asks the stores. With a bug, it returns a wrong commit number that the read later uses
+    /// as the start of the mirror. Without a bug it returns `None`, and the read uses the real start.
     pub fn start_at_request(self, start: impl FnOnce() -> CommitNumber) -> Option<CommitNumber> {
         match self.0? {
             LoggedBug::PositionUnchecked => Some(CommitNumber(0)),
@@ -83,17 +99,20 @@ impl Hooks {
         }
     }
 
-    /// Hook for the entries that a row which enters the cache is known to have.
+    /// Returns the commit number up to which a row that enters the cache is known to be current, which is the `csn` of
+    /// the snapshot that read the row. With the bug it is the maximum, so later writes of the row are overlooked.
     pub fn cached_up_to(self, csn: CommitNumber) -> CommitNumber {
         if self.has(LoggedBug::CacheIgnoresMirror) { CommitNumber(u64::MAX) } else { csn }
     }
 
-    /// Hook for the oldest snapshot from which the cache takes rows.
+    /// Returns the commit number of the oldest snapshot whose reads may be cached, which is the mirror's `start`. With
+    /// the bug it is 0, so reads of any age are cached.
     pub fn cache_start(self, start: CommitNumber) -> CommitNumber {
         if self.has(LoggedBug::CacheTakesOldSnapshots) { CommitNumber(0) } else { start }
     }
 
-    /// Hook for the transaction that a garbage record waits for.
+    /// Returns the transaction that all snapshots must see before the versions that `write` hides may be removed. That
+    /// is the entry's own transaction. The bug returns the write's version, which for a fold of a counter is older.
     pub fn writer(self, entry: &Decoded, write: &Write) -> WritePointer {
         if self.has(LoggedBug::AddsRemovedWithFold) { write.version } else { entry.tx }
     }
@@ -102,27 +121,33 @@ impl Hooks {
         !self.has(LoggedBug::FoldOnLaggingPartition)
     }
 
-    /// Hook for the removal of what a version hides.
+    /// Returns which versions of a row garbage collection removes for `item`, normally the given `reach`. The bug
+    /// removes a tombstone alone, and leaves the older versions.
     pub fn reach(self, item: &Item, reach: Reach) -> Reach {
         if self.has(LoggedBug::TombstoneRemovedAlone) && item.kind == Listed::Tombstone { Reach::Only } else { reach }
     }
 
-    /// Hook for the position of a step that ends within an entry.
+    /// Returns the position that a partition gets when it has applied only a part of `entry`, normally `to`. The bug
+    /// returns the position after the whole entry.
     pub fn within(self, entry: &Decoded, to: Position) -> Position {
         if self.has(LoggedBug::PiecesShareOnePosition) { Position { csn: entry.csn, writes: 0 } } else { to }
     }
 
-    /// Hook for the first header that a partition gets on its way to `goal` after a restore.
+    /// Returns the first header that a partition gets on its way to the header `goal` after a restore. That is normally
+    /// `begun`, which starts the removal of undone versions. The bug only relabels the `stored` header with the new
+    /// timeline.
     pub fn forked(self, stored: Header, begun: Header, goal: Header) -> Header {
         if self.has(LoggedBug::TimelineIgnored) { Header { timeline: goal.timeline, ..stored } } else { begun }
     }
 
-    /// Hook for the partitions that a release speaks for.
+    /// Returns the partitions that must have an entry before their store releases it: those of the `current` map. The
+    /// bug returns the partitions that were `known` before that map was fetched.
     pub fn released(self, known: Vec<Partition>, current: Vec<Partition>) -> Vec<Partition> {
         if self.has(LoggedBug::ReleaseByOldMap) { known } else { current }
     }
 
-    /// Hook for the store that gains a partition, and the position of its copy.
+    /// Returns the store that gains a partition in a move, and the position of its copy, so that the sequencer keeps
+    /// the later entries for that store. The bug returns `None`.
     pub fn gains(self, gains: (StoreName, FeedPosition)) -> Option<(StoreName, FeedPosition)> {
         (!self.has(LoggedBug::ReleasesStand)).then_some(gains)
     }
@@ -131,7 +156,8 @@ impl Hooks {
         !self.has(LoggedBug::CopyUnconfirmed)
     }
 
-    /// Hook for the position that each page of a copy's source must have reached.
+    /// Returns the position that a move's source partition must have reached before a page is copied from it, normally
+    /// `first`. The bug accepts any position.
     pub fn copied(self, first: FeedPosition) -> FeedPosition {
         if self.has(LoggedBug::CopyOfLaggingSource) { FeedPosition { csn: CommitNumber(0), ..first } } else { first }
     }
@@ -144,7 +170,8 @@ impl Hooks {
         self.has(LoggedBug::DropKeepsHeader)
     }
 
-    /// Hook for the bound that is compared with a restore.
+    /// Returns the pointer up to which a partition has relied on transactions having ended, for example to remove old
+    /// versions. After a restore it is compared with the restore point. The bug returns 0, which always passes.
     pub fn bound(self, header: &Header) -> WritePointer {
         if self.has(LoggedBug::BoundIgnored) { WritePointer(0) } else { header.bound }
     }

@@ -1,4 +1,8 @@
-//! The interface between the core and whatever drives it.
+//! The interface through which the logic of a logged database reaches everything outside its own memory.
+//!
+//! That logic, called the *core*, does no I/O and reads no clock by itself. A *driver* implements [`Io`] for it. The
+//! driver in `blocking/` calls real stores and a real sequencer, and the simulator's driver calls simulated ones, so
+//! both run the same code.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,42 +17,50 @@ use crate::sequencer::{Begun, TransportError};
 use crate::store::StoreError;
 use crate::store::partitions::{Answer, Confirmation, Header, Partition, Read, Step};
 
-/// The sequencer, the stores, the clock and randomness. The calls are those of [`Coordinator`](crate::Coordinator) and of
-/// [`Partitions`](crate::store::partitions::Partitions). `store` is an index into the sorted names of the listed stores, or a
-/// number from [`Io::unlisted`].
+/// Access to the sequencer, the stores, the clock and randomness, for the logic of a logged database.
+///
+/// The calls to the sequencer correspond to methods of [`Coordinator`](crate::Coordinator), and the calls to a store to
+/// methods of [`Partitions`](crate::store::partitions::Partitions). An argument `store` is an index into the sorted
+/// names of the stores that the program has listed, or a number that [`Io::unlisted`] has returned.
 #[expect(async_fn_in_trait, reason = "each driver knows its own type, and whether its futures are `Send`")]
 pub trait Io {
-    /// A request about feeds. A refusal is [`Error::Feed`].
+    /// Sends a request about feeds to the sequencer. If the sequencer refuses the request, the error is
+    /// [`Error::Feed`].
     async fn feed(&self, request: FeedRequest) -> Result<FeedReply, Error>;
-    /// A snapshot with every commit that was acknowledged before this call.
+    /// Takes a snapshot that includes every commit that was acknowledged before this call.
     async fn snapshot(&self) -> Result<Arc<Snapshot>, Error>;
-    /// Begins a deferred transaction.
+    /// Begins a deferred transaction, which promises to write nothing to a store before its commit is decided.
     async fn begin(&self) -> Result<Begun, Error>;
-    /// Commits with an empty change set. A commit in doubt need not be settled.
+    /// Commits a transaction that appends `writes` to the feed. Its change set is empty, so it conflicts with no other
+    /// transaction. If the reply is lost, the driver may return an error without finding out the outcome.
     async fn commit(&self, tx: WritePointer, writes: FeedWrites<'_>) -> Result<CommitNumber, Error>;
-    /// As [`Io::commit`], for the marker of a move. It conflicts with the open transactions that write very long keys.
+    /// Commits the *marker* of a move: the empty entry that is written before a partition switches to another store.
+    /// Unlike [`Io::commit`], this commit conflicts with the open transactions that write very long keys.
     async fn commit_marker(&self, tx: WritePointer, writes: FeedWrites<'_>) -> Result<CommitNumber, Error>;
-    /// Aborts a transaction, unless it has ended.
+    /// Aborts a transaction. Does nothing if the transaction has ended already.
     async fn abort(&self, tx: WritePointer) -> Result<(), Error>;
-    /// The bounds for cleaning.
+    /// Asks the sequencer for the write pointers up to which garbage collection may remove old versions.
     async fn clean_bound(&self) -> Result<CleanBound, Error>;
-    /// Registers the database.
+    /// Enters the database under `name` in the sequencer's registry of stores.
     async fn register(&self, name: &StoreName) -> Result<(), Error>;
-    /// Whether the database is registered. True if the sequencer cannot tell.
+    /// Whether the sequencer's registry of stores has the database `name`. Returns true if the sequencer cannot tell.
     async fn is_registered(&self, name: &StoreName) -> Result<bool, Error>;
-    /// Reports the database as cleaned.
+    /// Tells the sequencer's registry of stores that the database `name` has been cleaned up to the pointer `bound`.
     async fn report_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), Error>;
 
-    /// Whether the process is ending, and so should leave long work to the next one.
+    /// Whether this process is shutting down. It then leaves long work, such as the repair of a store, to other
+    /// processes.
     fn is_ending(&self) -> bool {
         false
     }
 
-    /// The number of a store that is not listed, which is the same at every call. Calls to it may fail with `Mismatch::Unlisted`.
+    /// Returns the number by which to address a store that belongs to the database, but that the program has not
+    /// listed. A name gets the same number at every call. Calls to such a store may fail with `Mismatch::Unlisted`.
     fn unlisted(&self, name: &StoreName) -> usize;
-    /// The manifest of a store.
+    /// Reads the encoded manifest of a store. Returns `None` if the store is not part of a logged database.
     async fn manifest(&self, store: usize) -> Result<Option<Vec<u8>>, StoreError>;
-    /// Makes an empty store logged.
+    /// Makes an empty store part of a logged database, by giving it a manifest and empty partitions with this header.
+    /// Returns the manifest that the store has afterwards, which may be from an earlier call.
     async fn create(
         &self,
         store: usize,
@@ -56,13 +68,16 @@ pub trait Io {
         partitions: &[Partition],
         header: Header,
     ) -> Result<Vec<u8>, StoreError>;
-    /// Gives a store an empty partition, unless it has one of that number.
+    /// Gives a store an empty partition with this header, unless the store has that partition already. Returns the
+    /// partition's header afterwards.
     async fn add(&self, store: usize, partition: Partition, header: Header) -> Result<Option<Header>, StoreError>;
-    /// Reads from partitions.
+    /// Reads from partitions of a store, and returns one answer for each read.
     async fn read(&self, store: usize, reads: &[Read]) -> Result<Vec<Answer>, StoreError>;
-    /// Applies steps.
+    /// Applies steps, each an atomic change of one partition, to a store. Returns the partition's header after each
+    /// step.
     async fn apply(&self, store: usize, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError>;
-    /// Replaces a header if it is `old`.
+    /// Sets a partition's header to `new` if it currently is `old`. Returns the header that the partition has
+    /// afterwards.
     async fn replace_header(
         &self,
         store: usize,
@@ -70,7 +85,9 @@ pub trait Io {
         old: Header,
         new: Header,
     ) -> Result<Option<Header>, StoreError>;
-    /// Makes headers durable.
+    /// Reads the headers of partitions, and makes the partitions durable up to these headers on the store's primary.
+    /// Waits at most `wait` for the store's replicas, of which at least `replicas` are expected, and reports how many
+    /// have confirmed.
     async fn confirm(
         &self,
         store: usize,
@@ -79,23 +96,28 @@ pub trait Io {
         wait: Duration,
     ) -> Result<Confirmation, StoreError>;
 
-    /// A monotonic time, from any origin.
+    /// The time on a monotonic clock. The clock's origin is arbitrary, so only differences have a meaning.
     fn now(&self) -> Duration;
-    /// A random number.
+    /// Draws a random number.
     fn random(&self) -> u64;
-    /// Waits.
+    /// Sleeps for the given time.
     async fn pause(&self, time: Duration);
 
-    /// Receives each failure to apply, release or collect for a store. A call of the core returns only its first.
+    /// Is told of each failure of the background work for a store: applying entries, releasing them, or collecting
+    /// garbage. A call that works on several stores returns only its first error, so the driver learns of the others
+    /// here.
     fn note_failure(&self, _store: usize, _error: &Error) {}
 
-    /// Lets the commits of this process that have their answers reach the mirror, which may save a reader its follow. Returns whether
-    /// `is_covered` has become true.
+    /// Waits briefly for commits of this process that the sequencer has acknowledged, but whose threads have not yet
+    /// put them into the mirror (the in-memory copy of the feed). A reader calls this because it may save a request to
+    /// the sequencer. Returns whether `is_covered` has become true.
     fn await_own_commits(&self, _is_covered: impl Fn() -> bool) -> bool {
         false
     }
 
-    /// Runs a reader's follow. If a driver runs one at a time, each also serves the readers that have waited for it. Never nested.
+    /// Runs `follow`, a reader's request for entries of the feed. A driver may run only one such future at a time. The
+    /// entries that one reader fetches then also serve the readers that have waited for their turn. Calls of this
+    /// method are never nested.
     async fn in_turn<T>(&self, follow: impl Future<Output = T>) -> T {
         follow.await
     }
@@ -112,7 +134,7 @@ pub(crate) async fn follow(io: &impl Io, follow: Follow) -> Result<FeedPage, Err
     }
 }
 
-/// `None` if the sequencer has no such feed.
+/// Asks the sequencer for the state of a feed. Returns `None` if the sequencer has no such feed.
 pub(crate) async fn feed_info(io: &impl Io, feed: FeedId) -> Result<Option<FeedInfo>, Error> {
     match io.feed(FeedRequest::List(Some(feed))).await {
         Ok(FeedReply::Feeds(mut feeds)) => Ok(feeds.pop()),
@@ -122,7 +144,8 @@ pub(crate) async fn feed_info(io: &impl Io, feed: FeedId) -> Result<Option<FeedI
     }
 }
 
-/// `None` from a sequencer of a release without histories.
+/// Asks the sequencer about a feed's history, the older entries that it keeps on disk. Returns `None` if the sequencer
+/// is of an earlier release, which keeps no histories.
 pub(crate) async fn history_info(io: &impl Io, feed: FeedId) -> Result<Option<HistoryInfo>, Error> {
     match io.feed(FeedRequest::History(feed)).await {
         Ok(FeedReply::History(history)) => Ok(Some(history)),

@@ -1,4 +1,29 @@
-//! Reads of a logged database.
+//! Reads of a logged database, which combine the rows in the stores with the commits that the stores still lack.
+//!
+//! A commit reaches the stores only some time after it is acknowledged, so a store alone cannot answer a read. Each
+//! process therefore keeps the recent entries of the feed in memory, in its *mirror* (see `feed/`). A read at a
+//! snapshot goes through these stages:
+//!
+//! 1. The mirror fetches any entries that the snapshot includes and the mirror lacks.
+//! 2. A read of single rows is answered from the row cache where possible.
+//! 3. The other rows are read from their partitions in the stores. Each answer says how far the partition has applied
+//!    the feed.
+//! 4. If the mirror has every entry between that position and the snapshot, the mirror's versions are merged into the
+//!    answer.
+//! 5. Otherwise the read closes the gap first. It fetches older entries into the mirror, or applies the missing entries
+//!    to the store. If the store refuses them, as a full store does, the read searches the feed itself.
+//!
+//! Change this folder to alter how a get or a scan finds its versions, the size of a scan's pages, or what a process
+//! caches. The choice of the visible version among a row's versions is shared with direct databases, and is in
+//! `kv/src/read/`. Fetching and keeping entries belongs to `feed/`, and checking a partition that looks wrong to
+//! `applier/`.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `merged.rs` | the path of a read, through all the stages above |
+//! | `cache.rs` | the row cache, which the mirror keeps up to date |
+//! | `overflow.rs` | the search of the feed for a store that lacks more entries than the mirror can hold |
+//! | `totals.rs` | a cache of the running totals of counters |
 
 pub(crate) mod cache;
 pub(crate) mod merged;

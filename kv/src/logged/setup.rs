@@ -1,14 +1,34 @@
-//! Creating, opening and verifying a logged database.
+//! Creating, opening and verifying a logged database, and filling a new one from a backup or from a direct database.
 //!
-//! Creation has four steps, each of which can be repeated by anybody:
+//! A logged database consists of several stores and a feed in the sequencer, which cannot be changed in one atomic
+//! step. Any process may die at any point, and a program may be given the wrong stores. So each store records a
+//! *manifest*, which names the database and the store's place in it, and every program checks the manifests before it
+//! uses the stores.
 //!
-//! 1. The first store takes a manifest. The one that it keeps decides between concurrent creators.
-//! 2. The others take the same. Each is confirmed on all its replicas before the next.
-//! 3. The feed is created. From then on a store without a manifest has lost it, and is not created again.
-//! 4. The replicas are recorded, and the database is registered. Only a registered one opens.
+//! [`create`] has four steps. Any process may repeat any of them, so a later call completes an interrupted creation:
 //!
-//! A program may list stores that are not members, so that it can be deployed before one is added and after one is removed. Each store
-//! with partitions must have the manifest under its name, and each other store must have that or none.
+//! 1. The first store is given a manifest. If several creators run at once, the manifest that this store keeps wins.
+//! 2. The other stores are given the same manifest. Each store is confirmed on all its replicas before the next.
+//! 3. The feed is created. From then on, a store without a manifest must have lost its data, and is not created again.
+//! 4. The sequencer records the number of each store's replicas, and registers the database. Only a registered database
+//!    can be opened.
+//!
+//! [`Logged::open`] and [`verify`] both begin with a [`survey`], which compares the stores that the program lists with
+//! their manifests and with the *map*, the sequencer's record of which store has which partition. A program may list
+//! stores that are not members of the database, so that it can be deployed before a store is added and after a store is
+//! removed. Each store with partitions must have the manifest under its own name. Each other store must have either
+//! that manifest or none.
+//!
+//! Change this folder to alter what a store records about its database, the checks at opening, or how new partitions
+//! are filled. Adding and removing stores later belongs to `moves/`, and judging a partition's position to `applier/`.
+//! The commands for backups and conversions, and their file formats, are in `kv/src/admin/`.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `setup.rs` | creating, opening and verifying |
+//! | `manifest.rs` | the manifest and its encoding, and which partition a row belongs to |
+//! | `restore.rs` | loading rows into the partitions of a database that is not open yet, as from a backup |
+//! | `conversion.rs` | the partitions' part in turning a direct database into a logged one |
 
 pub(crate) mod conversion;
 pub(crate) mod manifest;
@@ -29,39 +49,54 @@ use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::store::partitions::{Confirmation, Header, Partition};
 
-/// The state of a logged database.
+/// The state of a logged database, as [`verify`] has found it.
 #[derive(Debug)]
 pub struct Report {
-    /// The database.
+    /// The manifest, which identifies the database.
     pub manifest: Manifest,
-    /// Its map.
+    /// The map, which says which store has which partition.
     pub map: Arc<Map>,
-    /// Its feed, read after the stores.
+    /// The state of the database's feed. It was read after the stores, so no healthy partition is ahead of it.
     pub feed: FeedInfo,
-    /// Whether the sequencer has it registered.
+    /// Whether the database is in the sequencer's registry of stores. Programs can open only a registered database.
     pub is_registered: bool,
-    /// Its stores, and the other listed ones that have a problem.
+    /// A report for each store of the database, and for each other listed store that has a problem.
     pub stores: Vec<StoreReport>,
 }
 
-/// The state of one store.
+/// The state of one store of a logged database, as [`verify`] has found it.
 #[derive(Debug)]
 pub struct StoreReport {
-    /// The name under which it is listed.
+    /// The name under which the program lists the store, or its name in the map if the program does not list it.
     pub name: StoreName,
-    /// Its partitions.
+    /// The partitions that the map assigns to the store.
     pub partitions: Vec<Partition>,
-    /// The positions of the partitions that the tail can bring up to date.
+    /// The store's healthy partitions, each with the last entry that it has applied. A partition is healthy if the feed
+    /// can bring it up to date.
     pub positions: Vec<(Partition, CommitNumber)>,
-    /// What is wrong with the store, or with its other partitions.
+    /// The errors that concern the whole store, or a partition that is missing from `positions`.
     pub problems: Vec<Error>,
 }
 
-/// The manifest of a store and the store's name in it, if it has one.
-type Stored = Result<Option<(Manifest, StoreName)>, Error>;
+/// The decoded manifest of one store.
+struct StoredManifest {
+    manifest: Manifest,
+    /// The name that the store has in the database. A program may list the store under another name.
+    own_name: StoreName,
+}
+
+impl StoredManifest {
+    fn decode(store: &StoreName, bytes: &[u8]) -> Result<StoredManifest, Error> {
+        let (manifest, own_name) = Manifest::decode(store, bytes)?;
+        Ok(StoredManifest { manifest, own_name })
+    }
+}
+
+/// The result of asking a store for its manifest. `Ok(None)` means that the store is not part of a logged database.
+type Stored = Result<Option<StoredManifest>, Error>;
 
 async fn read_manifest(io: &impl Io, store: usize, name: &StoreName) -> Stored {
-    io.manifest(store).await?.map(|bytes| Manifest::decode(name, &bytes)).transpose()
+    io.manifest(store).await?.map(|bytes| StoredManifest::decode(name, &bytes)).transpose()
 }
 
 async fn read_manifests(io: &impl Io, stores: &[StoreName]) -> Vec<Stored> {
@@ -72,28 +107,27 @@ async fn read_manifests(io: &impl Io, stores: &[StoreName]) -> Vec<Stored> {
     all
 }
 
-/// What the stores of a database must hold.
+/// The facts against which the manifest of a store is checked.
 struct Expected<'a> {
     manifest: &'a Manifest,
+    /// The stores that belong to the database. They are used only in error messages.
     members: &'a [StoreName],
+    /// The stores that the program lists. They are used only in error messages.
     listed: &'a [StoreName],
 }
 
 impl Expected<'_> {
-    /// Checks the store that is listed as `store`, and should be `member`.
-    fn check(
-        &self,
-        store: &StoreName,
-        member: &StoreName,
-        stored: Option<&(Manifest, StoreName)>,
-    ) -> Result<(), Error> {
-        let (store, identity) = (store.clone(), &self.manifest.identity);
+    /// Checks that `stored`, the manifest found in a store, is that of the expected database and gives the store the
+    /// name `member`. Errors call the store `store`, the name under which the program lists it.
+    fn check(&self, store: &StoreName, member: &StoreName, stored: Option<&StoredManifest>) -> Result<(), Error> {
+        let store = store.clone();
+        let identity = &self.manifest.identity;
         let mismatch = match stored {
             None => Mismatch::Missing { store, registration: identity.registration.clone() },
-            Some((stored, _)) if stored != self.manifest => {
-                Mismatch::Database { store, stored: stored.identity.database, expected: identity.database }
+            Some(stored) if stored.manifest != *self.manifest => {
+                Mismatch::Database { store, stored: stored.manifest.identity.database, expected: identity.database }
             }
-            Some((_, own)) if own != member => self.misplaced(store, own),
+            Some(stored) if stored.own_name != *member => self.misplaced(store, &stored.own_name),
             Some(_) => return Ok(()),
         };
         Err(mismatch.into())
@@ -109,29 +143,37 @@ impl Expected<'_> {
     }
 }
 
-/// Checks the store at `at` of a list that has just the founders.
+/// Checks the manifest found in the store `listed[at]`. `listed` must have exactly the stores with which the database
+/// is created, in the manifest's order.
 fn check_store(
     manifest: &Manifest,
     listed: &[StoreName],
     at: usize,
-    stored: Option<&(Manifest, StoreName)>,
+    stored: Option<&StoredManifest>,
 ) -> Result<(), Error> {
     Expected { manifest, members: manifest.stores(), listed }.check(&listed[at], &manifest.stores()[at], stored)
 }
 
-/// The first manifest among the stores, checked against the sequencer. Without one, the first error is returned.
+/// Picks the manifest of the first store that has one, and checks that its database belongs to `sequencer`. If no store
+/// has returned a manifest, the result is the first error among the stores, or `None` if all stores have answered.
 fn choose(
     all: &mut Vec<Stored>,
     listed: &[StoreName],
     sequencer: Option<SequencerId>,
 ) -> Result<Option<Manifest>, Error> {
-    let first = all.iter().enumerate().find_map(|(at, stored)| Some((at, stored.as_ref().ok()?.clone()?)));
-    let Some((at, (manifest, _))) = first else {
-        return all.drain(..).find_map(Result::err).map_or(Ok(None), Err);
-    };
-    match manifest.identity.sequencer.zip(sequencer).filter(|(stored, found)| stored != found) {
-        Some((stored, found)) => Err(Mismatch::Sequencer { store: listed[at].clone(), stored, found }.into()),
-        None => Ok(Some(manifest)),
+    for (at, stored) in all.iter().enumerate() {
+        let Ok(Some(StoredManifest { manifest, .. })) = stored else { continue };
+        if let Some(stored) = manifest.identity.sequencer
+            && let Some(found) = sequencer
+            && stored != found
+        {
+            return Err(Mismatch::Sequencer { store: listed[at].clone(), stored, found }.into());
+        }
+        return Ok(Some(manifest.clone()));
+    }
+    match all.drain(..).find_map(Result::err) {
+        Some(error) => Err(error),
+        None => Ok(None),
     }
 }
 
@@ -140,7 +182,8 @@ async fn existing_feed(io: &impl Io, manifest: &Manifest) -> Result<FeedInfo, Er
     feed_info(io, feed).await?.ok_or_else(|| Mismatch::NoFeed { feed }.into())
 }
 
-/// Makes a store a part of the database, unless it is that part already.
+/// Gives an empty store the manifest, and its partitions with this header. A store that has the manifest already is
+/// left as it is. Fails if the store belongs to another database, or has another place in this database.
 pub(crate) async fn create_store(
     io: &impl Io,
     manifest: &Manifest,
@@ -149,38 +192,48 @@ pub(crate) async fn create_store(
     header: Header,
 ) -> Result<(), Error> {
     let bytes = io.create(store, &manifest.encode(store), &manifest.partitions_in(store), header).await?;
-    check_store(manifest, listed, store, Some(&Manifest::decode(&listed[store], &bytes)?))
+    check_store(manifest, listed, store, Some(&StoredManifest::decode(&listed[store], &bytes)?))
 }
 
-/// Creates a database, or completes its creation. Returns its manifest, which may be that of an earlier call.
+/// Creates the logged database that `proposal` describes, or completes an interrupted creation. Returns the database's
+/// manifest. If an earlier or concurrent call has come first, that is the other call's manifest.
 pub async fn create(io: &impl Io, proposal: &Manifest) -> Result<Manifest, Error> {
-    let (listed, sequencer) = (proposal.stores(), proposal.identity.sequencer);
-    // Nothing changes unless the sequencer knows feeds, and all stores answer.
+    let listed = proposal.stores();
+    let sequencer = proposal.identity.sequencer;
+    // This request fails if the sequencer is too old to support feeds. In that case, and if a store does not answer, no
+    // store must be changed.
     feed_info(io, proposal.feed()).await?;
     let manifest = match choose(&mut read_manifests(io, listed).await, listed, sequencer)? {
         Some(manifest) => manifest,
         None => {
             let bytes = io.create(0, &proposal.encode(0), &proposal.partitions_in(0), proposal.first_header()).await?;
-            choose(&mut vec![Manifest::decode(&listed[0], &bytes).map(Some)], listed, sequencer)?.expect("it has one")
+            let kept = StoredManifest::decode(&listed[0], &bytes)?;
+            choose(&mut vec![Ok(Some(kept))], listed, sequencer)?.expect("it has one")
         }
     };
-    // The manifests are read again after the feed, since another creator may have finished meanwhile.
-    let (feed, info) = (manifest.feed(), feed_info(io, manifest.feed()).await?);
-    if info.is_some() && io.is_registered(&manifest.identity.registration).await? {
+    // Another creator may have finished meanwhile. The manifests are therefore read again after the feed: if the feed
+    // exists by now, every store must have its manifest.
+    let feed = manifest.feed();
+    let has_feed = feed_info(io, feed).await?.is_some();
+    if has_feed && io.is_registered(&manifest.identity.registration).await? {
         let survey = survey(io, listed, sequencer, Settings::default()).await?.ok_or_else(unsteady)?;
-        return survey.stores.into_iter().try_for_each(|(_, checked)| checked).map(|()| manifest);
+        for (_, checked) in survey.stores {
+            checked?;
+        }
+        return Ok(manifest);
     }
     let all = read_manifests(io, listed).await.into_iter().collect::<Result<Vec<_>, _>>()?;
     if !manifest.identity.has_shards(listed) {
-        let (store, (_, own)) =
-            listed.iter().zip(&all).find_map(|(store, it)| Some((store, it.as_ref()?))).ok_or_else(unsteady)?;
-        return Err(Expected { manifest: &manifest, members: manifest.stores(), listed }
-            .misplaced(store.clone(), own)
-            .into());
+        let first_logged = listed.iter().zip(&all).find_map(|(store, stored)| Some((store, stored.as_ref()?)));
+        let (store, stored) = first_logged.ok_or_else(unsteady)?;
+        let expected = Expected { manifest: &manifest, members: manifest.stores(), listed };
+        return Err(expected.misplaced(store.clone(), &stored.own_name).into());
     }
-    for (store, stored) in all.iter().enumerate().filter(|(at, stored)| stored.is_some() || info.is_some() || *at == 0)
-    {
-        check_store(&manifest, listed, store, stored.as_ref())?;
+    for (store, stored) in all.iter().enumerate() {
+        let must_have_manifest = has_feed || store == 0;
+        if stored.is_some() || must_have_manifest {
+            check_store(&manifest, listed, store, stored.as_ref())?;
+        }
     }
     let mut confirmations = Vec::new();
     for (store, holder) in manifest.stores().iter().enumerate() {
@@ -192,20 +245,25 @@ pub async fn create(io: &impl Io, proposal: &Manifest) -> Result<Manifest, Error
             io.confirm(store, &partitions, 0, Settings::default().confirm_wait).await?;
         if confirmed < replicas {
             return Err(FeedError::ReplicasAbsent { holder: holder.clone(), confirmed, replicas }.into());
-        } else if let Some((&partition, _)) = partitions.iter().zip(&headers).find(|(_, header)| header.is_none()) {
+        }
+        if let Some((&partition, _)) = partitions.iter().zip(&headers).find(|(_, header)| header.is_none()) {
             return Err(Mismatch::PartitionMissing { store: listed[store].clone(), partition }.into());
-        } else if info.is_none() && headers.iter().any(|header| *header != Some(manifest.first_header())) {
-            // An empty feed in place of one that was removed would use its numbers again.
+        }
+        if !has_feed && headers.iter().any(|header| *header != Some(manifest.first_header())) {
+            // A partition has been used, so the feed has existed. Unless another creator has just made the feed, it was
+            // removed, and the creation must fail: a new, empty feed would reuse the old feed's commit numbers.
             existing_feed(io, &manifest).await?;
         }
         confirmations.push((holder.clone(), replicas, confirmed));
     }
     io.feed(FeedRequest::Create { feed, stores: manifest.stores().to_vec() }).await?;
     let to = FeedPosition { timeline: existing_feed(io, &manifest).await?.timeline, csn: CommitNumber(0) };
+    // A release up to commit number 0 frees no entry, but makes the sequencer record the store's number of replicas.
     for (holder, replicas, confirmed) in confirmations {
         match io.feed(FeedRequest::Release(Release { feed, holder, to, replicas, confirmed, map: 0 })).await {
-            // Another creator has finished, and the stores have changed since.
-            Ok(_) | Err(Error::Feed(FeedError::MapChanged | FeedError::UnknownHolder(_))) => {}
+            Ok(_) => {}
+            // Another creator has finished first, and stores have been added or removed since then.
+            Err(Error::Feed(FeedError::MapChanged | FeedError::UnknownHolder(_))) => {}
             Err(error) => return Err(error),
         }
     }
@@ -213,57 +271,68 @@ pub async fn create(io: &impl Io, proposal: &Manifest) -> Result<Manifest, Error
     Ok(manifest)
 }
 
-/// Gives a store the manifest under this name, unless it has it. One with partitions has then lost them.
+/// Gives the database's manifest to a store that is being added under `name`, unless the store has it already.
+///
+/// If the map already assigns partitions to the store, the manifest is only checked. A missing manifest then means that
+/// the store has lost these partitions, which is an error.
 pub(crate) async fn join(io: &impl Io, db: &Logged, map: &Map, name: &StoreName) -> Result<(), Error> {
-    let (store, members) = (db.number_of(io, name), Vec::from_iter(map.stores.iter().cloned()));
-    // A repeated call also waits for the replicas.
-    let stored = match map.partitions_in(name).is_empty() {
-        true => {
-            let bytes =
-                io.create(store, &db.manifest.encode_added(name), &[0], Header::draft(Timeline(io.random()))).await?;
-            Some(Manifest::decode(name, &bytes)?)
-        }
-        false => read_manifest(io, store, name).await?,
+    let store = db.number_of(io, name);
+    let members = Vec::from_iter(map.stores.iter().cloned());
+    let stored = if map.partitions_in(name).is_empty() {
+        // `create` is called even if the store has the manifest already, because it also waits for the replicas.
+        let draft = Header::draft(Timeline(io.random()));
+        let bytes = io.create(store, &db.manifest.encode_added(name), &[0], draft).await?;
+        Some(StoredManifest::decode(name, &bytes)?)
+    } else {
+        read_manifest(io, store, name).await?
     };
-    Expected { manifest: &db.manifest, members: &members, listed: &db.routes.first.0 }.check(
-        name,
-        name,
-        stored.as_ref(),
-    )
+    let (listed, _) = &db.routes.first;
+    let expected = Expected { manifest: &db.manifest, members: &members, listed };
+    expected.check(name, name, stored.as_ref())
 }
 
-/// The stores of a database, checked against their manifests and the map.
+/// The result of [`survey`]: a database whose stores have been checked against their manifests and the map.
 pub(crate) struct Survey {
     pub logged: Logged,
     pub info: FeedInfo,
     pub map: Arc<Map>,
-    /// The result for each listed store, and for each other one with partitions, by its number.
+    /// The number of each checked store, with the result of its check. All listed stores are checked, and also the
+    /// unlisted stores that have partitions.
     pub stores: Vec<(usize, Result<(), Error>)>,
 }
 
-/// The name in the map of each listed store. An only store may be listed under any name, and an only founder goes on so among others.
+/// Finds the name that each listed store has in the map. That is normally the name under which it is listed.
+///
+/// A program that lists only one store may call it anything. For a database that was created with only one store, that
+/// store may keep such an alias when the program later lists further stores. In both cases the name comes from the
+/// store's manifest, in `all`.
 fn names_in_map(manifest: &Manifest, map: &Map, listed: &[StoreName], all: &[Stored]) -> Vec<StoreName> {
     let mut names = listed.to_vec();
-    let is_free = |at: &usize| !map.stores.contains(&listed[*at]);
+    let is_unknown_to_map = |at: usize| !map.stores.contains(&listed[at]);
     for (at, stored) in all.iter().enumerate() {
-        if let Ok(Some((_, own))) = stored
-            && (listed.len() == 1 || manifest.stores() == [own.clone()] && is_free(&at))
-            && !names.contains(own)
-        {
-            names[at] = own.clone();
+        let Ok(Some(StoredManifest { own_name, .. })) = stored else { continue };
+        let is_only_founder = matches!(manifest.stores(), [founder] if founder == own_name);
+        let may_have_alias = listed.len() == 1 || (is_only_founder && is_unknown_to_map(at));
+        if may_have_alias && !names.contains(own_name) {
+            names[at] = own_name.clone();
         }
     }
+    // The store with which the database was created may be down, so that its manifest cannot tell its name. If exactly
+    // one failing store has a name that the map does not know, it is taken to be that store.
     if let [founder] = manifest.stores()
         && map.stores.contains(founder)
         && !names.contains(founder)
-        && let [down] = (0..listed.len()).filter(|at| all[*at].is_err()).filter(is_free).collect::<Vec<_>>()[..]
     {
-        names[down] = founder.clone();
+        let candidates: Vec<_> = (0..listed.len()).filter(|&at| all[at].is_err() && is_unknown_to_map(at)).collect();
+        if let [down] = candidates[..] {
+            names[down] = founder.clone();
+        }
     }
     names
 }
 
-/// `None` if no store is logged.
+/// Reads the manifests of the listed stores and the sequencer's map, and checks each store against them. Returns `None`
+/// if no listed store is part of a logged database.
 pub(crate) async fn survey(
     io: &impl Io,
     listed: &[StoreName],
@@ -275,30 +344,33 @@ pub(crate) async fn survey(
         let Some(manifest) = choose(&mut all, listed, sequencer)? else { return Ok(None) };
         let info = existing_feed(io, &manifest).await?;
         let map = Arc::new(Map::of(&manifest, &info.map)?);
-        let (names, members) =
-            (names_in_map(&manifest, &map, listed, &all), Vec::from_iter(map.stores.iter().cloned()));
-        let logged =
-            Logged::routed(manifest, settings, Routes::new(names, Arc::clone(&map), |store| io.unlisted(store)));
-        let (expected, mut stores) = (Expected { manifest: &logged.manifest, members: &members, listed }, Vec::new());
+        let names = names_in_map(&manifest, &map, listed, &all);
+        let members = Vec::from_iter(map.stores.iter().cloned());
+        let routes = Routes::new(names, Arc::clone(&map), |store| io.unlisted(store));
+        let logged = Logged::routed(manifest, settings, routes);
+        let expected = Expected { manifest: &logged.manifest, members: &members, listed };
+        let mut stores = Vec::new();
+        let already_read = all.into_iter().map(Some).enumerate();
         let unlisted = logged.members().into_iter().filter(|member| *member >= listed.len());
-        for (store, stored) in all.into_iter().map(Some).enumerate().chain(unlisted.map(|member| (member, None))) {
-            let (member, is_needed) = (logged.name_of(store), !logged.partitions_in(store).is_empty());
+        let not_yet_read = unlisted.map(|member| (member, None));
+        for (store, stored) in already_read.chain(not_yet_read) {
+            let member = logged.name_of(store);
+            let has_partitions = !logged.partitions_in(store).is_empty();
             let stored = match stored {
-                // It may have joined since the first look.
-                None | Some(Ok(None)) if is_needed => read_manifest(io, store, &member).await,
+                // A store with partitions is asked now if it is unlisted. It is asked again if it had no manifest,
+                // because it may have been added to the database between the first read and the read of the map.
+                None | Some(Ok(None)) if has_partitions => read_manifest(io, store, &member).await,
                 Some(stored) => stored,
                 None => continue,
             };
-            stores.push((
-                store,
-                match stored {
-                    Ok(None) | Err(Error::Store(_)) if !is_needed => Ok(()),
-                    stored => {
-                        stored.and_then(|it| expected.check(listed.get(store).unwrap_or(&member), &member, it.as_ref()))
-                    }
-                },
-            ));
+            let checked = match stored {
+                Ok(None) | Err(Error::Store(_)) if !has_partitions => Ok(()),
+                Ok(stored) => expected.check(listed.get(store).unwrap_or(&member), &member, stored.as_ref()),
+                Err(error) => Err(error),
+            };
+            stores.push((store, checked));
         }
+        // A mismatch counts only if the map has not changed during the checks. Otherwise the survey starts over.
         let has_mismatch = stores.iter().any(|(_, checked)| matches!(checked, Err(Error::Mismatch(_))));
         if !has_mismatch || existing_feed(io, &logged.manifest).await?.map.id == map.id {
             return Ok(Some(Survey { logged, info, map, stores }));
@@ -308,19 +380,24 @@ pub(crate) async fn survey(
 }
 
 impl Logged {
-    /// Whether a store has this database's manifest. Fails if it has another.
+    /// Whether a store has this database's manifest. Returns false if the store has no manifest, and fails if it has
+    /// the manifest of another database or of another store.
     pub(crate) async fn manifest_in(&self, io: &impl Io, store: usize) -> Result<bool, Error> {
-        let (name, (listed, map)) = (self.name_of(store), &self.routes.first);
+        let name = self.name_of(store);
+        let (listed, map) = &self.routes.first;
         let Some(stored) = read_manifest(io, store, &name).await? else { return Ok(false) };
         let members = Vec::from_iter(map.stores.iter().cloned());
-        Expected { manifest: &self.manifest, members: &members, listed }
-            .check(&name, &name, Some(&stored))
-            .map(|()| true)
+        let expected = Expected { manifest: &self.manifest, members: &members, listed };
+        expected.check(&name, &name, Some(&stored))?;
+        Ok(true)
     }
 
-    /// Opens the database in these stores, whose names are sorted. `None` if none of them is logged.
+    /// Opens the logged database in `stores`, whose names must be sorted. Returns `None` if none of these stores is
+    /// part of a logged database.
     ///
-    /// A store that is down is left out. Its headers name a timeline of the feed, so it cannot pass for another one later.
+    /// A store that is down is not checked, and does not keep the database from opening. That is safe because every
+    /// read checks the partition's header, which names a timeline of this database's feed. So a store of another
+    /// database cannot pass for the missing store later.
     pub async fn open(
         io: &impl Io,
         stores: &[StoreName],
@@ -330,27 +407,32 @@ impl Logged {
         let Some(Survey { logged, info, stores, .. }) = survey(io, stores, sequencer, settings).await? else {
             return Ok(None);
         };
-        stores
-            .into_iter()
-            .filter(|(_, checked)| !matches!(checked, Err(Error::Store(_))))
-            .try_for_each(|(_, it)| it)?;
+        for (_, checked) in stores {
+            match checked {
+                Ok(()) | Err(Error::Store(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
         let registration = logged.manifest.identity.registration.clone();
         if !io.is_registered(&registration).await? {
             return Err(Mismatch::Unregistered { registration }.into());
         }
         logged.inherit(&info);
         if info.timeline != logged.manifest.first_timeline() {
-            // After a restore, snapshots judge expiry by the time of the restore point until a transaction ends. The stores may have
-            // removed only some of the values that have expired since. A program that cannot begin still reads.
+            // The sequencer has been restored. Until a transaction ends, its snapshots judge the expiry of values by
+            // the time of the restore point, although the stores may have removed some of the values that have expired
+            // since. Ending an empty transaction moves that time to the present. Errors are ignored, so that a program
+            // that cannot begin transactions can still read.
             if let Ok(begun) = io.begin().await {
-                drop(io.abort(begun.tx).await);
+                let _ = io.abort(begun.tx).await;
             }
         }
         Ok(Some(logged))
     }
 }
 
-/// Compares the stores with their manifest and with the feed. Changes nothing. `None` if none of them is logged.
+/// Compares the stores with their manifests and with the feed, and reports their state without changing anything.
+/// Returns `None` if none of the stores is part of a logged database.
 pub async fn verify(
     io: &impl Io,
     stores: &[StoreName],
@@ -364,10 +446,12 @@ pub async fn verify(
         let mut reports = Vec::new();
         for (store, checked) in all {
             let member = logged.name_of(store);
-            let (partitions, mut positions) = (map.partitions_in(&member), Vec::new());
+            let partitions = map.partitions_in(&member);
+            let mut positions = Vec::new();
             let mut problems = Vec::from_iter(checked.err());
             let mut checked_from = None;
-            for &partition in if problems.is_empty() { &partitions[..] } else { &[] } {
+            let partitions_to_check = if problems.is_empty() { &partitions[..] } else { &[] };
+            for &partition in partitions_to_check {
                 match logged.standing_with_history(io, store, partition, &mut checked_from).await {
                     Ok((_, header)) => positions.push((partition, header.position.csn)),
                     Err(error @ Error::Mismatch(_)) => problems.push(error),

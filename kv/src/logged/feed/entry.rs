@@ -1,14 +1,18 @@
-//! The bytes of an entry: a format byte, then writes as [`put_write`] encodes them. The first byte of a write's key says what it is.
+//! The format of a feed entry, which holds the writes and messages of one committed transaction.
+//!
+//! An entry is a format byte, followed by writes as [`put_write`] encodes them. A *row* is the key under which a store
+//! keeps a value: the table's name and the application's key, both escaped. The key of each write is a row or a topic,
+//! and its first byte tells the write kind:
 //!
 //! ```text
-//! row                     a put, a delete, an add, or a reserved row
-//! FB row                  a put of a counter; an empty value deletes it
+//! row                     a put, a delete, an add to a counter, or a reserved row (the database's own data)
+//! FB row                  a put of a counter; an empty value deletes the counter
 //! FC row                  a put into a table with a time to live
-//! FD version u64 · row    a fold: a counter's plain version, under the pointer of another transaction
+//! FD version u64 · row    a fold: a counter's value that replaces its adds, under another transaction's pointer
 //! FE topic                a message
 //! ```
 //!
-//! No row starts with these bytes, since the names of tables are UTF-8.
+//! No row starts with one of these tag bytes, because the names of tables are UTF-8.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,10 +38,10 @@ const EXPIRING: u8 = 0xfc;
 const FOLD: u8 = 0xfd;
 const MESSAGE: u8 = 0xfe;
 
-/// About the memory that an entry or a write takes in the mirror, besides its bytes.
+/// An estimate of the memory that each entry and each write takes in the mirror, in addition to its rows and values.
 const OVERHEAD_BYTES: usize = 192;
 
-/// What a transaction did, as a consumer sees it.
+/// One effect of a committed transaction, as a consumer of the feed sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Change {
@@ -63,44 +67,48 @@ pub enum Change {
         table: String,
         /// The key.
         key: Vec<u8>,
-        /// The amount.
+        /// The amount that was added to the counter.
         amount: i64,
     },
     /// A message was emitted.
     Message {
-        /// Its topic.
+        /// The topic of the message.
         topic: String,
-        /// Its bytes.
+        /// The payload of the message.
         bytes: Vec<u8>,
     },
 }
 
-/// The row of a key.
+/// The row under which the stores keep a table's key.
 pub fn row(table: &Table, key: &[u8]) -> Result<Vec<u8>, Error> {
     table.row(key)
 }
 
-/// The row of a transaction's add to a counter.
+/// The row that holds what the transaction `tx` adds to a counter. Each transaction's add has a row of its own.
 pub fn add_row(table: &Table, key: &[u8], tx: WritePointer) -> Result<Vec<u8>, Error> {
     Ok(rows::of(&table.row(key)?, tx, rows::Kind::Add))
 }
 
-/// The write that stores the kind of a table.
+/// The row and value that record a table's kind: whether the table has counters, and its time to live.
 pub fn kind_write(table: &Table) -> (Vec<u8>, Option<Vec<u8>>) {
     (kinds::row_of(table), Some(table.encode_kind()))
 }
 
-/// Encodes a transaction's entry. `tables` must include the written tables that have adds or a time to live.
+/// Encodes the writes and messages of a transaction as an entry of the feed. Each message is a topic and a payload.
+/// `tables` must include every written table that has counters or a time to live, because puts into these tables get a
+/// tag.
 pub fn encode(writes: &Buffer, tables: &[Table], messages: &[(String, Vec<u8>)]) -> Vec<u8> {
     let sizes = writes.iter().map(|(row, value)| row.len() + value.as_ref().map_or(0, Vec::len) + 8);
     let mut out = Vec::with_capacity(1 + sizes.sum::<usize>());
     out.push(FORMAT);
-    let tag =
-        |table: &Table| table.expires().then_some(EXPIRING).or(matches!(table.has_adds(), Ok(true)).then_some(COUNTER));
-    let tags: BTreeMap<_, _> = tables.iter().filter_map(|table| Some((table.prefix(), tag(table)?))).collect();
-    // A put after an add has the add's pointer, and so hides it.
-    for (row, value) in writes.iter().filter(|(row, _)| key_row(row).is_none_or(|key| !writes.contains_key(&key))) {
-        // No table's prefix starts with another's.
+    let tags: BTreeMap<_, _> = tables.iter().filter_map(|table| Some((table.prefix(), tag_of(table)?))).collect();
+    for (row, value) in writes {
+        // If the transaction has added to a counter and then put it, both writes have the same version, and the put
+        // hides the add. So the add is left out.
+        if key_row(row).is_some_and(|counter| writes.contains_key(&counter)) {
+            continue;
+        }
+        // No table's prefix starts with another table's prefix, so only the nearest prefix below the row can match.
         let below = tags.range(..=&row[..]).next_back();
         let tag = below.filter(|(prefix, _)| value.is_some() && row.starts_with(prefix)).map(|(_, tag)| *tag);
         match tag {
@@ -114,7 +122,19 @@ pub fn encode(writes: &Buffer, tables: &[Table], messages: &[(String, Vec<u8>)])
     out
 }
 
-/// Encodes the entry of a transaction that folds counters.
+/// The tag byte that precedes the row of each put into this table, or `None` if the table's puts have no tag.
+fn tag_of(table: &Table) -> Option<u8> {
+    if table.expires() {
+        Some(EXPIRING)
+    } else if matches!(table.has_adds(), Ok(true)) {
+        Some(COUNTER)
+    } else {
+        None
+    }
+}
+
+/// Encodes the entry of a transaction that folds counters, that is, replaces their accumulated adds with one value.
+/// Each element of `folds` is a counter's row and the version that holds this value.
 pub(crate) fn encode_folds(folds: &[(&[u8], Version)]) -> Vec<u8> {
     let mut out = vec![FORMAT];
     for (row, Version { pointer, value }) in folds {
@@ -123,19 +143,29 @@ pub(crate) fn encode_folds(folds: &[(&[u8], Version)]) -> Vec<u8> {
     out
 }
 
-/// What a write is.
+/// The kind of a write in an entry, as given by the tag byte before its row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
+    /// A write without a tag: an ordinary put, a delete, an add to a counter, or a write of a reserved row.
     Plain,
+    /// A put that sets a counter. An empty value deletes the counter.
     Counter,
+    /// A put into a table with a time to live.
     Expiring,
-    /// Its value is right if all transactions up to its version stay as they ended.
+    /// A counter's value with all adds up to this pointer summed in. The value is stored with this pointer as its
+    /// version. It stays right only as long as no restore changes the outcome of a transaction up to the pointer.
     Fold(WritePointer),
+    /// A message for the feed's consumers. It has a topic in place of a row, and reaches no store.
     Message,
 }
 
-/// The kind of a write, its row or topic, and its value.
-type Item<'a> = (Kind, &'a [u8], Option<&'a [u8]>);
+/// One write or message of an encoded entry, borrowed from the entry's bytes.
+struct Item<'a> {
+    kind: Kind,
+    /// The row without its tag, or the topic if the item is a message.
+    row: &'a [u8],
+    value: Option<&'a [u8]>,
+}
 
 fn corrupt(bytes: &[u8]) -> Error {
     StoreError::Corrupt { what: "entry of the feed", bytes: bytes[..bytes.len().min(256)].to_vec() }.into()
@@ -144,9 +174,14 @@ fn corrupt(bytes: &[u8]) -> Error {
 fn items(bytes: &[u8]) -> Result<impl Iterator<Item = Result<Item<'_>, Error>>, Error> {
     let [FORMAT, writes @ ..] = bytes else { return Err(corrupt(bytes)) };
     let writes = Writes::new(writes).map_err(|_| corrupt(bytes))?;
-    Ok(writes.map(|(key, value)| untag(key).map(|(kind, row)| (kind, row, value)).ok_or_else(|| corrupt(key))))
+    Ok(writes.map(|(key, value)| match untag(key) {
+        Some((kind, row)) => Ok(Item { kind, row, value }),
+        None => Err(corrupt(key)),
+    }))
 }
 
+/// Splits the key of an encoded write into its write kind and its row or topic. Returns `None` if the key is malformed
+/// or has an unknown tag.
 fn untag(key: &[u8]) -> Option<(Kind, &[u8])> {
     let (kind, row) = match key.split_first()? {
         (&MESSAGE, topic) => return Some((Kind::Message, topic)),
@@ -162,12 +197,13 @@ fn untag(key: &[u8]) -> Option<(Kind, &[u8])> {
     split(row).is_ok().then_some((kind, row))
 }
 
-/// The changes in an entry. Folds and reserved rows are none.
+/// Decodes an entry into the changes that a consumer of the feed sees. Folds of counters and writes of reserved rows
+/// are the database's own bookkeeping, and are left out.
 pub fn changes(bytes: &[u8]) -> Result<Vec<Change>, Error> {
     let mut changes = Vec::new();
     for item in items(bytes)? {
-        let (kind, row, value) = item?;
-        changes.push(match (kind, key_row(row)) {
+        let Item { kind, row, value } = item?;
+        let change = match (kind, key_row(row)) {
             (Kind::Message, _) => {
                 let topic = String::from_utf8(row.to_vec()).map_err(|_| corrupt(row))?;
                 Change::Message { topic, bytes: value.unwrap_or_default().to_vec() }
@@ -178,25 +214,31 @@ pub fn changes(bytes: &[u8]) -> Result<Vec<Change>, Error> {
                 let (table, key) = split(&counter)?;
                 Change::Add { table, key, amount: amount(value)? }
             }
-            (_, None) => match (split(row)?, value.filter(|value| kind != Kind::Counter || !value.is_empty())) {
-                ((table, key), Some(value)) => Change::Put { table, key, value: value.to_vec() },
-                ((table, key), None) => Change::Delete { table, key },
-            },
-        });
+            (_, None) => {
+                let (table, key) = split(row)?;
+                match value {
+                    None => Change::Delete { table, key },
+                    Some([]) if kind == Kind::Counter => Change::Delete { table, key },
+                    Some(value) => Change::Put { table, key, value: value.to_vec() },
+                }
+            }
+        };
+        changes.push(change);
     }
     Ok(changes)
 }
 
-/// A row that needs no allocation if it is short, and is then compared without a further cache miss.
+/// The bytes of a row, stored inline if there are at most 32. A short row thus needs no allocation, and comparing it
+/// causes no further CPU cache miss.
 pub(crate) type ShortRow = SmallVec<[u8; 32]>;
 
-/// A version that an entry gives to a row.
+/// One decoded write of an entry, which gives a row a new version.
 pub(crate) struct Write {
     pub kind: Kind,
     pub row: ShortRow,
     pub version: WritePointer,
     pub value: Option<SmallVec<[u8; 16]>>,
-    /// `None` for a reserved row, of which every partition has a copy.
+    /// The partition that stores the row. `None` for a reserved row, because every partition has a copy of such a row.
     pub partition: Option<Partition>,
 }
 
@@ -210,12 +252,13 @@ impl Write {
     }
 }
 
-/// An entry, without its messages. Positions within an entry count these writes.
+/// A decoded entry of the feed, without its messages. When a partition has applied only a part of a large entry, its
+/// position counts the elements of `writes`.
 pub(crate) struct Decoded {
     pub csn: CommitNumber,
     pub tx: WritePointer,
     pub writes: SmallVec<[Write; 2]>,
-    /// Its memory in the mirror.
+    /// An estimate of the memory that this entry takes in the mirror.
     pub bytes: usize,
 }
 
@@ -223,45 +266,53 @@ impl Decoded {
     pub fn new(manifest: &Manifest, csn: CommitNumber, tx: WritePointer, bytes: &[u8]) -> Result<Arc<Decoded>, Error> {
         let mut writes = SmallVec::<[Write; 2]>::new();
         for item in items(bytes)? {
-            let (kind, row, value) = item?;
+            let Item { kind, row, value } = item?;
             let version = match kind {
                 Kind::Message => continue,
                 Kind::Fold(version) => version,
                 _ => tx,
             };
             let partition = (!is_reserved(row)).then(|| manifest.partition_of(row));
-            let (row, value) = (SmallVec::from_slice(row), value.map(SmallVec::from_slice));
+            let row = SmallVec::from_slice(row);
+            let value = value.map(SmallVec::from_slice);
             writes.push(Write { kind, row, version, value, partition });
         }
-        // The index has a copy of each row.
+        // Each row counts twice, because the mirror's index keeps its own copy of the row.
         let sizes = writes.iter().map(|write| write.bytes() + write.row.len() + OVERHEAD_BYTES);
         let bytes = OVERHEAD_BYTES + sizes.sum::<usize>();
         Ok(Arc::new(Decoded { csn, tx, writes, bytes }))
     }
 }
 
-/// Joins the pieces of entries.
+/// Reassembles entries from their pieces. The sequencer sends a large entry in several pieces, which may arrive in
+/// different pages of the feed.
 #[derive(Debug, Default)]
-pub struct Pieces(Option<FeedPiece>);
+pub struct Pieces {
+    /// The latest piece of an entry that is still incomplete, with the bytes of all that entry's pieces so far.
+    partial: Option<FeedPiece>,
+}
 
 impl Pieces {
-    /// Takes the next piece. After the last of an entry, returns that piece with the bytes of all.
+    /// Takes the next piece. If the piece completes an entry, returns the piece with the bytes of the whole entry.
+    /// Fails if the piece does not follow the previous piece.
     pub fn push(&mut self, mut piece: FeedPiece) -> Result<Option<FeedPiece>, Error> {
-        let (expected, before) = (self.skip(), self.0.take());
-        if piece.index != expected || before.as_ref().is_some_and(|before| before.tx != piece.tx) {
+        let expected_index = self.skip();
+        let before = self.partial.take();
+        if piece.index != expected_index || before.as_ref().is_some_and(|before| before.tx != piece.tx) {
             return Err(corrupt(&piece.bytes));
         }
         if let Some(mut before) = before {
             before.bytes.append(&mut piece.bytes);
             piece.bytes = before.bytes;
         }
-        self.0 = Some(piece);
-        Ok(self.0.take_if(|piece| piece.index + 1 >= piece.count))
+        self.partial = Some(piece);
+        Ok(self.partial.take_if(|piece| piece.index + 1 >= piece.count))
     }
 
-    /// The number of pieces that it has of an incomplete entry.
+    /// The number of pieces received so far of an incomplete entry. The next follow request tells the sequencer to skip
+    /// that many pieces.
     pub fn skip(&self) -> u32 {
-        self.0.as_ref().map_or(0, |piece| piece.index + 1)
+        self.partial.as_ref().map_or(0, |piece| piece.index + 1)
     }
 }
 
@@ -276,7 +327,8 @@ mod tests {
     #[test]
     fn consumer_sees_changes_but_no_folds_or_reserved_rows() {
         let tables = [Table::new("c").with_adds(), Table::new("e").with_time_to_live(Duration::from_secs(1))];
-        let (plain, five) = (Table::new("p"), Some(5_i64.to_be_bytes().to_vec()));
+        let plain = Table::new("p");
+        let five = Some(5_i64.to_be_bytes().to_vec());
         let writes = Buffer::from([
             (row(&tables[0], b"gone").unwrap(), Some(Vec::new())),
             (add_row(&tables[0], b"gone", TX).unwrap(), five.clone()),
@@ -297,7 +349,7 @@ mod tests {
         let counter = row(&tables[0], b"n").unwrap();
         let fold = encode_folds(&[(&counter, Version { pointer: TX, value: five })]);
         assert_eq!(changes(&fold).unwrap(), []);
-        assert_eq!(items(&fold).unwrap().next().unwrap().unwrap().0, Kind::Fold(TX));
+        assert_eq!(items(&fold).unwrap().next().unwrap().unwrap().kind, Kind::Fold(TX));
     }
 
     #[test]

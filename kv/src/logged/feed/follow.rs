@@ -1,7 +1,9 @@
-//! The requests that fill the mirror.
+//! The follow requests, which fetch entries of the feed from the sequencer and put them into the mirror.
 //!
-//! A snapshot does not name its timeline, but the run of the sequencer that made it, and a run stays on one timeline. So the first
-//! snapshot of each run is checked against the feed. Runs on one forked timeline have the same [`Timeline::BOOT_BITS`].
+//! The mirror may serve a snapshot only if both belong to the same timeline of the feed. A snapshot does not name its
+//! timeline. It names the run of the sequencer that made it, by that run's *boot* token, and a run never changes its
+//! timeline. So the first snapshot of each run is checked against the feed, and the mirror remembers the result. Once
+//! the feed has forked, all runs on one timeline have the same [`Timeline::BOOT_BITS`] in their boot tokens.
 
 use std::mem;
 use std::sync::Arc;
@@ -15,36 +17,46 @@ use crate::error::Error;
 use crate::logged::io::{self, Io};
 use crate::logged::{ATTEMPTS_MAX, Logged, unsteady};
 
-/// How long a follow waits for the commits of a snapshot. They are nearly always published already.
+/// How long the sequencer may delay a follow request until the commits of a reader's snapshot are published. These
+/// commits are nearly always published already.
 const WAIT_MS: u32 = 500;
 
-/// Whole entries, and the page without its pieces.
+/// The result of [`Logged::fetch`]: the decoded entries, and the sequencer's last page. The page's pieces have been
+/// taken out, so it only tells how far the feed and these entries reach.
 type Fetched = (Vec<Arc<Decoded>>, FeedPage);
 
-/// The outcome of an attempt to extend the mirror backwards.
+/// The outcome of an attempt to add older entries to the front of the mirror.
 pub(crate) enum Extension {
+    /// The mirror now has every entry after the requested position.
     Done,
-    /// The entries do not fit into the mirror.
+    /// The older entries would exceed the mirror's memory limit.
     TooLarge,
-    /// The feed does not go on from that position.
+    /// The sequencer cannot supply the entries after the requested position, or the mirror is on another timeline.
     Refused,
 }
 
 impl Logged {
-    /// A request for the end of the feed.
+    /// A follow request that asks only where the feed ends. Callers override its fields to ask for entries.
     pub(crate) fn follow_request(&self) -> Follow {
         let bytes_max = self.settings.page_bytes.try_into().unwrap_or(u32::MAX);
         Follow { feed: self.manifest.feed(), after: None, skip: 0, needs: None, wait_ms: 0, bytes_max }
     }
 
-    /// The next entries, at least one if there is one. `None` if the feed's current timeline does not go on from the position.
+    /// Fetches the next entries after the position `after` from the sequencer, without changing the mirror. If the feed
+    /// has any such entry, the result has at least one, even if that entry takes several pages. With `needs`, the
+    /// sequencer first waits briefly until that commit is published.
+    ///
+    /// Returns `None` if the feed's current timeline does not continue from `after`, for example because the entries
+    /// have been dropped, or because a restore has undone the position.
     pub(crate) async fn fetch(
         &self,
         io: &impl Io,
         after: FeedPosition,
         needs: Option<CommitNumber>,
     ) -> Result<Option<Fetched>, Error> {
-        let (mut pieces, mut entries, wait_ms) = (Pieces::default(), Vec::new(), needs.map_or(0, |_| WAIT_MS));
+        let mut pieces = Pieces::default();
+        let mut entries = Vec::new();
+        let wait_ms = if needs.is_some() { WAIT_MS } else { 0 };
         loop {
             let follow = Follow { after: Some(after), skip: pieces.skip(), needs, wait_ms, ..self.follow_request() };
             let mut page = match io::follow(io, follow).await {
@@ -70,7 +82,8 @@ impl Logged {
         }
     }
 
-    /// The end of the feed. The mirror moves there if it is on another timeline.
+    /// Asks the sequencer where the feed ends. If the feed is on another timeline than the mirror, the mirror drops its
+    /// entries and starts again at that end.
     pub(crate) async fn end(&self, io: &impl Io) -> Result<FeedPage, Error> {
         let generation = self.mirror().generation;
         let page = io::follow(io, self.follow_request()).await?;
@@ -82,9 +95,10 @@ impl Logged {
         Ok(page)
     }
 
-    /// Moves the mirror to the end of the feed.
+    /// Moves the mirror to the end of the feed, without fetching the entries in between.
     async fn restart(&self, io: &impl Io, needs: Option<CommitNumber>) -> Result<FeedPage, Error> {
-        let (generation, wait_ms) = (self.mirror().generation, needs.map_or(0, |_| WAIT_MS));
+        let generation = self.mirror().generation;
+        let wait_ms = if needs.is_some() { WAIT_MS } else { 0 };
         let page = io::follow(io, Follow { needs, wait_ms, ..self.follow_request() }).await?;
         let mut mirror = self.mirror();
         mirror.restart(generation, &page);
@@ -92,7 +106,9 @@ impl Logged {
         Ok(page)
     }
 
-    /// Adds a page to the mirror. One that has been idle skips what it missed, most of which the stores have by now.
+    /// Appends the next page of the feed to the mirror. A mirror that has been idle for a while jumps to the end of the
+    /// feed instead, because the stores have most of the missed entries by now. The mirror also jumps if the feed does
+    /// not continue from the mirror's position.
     async fn advance(&self, io: &impl Io, needs: Option<CommitNumber>) -> Result<FeedPage, Error> {
         let after = {
             let mirror = self.mirror();
@@ -110,11 +126,12 @@ impl Logged {
         self.restart(io, needs).await
     }
 
-    /// Follows to the newest entry, and returns its position.
+    /// Brings the mirror up to the newest entry of the feed, and returns the position of that entry.
     pub(crate) async fn refresh(&self, io: &impl Io) -> Result<FeedPosition, Error> {
         let mut page = self.advance(io, None).await?;
         let end = FeedPosition { timeline: page.timeline, csn: page.last };
-        // An applier fetches for itself what the mirror lacks after that.
+        // The number of pages is limited. If the mirror is still behind after them, the applier that called this
+        // function fetches the remaining entries itself.
         for _ in 0..ATTEMPTS_MAX {
             if page.timeline != end.timeline || page.complete_to >= end.csn {
                 break;
@@ -124,11 +141,14 @@ impl Logged {
         Ok(FeedPosition { timeline: page.timeline, csn: page.last })
     }
 
-    /// Follows until the mirror has every entry of a snapshot, and returns the snapshot's timeline.
+    /// Fetches entries until the mirror has every commit that the snapshot includes, and returns the snapshot's
+    /// timeline. Gives up after [`ATTEMPTS_MAX`] rounds in which no request has advanced the mirror.
     pub(crate) async fn cover(&self, io: &impl Io, snapshot: &Snapshot) -> Result<Timeline, Error> {
-        let (boot, csn, mut setbacks) = (snapshot.id.boot, self.hooks().awaited(snapshot.csn), 0);
-        while setbacks < ATTEMPTS_MAX {
-            let before = {
+        let boot = snapshot.id.boot;
+        let csn = self.hooks().awaited(snapshot.csn);
+        let mut fruitless_rounds = 0;
+        while fruitless_rounds < ATTEMPTS_MAX {
+            let complete_before = {
                 let mirror = self.mirror();
                 match mirror.covers(boot, csn) {
                     Ok(timeline) => return Ok(timeline),
@@ -136,43 +156,55 @@ impl Logged {
                 }
             };
             if io.await_own_commits(|| self.mirror().covers(boot, csn).is_ok()) {
-                setbacks += 1;
+                fruitless_rounds += 1;
                 continue;
             }
             let follow = async {
+                // Another reader may have fetched the missing entries while this reader waited for its turn.
                 let covered = self.mirror().covers(boot, csn);
                 match covered {
-                    Ok(_) => Ok(()),
-                    Err(Lack::Timeline) => self.admit(io, boot).await,
-                    Err(Lack::Entries) => self.advance(io, Some(csn)).await.map(drop),
+                    Ok(_) => {}
+                    Err(Lack::Timeline) => self.admit(io, boot).await?,
+                    Err(Lack::Entries) => {
+                        self.advance(io, Some(csn)).await?;
+                    }
                 }
+                Ok::<(), Error>(())
             };
             io.in_turn(follow).await?;
-            setbacks += usize::from(self.mirror().complete_to <= before);
+            if self.mirror().complete_to <= complete_before {
+                fruitless_rounds += 1;
+            }
         }
         Err(unsteady())
     }
 
-    /// Finds out whether the sequencer's run `boot`, which has made a snapshot before this call, is on the current timeline.
+    /// Checks that the sequencer's run with the token `boot` is on the feed's current timeline, and records that in the
+    /// mirror. The run must have made a snapshot before this call.
+    ///
+    /// Fails with [`Error::SnapshotUndone`] if the run belongs to an earlier timeline. If the timeline changes during
+    /// the check, nothing is recorded, and the caller tries again.
     async fn admit(&self, io: &impl Io, boot: u64) -> Result<(), Error> {
         let timeline = self.restart(io, None).await?.timeline;
-        let mut current = boot;
+        let mut current_boot = boot;
         if timeline != self.manifest.first_timeline() {
-            current = io.snapshot().await?.id.boot;
+            current_boot = io.snapshot().await?.id.boot;
             if self.end(io).await?.timeline != timeline {
                 return Ok(());
             }
         }
-        if (current ^ boot) & Timeline::BOOT_BITS != 0 {
+        if (current_boot ^ boot) & Timeline::BOOT_BITS != 0 {
             return Err(Error::SnapshotUndone);
         }
         self.mirror().admit(timeline, boot);
         Ok(())
     }
 
-    /// Extends the mirror backwards, to the entry after a position.
+    /// Adds older entries to the front of the mirror, until the mirror has every entry after the position `after`. A
+    /// read needs this when a partition has not applied entries that the mirror has dropped or never had.
     pub(crate) async fn extend(&self, io: &impl Io, after: FeedPosition) -> Result<Extension, Error> {
-        let (mut older, mut reached) = (Vec::<Arc<Decoded>>::new(), after.csn);
+        let mut older = Vec::<Arc<Decoded>>::new();
+        let mut reached = after.csn;
         loop {
             {
                 let mut mirror = self.mirror();

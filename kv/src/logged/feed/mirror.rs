@@ -1,7 +1,12 @@
-//! The mirror: the entries of one timeline after `start` and up to `complete_to`.
+//! The mirror: this process's in-memory copy of the recent entries of the feed.
 //!
-//! Replies may arrive late and in any order. Within a timeline that does no harm, because they only join ranges that touch. A change
-//! of timeline raises the *generation*, and a reply to a request of an earlier generation is dropped.
+//! The mirror has every entry of one timeline whose commit number is above `start` and at most `complete_to`. It does
+//! no I/O; `follow.rs` makes the requests and passes their replies to it.
+//!
+//! Several tasks may ask the sequencer at once, so replies may arrive late and in any order. Within a timeline that
+//! does no harm, because the mirror accepts a range of entries only if it touches the range that the mirror has. A
+//! change of timeline raises the mirror's *generation*, and the reply to a request from an earlier generation is
+//! dropped.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -11,56 +16,77 @@ use seriatim_core::feed::{FeedPage, FeedPosition, Timeline};
 use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 
 use super::entry::{Decoded, Kind};
-use super::recent::Recent;
+use super::recent::{Found, Recent};
 use crate::logged::Settings;
 use crate::logged::injected_bugs::Hooks;
 use crate::logged::reads::cache::Cache;
 use crate::store::partitions::{Header, Partition};
 use crate::store::{PAGE_BYTES_MAX, Page, Row, Version, Versions};
 
-/// The runs of the sequencer whose snapshots are remembered to be of this timeline.
+/// The mirror remembers at most this many runs of the sequencer as belonging to its timeline. A run that was forgotten
+/// is checked again when one of its snapshots is used.
 const BOOTS_MAX: usize = 16;
-/// This process's commits that may wait for earlier ones.
+/// At most this many of the process's own commits are kept while the mirror waits for commits with lower numbers.
+/// Further commits are not kept, and are fetched from the sequencer later.
 const WAITING_MAX: usize = 256;
-/// The entries that nobody needs and that go at once: with a trim, and with each new entry.
+/// The number of entries that [`Mirror::trim`] drops at once, of those that it has just found to be unneeded.
 const POPS_PER_TRIM: usize = 64;
+/// The number of unneeded entries that the mirror drops for each new entry that it takes.
 const POPS_PER_PUSH: usize = 2;
 
-/// What the mirror lacks to serve a snapshot.
+/// The reason why the mirror cannot serve a snapshot yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lack {
-    /// The knowledge that the snapshot is of its timeline.
+    /// The mirror does not know whether the snapshot belongs to the mirror's timeline.
     Timeline,
+    /// The snapshot includes commits that the mirror has not received yet.
     Entries,
 }
 
-/// What was last heard of a partition.
+/// The mirror's knowledge of one partition, from the last header that the partition's store returned.
 #[derive(Clone, Copy, Default)]
-struct Heard {
+struct KnownPartition {
+    /// The last entry that the partition has applied. `None` if the store has not answered yet, or has failed since.
     position: Option<CommitNumber>,
-    /// It was found not to be ahead of the feed. Only another run of the sequencer can change that.
+    /// Whether the partition was found not to be ahead of the feed. Only a new run of the sequencer can lack entries
+    /// that the partition has, so the check holds until the mirror sees a new run.
     is_checked: bool,
 }
 
+/// How far all answering partitions had applied the feed at some moment.
+#[derive(Clone, Copy, Default)]
+struct AppliedMark {
+    csn: CommitNumber,
+    noted_at: Duration,
+}
+
+/// This process's copy of the recent entries of the feed, and the row cache that these entries keep up to date.
 #[derive(Default)]
 pub(crate) struct Mirror {
-    /// `None` before the first follow.
+    /// The timeline to which the entries belong. `None` until the sequencer has answered the first follow request.
     pub timeline: Option<Timeline>,
+    /// The number of times that the mirror has changed its timeline. A caller reads it before a request and passes it
+    /// to [`Mirror::restart`], which ignores the reply if the timeline has changed in between.
     pub generation: u64,
-    /// The number of an entry, or 0.
+    /// The mirror has only entries after this commit number. The number is always that of an entry of the feed, or 0.
     pub start: CommitNumber,
+    /// The mirror has received every entry up to this commit number. The number may belong to a commit that has no
+    /// entry in this feed.
     pub complete_to: CommitNumber,
+    /// The time at which a reply from the sequencer last updated the mirror.
     pub followed_at: Duration,
     pub cache: Cache,
+    /// The boot tokens of the sequencer's runs that are known to be on the mirror's timeline, latest first.
     boots: VecDeque<u64>,
     recent: Recent,
     bytes: usize,
     bytes_max: usize,
+    /// Commits of this process that cannot be appended yet, because the mirror lacks a lower commit number.
     waiting: BTreeMap<CommitNumber, Arc<Decoded>>,
-    partitions: Vec<Heard>,
-    /// A number that all partitions had reached, and when.
-    applied: (CommitNumber, Duration),
-    /// The entries up to this number may go.
+    partitions: Vec<KnownPartition>,
+    /// The partitions' progress as [`Mirror::trim`] last noted it. After a delay, the entries up to there are dropped.
+    applied: AppliedMark,
+    /// The entries up to this commit number may be dropped, because all answering partitions have applied them.
     unneeded_to: CommitNumber,
     hooks: Hooks,
 }
@@ -71,35 +97,43 @@ impl Mirror {
     }
 
     fn empty(partitions: usize, bytes_max: usize, cache_bytes: usize, hooks: Hooks) -> Mirror {
-        let (partitions, cache) = (vec![Heard::default(); partitions], Cache::new(cache_bytes));
+        let partitions = vec![KnownPartition::default(); partitions];
+        let cache = Cache::new(cache_bytes);
         Mirror { partitions, bytes_max, cache, hooks, ..Mirror::default() }
     }
 
-    /// The newest entry that it knows of.
+    /// The commit number of the newest entry that the mirror knows of, even if it does not hold that entry.
     pub fn last(&self) -> CommitNumber {
         self.recent.entries().back().map_or(self.start, |entry| entry.csn)
     }
 
+    /// The bytes that the mirror can still take before it reaches its memory limit.
     pub fn room(&self) -> usize {
         self.bytes_max.saturating_sub(self.bytes)
     }
 
-    /// The timeline, if the mirror has all entries up to `csn` of a snapshot from the sequencer's run `boot`.
+    /// Checks whether the mirror can serve a snapshot that the sequencer's run `boot` made at the commit number `csn`.
+    /// Returns the snapshot's timeline if the mirror has received all entries up to `csn`.
     pub fn covers(&self, boot: u64, csn: CommitNumber) -> Result<Timeline, Lack> {
         let timeline = self.timeline.filter(|_| self.boots.contains(&boot)).ok_or(Lack::Timeline)?;
         if csn <= self.complete_to { Ok(timeline) } else { Err(Lack::Entries) }
     }
 
-    /// Notes that a run of the sequencer is of this timeline.
+    /// Records that the sequencer's run `boot` is on `timeline`, so that the mirror may serve the run's snapshots. Does
+    /// nothing if the mirror has moved to another timeline meanwhile.
     pub fn admit(&mut self, timeline: Timeline, boot: u64) {
         if self.timeline == Some(timeline) && !self.boots.contains(&boot) {
             self.boots.truncate(BOOTS_MAX - 1);
             self.boots.push_front(boot);
-            self.partitions.iter_mut().for_each(|heard| heard.is_checked = false);
+            for known in &mut self.partitions {
+                known.is_checked = false;
+            }
         }
     }
 
-    /// Moves to the end of the feed, without fetching what lies between. The entries stay if they end there.
+    /// Moves the mirror to the end of the feed, as reported in `page`. If that skips entries or changes the timeline,
+    /// the mirror drops all its entries and cached rows. `generation` is the mirror's generation from before the
+    /// request for `page`.
     pub fn restart(&mut self, generation: u64, page: &FeedPage) {
         if generation != self.generation {
             return;
@@ -109,7 +143,8 @@ impl Mirror {
             *self = Mirror { timeline: Some(page.timeline), generation: generation + 1, ..empty };
         }
         if self.last() != page.last {
-            (self.recent, self.bytes) = Default::default();
+            self.recent = Recent::default();
+            self.bytes = 0;
             self.start = page.last;
             self.cache.clear(page.last);
         }
@@ -117,18 +152,25 @@ impl Mirror {
         self.take_waiting();
     }
 
-    /// Adds the entries after `after` and up to `complete_to`.
+    /// Appends fetched entries, which must be all entries after `after` and up to `complete_to`. Entries that the
+    /// mirror has already are skipped. Nothing is appended if the entries would leave a gap, or are of another
+    /// timeline.
     pub fn append(&mut self, after: FeedPosition, entries: Vec<Arc<Decoded>>, complete_to: CommitNumber) {
         if self.timeline != Some(after.timeline) || after.csn > self.complete_to {
             return;
         }
-        let known = self.complete_to;
-        entries.into_iter().filter(|entry| entry.csn > known).for_each(|entry| self.push(entry));
-        self.complete_to = known.max(complete_to);
+        let complete_before = self.complete_to;
+        for entry in entries {
+            if entry.csn > complete_before {
+                self.push(entry);
+            }
+        }
+        self.complete_to = complete_before.max(complete_to);
         self.take_waiting();
     }
 
-    /// Adds older entries: all after `after` and up to `start`, and maybe more.
+    /// Adds older entries at the front. `entries` must have every entry after `after` and up to the mirror's `start`.
+    /// Any later entries in the list are ignored.
     pub fn prepend(&mut self, after: CommitNumber, entries: Vec<Arc<Decoded>>) {
         let start = self.start;
         for entry in entries.into_iter().rev().filter(|entry| entry.csn <= start) {
@@ -136,18 +178,23 @@ impl Mirror {
             self.recent.push_front(entry);
         }
         self.start = start.min(after);
-        (self.applied.0, self.unneeded_to) = (self.applied.0.min(after), self.unneeded_to.min(after));
+        self.applied.csn = self.applied.csn.min(after);
+        self.unneeded_to = self.unneeded_to.min(after);
     }
 
-    /// Adds a commit of a transaction that began in the run `boot`, once no number before it is unknown.
+    /// Takes the entry of a commit that this process has made, which saves fetching the entry. `boot` is the
+    /// sequencer's run in which the transaction began. The entry is appended as soon as the mirror is complete up to
+    /// the preceding commit number. Until then it waits, unless it is large or too many entries wait already.
     pub fn note(&mut self, boot: u64, entry: Arc<Decoded>) {
         let may_wait = self.waiting.len() < WAITING_MAX && entry.bytes <= self.bytes_max / WAITING_MAX;
-        if self.boots.contains(&boot) && (may_wait || entry.csn.0 == self.complete_to.0 + 1) {
+        let is_next = entry.csn.0 == self.complete_to.0 + 1;
+        if self.boots.contains(&boot) && (may_wait || is_next) {
             self.waiting.insert(entry.csn, entry);
             self.take_waiting();
         }
     }
 
+    /// Appends the waiting commits of this process that now follow the mirror's end without a gap.
     fn take_waiting(&mut self) {
         while let Some(first) = self.waiting.first_entry().filter(|first| first.key().0 <= self.complete_to.0 + 1) {
             let entry = first.remove();
@@ -166,27 +213,30 @@ impl Mirror {
         self.recent.push_back(entry);
     }
 
-    /// Drops the oldest entries until there is room for this many bytes, or none is left.
+    /// Drops the oldest entries until `bytes` more fit under the memory limit, or until the mirror has no entry left.
     fn make_room(&mut self, bytes: usize) {
         while self.bytes + bytes > self.bytes_max && !self.recent.entries().is_empty() {
             self.pop();
         }
     }
 
+    /// Counts the memory of an entry that is being added, and clears the row cache if the entry writes a reserved row.
     fn count(&mut self, entry: &Decoded) {
         self.bytes += entry.bytes;
         if entry.writes.iter().any(|write| write.partition.is_none()) {
-            // A table may have got a time to live, and its values then leave the stores without an entry.
+            // A reserved row may give a table a time to live. The table's values then expire without any entry in the
+            // feed, so the cache would not notice.
             self.cache.clear(entry.csn);
         }
     }
 
     fn pop(&mut self) {
         let Some(entry) = self.recent.pop_front() else { return };
-        (self.start, self.bytes) = (entry.csn, self.bytes - entry.bytes);
+        self.start = entry.csn;
+        self.bytes -= entry.bytes;
     }
 
-    /// Drops up to `count` of the entries that nobody needs.
+    /// Drops up to `count` of the oldest entries, but only entries that [`Mirror::trim`] has marked as unneeded.
     fn pop_unneeded(&mut self, count: usize) {
         for _ in 0..count {
             if self.recent.entries().front().is_none_or(|entry| entry.csn > self.unneeded_to) {
@@ -196,100 +246,131 @@ impl Mirror {
         }
     }
 
-    /// Gives up the entries that all partitions of answering stores have had for `delay`. If they are many, most go as new ones
-    /// arrive, or with the next call: dropping them at once would stop all readers for milliseconds.
+    /// Marks as unneeded the entries that the partitions of all answering stores applied at least `delay` ago, and
+    /// drops the first few of them. The rest are dropped as new entries arrive, or by the next trim. Dropping many
+    /// entries at once would hold the mirror's lock, and so stop all readers, for milliseconds.
     pub fn trim(&mut self, now: Duration, delay: Duration) {
         self.recent.forget_searches();
-        let Some(lowest) = self.partitions.iter().filter_map(|heard| heard.position).min() else { return };
-        if now.saturating_sub(self.applied.1) >= delay {
+        let Some(lowest) = self.partitions.iter().filter_map(|known| known.position).min() else { return };
+        if now.saturating_sub(self.applied.noted_at) >= delay {
             self.pop_unneeded(usize::MAX);
-            self.unneeded_to = if delay.is_zero() { lowest } else { lowest.min(self.applied.0) };
+            self.unneeded_to = if delay.is_zero() { lowest } else { lowest.min(self.applied.csn) };
             self.pop_unneeded(POPS_PER_TRIM);
-            self.applied = (lowest, now);
+            self.applied = AppliedMark { csn: lowest, noted_at: now };
         }
     }
 
-    /// Notes a partition's header, and returns it unless the sequencer has to be asked about it.
+    /// Records the position in a header that a store has returned for a partition, and returns the header if it is
+    /// plausible. Returns `None` if the header is missing, is of another timeline, or may be ahead of the feed. The
+    /// caller must then check the partition against the sequencer.
     pub fn hear(&mut self, partition: Partition, header: Option<Header>) -> Option<Header> {
         let header = header.filter(|header| Some(header.timeline) == self.timeline)?;
-        let (csn, last) = (header.position.csn, self.last());
-        let heard = &mut self.partitions[usize::from(partition)];
-        if csn > last && (csn <= self.complete_to || !heard.is_checked) {
+        let csn = header.position.csn;
+        let last = self.last();
+        let known = &mut self.partitions[usize::from(partition)];
+        // A partition may have applied an entry that the mirror has not fetched yet. That is suspect if the mirror
+        // knows that no entry has this number, or if the partition has not been checked against the feed.
+        if csn > last && (csn <= self.complete_to || !known.is_checked) {
             return None;
         }
-        *heard = Heard { position: Some(csn), is_checked: true };
+        *known = KnownPartition { position: Some(csn), is_checked: true };
         Some(header)
     }
 
-    /// Notes that the sequencer has found nothing wrong with a header.
+    /// Records a partition's position after the caller has checked its header against the sequencer and found it right.
     pub fn vouch(&mut self, partition: Partition, header: &Header) {
         if Some(header.timeline) == self.timeline {
-            self.partitions[usize::from(partition)] = Heard { position: Some(header.position.csn), is_checked: true };
+            self.partitions[usize::from(partition)] =
+                KnownPartition { position: Some(header.position.csn), is_checked: true };
         }
     }
 
-    /// Keeps no entries for these partitions until they answer again.
+    /// Forgets the positions of partitions whose store has failed. The mirror then keeps no entries for the sake of
+    /// these partitions until they answer again.
     pub fn forget(&mut self, partitions: &[Partition]) {
-        partitions.iter().for_each(|partition| self.partitions[usize::from(*partition)].position = None);
+        for &partition in partitions {
+            self.partitions[usize::from(partition)].position = None;
+        }
     }
 
-    /// Whether these partitions were last heard to have every entry.
+    /// Whether each of these partitions, when it last answered, had applied the newest entry that the mirror knows of.
     pub fn is_applied(&self, partitions: &[Partition]) -> bool {
         partitions.iter().all(|partition| self.partitions[usize::from(*partition)].position >= Some(self.last()))
     }
 
-    /// The first entries after a position, until they have `bytes`. None if the mirror does not reach back so far.
+    /// The entries that follow the position `after`, up to and including the entry with which their total size exceeds
+    /// `bytes`. The result is empty if the mirror is on another timeline, or does not reach back to `after`.
     pub fn entries_after(&self, after: FeedPosition, bytes: usize) -> Vec<Arc<Decoded>> {
         if self.timeline != Some(after.timeline) || after.csn < self.start {
             return Vec::new();
         }
         let all = self.recent.entries();
-        let (entries, mut taken) = (all.range(all.partition_point(|entry| entry.csn <= after.csn)..), 0);
-        let fits = |entry: &&Arc<Decoded>| {
-            taken += entry.bytes;
-            taken - entry.bytes <= bytes
-        };
-        entries.take_while(fits).cloned().collect()
+        let first = all.partition_point(|entry| entry.csn <= after.csn);
+        let mut taken = Vec::new();
+        let mut taken_bytes = 0;
+        for entry in all.range(first..) {
+            if taken_bytes > bytes {
+                break;
+            }
+            taken_bytes += entry.bytes;
+            taken.push(Arc::clone(entry));
+        }
+        taken
     }
 
-    /// The newest version of a row up to `at_most` that the snapshot sees.
+    /// Searches the mirror's entries for the newest version of `row` that is at most `at_most` and that the snapshot
+    /// sees.
     pub fn version(&mut self, row: &[u8], at_most: WritePointer, snapshot: &Snapshot) -> Option<Version> {
-        self.recent.newest(row, at_most, |version| snapshot.is_visible(version)).map(|(_, write)| write.to_version())
+        let found = self.recent.newest(row, at_most, |version| snapshot.is_visible(version))?;
+        Some(found.write.to_version())
     }
 
-    /// The newest version of a row that a covered snapshot sees, if the cache has the row.
+    /// Answers a read of a cached row without a store. The mirror must [cover](Mirror::covers) the snapshot.
+    ///
+    /// Returns `None` if the caller has to ask the store, and `Some(None)` if the row is known to have no version.
     pub fn cached(&mut self, row: &[u8], snapshot: &Snapshot) -> Option<Option<Version>> {
         let cached = self.cache.get(row)?;
         if cached.since <= snapshot.csn {
             return Some(cached.version.clone());
         }
-        // Plain writes of a row conflict, so they commit in the order of their pointers, and no store has a newer one.
-        let (_, write) = self.recent.newest(row, snapshot.read_pointer, |version| snapshot.is_visible(version))?;
+        // The cached version may be too new for this snapshot, but the entries may still have the right version. Plain
+        // writes of one row conflict with each other, so they commit in the order of their versions. If the entries
+        // have a visible plain write, no store can therefore have a newer visible version.
+        let write = self.recent.newest(row, snapshot.read_pointer, |version| snapshot.is_visible(version))?.write;
         (write.kind == Kind::Plain).then(|| Some(write.to_version()))
     }
 
-    /// Caches a row of which a snapshot has read this version.
+    /// Caches a row after a read at `snapshot` has found `version` in it. If the mirror has a write of the row that
+    /// committed after the snapshot, that write is cached instead, provided that it is a plain write.
+    ///
+    /// Nothing is cached if the mirror has dropped entries that follow the snapshot, because they may have changed the
+    /// row.
     pub fn keep(&mut self, row: &[u8], snapshot: &Snapshot, version: Option<&Version>) {
         if self.hooks.cache_start(self.start) > snapshot.csn || self.covers(snapshot.id.boot, snapshot.csn).is_err() {
             return;
         }
         let last = self.recent.newest(row, WritePointer(u64::MAX), |_| true);
-        match last.filter(|(csn, _)| *csn > self.hooks.cached_up_to(snapshot.csn)) {
+        let after_snapshot = last.filter(|found| found.csn > self.hooks.cached_up_to(snapshot.csn));
+        match after_snapshot {
             None => self.cache.insert(row, snapshot.csn, version),
-            Some((csn, write)) if write.kind == Kind::Plain => self.cache.insert(row, csn, Some(&write.to_version())),
+            Some(Found { csn, write }) if write.kind == Kind::Plain => {
+                self.cache.insert(row, csn, Some(&write.to_version()))
+            }
             Some(_) => {}
         }
     }
 
-    /// A page of at most `limit` rows, each with its [version](Mirror::version).
+    /// Scans the mirror's entries from the row `start` up to but not including `end`. The page has at most `limit`
+    /// rows, each with the version that [`Mirror::version`] would return for it.
     pub fn page(&mut self, start: &[u8], end: &[u8], at_most: WritePointer, limit: usize, snapshot: &Snapshot) -> Page {
-        let (mut page, mut bytes) = (Page::default(), 0);
-        for (row, found) in self.recent.range([start, end], at_most, |version| snapshot.is_visible(version)) {
+        let mut page = Page::default();
+        let mut bytes = 0;
+        for (row, found) in self.recent.range(start, end, at_most, |version| snapshot.is_visible(version)) {
             if page.rows.len() >= limit || bytes >= PAGE_BYTES_MAX {
                 page.next = Some(row.to_vec());
                 break;
             }
-            if let Some(version) = found.map(|(_, write)| write.to_version()) {
+            if let Some(version) = found.map(|found| found.write.to_version()) {
                 bytes += row.len() + version.value.as_ref().map_or(0, Vec::len);
                 page.rows.push(Row { row: row.to_vec(), versions: Versions { newest: vec![version], more: false } });
             }
@@ -309,7 +390,7 @@ mod tests {
     const FIRST: Timeline = Timeline(1);
     const BOOT: u64 = 5;
 
-    /// An entry of 100 bytes that writes the row `r`, under ten times its number.
+    /// An entry of 100 bytes that writes the row `r`. The write's version is ten times the commit number.
     fn entry(csn: u64) -> Arc<Decoded> {
         let tx = WritePointer(10 * csn);
         let write = Write { kind: Kind::Plain, row: b"r"[..].into(), version: tx, value: None, partition: Some(0) };
@@ -338,7 +419,7 @@ mod tests {
         Some(Header { timeline: FIRST, position, bound: WritePointer(0), undoing: None })
     }
 
-    /// Its start, its end, and the versions that a search finds.
+    /// The mirror's `start`, its `complete_to`, and all versions of the row `r` that a search of its entries finds.
     fn shape(mirror: &mut Mirror) -> (u64, u64, Vec<u64>) {
         let has = |tx: &u64| mirror.recent.newest(b"r", WritePointer::MAX, |version| version.0 == *tx).is_some();
         let versions = (0..100).filter(has).collect();
@@ -371,7 +452,10 @@ mod tests {
         assert_eq!(shape(&mut mirror), (3, 5, vec![40, 50]));
         mirror.forget(&[1]);
         let second = Duration::from_secs(1);
-        let starts = [1, 1, 2].map(|now| (mirror.trim(now * second, second), mirror.start.0).1);
+        let starts = [1, 1, 2].map(|now| {
+            mirror.trim(now * second, second);
+            mirror.start.0
+        });
         assert_eq!(starts, [3, 3, 4]);
     }
 

@@ -1,7 +1,8 @@
-//! The entries of a mirror, and the search for a row's versions among them.
+//! The queue of feed entries that the mirror holds, and the search for a row's versions among these entries.
 //!
-//! An index costs as much as hundreds of searches, and reads that the cache answers need neither. So the newest entries only have a
-//! small filter each, and are indexed when searches become frequent, or a range is read.
+//! Indexing an entry by row costs as much as hundreds of searches that pass over the entry, and a read that the row
+//! cache answers needs neither. So a new entry gets only a small Bloom filter of its rows. The new entries are indexed
+//! when searches become frequent, or when a range is read.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -11,34 +12,49 @@ use seriatim_core::{ChangeId, CommitNumber, WritePointer};
 
 use super::entry::{Decoded, ShortRow, Write};
 
-/// What it costs to compare a row, and to index an entry, in tests of a filter.
+/// The estimated cost of comparing two rows, where testing one entry's Bloom filter costs 1.
 const COMPARE_COST: usize = 8;
+/// The estimated cost of adding one entry to the index, where testing one entry's Bloom filter costs 1.
 const INDEX_COST: usize = 256;
 
-/// An entry, and the index of one of its writes.
-struct Indexed(Arc<Decoded>, usize);
+/// An element of the index by row, which points to one write of an entry.
+struct Indexed {
+    entry: Arc<Decoded>,
+    /// The place of the write in `entry.writes`.
+    write_index: usize,
+}
 
-/// A write, with the number of its entry.
-pub(crate) type Found<'a> = (CommitNumber, &'a Write);
+/// A write that a search of the entries has found.
+#[derive(Clone, Copy)]
+pub(crate) struct Found<'a> {
+    /// The commit number of the entry that contains the write.
+    pub csn: CommitNumber,
+    pub write: &'a Write,
+}
 
+/// Consecutive entries of the feed, oldest first. The older entries are indexed in `rows`, and each of the newer
+/// entries has a filter in `filters` instead.
 #[derive(Default)]
 pub(crate) struct Recent {
     entries: VecDeque<Arc<Decoded>>,
-    /// The versions of each row in the first entries, ascending.
+    /// The index: for each row that the indexed entries write, its writes in ascending order of version.
     rows: BTreeMap<ShortRow, VecDeque<Indexed>>,
-    /// A Bloom filter of the rows of each other entry.
+    /// One Bloom filter of written rows for each entry that is not indexed yet. These are the last `filters.len()`
+    /// entries.
     filters: VecDeque<u64>,
-    /// The cost of the latest searches.
+    /// The estimated cost of the recent searches through unindexed entries. Once it exceeds the cost of indexing these
+    /// entries, they are indexed.
     searched: usize,
 }
 
 impl Indexed {
     fn write(&self) -> &Write {
-        &self.0.writes[self.1]
+        &self.entry.writes[self.write_index]
     }
 }
 
-fn bits(row: &[u8]) -> u64 {
+/// The bits that a row sets in a 64-bit Bloom filter: up to three, chosen by the row's hash.
+fn filter_bits(row: &[u8]) -> u64 {
     let hash = ChangeId::of(row).0;
     (0..3).fold(0, |bits, part| bits | 1 << ((hash >> (6 * part)) % 64))
 }
@@ -49,7 +65,8 @@ impl Recent {
     }
 
     pub fn push_back(&mut self, entry: Arc<Decoded>) {
-        self.filters.push_back(entry.writes.iter().fold(0, |filter, write| filter | bits(&write.row)));
+        let filter = entry.writes.iter().fold(0, |filter, write| filter | filter_bits(&write.row));
+        self.filters.push_back(filter);
         self.entries.push_back(entry);
     }
 
@@ -60,14 +77,15 @@ impl Recent {
 
     pub fn pop_front(&mut self) -> Option<Arc<Decoded>> {
         let entry = self.entries.pop_front()?;
-        if self.filters.len() > self.entries.len() {
+        let was_unindexed = self.filters.len() > self.entries.len();
+        if was_unindexed {
             self.filters.pop_front();
             return Some(entry);
         }
         for write in &entry.writes {
             let versions = self.rows.get_mut(&write.row).expect("every write is indexed");
             let lowest = versions.partition_point(|other| other.write().version < write.version);
-            let offset = versions.range(lowest..).position(|other| Arc::ptr_eq(&other.0, &entry));
+            let offset = versions.range(lowest..).position(|other| Arc::ptr_eq(&other.entry, &entry));
             versions.remove(lowest + offset.expect("every write is indexed"));
             if versions.is_empty() {
                 self.rows.remove(&write.row);
@@ -76,12 +94,13 @@ impl Recent {
         Some(entry)
     }
 
-    /// Called now and then, so that rare searches do not add up to an index.
+    /// Resets the accumulated cost of searches. The mirror calls this periodically, so that rare searches never add up
+    /// to the cost at which the entries are indexed.
     pub fn forget_searches(&mut self) {
         self.searched = 0;
     }
 
-    /// The newest version of a row up to `at_most` that is wanted.
+    /// Finds the newest write of `row` whose version is at most `at_most` and is accepted by `is_wanted`.
     pub fn newest(
         &mut self,
         row: &[u8],
@@ -92,24 +111,27 @@ impl Recent {
             self.index_all();
         }
         let mut best = self.rows.get(row).and_then(|versions| newest(versions, at_most, &is_wanted));
-        let (bits, indexed) = (bits(row), self.entries.len() - self.filters.len());
+        let bits = filter_bits(row);
+        let indexed_count = self.entries.len() - self.filters.len();
         self.searched += self.filters.len();
         for (at, _) in self.filters.iter().enumerate().filter(|(_, filter)| *filter & bits == bits) {
-            let entry = &self.entries[indexed + at];
+            let entry = &self.entries[indexed_count + at];
             self.searched += COMPARE_COST * entry.writes.len();
             for write in entry.writes.iter().filter(|write| *write.row == *row && write.version <= at_most) {
-                if is_wanted(write.version) && best.is_none_or(|(_, best)| best.version <= write.version) {
-                    best = Some((entry.csn, write));
+                if is_wanted(write.version) && best.is_none_or(|best| best.write.version <= write.version) {
+                    best = Some(Found { csn: entry.csn, write });
                 }
             }
         }
         best
     }
 
-    /// Each row of a range, with its [newest](Recent::newest) version.
+    /// Iterates over the written rows from `start` up to but not including `end`. Each row comes with the write that
+    /// [`Recent::newest`] would find for it, if there is such a write.
     pub fn range(
         &mut self,
-        [start, end]: [&[u8]; 2],
+        start: &[u8],
+        end: &[u8],
         at_most: WritePointer,
         is_wanted: impl Fn(WritePointer) -> bool,
     ) -> impl Iterator<Item = (&[u8], Option<Found<'_>>)> {
@@ -127,10 +149,10 @@ impl Recent {
     }
 
     fn index(&mut self, entry: &Arc<Decoded>) {
-        for (index, write) in entry.writes.iter().enumerate() {
+        for (write_index, write) in entry.writes.iter().enumerate() {
             let versions = self.rows.entry(write.row.clone()).or_insert_with(|| VecDeque::with_capacity(1));
             let at = versions.partition_point(|other| other.write().version <= write.version);
-            versions.insert(at, Indexed(Arc::clone(entry), index));
+            versions.insert(at, Indexed { entry: Arc::clone(entry), write_index });
         }
     }
 }
@@ -140,8 +162,9 @@ fn newest(
     at_most: WritePointer,
     is_wanted: impl Fn(WritePointer) -> bool,
 ) -> Option<Found<'_>> {
-    let below = versions.range(..versions.partition_point(|one| one.write().version <= at_most));
-    below.rev().map(|one| (one.0.csn, one.write())).find(|(_, write)| is_wanted(write.version))
+    let end = versions.partition_point(|indexed| indexed.write().version <= at_most);
+    let newest = versions.range(..end).rev().find(|indexed| is_wanted(indexed.write().version))?;
+    Some(Found { csn: newest.entry.csn, write: newest.write() })
 }
 
 #[cfg(test)]
@@ -151,9 +174,13 @@ mod tests {
 
     #[test]
     fn search_finds_the_same_with_and_without_the_index() {
-        let (mut recent, mut random, mut were_indexed) = (Recent::default(), fastrand::Rng::with_seed(1), [0, 0]);
+        let mut recent = Recent::default();
+        let mut random = fastrand::Rng::with_seed(1);
+        let mut searches_with_index = 0;
+        let mut searches_without_index = 0;
         for csn in 1..3_000 {
-            let (tx, count) = (WritePointer(random.u64(..500)), random.u8(..4));
+            let tx = WritePointer(random.u64(..500));
+            let count = random.u8(..4);
             let first = random.u8(..30);
             let write =
                 |row| Write { kind: Kind::Plain, row: [row][..].into(), version: tx, value: None, partition: None };
@@ -162,14 +189,21 @@ mod tests {
             while recent.entries.len() > random.usize(100..200) {
                 recent.pop_front();
             }
-            let (row, at_most) = ([random.u8(..30)], WritePointer(random.u64(..500)));
+            let row = [random.u8(..30)];
+            let at_most = WritePointer(random.u64(..500));
             let is_wanted = |version: WritePointer| !version.0.is_multiple_of(3);
             let all = recent.entries.iter().filter(|entry| entry.writes.iter().any(|write| *write.row == row));
-            let expected = all.map(|it| (it.tx, it.csn)).filter(|it| it.0 <= at_most && is_wanted(it.0)).max();
-            let found = recent.newest(&row, at_most, is_wanted).map(|(csn, write)| (write.version, csn));
+            let wanted = all.filter(|entry| entry.tx <= at_most && is_wanted(entry.tx));
+            let expected = wanted.map(|entry| (entry.tx, entry.csn)).max();
+            let found = recent.newest(&row, at_most, is_wanted).map(|found| (found.write.version, found.csn));
             assert_eq!(found, expected, "entry {csn}");
-            were_indexed[usize::from(recent.rows.is_empty())] += 1;
+            if recent.rows.is_empty() {
+                searches_without_index += 1;
+            } else {
+                searches_with_index += 1;
+            }
         }
-        assert!(were_indexed.iter().all(|count| *count > 100), "{were_indexed:?}");
+        assert!(searches_with_index > 100, "{searches_with_index}");
+        assert!(searches_without_index > 100, "{searches_without_index}");
     }
 }

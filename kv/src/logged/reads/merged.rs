@@ -1,8 +1,10 @@
-//! The merged view: the versions of the partitions, and those of the mirror.
+//! The merged view, through which a snapshot reads the versions in the stores together with those in the mirror.
 //!
-//! An answer is used only if the mirror has every entry from the answer's position to the snapshot. That is checked under the lock
-//! under which the mirror is read, because it may be trimmed at any other time. So each call has all versions that the snapshot needs,
-//! whatever happens to a store between two calls.
+//! The mirror is this process's copy of the recent entries of the feed. Each answer from a store says up to which entry
+//! the partition has applied the feed. The answer is used only if the mirror has every entry from that position up to
+//! the snapshot. The mirror may drop entries whenever it is unlocked, so this check and the search of the mirror happen
+//! under one lock. Each call thus returns all versions that the snapshot needs, even if a store fails over or falls
+//! back between two calls.
 
 use std::sync::atomic::Ordering;
 
@@ -14,28 +16,31 @@ use crate::counter::rows::{all_of, key_row};
 use crate::error::Error;
 use crate::identity::records;
 use crate::identity::shards::kinds;
+use crate::lock;
 use crate::logged::feed::follow::Extension;
 use crate::logged::feed::mirror::Mirror;
 use crate::logged::io::Io;
-use crate::logged::{ATTEMPTS_MAX, Logged, lock, unsteady};
+use crate::logged::{ATTEMPTS_MAX, Logged, unsteady};
 use crate::read::row::Table;
 use crate::read::{Had, Reader, Source};
 use crate::store::partitions::{Answer, Partition, Query, Read};
 use crate::store::{Page, PageLimits, Row, VERSIONS_FIRST, Version, Versions, is_reserved};
 
-/// The first page of a scan, from all partitions together. Later ones grow with what the caller has taken.
+/// The size of a scan's first page, from all partitions together. Later pages grow with the amount that the caller has
+/// already taken, so that a scan that stops early reads little.
 const SCAN_FIRST: Had = Had { rows: 32, bytes: 1 << 20, expected: 0 };
-/// The most that a page takes from all partitions together, besides one larger value.
+/// One page of a scan takes at most this many bytes from all partitions together, apart from a single larger value.
 const SCAN_BYTES_MAX: usize = 16 << 20;
-/// The single rows that one call reads.
+/// A read of many single rows asks the stores for at most this many rows in one call.
 const ROWS_PER_CALL: usize = 512;
 
-/// A logged database as one snapshot needs it. It does not check the snapshot's age.
+/// The source of versions for reads at one snapshot of a logged database. It merges the stores' answers with the recent
+/// commits in this process's memory. The caller has to check that the snapshot is not too old.
 pub struct Merged<'a, I> {
     logged: &'a Logged,
     io: &'a I,
     snapshot: &'a Snapshot,
-    /// False only with an injected bug.
+    /// Whether reads merge the mirror's versions into the stores' answers. It is false only if a test injects a bug.
     pub(crate) uses_mirror: bool,
 }
 
@@ -47,123 +52,158 @@ impl<I> Clone for Merged<'_, I> {
 
 impl<I> Copy for Merged<'_, I> {}
 
-/// Why answers cannot be used yet.
+/// The reason why the stores' answers cannot be merged with the mirror yet.
 enum Obstacle {
-    /// The mirror has moved away from the snapshot.
+    /// The mirror no longer covers the snapshot, for example because it changed its timeline during the read.
     Uncovered,
-    /// These partitions look wrong, or may have undone versions.
+    /// The headers of these partitions are missing, may be ahead of the feed, or are of another timeline. In the last
+    /// case a partition may still have versions that a restore has undone.
     Doubtful(Vec<Partition>),
-    /// The partition is before the start of the mirror.
+    /// The partition has applied the feed only up to this position, and the mirror does not reach back that far.
     Lagging(Partition, FeedPosition),
 }
 
 impl Logged {
-    /// The source for reads at a snapshot.
+    /// The source of versions for reads at `snapshot`.
     pub fn view<'a, I: Io>(&'a self, io: &'a I, snapshot: &'a Snapshot) -> Merged<'a, I> {
         Merged { logged: self, io, snapshot, uses_mirror: true }
     }
 
-    /// The reader at a snapshot.
+    /// A reader that returns the keys and values that `snapshot` sees.
     pub fn reader<'a, I: Io>(&'a self, io: &'a I, snapshot: &'a Snapshot) -> Reader<'a, Merged<'a, I>> {
         Reader { source: self.view(io, snapshot), snapshot }
     }
 
-    /// The table of this name with its stored kind, if it has one. While its row is cached, a store that hangs does not stop
-    /// the transactions that need no store.
+    /// Returns `table` with the table kind that the database has recorded for its name, or `None` if no kind is
+    /// recorded. The table kind says whether the table has counters or a time to live.
+    ///
+    /// The row with the table kind goes through the row cache. While it is cached, a store that hangs does not stop
+    /// transactions that otherwise need no store.
     pub async fn kind(&self, io: &impl Io, snapshot: &Snapshot, table: &Table) -> Result<Option<Table>, Error> {
-        let (reader, row, mut newest) = (self.reader(io, snapshot), kinds::row_of(table), None);
-        if !reader.source.take_cached(&[&row], std::slice::from_mut(&mut newest)).await?.is_empty() {
+        let reader = self.reader(io, snapshot);
+        let row = kinds::row_of(table);
+        let mut newest = None;
+        let is_cached = reader.source.take_cached(&[&row], std::slice::from_mut(&mut newest)).await?.is_empty();
+        if !is_cached {
             newest = reader.newest_version(&row, snapshot.read_pointer).await?;
             self.mirror().keep(&row, snapshot, newest.as_ref());
         }
-        Ok(newest.and_then(|version| version.value).map(|kind| table.with_stored_kind(&kind)).transpose()?)
+        match newest.and_then(|version| version.value) {
+            Some(table_kind) => Ok(Some(table.with_stored_kind(&table_kind)?)),
+            None => Ok(None),
+        }
     }
 
-    /// The tables whose kind is stored.
+    /// Lists the tables for which the database has recorded a table kind, as of `snapshot`.
     pub async fn tables(&self, io: &impl Io, snapshot: &Snapshot) -> Result<Vec<Table>, Error> {
         stored_tables(self.reader(io, snapshot)).await
     }
 
-    /// Reads with one call to each store.
+    /// Sends the reads to the stores of their partitions, with one call to each store. The answers have the order of
+    /// `reads`.
     async fn read_all(&self, io: &impl Io, reads: &[Read]) -> Result<Vec<Answer>, Error> {
         if let [read] = reads {
             return Ok(io.read(self.store_of(read.partition), reads).await?);
         }
-        // A partition may move at any time, so each is looked up once.
+        // A partition may move to another store at any time. The store of each read is therefore looked up only once,
+        // so that sending the reads and ordering the answers agree.
         let stores: Vec<_> = reads.iter().map(|read| self.store_of(read.partition)).collect();
         if let Some(store) = stores.first().filter(|first| stores.iter().all(|store| store == *first)) {
             return Ok(io.read(*store, reads).await?);
         }
-        let mut answers = Vec::new();
-        for store in 0..stores.iter().max().map_or(0, |highest| highest + 1) {
-            let part: Vec<_> =
-                reads.iter().zip(&stores).filter(|(_, of)| **of == store).map(|(read, _)| read.clone()).collect();
-            answers.push(if part.is_empty() { Vec::new() } else { io.read(store, &part).await? }.into_iter());
+        let store_count = stores.iter().max().map_or(0, |highest| highest + 1);
+        let mut answers_by_store = Vec::new();
+        for store in 0..store_count {
+            let routed_here = reads.iter().zip(&stores).filter(|(_, target)| **target == store);
+            let store_reads: Vec<_> = routed_here.map(|(read, _)| read.clone()).collect();
+            let answers = if store_reads.is_empty() { Vec::new() } else { io.read(store, &store_reads).await? };
+            answers_by_store.push(answers.into_iter());
         }
-        Ok(stores.into_iter().map(|store| answers[store].next().expect("an answer for each read")).collect())
+        Ok(stores.into_iter().map(|store| answers_by_store[store].next().expect("an answer for each read")).collect())
     }
 }
 
 impl<I: Io> Merged<'_, I> {
-    /// Whether a read of these rows needs no store now.
+    /// Whether the row cache can answer a read of all these rows at the moment, so that the read would need no store.
     pub(crate) async fn has_cached(&self, rows: &[&[u8]]) -> Result<bool, Error> {
         Ok(self.take_cached(rows, &mut vec![None; rows.len()]).await?.is_empty())
     }
 
-    /// Fills in the rows that the cache has. Returns the places of the others.
+    /// Looks up `rows` in the row cache, and writes each hit to the same index of `found`. Returns the indexes of the
+    /// rows that have to be read from the stores. If the mirror lacks entries of the snapshot, they are fetched first.
     async fn take_cached(&self, rows: &[&[u8]], found: &mut [Option<Version>]) -> Result<Vec<usize>, Error> {
         let Merged { logged, io, snapshot, .. } = *self;
-        let mut look = || {
+        let mut look_up = || {
             let mut mirror = logged.mirror();
             mirror.covers(snapshot.id.boot, logged.hooks().awaited(snapshot.csn)).ok()?;
-            let is_missing = |at: &usize| mirror.cached(rows[*at], snapshot).map(|it| found[*at] = it).is_none();
-            Some((0..rows.len()).filter(is_missing).collect())
+            let mut missing = Vec::new();
+            for (at, row) in rows.iter().enumerate() {
+                match mirror.cached(row, snapshot) {
+                    Some(version) => found[at] = version,
+                    None => missing.push(at),
+                }
+            }
+            Some(missing)
         };
-        if let Some(missing) = look() {
+        if let Some(missing) = look_up() {
             return Ok(missing);
         }
         logged.cover(io, snapshot).await?;
-        Ok(look().unwrap_or_else(|| (0..rows.len()).collect()))
+        Ok(look_up().unwrap_or_else(|| (0..rows.len()).collect()))
     }
 
-    /// As [`Source::visible`], with one call to each store for what the cache lacks. Rows with many invisible versions take more.
+    /// Returns the newest visible and unexpired version of each row, for [`Source::visible`]. The rows that are not
+    /// cached are read together, with one call to each store for each batch. A row needs further calls if the snapshot
+    /// sees none of its newest versions.
     async fn read_visible(&self, table: &Table, rows: &[&[u8]]) -> Result<Vec<Option<Version>>, Error> {
-        let (Merged { logged, snapshot, .. }, mut found) = (*self, vec![None; rows.len()]);
+        let Merged { logged, snapshot, .. } = *self;
+        let mut found = vec![None; rows.len()];
         let reader = Reader { source: *self, snapshot };
-        // Expired values leave the stores without an entry.
-        let is_cached = !table.expires();
-        let missing = if is_cached { self.take_cached(rows, &mut found).await? } else { (0..rows.len()).collect() };
+        // Tables with a time to live bypass the cache. Their values expire without any entry in the feed, so the cache
+        // would not notice.
+        let uses_cache = !table.expires();
+        let missing = if uses_cache { self.take_cached(rows, &mut found).await? } else { (0..rows.len()).collect() };
         let read = |&at: &usize| Read {
             partition: logged.manifest.partition_of(rows[at]),
             query: Query::Row { row: rows[at].to_vec(), at_most: snapshot.read_pointer, limit: VERSIONS_FIRST },
         };
-        for some in missing.chunks(ROWS_PER_CALL) {
-            for (&at, page) in some.iter().zip(self.fetch(&some.iter().map(read).collect::<Vec<_>>()).await?) {
+        for batch in missing.chunks(ROWS_PER_CALL) {
+            let reads: Vec<_> = batch.iter().map(read).collect();
+            let pages = self.fetch(&reads).await?;
+            for (&at, page) in batch.iter().zip(pages) {
                 found[at] = reader.choose(rows[at], only_row(Some(page)), reader.oldest_unexpired(table)).await?;
             }
-            if is_cached {
-                // If the snapshot has expired meanwhile, so have all others that lack the versions which it has missed.
+            if uses_cache {
+                // If the snapshot has expired during the read, garbage collection may have removed its version of a row
+                // in favour of a newer version. Caching the wrong result does no harm: the cache serves it only to
+                // snapshots that lack the newer version, and all such snapshots have expired too.
                 let mut mirror = logged.mirror();
-                some.iter().for_each(|&at| mirror.keep(rows[at], snapshot, found[at].as_ref()));
+                for &at in batch {
+                    mirror.keep(rows[at], snapshot, found[at].as_ref());
+                }
             }
         }
         Ok(found)
     }
 
-    /// A page for each read. The reads are of single rows, which get the mirror's version, or all of one range, whose page from the
-    /// mirror comes last.
+    /// Reads from the stores, adds the versions that the stores have not applied yet, and returns one page for each
+    /// read. If a partition lags behind the mirror or looks wrong, this function deals with that and tries again.
+    ///
+    /// Either all reads are of single rows, or all are of the same range. For a single row, the mirror's version is
+    /// inserted into the row's page. For a range, the mirror's rows follow as one additional page.
     async fn fetch(&self, reads: &[Read]) -> Result<Vec<Page>, Error> {
         let Merged { logged, io, snapshot, .. } = *self;
-        let mut answers = None;
+        // When an attempt has only extended the mirror, the next attempt uses the same answers from the stores.
+        let mut reusable = None;
         for _ in 0..2 * ATTEMPTS_MAX {
-            let (start, current) = match answers.take() {
+            let (forged_start, answers) = match reusable.take() {
                 Some(kept) => kept,
                 None => {
                     logged.cover(io, snapshot).await?;
-                    let (start, routing) =
-                        (logged.hooks().start_at_request(|| logged.mirror().start), logged.routing());
+                    let forged_start = logged.hooks().start_at_request(|| logged.mirror().start);
+                    let routing = logged.routing();
                     match logged.read_all(io, reads).await {
-                        Ok(answers) => (start, answers),
+                        Ok(answers) => (forged_start, answers),
                         Err(error) => {
                             logged.reroute(io, routing, error).await?;
                             continue;
@@ -173,8 +213,8 @@ impl<I: Io> Merged<'_, I> {
             };
             let obstacle = {
                 let mut mirror = logged.mirror();
-                match self.obstacle(&mut mirror, start, reads, &current) {
-                    None => return Ok(self.join(&mut mirror, reads, current)),
+                match self.obstacle(&mut mirror, forged_start, reads, &answers) {
+                    None => return Ok(self.join(&mut mirror, reads, answers)),
                     Some(obstacle) => obstacle,
                 }
             };
@@ -185,20 +225,26 @@ impl<I: Io> Merged<'_, I> {
                         logged.examine(io, partition, &mut 0).await?;
                     }
                 }
-                // The mirror could cover the loss for now, but only as long as the history does.
+                // A store that has lost entries is repaired first. Extending the mirror would hide the loss, but only
+                // for as long as the sequencer's history still has these entries.
                 Obstacle::Lagging(partition, position) if self.repair(partition, position).await => {}
                 Obstacle::Lagging(partition, position) => match io.in_turn(logged.extend(io, position)).await? {
-                    Extension::Done => answers = Some((start, current)),
-                    Extension::Refused => drop(logged.examine(io, partition, &mut 0).await?),
+                    Extension::Done => reusable = Some((forged_start, answers)),
+                    Extension::Refused => {
+                        logged.examine(io, partition, &mut 0).await?;
+                    }
                     Extension::TooLarge => {
                         let end = logged.refresh(io).await?;
                         match logged.apply_store(io, logged.store_of(partition), end, None).await {
-                            // The store has just answered the read, so it may only be full.
-                            Err(Error::Store(_)) => match self.join_with_feed(position, reads, current).await? {
-                                Some(pages) => return Ok(pages),
-                                None => continue,
-                            },
-                            applied => _ = applied?,
+                            Ok(_) => {}
+                            // The store refuses the entries although it has just answered the read, so it may merely be
+                            // full. The read then takes the missing versions from the feed.
+                            Err(Error::Store(_)) => {
+                                if let Some(pages) = self.join_with_feed(position, reads, answers).await? {
+                                    return Ok(pages);
+                                }
+                            }
+                            Err(error) => return Err(error),
                         }
                     }
                 },
@@ -207,10 +253,15 @@ impl<I: Io> Merged<'_, I> {
         Err(unsteady())
     }
 
-    /// Brings a partition's store up to date if the partition is behind what that store has released. Returns whether it has.
-    /// After a failure the caller goes on through the mirror, which needs no right to write.
+    /// Repairs the partition's store if the store has lost entries, and returns whether a repair has succeeded. A store
+    /// has lost entries if the partition's `position` is behind what the store has released, that is, reported to the
+    /// sequencer as durable. The repair applies the missing entries again.
+    ///
+    /// A failure is not an error. The caller then reads through the mirror, which needs no permission to write to the
+    /// store.
     async fn repair(&self, partition: Partition, position: FeedPosition) -> bool {
-        let (Merged { logged, io, .. }, store) = (*self, self.logged.store_of(partition));
+        let Merged { logged, io, .. } = *self;
+        let store = logged.store_of(partition);
         let is_ahead = |released: FeedPosition| released.timeline == position.timeline && released.csn > position.csn;
         if !logged.released_by(store).is_some_and(is_ahead) {
             logged.refresh_releases(io, store).await;
@@ -222,6 +273,9 @@ impl<I: Io> Merged<'_, I> {
         logged.apply_store(io, store, end, None).await.is_ok()
     }
 
+    /// Checks that the mirror has every entry between the positions in the stores' answers and the snapshot. Returns
+    /// `None` if it has, so that the answers can be merged. `forged_start` is set only by an injected bug, and then
+    /// replaces the mirror's start.
     fn obstacle(
         &self,
         mirror: &mut Mirror,
@@ -232,25 +286,33 @@ impl<I: Io> Merged<'_, I> {
         let Ok(timeline) = mirror.covers(self.snapshot.id.boot, self.logged.hooks().awaited(self.snapshot.csn)) else {
             return Some(Obstacle::Uncovered);
         };
-        let mut lowest = (forged_start.unwrap_or(mirror.start).min(self.snapshot.csn), None);
+        // A partition lags if it has reached neither the start of the mirror nor the snapshot.
+        let mut lowest_csn = forged_start.unwrap_or(mirror.start).min(self.snapshot.csn);
+        let mut most_lagging = None;
         let mut doubtful = Vec::new();
         for (read, answer) in reads.iter().zip(answers) {
             match mirror.hear(read.partition, answer.header) {
                 None if doubtful.contains(&read.partition) => {}
                 None => doubtful.push(read.partition),
-                Some(header) if header.position.csn < lowest.0 => lowest = (header.position.csn, Some(read.partition)),
+                Some(header) if header.position.csn < lowest_csn => {
+                    lowest_csn = header.position.csn;
+                    most_lagging = Some(read.partition);
+                }
                 Some(_) => {}
             }
         }
         if !doubtful.is_empty() {
             return Some(Obstacle::Doubtful(doubtful));
         }
-        let (csn, partition) = lowest;
-        partition
-            .filter(|_| self.uses_mirror)
-            .map(|partition| Obstacle::Lagging(partition, FeedPosition { timeline, csn }))
+        match most_lagging {
+            Some(partition) if self.uses_mirror => {
+                Some(Obstacle::Lagging(partition, FeedPosition { timeline, csn: lowest_csn }))
+            }
+            _ => None,
+        }
     }
 
+    /// Adds the mirror's versions to the stores' answers, and returns the pages that [`Merged::fetch`] describes.
     fn join(&self, mirror: &mut Mirror, reads: &[Read], answers: Vec<Answer>) -> Vec<Page> {
         let mut pages: Vec<_> = answers.into_iter().map(|answer| answer.page).collect();
         if !self.uses_mirror {
@@ -264,14 +326,16 @@ impl<I: Io> Merged<'_, I> {
             }
         }
         if let Some(Query::Range { start, end, at_most, limits, .. }) = reads.first().map(|read| &read.query) {
-            // Otherwise each page would pass over all further rows that the snapshot does not see.
+            // The search of the mirror ends where the shortest page from a partition ends. Without that bound, every
+            // page of a scan would pass over all later rows in the mirror that the snapshot does not see.
             let end = pages.iter().filter_map(|page| page.next.as_ref()).fold(end, Ord::min);
             pages.push(mirror.page(start, end.max(start), *at_most, limits.rows * reads.len(), self.snapshot));
         }
         pages
     }
 
-    /// As [`Merged::join`], with the entries after `lowest` from the feed. `None` if that does not go on from there.
+    /// Does the work of [`Merged::join`] without the mirror, by fetching the entries after the position `lowest` from
+    /// the sequencer. Returns `None` if the sequencer cannot supply these entries.
     async fn join_with_feed(
         &self,
         lowest: FeedPosition,
@@ -279,7 +343,8 @@ impl<I: Io> Merged<'_, I> {
         answers: Vec<Answer>,
     ) -> Result<Option<Vec<Page>>, Error> {
         let mut pages: Vec<_> = answers.into_iter().map(|answer| answer.page).collect();
-        let mut found = Found::new(reads, pages.iter().filter_map(|page| page.next.as_deref()).min(), self.snapshot);
+        let shortest_page_end = pages.iter().filter_map(|page| page.next.as_deref()).min();
+        let mut found = Found::new(reads, shortest_page_end, self.snapshot);
         if !self.logged.search_feed(self.io, lowest, &mut found).await? {
             return Ok(None);
         }
@@ -294,7 +359,8 @@ impl<I: Io> Merged<'_, I> {
         Ok(Some(pages))
     }
 
-    /// A page of a range, for which the partitions together send at most `bytes`.
+    /// Reads the first page of the rows from `start` up to but not including `end`. If the range spans all partitions,
+    /// they together send at most `bytes`, apart from a single larger value.
     async fn page(
         &self,
         start: &[u8],
@@ -306,7 +372,8 @@ impl<I: Io> Merged<'_, I> {
         if start >= end {
             return Ok(Page::default());
         }
-        let (manifest, rows_max) = (&self.logged.manifest, limits.rows.max(1));
+        let manifest = &self.logged.manifest;
+        let rows_max = limits.rows.max(1);
         let query = |rows, share| Query::Range {
             start: start.to_vec(),
             end: end.to_vec(),
@@ -317,12 +384,15 @@ impl<I: Io> Merged<'_, I> {
         let pages = if is_reserved(start) {
             self.fetch_reserved(query(rows_max, None)).await?
         } else if let Some(counter) = key_row(start).filter(|counter| end <= &all_of(counter).end[..]) {
+            // The range lies within the adds and totals of one counter. The adds are all in the counter's partition,
+            // and the totals are in this process's memory.
             let read = Read { partition: manifest.partition_of(&counter), query: query(rows_max, None) };
             let mut pages = self.fetch(&[read]).await?;
             pages.push(lock(&self.logged.totals).page(start, end));
             pages
         } else {
-            // The page ends where the first partition's does, so each gets somewhat more than its share.
+            // The rows of a table are spread over all partitions. The merged page ends where the shortest of their
+            // pages ends, so each partition is asked for somewhat more than its even share of the rows.
             let count = manifest.places.len();
             let rows = rows_max.min(rows_max.div_ceil(count) * 3 / 2 + 2);
             let reads =
@@ -332,20 +402,23 @@ impl<I: Io> Merged<'_, I> {
         Ok(merge(pages, rows_max))
     }
 
-    /// Reads reserved rows from any store that answers.
+    /// Reads reserved rows, which hold the database's own data. Every partition has a copy of them, so this function
+    /// starts with the partition that answered last time, and tries each other store in turn if that fails.
     async fn fetch_reserved(&self, query: Query) -> Result<Vec<Page>, Error> {
         let Logged { manifest, answering, .. } = self.logged;
-        let (first, count) = (answering.load(Ordering::Relaxed), manifest.places.len());
-        let (mut failure, mut failed) = (None, Vec::new());
+        let first = answering.load(Ordering::Relaxed);
+        let count = manifest.places.len();
+        let mut first_error = None;
+        let mut failed_stores = Vec::new();
         for partition in (first..count).chain(0..first) {
             let store = self.logged.store_of(partition as Partition);
-            if failed.contains(&store) {
+            if failed_stores.contains(&store) {
                 continue;
             }
             match self.fetch(&[Read { partition: partition as Partition, query: query.clone() }]).await {
                 Err(error @ (Error::Store(_) | Error::Mismatch(_))) => {
-                    failure = failure.or(Some(error));
-                    failed.push(store);
+                    first_error = first_error.or(Some(error));
+                    failed_stores.push(store);
                 }
                 result => {
                     answering.store(partition, Ordering::Relaxed);
@@ -353,7 +426,7 @@ impl<I: Io> Merged<'_, I> {
                 }
             }
         }
-        Err(failure.expect("a database has a store"))
+        Err(first_error.expect("a database has a store"))
     }
 }
 
@@ -363,15 +436,18 @@ impl<I: Io> Source for Merged<'_, I> {
     }
 
     async fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error> {
-        // A version that hides others is in every snapshot before they go, so it does no harm to read a row in several calls.
+        // One page is enough, and the caller may fetch a row's older versions with further calls. Garbage collection
+        // between these calls does no harm: it removes versions only after every snapshot sees the version that hides
+        // them.
         self.versions_page(row, at_most, limit).await
     }
 
     async fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error> {
         let query = Query::Row { row: row.to_vec(), at_most, limit };
-        let mut pages = match is_reserved(row) {
-            true => self.fetch_reserved(query).await?,
-            false => self.fetch(&[Read { partition: self.logged.manifest.partition_of(row), query }]).await?,
+        let mut pages = if is_reserved(row) {
+            self.fetch_reserved(query).await?
+        } else {
+            self.fetch(&[Read { partition: self.logged.manifest.partition_of(row), query }]).await?
         };
         Ok(only_row(pages.pop()))
     }
@@ -384,7 +460,8 @@ impl<I: Io> Source for Merged<'_, I> {
         let whole = PageLimits::default();
         let rows = if had.rows < had.expected { had.expected - had.rows } else { SCAN_FIRST.rows + 4 * had.rows };
         let limits = PageLimits { rows: whole.rows.min(rows), ..whole };
-        self.page(start, end, at_most, limits, SCAN_BYTES_MAX.min(SCAN_FIRST.bytes + 2 * had.bytes)).await
+        let bytes = SCAN_BYTES_MAX.min(SCAN_FIRST.bytes + 2 * had.bytes);
+        self.page(start, end, at_most, limits, bytes).await
     }
 
     async fn keep_total(&self, row: &[u8], pointer: WritePointer, value: &[u8]) {
@@ -396,28 +473,31 @@ impl<I: Io> Source for Merged<'_, I> {
     }
 }
 
-/// The tables whose kind a source has.
+/// Lists the tables for which the reader's snapshot sees a recorded table kind.
 pub(crate) async fn stored_tables(reader: Reader<'_, impl Source>) -> Result<Vec<Table>, Error> {
     Ok(stored_kinds(reader).await?.into_iter().map(|kind| kind.table).collect())
 }
 
-/// A table, and the version of the row that has its kind.
+/// A table with its recorded table kind, which says whether the table has counters or a time to live.
 pub(crate) struct StoredKind {
     pub table: Table,
+    /// The version of the reserved row that records the table kind.
     pub version: WritePointer,
 }
 
-/// As [`stored_tables`], with the versions.
+/// Reads all table kinds that the reader's snapshot sees, each with the version under which it was recorded.
 pub(crate) async fn stored_kinds(reader: Reader<'_, impl Source>) -> Result<Vec<StoredKind>, Error> {
-    let (snapshot, mut tables) = (reader.snapshot, Vec::new());
-    let [first, end] = [kinds::TAG, kinds::TAG + 1].map(|tag| records::row(tag, &[]));
+    let snapshot = reader.snapshot;
+    let mut tables = Vec::new();
+    let first = records::row(kinds::TAG, &[]);
+    let end = records::row(kinds::TAG + 1, &[]);
     let mut next = Some(first.clone());
     while let Some(start) = next {
         let page = reader.source.scan(&start, &end, snapshot.read_pointer, PageLimits::default()).await?;
         for Row { row, versions } in page.rows {
-            if let Some(Version { value: Some(kind), pointer }) = reader.choose(&row, versions, WritePointer(0)).await?
-            {
-                let table = Table::of_prefix(&row[first.len()..])?.with_stored_kind(&kind)?;
+            let visible = reader.choose(&row, versions, WritePointer(0)).await?;
+            if let Some(Version { value: Some(table_kind), pointer }) = visible {
+                let table = Table::of_prefix(&row[first.len()..])?.with_stored_kind(&table_kind)?;
                 tables.push(StoredKind { table, version: pointer });
             }
         }
@@ -430,7 +510,8 @@ fn only_row(page: Option<Page>) -> Versions {
     page.and_then(|mut page| page.rows.pop()).map(|found| found.versions).unwrap_or_default()
 }
 
-/// As [`insert`], for the answer to a read of one row.
+/// Adds a version from the feed to a partition's answer to a read of one row. The page is empty if the partition has no
+/// version of the row.
 fn insert_in_page(page: &mut Page, version: Version) {
     if page.rows.is_empty() {
         page.rows.push(Row { row: Vec::new(), versions: Versions::default() });
@@ -438,7 +519,9 @@ fn insert_in_page(page: &mut Page, version: Version) {
     insert(&mut page.rows[0].versions, version);
 }
 
-/// Adds the mirror's version to a partition's, unless it belongs to a later page of them.
+/// Inserts a version from the feed into the versions of a row that a partition has returned, newest first. The version
+/// is left out if the list has it already. It is also left out if it is older than the whole list and the partition has
+/// more versions, because it then belongs to a later page of versions.
 fn insert(versions: &mut Versions, version: Version) {
     if let Err(at) = versions.newest.binary_search_by(|other| version.pointer.cmp(&other.pointer))
         && (at < versions.newest.len() || !versions.more)
@@ -447,16 +530,20 @@ fn insert(versions: &mut Versions, version: Version) {
     }
 }
 
-/// Merges pages of one range, as far as all are complete. Those of partitions come first.
+/// Merges several pages of the same range into one sorted page of at most `rows_max` rows. The result ends where the
+/// shortest page ends, because rows beyond that point may be missing. In `pages`, the partitions' pages must come
+/// before the mirror's page.
 fn merge(pages: Vec<Page>, rows_max: usize) -> Page {
     let mut next = pages.iter().filter_map(|page| page.next.as_ref()).min().cloned();
     let all = pages.into_iter().flat_map(|page| page.rows);
     let mut rows: Vec<_> = all.filter(|found| next.as_ref().is_none_or(|next| found.row < *next)).collect();
-    rows.sort_by(|one, other| one.row.cmp(&other.row));
+    rows.sort_by(|left, right| left.row.cmp(&right.row));
     rows.dedup_by(|mirrored, stored| {
         let is_same = mirrored.row == stored.row;
         if is_same {
-            mirrored.versions.newest.drain(..).for_each(|version| insert(&mut stored.versions, version));
+            for version in mirrored.versions.newest.drain(..) {
+                insert(&mut stored.versions, version);
+            }
         }
         is_same
     });

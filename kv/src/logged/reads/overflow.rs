@@ -1,7 +1,9 @@
-//! Reads from a store that lacks more entries than the mirror holds, and refuses to take them, as a full one does.
+//! Reads from a store that is too far behind for the mirror, and that cannot catch up.
 //!
-//! Such a read walks through the feed, from the position of the store's answer to the snapshot, and keeps what the mirror would have
-//! given it. Each page of the feed leaves a summary, so later reads fetch only the pages that may have their rows.
+//! A full store refuses to apply entries, so it may come to lack more entries than the mirror can hold in memory. A
+//! read from such a store fetches the feed page by page, from the store's position up to the snapshot, and keeps only
+//! the versions of the rows that it asks for. Each fetched page leaves a small summary of its rows, so that later reads
+//! fetch only the pages that may have their rows.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,33 +12,45 @@ use seriatim_core::feed::{FeedPosition, Timeline};
 use seriatim_core::{ChangeId, CommitNumber, Snapshot, WritePointer};
 
 use crate::error::Error;
+use crate::lock;
+use crate::logged::Logged;
 use crate::logged::feed::entry::{Decoded, Write};
 use crate::logged::io::Io;
-use crate::logged::{Logged, lock};
 use crate::store::partitions::{Query, Read};
 use crate::store::{Page, Row, Version, Versions, is_reserved};
 
-/// The memory of all summaries. Pages beyond it get none, and are fetched by every read.
+/// The memory limit for the summaries of feed pages. Once it is reached, further pages get no summary, so every read
+/// that passes these pages has to fetch them.
 const SUMMARIES_BYTES_MAX: usize = 32 << 20;
-/// The size of the page of a range, besides one value. It is large because each page may take a walk.
+/// A search of the feed for a range keeps at most this many bytes, or a single larger row. The limit is high because
+/// each further page of the scan may need another pass through the feed.
 const RANGE_BYTES_MAX: usize = 16 << 20;
 
-/// The summaries of one timeline, by the number that their entries follow.
+/// Summaries of the feed pages that reads have fetched, all of one timeline.
 #[derive(Default)]
 pub(crate) struct Summaries {
     timeline: Option<Timeline>,
+    /// Each summary, under the commit number after which its entries begin.
     all: BTreeMap<CommitNumber, Summary>,
     bytes: usize,
 }
 
-/// The rows that consecutive entries write.
+/// A compact description of the rows that some consecutive entries write. It tells a read whether it can skip these
+/// entries.
 struct Summary {
-    /// It covers all entries up to this number.
+    /// The summary covers all entries up to this commit number.
     complete_to: CommitNumber,
-    /// A hash of each row, ascending.
+    /// The hash of each written row, in ascending order. Reads of single rows search these hashes.
     hashes: Vec<u32>,
-    /// The lowest and the highest row, apart for those of tables and for reserved ones.
-    extents: Vec<[Vec<u8>; 2]>,
+    /// The span of the written rows, which reads of ranges check. The rows of tables and the reserved rows each have
+    /// their own extent, because reserved rows sort after all tables and would stretch a common extent.
+    extents: Vec<Extent>,
+}
+
+/// The lowest and the highest row of a set of rows.
+struct Extent {
+    lowest: Vec<u8>,
+    highest: Vec<u8>,
 }
 
 fn hash(row: &[u8]) -> u32 {
@@ -49,25 +63,27 @@ impl Summary {
         let mut hashes = Vec::from_iter(rows.clone().map(hash));
         hashes.sort_unstable();
         let extent = |are_reserved: bool| {
-            let some = rows.clone().filter(|row| is_reserved(row) == are_reserved);
-            Some([some.clone().min()?.to_vec(), some.max()?.to_vec()])
+            let chosen = rows.clone().filter(|row| is_reserved(row) == are_reserved);
+            Some(Extent { lowest: chosen.clone().min()?.to_vec(), highest: chosen.max()?.to_vec() })
         };
         Summary { complete_to, hashes, extents: [false, true].into_iter().filter_map(extent).collect() }
     }
 
     fn bytes(&self) -> usize {
-        let rows: usize = self.extents.iter().flatten().map(Vec::len).sum();
+        let rows: usize = self.extents.iter().map(|extent| extent.lowest.len() + extent.highest.len()).sum();
         size_of::<Summary>() + size_of_val(&self.hashes[..]) + rows
     }
 }
 
 impl Summaries {
-    /// The summary that covers the entry after a position.
+    /// The summary that covers the first entry after the position `after`, if there is such a summary.
     fn after(&self, after: FeedPosition) -> Option<&Summary> {
         let (_, summary) = self.all.range(..=after.csn).next_back()?;
         (self.timeline == Some(after.timeline) && summary.complete_to > after.csn).then_some(summary)
     }
 
+    /// Stores the summary of the entries that follow `after`, unless a summary covers them already or the memory limit
+    /// is reached. A summary of another timeline replaces all stored summaries.
     fn keep(&mut self, after: FeedPosition, summary: Summary) {
         if self.timeline != Some(after.timeline) {
             *self = Summaries { timeline: Some(after.timeline), ..Summaries::default() };
@@ -79,20 +95,23 @@ impl Summaries {
     }
 }
 
-/// The newest version that a snapshot sees of each row that some reads ask for.
+/// The state of a search through the feed. For each row that the reads ask for, it collects the newest version that the
+/// snapshot sees.
 pub(crate) struct Found<'a> {
     snapshot: &'a Snapshot,
-    /// The single rows, each with the newest version that it may have.
+    /// The single rows that the reads ask for, each with the highest version that its read accepts.
     wanted: BTreeMap<&'a [u8], WritePointer>,
     range: Option<Range<'a>>,
     versions: BTreeMap<Vec<u8>, Version>,
     bytes: usize,
 }
 
+/// The range of rows that a search through the feed collects.
 struct Range<'a> {
     start: &'a [u8],
-    /// It falls when the page is full.
+    /// The first row beyond the range. When the search has collected too much, it drops its last rows and lowers `end`.
     end: Vec<u8>,
+    /// Whether `end` was lowered, so that the scan has to continue there with another page.
     is_cut: bool,
     at_most: WritePointer,
     rows_max: usize,
@@ -103,13 +122,16 @@ fn bytes_of(row: &[u8], version: &Version) -> usize {
 }
 
 impl<'a> Found<'a> {
-    /// The reads are of different single rows, or all of one range. That range is needed only up to `next`.
+    /// Starts a search for `reads`. Either each read asks for a different single row, or all reads ask for the same
+    /// range. If the stores' pages of that range end early at the row `next`, the search ends there too.
     pub fn new(reads: &'a [Read], next: Option<&[u8]>, snapshot: &'a Snapshot) -> Found<'a> {
         let mut found = Found { snapshot, wanted: BTreeMap::new(), range: None, versions: BTreeMap::new(), bytes: 0 };
         for read in reads {
             match &read.query {
                 Query::Header => {}
-                Query::Row { row, at_most, .. } => drop(found.wanted.insert(row, *at_most)),
+                Query::Row { row, at_most, .. } => {
+                    found.wanted.insert(row, *at_most);
+                }
                 Query::Range { start, end, at_most, limits, .. } => {
                     let end = next.map_or(&end[..], |next| next.min(end)).to_vec();
                     let rows_max = limits.rows.saturating_mul(reads.len());
@@ -120,14 +142,16 @@ impl<'a> Found<'a> {
         found
     }
 
+    /// Whether the entries that `summary` describes may write a row that this search asks for.
     fn may_be_in(&self, summary: &Summary) -> bool {
         let overlaps = |Range { start, end, .. }: &Range<'_>| {
-            summary.extents.iter().any(|[lowest, highest]| lowest < end && &highest[..] >= *start)
+            summary.extents.iter().any(|Extent { lowest, highest }| lowest < end && &highest[..] >= *start)
         };
         self.range.as_ref().is_some_and(overlaps)
             || self.wanted.keys().any(|row| summary.hashes.binary_search(&hash(row)).is_ok())
     }
 
+    /// Keeps a write if the search asks for its row, and the write is the newest visible version of that row so far.
     fn add(&mut self, write: &Write) {
         let row = &write.row[..];
         let range = self.range.as_ref().filter(|range| range.start <= row && row < &range.end[..]);
@@ -137,23 +161,29 @@ impl<'a> Found<'a> {
             return;
         }
         self.bytes += write.bytes();
-        self.bytes -= self.versions.insert(row.to_vec(), write.to_version()).map_or(0, |old| bytes_of(row, &old));
+        if let Some(replaced) = self.versions.insert(row.to_vec(), write.to_version()) {
+            self.bytes -= bytes_of(row, &replaced);
+        }
+        // If a range has grown beyond the size of a page, its last rows are left for the next page.
         while let Some(range) = &mut self.range
             && self.versions.len() > 1
             && (self.versions.len() > range.rows_max || self.bytes > RANGE_BYTES_MAX)
             && let Some((last, version)) = self.versions.pop_last()
         {
             self.bytes -= bytes_of(&last, &version);
-            (range.end, range.is_cut) = (last, true);
+            range.end = last;
+            range.is_cut = true;
         }
     }
 
-    /// As [`Mirror::version`](crate::logged::feed::mirror::Mirror::version).
+    /// The newest visible version of `row` that the search has found in the feed. It takes the place of the result of
+    /// [`Mirror::version`](crate::logged::feed::mirror::Mirror::version).
     pub fn version(&self, row: &[u8]) -> Option<Version> {
         self.versions.get(row).cloned()
     }
 
-    /// As [`Mirror::page`](crate::logged::feed::mirror::Mirror::page), if the reads are of a range.
+    /// The rows that the search has found in the feed, as a page of a scan, or `None` if the search was for single
+    /// rows. The page takes the place of the result of [`Mirror::page`](crate::logged::feed::mirror::Mirror::page).
     pub fn into_page(self) -> Option<Page> {
         let Range { end, is_cut, .. } = self.range?;
         let row = |(row, version)| Row { row, versions: Versions { newest: vec![version], more: false } };
@@ -162,7 +192,8 @@ impl<'a> Found<'a> {
 }
 
 impl Logged {
-    /// Adds the entries after a position to `found`, up to its snapshot. False if the feed does not go on from that position.
+    /// Passes the writes of all entries from the position `after` up to the snapshot of `found` to that search. Pages
+    /// whose summary shows no wanted row are skipped. Returns false if the sequencer cannot supply these entries.
     pub(crate) async fn search_feed(
         &self,
         io: &impl Io,
@@ -170,18 +201,21 @@ impl Logged {
         found: &mut Found<'_>,
     ) -> Result<bool, Error> {
         while after.csn < found.snapshot.csn {
-            let known =
-                lock(&self.summaries).after(after).map(|summary| (summary.complete_to, found.may_be_in(summary)));
-            if let Some((complete_to, false)) = known {
-                after.csn = complete_to;
-                continue;
-            }
+            let has_summary = match lock(&self.summaries).after(after) {
+                Some(summary) if !found.may_be_in(summary) => {
+                    after.csn = summary.complete_to;
+                    continue;
+                }
+                summary => summary.is_some(),
+            };
             let fetched = self.fetch(io, after, None).await?;
             let Some((entries, page)) = fetched.filter(|(_, page)| page.complete_to > after.csn) else {
                 return Ok(false);
             };
-            entries.iter().flat_map(|entry| &entry.writes).for_each(|write| found.add(write));
-            if known.is_none() {
+            for write in entries.iter().flat_map(|entry| &entry.writes) {
+                found.add(write);
+            }
+            if !has_summary {
                 let summary = Summary::of(&entries, page.complete_to);
                 lock(&self.summaries).keep(after, summary);
             }

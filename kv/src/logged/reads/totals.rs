@@ -1,13 +1,18 @@
-//! The running totals of counters (`counter/total.rs`). They stay in memory, because only the feed writes to partitions.
+//! An in-memory cache of the running totals of counters.
+//!
+//! A running total is the sum of a counter's adds up to some write pointer, and saves later reads from summing these
+//! adds again (see `counter/total.rs`). A direct database writes its totals to the store. A logged database keeps them
+//! in memory, because its partitions take writes only from the feed.
 
 use std::collections::BTreeMap;
 
 use crate::counter::rows::{all_of, key_row};
 use crate::store::{Page, Row, Version, Versions};
 
-/// The memory of all totals: 4 MiB.
+/// The memory limit for all cached totals together: 4 MiB. At the limit, a new total evicts other totals.
 const BYTES_MAX: usize = 4 << 20;
-/// The totals of one counter, for snapshots of different ages.
+/// At most this many totals are kept for one counter. Several are useful, because an old snapshot cannot use a total
+/// that a newer snapshot has summed.
 const TOTALS_PER_COUNTER: usize = 4;
 
 #[derive(Default)]
@@ -21,13 +26,15 @@ fn size(row: &[u8], total: &Version) -> usize {
 }
 
 impl Totals {
+    /// Caches a total under its row, and evicts other totals as the limits require.
     pub fn keep(&mut self, row: &[u8], total: Version) {
         let Some(counter) = key_row(row).filter(|_| size(row, &total) <= BYTES_MAX) else { return };
         self.remove(row);
         if let Some((oldest, _)) = self.rows.range(all_of(&counter)).nth(TOTALS_PER_COUNTER - 1) {
             self.remove(&oldest.clone());
         }
-        // Evicting the neighbours spreads the losses over all counters.
+        // At the memory limit, the totals that follow the new row in sort order are evicted, wrapping around at the
+        // end. That spreads the evictions over all counters.
         while self.bytes + size(row, &total) > BYTES_MAX
             && let Some((neighbour, _)) = self.rows.range(row.to_vec()..).chain(&self.rows).next()
         {
@@ -38,10 +45,12 @@ impl Totals {
     }
 
     fn remove(&mut self, row: &[u8]) {
-        self.bytes -= self.rows.remove(row).map_or(0, |total| size(row, &total));
+        if let Some(total) = self.rows.remove(row) {
+            self.bytes -= size(row, &total);
+        }
     }
 
-    /// The totals in a range that is not empty.
+    /// The cached totals whose rows lie from `start` up to but not including `end`. `start` must be below `end`.
     pub fn page(&self, start: &[u8], end: &[u8]) -> Page {
         let rows = self.rows.range(start.to_vec()..end.to_vec());
         let versions = |total: &Version| Versions { newest: vec![total.clone()], more: false };

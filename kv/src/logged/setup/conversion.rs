@@ -1,15 +1,23 @@
-//! The partitions' part of a conversion (`convert.rs`). Their headers say how far it has come, and which attempt may write.
+//! The partitions' part in converting a direct database into a logged one. `admin/convert.rs` drives the conversion.
+//!
+//! Several attempts may run at once, stall, or die. The headers of the partitions say how far the conversion has come,
+//! and which attempt may write:
 //!
 //! | header of partition 0 | stage |
 //! |---|---|
-//! | none | direct, or fenced only in other stores |
-//! | the bound [`CONVERTING`], and a random timeline | copying: the attempt with that timeline has *claimed* the partitions |
-//! | the bound [`CONVERTING`], and the feed's timeline | *sealed*: the copy is complete and durable, and nothing claims it again |
-//! | any other | logged |
+//! | none | direct: the conversion has not begun, or has so far only blocked direct writes in other stores |
+//! | bound [`CONVERTING`], a random timeline | copying: the attempt with this timeline has *claimed* the partitions |
+//! | bound [`CONVERTING`], the feed's timeline | *sealed*: the copy is complete, durable, and never claimed again |
+//! | any other header | logged |
 //!
-//! A step is refused on another timeline, so a claim fences off all earlier attempts, however long they stall. An attempt reads all
-//! headers, those of the first store last, and then replaces them, that of partition 0 first. Headers never recur. So of an attempt
-//! that seals and one that claims, only one gets partition 0, and the other's later replacements fail too.
+//! A store refuses a write that names another timeline than the partition's header. So a claim shuts out all earlier
+//! attempts, however long they stall.
+//!
+//! An attempt first reads all headers, those of the first store last. It then replaces them by compare-and-swap, the
+//! header of partition 0 first. A header never returns to an earlier value. So if one attempt seals while another
+//! claims, only one of them gets partition 0, and the other attempt's later replacements fail too.
+
+use std::ops::Range;
 
 use seriatim_core::feed::{
     FEEDS_MAX, FeedError, FeedInfo, FeedLimit, FeedPosition, FeedReply, FeedRequest, Release, Timeline,
@@ -26,68 +34,90 @@ use crate::logged::io::{Io, feed_info};
 use crate::store::partitions::{Header, Partition, Query, Read};
 use crate::store::{PageLimits, Version, is_reserved};
 
-/// The bound in the headers of a conversion. The draft of a move has the next one.
+/// The value of a header's `bound` that marks a partition as being filled by a conversion. The next higher value,
+/// `WritePointer::MAX`, marks a partition that is being moved between stores.
 const CONVERTING: WritePointer = WritePointer(WritePointer::MAX.0 - 1);
 
-/// How far a conversion has come.
+/// How far the conversion of a direct database into a logged one has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// It has not begun.
+    /// The conversion has not begun.
     Direct,
-    /// The direct rows lie aside, in all stores or in some. It can be cancelled.
+    /// Some or all stores have set the rows of the direct database aside, to copy them into partitions. The conversion
+    /// can still be cancelled.
     Copying,
-    /// The copy is complete, and the direct rows are being dropped.
+    /// The copy is complete, and the rows of the direct database are being dropped. The conversion can no longer be
+    /// cancelled.
     Sealed,
     /// The database is logged.
     Logged,
 }
 
-/// What a logged store holds.
+/// The manifest and the partition headers that were read from one store.
 pub(crate) struct Part {
     pub manifest: Manifest,
+    /// The store's index among the stores with which the database was created, or `usize::MAX` if it was added later.
     pub place: usize,
     pub headers: Vec<(Partition, Header)>,
 }
 
-/// Each store's part, or `None` if it is not logged.
+/// The state of each store, in the order of the stores' names. An element is `None` if that store has no manifest, and
+/// so is still direct or empty.
 pub(crate) struct Parts(pub Vec<Option<Part>>);
 
-/// The number of rows in each partition, and the sum of their hashes.
+/// A checksum for each partition. A conversion compares the checksums of the direct rows with those of their copy.
 #[derive(Clone)]
-pub(crate) struct Digests(Vec<(u64, u64)>);
+pub(crate) struct Digests {
+    partitions: Vec<Digest>,
+}
 
-/// An attempt to fill the partitions.
-pub(crate) struct Claim(Restore);
+/// A checksum of the rows in one partition, which does not depend on their order.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Digest {
+    rows: u64,
+    hash_sum: u64,
+}
+
+/// One attempt's exclusive right to fill the partitions. The right ends when another attempt claims the partitions.
+pub(crate) struct Claim {
+    restore: Restore,
+}
 
 fn is_converting(header: &Header) -> bool {
     header.bound == CONVERTING
 }
 
-/// A header that no attempt has had.
+/// A header with which an attempt claims partitions. Its timeline is random, so no other attempt has used this header.
 pub(crate) fn new_claim(io: &impl Io, manifest: &Manifest) -> Header {
     Header { timeline: Timeline(io.random()), ..sealed(manifest) }
 }
 
+/// The header of partition 0 that marks the copy as complete and final.
 fn sealed(manifest: &Manifest) -> Header {
     Header { bound: CONVERTING, ..manifest.first_header() }
 }
 
+/// The error for a partition that is missing or lacks the expected header, as after a failover or another attempt's
+/// claim.
 fn lost(manifest: &Manifest, partition: Partition) -> Error {
-    Mismatch::PartitionMissing { store: manifest.stores()[manifest.first_store_of(partition)].clone(), partition }
-        .into()
+    let store = manifest.stores()[manifest.first_store_of(partition)].clone();
+    Mismatch::PartitionMissing { store, partition }.into()
 }
 
 async fn replace(
     io: &impl Io,
     manifest: &Manifest,
     partition: Partition,
-    [old, new]: [Header; 2],
+    old: Header,
+    new: Header,
 ) -> Result<(), Error> {
     let after = io.replace_header(manifest.first_store_of(partition), partition, old, new).await?;
     if after == Some(new) { Ok(()) } else { Err(lost(manifest, partition)) }
 }
 
 impl Parts {
+    /// Reads the manifest and the partition headers of each store. The first store is read last, which the argument
+    /// about concurrent attempts in the module's documentation relies on.
     pub async fn read(io: &impl Io, names: &[StoreName]) -> Result<Parts, Error> {
         let mut parts = Vec::new();
         for (store, name) in names.iter().enumerate().rev() {
@@ -96,7 +126,8 @@ impl Parts {
                 continue;
             };
             let (manifest, own) = Manifest::decode(name, &bytes)?;
-            // A store that was added later has no place, and never took part.
+            // A store that was added to the database later took no part in the conversion. It gets an index that no
+            // partition has, so none of its headers is read.
             let place = manifest.stores().iter().position(|founder| *founder == own).unwrap_or(usize::MAX);
             let partitions = manifest.partitions_in(place);
             let reads: Vec<_> = partitions.iter().map(|&partition| Read { partition, query: Query::Header }).collect();
@@ -112,7 +143,7 @@ impl Parts {
         self.0.iter().flatten().flat_map(|part| part.headers.iter().copied())
     }
 
-    /// The manifest of the first logged store.
+    /// The manifest of the first store that has a manifest. `None` if all stores are still direct or empty.
     pub fn manifest(&self) -> Option<&Manifest> {
         self.0.iter().flatten().map(|part| &part.manifest).next()
     }
@@ -128,135 +159,163 @@ impl Parts {
         }
     }
 
-    /// Claims the first partition of a store for a cancellation. Returns the store's partitions, and that one's header.
+    /// Prepares the cancellation of a conversion in one store, by durably claiming the store's first partition so that
+    /// running attempts fail. Returns the store's partitions and the new header of the first partition, or `None` if
+    /// the store is still direct.
     pub async fn claim_store(&self, io: &impl Io, store: usize) -> Result<Option<(Vec<Partition>, Header)>, Error> {
         let Some(Part { manifest, place, headers }) = &self.0[store] else { return Ok(None) };
-        let (partitions, own) = (manifest.partitions_in(*place), new_claim(io, manifest));
+        let partitions = manifest.partitions_in(*place);
+        let own = new_claim(io, manifest);
         let first = headers.first().filter(|(partition, _)| *partition == partitions[0]);
         let &(partition, old) = first.ok_or_else(|| lost(manifest, partitions.first().copied().unwrap_or(0)))?;
-        replace(io, manifest, partition, [old, own]).await?;
-        match confirm_store(io, manifest, store).await?.headers[0] == Some(own) {
-            true => Ok(Some((partitions, own))),
-            false => Err(lost(manifest, partition)),
+        replace(io, manifest, partition, old, own).await?;
+        let confirmation = confirm_store(io, manifest, store).await?;
+        if confirmation.headers[0] != Some(own) {
+            return Err(lost(manifest, partition));
         }
+        Ok(Some((partitions, own)))
     }
 }
 
 impl Claim {
-    /// Claims the partitions on all replicas, and removes the rows of earlier attempts. The stage must be [`Stage::Copying`].
+    /// Claims all partitions for a new attempt, durably on all replicas, and removes the rows that earlier attempts
+    /// have copied. The conversion must be at [`Stage::Copying`].
     pub async fn take(io: &impl Io, manifest: &Manifest, parts: &Parts) -> Result<Claim, Error> {
         let mut emptying = Claim::replacing(io, manifest, parts.headers()).await?;
-        emptying.0.empty(io).await?;
-        // A removal that is sent twice must not arrive after the new rows.
+        emptying.restore.empty(io).await?;
+        // The partitions are claimed a second time, under a new timeline. A removal from the emptying may have been
+        // sent twice, and the stores must refuse the duplicate if it arrives after the new rows.
         let headers =
-            (0..manifest.places.len() as Partition).map(|partition| (partition, emptying.0.header(partition)));
+            (0..manifest.places.len() as Partition).map(|partition| (partition, emptying.restore.header(partition)));
         Claim::replacing(io, manifest, headers).await
     }
 
+    /// Replaces the given `headers` with a new claim, and confirms the claim on all replicas. The first header must be
+    /// that of partition 0, which decides between concurrent attempts.
     async fn replacing(
         io: &impl Io,
         manifest: &Manifest,
         headers: impl Iterator<Item = (Partition, Header)>,
     ) -> Result<Claim, Error> {
-        let (own, mut headers) = (new_claim(io, manifest), headers.peekable());
-        headers.peek().filter(|(partition, _)| *partition == 0).ok_or_else(|| lost(manifest, 0))?;
-        for (partition, old) in headers {
-            replace(io, manifest, partition, [old, own]).await?;
+        let own = new_claim(io, manifest);
+        let mut headers = headers.peekable();
+        if !matches!(headers.peek(), Some((0, _))) {
+            return Err(lost(manifest, 0));
         }
-        let claim = Claim(Restore::over(manifest.clone(), own));
-        claim.confirm(io).await.map(|()| claim)
+        for (partition, old) in headers {
+            replace(io, manifest, partition, old, own).await?;
+        }
+        let claim = Claim { restore: Restore::over(manifest.clone(), own) };
+        claim.confirm(io).await?;
+        Ok(claim)
     }
 
-    /// Fails unless all replicas have every step of this attempt, and no later attempt has claimed a partition.
+    /// Checks that all replicas durably have everything that this attempt has written, and that no later attempt has
+    /// claimed a partition.
     pub async fn confirm(&self, io: &impl Io) -> Result<(), Error> {
-        self.0.confirm(io, |partition| self.0.header(partition)).await
+        self.restore.confirm(io, |partition| self.restore.header(partition)).await
     }
 
-    /// Fails if another attempt has claimed the partitions.
+    /// Fails if another attempt has claimed the partitions. It reads only the header of partition 0, which every
+    /// attempt claims first.
     pub async fn check(&self, io: &impl Io) -> Result<(), Error> {
         let found = io.read(0, &[Read { partition: 0, query: Query::Header }]).await?[0].header;
-        let is_own = found.is_some_and(|header| header.timeline == self.0.header(0).timeline);
-        if is_own { Ok(()) } else { Err(lost(&self.0.manifest, 0)) }
+        let is_own = found.is_some_and(|header| header.timeline == self.restore.header(0).timeline);
+        if is_own { Ok(()) } else { Err(lost(&self.restore.manifest, 0)) }
     }
 
-    /// Writes versions. The kind of a table must come before its rows.
+    /// Writes rows, each with one version, to their partitions. The row that records a table's kind must be loaded
+    /// before the table's rows, because the kind tells whether these rows expire.
     pub async fn load(&mut self, io: &impl Io, versions: &[(Vec<u8>, Version)]) -> Result<(), Error> {
-        self.0.load(io, versions).await
+        self.restore.load(io, versions).await
     }
 
-    /// Reads the partitions, and returns the store of the first that differs. `progress` gets the number of rows of each page.
+    /// Reads all partitions back, and compares their checksums with `expected`. Returns the index of the store with the
+    /// first partition that differs, or `None` if all agree. `progress` is called with the number of table rows in each
+    /// page that was read.
     pub async fn compare(
         &self,
         io: &impl Io,
         expected: &Digests,
         progress: &mut dyn FnMut(u64),
     ) -> Result<Option<usize>, Error> {
-        let (manifest, limits) = (&self.0.manifest, PageLimits { rows: 1024, versions: 2 });
+        let manifest = &self.restore.manifest;
+        let limits = PageLimits { rows: 1024, versions: 2 };
         let mut found = Digests::new(manifest);
         for partition in 0..manifest.places.len() as Partition {
-            let kinds = [kinds::TAG, kinds::TAG + 1].map(|tag| records::row(tag, &[]));
-            for [start, end] in [[Vec::new(), vec![0xff]], kinds] {
+            let store = manifest.first_store_of(partition);
+            let table_rows = Vec::new()..vec![0xff];
+            let table_kind_rows = records::row(kinds::TAG, &[])..records::row(kinds::TAG + 1, &[]);
+            for Range { start, end } in [table_rows, table_kind_rows] {
                 let mut next = Some(start);
                 while let Some(start) = next {
                     let query =
                         Query::Range { start, end: end.clone(), at_most: WritePointer::MAX, limits, share: None };
-                    let answer =
-                        io.read(manifest.first_store_of(partition), &[Read { partition, query }]).await?.remove(0);
-                    if answer.header != Some(self.0.header(partition)) {
+                    let answer = io.read(store, &[Read { partition, query }]).await?.remove(0);
+                    if answer.header != Some(self.restore.header(partition)) {
                         return Err(lost(manifest, partition));
                     }
                     for row in &answer.page.rows {
-                        row.versions.newest.iter().for_each(|version| found.add_to(partition, &row.row, version));
+                        for version in &row.versions.newest {
+                            found.add_to(partition, &row.row, version);
+                        }
                     }
                     progress(answer.page.rows.iter().filter(|found| !is_reserved(&found.row)).count() as u64);
                     next = answer.page.next;
                 }
             }
         }
-        let differs = found.0.iter().zip(&expected.0).position(|(found, expected)| found != expected);
+        let differs = found.partitions.iter().zip(&expected.partitions).position(|(found, expected)| found != expected);
         Ok(differs.map(|partition| manifest.first_store_of(partition as Partition)))
     }
 
-    /// Makes the copy final.
+    /// Marks the copy as complete and final, after checking that it is durable and that the sequencer can create the
+    /// feed. From then on the conversion cannot be cancelled.
     pub async fn seal(self, io: &impl Io) -> Result<(), Error> {
-        check_sequencer(io, &self.0.manifest).await?;
+        check_sequencer(io, &self.restore.manifest).await?;
         self.confirm(io).await?;
-        replace(io, &self.0.manifest, 0, [self.0.header(0), sealed(&self.0.manifest)]).await
+        replace(io, &self.restore.manifest, 0, self.restore.header(0), sealed(&self.restore.manifest)).await
     }
 }
 
 impl Digests {
     pub fn new(manifest: &Manifest) -> Digests {
-        Digests(vec![(0, 0); manifest.places.len()])
+        Digests { partitions: vec![Digest::default(); manifest.places.len()] }
     }
 
-    /// Adds a row where [`Claim::load`] puts it.
+    /// Adds a row to the checksum of each partition to which [`Claim::load`] writes that row.
     pub fn add(&mut self, manifest: &Manifest, row: &[u8], version: &Version) {
-        Restore::partitions_for(manifest, row).into_iter().for_each(|partition| self.add_to(partition, row, version));
+        for partition in Restore::partitions_for(manifest, row) {
+            self.add_to(partition, row, version);
+        }
     }
 
     fn add_to(&mut self, partition: Partition, row: &[u8], Version { pointer, value }: &Version) {
         let value = value.as_deref().map_or(0, |value| ChangeId::of(value).0);
         let hash = ChangeId::of(&[row, &pointer.0.to_be_bytes(), &value.to_be_bytes()].concat());
-        let (rows, sum) = &mut self.0[usize::from(partition)];
-        (*rows, *sum) = (*rows + 1, sum.wrapping_add(hash.0));
+        let digest = &mut self.partitions[usize::from(partition)];
+        digest.rows += 1;
+        digest.hash_sum = digest.hash_sum.wrapping_add(hash.0);
     }
 }
 
-/// Makes all that the stores hold durable on all replicas. Fails unless the copy is sealed there, and has all its partitions.
+/// Makes the contents of all stores durable on all replicas, and returns the header of each partition. Fails if a
+/// partition is missing, or if the header of partition 0 shows that the copy is not sealed (marked as final).
 pub(crate) async fn confirm_seal(io: &impl Io, manifest: &Manifest) -> Result<Vec<(Partition, Header)>, Error> {
     let mut all = Vec::new();
     for store in 0..manifest.stores().len() {
         let headers = confirm_store(io, manifest, store).await?.headers;
         for (partition, header) in manifest.partitions_in(store).into_iter().zip(headers) {
             let is_sealed = |header: &Header| partition > 0 || !is_converting(header) || *header == sealed(manifest);
-            all.push((partition, header.filter(is_sealed).ok_or_else(|| lost(manifest, partition))?));
+            let header = header.filter(is_sealed).ok_or_else(|| lost(manifest, partition))?;
+            all.push((partition, header));
         }
     }
     Ok(all)
 }
 
-/// Fails if the sequencer would refuse the feed, as a cluster does until all its members know feeds.
+/// Fails if the sequencer would refuse to create the database's feed. A sequencer refuses if it has the maximum number
+/// of feeds, and a cluster refuses until all its members run a release that supports feeds.
 pub(crate) async fn check_sequencer(io: &impl Io, manifest: &Manifest) -> Result<(), Error> {
     feed_info(io, manifest.feed()).await?;
     match io.feed(FeedRequest::List(None)).await? {
@@ -268,27 +327,34 @@ pub(crate) async fn check_sequencer(io: &impl Io, manifest: &Manifest) -> Result
     }
 }
 
+/// Whether a feed is still as it was created: it has never had an entry, and no store was added or removed.
 fn is_unused(feed: &FeedInfo) -> bool {
     feed.last.0 == 0 && feed.map == Default::default()
 }
 
-/// Whether [`open`] may have something left to do, although all headers are reset.
+/// Whether [`open`], the last step of a conversion, may have been interrupted after it reset the partitions' headers.
+/// That is possible if the feed does not exist yet, or has never been used.
 pub(crate) async fn is_opening(io: &impl Io, manifest: &Manifest) -> Result<bool, Error> {
     Ok(feed_info(io, manifest.feed()).await?.as_ref().is_none_or(is_unused))
 }
 
-/// Gives a sealed copy the headers of a new database, and its feed. From then on programs use it.
+/// Completes a conversion whose copy is sealed. It gives the partitions the headers of a new database and creates the
+/// feed. From then on, programs can open the logged database.
 pub(crate) async fn open(io: &impl Io, manifest: &Manifest) -> Result<(), Error> {
-    for (partition, header) in confirm_seal(io, manifest).await?.into_iter().filter(|(_, it)| is_converting(it)) {
-        // Another attempt may have come first, and programs may have written since.
+    let headers = confirm_seal(io, manifest).await?;
+    for (partition, header) in headers.into_iter().filter(|(_, header)| is_converting(header)) {
+        // The resulting header is not checked. Another attempt may have reset the header first, and programs may have
+        // written to the partition since.
         io.replace_header(manifest.first_store_of(partition), partition, header, manifest.first_header()).await?;
     }
     create(io, manifest).await?;
-    // The database was registered before it had a feed, so a repeated `create` no longer records the replicas.
+    // The sequencer must learn how many replicas each store has. `create` normally reports that, but skips it if the
+    // database is registered and has a feed. A converted database is registered from the start, so a repetition of an
+    // interrupted `create` would skip the report. The releases below make up for that.
     let Some(info) = feed_info(io, manifest.feed()).await?.filter(is_unused) else { return Ok(()) };
     for (store, holder) in manifest.stores().iter().cloned().enumerate() {
-        let (to, found) =
-            (FeedPosition { timeline: info.timeline, csn: CommitNumber(0) }, confirm_store(io, manifest, store).await?);
+        let to = FeedPosition { timeline: info.timeline, csn: CommitNumber(0) };
+        let found = confirm_store(io, manifest, store).await?;
         let release =
             Release { feed: info.feed, holder, to, replicas: found.replicas, confirmed: found.confirmed, map: 0 };
         io.feed(FeedRequest::Release(release)).await?;

@@ -1,8 +1,13 @@
-//! The manifest: what each store records about its database. It never changes, so a failover cannot make it stale.
+//! The manifest, in which each store records the logged database that it belongs to.
 //!
-//! It has the named fields of an identity record, whose `database` is the feed, and a field `partition` for each partition, with the
-//! place of its first store. These stores are the *founders*; the map has the current ones. A store that was added has a field `added`
-//! with its name.
+//! A manifest never changes, so a failover to a replica cannot bring back a stale manifest. It is encoded as named
+//! fields:
+//!
+//! - The fields of an identity record. Their `database` is the ID of the feed.
+//! - One field `partition` for each partition, with the index of the store in which the partition was created. The
+//!   stores with which a database was created are its *founders*. Partitions may move later, and only the map in the
+//!   sequencer says where they are now.
+//! - In a store that was added later, a field `added` with that store's name.
 
 use seriatim_core::feed::{FeedId, Timeline};
 use seriatim_core::{StoreName, WritePointer};
@@ -16,23 +21,24 @@ use crate::store::partitions::{Header, Partition, Position};
 
 /// The default number of partitions.
 pub const PARTITIONS_DEFAULT: usize = 16;
-/// The maximum number of partitions. A scan reads from all of them.
+/// The maximum number of partitions. It is limited because every scan reads from all partitions.
 pub const PARTITIONS_MAX: usize = 1024;
 
 const PARTITION: &[u8] = b"partition";
 const ADDED: &[u8] = b"added";
 
-/// A logged database.
+/// The unchanging description of a logged database, which each of its stores records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
-    /// Its identity, whose `database` is the ID of its feed.
+    /// The identity of the database. Its field `database` is also the ID of the database's feed.
     pub identity: Identity,
-    /// For each partition, the place of the store in which it was created.
+    /// For each partition, the store in which the partition was created, as an index into the sorted names of the
+    /// stores in `identity`. The partition may have moved since.
     pub places: Vec<usize>,
 }
 
 impl Manifest {
-    /// As [`Manifest::of`], for a caller that chooses the feed.
+    /// Describes a new database with the given feed and stores. The partitions are assigned as in [`Manifest::of`].
     pub fn new(
         feed: FeedId,
         sequencer: Option<SequencerId>,
@@ -44,26 +50,28 @@ impl Manifest {
         Manifest::of(Identity { database: feed.0, sequencer, shards: stores, registration, feed: None }, partitions)
     }
 
-    /// A database with this many partitions, or one for each store if that is more. Panics without a store.
+    /// Describes a database whose partitions are spread evenly over the stores of `identity`. If there are more stores
+    /// than `partitions`, each store gets one partition. Panics if `identity` has no store.
     pub fn of(identity: Identity, partitions: usize) -> Result<Manifest, Error> {
-        let (stores, count) = (identity.shards.len(), partitions.max(identity.shards.len()));
+        let stores = identity.shards.len();
+        let count = partitions.max(stores);
         if partitions == 0 || count > PARTITIONS_MAX {
             return Err(Error::Partitions { count: if partitions == 0 { 0 } else { count }, max: PARTITIONS_MAX });
         }
         Ok(Manifest { identity: identity.logged(), places: (0..count).map(|partition| partition % stores).collect() })
     }
 
-    /// Its feed.
+    /// The ID of the database's feed.
     pub fn feed(&self) -> FeedId {
         FeedId(self.identity.database)
     }
 
-    /// The partition of a row that is not reserved.
+    /// The partition that stores `row`. The row must not be a reserved row, of which every partition has a copy.
     pub fn partition_of(&self, row: &[u8]) -> Partition {
         (placement(row) % self.places.len() as u64) as Partition
     }
 
-    /// The partitions that a founder is created with, ascending.
+    /// The partitions that the store with this index gets when the database is created, in ascending order.
     pub fn partitions_in(&self, store: usize) -> Vec<Partition> {
         (0..).zip(&self.places).filter(|(_, place)| **place == store).map(|(partition, _)| partition).collect()
     }
@@ -76,46 +84,66 @@ impl Manifest {
         &self.identity.shards
     }
 
-    /// The timeline of a feed that was never restored.
+    /// The timeline on which the database's feed starts. The feed stays on it until the sequencer is restored.
     pub(crate) fn first_timeline(&self) -> Timeline {
         Timeline(self.identity.database)
     }
 
-    /// The header of a partition that has no entry yet.
+    /// The header of a partition that has not applied any entry of the feed yet.
     pub(crate) fn first_header(&self) -> Header {
         Header { timeline: self.first_timeline(), position: Position::default(), bound: WritePointer(0), undoing: None }
     }
 
+    /// Encodes the manifest for the store with the index `place` among the stores with which the database is created.
     pub(crate) fn encode(&self, place: usize) -> Vec<u8> {
         let mut out = StoreIdentity::new(self.identity.clone(), place).encode();
-        self.places.iter().for_each(|place| put_write(&mut out, PARTITION, Some(format!("{place:x}").as_bytes())));
+        for first_store in &self.places {
+            put_write(&mut out, PARTITION, Some(format!("{first_store:x}").as_bytes()));
+        }
         out
     }
 
+    /// Encodes the manifest for a store that is added to the existing database under the name `store`.
     pub(crate) fn encode_added(&self, store: &StoreName) -> Vec<u8> {
         let mut out = self.encode(0);
         put_write(&mut out, ADDED, Some(store.as_str().as_bytes()));
         out
     }
 
-    /// Decodes the manifest of the store that the caller knows as `store`, and that store's name in the map.
+    /// Decodes the bytes that a store has recorded. Returns the manifest, and the name that this store has in the
+    /// database. `store` is the caller's name for the store, which may differ and appears only in errors.
     pub fn decode(store: &StoreName, bytes: &[u8]) -> Result<(Manifest, StoreName), Error> {
         let StoreIdentity { identity, place, .. } = StoreIdentity::decode(store, bytes)?;
-        let (fields, stores) = (Writes::new(bytes).into_iter().flatten(), identity.shards.len());
-        let number = |text: Option<&[u8]>| usize::from_str_radix(str::from_utf8(text?).ok()?, 16).ok();
-        let places =
-            fields.filter(|(name, _)| *name == PARTITION).map(|(_, text)| number(text).filter(|at| *at < stores));
-        let places = places.collect::<Option<Vec<_>>>();
-        let places = places.filter(|all| all.len() <= PARTITIONS_MAX && (0..stores).all(|store| all.contains(&store)));
-        let own = match Writes::new(bytes).into_iter().flatten().find(|(name, _)| *name == ADDED) {
+        let places = decode_places(bytes, identity.shards.len());
+        let own_name = match fields(bytes).find(|(field, _)| *field == ADDED) {
             Some((_, name)) => name.and_then(|name| StoreName::new(str::from_utf8(name).ok()?).ok()),
             None => Some(identity.shards[place].clone()),
         };
-        match places.zip(own) {
-            Some((places, own)) => Ok((Manifest { identity: identity.logged(), places }, own)),
-            None => Err(StoreError::Corrupt { what: "manifest", bytes: bytes.to_vec() }.into()),
+        match (places, own_name) {
+            (Some(places), Some(own_name)) => Ok((Manifest { identity: identity.logged(), places }, own_name)),
+            _ => Err(StoreError::Corrupt { what: "manifest", bytes: bytes.to_vec() }.into()),
         }
     }
+}
+
+/// The name and value of each field of an encoded manifest.
+fn fields(bytes: &[u8]) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+    Writes::new(bytes).into_iter().flatten()
+}
+
+/// Decodes the index of each partition's first store. Returns `None` if an index is malformed or out of range, if there
+/// are too many partitions, or if a store has no partition.
+fn decode_places(bytes: &[u8], store_count: usize) -> Option<Vec<usize>> {
+    let mut places = Vec::new();
+    for (_, value) in fields(bytes).filter(|(field, _)| *field == PARTITION) {
+        let place = usize::from_str_radix(str::from_utf8(value?).ok()?, 16).ok()?;
+        if place >= store_count {
+            return None;
+        }
+        places.push(place);
+    }
+    let uses_every_store = (0..store_count).all(|store| places.contains(&store));
+    (places.len() <= PARTITIONS_MAX && uses_every_store).then_some(places)
 }
 
 #[cfg(test)]

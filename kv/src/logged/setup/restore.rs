@@ -1,20 +1,24 @@
-//! Fills the partitions of a new database from a backup, before it is registered.
+//! Fills the partitions of a new database from a backup, before the database is registered.
 //!
-//! The rows keep their versions, and come before the first entry. Meanwhile a partition is a draft that counts its steps in
-//! `position.writes`, so a failover that loses one makes the next fail. No client opens an unregistered database, and [`create`]
-//! registers it only when every partition durably has its first header. So a restore that is cut off leaves stores that are refused,
-//! and starts over.
+//! The rows keep the versions that they have in the backup, and count as written before the feed's first entry. While
+//! it is being filled, a partition has the header of a *draft*, which no client accepts. The draft counts its steps
+//! (atomic batches of writes) in `position.writes`, so if a failover loses a step, the next step fails.
 //!
-//! That header is the last change of a partition. A replica that has left during the restore has a draft, and is refused if it is
-//! ever promoted: no feed has the rows that it lacks.
+//! No client opens an unregistered database, and [`create`] registers the database only when every partition durably
+//! has the header of a new partition. So an interrupted restore leaves stores that clients refuse, and the next attempt
+//! starts over.
 //!
-//! The feed may exist already, empty and forked so that it tells consumers of the restore. The partitions then start on its
-//! current timeline, because they have nothing to undo.
+//! Setting that header is the restore's last change to a partition. A replica that disconnected during the restore
+//! therefore still has a draft, and is refused if it is ever promoted. That is necessary because the feed does not have
+//! the rows that the replica lacks.
+//!
+//! The feed may exist already, without entries and on a new timeline, so that its consumers learn of the restore. The
+//! partitions then start on that timeline, because they have no versions to undo.
 
 use std::collections::BTreeMap;
 
-use seriatim_core::WritePointer;
 use seriatim_core::feed::{FeedError, Timeline};
+use seriatim_core::{CommitNumber, WritePointer};
 
 use super::manifest::Manifest;
 use super::{create, create_store};
@@ -29,21 +33,22 @@ use crate::read::row::Table;
 use crate::store::partitions::{Confirmation, Header, Partition, Position, Put, Query, Reach, Read, Removal, Step};
 use crate::store::{PageLimits, Version, is_reserved};
 
-/// Sorts after every row, the reserved ones included.
+/// A key that sorts after every row, including the reserved rows. It ends a range that covers a whole partition.
 const END: [u8; 9] = [0xff; 9];
 
-/// A restore in progress.
+/// The state of an attempt to fill the partitions of a new database. Restores and conversions both use it.
 pub(crate) struct Restore {
     pub(crate) manifest: Manifest,
-    /// The header of a partition before the first step.
+    /// The header that every partition had before this attempt wrote to it.
     base: Header,
-    /// The number of steps in each partition.
+    /// For each partition, the number of steps (atomic batches of writes) that this attempt has sent to it.
     steps: Vec<u32>,
-    /// The tables so far that have a time to live.
+    /// The tables with a time to live among the tables whose kind has been loaded so far.
     expiring: Vec<Table>,
 }
 
-/// Makes the partitions of a store durable. Fails unless all its replicas confirm that.
+/// Makes the partitions of a store durable, and returns their headers. Fails unless all replicas of the store confirm
+/// that they have the partitions durably too.
 pub(crate) async fn confirm_store(io: &impl Io, manifest: &Manifest, store: usize) -> Result<Confirmation, Error> {
     let found = io.confirm(store, &manifest.partitions_in(store), 0, Settings::default().confirm_wait).await?;
     let Confirmation { replicas, confirmed, .. } = found;
@@ -54,7 +59,8 @@ pub(crate) async fn confirm_store(io: &impl Io, manifest: &Manifest, store: usiz
 }
 
 impl Restore {
-    /// Makes empty stores the parts of this database, and removes the rows of an earlier attempt.
+    /// Begins a restore. It gives each empty store the manifest and its partitions, and removes any rows that an
+    /// earlier attempt has left.
     pub async fn start(io: &impl Io, manifest: Manifest) -> Result<Restore, Error> {
         let draft = Header::draft(Timeline(io.random()));
         for store in 0..manifest.stores().len() {
@@ -66,28 +72,32 @@ impl Restore {
             let Some(header) = io.read(store, &[Read { partition, query: Query::Header }]).await?[0].header else {
                 continue;
             };
-            // An earlier attempt has left its own draft or, if it got to its end, a first header.
+            // If the header differs from this attempt's draft, an earlier attempt has left it: either its own draft or,
+            // if it got nearly to its end, the header of a new partition. This attempt takes the partition over.
             let own = restore.header(partition);
             if header != own {
-                restore.check(partition, io.replace_header(store, partition, header, own).await?, own)?;
+                let after = io.replace_header(store, partition, header, own).await?;
+                restore.check(partition, after, own)?;
             }
         }
-        restore.empty(io).await.map(|()| restore)
+        restore.empty(io).await?;
+        Ok(restore)
     }
 
-    /// For partitions that all have this header.
+    /// Creates the state for filling partitions that exist already and all have the header `base`.
     pub(crate) fn over(manifest: Manifest, base: Header) -> Restore {
         Restore { steps: vec![0; manifest.places.len()], manifest, base, expiring: Vec::new() }
     }
 
+    /// Removes all rows from all partitions.
     pub(crate) async fn empty(&mut self, io: &impl Io) -> Result<(), Error> {
         let limits = PageLimits { versions: 1, ..PageLimits::default() };
         for partition in 0..self.steps.len() as Partition {
             let mut next = Some(Vec::new());
             while let Some(start) = next {
                 let query = Query::Range { start, end: END.to_vec(), at_most: WritePointer::MAX, limits, share: None };
-                let answer =
-                    io.read(self.manifest.first_store_of(partition), &[Read { partition, query }]).await?.remove(0);
+                let store = self.manifest.first_store_of(partition);
+                let answer = io.read(store, &[Read { partition, query }]).await?.remove(0);
                 let removals = answer.page.rows.iter().filter_map(|found| {
                     Some(Removal {
                         row: &found.row,
@@ -102,65 +112,82 @@ impl Restore {
         Ok(())
     }
 
-    /// The partitions that get a row. Each has the kinds of all tables.
+    /// The partitions to which a row is written. A reserved row, such as the record of a table's kind, goes to all
+    /// partitions. Any other row goes to one partition.
     pub(crate) fn partitions_for(manifest: &Manifest, row: &[u8]) -> Vec<Partition> {
-        match is_reserved(row) {
-            true => (0..manifest.places.len() as Partition).collect(),
-            false => vec![manifest.partition_of(row)],
+        if is_reserved(row) {
+            (0..manifest.places.len() as Partition).collect()
+        } else {
+            vec![manifest.partition_of(row)]
         }
     }
 
-    /// Writes versions. The kind of a table must come before its rows.
+    /// Writes rows, each with one version, to their partitions. The row that records a table's kind must be loaded
+    /// before the table's rows, because the kind tells whether these rows expire.
     pub async fn load(&mut self, io: &impl Io, versions: &[(Vec<u8>, Version)]) -> Result<(), Error> {
         let mut writes: BTreeMap<Partition, Vec<Write>> = BTreeMap::new();
         let kind_rows = records::row(kinds::TAG, &[]);
         for (row, Version { pointer, value }) in versions {
-            let write = |kind| Write {
-                kind,
-                row: row[..].into(),
-                version: *pointer,
-                value: value.as_deref().map(Into::into),
-                partition: None,
-            };
-            if let Some((prefix, kind)) = row.strip_prefix(&kind_rows[..]).zip(value.as_ref()) {
-                self.expiring.extend(Some(Table::of_prefix(prefix)?.with_stored_kind(kind)?).filter(Table::expires));
+            if let Some(table_prefix) = row.strip_prefix(&kind_rows[..])
+                && let Some(table_kind) = value
+            {
+                let table = Table::of_prefix(table_prefix)?.with_stored_kind(table_kind)?;
+                if table.expires() {
+                    self.expiring.push(table);
+                }
             }
-            let kind = if self.expiring.iter().any(|table| table.holds(row)) { Kind::Expiring } else { Kind::Plain };
+            let expires = self.expiring.iter().any(|table| table.holds(row));
             for partition in Restore::partitions_for(&self.manifest, row) {
-                writes.entry(partition).or_default().push(write(kind));
+                writes.entry(partition).or_default().push(Write {
+                    kind: if expires { Kind::Expiring } else { Kind::Plain },
+                    row: row[..].into(),
+                    version: *pointer,
+                    value: value.as_deref().map(Into::into),
+                    partition: None,
+                });
             }
         }
         for (partition, writes) in writes {
-            for some in writes.chunks(Settings::default().step_rows) {
-                // Each row has one version, so only those that expire will become garbage.
+            for batch in writes.chunks(Settings::default().step_rows) {
+                // Each restored row has only one version, so there are no older versions to collect. Only the rows that
+                // will expire need to be listed for the garbage collector.
                 let mut garbage = Garbage::default();
-                some.iter()
-                    .filter(|write| write.kind == Kind::Expiring)
-                    .for_each(|write| garbage.list(write, write.version, Default::default()));
+                for write in batch.iter().filter(|write| write.kind == Kind::Expiring) {
+                    garbage.list(write, write.version, CommitNumber(0));
+                }
                 let records = garbage.encode(self.header(partition).position, Position::default());
-                let puts = some.iter().map(|it| Put { row: &it.row, version: it.version, value: it.value.as_deref() });
-                self.step(io, partition, puts.chain(records.iter().map(Encoded::put)).collect(), Vec::new()).await?;
+                let rows = batch.iter().map(|write| Put {
+                    row: &write.row,
+                    version: write.version,
+                    value: write.value.as_deref(),
+                });
+                let puts = rows.chain(records.iter().map(Encoded::put)).collect();
+                self.step(io, partition, puts, Vec::new()).await?;
             }
         }
         Ok(())
     }
 
-    /// Makes the rows durable, and completes the database.
+    /// Makes the loaded rows durable, gives the partitions valid headers, and completes the creation of the database.
     pub async fn finish(self, io: &impl Io) -> Result<(), Error> {
-        // No partition becomes whole before all are durable.
+        // All partitions must be durable before any of them gets a header that clients accept.
         self.confirm(io, |partition| self.header(partition)).await?;
         let mut first = self.manifest.first_header();
-        first.timeline = feed_info(io, self.manifest.feed()).await?.map_or(first.timeline, |info| info.timeline);
+        if let Some(info) = feed_info(io, self.manifest.feed()).await? {
+            first.timeline = info.timeline;
+        }
         for partition in 0..self.steps.len() as Partition {
-            let after =
-                io.replace_header(self.manifest.first_store_of(partition), partition, self.header(partition), first);
-            self.check(partition, after.await?, first)?;
+            let store = self.manifest.first_store_of(partition);
+            let after = io.replace_header(store, partition, self.header(partition), first).await?;
+            self.check(partition, after, first)?;
         }
         self.confirm(io, |_| first).await?;
-        create(io, &self.manifest).await.map(drop)
+        create(io, &self.manifest).await?;
+        Ok(())
     }
 
-    /// Checks that all replicas have these headers durably.
+    /// Makes all partitions durable on all replicas, and checks that each partition has the header that `expected`
+    /// returns for it.
     pub(crate) async fn confirm(&self, io: &impl Io, expected: impl Fn(Partition) -> Header) -> Result<(), Error> {
         for store in 0..self.manifest.stores().len() {
             let headers = confirm_store(io, &self.manifest, store).await?.headers;
@@ -171,11 +198,14 @@ impl Restore {
         Ok(())
     }
 
+    /// The header that a partition has if it has applied all steps that this attempt has sent to it.
     pub(crate) fn header(&self, partition: Partition) -> Header {
         let position = Position { writes: self.steps[usize::from(partition)], ..Position::default() };
         Header { position, ..self.base }
     }
 
+    /// Applies puts and removals to a partition in one atomic step. Fails if the partition has lost an earlier step, or
+    /// if another attempt has taken the partition over.
     async fn step(
         &mut self,
         io: &impl Io,
