@@ -1,4 +1,23 @@
-//! The database's part of the operator's commands.
+//! The work on a whole database behind the operator's `seriatim tables` commands.
+//!
+//! A backup, a conversion or an export needs what a transaction hides: raw rows with their versions, tables whose names
+//! the program does not know, and stores that are not yet or no longer in service. The binary parses the command, opens
+//! a `Db`, and calls a function of this folder. That function checks the request, takes the command's steps in order
+//! with the rest of the crate, and reports progress through a callback. Transactions never pass through here.
+//!
+//! | file | job |
+//! |---|---|
+//! | `admin/backup.rs` | copies one snapshot out of the stores, and loads such a copy into stores |
+//! | `admin/convert.rs` | the plan and the steps that turn a direct database into a logged one |
+//! | `admin/convert/direct.rs` | reads the direct rows during a conversion |
+//! | `admin/change_stores.rs` | the methods of `Db` that add and remove stores |
+//! | `admin/transfer.rs` | what import and export need beyond transactions |
+//! | `admin/catalog.rs` | finds all tables by scanning the rows |
+//! | `admin/stores_file.rs` | reads the TOML file with the stores' names and addresses |
+//!
+//! Change this folder to alter what such a command checks, copies or does in which order. Flags, printed output and the
+//! formats of backup and export files belong to `cli/`. Filling the partitions of a logged database belongs to
+//! `logged/setup/`, moving partitions between stores to `logged/moves/`, and `attach` and `detach` to `identity/`.
 
 pub mod backup;
 pub(crate) mod catalog;

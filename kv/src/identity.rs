@@ -1,16 +1,33 @@
-//! The identity of a store: whose it is, and how far it has come.
+//! Makes sure that a database's stores, its sequencer and the program belong together, and spreads the rows of a direct
+//! database over its stores.
 //!
-//! A version means something only to the sequencer that issued its pointer, and a key is found only under the shard list that
-//! placed it. So each store keeps these facts beside its rows, and a [`Db`](crate::Db) compares them with its own:
+//! A version in a store means something only to the sequencer that issued its write pointer. A key is found only with
+//! the list of stores (*shards*) that placed it. So a wrong address, a wiped store, or an old copy of a store or of the
+//! sequencer would silently give wrong values. To prevent that, each store keeps two things in reserved rows:
+//!
+//! - The *identity record* names the database, the sequencer and all shards.
+//! - The *stamp* is a number that is raised shortly after the store changes. The sequencer keeps the same number in a
+//!   *bookmark*, a named entry of its registry. The side with the lower number is an old copy.
+//!
+//! A transaction of a direct database first shows its snapshot to `Shards::admit`, which runs the *full check* of all
+//! records when that is due. `Shards` then routes each read and write to one store by the row's hash. A `Guarded`
+//! around that store fails the call if the store's stamp has fallen. Every refusal is a [`Mismatch`].
 //!
 //! | file | job |
 //! |---|---|
-//! | `records.rs` | the reserved rows, and how clients agree on one without a compare-and-set |
-//! | `../shards/binding.rs` | binds a `Db` to one database: creation, the checks of the whole, and the operator's override |
-//! | `../shards/adoption.rs` | what can be checked of stores without a record |
-//! | `guard.rs` | the checks of one store, before its calls |
-//! | `guard/stamper.rs` | keeps a store's progress in step with the sequencer, so that an old copy of either shows |
-//! | `../shards/kinds.rs` | the kinds of tables |
+//! | `identity.rs` | the identity record and its encoding |
+//! | `identity/mismatch.rs` | the reasons for a refusal, with their messages, also for logged databases |
+//! | `identity/records.rs` | the reserved rows, and how clients agree on a value without a compare-and-set |
+//! | `identity/guard.rs` | the checks of one store, around each of its calls |
+//! | `identity/guard/stamper.rs` | the thread that raises a store's stamp after changes |
+//! | `identity/shards.rs` | routes rows to stores, and merges the scans of several stores |
+//! | `identity/shards/binding.rs` | creates a direct database and runs the full check; `attach` and `detach` |
+//! | `identity/shards/adoption.rs` | the checks of stores that have no identity record |
+//! | `identity/shards/kinds.rs` | stores, checks and changes table kinds (plain, with adds, with a time to live) |
+//!
+//! Change this folder to detect another kind of mix-up, to reword such an error, or to change how a direct database is
+//! sharded. A logged database shares the `Identity` and the errors, but checks its stores in `logged/setup/` and places
+//! its partitions in `logged/moves/`. The drivers of the stores are in `store/`.
 
 pub(crate) mod guard;
 pub(crate) mod mismatch;
@@ -25,23 +42,24 @@ pub use self::mismatch::Mismatch;
 use crate::error::Error;
 use crate::store::{Location, StoreError};
 
-/// The newest format of the identity record that this release reads. A new field needs no new format, unless a release that
-/// ignores it would misread the store.
+/// The newest format of the identity record that this release reads. Readers ignore unknown fields. So a new field
+/// needs a new format only if a release that ignores the field would misread the store.
 const FORMAT: u64 = 1;
 
-/// The database that a store belongs to. It is the same in all its stores.
+/// The identity of a database. All stores of the database record the same identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Identity {
     /// A random number, chosen when the database is created.
     pub database: u64,
-    /// The sequencer. `None` if the [`Coordinator`](crate::Coordinator) that created the database did not name it.
+    /// The ID of the database's sequencer. `None` if the [`Coordinator`](crate::Coordinator) that created the database
+    /// did not reveal an ID.
     pub sequencer: Option<SequencerId>,
-    /// The names of all its stores, in ascending order.
+    /// The names of all stores of the database, in ascending order.
     pub shards: Vec<StoreName>,
     /// The name under which the sequencer has registered the database.
     pub registration: StoreName,
-    /// Its feed, if it is logged.
+    /// The feed in which the sequencer logs the database's writes. `None` for a direct database.
     pub feed: Option<FeedId>,
 }
 
@@ -49,13 +67,14 @@ pub struct Identity {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StoreIdentity {
-    /// The database.
+    /// The database that the store belongs to.
     pub identity: Identity,
     /// The store's position in [`Identity::shards`].
     pub place: usize,
-    /// False from [`Db::detach`](crate::Db::detach) until [`Db::attach`](crate::Db::attach).
+    /// Whether the store may be used. It is false from [`Db::detach`](crate::Db::detach) until
+    /// [`Db::attach`](crate::Db::attach), for example while a backup is being restored.
     pub is_complete: bool,
-    /// How far the store has come.
+    /// How far the store has been written and cleaned.
     pub progress: Progress,
 }
 
@@ -63,9 +82,11 @@ pub struct StoreIdentity {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Progress {
-    /// The store's stamp, which rises shortly after every change. A copy with a lower one lacks changes.
+    /// The store's stamp: a number that is raised shortly after every change to the store, and then reported to the
+    /// sequencer. A copy of the store with a lower stamp lacks changes.
     pub stamp: WritePointer,
-    /// The highest stamp that the sequencer has acknowledged. A sequencer with a lower one lacks decisions.
+    /// The highest stamp of this store that the sequencer has acknowledged. A sequencer that knows only a lower stamp
+    /// is an old copy, and lacks decisions about versions in the store.
     pub confirmed: WritePointer,
     /// The store has no version of an invalid transaction up to this pointer.
     pub cleaned: WritePointer,
@@ -74,13 +95,17 @@ pub struct Progress {
 }
 
 impl Identity {
-    /// A new database, whose first store is at `location`.
+    /// The identity of a new database, with a random number. `location` is the location of the first store, and is
+    /// hashed into the name under which the database is registered.
     pub(crate) fn new(sequencer: Option<SequencerId>, shards: Vec<StoreName>, location: &Location) -> Identity {
         let database = records::random();
-        let first = shards[0].as_str();
-        let name = format!("tables/{database:016x}/{}", &first[..first.floor_char_boundary(23)]);
-        let in_memory = matches!(location, Location::Memory { .. }).then(|| IN_MEMORY_SUFFIX.to_owned());
-        let name = name + &location_suffix(location).or(in_memory).unwrap_or_default();
+        let first_store = shards[0].as_str();
+        let short_name = &first_store[..first_store.floor_char_boundary(23)];
+        let suffix = match location {
+            Location::Memory { .. } => IN_MEMORY_SUFFIX.to_owned(),
+            _ => location_suffix(location).unwrap_or_default(),
+        };
+        let name = format!("tables/{database:016x}/{short_name}{suffix}");
         Identity {
             database,
             sequencer,
@@ -90,34 +115,40 @@ impl Identity {
         }
     }
 
-    /// The same as a logged database, whose feed has its number.
+    /// Turns this identity into that of a logged database. The ID of the feed is the database's number.
     pub(crate) fn logged(self) -> Identity {
         Identity { feed: Some(FeedId(self.database)), ..self }
     }
 
-    /// The name of the bookmark in which the sequencer keeps the stamp of the store at `place`.
+    /// The name of the bookmark (an entry of the sequencer's registry) in which the sequencer keeps a store's stamp.
+    /// `place` is the store's position in [`Identity::shards`].
     pub fn bookmark(&self, place: usize) -> StoreName {
         StoreName::bookmark(&format!("tables/{:016x}/{place}", self.database)).expect("a short name")
     }
 
-    /// The bookmark which says that the database has a store at this location, as the registration does for its first.
+    /// The name of a bookmark in the sequencer that records that this database has a store at `location`, so that the
+    /// store is recognised after it was wiped. For the first store, the name of the registration does this job. Returns
+    /// `None` if the location has no address.
     pub(crate) fn location_bookmark(&self, location: &Location) -> Option<StoreName> {
         StoreName::bookmark(&format!("tables/{:016x}/{}", self.database, location_suffix(location)?)).ok()
     }
 
-    /// The name of the bookmark that a conversion leaves, once the direct rows are gone.
+    /// The name of the bookmark that the conversion to a logged database sets in the sequencer, once it has dropped the
+    /// direct rows.
     pub(crate) fn converted(&self) -> StoreName {
         StoreName::bookmark(&format!("tables/{:016x}/converted", self.database)).expect("a short name")
     }
 
-    /// Whether rows are placed under `names` as under the stored names. A single store may have any name.
+    /// Whether a program that lists its stores as `names` finds each row in the store where this database has put it.
+    /// The names must equal the recorded ones, except that a single store may have any name.
     pub(crate) fn has_shards(&self, names: &[StoreName]) -> bool {
         self.shards == names || (self.shards.len(), names.len()) == (1, 1)
     }
 }
 
-/// The end of a registration, by which a store is recognised after it has lost its record. It is a hash, because every client
-/// of the sequencer can list the registrations.
+/// The suffix that stands for a store's address in the name of a registration or bookmark. By this suffix a wiped store
+/// is recognised, although it has lost its identity record. The address is hashed, because every client of the
+/// sequencer can list the registrations.
 pub(crate) fn location_suffix(location: &Location) -> Option<String> {
     let Location::At(address) = location else { return None };
     Some(format!("@{:016x}", ChangeId::of(address.as_bytes()).0))
@@ -128,21 +159,28 @@ impl StoreIdentity {
         StoreIdentity { identity, place, is_complete: true, progress: Progress::default() }
     }
 
-    /// Named fields, encoded as the writes of an atomic batch. Progress has rows of its own.
+    /// Encodes the record as pairs of field name and text, in the format that atomic batches use for keys and values.
+    /// `progress` is left out, because it is stored in separate rows.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let (mut out, identity) = (Vec::new(), &self.identity);
+        let identity = &self.identity;
+        let mut out = Vec::new();
         let mut put = |name: &str, text: &str| put_write(&mut out, name.as_bytes(), Some(text.as_bytes()));
         put("format", &format!("{FORMAT:x}"));
         put("database", &format!("{:016x}", identity.database));
-        identity.sequencer.inspect(|id| put("sequencer", &id.to_string()));
+        if let Some(sequencer) = identity.sequencer {
+            put("sequencer", &sequencer.to_string());
+        }
         put("registration", identity.registration.as_str());
-        identity.shards.iter().for_each(|name| put("shard", name.as_str()));
+        for name in &identity.shards {
+            put("shard", name.as_str());
+        }
         put("place", &format!("{:x}", self.place));
         put("complete", if self.is_complete { "1" } else { "0" });
         out
     }
 
-    /// Decodes the record of the store that the caller knows as `store`. Unknown fields are ignored.
+    /// Decodes an identity record, and ignores unknown fields. `store` is the program's name for the store, and is used
+    /// only in errors.
     pub(crate) fn decode(store: &StoreName, bytes: &[u8]) -> Result<StoreIdentity, Error> {
         let corrupt = || StoreError::Corrupt { what: "identity record", bytes: bytes.to_vec() };
         let fields: Vec<_> = Writes::new(bytes).map_err(|_| corrupt())?.collect();

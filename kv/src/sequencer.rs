@@ -1,4 +1,25 @@
-//! The interface to a sequencer, embedded or remote.
+//! How a database talks to its sequencer, whether that is a server or runs in the same process.
+//!
+//! The sequencer hands out write pointers and snapshots, and decides which transactions commit. The rest of this crate
+//! must not care where the sequencer runs, so every call goes through the public trait [`Coordinator`]. An adapter
+//! passes the call to the network client or to the embedded engine. The adapter then sorts each error into one of three
+//! cases, which the caller must treat differently: the sequencer refused, the request was never sent, or the outcome is
+//! unknown.
+//!
+//! Users may implement [`Coordinator`] too. Calls that only the two sequencers of this project offer are therefore in
+//! the private trait `BuiltInSequencer`, which the crate reaches with `coordinator.built_in()`.
+//!
+//! | file | job |
+//! |---|---|
+//! | `sequencer.rs` | the trait [`Coordinator`] and its errors |
+//! | `sequencer/client.rs` | the adapter for a server, over the blocking client |
+//! | `sequencer/embedded.rs` | the adapter for a sequencer in this process |
+//! | `sequencer/registry.rs` | `BuiltInSequencer`; reading the registry of stores, and raising its bookmarks |
+//! | `sequencer/embedded_service.rs` | an embedded sequencer for a `TransactionContext`, without a `Db` |
+//!
+//! Change this folder to give a database a new call to the sequencer, or to classify a sequencer's error differently.
+//! The decisions themselves are made in the crates `core` and `engine`, and connections belong to the crate `client`.
+//! Retrying a transaction belongs to `tx/`, and checking that a sequencer fits the stores to `identity/`.
 
 #[cfg(feature = "client")]
 mod client;
@@ -21,10 +42,11 @@ use seriatim_core::{
 
 use seriatim_wire::BatchInfo;
 
-use self::registry::Registry;
+use self::registry::{BuiltInSequencer, Registry};
 use crate::error::boxed::BoxError;
 
-/// The default lifetime of a view: 60 s. After that its versions may be collected.
+/// The default time for which a snapshot may be read: 60 s. After that, the old versions that the snapshot needs may be
+/// removed from the stores.
 pub const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The sequencer of a [`Db`](crate::Db): embedded, a client of a server, or a test double.
@@ -38,7 +60,8 @@ pub trait Coordinator: Send + Sync + 'static {
     /// If the begin failed or its reply was lost. In the second case the sequencer ends the transaction itself.
     fn begin(&self, options: BeginOptions) -> Result<Begun, BeginFailure>;
 
-    /// As [`Coordinator::begin`], with a label for transaction lists and conflict errors. The default ignores the label.
+    /// As [`Coordinator::begin`], with a label for transaction lists and conflict errors. The default ignores the
+    /// label.
     ///
     /// # Errors
     /// As [`Coordinator::begin`].
@@ -47,13 +70,17 @@ pub trait Coordinator: Send + Sync + 'static {
         self.begin(options)
     }
 
-    /// Whether [`Coordinator::begin_queued`] waits. Default false, and then a database never calls it.
+    /// Whether the sequencer has queues for contended keys, so that [`Coordinator::begin_queued`] really waits for its
+    /// turn. The default is false, and a database then never calls `begin_queued`.
     fn has_queues(&self) -> bool {
         false
     }
 
-    /// Begins a transaction once the one queued before it for this change ID has ended, on a snapshot that includes it. First
-    /// aborts `unused`, which has written nothing. The default does not wait.
+    /// Begins a transaction in the queue for the change ID `id`, which is the hash of a contended key. The call waits
+    /// until the previous transaction in that queue has ended, and the new snapshot includes that transaction.
+    ///
+    /// `unused` is an earlier transaction of the caller that has written nothing. It is aborted first. The default
+    /// implementation does not wait.
     ///
     /// # Errors
     /// As [`Coordinator::begin`].
@@ -65,12 +92,18 @@ pub trait Coordinator: Send + Sync + 'static {
         unused: Option<WritePointer>,
     ) -> Result<Begun, BeginFailure> {
         let _ = id;
-        unused.map(|tx| self.abort(tx)).transpose()?;
-        label.map_or_else(|| self.begin(options), |label| self.begin_labeled(options, label))
+        if let Some(tx) = unused {
+            self.abort(tx)?;
+        }
+        match label {
+            Some(label) => self.begin_labeled(options, label),
+            None => self.begin(options),
+        }
     }
 
-    /// As [`Coordinator::begin_queued`], for an attempt of [`Db::run`](crate::Db::run). `None` if it is still queued, and has to
-    /// ask again. The default uses only the queue of `priority`.
+    /// As [`Coordinator::begin_queued`], for an attempt of [`Db::run`](crate::Db::run) after a conflict. Returns `None`
+    /// if the attempt is still waiting in the queue, and the caller then has to ask again. The default implementation
+    /// uses only the queue that `priority` names, and ignores its other fields.
     ///
     /// # Errors
     /// As [`Coordinator::begin`].
@@ -90,8 +123,9 @@ pub trait Coordinator: Send + Sync + 'static {
     /// See [`CommitFailure`]: a definite refusal, an unknown outcome, or a request that was never sent.
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure>;
 
-    /// As [`Coordinator::commit`], and logs `writes` as an entry of a feed. They may have up to 128 MiB; all but the last piece are
-    /// staged first. The default goes through [`Coordinator::registry_access`].
+    /// As [`Coordinator::commit`], and also logs `writes` as one entry of `feed`, the sequencer's log of a database's
+    /// writes. `writes` may have up to 128 MiB. Large writes are split into pieces, and all pieces but the last are
+    /// sent ahead of the commit. The default implementation goes through [`Coordinator::registry_access`].
     ///
     /// # Errors
     /// See [`WritesFailure`].
@@ -102,38 +136,44 @@ pub trait Coordinator: Send + Sync + 'static {
         feed: FeedId,
         writes: &[u8],
     ) -> Result<CommitNumber, WritesFailure> {
-        self.registry_access().ok_or(FeedError::Unsupported)?.0.commit_to_feed(tx, &changes, feed, writes)
+        let registry = self.registry_access().ok_or(FeedError::Unsupported)?;
+        registry.built_in().commit_to_feed(tx, &changes, feed, writes)
     }
 
-    /// Makes a request about feeds. A follow may wait for its `wait_ms`. The default goes through
+    /// Makes a request about feeds, the sequencer's logs of the writes of logged databases. A request to follow a feed
+    /// may block for its `wait_ms` until new entries arrive. The default implementation goes through
     /// [`Coordinator::registry_access`].
     ///
     /// # Errors
-    /// If it was refused, or there was no answer. Each request can be repeated.
+    /// If the request was refused, or there was no answer. Every request about feeds is safe to repeat.
     fn feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure> {
-        self.registry_access().ok_or(FeedError::Unsupported)?.0.ask_feed(request)
+        let registry = self.registry_access().ok_or(FeedError::Unsupported)?;
+        registry.built_in().ask_feed(request)
     }
 
-    /// Aborts a transaction that has no versions in any store, and returns its status. An earlier commit is not undone.
+    /// Aborts a transaction that has no versions in any store, and returns its status. If the transaction has already
+    /// committed, it stays committed.
     ///
     /// # Errors
     /// If there was no answer; the transaction may have ended or not.
     fn abort(&self, tx: WritePointer) -> Result<Status, TransportError>;
 
-    /// As [`Coordinator::abort`], for a caller that needs no answer. The abort may follow some milliseconds later. The default waits
-    /// for it.
+    /// As [`Coordinator::abort`], for a caller that needs no answer. The abort may be sent some milliseconds after this
+    /// call returns. The default implementation calls `abort` and waits for it.
     fn abandon(&self, tx: WritePointer) {
         drop(self.abort(tx));
     }
 
-    /// Ends a transaction whose versions may be in a store: they stay excluded. False if it had ended before.
+    /// Ends a transaction without a commit, when some of its versions may remain in a store. Every snapshot then hides
+    /// those versions. Returns false if the transaction had already ended.
     ///
     /// # Errors
     /// If there was no answer; the transaction may have ended or not.
     fn invalidate(&self, tx: WritePointer) -> Result<bool, TransportError>;
 
-    /// Resolves an in-doubt commit and returns the outcome. Waits for a decision in progress. Durably invalidates an
-    /// open transaction, so that a delayed commit is refused.
+    /// Finds out the outcome of a commit that got no reply. If the sequencer is deciding that commit, the call waits
+    /// for the decision. If the transaction is still open, it is durably invalidated, so that a commit request which
+    /// arrives late is refused.
     ///
     /// # Errors
     /// If there was no answer. Ask again.
@@ -145,13 +185,15 @@ pub trait Coordinator: Send + Sync + 'static {
     /// If there was no answer.
     fn snapshot(&self) -> Result<Arc<Snapshot>, TransportError>;
 
-    /// The maximum age of a snapshot for reads, counted from before its request. Default [`SNAPSHOT_AGE_MAX`].
+    /// The time for which a snapshot may be read, counted from just before the snapshot was requested. The default is
+    /// [`SNAPSHOT_AGE_MAX`].
     fn snapshot_age_max(&self) -> Duration {
         SNAPSHOT_AGE_MAX
     }
 
-    /// Records a transaction as an atomic batch, with one part for each store. `Ok` means durable: the batch commits
-    /// once any applier has written it. The default fails as unsupported.
+    /// Records a transaction as an atomic batch: the sequencer logs the transaction's writes, in one part for each
+    /// store. `Ok` means that the batch is durable. It commits once any client has written all its parts to the stores.
+    /// The default implementation fails as unsupported.
     ///
     /// # Errors
     /// As [`Coordinator::commit`].
@@ -160,7 +202,8 @@ pub trait Coordinator: Send + Sync + 'static {
         Err(CommitFailure::Transport(no_batches()))
     }
 
-    /// Leases atomic batches that write to one of these stores, for 30 s.
+    /// Leases pending atomic batches that write to one of `stores`, so that the caller can apply them. The lease lasts
+    /// 30 s.
     ///
     /// # Errors
     /// If there was no answer.
@@ -169,8 +212,8 @@ pub trait Coordinator: Send + Sync + 'static {
         Err(no_batches())
     }
 
-    /// Reports parts of a batch as durable, one bit for each. Returns the status: `Committed` once all parts are
-    /// applied.
+    /// Reports that parts of the atomic batch `tx` are durable in their stores. `parts` has one bit for each part.
+    /// Returns the batch's status, which is `Committed` once all parts are applied.
     ///
     /// # Errors
     /// If there was no answer. The report may have arrived, and can be repeated.
@@ -179,7 +222,8 @@ pub trait Coordinator: Send + Sync + 'static {
         Err(no_batches())
     }
 
-    /// Reports that a batch could not be applied or, with `unreadable`, decoded. Returns its status.
+    /// Reports that the atomic batch `tx` could not be applied to a store. `unreadable` means that its writes could not
+    /// even be decoded. Returns the batch's status.
     ///
     /// # Errors
     /// If there was no answer.
@@ -188,14 +232,15 @@ pub trait Coordinator: Send + Sync + 'static {
         Err(no_batches())
     }
 
-    /// Registers a store, so that invalid transactions are kept until it has cleaned them. Returns false if it was
-    /// already registered.
+    /// Registers a store, so that the sequencer remembers each invalid transaction until this store has removed that
+    /// transaction's versions. Returns false if the store was already registered.
     ///
     /// # Errors
     /// If it was refused, or there was no answer.
     fn register_store(&self, name: &StoreName) -> Result<bool, StoreFailure>;
 
-    /// The current bounds for cleaning. Use them with a snapshot taken after this call.
+    /// The write pointers up to which a cleaner may now remove invalid and obsolete versions from a store. Use these
+    /// bounds with a snapshot that is taken after this call.
     ///
     /// # Errors
     /// If there was no answer.
@@ -207,15 +252,26 @@ pub trait Coordinator: Send + Sync + 'static {
     /// If the report was refused or not answered. An unanswered report may have arrived.
     fn store_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), StoreFailure>;
 
-    /// The sequencer's ID and registry. A coordinator that wraps another should return that one's. With the default, `None`, a
-    /// database still refuses another sequencer and another list of shards, but not an older copy of either side, and it
-    /// cannot be a logged one.
+    /// Access to the sequencer's ID, its registry of stores and its feeds. A coordinator that wraps another should
+    /// return the result of the wrapped coordinator.
+    ///
+    /// The default is `None`. A database then still refuses a wrong sequencer and a wrong list of shards. But it does
+    /// not notice that a store or the sequencer was replaced by an older copy, and it cannot be a logged database.
     fn registry_access(&self) -> Option<Registry<'_>> {
         None
     }
 }
 
-fn no_batches() -> TransportError {
+impl dyn Coordinator {
+    /// The further calls that a server's client and the embedded sequencer offer. Returns `None` for a user's own
+    /// coordinator, unless it wraps one of those two and forwards [`Coordinator::registry_access`].
+    pub(crate) fn built_in(&self) -> Option<&dyn BuiltInSequencer> {
+        self.registry_access().map(Registry::built_in)
+    }
+}
+
+/// The error of a coordinator that does not implement the calls for atomic batches.
+pub(crate) fn no_batches() -> TransportError {
     TransportError::new("this sequencer does not support atomic batches", false)
 }
 
@@ -224,7 +280,7 @@ fn no_batches() -> TransportError {
 pub struct Begun {
     /// The write pointer: the transaction's ID and the version of its writes.
     pub tx: WritePointer,
-    /// The snapshot that it reads.
+    /// The snapshot that the transaction reads.
     pub snapshot: Arc<Snapshot>,
 }
 
@@ -245,7 +301,8 @@ pub enum CommitFailure {
     /// A definite refusal. The [`CommitError`] implies the state of the transaction.
     #[error("the commit was refused: {0}")]
     Refused(#[from] CommitError),
-    /// The commit is in doubt. [`Coordinator::settle`] resolves it.
+    /// The commit may or may not have happened, for example because the reply was lost. [`Coordinator::settle`] finds
+    /// out which.
     #[error("the commit is in doubt: {0}")]
     Unknown(#[source] TransportError),
     /// The request was never sent, and never will be: the transaction has not committed and is still open.
@@ -256,7 +313,7 @@ pub enum CommitFailure {
 /// Why a commit with writes was not acknowledged.
 #[derive(Debug, thiserror::Error)]
 pub enum WritesFailure {
-    /// As for a commit without writes.
+    /// The commit failed in one of the ways in which a commit without writes can fail.
     #[error(transparent)]
     Commit(#[from] CommitFailure),
     /// The feed refused the writes. Nothing was decided, and the transaction is still open.
@@ -299,7 +356,7 @@ pub enum StoreFailure {
 /// The sequencer was unreachable, failed, or did not answer.
 #[derive(Debug)]
 pub struct TransportError {
-    /// The cause.
+    /// The underlying error of the connection or of the sequencer.
     pub source: BoxError,
     /// True if asking again may help: a lost connection, a restart, a time-out. False for a refused handshake or a
     /// poisoned log.

@@ -1,8 +1,10 @@
-//! The stores' part of `seriatim tables backup` and `restore`: copies the versions that one snapshot sees, and loads them.
+//! The stores' part of `seriatim tables backup` and `restore`: copies the versions that one snapshot sees, and loads
+//! such a copy into stores.
 //!
-//! Versions keep their pointers, and tombstones and adds are copied as they are. So times to live run on, and an atomic batch
-//! that is applied after the restore finds its place among them. A logged database has no batches, so its copy has only the values,
-//! and each counter as its sum.
+//! In the copy of a direct database, versions keep their write pointers, and tombstones and the adds to counters are
+//! copied as they are. So times to live run on after a restore, and an atomic batch that is applied after the restore
+//! finds its place among the versions. A logged database has no atomic batches, so its copy has only the values, with
+//! each counter as its sum.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -30,11 +32,15 @@ use crate::sequencer::registry::Entries;
 use crate::store::{DynStore, PageLimits, Row, RowVersion, StoreError, Version, Write};
 
 const PAGE: PageLimits = PageLimits { rows: 256, versions: 2 };
-/// A store takes one pointer for each request, and syncs it. Concurrent requests share those syncs.
+/// The number of threads that load a backup into a direct database. One write request can carry only versions with the
+/// same write pointer, and each request is synced. Concurrent requests share those syncs.
 const LOADERS: usize = 8;
 
-/// Calls `each` with the newest version of every row that `snapshot` sees, and with the kinds of the tables. The result is
-/// right only if a transaction that began before the snapshot is still open afterwards.
+/// Calls `each` with the newest version of every row that `snapshot` sees, and with the rows that store the table
+/// kinds.
+///
+/// The caller must keep a transaction open that began before the snapshot, and check afterwards that it is still open.
+/// Otherwise cleaning may have removed versions that the copy needs.
 ///
 /// # Errors
 /// If a store or `each` fails.
@@ -50,18 +56,23 @@ pub fn copy<E: From<Error>>(
     }
     let reader = Reader { source: Stores::direct(db.direct("copy the rows")?, Lifetime::unlimited()), snapshot };
     let tables = db.tables()?;
-    for found in ready(all_tables(reader, tables.clone()))?.0 {
+    let (found_tables, _) = ready(all_tables(reader, tables.clone()))?;
+    for found in found_tables {
         let (start, end) = found.table.rows(&..)?;
-        // In the order of a counter's read: an add that a fold removes meanwhile is part of the plain version.
+        // The adds to counters are copied before the plain versions. If a cleaner removes an add meanwhile, it has
+        // first summed that add into a plain version, which the second scan then finds.
         let has_adds = copy_range(reader, beside(&start)..beside(&end), false, &mut each)?;
         copy_range(reader, start..end, has_adds, &mut each)?;
     }
-    tables.iter().try_for_each(|table| {
-        each(&kinds::row_of(table), &Version { pointer: WritePointer(0), value: Some(table.encode_kind()) })
-    })
+    for table in &tables {
+        each(&kinds::row_of(table), &Version { pointer: WritePointer(0), value: Some(table.encode_kind()) })?;
+    }
+    Ok(())
 }
 
-/// Calls `each` with what a logged database needs of these tables: the name, and the row of the kind and then of each value.
+/// Reads the rows with which a logged database can be filled. For each of `tables`, these are the row of its table
+/// kind, if the kind is known, and then a row for each key with its value. `each` gets the table's name, the row and
+/// the version.
 pub(crate) fn copy_values<E: From<Error>>(
     reader: Reader<'_, impl Source>,
     tables: &[Found],
@@ -92,49 +103,64 @@ pub fn partitions(db: &Db) -> Result<Option<usize>, Error> {
     Ok(if let Mode::Logged(driver) = db.backend().mode()? { Some(driver.partitions()) } else { None })
 }
 
-/// Returns whether the range has rows. `may_fold` says that a fold may put a version above the one that is being looked for.
+/// Calls `each` with the newest visible version of every row in `range`, and returns whether the range has any rows.
+///
+/// `may_fold` is set for a table with counters. A concurrent cleaner may then write the sum of a counter's adds as a
+/// new version, above the versions that the scan has returned. So a row whose first versions are all invisible is read
+/// again from the top.
 fn copy_range<E: From<Error>>(
     reader: Reader<'_, Stores<'_>>,
     range: Range<Vec<u8>>,
     may_fold: bool,
     each: &mut impl FnMut(&[u8], &Version) -> Result<(), E>,
 ) -> Result<bool, E> {
-    let (snapshot, mut next, mut has_rows) = (reader.snapshot, Some(range.start), false);
+    let snapshot = reader.snapshot;
+    let mut has_rows = false;
+    let mut next = Some(range.start);
     while let Some(start) = next {
         let page = ready(reader.source.scan(&start, &range.end, snapshot.read_pointer, PAGE))?;
         has_rows |= !page.rows.is_empty();
-        // A total holds only within one run of the sequencer.
+        // The running totals that readers leave among a counter's adds are not copied. Such a total is valid only until
+        // the sequencer restarts or changes its leader.
         let is_total = |row: &[u8]| rows::kind(row) == Kind::Total && key_row(row).is_some();
         for Row { row, versions } in page.rows.into_iter().filter(|found| !is_total(&found.row)) {
             let has_visible = versions.newest.iter().any(|version| snapshot.is_visible(version.pointer));
-            let visible = match may_fold && versions.more && !has_visible {
-                true => ready(reader.newest_version(&row, snapshot.read_pointer))?,
-                false => ready(reader.choose(&row, versions, WritePointer(0)))?,
+            let visible = if may_fold && versions.more && !has_visible {
+                ready(reader.newest_version(&row, snapshot.read_pointer))?
+            } else {
+                ready(reader.choose(&row, versions, WritePointer(0)))?
             };
-            visible.map(|version| each(&row, &version)).transpose()?;
+            if let Some(version) = visible {
+                each(&row, &version)?;
+            }
         }
         next = page.next;
     }
     Ok(has_rows)
 }
 
-/// The identity for a restore into these stores. It is a new one, because the history of the original goes on differently: no
-/// copy of the original stores or sequencer may pass for a part of the restored database.
+/// Makes the identity for a database that is to be restored into the stores of `db`. The identity is new, because the
+/// original database went on differently after the backup. No copy of the original stores or sequencer may pass for a
+/// part of the restored database.
 pub fn new_identity(db: &Db, sequencer: SequencerId) -> Identity {
     let shards = db.shards();
     Identity::new(Some(sequencer), shards.names(), &shards.all()[0].unguarded().location())
 }
 
-/// Prepares a sequencer's state for `restored`, which takes the place of the database `original`.
+/// Changes the state of a restored sequencer so that the database `restored` takes the place of the database with the
+/// number `original`. Pending atomic batches and the feed pass to `restored`, and the original's entries are removed
+/// from the registry.
 pub fn replace_database(state: &mut Published, original: u64, restored: &Identity) {
-    // A copy has no version of a pending batch, not even of the parts that the original stores had.
+    // A backup has no version of a pending atomic batch, not even of the parts that were already applied to the
+    // original stores. So all parts must be applied again, to the restored database.
     state.reopen_batches(|part| readdress(part, original, restored.database));
     if !state.feeds().list(Some(FeedId(original)), 0).is_empty() {
-        // The copy has all that the old feed holds. The restore forks the new one, which then tells every consumer.
-        for (feed, change) in
-            [(original, FeedChange::Remove), (restored.database, FeedChange::Create(restored.shards.clone()))]
-        {
-            let record = FeedRecord::Change { feed: FeedId(feed), change };
+        // The backup already contains every write in the old feed, so an empty feed replaces it. The restore later
+        // starts a new timeline in that feed, which tells every consumer that a restore has happened.
+        let remove_old = FeedRecord::Change { feed: FeedId(original), change: FeedChange::Remove };
+        let create_new =
+            FeedRecord::Change { feed: FeedId(restored.database), change: FeedChange::Create(restored.shards.clone()) };
+        for record in [remove_old, create_new] {
             state.apply_feed_record::<BoxError>(&record).expect("a change can follow any event");
         }
     }
@@ -147,16 +173,18 @@ pub fn replace_database(state: &mut Published, original: u64, restored: &Identit
     }
 }
 
-/// The bound of each registered store, and the value of each bookmark.
+/// Lists the sequencer's registry: each registered store with the write pointer up to which it has been cleaned, and
+/// each bookmark with its value. The list is empty if the sequencer cannot list its registry.
 ///
 /// # Errors
 /// If the sequencer does not answer.
 pub fn registry(db: &Db) -> Result<Vec<(StoreName, WritePointer)>, Error> {
-    let entries = Entries::of(db.shards().sequencer()).map_err(Error::Transport)?;
-    Ok(entries.iter().flat_map(|all| all.names().filter_map(|name| Some((name.clone(), all.get(name)?)))).collect())
+    let Some(entries) = Entries::of(db.shards().sequencer()).map_err(Error::Transport)? else { return Ok(Vec::new()) };
+    Ok(entries.names().filter_map(|name| Some((name.clone(), entries.get(name)?))).collect())
 }
 
-/// Makes the stores incomplete parts of `identity`, and then **removes all their rows**.
+/// The first step in restoring a direct database. It gives the stores `identity` and marks them as incomplete, so that
+/// programs refuse them. Then it **removes all their rows**.
 ///
 /// # Errors
 /// If a store fails.
@@ -173,45 +201,57 @@ fn remove_range(store: &dyn DynStore, start: Vec<u8>, end: &[u8]) -> Result<(), 
     let mut next = Some(start);
     while let Some(start) = next {
         let page = store.scan(&start, end, WritePointer::MAX, PAGE)?;
-        let versions = page.rows.iter().flat_map(|it| it.versions.newest.iter().map(|one| (&it.row[..], one.pointer)));
-        store.remove_all(&versions.collect::<Vec<RowVersion<'_>>>())?;
-        next = if page.rows.iter().any(|row| row.versions.more) { Some(start) } else { page.next };
+        let mut versions: Vec<RowVersion<'_>> = Vec::new();
+        for found in &page.rows {
+            versions.extend(found.versions.newest.iter().map(|version| (&found.row[..], version.pointer)));
+        }
+        store.remove_all(&versions)?;
+        // A page has only the newest versions of each row. If a row has more, the same page is read again.
+        next = if page.rows.iter().any(|found| found.versions.more) { Some(start) } else { page.next };
     }
     store.flush()
 }
 
-/// For a logged database, what [`clear`], [`load`] and [`Db::attach`] are for a direct one.
-pub struct LoggedRestore(Restore, Blocking);
+/// A restore of a logged database that is in progress. Its methods `start`, `load` and `finish` do the jobs that
+/// [`clear`], [`load`] and [`Db::attach`] do for a direct database.
+pub struct LoggedRestore {
+    restore: Restore,
+    io: Blocking,
+}
 
 impl LoggedRestore {
-    /// Makes the stores the parts of an unregistered logged database. If they are that already, it **removes all their rows**.
+    /// Sets up the stores as a logged database with `identity`, which the sequencer does not register until
+    /// [`LoggedRestore::finish`]. If an earlier attempt has already set them up, the call **removes all their rows**.
     ///
     /// # Errors
     /// If a store fails, or belongs to another database.
     pub fn start(db: &Db, identity: Identity, partitions: usize) -> Result<LoggedRestore, Error> {
         db.shards().check_creation()?;
         let io = Blocking::new(db.shards().all(), &db.backend().coordinator);
-        Ok(LoggedRestore(ready(Restore::start(&io, Manifest::of(identity, partitions)?))?, io))
+        let restore = ready(Restore::start(&io, Manifest::of(identity, partitions)?))?;
+        Ok(LoggedRestore { restore, io })
     }
 
-    /// Writes the next part of what [`copy`] gave.
+    /// Writes the next part of a backup to the stores. `versions` are rows as [`copy`] produced them.
     ///
     /// # Errors
     /// If a store fails, or has lost an earlier part.
     pub fn load(&mut self, versions: &[(Vec<u8>, Version)]) -> Result<(), Error> {
-        ready(self.0.load(&self.1, versions))
+        ready(self.restore.load(&self.io, versions))
     }
 
-    /// Makes the rows durable, and completes the database, with the feed from [`replace_database`] or else a new one.
+    /// Makes the loaded rows durable, and registers the database so that programs can open it. The database uses the
+    /// feed that [`replace_database`] has created, or else gets a new feed.
     ///
     /// # Errors
     /// As for [`LoggedRestore::load`], or if the sequencer fails.
     pub fn finish(self) -> Result<(), Error> {
-        ready(self.0.finish(&self.1)).map_err(|error| self.1.explain(error))
+        ready(self.restore.finish(&self.io)).map_err(|error| self.io.explain(error))
     }
 }
 
-/// Durably writes a part of what [`copy`] gave, between [`clear`] and [`Db::attach`].
+/// Durably writes a part of a backup to the stores of a direct database. `versions` are rows as [`copy`] produced them.
+/// Call it after [`clear`] and before [`Db::attach`].
 ///
 /// # Errors
 /// If a store fails.
@@ -219,20 +259,29 @@ pub fn load(db: &Db, versions: &[(Vec<u8>, Version)]) -> Result<(), Error> {
     let shards = db.shards();
     let mut requests: BTreeMap<(WritePointer, usize), Vec<Write<'_>>> = BTreeMap::new();
     for (row, Version { pointer, value }) in versions {
-        match value.as_deref().filter(|_| crate::store::is_reserved(row)) {
-            Some(kind) => shards.all().iter().try_for_each(|shard| records::overrule(shard.unguarded(), row, kind))?,
-            None => requests.entry((*pointer, shards.place(row))).or_default().push((row, value.as_deref())),
+        if let Some(table_kind) = value
+            && crate::store::is_reserved(row)
+        {
+            // The only reserved rows in a backup are table kinds, and every store keeps a copy of those.
+            for shard in shards.all() {
+                records::overrule(shard.unguarded(), row, table_kind)?;
+            }
+        } else {
+            requests.entry((*pointer, shards.place(row))).or_default().push((row, value.as_deref()));
         }
     }
-    let put_share = |first: usize| {
-        let mut share = requests.iter().skip(first).step_by(LOADERS);
-        share.try_for_each(|((pointer, place), writes)| shards.all()[*place].unguarded().put_all(*pointer, writes))
+    let put_share = |loader: usize| -> Result<(), StoreError> {
+        for ((pointer, place), writes) in requests.iter().skip(loader).step_by(LOADERS) {
+            shards.all()[*place].unguarded().put_all(*pointer, writes)?;
+        }
+        Ok(())
     };
-    thread::scope(|scope| {
-        let loaders: Vec<_> = (0..LOADERS).map(|first| scope.spawn(move || put_share(first))).collect();
-        loaders
-            .into_iter()
-            .try_for_each(|loader| loader.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    thread::scope(|scope| -> Result<(), StoreError> {
+        let loaders: Vec<_> = (0..LOADERS).map(|loader| scope.spawn(move || put_share(loader))).collect();
+        for loader in loaders {
+            loader.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        }
+        Ok(())
     })?;
     Ok(shards.flush()?)
 }

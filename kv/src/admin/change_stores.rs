@@ -1,4 +1,5 @@
-//! The calls of a [`Db`] that change its stores, and that let it follow such a change.
+//! The methods of a [`Db`] that add stores to a logged database or remove them, and that let a running program reach a
+//! store which was added. The partitions are moved by `logged/moves/`.
 
 use std::ops::ControlFlow;
 
@@ -13,9 +14,10 @@ use crate::read::ready;
 use crate::store::{AnyStore, StoreError};
 
 impl Db {
-    /// Lets a logged database reach stores that are [added](Db::add_store) while the program runs. `connect` is called with the name
-    /// of a store that has partitions and is not listed, and returns `None` if it does not know the name. It is called again at each
-    /// use of that store until it succeeds. All clones share the first connector that any of them is given.
+    /// Lets a logged database reach stores that are [added](Db::add_store) while the program runs. `connect` is called
+    /// with the name of a store that has partitions and is not listed, and returns `None` if it does not know the name.
+    /// It is called again at each use of that store until it succeeds. All clones share the first connector that any of
+    /// them is given.
     #[must_use]
     pub fn with_connector(
         self,
@@ -25,7 +27,8 @@ impl Db {
         self
     }
 
-    /// Makes an empty store a part of a logged database, and moves its share of the partitions there. See [`Db::change_stores`].
+    /// Adds an empty store to a logged database, and moves a fair share of the partitions to that store. See
+    /// [`Db::change_stores`].
     ///
     /// # Errors
     /// As for [`Db::change_stores`].
@@ -33,7 +36,8 @@ impl Db {
         self.change_stores(&StoreChange::Add(name.clone()), &mut |_| ControlFlow::Continue(()))
     }
 
-    /// Moves all partitions of a store to the others, and takes it out of a logged database. See [`Db::change_stores`].
+    /// Moves all partitions of a store to the other stores, and then removes the store from the logged database. See
+    /// [`Db::change_stores`].
     ///
     /// # Errors
     /// As for [`Db::change_stores`].
@@ -41,51 +45,62 @@ impl Db {
         self.change_stores(&StoreChange::Remove(name.clone()), &mut |_| ControlFlow::Continue(()))
     }
 
-    /// Adds or removes a store while transactions go on. It needs the admin role. `progress` is called after each page of rows, and
-    /// can stop the change.
+    /// Adds or removes a store while transactions go on. The client needs the admin role at the sequencer. `progress`
+    /// is called after each page of rows, and can stop the change.
     ///
-    /// Each partition is copied, compared with the original and confirmed on all replicas, before it is put into service and the
-    /// original is dropped. A call that fails, is stopped or dies leaves the database whole, and the next one goes on with the
-    /// partition that it had reached. Several may run at once.
+    /// Each partition is copied, compared with the original and confirmed on all replicas. Only then is the copy put
+    /// into service and the original dropped. If the call fails, is stopped or dies, the database stays whole, and the
+    /// next call goes on with the partition that this call had reached. Several calls may run at once.
     ///
-    /// **Every program must be able to reach a store before it is added**, this one included: list it in [`Db::sharded`], or give the
-    /// `Db` a [connector](Db::with_connector). Any other program then fails with [`Mismatch::Unlisted`](crate::Mismatch::Unlisted).
+    /// **Every program must be able to reach a store before it is added**, this one included: list it in
+    /// [`Db::sharded`], or give the `Db` a [connector](Db::with_connector). Any other program then fails with
+    /// [`Mismatch::Unlisted`](crate::Mismatch::Unlisted).
     ///
     /// # Errors
-    /// [`Error::Move`], [`Error::NotLogged`] and [`Error::Mismatch`]. Or if the sequencer, a store or a replica fails: call it again.
+    /// [`Error::Move`], [`Error::NotLogged`] and [`Error::Mismatch`]. Or if the sequencer, a store or a replica fails:
+    /// call it again.
     pub fn change_stores(
         &self,
         change: &StoreChange,
         progress: &mut dyn FnMut(&Moved) -> ControlFlow<()>,
     ) -> Result<Moved, Error> {
         let (checked, io) = self.check_change(change)?;
-        let ((own, others), is_added) = (checked.stores(&io), matches!(change, StoreChange::Add(_)));
-        // The registration names only the first founder's location, which may leave. If all stores were wiped then, they would pass
-        // for a new database.
-        let bookmark =
-            |store| checked.manifest().identity.location_bookmark(&io.store(store).ok()?.unguarded().location());
-        for bookmark in others.into_iter().chain(is_added.then_some(own)).filter_map(bookmark) {
+        let (changed_store, other_stores) = checked.stores(&io);
+        let is_added = matches!(change, StoreChange::Add(_));
+        // A wiped store is recognised by its address in the sequencer's registry. The database's registration has only
+        // the address of its first store, which may be removed now. So every remaining store gets a bookmark with its
+        // address. Otherwise, if all stores were wiped later, they would pass for a new database.
+        let bookmark_of = |store| {
+            let location = io.store(store).ok()?.unguarded().location();
+            checked.manifest().identity.location_bookmark(&location)
+        };
+        let remaining_stores = other_stores.into_iter().chain(is_added.then_some(changed_store));
+        for bookmark in remaining_stores.filter_map(bookmark_of) {
             io.sequencer.register_store(&bookmark)?;
         }
         let moved = ready(checked.run(&io, progress)).map_err(|error| io.explain(error))?;
-        if let Some((registry, bookmark)) = io.sequencer.registry_access().zip(bookmark(own))
-            && moved.is_done
+        let changed_bookmark = bookmark_of(changed_store);
+        if moved.is_done
             && !is_added
+            && let Some(bookmark) = changed_bookmark
+            && let Some(built_in) = io.sequencer.built_in()
         {
-            registry.0.try_remove(&bookmark);
+            built_in.try_remove(&bookmark);
         }
         Ok(moved)
     }
 
-    /// The moves that [`Db::change_stores`] would make. It changes nothing.
+    /// Lists the moves of partitions that [`Db::change_stores`] would make, and changes nothing.
     ///
     /// # Errors
     /// As for [`Db::change_stores`].
     pub fn plan_stores(&self, change: &StoreChange) -> Result<Vec<PartitionMove>, Error> {
-        Ok(self.check_change(change)?.0.plan)
+        let (checked, _) = self.check_change(change)?;
+        Ok(checked.plan)
     }
 
-    /// It opens the database anew, because it also has to work on one that this `Db` refuses.
+    /// Checks that a change of stores is possible, and plans its moves. The database is opened afresh, without this
+    /// `Db`'s state, because a change must also work on a database that this `Db` refuses to use.
     fn check_change(&self, change: &StoreChange) -> Result<(CheckedChange, Blocking), Error> {
         let io = Blocking::of(self.shards(), &self.backend().coordinator);
         let Some(checked) =

@@ -1,26 +1,39 @@
 //! `seriatim tables convert`: turns a direct database into a logged one, in its own stores. Not a stable API.
 //!
-//! The database keeps its number and its registration, so nothing is left that holds back pruning. Programs open it once it has a feed.
+//! The database keeps its number and its registration. So no abandoned registration is left that would keep the
+//! sequencer from forgetting invalid transactions. Programs open the logged database as soon as it has a feed.
 //!
-//! | step | what a kill, a crash or a failover leaves |
-//! |---|---|
-//! | 1. Check the stores, measure the rows, apply pending batches, and outwait old transactions. | a direct database |
-//! | 2. *Fence* each store: one atomic step sets its rows aside, and gives it a manifest and empty partitions. | stores that are direct or fenced; a commit needs all its puts, which a fenced store refuses |
-//! | 3. Claim the partitions on all replicas, and empty them. | the same; a lost fence fails this step |
-//! | 4. Take a pointer, and wait until all transactions up to it have ended. Their batches are applied to the rows aside. | the same; a batch counts as applied once all replicas have it |
-//! | 5. Copy one snapshot. Read both sides again, and compare them. | whole direct rows, and a part of a copy; a lost step fails the next |
-//! | 6. Confirm the copy on all replicas, and seal it. | two whole copies; a lost seal fails the next step |
-//! | 7. Drop the direct rows, and raise their stamps in the sequencer, so that an old copy of a store is refused. A bookmark tells idle programs. | a whole copy |
-//! | 8. Confirm that, reset the headers, and create the feed. | a whole copy, and with the feed a logged database |
+//! Each step below also says what is left if a kill, a crash or a failover interrupts it.
 //!
-//! A repetition starts at step 2, or after the seal at step 7. Before the seal, [`cancel`] puts the direct rows back.
+//! 1. Check the stores, measure the rows, apply pending atomic batches, and wait for old transactions to end. The
+//!    database is still direct.
+//! 2. *Fence* each store: one atomic operation sets its direct rows aside, and gives it a manifest and empty
+//!    partitions. Each store is then either direct or fenced. A direct commit needs all its puts, and a fenced store
+//!    refuses them.
+//! 3. *Claim* the partitions on all replicas, which shuts out earlier attempts, and empty them. The stores stay fenced.
+//!    If a failover has undone a fence, this step fails.
+//! 4. Take a write pointer, and wait until all transactions up to it have ended. Their atomic batches are applied to
+//!    the rows that were set aside. A batch counts as applied only once all replicas have it.
+//! 5. Copy one snapshot into the partitions. Then read both sides again, and compare them. An interruption leaves all
+//!    direct rows and a partial copy. If a store loses a write, the next write fails.
+//! 6. Confirm the copy on all replicas, and *seal* it: mark it as complete. There are now two whole copies. If a store
+//!    loses the seal, the next step fails.
+//! 7. Drop the direct rows. Raise the sequencer's stamp for each store, so that an old, direct copy of the store is
+//!    refused. Set a bookmark in the sequencer, from which idle programs learn of the conversion. The logged copy stays
+//!    whole.
+//! 8. Confirm the drop, reset the partitions' headers, and create the feed. With the feed, the database is logged.
 //!
-//! **No commit is lost.** A transaction that begins after step 3 cannot put anything, and all others end before the snapshot. Only an
-//! atomic batch is recorded without a put. A later one stays pending, and then goes through the feed (`driver/batches.rs`). An attempt
-//! applies only batches up to its pointer, and confirms its claim after taking that, so each later attempt waits for them.
+//! A repeated conversion starts at step 2 or, after the seal, at step 7. Before the seal, [`cancel`] puts the direct
+//! rows back.
 //!
-//! **No read is wrong.** Until step 7 the direct rows are current, and after it a direct read fails. `store/redis/convert.rs` has the
-//! one exception.
+//! **No commit is lost.** A transaction that begins after step 3 cannot put anything, and all other transactions end
+//! before the snapshot is taken. Only an atomic batch can be recorded without a put. A batch that is recorded too late
+//! for the snapshot stays pending, and later goes through the feed (`logged/blocking/batches.rs`). An attempt applies
+//! only batches up to its write pointer, and confirms its claim after taking that pointer. So each later attempt has a
+//! higher pointer, and waits for those batches.
+//!
+//! **No read is wrong.** Until step 7 the direct rows are current, and after step 7 a direct read fails.
+//! `store/redis/convert.rs` describes the one exception.
 
 mod direct;
 
@@ -47,16 +60,20 @@ use crate::sequencer::registry;
 pub use crate::store::partitions::convertible::{Room, Size};
 use crate::store::{StoreError, is_reserved};
 
-/// Rows are loaded in parts of this many, or of this many bytes.
+/// The number of collected rows at which a conversion writes them to the partitions.
 const PART_ROWS: usize = 8_192;
+/// The size of the collected rows at which a conversion writes them to the partitions, even if they are fewer than
+/// [`PART_ROWS`].
 const PART_BYTES: usize = 4 << 20;
 
-/// How to convert.
+/// The settings of a conversion.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The number of partitions, unless an earlier attempt has chosen it. Default 16.
+    /// The number of partitions of the logged database. It is ignored if an interrupted conversion has already chosen
+    /// the number. Default 16.
     pub partitions: usize,
-    /// How long to wait for open transactions and pending batches, before the fence and again after it. Default 60 s.
+    /// How long to wait for open transactions and pending atomic batches. The conversion waits twice: before it blocks
+    /// direct writes to the stores, and again afterwards. Default 60 s.
     pub wait: Duration,
     /// Whether to go on despite [`Plan::risks`].
     pub force: bool,
@@ -71,60 +88,65 @@ impl Default for Options {
 /// What a conversion is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Reading the direct rows, while programs go on.
+    /// Reading the direct rows to measure their size. Programs can still use the database.
     Measuring,
-    /// Waiting for transactions.
+    /// Waiting for open transactions and pending atomic batches to end.
     Waiting,
-    /// Writing the partitions.
+    /// Copying the direct rows into the partitions.
     Copying,
-    /// Reading the direct rows again.
+    /// Reading the direct rows again, to compute the checksums that the copy must have.
     Rereading,
-    /// Reading the partitions.
+    /// Reading the partitions, to compare them with the checksums of the direct rows.
     Comparing,
     /// Dropping the direct rows.
     Dropping,
-    /// Removing the markers.
+    /// Removing the markers that took the place of dropped rows. See [`remove_markers`].
     Unmarking,
 }
 
-/// Gets the phase, the rows that it has done, and their total if that is known.
+/// A callback for the progress of a conversion. It gets the current phase, the number of rows done in that phase, and
+/// the total number of rows if that is known.
 pub type Progress<'a> = &'a mut dyn FnMut(Phase, u64, Option<u64>);
 
 /// What a conversion would do.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// How far earlier attempts have come. After the seal, the lists are empty.
+    /// How far earlier attempts at the conversion have come. If the copy is already complete ([`Stage::Sealed`] or
+    /// later), nothing is measured, and the lists in this plan are empty.
     pub stage: Stage,
     /// The number of partitions.
     pub partitions: usize,
-    /// The tables, each with its size. A counter is one row.
+    /// The name and the size of each table. A counter counts as one row, however many adds it has.
     pub tables: Vec<(String, Size)>,
-    /// What each store gets, and its room for that.
+    /// For each store: its name, the size of the rows that will be copied into it, and the space that it needs and has
+    /// for them.
     pub stores: Vec<(StoreName, Size, Room)>,
-    /// The number of transactions and pending batches in the sequencer, which it has to wait for.
+    /// The number of open transactions and pending atomic batches in the sequencer. The conversion has to wait for them
+    /// to end.
     pub open_transactions: u64,
-    /// What stops it.
+    /// Descriptions of the problems that prevent the conversion, even with [`Options::force`].
     pub obstacles: Vec<String>,
-    /// What stops it without [`Options::force`].
+    /// Descriptions of the problems that prevent the conversion unless [`Options::force`] is set.
     pub risks: Vec<String>,
 }
 
 /// The result of a conversion.
 #[derive(Clone, Debug)]
 pub struct Converted {
-    /// The stage at which it began.
+    /// The stage in which this attempt found the stores.
     pub from: Stage,
     /// The logged database.
     pub identity: Identity,
-    /// The number of its partitions.
+    /// The number of partitions of the logged database.
     pub partitions: usize,
-    /// The rows that this attempt has copied and compared.
+    /// The number of rows that this attempt has copied and compared.
     pub rows: u64,
-    /// The stores in which a conversion leaves markers.
+    /// The stores in which the dropped rows were replaced by markers, on which programs of earlier releases fail.
+    /// [`remove_markers`] removes them.
     pub marked: Vec<StoreName>,
 }
 
-/// Why a conversion has not ended.
+/// Why a conversion, or its cancellation, did not complete.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConvertError {
@@ -134,32 +156,41 @@ pub enum ConvertError {
     /// There is nothing to convert.
     #[error("the stores hold no database: check their addresses, or create one with `seriatim tables init`")]
     Empty,
-    /// The obstacles and risks of the [`Plan`].
+    /// The conversion did not start, because of these obstacles and risks from its [`Plan`].
     #[error("nothing was changed: {}", .0.join("; "))]
     Refused(Vec<String>),
-    /// The wait has ended.
+    /// A transaction or an atomic batch did not end within [`Options::wait`].
     #[error(
-        "transaction {tx} has not ended within {waited:?}: wait longer, or end it. `seriatim tx ls` and `seriatim batch ls` show it"
+        "transaction {tx} has not ended within {waited:?}: wait longer, or end it. `seriatim tx ls` and `seriatim \
+         batch ls` show it"
     )]
     StillOpen {
-        /// The oldest one.
+        /// The oldest transaction that is still open.
         tx: WritePointer,
-        /// The wait.
+        /// How long the conversion waited.
         waited: Duration,
     },
-    /// A partition has changed under this attempt.
-    #[error("another conversion has taken over store {}, or the store has lost its newest writes: repeat it", quote(store.as_str()))]
+    /// A partition is no longer as this attempt left it. Another conversion has taken over, or the store has lost
+    /// writes, for example in a failover.
+    #[error(
+        "another conversion has taken over store {}, or the store has lost its newest writes: repeat it",
+        quote(store.as_str())
+    )]
     Interrupted {
-        /// Its store.
+        /// The store that has the partition.
         store: StoreName,
     },
-    /// The comparison has failed. The direct rows are whole.
-    #[error("the copy in store {} differs from the direct rows, which were kept: repeat the conversion", quote(store.as_str()))]
+    /// The copy in the partitions differs from the direct rows. The direct rows are still complete.
+    #[error(
+        "the copy in store {} differs from the direct rows, which were kept: repeat the conversion",
+        quote(store.as_str())
+    )]
     Differs {
         /// The store.
         store: StoreName,
     },
-    /// A cancellation came after the seal.
+    /// The conversion cannot be cancelled, because its copy is marked as complete and the direct rows may already be
+    /// gone.
     #[error("the conversion can no longer be cancelled, because its copy is complete: if it was cut off, repeat it")]
     Sealed,
 }
@@ -176,12 +207,22 @@ impl From<StoreError> for ConvertError {
     }
 }
 
+/// Turns the error for a missing partition into [`ConvertError::Interrupted`]. During a conversion, that error means
+/// that this attempt has lost its claim on the partition.
 fn interrupted(error: ConvertError) -> ConvertError {
     let ConvertError::Database(cause) = &error else { return error };
     match cause.mismatch() {
         Some(Mismatch::PartitionMissing { store, .. }) => ConvertError::Interrupted { store: store.clone() },
         _ => error,
     }
+}
+
+/// The limits of one attempt to copy the direct rows.
+struct CopyScope {
+    /// All transactions up to this write pointer must end before the snapshot for the copy is taken.
+    wait_up_to: WritePointer,
+    /// The number of rows to copy, for progress reports, if this attempt has measured it.
+    rows_expected: Option<u64>,
 }
 
 struct Conversion<'a> {
@@ -193,12 +234,12 @@ struct Conversion<'a> {
 /// How far the conversion of these stores has come.
 ///
 /// # Errors
-/// If a store fails, or the logged ones are not listed as they were.
+/// If a store fails, or the stores that the conversion has already reached are listed differently than before.
 pub fn stage(db: &Db) -> Result<Stage, Error> {
     Ok(Conversion::of(db).parts()?.stage())
 }
 
-/// Reads all rows, and changes nothing.
+/// Works out what a conversion would do, and what would prevent it. This reads all rows, and changes nothing.
 ///
 /// # Errors
 /// If a store or the sequencer fails, or they hold no database.
@@ -207,10 +248,11 @@ pub fn plan(db: &Db, options: &Options, progress: Progress<'_>) -> Result<Plan, 
     conversion.plan(&conversion.parts()?, options, progress)
 }
 
-/// Converts the database, or completes its conversion. A logged one is only checked.
+/// Converts a direct database into a logged one, or completes an interrupted conversion. A database that is already
+/// logged is only checked.
 ///
 /// # Errors
-/// Whatever the error, call it again, or [`cancel`].
+/// See [`ConvertError`]. After any error it is safe to call this function again, or to call [`cancel`].
 pub fn convert(db: &Db, options: &Options, progress: Progress<'_>) -> Result<Converted, ConvertError> {
     let conversion = Conversion::of(db);
     take_steps(&conversion, options, progress).map_err(|error| match error {
@@ -225,7 +267,9 @@ fn take_steps(
     progress: Progress<'_>,
 ) -> Result<Converted, ConvertError> {
     let Conversion { db, shards, io } = conversion;
-    let (mut parts, mut total, mut rows) = (conversion.parts()?, None, 0);
+    let mut parts = conversion.parts()?;
+    let mut total = None;
+    let mut rows = 0;
     let from = parts.stage();
     if from == Stage::Direct {
         let Plan { tables, obstacles, risks, .. } = conversion.plan(&parts, options, progress)?;
@@ -242,11 +286,16 @@ fn take_steps(
         conversion.fence(&parts, options, progress)?;
         parts = conversion.parts()?;
     }
-    // A database that was created logged may be in any state, and only `tables init` completes it.
-    let is_opening = |manifest: &Manifest| {
-        Ok::<_, Error>(shards.was_converted(&manifest.identity)? && ready(conversion::is_opening(io, manifest))?)
+    // Stores that already look logged may still lack their feed. That last step is made up for only if they were
+    // converted. A database that was created logged may be in any state, and only `seriatim tables init` completes it.
+    let is_unfinished = match parts.manifest() {
+        Some(manifest) if parts.stage() == Stage::Logged => {
+            shards.was_converted(&manifest.identity)? && ready(conversion::is_opening(io, manifest))?
+        }
+        // No store has a manifest, or a step of the conversion is missing.
+        _ => true,
     };
-    if parts.stage() != Stage::Logged || parts.manifest().map_or(Ok(false), is_opening)? {
+    if is_unfinished {
         let manifest = conversion.whole_manifest(&parts)?;
         if parts.stage() == Stage::Copying {
             rows = conversion.copy(manifest, &parts, options, total, progress).map_err(interrupted)?;
@@ -265,10 +314,11 @@ fn take_steps(
     Ok(Converted { from, identity: db.verify()?, partitions, rows, marked })
 }
 
-/// Makes the database direct again, as it was. Returns false if it is that already.
+/// Cancels an interrupted conversion, and makes the database direct again, with the rows that it had. Returns false if
+/// the database was direct already.
 ///
 /// # Errors
-/// [`ConvertError::Sealed`] and [`ConvertError::Empty`]. After any other, call it again.
+/// [`ConvertError::Sealed`] and [`ConvertError::Empty`] are final. After any other error, call this function again.
 pub fn cancel(db: &Db) -> Result<bool, ConvertError> {
     let conversion @ Conversion { shards, io, .. } = &Conversion::of(db);
     let parts = conversion.parts()?;
@@ -287,15 +337,22 @@ pub fn cancel(db: &Db) -> Result<bool, ConvertError> {
     Ok(parts.stage() == Stage::Copying)
 }
 
-/// Removes the markers of a converted database, and returns their number. With `is_dry`, it only makes its checks.
+/// Removes the markers of a converted database, and returns their number. With `is_dry`, it only checks whether they
+/// may be removed.
+///
+/// In Redis, a conversion leaves a marker in place of each dropped row. A program of an earlier release fails on the
+/// marker, where it would otherwise take the row for absent.
 ///
 /// # Errors
-/// [`ConvertError::Refused`] if a program of an earlier release seems to be connected, and without `force`.
+/// [`ConvertError::Refused`] if a program of an earlier release seems to be connected, unless `force` is set.
 pub fn remove_markers(db: &Db, force: bool, is_dry: bool, progress: Progress<'_>) -> Result<u64, ConvertError> {
     db.backend().logged("remove the markers")?.verify()?;
     Conversion::of(db).refuse_earlier_programs(force)?;
+    if is_dry {
+        return Ok(0);
+    }
     let mut removed = 0;
-    for shard in db.shards().all().iter().filter(|_| !is_dry) {
+    for shard in db.shards().all() {
         let Some(markers) = shard.convertible().ok().and_then(|store| store.markers()) else { continue };
         let note = &mut |count| {
             removed += count;
@@ -306,14 +363,15 @@ pub fn remove_markers(db: &Db, force: bool, is_dry: bool, progress: Progress<'_>
     Ok(removed)
 }
 
-/// The risk that a program of an earlier release goes on reading from this store.
+/// Describes the risk that a program of an earlier release goes on reading from this store after the conversion.
+/// Returns `None` if the store needs no markers against such programs, or if none seems to be connected.
 fn earlier_programs(shard: &Guarded) -> Option<String> {
     let store = quote(shard.name.as_str());
     match shard.convertible().ok()?.markers()?.earlier_programs() {
         Ok(addresses) if addresses.is_empty() => None,
         Ok(addresses) => Some(format!(
-            "store {store} has connections that look like those of an earlier release, which would take new keys for absent: \
-             stop the programs at {}{}",
+            "store {store} has connections that look like those of an earlier release, which would take new keys for \
+             absent: stop the programs at {}{}",
             addresses[..addresses.len().min(8)].join(", "),
             if addresses.len() > 8 { " and others" } else { "" }
         )),
@@ -326,27 +384,31 @@ impl Conversion<'_> {
         Conversion { db, shards: db.shards(), io: Blocking::of(db.shards(), &db.backend().coordinator) }
     }
 
-    /// The fenced stores, checked against this list, this sequencer and each other.
+    /// Reads the manifest and the partition headers of every store that the conversion has already reached. Fails if
+    /// such a store does not fit the program's list of stores, the sequencer, or the other stores.
     fn parts(&self) -> Result<Parts, Error> {
-        let (names, parts) = (self.shards.names(), ready(Parts::read(&self.io, &self.shards.names()))?);
+        let names = self.shards.names();
+        let parts = ready(Parts::read(&self.io, &names))?;
+        // A completely logged database has its own checks, and may have gained or lost stores since its conversion.
+        if parts.stage() == Stage::Logged {
+            return Ok(parts);
+        }
         for (shard, part) in self.shards.all().iter().zip(&parts.0) {
-            // A logged database has checks of its own, and may have other stores by now.
-            let Some(part) = part.as_ref().filter(|part| parts.stage() != Stage::Logged && part.place != usize::MAX)
-            else {
-                continue;
-            };
+            // The place `usize::MAX` marks a store that was added later, and took no part in the conversion.
+            let Some(part) = part.as_ref().filter(|part| part.place != usize::MAX) else { continue };
             let record = StoreIdentity::new(part.manifest.identity.clone(), part.place);
             shard.check_place(&record, parts.manifest().map(|first| &first.identity), Some(&names))?;
         }
         Ok(parts)
     }
 
-    /// The manifest that all stores have.
+    /// Returns the manifest of the new logged database. Fails unless every store has that same manifest.
     fn whole_manifest<'p>(&self, parts: &'p Parts) -> Result<&'p Manifest, ConvertError> {
-        let same = |at: &usize| parts.0[*at].as_ref().is_some_and(|part| Some(&part.manifest) == parts.manifest());
-        let store = self.shards.all()[(0..parts.0.len()).find(|at| !same(at)).unwrap_or(0)].name.clone();
+        let first_differing =
+            parts.0.iter().position(|part| part.as_ref().is_none_or(|part| Some(&part.manifest) != parts.manifest()));
+        let store = self.shards.all()[first_differing.unwrap_or(0)].name.clone();
         match parts.manifest() {
-            Some(manifest) if (0..parts.0.len()).all(|at| same(&at)) => Ok(manifest),
+            Some(manifest) if first_differing.is_none() => Ok(manifest),
             Some(Manifest { identity, .. }) if parts.stage() != Stage::Copying => {
                 Err(Error::from(Mismatch::Missing { store, registration: identity.registration.clone() }).into())
             }
@@ -359,13 +421,14 @@ impl Conversion<'_> {
         if risks.is_empty() || force { Ok(()) } else { Err(ConvertError::Refused(risks)) }
     }
 
-    /// Fails unless the stores, of which none is fenced, hold a database.
+    /// Fails unless the stores hold a direct database, with identity records or at least with rows. Call it only while
+    /// all stores are direct.
     fn require_rows(&self) -> Result<(), ConvertError> {
         if self.shards.examine()?.is_some() {
             return Ok(());
         }
         let has_rows = self.shards.all().iter().map(|shard| shard.has_direct_rows()).collect::<Result<Vec<_>, _>>()?;
-        has_rows.contains(&true).then_some(()).ok_or(ConvertError::Empty)
+        if has_rows.contains(&true) { Ok(()) } else { Err(ConvertError::Empty) }
     }
 
     fn snapshot(&self) -> Result<std::sync::Arc<Snapshot>, Error> {
@@ -373,14 +436,21 @@ impl Conversion<'_> {
     }
 
     fn plan(&self, parts: &Parts, options: &Options, progress: Progress<'_>) -> Result<Plan, ConvertError> {
-        let (stage, all) = (parts.stage(), self.shards.all());
+        let stage = parts.stage();
+        let all = self.shards.all();
         let manifest = match parts.manifest() {
             Some(manifest) => manifest.clone(),
             None => Manifest::of(self.shards.new_identity(), options.partitions)?,
         };
-        let (tables, stores, obstacles, risks) = Default::default();
-        let partitions = manifest.places.len();
-        let mut plan = Plan { stage, partitions, tables, stores, open_transactions: 0, obstacles, risks };
+        let mut plan = Plan {
+            stage,
+            partitions: manifest.places.len(),
+            tables: Vec::new(),
+            stores: Vec::new(),
+            open_transactions: 0,
+            obstacles: Vec::new(),
+            risks: Vec::new(),
+        };
         if matches!(stage, Stage::Sealed | Stage::Logged) {
             return Ok(plan);
         }
@@ -390,35 +460,56 @@ impl Conversion<'_> {
         if stage == Stage::Direct {
             self.require_rows()?;
         }
-        // A snapshot lists only the open transactions below one that has ended.
+        // A snapshot lists an open transaction only if a later transaction has ended. Begin and end a transaction now,
+        // so that the snapshot below counts all open ones.
         self.shards.new_pointer()?;
-        let (direct, snapshot) = (DirectRows::open(self.db, parts)?, self.snapshot()?);
-        let (mut sizes, mut done) = (vec![Size::default(); all.len()], 0);
+        let direct = DirectRows::open(self.db, parts)?;
+        let snapshot = self.snapshot()?;
+        let mut sizes = vec![Size::default(); all.len()];
+        let mut done = 0;
         let foreign = direct.read(&snapshot, |table, row, version| {
             if plan.tables.last().is_none_or(|(last, _)| last != table) {
                 plan.tables.push((table.to_owned(), Size::default()));
             }
             if !is_reserved(row) {
                 let store = manifest.places[usize::from(manifest.partition_of(row))];
-                for size in plan.tables.last_mut().map(|(_, size)| size).into_iter().chain([&mut sizes[store]]) {
+                let count_in = |size: &mut Size| {
                     size.rows += 1;
                     size.key_bytes += row.len() as u64;
                     size.value_bytes += version.value.as_ref().map_or(0, Vec::len) as u64;
+                };
+                if let Some((_, table_size)) = plan.tables.last_mut() {
+                    count_in(table_size);
                 }
+                count_in(&mut sizes[store]);
                 done += 1;
                 progress(Phase::Measuring, done, None);
             }
             Ok(())
         })?;
         plan.open_transactions = snapshot.in_progress.len();
-        let checks = [ready(conversion::check_sequencer(&self.io, &manifest)), self.shards.check_creation()];
-        plan.obstacles.extend(checks.into_iter().filter_map(|checked| Some(checked.err()?.to_string())));
+        if let Err(error) = ready(conversion::check_sequencer(&self.io, &manifest)) {
+            plan.obstacles.push(error.to_string());
+        }
+        if let Err(error) = self.shards.check_creation() {
+            plan.obstacles.push(error.to_string());
+        }
         for (shard, size) in all.iter().zip(sizes) {
-            let inspected = shard.convertible()?.inspect(size).map_err(|error| shard.named(error));
-            let room = inspected.inspect_err(|error| plan.obstacles.push(error.to_string())).unwrap_or_default();
-            // An earlier attempt's copy makes room for this one.
-            if let Some(free) = room.free_bytes.filter(|free| *free < room.needed_bytes && stage == Stage::Direct) {
-                let (store, needed) = (quote(shard.name.as_str()), room.needed_bytes);
+            let room = match shard.convertible()?.inspect(size) {
+                Ok(room) => room,
+                Err(error) => {
+                    plan.obstacles.push(shard.named(error).to_string());
+                    Room::default()
+                }
+            };
+            // Free space is checked only before the first attempt. A later attempt first removes the earlier attempt's
+            // copy, which frees space.
+            if let Some(free) = room.free_bytes
+                && free < room.needed_bytes
+                && stage == Stage::Direct
+            {
+                let store = quote(shard.name.as_str());
+                let needed = room.needed_bytes;
                 plan.risks
                     .push(format!("store {store} has {free} bytes free, and its copy takes about {needed}: make room"));
             }
@@ -431,12 +522,19 @@ impl Conversion<'_> {
         Ok(plan)
     }
 
-    /// Steps 1 and 2.
+    /// Steps 1 and 2 of the conversion: waits for old transactions, and then *fences* each store that is still direct.
+    /// Fencing sets the store's rows aside and gives it empty partitions, so that direct writes fail from then on.
     fn fence(&self, parts: &Parts, options: &Options, progress: Progress<'_>) -> Result<(), ConvertError> {
         let mut manifest = match parts.manifest() {
-            Some(manifest) => DirectRows::open(self.db, parts).map(|_| manifest.clone())?,
+            Some(manifest) => {
+                // An earlier attempt has fenced some stores. Opening the direct rows checks that all stores belong to
+                // its manifest.
+                DirectRows::open(self.db, parts)?;
+                manifest.clone()
+            }
             None => {
-                // This adopts the stores of an earlier release. The registration keeps their invalid transactions hidden.
+                // If an earlier release wrote the stores, this gives them identity records and registers them. The
+                // registration makes the sequencer keep hiding their invalid transactions.
                 let identity = self.shards.verify(true)?.clone();
                 self.outwait(self.shards, self.shards.new_pointer()?, options, progress)?;
                 Manifest::of(identity, options.partitions)?
@@ -444,20 +542,26 @@ impl Conversion<'_> {
         };
         for (place, shard) in self.shards.all().iter().enumerate() {
             if parts.0[place].is_none() {
-                let (bytes, header) = (manifest.encode(place), conversion::new_claim(&self.io, &manifest));
+                let bytes = manifest.encode(place);
+                let header = conversion::new_claim(&self.io, &manifest);
                 let fenced = shard.convertible()?.set_aside(&bytes, &manifest.partitions_in(place), header);
                 fenced.map_err(|error| shard.named(error))?;
             }
             debug!("fenced store {}", quote(shard.name.as_str()));
-            // The first store decides between attempts with different numbers of partitions.
-            if let Some(bytes) = shard.manifest()?.filter(|_| place == 0) {
-                manifest = Manifest::decode(&shard.name, &bytes)?.0;
+            // Concurrent attempts may ask for different numbers of partitions. The manifest that reached the first
+            // store wins, and the other stores get that one.
+            if let Some(bytes) = shard.manifest()?
+                && place == 0
+            {
+                let (stored, _) = Manifest::decode(&shard.name, &bytes)?;
+                manifest = stored;
             }
         }
         Ok(())
     }
 
-    /// Waits until the transactions up to a pointer have ended, and applies their batches to `stores`.
+    /// Waits until all transactions up to the write pointer `up_to` have ended. Those that are pending atomic batches
+    /// end only when they are applied, so it applies them to `stores`.
     fn outwait(
         &self,
         stores: &Shards,
@@ -465,7 +569,8 @@ impl Conversion<'_> {
         options: &Options,
         progress: Progress<'_>,
     ) -> Result<(), ConvertError> {
-        let (began, backoff) = (Instant::now(), StoreBackoff::default());
+        let began = Instant::now();
+        let backoff = StoreBackoff::default();
         loop {
             let settled = self.snapshot()?.settled();
             if settled >= up_to {
@@ -480,7 +585,9 @@ impl Conversion<'_> {
         }
     }
 
-    /// Steps 3 to 6. Returns the number of rows.
+    /// Steps 3 to 6 of the conversion: claims the partitions for this attempt, copies the direct rows into them, and
+    /// marks the copy as complete. Returns the number of copied rows. `total` is the expected number, for progress
+    /// reports.
     fn copy(
         &self,
         manifest: &Manifest,
@@ -490,11 +597,13 @@ impl Conversion<'_> {
         progress: Progress<'_>,
     ) -> Result<u64, ConvertError> {
         let io = &self.io;
-        let (mut claim, up_to) = (ready(Claim::take(io, manifest, parts))?, self.shards.new_pointer()?);
+        let mut claim = ready(Claim::take(io, manifest, parts))?;
+        let scope = CopyScope { wait_up_to: self.shards.new_pointer()?, rows_expected: total };
         ready(claim.confirm(io))?;
         debug!("claimed the partitions");
-        let filled = self.fill(&mut claim, manifest, parts, (up_to, total), options, progress);
-        // The attempt that took over may have dropped the direct rows, which then fail in any way.
+        let filled = self.fill(&mut claim, manifest, parts, scope, options, progress);
+        // If another attempt has taken over, it may have dropped the direct rows, and reading them can then fail with
+        // any error. So after a failure, check the claim, and report its loss as the real cause.
         let rows = filled.map_err(|error| match ready(claim.check(io)) {
             Err(lost @ Error::Mismatch(_)) => lost.into(),
             _ => error,
@@ -504,33 +613,41 @@ impl Conversion<'_> {
         Ok(rows)
     }
 
+    /// Steps 4 and 5 of the conversion: waits for old transactions, copies one snapshot of the direct rows into the
+    /// claimed partitions, and compares both sides. Returns the number of rows.
     fn fill(
         &self,
         claim: &mut Claim,
         manifest: &Manifest,
         parts: &Parts,
-        (up_to, total): (WritePointer, Option<u64>),
+        scope: CopyScope,
         options: &Options,
         progress: Progress<'_>,
     ) -> Result<u64, ConvertError> {
-        let (io, direct) = (&self.io, DirectRows::open(self.db, parts)?);
+        let io = &self.io;
+        let up_to = scope.wait_up_to;
+        let direct = DirectRows::open(self.db, parts)?;
         self.outwait(&direct.shards, up_to, options, progress)?;
         debug!("outwaited the transactions up to {up_to}");
-        let (snapshot, mut part, mut bytes, mut rows) = (self.snapshot()?, Vec::new(), 0, 0);
+        let snapshot = self.snapshot()?;
+        let mut part = Vec::new();
+        let mut bytes = 0;
+        let mut rows = 0;
         direct.read(&snapshot, |_, row, version| {
-            (bytes, rows) =
-                (bytes + row.len() + version.value.as_ref().map_or(0, Vec::len), rows + u64::from(!is_reserved(row)));
+            bytes += row.len() + version.value.as_ref().map_or(0, Vec::len);
+            rows += u64::from(!is_reserved(row));
             part.push((row.to_vec(), version));
             if part.len() >= PART_ROWS || bytes >= PART_BYTES {
                 ready(claim.load(io, &std::mem::take(&mut part)))?;
                 bytes = 0;
-                progress(Phase::Copying, rows, total);
+                progress(Phase::Copying, rows, scope.rows_expected);
             }
             Ok(())
         })?;
         ready(claim.load(io, &part))?;
         debug!("copied {rows} rows");
-        let (mut digests, mut done) = (Digests::new(manifest), 0);
+        let mut digests = Digests::new(manifest);
+        let mut done = 0;
         direct.read(&snapshot, |_, row, version| {
             digests.add(manifest, row, &version);
             done += u64::from(!is_reserved(row));
@@ -548,13 +665,15 @@ impl Conversion<'_> {
         }
     }
 
-    /// Step 7.
+    /// Step 7 of the conversion: drops the direct rows from every store. Then it raises bookmarks in the sequencer, so
+    /// that programs refuse old, direct copies of the stores and learn of the conversion.
     fn drop_direct_rows(&self, manifest: &Manifest, progress: Progress<'_>) -> Result<(), ConvertError> {
         ready(conversion::confirm_seal(&self.io, manifest))?;
         debug!("sealed the copy");
         let mut done = 0;
         for shard in self.shards.all() {
-            // A failover before the confirmation could bring rows back, so another pass must find none.
+            // A failover before the replicas have confirmed a drop could bring rows back. So the drop is repeated until
+            // a pass after a confirmation finds no rows.
             for pass in 0.. {
                 let before = done;
                 let note = &mut |count| {
@@ -569,7 +688,8 @@ impl Conversion<'_> {
             }
         }
         debug!("dropped the direct rows");
-        let (run, now) = (self.snapshot()?.id.boot, self.shards.new_pointer()?);
+        let run = self.snapshot()?.id.boot;
+        let now = self.shards.new_pointer()?;
         let stamps = (0..self.shards.all().len()).map(|place| manifest.identity.bookmark(place));
         for bookmark in stamps.chain([manifest.identity.converted()]) {
             registry::raise(self.shards.sequencer(), run, &bookmark, now).map_err(Error::from)?;

@@ -1,4 +1,5 @@
-//! The stores file: TOML with the name and the address of each store. Errors do not quote it, because it may contain a password.
+//! Reads the stores file, a TOML file with the name and the address of each store. Error messages never quote the
+//! file's text, because an address may contain a password.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +12,7 @@ use crate::sequencer::Coordinator;
 use crate::store::partitions::Partitions;
 use crate::store::{AnyStore, Durability, StoreError};
 
-/// The stores in `text`, which was read from `file`.
+/// Parses the text of a stores file into the name and the address of each store. `file` is used only in error messages.
 pub fn parse(file: &Path, text: &str) -> Result<Vec<(StoreName, String)>, String> {
     let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
         let line = error.span().and_then(|span| text.get(..span.start)).map_or(1, |before| before.split('\n').count());
@@ -42,15 +43,20 @@ fn address_of(file: &Path, name: &StoreName) -> Result<Option<String>, StoreErro
     Ok(read(file)?.into_iter().find(|(listed, _)| listed == name).map(|(_, address)| address))
 }
 
+/// Makes a store look up its address in the stores file for each new connection, so that it uses the current user and
+/// password.
 fn follow_login(store: Option<&dyn Partitions>, file: &Path, name: &StoreName) {
-    let (file, name) = (file.to_owned(), name.clone());
+    let file = file.to_owned();
+    let name = name.clone();
     if let Some(store) = store {
         store.follow_login(Box::new(move || address_of(&file, &name).ok()?));
     }
 }
 
 impl Db {
-    /// A database over the stores in a file of `seriatim tables --stores`. It [follows](Db::with_stores_file) that file.
+    /// Opens a database over the stores that a stores file lists. That is the file which `seriatim tables --stores`
+    /// takes. The database reads the file again for stores and passwords that change later, as with
+    /// [`Db::with_stores_file`].
     ///
     /// # Errors
     /// If the file cannot be read, or a store in it cannot be connected.
@@ -67,11 +73,13 @@ impl Db {
         Ok(Db::sharded(stores, coordinator).with_stores_file(file, durability))
     }
 
-    /// A [connector](Db::with_connector) that reads this stores file again whenever it needs an address. Each new connection
-    /// to a store also takes its user and password from the file, so rotating them needs no restart.
+    /// Gives the database a [connector](Db::with_connector) that reads this stores file again whenever it needs the
+    /// address of a store. Each new connection to a store also takes its user and password from the file, so rotating
+    /// them needs no restart.
     #[must_use]
     pub fn with_stores_file(self, file: impl AsRef<Path>, durability: Durability) -> Db {
-        // The program may change its directory.
+        // The path is made absolute, because the program may change its working directory before the file is read
+        // again.
         let file = std::path::absolute(&file).unwrap_or_else(|_| PathBuf::from(file.as_ref()));
         for store in self.shards().all() {
             follow_login(store.unguarded().partitions(), &file, &store.name);

@@ -10,8 +10,10 @@ use crate::read::{Lifetime, Reader, ready};
 use crate::store::DynStore;
 use crate::tx::view::View;
 
-/// A view that never expires. Its reads are right only if a transaction that began before this call is still open after them, or
-/// if nothing cleans the database.
+/// Takes a snapshot whose view never expires, for an export that may take long.
+///
+/// Cleaning could remove versions that the view needs. So its reads are right only if a transaction that began before
+/// this call is still open after the reads, or if nothing cleans the database.
 ///
 /// # Errors
 /// As for [`Db::snapshot`].
@@ -19,26 +21,25 @@ pub fn lasting_view(db: &Db) -> Result<View, Error> {
     db.snapshot().map(View::unlimited)
 }
 
-/// As [`Db::tables`], in the order of their names, with those that only earlier releases have written to. These have no stored
-/// kind: they are given as plain, unless they have adds.
+/// Lists all tables in the order of their names. Unlike [`Db::tables`], the list includes tables that only earlier
+/// releases have written to. Such a table has no stored table kind, and is listed as plain unless it has adds.
 ///
 /// # Errors
 /// If a store fails.
 pub fn all_tables(db: &Db) -> Result<Vec<Table>, Error> {
-    let (stored, view) = (db.tables()?, db.snapshot()?);
-    let (snapshot, lifetime) = (&**view.snapshot(), Lifetime::unlimited());
+    let stored = db.tables()?;
+    let view = db.snapshot()?;
+    let snapshot = &**view.snapshot();
+    let lifetime = Lifetime::unlimited();
     let source = match db.backend().mode()? {
         Mode::Direct(shards) => Stores::direct(shards, lifetime),
         Mode::Logged(driver) => Stores::logged(driver, snapshot, lifetime),
     };
-    Ok(ready(catalog::all_tables(Reader { source, snapshot }, stored))?
-        .0
-        .into_iter()
-        .map(|found| found.table)
-        .collect())
+    let (tables, _) = ready(catalog::all_tables(Reader { source, snapshot }, stored))?;
+    Ok(tables.into_iter().map(|found| found.table).collect())
 }
 
-/// Checks a key as a write does.
+/// Checks that a key is short enough for the table and the database's stores, as a write would, but writes nothing.
 ///
 /// # Errors
 /// [`Error::KeyTooLong`].

@@ -1,12 +1,15 @@
-//! One store of a database, whose calls fail unless it is the store that the database expects.
+//! A wrapper around one store of a database. Its calls fail unless the store is the one that the database expects.
 //!
-//! A store can be wiped or replaced at any moment, so after the full check every call needs its stamp to be at least the *floor*:
-//! the highest stamp that this client has seen, in the store or in the sequencer. The built-in stores check that within each
-//! request. For other stores it takes a read of its own, which is made after each read that finds nothing, and otherwise as
-//! often as 3 % of a caller's time allow.
+//! The *full check* compares the store's identity record and progress with the sequencer. But a store can be wiped or
+//! replaced by an old copy at any moment after that check. So every later call requires that the store's *stamp*, a
+//! number that rises after each change, is at least the *floor*: the highest stamp that this client has seen, in the
+//! store or in the sequencer.
 //!
-//! The flags are relaxed, except that `is_verified` publishes the floor. A race between them costs one more check, or delays one
-//! until the next.
+//! The built-in stores check the floor within each request. For other stores the guard reads the stamp separately. It
+//! does so after each read that finds nothing, and otherwise as often as it can in about 3 % of the caller's time.
+//!
+//! **Concurrency.** The atomics are relaxed, except that `is_verified` publishes the floor with release and acquire. A
+//! race between the flags costs one more check, or delays a check until the next one is due.
 
 mod stamper;
 
@@ -30,63 +33,88 @@ use crate::store::{
 
 /// The placeholder name of an unnamed store.
 pub(crate) const UNNAMED: &str = "store";
-/// The stamp of a new store. It needs no bookmark.
+/// The stamp that a store gets when its database is created. The sequencer needs no bookmark for this value, because a
+/// missing bookmark counts as the first stamp.
 pub(crate) const FIRST_STAMP: WritePointer = WritePointer(1);
 
-/// The time between two reads of the stamp, as a multiple of the time that one takes.
+/// The pause between two separate reads of a store's stamp, as a multiple of the time that the last read took. These
+/// reads thus cost about 3 % of a caller's time.
 const FLOOR_CHECK_SPACING: u32 = 32;
 
+/// One store of a database, with the state needed to notice that the store was wiped or replaced.
 pub(crate) struct Guarded {
     pub name: StoreName,
     store: AnyStore,
     pub(crate) sequencer: Arc<dyn Coordinator>,
-    /// The record that the store must have. It never changes, so all snapshots of a `Db` are of one database.
+    /// The identity record that the store must have. It is set only once, so all snapshots of a `Db` are of the same
+    /// database.
     expected: OnceLock<StoreIdentity>,
+    /// The highest stamp that this client has seen for the store. A store with a lower stamp is wiped or an old copy.
     floor: AtomicU64,
+    /// Whether the store has passed the full check, and has given no reason since to repeat that check.
     is_verified: AtomicBool,
-    /// Whether the store checks the floor itself.
+    /// Whether the store itself compares its stamp with `floor` in every request, so that the guard need not.
     checks_floor: AtomicBool,
-    /// Otherwise, when the next check is due, in ns since `opened`.
+    /// The time at which the guard next reads the store's stamp, in nanoseconds since `opened`. It matters only for a
+    /// store that does not check the floor itself.
     floor_check_due: AtomicU64,
     opened: Instant,
-    /// The run of the sequencer that passed the full check; 0 if that has no bookmarks, or the store can have no copies.
+    /// The run of the sequencer (the time from one start or election to the next) in which the store passed the full
+    /// check. Stamps are reported only to that run. The value 0 turns stamping after writes off: the sequencer has no
+    /// bookmarks to keep stamps in, or the store is in memory and so has no old copies.
     stamped_in: AtomicU64,
     has_failed: AtomicBool,
-    /// Set when a direct call finds that this database has become logged, or is about to.
+    /// Set when a call that treats the database as direct finds that it has been converted to a logged database, or is
+    /// being converted.
     pub is_converting: AtomicBool,
     pub(crate) stamper: Stamper,
     this: Weak<Guarded>,
 }
 
-/// The sequencer's registry before and after the records were read. A store is ahead of the first and behind the second.
-pub(crate) struct Around {
-    /// The run of the sequencer that gave both; 0 if it has no registry.
+/// The sequencer's registry, read once before and once after the records of the stores.
+///
+/// Other clients raise stamps meanwhile, first in the store and then in the sequencer. So a current store has at least
+/// the stamp in `before`, and has had at most the stamp in `after` confirmed.
+pub(crate) struct RegistryReadings {
+    /// The run of the sequencer (the time from one start or election to the next) that answered both readings. It is 0
+    /// if the coordinator gives no access to a registry.
     pub run: u64,
     pub before: Option<Entries>,
     pub after: Option<Entries>,
 }
 
-impl Around {
-    pub fn read<T>(sequencer: &dyn Coordinator, records: impl FnOnce() -> T) -> Result<(Around, T), Error> {
-        let run = || sequencer.registry_access().map_or(Ok(0), |_| sequencer.snapshot().map(|now| now.id.boot));
-        let read = || {
-            let (first, before, records, after) = (run()?, Entries::of(sequencer)?, records(), Entries::of(sequencer)?);
-            let around = Around { run: first, before, after };
-            around.check_run(run()?).map(|()| (around, records))
+impl RegistryReadings {
+    /// Calls `read_records` between two readings of the registry. Fails if the sequencer starts another run meanwhile.
+    pub fn around<T>(
+        sequencer: &dyn Coordinator,
+        read_records: impl FnOnce() -> T,
+    ) -> Result<(RegistryReadings, T), Error> {
+        let current_run = || match sequencer.built_in() {
+            Some(_) => sequencer.snapshot().map(|snapshot| snapshot.id.boot).map_err(Error::Transport),
+            None => Ok(0),
         };
-        read().map_err(Error::Transport)
+        let run = current_run()?;
+        let before = Entries::of(sequencer).map_err(Error::Transport)?;
+        let records = read_records();
+        let after = Entries::of(sequencer).map_err(Error::Transport)?;
+        let readings = RegistryReadings { run, before, after };
+        readings.check_run(current_run()?).map_err(Error::Transport)?;
+        Ok((readings, records))
     }
 
-    /// A check says nothing about any other run: that may be an older copy.
+    /// Fails with a transient error unless the readings come from the sequencer's run `run`. They say nothing about
+    /// another run, because the sequencer may have restarted from an older copy of its data.
     pub fn check_run(&self, run: u64) -> Result<(), TransportError> {
-        match self.run == 0 || self.run == run {
-            true => Ok(()),
-            false => Err(TransportError::new("it started another run while the stores were checked", true)),
+        if self.run == 0 || self.run == run {
+            Ok(())
+        } else {
+            Err(TransportError::new("it started another run while the stores were checked", true))
         }
     }
 }
 
-/// Compares the progress of a registered store with the registry before and after its record was read.
+/// Fails if the store or the sequencer is an old copy. `before` and `after` are the sequencer's registry, as read
+/// before and after the store's `record`. The store's database must be registered.
 fn check_progress(
     store: &StoreName,
     record: &StoreIdentity,
@@ -94,19 +122,24 @@ fn check_progress(
     after: Option<&Entries>,
 ) -> Result<(), Error> {
     let Progress { stamp, confirmed, cleaned, collected } = record.progress;
-    let (store, bookmark) = (store.clone(), record.identity.bookmark(record.place));
+    let store = store.clone();
+    let bookmark = record.identity.bookmark(record.place);
     let stamp_in = |entries: &Entries| entries.get(&bookmark).unwrap_or_default().max(FIRST_STAMP);
-    // After a restore of both sides, the sequencer's stamp is lower than the floor.
-    let floor = before.map_or(FIRST_STAMP, stamp_in);
-    let bound = before.and_then(|entries| entries.get(&record.identity.registration));
-    for (stored, expected) in [(stamp, floor), (cleaned, bound.unwrap_or_default())] {
+    // The store is compared with the sequencer's stamp, and not with the floor that this client remembers. After both
+    // store and sequencer were restored, their stamps are rightly lower than that floor.
+    let expected_stamp = before.map_or(FIRST_STAMP, stamp_in);
+    let expected_cleaned = before.and_then(|entries| entries.get(&record.identity.registration)).unwrap_or_default();
+    for (stored, expected) in [(stamp, expected_stamp), (cleaned, expected_cleaned)] {
         if stored < expected {
             Mismatch::StoreBehind { store: store.clone(), stored, expected }.refuse()?;
         }
     }
     if let Some(entries) = after {
-        // A restored sequencer excludes everything after its restore point, so the store may be ahead of it.
-        let restored = entries.restores().filter(|(_, end)| stamp < *end).map(|(settled, _)| settled).min();
+        // A sequencer that was restored from a backup hides all versions after its restore point. So a store that was
+        // last stamped before the restore may be ahead of the sequencer, provided that it has not removed versions that
+        // were current at the restore point.
+        let restores_since_stamp = entries.restores().filter(|restore| stamp < restore.first_pointer_after);
+        let restored = restores_since_stamp.map(|restore| restore.settled).min();
         match (restored, stamp_in(entries)) {
             (Some(restored), _) if collected > restored => {
                 Mismatch::CleanedBeyondRestore { store, collected, restored }.refuse()?;
@@ -120,10 +153,12 @@ fn check_progress(
     Ok(())
 }
 
-/// Checks an only store against a sequencer that has not started yet, so that a refusal leaves its log as it is.
+/// Checks the single store of a database against the recovered state of an embedded sequencer. The check runs before
+/// the sequencer starts, so that a refusal leaves the sequencer's log unchanged.
 #[cfg(all(feature = "fjall", feature = "embedded"))]
 pub(crate) fn check_before_start(store: &dyn DynStore, state: &seriatim_core::Published) -> Result<(), Error> {
-    let (name, entries) = (StoreName::new(UNNAMED).expect("a name"), Entries::in_state(state));
+    let name = StoreName::new(UNNAMED).expect("a name");
+    let entries = Entries::in_state(state);
     let is_created = |record: &StoreIdentity| record.is_complete && record.progress.confirmed.0 > 0;
     let Some(record) = records::identity(store, &name)?.filter(is_created) else { return Ok(()) };
     match entries.get(&record.identity.registration) {
@@ -157,26 +192,29 @@ impl Guarded {
         &*self.store.0
     }
 
-    /// Whether its last call failed.
+    /// Whether the last call to the store failed. Callers use this hint to avoid waiting for a store that is down.
     pub fn has_failed(&self) -> bool {
         self.has_failed.load(Ordering::Relaxed)
     }
 
+    /// Reads the store's identity record, with its progress. A store of a logged database refuses that read, and the
+    /// error then says whether the store was wiped, is being converted, or belongs to another database.
     pub fn record(&self) -> Result<Option<StoreIdentity>, Error> {
-        records::identity(self.unguarded(), &self.name)
-            .inspect(|_| self.has_failed.store(false, Ordering::Relaxed))
-            .inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))
-            .map_err(|error| match error {
-                Error::Store(error) if error.is_logged() => match self.manifest() {
-                    Ok(None) => Mismatch::Wiped { store: self.name.clone() }.into(),
-                    Ok(Some(manifest)) if self.meets_conversion(&manifest) => Mismatch::Converting.into(),
-                    _ => Mismatch::Logged { store: self.name.clone() }.into(),
-                },
-                error => error,
-            })
+        let record = records::identity(self.unguarded(), &self.name);
+        self.has_failed.store(record.is_err(), Ordering::Relaxed);
+        record.map_err(|error| match error {
+            Error::Store(error) if error.is_logged() => match self.manifest() {
+                Ok(None) => Mismatch::Wiped { store: self.name.clone() }.into(),
+                Ok(Some(manifest)) if self.meets_conversion(&manifest) => Mismatch::Converting.into(),
+                _ => Mismatch::Logged { store: self.name.clone() }.into(),
+            },
+            error => error,
+        })
     }
 
-    /// Notes whether a manifest may be that of the expected database, and returns whether it is known to be.
+    /// Examines the manifest of a logged database that was found where a direct store was expected. Returns true if the
+    /// manifest names the expected database, which must then have been converted. Sets `is_converting` in that case,
+    /// and also if no database is expected yet.
     fn meets_conversion(&self, manifest: &[u8]) -> bool {
         let found = StoreIdentity::decode(&self.name, manifest).ok().map(|record| record.identity.database);
         let is_own = self.expected.get().map(|expected| Some(expected.identity.database) == found);
@@ -184,14 +222,15 @@ impl Guarded {
         is_own == Some(true)
     }
 
-    /// The calls of a conversion.
+    /// The store's calls for converting a direct database to a logged one. Fails if the store does not offer them.
     pub fn convertible(&self) -> Result<&dyn Convertible, StoreError> {
         let refused =
             || self.named(StoreError::Refused { action: "be converted", source: "it has no partitions".into() });
         self.unguarded().partitions().and_then(Partitions::convertible).ok_or_else(refused)
     }
 
-    /// The manifest, if the store is logged.
+    /// Reads the store's manifest, the record that names its logged database. Returns `None` if the store is not part
+    /// of a logged database.
     pub fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
         self.unguarded().partitions().map_or(Ok(None), |_| self.call_logged(|store| store.manifest()))
     }
@@ -203,70 +242,85 @@ impl Guarded {
         }
     }
 
-    /// Makes a call of a logged database.
+    /// Calls the store's interface for logged databases, and adds the store's name to any error. The stamp is not
+    /// checked, because a logged database has other checks.
     pub fn call_logged<T>(&self, call: impl FnOnce(&dyn Partitions) -> Result<T, StoreError>) -> Result<T, StoreError> {
         let refused = || StoreError::Refused { action: "keep partitions", source: "it has none".into() };
         self.unguarded().partitions().ok_or_else(refused).and_then(call).map_err(|error| self.named(error))
     }
 
-    /// The error with this store's name, if it has one.
+    /// Adds this store's name to an error, unless the program has not named the store.
     pub fn named(&self, error: StoreError) -> StoreError {
         if self.name.as_str() == UNNAMED { error } else { error.in_store(&self.name) }
     }
 
-    /// Whether it has any row, reserved ones included. A logged store fails.
+    /// Whether the store has a row of a direct database or an identity record. The call fails for a store of a logged
+    /// database.
     pub fn has_direct_rows(&self) -> Result<bool, StoreError> {
-        Ok(!first_rows(self.unguarded(), 1)?.is_empty() || !records::rows(self.unguarded(), b'i')?.is_empty())
+        let store = self.unguarded();
+        Ok(!first_rows(store, 1)?.is_empty() || !records::rows(store, records::IDENTITY_TAG)?.is_empty())
     }
 
+    /// The rows in which this store keeps its progress under the identity in `record`.
     pub(crate) fn rows_of<'a>(&'a self, record: &StoreIdentity) -> ProgressRows<'a> {
         ProgressRows { store: self.unguarded(), database: record.identity.database, place: record.place }
     }
 
-    /// Fixes the record that the store must have, and makes its next call begin with the full check.
+    /// Sets the identity record that the store must have, unless one is set already. The next call to the store then
+    /// begins with the full check.
     pub(crate) fn expect(&self, record: StoreIdentity) {
         self.expected.get_or_init(|| record);
         self.is_verified.store(false, Ordering::Relaxed);
     }
 
-    /// The full check of this store alone. `None` if it has no record, and need not have one.
+    /// Runs the full check on this store alone: compares its identity record and its progress with the sequencer.
+    /// Returns the record, or `None` if the store is not part of a completely created database and is not expected to
+    /// be.
     pub fn verify(&self) -> Result<Option<StoreIdentity>, Error> {
         self.verify_with(&*self.sequencer)
     }
 
     fn verify_with(&self, sequencer: &dyn Coordinator) -> Result<Option<StoreIdentity>, Error> {
         self.is_verified.store(false, Ordering::Relaxed);
-        let (around, record) = Around::read(sequencer, || self.record())?;
+        let (readings, record) = RegistryReadings::around(sequencer, || self.record())?;
         let Some(record) = record? else {
-            self.expected.get().map(|expected| self.refuse_as_missing(&expected.identity.registration)).transpose()?;
+            if let Some(expected) = self.expected.get() {
+                self.refuse_as_missing(&expected.identity.registration)?;
+            }
             return Ok(None);
         };
         self.check_place(&record, None, None)?;
         let registration = record.identity.registration.clone();
         if record.progress.confirmed.0 == 0 && self.expected.get().is_none() {
-            // The database is being created, so no client has written to it under this record.
+            // No stamp is confirmed yet, so the database is still being created, and no client has written to the store
+            // under this record.
             return Ok(None);
         }
-        if around.after.as_ref().is_some_and(|entries| entries.get(&registration).is_none()) {
+        if readings.after.as_ref().is_some_and(|entries| entries.get(&registration).is_none()) {
             Mismatch::Unregistered { registration }.refuse()?;
         }
-        self.accept(&record, &around).map(|()| Some(record))
+        self.accept(&record, &readings)?;
+        Ok(Some(record))
     }
 
     pub(crate) fn refuse_as_missing(&self, registration: &StoreName) -> Result<(), Error> {
         Mismatch::Missing { store: self.name.clone(), registration: registration.clone() }.refuse().map_err(Error::from)
     }
 
-    /// Checks the parts of a record that never change, also against the other stores' `database` and their `listed` names.
+    /// Checks that the store's identity `record` is complete, and names the right sequencer, database and shard.
+    /// Progress is not checked. If given, `database` is the identity that the other stores have, and `listed` are the
+    /// names under which the program lists all stores.
     pub(crate) fn check_place(
         &self,
         record: &StoreIdentity,
         database: Option<&Identity>,
         listed: Option<&[StoreName]>,
     ) -> Result<(), Error> {
-        let (store, identity) = (self.name.clone(), &record.identity);
-        let found = self.sequencer.registry_access().map(|registry| registry.0.sequencer());
-        let expected = self.expected.get().map(|record| &record.identity).or(database).unwrap_or(identity).database;
+        let store = self.name.clone();
+        let identity = &record.identity;
+        let found = self.sequencer.built_in().map(|built_in| built_in.sequencer());
+        let known_identity = self.expected.get().map(|record| &record.identity).or(database);
+        let expected = known_identity.unwrap_or(identity).database;
         let mismatch = if !record.is_complete {
             Mismatch::Incomplete { store }
         } else if let Some((stored, found)) = identity.sequencer.zip(found).filter(|(stored, found)| stored != found) {
@@ -285,32 +339,37 @@ impl Guarded {
     }
 
     fn misplaced(&self, record: &StoreIdentity, listed: &[StoreName]) -> Mismatch {
-        let (store, stored) = (self.name.clone(), record.identity.shards.clone());
+        let store = self.name.clone();
+        let stored = record.identity.shards.clone();
         Mismatch::Shards { store, stored_name: stored[record.place].clone(), stored, listed: listed.into() }
     }
 
-    /// Checks the progress of a registered store against the sequencer's, and lets calls through.
-    pub(crate) fn accept(&self, record: &StoreIdentity, around: &Around) -> Result<(), Error> {
-        check_progress(&self.name, record, around.before.as_ref(), around.after.as_ref())?;
+    /// The last part of the full check: fails if the store or the sequencer is an old copy. Otherwise it takes the
+    /// store's stamp as the new floor, and lets calls to the store through. The database must be registered.
+    pub(crate) fn accept(&self, record: &StoreIdentity, readings: &RegistryReadings) -> Result<(), Error> {
+        check_progress(&self.name, record, readings.before.as_ref(), readings.after.as_ref())?;
         let stamp = record.progress.stamp;
         self.expected.get_or_init(|| record.clone());
-        let is_stamped = around.after.is_some() && !matches!(self.unguarded().location(), Location::Memory { .. });
-        self.stamped_in.store(if is_stamped { around.run } else { 0 }, Ordering::Relaxed);
+        let is_stamped = readings.after.is_some() && !matches!(self.unguarded().location(), Location::Memory { .. });
+        self.stamped_in.store(if is_stamped { readings.run } else { 0 }, Ordering::Relaxed);
         self.floor.store(stamp.0, Ordering::Relaxed);
         self.raise_floor(stamp);
         self.is_verified.store(true, Ordering::Release);
         Ok(())
     }
 
-    /// Takes the sequencer's stamp as the floor. Called once a second.
+    /// Raises the floor to the stamp that the sequencer's registry, `entries`, has for this store. This is called once
+    /// a second, so that the client learns of the stamps that other clients have set.
     pub(crate) fn follow(&self, entries: Option<&Entries>) {
         let Some(expected) = self.expected.get() else { return };
         let stamp = entries.and_then(|entries| entries.get(&expected.identity.bookmark(expected.place)));
         self.raise_floor(stamp.unwrap_or_default());
-        // A forked child inherits changes without a stamp, but no thread.
+        // A forked child process inherits the note of changes that still need a stamp, but not the thread that would
+        // stamp them. Start that thread if it is missing.
         self.stamper.resume(&self.this);
     }
 
+    /// Raises the lowest stamp that the store must have to `to`, and asks the store to enforce that floor itself.
     fn raise_floor(&self, to: WritePointer) {
         let Some(expected) = self.expected.get() else { return };
         let floor = WritePointer(self.floor.fetch_max(to.0, Ordering::Relaxed)).max(to);
@@ -318,7 +377,8 @@ impl Guarded {
         self.checks_floor.store(checks_floor, Ordering::Relaxed);
     }
 
-    /// The store's stamp, if it has reached the floor or passes the full check.
+    /// Reads the store's stamp. If the stamp is below the floor, or the store is not verified or has become logged, the
+    /// full check runs and decides whether the call fails.
     fn checked_stamp(&self, expected: &StoreIdentity, sequencer: &dyn Coordinator) -> Result<WritePointer, Error> {
         let floor = WritePointer(self.floor.load(Ordering::Relaxed));
         match self.rows_of(expected).get(Field::Stamp) {
@@ -328,10 +388,12 @@ impl Guarded {
         }
     }
 
-    /// Raises the stamp, to `at_least` or beyond.
+    /// Raises the store's stamp by at least one, and to at least `at_least`, and reports the new stamp to the
+    /// sequencer. Copies of the store from before this call are refused afterwards.
     pub fn stamp(&self, at_least: WritePointer, sequencer: &dyn Coordinator) -> Result<(), Error> {
         match self.stamp_once(at_least, sequencer) {
-            // The sequencer has started another run since the last check.
+            // The sequencer has restarted or changed its leader since the last full check, and so refuses the stamp.
+            // Check the store against the new run, and try once more.
             Err(Error::StoreRefused(StoreRefusal::NotHandedOut { .. })) => {
                 self.verify_with(sequencer)?;
                 self.stamp_once(at_least, sequencer)
@@ -340,11 +402,15 @@ impl Guarded {
         }
     }
 
-    /// A crash at any step leaves a pair that is accepted: the stamp is never below the bookmark, and the confirmed one never above.
+    /// Raises three numbers in this order: the store's stamp, the sequencer's bookmark for it, and the store's
+    /// confirmed stamp. So the stamp is never below the bookmark, and the confirmed stamp is never above it. A crash
+    /// between any two of the writes therefore leaves a state that passes the full check.
     fn stamp_once(&self, at_least: WritePointer, sequencer: &dyn Coordinator) -> Result<(), Error> {
         let Some(expected) = self.expected.get() else { return Ok(()) };
-        let (rows, from) = (self.rows_of(expected), self.checked_stamp(expected, sequencer)?);
-        let (run, to) = (self.stamped_in.load(Ordering::Relaxed), at_least.max(WritePointer(from.0 + 1)));
+        let rows = self.rows_of(expected);
+        let from = self.checked_stamp(expected, sequencer)?;
+        let run = self.stamped_in.load(Ordering::Relaxed);
+        let to = at_least.max(WritePointer(from.0 + 1));
         if !rows.raise_from(Field::Stamp, from, to)? {
             return Mismatch::StoreBehind { store: self.name.clone(), stored: rows.get(Field::Stamp)?, expected: from }
                 .refuse()
@@ -358,7 +424,8 @@ impl Guarded {
         Ok(rows.raise(Field::Confirmed, to)?)
     }
 
-    /// Raises a bound of cleaning.
+    /// Records in the store how far it has been cleaned, by raising `field` ([`Field::Cleaned`] or
+    /// [`Field::Collected`]) to `to`. The store's stamp is checked first.
     pub fn note(&self, field: Field, to: WritePointer) -> Result<(), Error> {
         let Some(expected) = self.expected.get().filter(|_| to.0 > 0) else { return Ok(()) };
         self.checked_stamp(expected, &*self.sequencer)?;
@@ -369,7 +436,9 @@ impl Guarded {
         Ok(())
     }
 
-    /// Makes a call, between the checks that it needs.
+    /// Makes a call to the store. If the store does not enforce the floor itself, its stamp is checked before the call
+    /// when a check is due. The stamp is also checked after a call for whose answer `found_nothing` is true, because a
+    /// wiped store would give the same answer.
     #[inline]
     fn call<T>(
         &self,
@@ -395,31 +464,38 @@ impl Guarded {
         !self.is_verified.load(Ordering::Acquire) || self.opened.elapsed() >= due
     }
 
+    /// Reads the store's stamp and compares it with the floor, and schedules the next such check.
     fn check_floor(&self) -> Result<(), StoreError> {
-        let (Some(expected), began) = (self.expected.get(), Instant::now()) else { return Ok(()) };
+        let began = Instant::now();
+        let Some(expected) = self.expected.get() else { return Ok(()) };
         self.checked_stamp(expected, &*self.sequencer).map_err(|error| match error {
-            // The caller's own request was not sent.
+            // Only the check is in doubt. The caller's own request was not sent, so it counts as refused.
             Error::Store(StoreError::Doubtful { action, source }) => StoreError::Refused { action, source },
             Error::Store(error) => error,
             error => StoreError::Refused { action: "pass its check", source: error.into() },
         })?;
-        let due = self.opened.elapsed() + (began.elapsed() * FLOOR_CHECK_SPACING).min(Duration::from_secs(1));
+        let now = self.opened.elapsed();
+        let pause = (began.elapsed() * FLOOR_CHECK_SPACING).min(Duration::from_secs(1));
+        let due = now + pause;
         self.floor_check_due.store(due.as_nanos() as u64, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Replaces a store's report that it is below the floor, or logged, with the reason.
+    /// Handles the error of a call to the store. If the store reports that its stamp is below the floor, or that it
+    /// belongs to a logged database, the full check runs. The mismatch that the check finds replaces the error, because
+    /// it tells the user what is wrong.
     #[cold]
     fn explain(&self, error: StoreError) -> StoreError {
         self.has_failed.store(true, Ordering::Relaxed);
-        match (error.lacks_required_version() || error.is_logged()).then(|| self.verify()) {
-            Some(Err(why @ Error::Mismatch(_))) => {
-                StoreError::Doubtful { action: "pass its check", source: why.into() }
-            }
-            _ => error,
+        if (error.lacks_required_version() || error.is_logged())
+            && let Err(why @ Error::Mismatch(_)) = self.verify()
+        {
+            return StoreError::Doubtful { action: "pass its check", source: why.into() };
         }
+        error
     }
 
+    /// Tells the stamping thread that the store has changed, so that the stamp is soon raised to at least `version`.
     fn changed(&self, version: WritePointer) {
         if self.stamped_in.load(Ordering::Relaxed) != 0 {
             self.stamper.note(version, &self.this);
@@ -433,14 +509,18 @@ impl DynStore for Guarded {
     }
 
     fn put_all(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
-        self.call(|store| store.put_all(version, writes), |()| false).map(|()| self.changed(version))
+        self.call(|store| store.put_all(version, writes), |()| false)?;
+        self.changed(version);
+        Ok(())
     }
 
     fn remove_all(&self, versions: &[RowVersion<'_>]) -> Result<(), StoreError> {
         if versions.is_empty() {
             return Ok(());
         }
-        self.call(|store| store.remove_all(versions), |()| false).map(|()| self.changed(FIRST_STAMP))
+        self.call(|store| store.remove_all(versions), |()| false)?;
+        self.changed(FIRST_STAMP);
+        Ok(())
     }
 
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
@@ -460,6 +540,8 @@ impl DynStore for Guarded {
     }
 
     fn put_and_flush(&self, row: &[u8], version: WritePointer, value: &[u8]) -> Result<(), StoreError> {
-        self.call(|store| store.put_and_flush(row, version, value), |()| false).map(|()| self.changed(FIRST_STAMP))
+        self.call(|store| store.put_and_flush(row, version, value), |()| false)?;
+        self.changed(FIRST_STAMP);
+        Ok(())
     }
 }

@@ -9,9 +9,11 @@ use seriatim_wire::SequencerId;
 
 use crate::read::row::Table;
 
+/// The last resort that many of the messages below end with.
 const ATTACH: &str = "`seriatim tables attach` accepts the stores of a direct database as they are";
 
-/// An injected bug: every database of this process overlooks the mismatches for which the function is true.
+/// An injected bug for testing the checkers. Once this function is set, every database of the process ignores the
+/// mismatches for which the function returns true.
 pub static OVERLOOKED: OnceLock<fn(&Mismatch) -> bool> = OnceLock::new();
 
 /// A store that does not fit the sequencer, the other stores or the program. Using it would give wrong values.
@@ -22,14 +24,14 @@ pub static OVERLOOKED: OnceLock<fn(&Mismatch) -> bool> = OnceLock::new();
 pub enum Mismatch {
     /// The store was written with another sequencer.
     #[error(
-        "store {} belongs to sequencer {stored}, but this is sequencer {found}: connect to the right one, or restore its \
-         data directory; {ATTACH}",
+        "store {} belongs to sequencer {stored}, but this is sequencer {found}: connect to the right one, or restore \
+         its data directory; {ATTACH}",
         name(store)
     )]
     Sequencer {
-        /// The store.
+        /// The name of the store that was refused.
         store: StoreName,
-        /// The sequencer in its record.
+        /// The sequencer that the store's identity record names.
         stored: SequencerId,
         /// The sequencer in use.
         found: SequencerId,
@@ -40,9 +42,9 @@ pub enum Mismatch {
         name(store)
     )]
     Database {
-        /// The store.
+        /// The name of the store that was refused.
         store: StoreName,
-        /// The database in its record.
+        /// The database that the store's identity record names.
         stored: u64,
         /// The database in use.
         expected: u64,
@@ -50,12 +52,13 @@ pub enum Mismatch {
     /// Two addresses lead to one store.
     #[error("{} and {} are the same store: give each name a store of its own", name(other), name(store))]
     ListedTwice {
-        /// The store.
+        /// The name of the store that was refused.
         store: StoreName,
-        /// Its other name.
+        /// The second name under which the program lists the same store.
         other: StoreName,
     },
-    /// The list of shards is not the one under which the rows were placed.
+    /// The program lists other shards than the database was written with, so it would look for rows in the wrong
+    /// stores.
     #[error(
         "store {} holds shard {} of {}, but is listed as {} of {}: list all its shards under their names",
         name(store),
@@ -65,16 +68,17 @@ pub enum Mismatch {
         list(listed)
     )]
     Shards {
-        /// The store.
+        /// The name of the store that was refused.
         store: StoreName,
-        /// Its name in its record.
+        /// The name that the store has according to its identity record.
         stored_name: StoreName,
-        /// The shards in its record.
+        /// The shards that the store's identity record lists.
         stored: Vec<StoreName>,
-        /// The shards in use.
+        /// The shards that the program lists.
         listed: Vec<StoreName>,
     },
-    /// The store has no record, although the database exists: it was wiped, or is another store.
+    /// The store has no identity record, although the database exists. The store was wiped, or its address leads to
+    /// another store.
     #[error(
         "store {} has no identity record, but should be a part of {}: correct its address, or use `seriatim tables \
          restore` if it was wiped; {ATTACH}",
@@ -82,31 +86,33 @@ pub enum Mismatch {
         name(registration)
     )]
     Missing {
-        /// The store.
+        /// The name of the store that was refused.
         store: StoreName,
-        /// The database's name in the sequencer.
+        /// The name under which the database is registered with the sequencer.
         registration: StoreName,
     },
     /// The store is a part of a logged database, but this `Db` has used it as a direct one.
     #[error("store {} is a part of a logged database, but is used in a direct one: correct its address", name(store))]
     Logged {
-        /// The store.
+        /// The name of the store that was refused.
         store: StoreName,
     },
-    /// The database is being converted to a logged one, or was since this call's snapshot. The same `Db` works again afterwards.
+    /// The database is being converted from direct to logged, or has been converted since this call's snapshot was
+    /// taken. The same `Db` works again once the conversion has ended.
     #[error(
-        "the database is being converted to a logged one: try again when `seriatim tables convert` has ended. If that was \
-         interrupted, repeat it"
+        "the database is being converted to a logged one: try again when `seriatim tables convert` has ended. If that \
+         was interrupted, repeat it"
     )]
     Converting,
-    /// The store has the layout of a logged database but no manifest, as a truncated PostgreSQL table has.
+    /// The store has the layout of a logged database, but no manifest (the record that names that database). This
+    /// happens when a PostgreSQL table is truncated.
     #[error(
-        "store {} was a part of a logged database, but was wiped: use `seriatim tables restore`. To use it for a direct \
-         database, drop its table seriatim_versions first",
+        "store {} was a part of a logged database, but was wiped: use `seriatim tables restore`. To use it for a \
+         direct database, drop its table seriatim_versions first",
         name(store)
     )]
     Wiped {
-        /// The store.
+        /// The name of the store that was refused.
         store: StoreName,
     },
     /// The store has the rows of a direct database, and so cannot become a part of a logged one.
@@ -115,117 +121,123 @@ pub enum Mismatch {
         name(store)
     )]
     Direct {
-        /// The store.
+        /// The name of the store that was refused.
         store: StoreName,
     },
     /// The sequencer does not know the database, and may have forgotten invalid transactions that wrote to it.
     #[error(
-        "the stores belong to {}, which the sequencer has not registered: it was removed, or the sequencer is another one \
-         or an older copy. Use the right sequencer; {ATTACH}",
+        "the stores belong to {}, which the sequencer has not registered: it was removed, or the sequencer is another \
+         one or an older copy. Use the right sequencer; {ATTACH}",
         name(registration)
     )]
     Unregistered {
-        /// The database's name in the sequencer.
+        /// The name under which the database is registered with the sequencer.
         registration: StoreName,
     },
-    /// The store lacks changes that it once had.
+    /// The store lacks changes that it once had, so it was replaced by an older copy.
     #[error(
-        "store {} is an older copy: it has reached {stored}, but the sequencer has seen it at {expected}. Use the current \
-         store, or restore both with `seriatim tables restore`; {ATTACH}",
+        "store {} is an older copy: it has reached {stored}, but the sequencer has seen it at {expected}. Use the \
+         current store, or restore both with `seriatim tables restore`; {ATTACH}",
         name(store)
     )]
     StoreBehind {
-        /// The store.
+        /// The name of the store that was refused.
         store: StoreName,
-        /// Its stamp, or how far it has been cleaned.
+        /// The store's stamp (a number that rises after each change), or the write pointer up to which the store has
+        /// been cleaned, whichever is too low.
         stored: WritePointer,
-        /// The same according to the sequencer.
+        /// The value that `stored` has already reached according to the sequencer.
         expected: WritePointer,
     },
-    /// The sequencer lacks decisions about versions in the store.
+    /// The sequencer lacks decisions about versions in the store, so it runs on an older copy of its data.
     #[error(
-        "the sequencer is an older copy: it has seen store {} at {found}, but has acknowledged {stored} to that store. Use \
-         the current data directory, or one made by `seriatim backup restore`; {ATTACH}",
+        "the sequencer is an older copy: it has seen store {} at {found}, but has acknowledged {stored} to that store. \
+         Use the current data directory, or one made by `seriatim backup restore`; {ATTACH}",
         name(store)
     )]
     SequencerBehind {
-        /// The store.
+        /// The name of the store that was refused.
         store: StoreName,
-        /// The stamp that the sequencer once acknowledged.
+        /// The store's stamp (a number that rises after each change) that the sequencer once acknowledged.
         stored: WritePointer,
-        /// The stamp that it has.
+        /// The lower stamp that the sequencer now has for the store.
         found: WritePointer,
     },
-    /// The sequencer was restored to a point whose versions the store has removed since.
+    /// The sequencer was restored to an earlier point, and the store has since removed old versions that were current
+    /// at that point.
     #[error(
-        "store {} was cleaned up to {collected}, but the sequencer was restored to {restored}, and needs versions that are \
-         gone. Restore it to a later point, or both with `seriatim tables restore`; {ATTACH}",
+        "store {} was cleaned up to {collected}, but the sequencer was restored to {restored}, and needs versions that \
+         are gone. Restore it to a later point, or both with `seriatim tables restore`; {ATTACH}",
         name(store)
     )]
     CleanedBeyondRestore {
-        /// The store.
+        /// The name of the store that was refused.
         store: StoreName,
         /// The pointer up to which old versions were removed.
         collected: WritePointer,
-        /// The settled pointer at the restore point.
+        /// The write pointer up to which all transactions had ended at the point to which the sequencer was restored.
         restored: WritePointer,
     },
     /// A restore into the store has begun and not ended.
     #[error("store {} is incomplete: let `seriatim tables restore` finish, or repeat it", name(store))]
     Incomplete {
-        /// The store.
+        /// The name of the store that was refused.
         store: StoreName,
     },
     /// The store was set up by a later release.
     #[error("store {} has format {format}, but this release reads formats up to {supported}: upgrade it", name(store))]
     Format {
-        /// The store.
+        /// The name of the store that was refused.
         store: StoreName,
-        /// The format of its record.
+        /// The format of the store's identity record.
         format: u64,
         /// The newest format that this release reads.
         supported: u64,
     },
-    /// The rows of a store without a record were not placed under this list of shards.
+    /// The store has no identity record, and a sample of its rows shows that they were written with another list of
+    /// shards.
     #[error(
-        "store {} has no identity record, and its rows do not fit the shards {}: list all shards under the names that they \
-         were written with; {ATTACH}",
+        "store {} has no identity record, and its rows do not fit the shards {}: list all shards under the names that \
+         they were written with; {ATTACH}",
         name(store),
         list(listed)
     )]
     Placement {
-        /// The store.
+        /// The name of the store that was refused.
         store: StoreName,
-        /// The shards in use.
+        /// The shards that the program lists.
         listed: Vec<StoreName>,
     },
-    /// The versions of a store without a record were not written with this sequencer.
+    /// The store has no identity record, and a sample of its versions shows that they were written with another
+    /// sequencer.
     #[error(
-        "store {} has no identity record, and holds version {version}, which sequencer {found} has never issued: connect to \
-         the right one, or restore its data directory; {ATTACH}",
+        "store {} has no identity record, and holds version {version}, which sequencer {found} has never issued: \
+         connect to the right one, or restore its data directory; {ATTACH}",
         name(store)
     )]
     UnknownVersions {
-        /// The store.
+        /// The name of the store that was refused.
         store: StoreName,
-        /// One of the versions.
+        /// A version in the store that this sequencer has never issued.
         version: WritePointer,
         /// The sequencer in use.
         found: SequencerId,
     },
-    /// The stores are logged, and the sequencer does not have their feed.
+    /// The stores belong to a logged database, but the sequencer does not have the feed with that database's writes.
     #[error(
-        "the stores belong to feed {feed}, which the sequencer does not have: repeat `seriatim tables init` or `convert` if \
-         it was interrupted, or else use the right sequencer. If the feed was removed, use `seriatim tables restore`"
+        "the stores belong to feed {feed}, which the sequencer does not have: repeat `seriatim tables init` or \
+         `convert` if it was interrupted, or else use the right sequencer. If the feed was removed, use `seriatim \
+         tables restore`"
     )]
     NoFeed {
         /// The feed.
         feed: FeedId,
     },
-    /// A logged database has partitions in a store that the program neither lists nor can [connect](crate::Db::with_connector) to.
+    /// A logged database has partitions in a store that the program neither lists nor can
+    /// [connect](crate::Db::with_connector) to.
     #[error(
-        "the database has partitions in store {}, which is not listed: add it to the stores file, or to the program's list \
-         and restart the program",
+        "the database has partitions in store {}, which is not listed: add it to the stores file, or to the program's \
+         list and restart the program",
         name(store)
     )]
     Unlisted {
@@ -234,65 +246,72 @@ pub enum Mismatch {
     },
     /// A store of a logged database lacks a partition.
     #[error(
-        "store {} lacks partition {partition}: correct its address, or restore it if it was wiped. If the sequencer was \
-         restored, repeat the last `seriatim tables add-store` or `remove-store`",
+        "store {} lacks partition {partition}: correct its address, or restore it if it was wiped. If the sequencer \
+         was restored, repeat the last `seriatim tables add-store` or `remove-store`",
         name(store)
     )]
     PartitionMissing {
-        /// The store.
+        /// The name of the store that was refused.
         store: StoreName,
-        /// The partition.
+        /// The number of the partition.
         partition: u16,
     },
-    /// A partition lacks entries that its store has released.
+    /// A partition lacks commits that its store once reported as durable. The sequencer has dropped those commits from
+    /// the feed since, so they cannot be applied again.
     #[error(
-        "partition {partition} of store {} is at commit {position}, but the feed's tail starts after {start}, and its history no \
-         earlier: the store is an older copy or a deposed primary. Use the current one, or restore it. If a cluster's `seriatim status` \
-         shows the alarm history_incomplete, first wait until the leader has fetched its history",
+        "partition {partition} of store {} is at commit {position}, but the feed's tail starts after {start}, and its \
+         history no earlier: the store is an older copy or a deposed primary. Use the current one, or restore it. If a \
+         cluster's `seriatim status` shows the alarm history_incomplete, first wait until the leader has fetched its \
+         history",
         name(store)
     )]
     PartitionBehind {
-        /// The store.
+        /// The name of the store that was refused.
         store: StoreName,
-        /// The partition.
+        /// The number of the partition.
         partition: u16,
-        /// Its position.
+        /// The number of the newest commit that the partition has applied.
         position: CommitNumber,
-        /// The start of the history, or of the tail if there is none.
+        /// The commit after which the sequencer still has the feed's entries: the start of the history on disk or,
+        /// without a history, of the tail in memory.
         start: CommitNumber,
     },
-    /// A partition has entries that the feed lacks, or has removed rows for such entries.
+    /// A partition has applied commits that the sequencer's feed lacks, or has removed rows because of such commits. So
+    /// the sequencer runs on an older copy of its data.
     #[error(
-        "partition {partition} of store {} relies on commit {position}, but the feed ends at {last}: the sequencer is an older \
-         copy. Use the current data directory, or one made by `seriatim backup restore` from an archive that has that commit",
+        "partition {partition} of store {} relies on commit {position}, but the feed ends at {last}: the sequencer is \
+         an older copy. Use the current data directory, or one made by `seriatim backup restore` from an archive that \
+         has that commit",
         name(store)
     )]
     PartitionAhead {
-        /// The store.
+        /// The name of the store that was refused.
         store: StoreName,
-        /// The partition.
+        /// The number of the partition.
         partition: u16,
-        /// Its position.
+        /// The number of the commit that the partition has applied, or for which it has removed rows.
         position: CommitNumber,
-        /// The feed's newest entry.
+        /// The commit number of the feed's newest entry.
         last: CommitNumber,
     },
-    /// A partition is of another database, or of a history that the sequencer does not know.
+    /// A partition belongs to another database, or was written by a copy of the sequencer that this sequencer does not
+    /// descend from.
     #[error(
-        "partition {partition} of store {} is on timeline {timeline}, which is not in the history of the feed: correct the \
-         store's address, or use the right sequencer. If a copy of the sequencer's directory has served this store, go on with \
-         that copy",
+        "partition {partition} of store {} is on timeline {timeline}, which is not in the history of the feed: correct \
+         the store's address, or use the right sequencer. If a copy of the sequencer's directory has served this \
+         store, go on with that copy",
         name(store)
     )]
     PartitionTimeline {
-        /// The store.
+        /// The name of the store that was refused.
         store: StoreName,
-        /// The partition.
+        /// The number of the partition.
         partition: u16,
-        /// Its timeline.
+        /// The partition's timeline, which identifies the branch of the feed that the partition follows.
         timeline: Timeline,
     },
-    /// The table is used as another kind than it was written as.
+    /// The program opens a table with another table kind (plain, with adds, or with a time to live) than the table was
+    /// written with.
     #[error(
         "table {} is stored {}, but is used {}: open it as it is stored, or change it with Db::alter_table",
         quote(stored.name()), stored.kind(), used.kind()
@@ -308,15 +327,16 @@ pub enum Mismatch {
     Shares {
         /// The stock's key.
         key: Vec<u8>,
-        /// The greatest number of shares that it was filled with.
+        /// The greatest number of shares that the stock was ever filled with.
         stored: u8,
-        /// The number in use.
+        /// The number of shares with which the program uses the stock.
         used: u8,
     },
 }
 
 impl Mismatch {
-    /// Fails with this mismatch, unless a check has injected the bug of overlooking it.
+    /// Returns this mismatch as an error. It returns `Ok` only if a test has injected the bug of ignoring the mismatch,
+    /// through [`OVERLOOKED`].
     #[expect(clippy::result_large_err, reason = "it is rare, and becomes an `Error` at once")]
     pub(crate) fn refuse(self) -> Result<(), Mismatch> {
         if OVERLOOKED.get().is_some_and(|is_overlooked| is_overlooked(&self)) { Ok(()) } else { Err(self) }

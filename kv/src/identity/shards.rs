@@ -1,11 +1,13 @@
-//! Distributes rows over one or more stores by their hash. The adds of a counter lie with its row, so that a fold stays
-//! within one store.
+//! All stores of a database, behind the interface of a single store. Each store is a *shard*, and a row's hash decides
+//! which shard has the row.
+//!
+//! The rows that hold the adds to a counter are placed in the same shard as the counter's own row. So a *fold*, which
+//! replaces old adds with their sum, stays within one store.
 
 mod adoption;
 mod binding;
 pub(crate) mod kinds;
 
-use std::cmp::Ordering;
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock, atomic};
 
@@ -21,15 +23,16 @@ use crate::sequencer::Coordinator;
 use crate::sequencer::registry::Entries;
 use crate::store::{AnyStore, DynStore, Page, PageLimits, RowVersion, StoreError, Versions, Write};
 
-/// The program's way to a store that it has not listed, once it has given one.
+/// The function with which a program connects to a store that it has not listed, given the store's name. It is empty
+/// until `Db::with_connector` sets it.
 pub(crate) type Connector = Arc<OnceLock<Box<Connect>>>;
 type Connect = dyn Fn(&StoreName) -> Result<Option<AnyStore>, StoreError> + Send + Sync;
 
 /// The stores of a database, with the sequencer that they are checked against.
 pub(crate) struct Shards {
     all: Vec<Arc<Guarded>>,
-    /// Whether the user named the stores. Several databases of one sequencer can each have an unnamed store, so a batch could not
-    /// identify it.
+    /// Whether the program gave names to the stores. Atomic batches need names: several databases of one sequencer can
+    /// each have an unnamed store, so a batch could not say which store it is for.
     are_named: bool,
     sequencer: Arc<dyn Coordinator>,
     /// Whether the sequencer serves this database alone.
@@ -41,7 +44,8 @@ pub(crate) struct Shards {
     pub pid: u32,
 }
 
-/// The hash that places a row: it lies in the shard whose position is this modulo their number.
+/// The hash that decides where a row is stored. The position of the row's shard is this hash modulo the number of
+/// shards. The row of an add has the hash of its counter's row.
 pub(crate) fn placement(row: &[u8]) -> u64 {
     ChangeId::of(key_row(row).as_deref().unwrap_or(row)).0
 }
@@ -53,23 +57,25 @@ impl Shards {
         shards
     }
 
+    /// Wraps each of the named stores in a guard. No store is called yet.
+    ///
     /// # Panics
-    /// If there is none, or two have the same name.
+    /// If `shards` is empty, or two stores have the same name.
     pub fn new(mut shards: Vec<(StoreName, AnyStore)>, sequencer: Arc<dyn Coordinator>) -> Shards {
         assert!(!shards.is_empty(), "a database needs a store");
-        // Sorted, so that clients may list the stores in any order.
-        shards.sort_by(|(one, _), (other, _)| one.cmp(other));
-        assert!(shards.windows(2).all(|pair| pair[0].0 != pair[1].0), "two stores of a database have the same name");
+        // A store's position decides which rows it gets. Sorting by name lets clients list the stores in any order.
+        shards.sort_by(|(left, _), (right, _)| left.cmp(right));
+        let has_distinct_names = shards.is_sorted_by(|(left, _), (right, _)| left < right);
+        assert!(has_distinct_names, "two stores of a database have the same name");
         let all = shards.into_iter().map(|(name, store)| Guarded::new(name, store, Arc::clone(&sequencer))).collect();
-        let (binding, kinds, connector) = Default::default();
         Shards {
             all,
             are_named: true,
             sequencer,
             owns_sequencer: false,
-            binding,
-            kinds,
-            connector,
+            binding: Binding::default(),
+            kinds: Kinds::default(),
+            connector: Connector::default(),
             pid: std::process::id(),
         }
     }
@@ -92,13 +98,14 @@ impl Shards {
         self.are_named
     }
 
-    /// Whether a call has met a store that a conversion has fenced.
+    /// Whether a call has found that the database is being converted from direct to logged, or has been converted.
     #[inline]
     pub fn is_converting(&self) -> bool {
         self.all.iter().any(|shard| shard.is_converting.load(atomic::Ordering::Relaxed))
     }
 
-    /// Whether a logged database was direct before.
+    /// Whether the database with this identity was converted from direct to logged, according to the bookmark that a
+    /// conversion leaves in the sequencer.
     pub fn was_converted(&self, identity: &Identity) -> Result<bool, Error> {
         let entries = Entries::of(self.sequencer()).map_err(Error::Transport)?;
         Ok(entries.is_some_and(|entries| entries.get(&identity.converted()).is_some()))
@@ -122,7 +129,8 @@ impl Shards {
         }
     }
 
-    /// Splits `all` by shard, and calls `act` with each store and its part.
+    /// Groups the items `all` by the store that has their row, which `row` extracts from an item. Calls `act` with each
+    /// store that has items, and stops at the first error. A database with a single store always gets one call.
     pub fn by_store<'r, T: Copy, E>(
         &self,
         all: &[T],
@@ -133,9 +141,15 @@ impl Shards {
             return act(&**store, all);
         }
         let mut parts = vec![Vec::new(); self.all.len()];
-        all.iter().for_each(|one| parts[self.place(row(one))].push(*one));
-        let mut parts = self.all.iter().zip(&parts).filter(|(_, part)| !part.is_empty());
-        parts.try_for_each(|(store, part)| act(&**store, part))
+        for item in all {
+            parts[self.place(row(item))].push(*item);
+        }
+        for (store, part) in self.all.iter().zip(&parts) {
+            if !part.is_empty() {
+                act(&**store, part)?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -155,7 +169,8 @@ impl DynStore for Shards {
     }
 
     fn remove_all(&self, versions: &[RowVersion<'_>]) -> Result<(), StoreError> {
-        // Continue after a failure, so that the other stores are still rolled back.
+        // When one store fails, go on with the others, so that a rollback removes as many versions as it can. The first
+        // error is returned.
         let mut removed = Ok(());
         let Ok(()) = self.by_store(
             versions,
@@ -183,30 +198,38 @@ impl DynStore for Shards {
         if let [store] = &self.all[..] {
             return store.scan(start, end, at_most, limits);
         }
+        // A range within the adds of a single counter is stored in that counter's shard alone.
         if let Some(counter) = key_row(start).filter(|counter| end <= &all_of(counter).end[..]) {
             return self.of(&counter).scan(start, end, at_most, limits);
         }
-        let (mut page, mut next) = (Page::default(), None);
+        let mut rows = Vec::new();
+        let mut next: Option<Vec<u8>> = None;
         for store in &self.all {
             let part = store.scan(start, end, at_most, limits)?;
-            // The merged page is complete only up to the lowest continuation row.
+            // Each store's page ends at a different row. The merged page is complete only below the lowest row at which
+            // any store would continue.
             next = match (next, part.next) {
-                (Some(one), Some(other)) => Some(std::cmp::min::<Vec<u8>>(one, other)),
-                (one, other) => one.or(other),
+                (Some(lowest), Some(of_store)) => Some(lowest.min(of_store)),
+                (lowest, of_store) => lowest.or(of_store),
             };
-            page.rows.extend(part.rows);
+            rows.extend(part.rows);
         }
-        page.rows.sort_unstable_by(|one, other| one.row.cmp(&other.row));
-        let known = |row: &[u8]| next.as_deref().is_none_or(|next| row.cmp(next) == Ordering::Less);
-        page.rows.retain(|row| known(&row.row));
-        if page.rows.len() > limits.rows.max(1) {
-            next = Some(page.rows.swap_remove(limits.rows.max(1)).row);
-            page.rows.truncate(limits.rows.max(1));
+        rows.sort_unstable_by(|left, right| left.row.cmp(&right.row));
+        if let Some(next) = &next {
+            rows.retain(|found| found.row < *next);
         }
-        Ok(Page { next, ..page })
+        let rows_max = limits.rows.max(1);
+        if rows.len() > rows_max {
+            next = Some(rows.swap_remove(rows_max).row);
+            rows.truncate(rows_max);
+        }
+        Ok(Page { rows, next })
     }
 
     fn flush(&self) -> Result<(), StoreError> {
-        self.all.iter().try_for_each(|store| store.flush())
+        for store in &self.all {
+            store.flush()?;
+        }
+        Ok(())
     }
 }

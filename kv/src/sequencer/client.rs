@@ -11,7 +11,7 @@ use seriatim_core::{
 };
 use seriatim_wire::{BatchInfo, RecordRequest, SequencerId};
 
-use super::registry::{self, Registry};
+use super::registry::{self, BuiltInSequencer, Registry};
 use super::{
     BeginFailure, Begun, CommitFailure, Coordinator, FeedFailure, StoreFailure, TransportError, WritesFailure,
 };
@@ -81,7 +81,8 @@ impl Coordinator for Client {
     fn record(&self, tx: WritePointer, changes: ChangeSet, parts: Vec<BatchPart>) -> Result<(), CommitFailure> {
         let parts = parts.iter().map(|part| (part.store.as_str(), &part.writes[..])).collect();
         let request = RecordRequest { tx, blind: false, checkpoints: 0, changes, parts };
-        self.record_as(request).map(drop).map_err(failure_of)
+        self.record_as(request).map_err(failure_of)?;
+        Ok(())
     }
 
     fn lease_batches(&self, stores: &[&str]) -> Result<Vec<BatchInfo>, TransportError> {
@@ -117,7 +118,7 @@ impl Coordinator for Client {
     }
 }
 
-impl registry::RegistryCalls for Client {
+impl BuiltInSequencer for Client {
     fn sequencer(&self) -> SequencerId {
         self.hello().store
     }
@@ -183,11 +184,13 @@ impl registry::RegistryCalls for Client {
     }
 }
 
+/// Converts the client's answer to a begin into the types of [`Coordinator`].
 fn begun(result: Result<seriatim_client::Tx, Error>) -> Result<Begun, BeginFailure> {
     match result {
         Ok(tx) => {
             let begun = Begun { tx: tx.id(), snapshot: tx.snapshot().clone() };
-            // The database now tracks the writes, and ends the transaction by its pointer.
+            // Dropping the client's handle would end the transaction. From here on the database tracks the writes, and
+            // ends the transaction itself by its write pointer.
             tx.leave_open();
             Ok(begun)
         }
@@ -200,11 +203,13 @@ fn writes_failure_of(error: Error) -> WritesFailure {
     if let Error::Feed(refusal) = error { refusal.into() } else { failure_of(error).into() }
 }
 
+/// Classifies the error of a commit as refused, not sent, or of unknown outcome. An error that does not prove one of
+/// the first two counts as unknown.
 fn failure_of(error: Error) -> CommitFailure {
     match error {
         Error::Commit(refusal) => CommitFailure::Refused(refusal),
         Error::NotCommitted { tx, ended } => CommitFailure::Refused(CommitError::NotInProgress { tx, ended }),
-        // Nothing was sent, or the server says that it did nothing.
+        // The request was never sent, or the server replied that it did not act on the request.
         Error::Server(_) | Error::Connect { .. } | Error::TimedOut { sent: false, .. } | Error::QueueFull { .. } => {
             CommitFailure::Transport(error.into())
         }

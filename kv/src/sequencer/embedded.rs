@@ -11,7 +11,7 @@ use seriatim_core::{
 use seriatim_engine::{Embedded, EmbeddedError, StoreReportError};
 use seriatim_wire::{BatchInfo, BatchReply, BatchRequest, RecordRequest, SequencerId};
 
-use super::registry::{self, Registry};
+use super::registry::{BuiltInSequencer, Registry};
 use super::{
     BeginFailure, Begun, CommitFailure, Coordinator, FeedFailure, StoreFailure, TransportError, WritesFailure,
 };
@@ -36,7 +36,9 @@ impl Coordinator for Embedded {
         id: ChangeId,
         unused: Option<WritePointer>,
     ) -> Result<Begun, BeginFailure> {
-        unused.inspect(|tx| self.abandon(*tx, false));
+        if let Some(tx) = unused {
+            Coordinator::abandon(self, tx);
+        }
         begun(self.begin_registered(&options, label, Some(id)))
     }
 
@@ -47,7 +49,9 @@ impl Coordinator for Embedded {
         priority: &Priority,
         unused: Option<WritePointer>,
     ) -> Result<Option<Begun>, BeginFailure> {
-        unused.inspect(|tx| self.abandon(*tx, false));
+        if let Some(tx) = unused {
+            Coordinator::abandon(self, tx);
+        }
         let answer = Embedded::begin_with_priority(self, &options, Writer::Registered, label, priority);
         answer.transpose().map(begun).transpose()
     }
@@ -55,7 +59,8 @@ impl Coordinator for Embedded {
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {
         Embedded::commit(self, tx, &changes).map_err(|error| match error {
             EmbeddedError::Refused(refusal) => CommitFailure::Refused(refusal),
-            // The commit may be on disk. Only the next start can show that.
+            // The sequencer has failed, but the commit may have reached the disk before that. Only the recovery at the
+            // sequencer's next start can show whether it did.
             EmbeddedError::Failed(failure) => CommitFailure::Unknown(TransportError::new(failure, false)),
         })
     }
@@ -65,7 +70,8 @@ impl Coordinator for Embedded {
     }
 
     fn abandon(&self, tx: WritePointer) {
-        Embedded::abandon(self, tx, false);
+        let may_have_written = false;
+        Embedded::abandon(self, tx, may_have_written);
     }
 
     fn invalidate(&self, tx: WritePointer) -> Result<bool, TransportError> {
@@ -89,7 +95,8 @@ impl Coordinator for Embedded {
         let parts = parts.iter().map(|part| (part.store.as_str(), &part.writes[..])).collect();
         let request = RecordRequest { tx, blind: false, checkpoints: 0, changes, parts };
         match self.batch(BatchRequest::Record(Box::new(request))) {
-            Ok(BatchReply::Recorded(recorded)) => Ok(recorded.map(drop)?),
+            Ok(BatchReply::Recorded(Ok(_))) => Ok(()),
+            Ok(BatchReply::Recorded(Err(refusal))) => Err(refusal.into()),
             Ok(other) => unreachable!("unexpected reply to a record request: {other:?}"),
             Err(EmbeddedError::Refused(full)) => Err(CommitError::Overloaded(full).into()),
             Err(error) => Err(CommitFailure::Unknown(error.into())),
@@ -135,7 +142,7 @@ impl Coordinator for Embedded {
     }
 }
 
-impl registry::RegistryCalls for Embedded {
+impl BuiltInSequencer for Embedded {
     fn embedded(&self) -> Option<&Embedded> {
         Some(self)
     }
@@ -173,6 +180,7 @@ impl registry::RegistryCalls for Embedded {
         writes: &[u8],
     ) -> Result<CommitNumber, WritesFailure> {
         let mut rest = FeedWrites { feed, staged: 0, bytes: writes };
+        // Sends the writes that remain in pieces of `piece_bytes`. The last piece goes with the commit.
         let mut in_pieces = |piece_bytes| {
             while let Some((stage, left)) = rest.next_piece(tx, piece_bytes)? {
                 self.ask_feed(stage).map_err(|error| match error {
@@ -189,7 +197,9 @@ impl registry::RegistryCalls for Embedded {
         let mut piece_bytes = PIECE_BYTES_MAX;
         loop {
             match in_pieces(piece_bytes) {
-                // Small log segments leave less room, and least beside the change IDs. What is staged stays.
+                // A sequencer with small log segments accepts only smaller pieces, and smallest for the last piece,
+                // which shares its space with the change IDs. Go on with the size that the error names. The pieces that
+                // were already accepted need not be sent again.
                 Err(WritesFailure::Feed(FeedError::OverLimit { what: FeedLimit::PieceBytes, max, .. }))
                     if (1..piece_bytes as u64).contains(&max) =>
                 {
@@ -225,6 +235,7 @@ impl registry::RegistryCalls for Embedded {
     }
 }
 
+/// Converts the engine's answer to a begin into the types of [`Coordinator`].
 fn begun(
     result: Result<seriatim_core::Begun, EmbeddedError<seriatim_core::BeginError>>,
 ) -> Result<Begun, BeginFailure> {
@@ -244,7 +255,8 @@ impl From<EmbeddedError<StoreReportError>> for StoreFailure {
     }
 }
 
-/// An overload is transient; a log failure is permanent.
+/// A refusal means that the sequencer is overloaded, so the error is transient. A failure of the sequencer's log is
+/// permanent.
 impl<E: std::error::Error + Send + Sync + 'static> From<EmbeddedError<E>> for TransportError {
     fn from(error: EmbeddedError<E>) -> TransportError {
         match error {

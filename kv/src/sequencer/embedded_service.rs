@@ -1,7 +1,8 @@
-//! A sequencer in the same process, for transactions over participants.
+//! An embedded sequencer for programs that use a `TransactionContext` in place of a `Db`. Such a program reaches its
+//! own stores through *participants*, which the context tells to write, commit or roll back.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use seriatim_client::{Error, TransactionService};
@@ -11,18 +12,22 @@ use seriatim_core::{
 };
 use seriatim_engine::{Embedded, EmbeddedError, StoreReportError};
 
-/// For how long a registration is trusted, as in a client: it may be removed.
+use crate::lock;
+
+/// The time after which a participant's store is registered with the sequencer again, because an operator may have
+/// removed the registration meanwhile. The network client does the same.
 const TRUSTED_FOR: Duration = Duration::from_secs(5);
 
 /// An embedded sequencer for a [`TransactionContext`](seriatim_client::TransactionContext). Clones share it.
 ///
-/// Durability and refusals are as with a server. After a log failure every call returns [`Error::Service`], and only
-/// the next start shows the outcome of a commit in progress.
+/// Durability and refusals are as with a server. After the sequencer's log has failed, every call returns
+/// [`Error::Service`]. The outcome of a commit that was in progress then shows only at the sequencer's next start.
 #[derive(Clone)]
 pub struct EmbeddedService {
     sequencer: Embedded,
     label: Option<Arc<str>>,
-    /// The store names of the participants that may write, and when each was registered.
+    /// The time at which each participant's store was last registered with the sequencer. The key `None` stands for all
+    /// participants that do not name their store.
     registered: Arc<Mutex<HashMap<Option<StoreName>, Instant>>>,
 }
 
@@ -32,26 +37,31 @@ impl EmbeddedService {
         EmbeddedService { sequencer, label: None, registered: Arc::default() }
     }
 
-    /// Sets the default label of transactions. It is cut to 64 bytes.
+    /// Sets the label for transactions that begin without their own. The label is cut to 64 bytes.
     #[must_use]
     pub fn with_label(self, label: impl Into<Arc<str>>) -> EmbeddedService {
         EmbeddedService { label: Some(label.into()), ..self }
     }
 
-    /// The sequencer.
+    /// The embedded sequencer that this service calls.
     pub fn sequencer(&self) -> &Embedded {
         &self.sequencer
     }
 
-    /// What stands for participants without a store name. The program registers its stores with the sequencer itself.
+    /// The name to register for participants that do not name their store. No cleaner advances this placeholder, so the
+    /// sequencer keeps hiding the invalid writes of those participants.
+    ///
+    /// Returns `None` if the program has registered a store with the sequencer by hand. The program is then trusted to
+    /// have registered all its stores. The stores of a `Db` and those in `for_participants` were registered
+    /// automatically, and do not count.
     fn placeholder(&self, for_participants: &HashMap<Option<StoreName>, Instant>) -> Result<Option<StoreName>, Error> {
         let registry = self.sequencer.registry().map_err(|failure| Error::Service(Arc::new(failure)))?;
         let has = |wanted: &StoreName| registry.iter().any(|(name, _)| name == wanted);
-        let is_told = registry.iter().any(|(name, _)| {
-            let is_tables = name.as_str().starts_with(TABLES_PREFIX) || has(&name.alias_bookmark());
-            name.bookmark_text().is_none() && !is_tables && !for_participants.contains_key(&Some(name.clone()))
+        let has_store_registered_by_hand = registry.iter().any(|(name, _)| {
+            let is_of_a_db = name.as_str().starts_with(TABLES_PREFIX) || has(&name.alias_bookmark());
+            name.bookmark_text().is_none() && !is_of_a_db && !for_participants.contains_key(&Some(name.clone()))
         });
-        Ok(StoreName::new(UNREGISTERED_PARTICIPANTS).ok().filter(|_| !is_told))
+        if has_store_registered_by_hand { Ok(None) } else { Ok(StoreName::new(UNREGISTERED_PARTICIPANTS).ok()) }
     }
 
     fn submit(&self, tx: WritePointer, changes: Changes<'_>, checkpoints: u32) -> Result<CommitNumber, Error> {
@@ -75,9 +85,8 @@ impl TransactionService for EmbeddedService {
 
     fn begin_queued(&self, options: BeginOptions, label: Option<&str>, id: ChangeId) -> Result<TransactionView, Error> {
         let begun = self.sequencer.begin_queued(&options, label.or(self.label.as_deref()), id);
-        begun
-            .map(|begun| TransactionView::new(begun.first, begun.snapshot))
-            .map_err(|error| convert(error, Error::Begin))
+        let begun = begun.map_err(|error| convert(error, Error::Begin))?;
+        Ok(TransactionView::new(begun.first, begun.snapshot))
     }
 
     fn begin_with_priority(
@@ -86,8 +95,8 @@ impl TransactionService for EmbeddedService {
         label: Option<&str>,
         priority: &Priority,
     ) -> Result<Option<TransactionView>, Error> {
-        let (sequencer, label) = (&self.sequencer, label.or(self.label.as_deref()));
-        let begun = Embedded::begin_with_priority(sequencer, &options, Writer::Plain, label, priority);
+        let label = label.or(self.label.as_deref());
+        let begun = Embedded::begin_with_priority(&self.sequencer, &options, Writer::Plain, label, priority);
         let begun = begun.map_err(|error| convert(error, Error::Begin))?;
         Ok(begun.map(|begun| TransactionView::new(begun.first, begun.snapshot)))
     }
@@ -128,13 +137,18 @@ impl TransactionService for EmbeddedService {
     }
 
     fn register_participant(&self, store: Option<&StoreName>) -> Result<(), Error> {
-        // Held over the registration: other participants of this store must wait for it too.
-        let mut registered = self.registered.lock().unwrap_or_else(PoisonError::into_inner);
+        // The lock is held during the call to the sequencer, because other participants of the same store must not
+        // write before the store is registered either.
+        let mut registered = lock(&self.registered);
         let now = Instant::now();
         if registered.get(&store.cloned()).is_some_and(|asked| now - *asked < TRUSTED_FOR) {
             return Ok(());
         }
-        if let Some(name) = if store.is_some() { store.cloned() } else { self.placeholder(&registered)? } {
+        let name = match store {
+            Some(name) => Some(name.clone()),
+            None => self.placeholder(&registered)?,
+        };
+        if let Some(name) = name {
             let refusal = |refusal| match refusal {
                 StoreReportError::Refused(refusal) => Error::Store(refusal),
                 StoreReportError::Overloaded(resource) => full(resource),
@@ -150,7 +164,8 @@ impl TransactionService for EmbeddedService {
     }
 }
 
-/// Converts to the client's error type. A failure of the sequencer is permanent.
+/// Converts an error of the embedded sequencer to the client's error type. `refusal` converts a refused request. A
+/// failure of the sequencer itself becomes [`Error::Service`], which is permanent.
 fn convert<E: std::error::Error>(error: EmbeddedError<E>, refusal: impl FnOnce(E) -> Error) -> Error {
     match error {
         EmbeddedError::Refused(error) => refusal(error),
@@ -158,7 +173,7 @@ fn convert<E: std::error::Error>(error: EmbeddedError<E>, refusal: impl FnOnce(E
     }
 }
 
-/// The sequencer is overloaded and did nothing.
+/// The error for a request that the sequencer refused, without any effect, because it is overloaded.
 fn full(full: Full) -> Error {
     Error::Commit(CommitError::Overloaded(full))
 }

@@ -1,4 +1,7 @@
-//! What the sequencers of this project tell a database beyond [`Coordinator`]'s own calls.
+//! The calls that the two sequencers of this project offer beyond [`Coordinator`], and helpers for their registry.
+//!
+//! The *registry* is the sequencer's durable list of registered stores, each with the write pointer up to which the
+//! store has been cleaned. It also holds *bookmarks*: named write pointers that clients can only raise.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,30 +14,46 @@ use seriatim_wire::SequencerId;
 
 use super::{BeginFailure, Begun, Coordinator, FeedFailure, StoreFailure, TransportError, WritesFailure};
 
-/// Access to a sequencer's ID, registered stores and feeds. A [`Coordinator`] that wraps another passes it on.
+/// Access to a sequencer's ID, registered stores and feeds. Only this crate can create or use the value. A
+/// [`Coordinator`] that wraps another passes it on in [`Coordinator::registry_access`].
 #[derive(Clone, Copy)]
-pub struct Registry<'a>(pub(crate) &'a dyn RegistryCalls);
+pub struct Registry<'a>(pub(crate) &'a dyn BuiltInSequencer);
 
-pub(crate) trait RegistryCalls {
+impl<'a> Registry<'a> {
+    /// The sequencer behind this public handle.
+    pub(crate) fn built_in(self) -> &'a dyn BuiltInSequencer {
+        self.0
+    }
+}
+
+/// The calls that a server's client and the embedded sequencer offer beyond [`Coordinator`]. The trait is private, so
+/// that it can change without breaking the coordinators that users have written.
+pub(crate) trait BuiltInSequencer {
+    /// The sequencer's ID, which the stores of a database record in order to recognise their sequencer.
     fn sequencer(&self) -> SequencerId;
 
-    /// The registered stores and the bookmarks; `None` from a server of an earlier release.
+    /// Lists the registered stores and the bookmarks. Returns `None` if the server is of an earlier release, which
+    /// cannot list them.
     fn entries(&self) -> Result<Option<Vec<(StoreName, RegisteredStore)>>, TransportError>;
 
-    /// The same sequencer with a time limit for each call, if its calls have one.
+    /// A handle to this sequencer whose calls each fail after `limit`. Returns `None` for an embedded sequencer, whose
+    /// calls have no time limit.
     fn limited_to(&self, limit: Duration) -> Option<Box<dyn Coordinator>>;
 
-    /// Removes a registration, if the sequencer permits that.
+    /// Removes a registered store or a bookmark from the registry. Failures are ignored, since the client may lack the
+    /// right to remove the entry.
     fn try_remove(&self, name: &StoreName);
 
     /// Waits briefly until the [abandoned](Coordinator::abandon) transactions have ended.
     fn end_abandoned(&self) {}
 
+    /// The current status of a transaction. Unlike [`Coordinator::settle`], this call does not end an open transaction.
     fn status(&self, tx: WritePointer) -> Result<Status, TransportError>;
 
-    /// The number of outcomes that the sequencer keeps.
+    /// The number of ended transactions whose outcome the sequencer still remembers.
     fn outcomes(&self) -> Result<u64, TransportError>;
 
+    /// The implementation of [`Coordinator::commit_with_writes`].
     fn commit_to_feed(
         &self,
         tx: WritePointer,
@@ -43,15 +62,17 @@ pub(crate) trait RegistryCalls {
         writes: &[u8],
     ) -> Result<CommitNumber, WritesFailure>;
 
-    /// Begins transactions with these options and labels, in one round trip.
+    /// Begins one transaction for each pair of options and label, all in one round trip.
     fn begin_all(&self, all: &[(BeginOptions, Option<Arc<str>>)]) -> Vec<Result<Begun, BeginFailure>>;
 
-    /// Commits transactions of one piece each, in one round trip and one sync.
+    /// Commits several transactions with their writes, in one round trip and one sync. The writes of each transaction
+    /// must be small enough to travel with its commit, since nothing is sent ahead.
     fn commit_all(
         &self,
         all: &[(WritePointer, &ChangeSet, FeedWrites<'_>)],
     ) -> Vec<Result<CommitNumber, WritesFailure>>;
 
+    /// The implementation of [`Coordinator::feed`].
     fn ask_feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure>;
 
     /// The sequencer itself, if it runs in this process.
@@ -61,16 +82,22 @@ pub(crate) trait RegistryCalls {
     }
 }
 
-/// The time that a server gets for a call that closing a database waits for.
+/// The time limit for a call to a server that could delay the closing of a database. Closing must not hang when the
+/// server is down.
 pub(crate) const BRIEFLY: Duration = Duration::from_secs(2);
 
-/// Calls `act` with a sequencer that answers or fails soon.
+/// Calls `act` with a handle to the sequencer whose calls time out after [`BRIEFLY`]. If the sequencer has no time
+/// limits, `act` gets `sequencer` itself.
 pub(crate) fn briefly<T>(sequencer: &dyn Coordinator, act: impl FnOnce(&dyn Coordinator) -> T) -> T {
-    act(sequencer.registry_access().and_then(|registry| registry.0.limited_to(BRIEFLY)).as_deref().unwrap_or(sequencer))
+    let limited = sequencer.built_in().and_then(|built_in| built_in.limited_to(BRIEFLY));
+    act(limited.as_deref().unwrap_or(sequencer))
 }
 
-/// Raises a bookmark, and creates it if necessary. Any run of the sequencer but `run` refuses: it may be an older copy, which the
-/// bookmark would make look current.
+/// Raises a bookmark to `to`, and creates the bookmark if necessary.
+///
+/// `run` is the run of the sequencer (the time from one start or election to the next) that the caller has checked. The
+/// sequencer refuses the request in any other run. It may have been restarted from an older copy of its data, and the
+/// raised bookmark would make that copy look current.
 pub(crate) fn raise(
     sequencer: &dyn Coordinator,
     run: u64,
@@ -87,22 +114,34 @@ pub(crate) fn raise(
     }
 }
 
-/// The registry at one moment.
+/// A copy of the sequencer's registry at one moment: its registered stores and its bookmarks.
 pub(crate) struct Entries(Vec<(StoreName, RegisteredStore)>);
 
+/// A restore of the sequencer from a backup, as the sequencer has noted it in a bookmark.
+pub(crate) struct SequencerRestore {
+    /// The write pointer up to which all transactions had ended at the point to which the sequencer was restored.
+    pub settled: WritePointer,
+    /// The first write pointer that the sequencer could issue after the restore.
+    pub first_pointer_after: WritePointer,
+}
+
 impl Entries {
-    /// `None` if the sequencer cannot list them, and so has no bookmarks either.
+    /// Reads the registry. Returns `None` if the sequencer cannot list its entries. Such a sequencer has no bookmarks
+    /// either.
     pub fn of(sequencer: &dyn Coordinator) -> Result<Option<Entries>, TransportError> {
-        Ok(sequencer.registry_access().map(|registry| registry.0.entries()).transpose()?.flatten().map(Entries))
+        let Some(built_in) = sequencer.built_in() else { return Ok(None) };
+        Ok(built_in.entries()?.map(Entries))
     }
 
+    /// Reads the registry from the recovered state of an embedded sequencer that has not started yet.
     #[cfg(all(feature = "fjall", feature = "embedded"))]
     pub fn in_state(state: &seriatim_core::Published) -> Entries {
         let stores = state.stores();
         Entries(stores.bookmarks().chain(stores.iter()).map(|(name, entry)| (name.clone(), *entry)).collect())
     }
 
-    /// The bound of a store, or the value of a bookmark.
+    /// The write pointer up to which the store `name` has been cleaned, or the value of the bookmark `name`. Returns
+    /// `None` if the registry has no such entry.
     pub fn get(&self, name: &StoreName) -> Option<WritePointer> {
         self.0.iter().find(|(known, _)| known == name).map(|(_, entry)| entry.bound)
     }
@@ -111,10 +150,11 @@ impl Entries {
         self.0.iter().map(|(name, _)| name)
     }
 
-    /// For each restore of the sequencer: its settled pointer at the restore point, and its first pointer afterwards.
-    pub fn restores(&self) -> impl Iterator<Item = (WritePointer, WritePointer)> {
+    /// The restores from a backup that this sequencer has been through.
+    pub fn restores(&self) -> impl Iterator<Item = SequencerRestore> {
         self.0.iter().filter_map(|(name, entry)| {
-            Some((entry.bound, WritePointer(name.bookmark_text()?.strip_prefix("restored/")?.parse().ok()?)))
+            let number = name.bookmark_text()?.strip_prefix("restored/")?;
+            Some(SequencerRestore { settled: entry.bound, first_pointer_after: WritePointer(number.parse().ok()?) })
         })
     }
 }

@@ -1,4 +1,6 @@
-//! The direct rows of a database that is being converted, wherever each store has them.
+//! Access to the direct rows of a database that is being converted. A store that the conversion has reached keeps those
+//! rows *aside*, where ordinary calls do not reach them. The other stores still have them in place. This module hides
+//! the difference.
 
 use std::sync::Arc;
 
@@ -20,40 +22,48 @@ use crate::store::{
 };
 
 pub(super) struct DirectRows {
-    /// Stores that take the puts of batches, and no other write.
+    /// A view of the stores for applying pending atomic batches. It accepts their puts, and no other write.
     pub shards: Shards,
-    /// The same without those puts, so that reads leave no running totals.
+    /// A view of the stores that refuses all writes. Reads use it, because reading a counter could otherwise write a
+    /// running total.
     read_only: Shards,
 }
 
+/// The direct rows of one store, behind the interface of an ordinary store.
 struct Direct {
     store: Arc<Guarded>,
-    /// One of its partitions, if its direct rows lie aside.
+    /// One of the store's new partitions, if the conversion has already set the store's direct rows aside. Confirming
+    /// any partition also makes the writes to those rows durable.
     partition: Option<Partition>,
     takes_puts: bool,
 }
 
 impl DirectRows {
-    /// Checks the rows as a program would, against the sequencer and against the manifest.
+    /// Opens the direct rows of all stores. If a store already has a manifest, the rows are checked against the
+    /// sequencer as a program would check them, and must be of the database that the manifest names.
     pub fn open(db: &Db, parts: &Parts) -> Result<DirectRows, Error> {
-        let [shards, read_only] = [true, false].map(|takes_puts| {
+        let view = |takes_puts| {
             let all = db.shards().all().iter().zip(&parts.0).map(|(store, part)| {
                 let partition = part.as_ref().and_then(|part| part.manifest.partitions_in(part.place).first().copied());
                 (store.name.clone(), AnyStore(Box::new(Direct { store: Arc::clone(store), partition, takes_puts })))
             });
             Shards::new(all.collect(), Arc::clone(&db.backend().coordinator))
-        });
+        };
+        let shards = view(true);
+        let read_only = view(false);
         if let Some(manifest) = parts.manifest()
             && shards.examine()?.is_none_or(|found| found.database != manifest.identity.database)
         {
-            let (store, registration) = (shards.all()[0].name.clone(), manifest.identity.registration.clone());
+            let store = shards.all()[0].name.clone();
+            let registration = manifest.identity.registration.clone();
             return Err(Mismatch::Missing { store, registration }.into());
         }
         Ok(DirectRows { shards, read_only })
     }
 
-    /// Calls `each` with the table, the row and the version of all that a logged database needs of the snapshot. Returns the number of
-    /// rows that belong to no table.
+    /// Reads the rows that the logged database must get: the table kinds, and every value that `snapshot` sees. `each`
+    /// gets the table's name, the row and the version. Returns the number of rows that belong to no table and are
+    /// skipped.
     pub fn read(
         &self,
         snapshot: &Snapshot,
@@ -61,13 +71,15 @@ impl DirectRows {
     ) -> Result<u64, Error> {
         let reader = Reader { source: Stores::direct(&self.read_only, Lifetime::unlimited()), snapshot };
         let (tables, foreign) = ready(all_tables(reader, self.read_only.tables()?))?;
-        // Programs of earlier releases count such adds, and those of this one do not.
+        // Refuse a table that has rows of adds although its table kind has none. Programs of earlier releases count
+        // such adds and programs of this release do not, so it is unclear which value to copy.
         if let Some(found) =
             tables.iter().find(|found| found.has_add_rows && !matches!(found.table.has_adds(), Ok(true)))
         {
             return Err(Error::UnfoldedAdds { table: found.table.name().to_owned() });
         }
-        copy_values(reader, &tables, each).map(|()| foreign)
+        copy_values(reader, &tables, each)?;
+        Ok(foreign)
     }
 }
 
@@ -80,7 +92,8 @@ impl DynStore for Direct {
         self.store.row_bytes_max()
     }
 
-    /// A stamp is refused, since its row could outlast the others.
+    /// Writes the versions of an atomic batch to the rows that were set aside. Reserved rows, such as the store's
+    /// stamp, are refused, because such a row could be left behind when the direct rows are dropped.
     fn put_all(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
         if !self.takes_puts || self.partition.is_none() || writes.iter().any(|(row, _)| is_reserved(row)) {
             return Err(refused("put a version"));
@@ -117,12 +130,14 @@ impl DynStore for Direct {
             let why = self.store.unguarded().partitions().and_then(|store| store.why_unconfirmed());
             Unconfirmable(why.unwrap_or_else(|| "a replica has not confirmed it: repeat the conversion".into())).into()
         };
-        (found.confirmed >= found.replicas)
-            .then_some(())
-            .ok_or_else(|| StoreError::Doubtful { action: "sync", source: absent() })
+        if found.confirmed < found.replicas {
+            return Err(StoreError::Doubtful { action: "sync", source: absent() });
+        }
+        Ok(())
     }
 
-    /// A store that loses rows loses the claim on its partitions too.
+    /// Returns true, so that the caller need not watch for lost rows. A store that loses rows during a conversion also
+    /// loses this attempt's claim on its partitions, and the conversion then fails.
     fn require_version(&self, _: &[u8], _: WritePointer) -> bool {
         true
     }

@@ -1,10 +1,11 @@
-//! The checks of stores without an identity record: new ones, wiped ones, and those of earlier releases.
+//! The checks of stores that have no identity record: new stores, wiped stores, and stores that an earlier release has
+//! written. A database *adopts* such stores, by giving them a record, only if they pass.
 //!
-//! They rest on a sample of the rows. They can prove that stores do not belong together, but not that they do.
+//! The checks rest on a sample of the rows. They can prove that stores do not belong together, but not that they do.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use seriatim_core::{OUTCOMES_MAX_DEFAULT, POINTERS_PER_MS, Snapshot, Status, WritePointer};
+use seriatim_core::{OUTCOMES_MAX_DEFAULT, POINTERS_PER_MS, Snapshot, Status, StoreName, WritePointer};
 
 use super::{Shards, placement};
 use crate::counter::rows::is_of_a_table;
@@ -14,20 +15,26 @@ use crate::identity::{Mismatch, location_suffix};
 use crate::sequencer::registry::Entries;
 use crate::store::first_rows;
 
+/// The number of rows that are read from the start of each store as its sample.
 const SAMPLE_ROWS: usize = 256;
-/// The smallest sample that counts as evidence: it falls into one of two shards by chance once in eight million cases.
+/// The fewest keys from which a check concludes that the list of shards is wrong. That many keys hash to the same one
+/// of two shards by chance only once in eight million cases.
 const KEYS_TELLING: usize = 24;
-/// The numbers of shards by which a list may be too short: each number up to 36 has one of them as a factor.
+/// The prime factors by which a program's list of shards may be too short. If the real number of shards is `factor`
+/// times the listed number, all keys of a store agree in their hash modulo that larger number. Every multiple from 2 to
+/// 36 contains one of these primes.
 const FACTORS: [u64; 11] = [2, 3, 5, 7, 11, 13, 17, 19, 23, 29, 31];
-/// Versions of a store whose outcome is asked for.
+/// The number of a store's newest sampled versions whose transactions are looked up in the sequencer.
 const VERSIONS_ASKED: usize = 8;
-/// The pointers of 2020. No sequencer has issued lower ones, so such versions were loaded by other means.
+/// The write pointer that corresponds to the start of 2020, since pointers follow the clock. No sequencer has issued a
+/// lower pointer. Versions below it were loaded by other means, and say nothing about the sequencer.
 const FIRST_ISSUED: WritePointer = WritePointer(1_577_836_800_000 * POINTERS_PER_MS);
 
-/// Checks stores of which none has a record. Returns whether they have rows.
+/// Checks a list of stores of which none has an identity record. Fails if a store is known to be wiped, or if its rows
+/// were written with other shards or another sequencer. Returns whether any store has rows of a table.
 pub(super) fn check(shards: &Shards, entries: Option<&Entries>, snapshot: &Snapshot) -> Result<bool, Error> {
     let count = shards.all().len() as u64;
-    let mut keys = Vec::new();
+    let mut keys_by_store = Vec::new();
     for (place, shard) in (0..).zip(shards.all()) {
         let store = shard.name.clone();
         check_location(shard, entries)?;
@@ -39,77 +46,91 @@ pub(super) fn check(shards: &Shards, entries: Option<&Entries>, snapshot: &Snaps
         if is_list_short || hashes.iter().any(|hash| hash % count != place) {
             Mismatch::Placement { store: store.clone(), listed: shards.names() }.refuse()?;
         }
-        keys.push(hashes.len());
-        let versions = rows.iter().map(|(_, version)| *version);
-        if let Some((version, found)) =
-            check_versions(shards, versions.filter(|version| *version >= FIRST_ISSUED).collect(), snapshot)?
-        {
-            Mismatch::UnknownVersions { store, version, found }.refuse()?;
-        }
+        keys_by_store.push(hashes.len());
+        let versions = rows.iter().map(|(_, version)| *version).filter(|version| *version >= FIRST_ISSUED).collect();
+        check_versions(shards, store, &versions, snapshot)?;
     }
-    let all: usize = keys.iter().sum();
-    match keys.iter().position(|keys| *keys == 0).filter(|_| all >= KEYS_TELLING * (keys.len() - 1).max(1)) {
-        Some(empty) => {
+    // Keys spread evenly, so an empty store does not belong with stores that have many keys.
+    let keys: usize = keys_by_store.iter().sum();
+    let other_stores = (keys_by_store.len() - 1).max(1);
+    match keys_by_store.iter().position(|keys| *keys == 0) {
+        Some(empty) if keys >= KEYS_TELLING * other_stores => {
             Err(Mismatch::Placement { store: shards.all()[empty].name.clone(), listed: shards.names() }.into())
         }
-        None => Ok(all > 0),
+        _ => Ok(keys > 0),
     }
 }
 
-/// Refuses a store without a record if the sequencer has registered a database at its location.
+/// Checks a store that has no identity record against the sequencer's registry, `entries`. If a registered database has
+/// a store at the same address, this store must have been wiped, and is refused.
 fn check_location(shard: &Guarded, entries: Option<&Entries>) -> Result<(), Error> {
     let suffix = location_suffix(&shard.unguarded().location());
     let is_here = |name: &str| name.starts_with("tables/") && suffix.as_ref().is_some_and(|end| name.ends_with(end));
     let names = || entries.into_iter().flat_map(Entries::names);
-    let here = names().map(|name| name.bookmark_text().unwrap_or(name.as_str())).find(|name| is_here(name));
-    let database = here.and_then(|name| name.get(.."tables/0123456789abcdef/".len()));
-    if let Some(registration) = database.and_then(|start| names().find(|name| name.as_str().starts_with(start))) {
+    let entry_here = names().map(|name| name.bookmark_text().unwrap_or(name.as_str())).find(|name| is_here(name));
+    let database_prefix = entry_here.and_then(|name| name.get(.."tables/0123456789abcdef/".len()));
+    if let Some(prefix) = database_prefix
+        && let Some(registration) = names().find(|name| name.as_str().starts_with(prefix))
+    {
         shard.refuse_as_missing(registration)?;
     }
     Ok(())
 }
 
 impl Shards {
-    /// Fails if a store would refuse to become logged after another has, as one that is listed twice would.
+    /// Checks, before any store is changed, that every store can become part of a logged database. Otherwise a creation
+    /// could fail halfway, for example when two listed addresses lead to the same store.
     pub fn check_creation(&self) -> Result<(), Error> {
         let mut seen = BTreeMap::new();
         for shard in self.all() {
-            if let Some(other) = seen.insert(shard.call_logged(|store| store.check_creation())?, &shard.name) {
+            let store_id = shard.call_logged(|store| store.check_creation())?;
+            if let Some(other) = seen.insert(store_id, &shard.name) {
                 return Err(Mismatch::ListedTwice { store: shard.name.clone(), other: other.clone() }.into());
             }
         }
         Ok(())
     }
 
-    /// Fails if no store has a manifest, although a database is registered at one's location. A truncated table of a logged
-    /// database still refuses the calls of the other checks.
+    /// Fails if the stores of a logged database were all wiped: no store has a manifest, although the sequencer has
+    /// registered a database at the address of one of them. The checks for direct stores cannot find that out, because
+    /// a truncated PostgreSQL table of a logged database still refuses their calls.
     pub fn refuse_wiped(&self) -> Result<(), Error> {
-        // The registry comes first: a concurrent creation registers last.
+        // The registry is read before the manifests. A client that is creating the database right now registers it
+        // last, so its new stores are never mistaken for wiped ones.
         let entries = Entries::of(self.sequencer()).map_err(Error::Transport)?;
         for shard in self.all() {
             if shard.manifest()?.is_some() {
                 return Ok(());
             }
         }
-        self.all().iter().try_for_each(|shard| check_location(shard, entries.as_ref()))
+        for shard in self.all() {
+            check_location(shard, entries.as_ref())?;
+        }
+        Ok(())
     }
 }
 
-/// One of the versions, if the sequencer cannot have issued them: it knows none, although it has forgotten no outcome yet,
-/// or has not come so far.
+/// Fails if the sequencer cannot have issued the `versions` that were sampled from `store`. That is the case if the
+/// sequencer knows none of the newest versions, and either has never forgotten a transaction's outcome, or has not yet
+/// reached the newest version.
 fn check_versions(
     shards: &Shards,
-    versions: BTreeSet<WritePointer>,
+    store: StoreName,
+    versions: &BTreeSet<WritePointer>,
     snapshot: &Snapshot,
-) -> Result<Option<(WritePointer, seriatim_wire::SequencerId)>, Error> {
-    let Some((registry, newest)) = shards.sequencer().registry_access().zip(versions.last()) else { return Ok(None) };
+) -> Result<(), Error> {
+    let Some(built_in) = shards.sequencer().built_in() else { return Ok(()) };
+    let Some(&newest) = versions.last() else { return Ok(()) };
     for version in versions.iter().rev().take(VERSIONS_ASKED) {
-        if registry.0.status(*version).map_err(Error::Transport)? != Status::Forgotten {
-            return Ok(None);
+        if built_in.status(*version).map_err(Error::Transport)? != Status::Forgotten {
+            return Ok(());
         }
     }
-    let outcomes = registry.0.outcomes().map_err(Error::Transport)?;
-    let has_all = (snapshot.csn.0..OUTCOMES_MAX_DEFAULT as u64).contains(&outcomes);
-    let is_ahead = *newest > shards.sequencer().snapshot().map_err(Error::Transport)?.read_pointer;
-    Ok((has_all || is_ahead).then(|| (*newest, registry.0.sequencer())))
+    let outcomes = built_in.outcomes().map_err(Error::Transport)?;
+    let has_all_outcomes = (snapshot.csn.0..OUTCOMES_MAX_DEFAULT as u64).contains(&outcomes);
+    let is_store_ahead = newest > shards.sequencer().snapshot().map_err(Error::Transport)?.read_pointer;
+    if has_all_outcomes || is_store_ahead {
+        Mismatch::UnknownVersions { store, version: newest, found: built_in.sequencer() }.refuse()?;
+    }
+    Ok(())
 }

@@ -1,57 +1,79 @@
-//! Binds the stores of a `Db` to one database, and keeps them checked against the sequencer.
+//! Binds the stores of a `Db` to one direct database, and keeps them checked against the sequencer.
 //!
-//! The first write creates a database in three steps. Each is durable before the next, and any client completes them after a crash:
+//! The first write creates a database in three steps. Each step is durable before the next begins, and any client
+//! completes the steps after a crash:
 //!
-//! 1. Every store gets its identity record and its first stamp.
-//! 2. The sequencer registers the database. From here on, a store without a record has lost it.
-//! 3. Every store confirms its stamp. From here on, a sequencer without the registration has lost it.
+//! 1. Every store gets its identity record and its first *stamp*, the number that rises after each change.
+//! 2. The sequencer registers the database. From here on, a store without a record must have lost the record.
+//! 3. Every store marks its stamp as confirmed. From here on, a sequencer without the registration must have lost the
+//!    registration.
 //!
-//! The full check runs at first use, whenever the sequencer has started another run, and after every failed check. Otherwise one
-//! caller a second reads the registry, for the stamps that other clients have set.
+//! The *full check* reads the records of all stores, and compares them with each other and with the sequencer's
+//! registry. It runs at first use, after every failed check, and whenever the sequencer has started another *run*, by a
+//! restart or a change of leader. Otherwise one caller a second reads the registry, to learn the stamps that other
+//! clients have set.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, TryLockError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use seriatim_core::{BeginOptions, Snapshot, StoreRefusal, WritePointer};
+use seriatim_core::{BeginOptions, Snapshot, StoreName, StoreRefusal, WritePointer};
 
 use super::{Shards, adoption};
 use crate::error::Error;
-use crate::identity::guard::{Around, FIRST_STAMP};
+use crate::identity::guard::{FIRST_STAMP, RegistryReadings};
 use crate::identity::records::{self, Field};
 use crate::identity::{Identity, Mismatch, StoreIdentity};
 use crate::sequencer::StoreFailure;
 use crate::sequencer::registry::{self, Entries, briefly};
 use crate::store::{Location, PageLimits};
 
-/// How long a thread waits for another to finish what it would otherwise do itself.
+/// The longest time that a thread waits while another thread checks or sets up the stores. After that it does the same
+/// work itself.
 const TURN_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// How long `attach` waits for the sequencer to pass the stores. A restored sequencer is a minute ahead of the clock.
+/// The longest time that `attach` waits for the sequencer's write pointers, which follow the clock, to pass the newest
+/// version in the stores. Versions can be ahead because a restored sequencer issues pointers a minute ahead of the
+/// clock.
 const POINTERS_PASS_WITHIN: Duration = Duration::from_secs(150);
 
+/// The database that the stores of a `Db` belong to, and when the stores were last checked.
 pub(crate) struct Binding {
     identity: OnceLock<Identity>,
     opened: Instant,
-    /// The run of the sequencer in which the full check passed, plus 1; or 0. Release and acquire, as it publishes the guards.
+    /// The run of the sequencer in which the full check of the stores passed, encoded by [`run_marker`], or 0 if the
+    /// check is due. It is stored with release and loaded with acquire, because it publishes the state of the stores'
+    /// guards.
     verified_in: AtomicU64,
-    /// The second, counted from `opened`, in which a caller last set out to read the registry. Relaxed: it only spaces the reads.
+    /// The second, counted from `opened`, in which a caller last started to read the sequencer's registry. Accesses are
+    /// relaxed, because the value only limits those reads to one a second.
     second: AtomicU64,
-    /// The last second in which that has succeeded. Release and acquire, as it publishes the floors.
+    /// The last second, counted from `opened`, in which a caller read the sequencer's registry and passed its stamps to
+    /// the stores' guards. It is stored with release and loaded with acquire, because it publishes those stamps.
     followed: AtomicU64,
+    /// Whether a reader has already tried to write identity records to stores that have rows but no records.
     has_tried_adoption: AtomicBool,
-    /// Spares the stores a contest among this process's threads. Nothing depends on it, as a forked child may find it locked.
+    /// Lets only one thread of this process at a time check or set up the stores, which saves the stores redundant and
+    /// competing requests. Correctness does not depend on this mutex, because a forked child process may find it locked
+    /// for ever.
     turn: Mutex<()>,
 }
 
-/// The result of a full check.
+/// The result of a full check that found no mismatch.
 enum Found {
+    /// The stores hold a completely created database.
     Database,
-    /// No database, or one whose creation has not ended.
-    Nothing {
-        has_rows: bool,
-    },
+    /// The stores hold no database with identity records, or its creation has not ended. `has_rows` is false only if
+    /// the stores have neither records nor rows.
+    Nothing { has_rows: bool },
+}
+
+/// The value of `Binding::verified_in` for the run of the sequencer that gave `snapshot`. It is never 0, which stands
+/// for "not verified".
+#[inline]
+fn run_marker(snapshot: &Snapshot) -> u64 {
+    snapshot.id.boot.wrapping_add(1).max(1)
 }
 
 impl Default for Binding {
@@ -73,18 +95,22 @@ impl Binding {
         self.identity.get()
     }
 
-    /// Whether the stores are known to be a direct database, if only one of an earlier release.
+    /// Whether the stores are known to hold a direct database. That includes a database of an earlier release, which
+    /// has rows but no identity records.
     #[inline]
     pub fn is_direct(&self) -> bool {
         self.identity.get().is_some() || self.verified_in.load(Ordering::Relaxed) != 0
     }
 
-    /// A number that changes every second while the database is in use.
+    /// A coarse clock: a number that changes every second while the database is in use. Caches use it to let entries
+    /// expire without reading the real clock.
     #[inline]
     pub fn second(&self) -> u64 {
         self.second.load(Ordering::Relaxed)
     }
 
+    /// Waits until no other thread of this process is checking or setting up the stores. Returns `None` after
+    /// [`TURN_WAIT_MAX`] or if the mutex is poisoned, and the caller then goes on without the lock.
     pub fn take_turn(&self) -> Option<MutexGuard<'_, ()>> {
         let give_up = Instant::now() + TURN_WAIT_MAX;
         loop {
@@ -97,32 +123,39 @@ impl Binding {
 }
 
 impl Shards {
-    /// Checks that the stores may be read at a snapshot that was requested at `now`.
+    /// Checks that the stores may be read at a snapshot that was requested at `now`. This needs no I/O if the stores
+    /// have passed the full check in the snapshot's run of the sequencer, and the registry was read in this second.
     #[inline]
     pub fn admit(&self, snapshot: &Snapshot, now: Instant) -> Result<(), Error> {
-        let (binding, second) = (&self.binding, now.saturating_duration_since(self.binding.opened).as_secs());
-        let is_verified = binding.verified_in.load(Ordering::Acquire) == snapshot.id.boot.wrapping_add(1).max(1);
+        let binding = &self.binding;
+        let second = now.saturating_duration_since(binding.opened).as_secs();
+        let is_verified = binding.verified_in.load(Ordering::Acquire) == run_marker(snapshot);
         let is_current = is_verified && binding.followed.load(Ordering::Acquire) >= second;
         if is_current { Ok(()) } else { self.refresh(snapshot, second, is_verified) }
     }
 
+    /// The slow path of [`Shards::admit`]: reads the sequencer's registry, and runs the full check if that is needed.
     #[cold]
     fn refresh(&self, snapshot: &Snapshot, second: u64, is_verified: bool) -> Result<(), Error> {
         let binding = &self.binding;
         let is_first = binding.second.fetch_max(second, Ordering::Relaxed) < second;
-        // One caller reads for all, unless they would go on with floors from before a pause.
+        // Only the first caller in each second reads the registry, and the others go on with the stamps from the
+        // previous second. If the database was idle for longer, those stamps are too old, and every caller reads.
         let can_go_on = !is_first && binding.followed.load(Ordering::Acquire) + 1 >= second;
         if is_verified && (can_go_on || self.follow(second)?) {
             return Ok(());
         }
-        let (run, _turn) = (snapshot.id.boot.wrapping_add(1).max(1), binding.take_turn());
+        let run = run_marker(snapshot);
+        let _turn = binding.take_turn();
         if !is_verified && binding.verified_in.load(Ordering::Acquire) == run {
             return Ok(());
         }
         match self.check(snapshot)? {
-            // Another client may create the database at any moment, so every snapshot looks again.
+            // The stores are empty. Another client may create the database at any moment, so the result is not
+            // remembered, and the next snapshot checks again.
             Found::Nothing { has_rows: false } => return Ok(()),
-            // A reader need not have the right to write.
+            // The stores have rows but no complete identity records, so try once to write the records. Only a mismatch
+            // fails the call, because a program that only reads may lack the right to write.
             Found::Nothing { has_rows: true } if !binding.has_tried_adoption.swap(true, Ordering::Relaxed) => {
                 if let Err(error @ Error::Mismatch(_)) = self.create(snapshot) {
                     return Err(error);
@@ -135,7 +168,8 @@ impl Shards {
         Ok(())
     }
 
-    /// Keeps the guards current during a long task, whose snapshot was admitted before.
+    /// Passes the sequencer's newest stamps to the stores' guards, at most once a second. A long task such as a
+    /// cleaning pass calls this regularly, because it goes through [`Shards::admit`] only at its start.
     pub fn keep_following(&self) -> Result<(), Error> {
         let second = self.binding.opened.elapsed().as_secs();
         self.binding.second.fetch_max(second, Ordering::Relaxed);
@@ -145,7 +179,8 @@ impl Shards {
         Ok(())
     }
 
-    /// Passes the sequencer's stamps to the guards. Returns false if the full check is needed.
+    /// Reads the sequencer's registry, and passes each store's stamp to the store's guard. Returns false if the full
+    /// check is needed, because the database is not known yet or is no longer registered.
     fn follow(&self, second: u64) -> Result<bool, Error> {
         let Some(identity) = self.binding.identity() else { return Ok(false) };
         let entries = Entries::of(self.sequencer()).map_err(Error::Transport)?;
@@ -153,19 +188,25 @@ impl Shards {
             self.all()[0].is_converting.store(true, Ordering::Relaxed);
             return Err(Mismatch::Converting.into());
         }
-        self.all().iter().for_each(|shard| shard.follow(entries.as_ref()));
+        for shard in self.all() {
+            shard.follow(entries.as_ref());
+        }
         let is_registered = entries.is_none_or(|entries| entries.get(&identity.registration).is_some());
-        self.binding.followed.fetch_max(if is_registered { second } else { 0 }, Ordering::Release);
+        if is_registered {
+            self.binding.followed.fetch_max(second, Ordering::Release);
+        }
         Ok(is_registered)
     }
 
-    /// The database, which is created if there is none. Call it before the first write.
+    /// Returns the identity of the database, and first creates the database if the stores hold none. Call it before the
+    /// first write.
     #[inline]
     pub fn establish(&self) -> Result<&Identity, Error> {
         self.binding.identity().map_or_else(|| self.verify(false), Ok)
     }
 
-    /// Runs the full check, and creates the database if there is none. With `needs_all`, every store must answer.
+    /// Runs the full check of the stores against the sequencer, and creates the database if the stores hold none. With
+    /// `needs_all`, every store must answer. Without it, the check is skipped if the database is already known.
     pub fn verify(&self, needs_all: bool) -> Result<&Identity, Error> {
         let _turn = self.binding.take_turn();
         if needs_all || self.binding.identity().is_none() {
@@ -175,12 +216,15 @@ impl Shards {
             }
         }
         if needs_all {
-            self.all().iter().try_for_each(|shard| shard.verify().map(drop))?;
+            for shard in self.all() {
+                shard.verify()?;
+            }
         }
         Ok(self.binding.identity().expect("the check has found the database"))
     }
 
-    /// Runs the full check, and writes nothing. Every store must answer.
+    /// Runs the full check of the stores against the sequencer, but creates no database: the result is `None` if the
+    /// stores hold none. Every store must answer.
     pub fn examine(&self) -> Result<Option<&Identity>, Error> {
         let snapshot = self.sequencer().snapshot().map_err(Error::Transport)?;
         match self.check(&snapshot)? {
@@ -189,21 +233,25 @@ impl Shards {
         }
     }
 
-    /// The full check. A store that does not answer is checked at its next call, unless the others cannot name the database.
+    /// The full check: reads every store's identity record, and compares the records with each other, with the
+    /// program's list and with the sequencer. A store that does not answer is checked at its next call instead. Its
+    /// error is returned only if the other stores do not show which database this is.
     fn check(&self, snapshot: &Snapshot) -> Result<Found, Error> {
         self.binding.verified_in.store(0, Ordering::Relaxed);
         match self.check_once(snapshot) {
-            // The rows may be those of a client that has created the database since the records were read.
+            // Stores without records had rows that seemed misplaced. Another client may have created the database and
+            // written those rows after the records were read, so check once more.
             Err(error) if matches!(error.mismatch(), Some(Mismatch::Placement { .. })) => self.check_once(snapshot),
             found => found,
         }
     }
 
     fn check_once(&self, snapshot: &Snapshot) -> Result<Found, Error> {
-        let (around, read) =
-            Around::read(self.sequencer(), || self.all().iter().map(|shard| shard.record()).collect::<Vec<_>>())?;
-        around.check_run(snapshot.id.boot).map_err(Error::Transport)?;
-        let (mut records, mut failure) = (Vec::new(), None);
+        let read_records = || self.all().iter().map(|shard| shard.record()).collect::<Vec<_>>();
+        let (readings, read) = RegistryReadings::around(self.sequencer(), read_records)?;
+        readings.check_run(snapshot.id.boot).map_err(Error::Transport)?;
+        let mut records = Vec::new();
+        let mut failure = None;
         for (shard, record) in self.all().iter().zip(read) {
             match record {
                 Ok(record) => records.push((shard, record)),
@@ -212,40 +260,55 @@ impl Shards {
             }
         }
         let present = || records.iter().filter_map(|(shard, record)| Some((*shard, record.as_ref()?)));
-        let Some(identity) = self.binding.identity().or(present().next().map(|(_, record)| &record.identity)) else {
-            let adoption = || adoption::check(self, around.before.as_ref(), snapshot);
-            return failure.map_or_else(adoption, Err).map(|has_rows| Found::Nothing { has_rows });
+        let first_identity = present().next().map(|(_, record)| &record.identity);
+        let Some(identity) = self.binding.identity().or(first_identity) else {
+            if let Some(error) = failure {
+                return Err(error);
+            }
+            let has_rows = adoption::check(self, readings.before.as_ref(), snapshot)?;
+            return Ok(Found::Nothing { has_rows });
         };
-        present().try_for_each(|(shard, record)| shard.check_place(record, Some(identity), Some(&self.names())))?;
+        for (shard, record) in present() {
+            shard.check_place(record, Some(identity), Some(&self.names()))?;
+        }
         let registration = &identity.registration;
         let is_created =
             self.binding.identity().is_some() || present().any(|(_, record)| record.progress.confirmed.0 > 0);
-        let is_in = |entries: &Option<Entries>| entries.as_ref().map(|entries| entries.get(registration).is_some());
+        let was_registered = readings.before.as_ref().is_some_and(|entries| entries.get(registration).is_some());
         for (shard, _) in records.iter().filter(|(_, record)| record.is_none()) {
-            // The creation may have ended between the reads.
-            if is_in(&around.before) == Some(true) || is_created && shard.record()?.is_none() {
+            // Another client may have finished creating the database between the read of this store and that of a later
+            // store. So unless the database was registered before, the record is read again.
+            if was_registered || (is_created && shard.record()?.is_none()) {
                 shard.refuse_as_missing(registration)?;
             }
         }
         if !is_created {
             return failure.map_or(Ok(Found::Nothing { has_rows: true }), Err);
         }
-        if !is_in(&around.after).map_or_else(|| self.probe_registration(identity), Ok)? {
+        let is_registered = match &readings.after {
+            Some(entries) => entries.get(registration).is_some(),
+            None => self.probe_registration(identity)?,
+        };
+        if !is_registered {
             Mismatch::Unregistered { registration: registration.clone() }.refuse()?;
         }
         for (place, shard) in self.all().iter().enumerate() {
             shard.expect(StoreIdentity::new(identity.clone(), place));
         }
-        // A store whose first stamp was not there yet is checked at its next call.
-        let is_settled = |record: &StoreIdentity| record.progress.stamp.0 > 0 || is_in(&around.before) == Some(true);
-        present()
-            .filter(|(_, record)| is_settled(record))
-            .try_for_each(|(shard, record)| shard.accept(record, &around))?;
+        for (shard, record) in present() {
+            // A store that was read during the creation may have had no stamp yet. It is not accepted now, but checked
+            // again at its next call.
+            if record.progress.stamp.0 > 0 || was_registered {
+                shard.accept(record, &readings)?;
+            }
+        }
         self.binding.identity.get_or_init(|| identity.clone());
         Ok(Found::Database)
     }
 
-    /// Whether a sequencer that cannot list its stores has this one. A report of the bound 0 changes only the time of the last report.
+    /// Finds out whether the database is registered, with a sequencer that cannot list its registry. The probe reports
+    /// that the database was cleaned up to pointer 0. The sequencer refuses that for an unknown name, and otherwise
+    /// changes only the time of the last report.
     fn probe_registration(&self, identity: &Identity) -> Result<bool, Error> {
         match self.sequencer().store_cleaned(&identity.registration, WritePointer(0)) {
             Err(StoreFailure::Refused(StoreRefusal::Unknown)) => Ok(false),
@@ -254,12 +317,15 @@ impl Shards {
     }
 
     pub fn new_identity(&self) -> Identity {
-        let sequencer = self.sequencer().registry_access().map(|registry| registry.0.sequencer());
+        let sequencer = self.sequencer().built_in().map(|built_in| built_in.sequencer());
         Identity::new(sequencer, self.names(), &self.all()[0].unguarded().location())
     }
 
+    /// Creates the database, or completes a creation that another client has begun. The record that is agreed in the
+    /// first store decides the identity for all stores.
     fn create(&self, snapshot: &Snapshot) -> Result<(), Error> {
-        let (mut identity, mut records) = (self.new_identity(), Vec::new());
+        let mut identity = self.new_identity();
+        let mut records = Vec::new();
         for (place, shard) in self.all().iter().enumerate() {
             let record =
                 records::propose(shard.unguarded(), &shard.name, &StoreIdentity::new(identity.clone(), place))?;
@@ -271,7 +337,9 @@ impl Shards {
             records.push((shard, record));
         }
         self.sequencer().register_store(&identity.registration)?;
-        records.iter().try_for_each(|(shard, record)| shard.rows_of(record).raise(Field::Confirmed, FIRST_STAMP))?;
+        for (shard, record) in &records {
+            shard.rows_of(record).raise(Field::Confirmed, FIRST_STAMP)?;
+        }
         match self.check(snapshot)? {
             Found::Database => Ok(()),
             Found::Nothing { .. } => {
@@ -280,17 +348,22 @@ impl Shards {
         }
     }
 
-    /// Writes records that refuse all use until `attach`, which keeps `identity` if it fits.
+    /// Marks the identity record of every store as incomplete, so that all programs refuse the stores until
+    /// [`Shards::attach`]. The records get `identity` if one is given, and `attach` keeps that identity if it fits the
+    /// sequencer and the list of stores.
     pub fn detach(&self, identity: Option<Identity>) -> Result<(), Error> {
         let identity = identity.map_or_else(|| self.kept_identity(), Ok)?;
         self.binding.verified_in.store(0, Ordering::Relaxed);
-        self.all().iter().enumerate().try_for_each(|(place, shard)| {
+        for (place, shard) in self.all().iter().enumerate() {
             let record = StoreIdentity { is_complete: false, ..StoreIdentity::new(identity.clone(), place) };
-            Ok(records::replace(shard.unguarded(), &record)?)
-        })
+            records::replace(shard.unguarded(), &record)?;
+        }
+        Ok(())
     }
 
-    /// The identity in a record that fits this sequencer and list, or a new one. Pending batches and running clients need the old.
+    /// Chooses the identity for `attach` and `detach`. An existing identity is kept if it fits this sequencer and this
+    /// list of stores, because pending atomic batches and running clients refer to it. Otherwise the stores get a new
+    /// identity.
     fn kept_identity(&self) -> Result<Identity, Error> {
         let new = self.new_identity();
         let mut kept = self.binding.identity().cloned();
@@ -301,53 +374,70 @@ impl Shards {
             };
             kept = kept.or(found.filter(|found| found.sequencer == new.sequencer && found.has_shards(&new.shards)));
         }
-        // These are copies from before a conversion then, and the feed with that number is not theirs.
+        // If the database with the kept identity has been converted to a logged one, these direct stores are copies
+        // from before the conversion. They need a new identity, because the old number now names a feed that is not
+        // theirs.
         match kept {
             Some(kept) if !self.was_converted(&kept)? => Ok(kept),
             _ => Ok(new),
         }
     }
 
-    /// Binds the stores as they are to this sequencer and list. Until the last step, they are refused as before or as incomplete.
+    /// Accepts the stores with whatever rows they have, and binds them to this sequencer and this list of stores. The
+    /// identity records are replaced last. So after an interruption, programs still refuse the stores, either for the
+    /// old reason or as incomplete.
     pub fn attach(&self) -> Result<&Identity, Error> {
-        let (identity, sequencer) = (self.kept_identity()?, self.sequencer());
+        let identity = self.kept_identity()?;
+        let sequencer = self.sequencer();
         self.wait_for_pointers()?;
         sequencer.register_store(&identity.registration)?;
         let run = sequencer.snapshot().map_err(Error::Transport)?.id.boot;
-        let (now, entries) = (self.new_pointer()?, Entries::of(sequencer).map_err(Error::Transport)?);
-        let known = |name| entries.as_ref().and_then(|entries| entries.get(&name)).unwrap_or_default();
+        let now = self.new_pointer()?;
+        let entries = Entries::of(sequencer).map_err(Error::Transport)?;
+        let in_registry = |name: &StoreName| entries.as_ref().and_then(|entries| entries.get(name)).unwrap_or_default();
         let records =
             || (0..).zip(self.all()).map(|(place, shard)| (shard, StoreIdentity::new(identity.clone(), place)));
         for (shard, record) in records() {
-            let (rows, bookmark) = (shard.rows_of(&record), identity.bookmark(record.place));
+            let rows = shard.rows_of(&record);
+            let bookmark = identity.bookmark(record.place);
             let progress = rows.read()?;
-            let stamp =
-                now.max(WritePointer(progress.stamp.max(progress.confirmed).max(known(bookmark.clone())).0 + 1));
-            rows.raise(Field::Cleaned, known(identity.registration.clone()).max(FIRST_STAMP))?;
+            let highest_stamp = progress.stamp.max(progress.confirmed).max(in_registry(&bookmark));
+            let stamp = now.max(WritePointer(highest_stamp.0 + 1));
+            rows.raise(Field::Cleaned, in_registry(&identity.registration).max(FIRST_STAMP))?;
             rows.raise(Field::Stamp, stamp)?;
-            entries.as_ref().map(|_| registry::raise(sequencer, run, &bookmark, stamp)).transpose()?;
-            rows.raise(Field::Confirmed, if entries.is_some() { stamp } else { FIRST_STAMP })?;
+            if entries.is_some() {
+                registry::raise(sequencer, run, &bookmark, stamp)?;
+                rows.raise(Field::Confirmed, stamp)?;
+            } else {
+                rows.raise(Field::Confirmed, FIRST_STAMP)?;
+            }
         }
-        records().try_for_each(|(shard, record)| records::replace(shard.unguarded(), &record))?;
+        for (shard, record) in records() {
+            records::replace(shard.unguarded(), &record)?;
+        }
         self.verify(true)
     }
 
-    /// Waits until the sequencer has passed every version in the stores. One above its pointers would be hidden for now, and later
-    /// appear on top of newer commits.
+    /// Waits until the sequencer issues write pointers above every version in the stores. A version above the
+    /// sequencer's pointers would be hidden at first, and would later appear on top of newer commits.
     fn wait_for_pointers(&self) -> Result<(), Error> {
-        let (mut newest, limits) = (WritePointer(0), PageLimits { rows: 1024, versions: 1 });
+        let mut newest = WritePointer(0);
+        let limits = PageLimits { rows: 1024, versions: 1 };
         for shard in self.all() {
             let mut next = Some(Vec::new());
             while let Some(start) = next {
                 let page = shard.unguarded().scan(&start, &[0xff], WritePointer::MAX, limits)?;
-                let versions = page.rows.iter().flat_map(|row| &row.versions.newest);
-                (newest, next) = (versions.map(|version| version.pointer).fold(newest, Ord::max), page.next);
+                for version in page.rows.iter().flat_map(|row| &row.versions.newest) {
+                    newest = newest.max(version.pointer);
+                }
+                next = page.next;
             }
         }
         let give_up = Instant::now() + POINTERS_PASS_WITHIN;
         loop {
             let now = self.new_pointer()?;
-            // A pointer is about a nanosecond of the clock.
+            // Write pointers follow the clock at about one for each nanosecond, so their difference is the time to
+            // wait.
             let ahead = Duration::from_nanos(newest.0.saturating_sub(now.0));
             if now > newest {
                 return Ok(());
@@ -358,27 +448,36 @@ impl Shards {
         }
     }
 
-    /// A pointer above all that have been issued. Its transaction has ended.
+    /// Returns a write pointer above all that the sequencer has issued so far, by beginning a transaction and aborting
+    /// it at once.
     pub fn new_pointer(&self) -> Result<WritePointer, Error> {
         let newest = self.sequencer().begin(BeginOptions { deferred: true, ..BeginOptions::default() })?;
         self.sequencer().abort(newest.tx).map_err(Error::Transport)?;
         Ok(newest.tx)
     }
 
-    /// Whether the rows end with this value, because all stores are in its memory alone.
+    /// Whether the database's rows are lost when this value is dropped, because every store is in memory and is shared
+    /// with no other owner.
     pub fn is_temporary(&self) -> bool {
         self.all().iter().all(|shard| shard.unguarded().location() == Location::Memory { is_shared: false })
     }
 
-    /// Stamps the last changes. A database that ends with this process is unregistered, or it would stop pruning for good.
+    /// Waits until the last changes to the stores are stamped. A database that exists only in this process's memory is
+    /// also removed from the sequencer's registry. Nothing would ever clean it again, so its registration would keep
+    /// the sequencer from forgetting invalid transactions for good.
     pub fn close(&self) {
         let threads: Vec<_> = self.all().iter().filter_map(|shard| shard.stamper.close()).collect();
-        threads.into_iter().for_each(|thread| drop(thread.join()));
-        if let Some(identity) =
-            self.binding.identity().filter(|_| self.is_temporary() && self.pid == std::process::id())
+        for thread in threads {
+            drop(thread.join());
+        }
+        if let Some(identity) = self.binding.identity()
+            && self.is_temporary()
+            && self.pid == std::process::id()
         {
             briefly(self.sequencer(), |sequencer| {
-                sequencer.registry_access().inspect(|registry| registry.0.try_remove(&identity.registration));
+                if let Some(built_in) = sequencer.built_in() {
+                    built_in.try_remove(&identity.registration);
+                }
             });
         }
     }

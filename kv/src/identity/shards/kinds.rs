@@ -1,10 +1,12 @@
-//! The kind of each table: plain, with adds, or with a time to live.
+//! Stores and checks each table's *table kind*: plain, with adds (counters), or with a time to live.
 //!
-//! The first commit that writes to a table stores its kind: the first store decides it, and the others get copies, so that no
-//! transaction depends on one store. A use as another kind is refused. Tables of earlier releases have no stored kind until their
-//! next write; only their adds give them away.
+//! The first commit that writes to a table stores its table kind, and any use as another kind is refused from then on.
+//! The first store decides the kind. The other stores get copies, so that no transaction depends on one particular
+//! store. A table that an earlier release has written has no stored kind until its next write. Until then, only rows of
+//! adds can show which kind it has.
 //!
-//! A logged database stores kinds in its own way, and shares the cache and the steps of a change.
+//! A logged database stores table kinds in another way. It shares the cache [`Kinds`] and the procedure for changing a
+//! kind.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
@@ -19,44 +21,61 @@ use crate::identity::{Mismatch, records};
 use crate::read::row::Table;
 use crate::store::{DynStore, PageLimits};
 
+/// The byte that follows the reserved prefix in the rows that store table kinds.
 pub(crate) const TAG: u8 = b't';
+/// The number of slots in the cache of checked tables, which is a hash table with linear probing.
 const SLOTS: usize = 1024;
-/// The slots in which a table is looked for.
+/// The number of consecutive cache slots that are searched for a table.
 const PROBES: usize = 8;
-/// A slot has a table's fingerprint in its upper bits, then its state, then the second in which that was read.
+// A cache slot is one `u64`. Its upper 46 bits are from the table's fingerprint, a hash of name and table kind. The
+// next 2 bits are the `State`, and the lowest 16 bits are the second in which that state was read from the stores.
 const STATE_SHIFT: u32 = 16;
 const FINGERPRINT_SHIFT: u32 = 18;
-/// The time after which running clients have read a changed kind.
+/// The time after which every running client has noticed that a table's kind was changed. Clients cache a table kind
+/// for one second.
 const NOTICED_AFTER: Duration = Duration::from_millis(1100);
-/// The time for which a change of kind waits for older transactions: more than their default timeout.
+/// The longest time that a change of a table's kind waits for older transactions to end. It is longer than the default
+/// timeout of a transaction.
 const EARLIER_END_WITHIN: Duration = Duration::from_secs(40);
 
+/// The result of a successful check of a table's kind.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// The stored kind is the one in use.
+    /// The table has a stored table kind, and the program uses the table as that kind.
     Stored = 1,
-    /// The table has rows of an earlier release, and no stored kind.
+    /// The table has rows that an earlier release has written, and no stored table kind.
     Inherited = 2,
-    /// The table has no rows. Any commit may give it some, and a kind.
+    /// The table has neither rows nor a stored table kind. Any commit may give it both.
     Empty = 3,
 }
 
-/// The tables that have passed the check within this second. Each slot is complete in itself, so all accesses are relaxed, and a
-/// lost update costs one more read.
+/// The facts that the cache still has about a table whose kind must be read from the stores again.
+struct Cached {
+    /// The table was found empty within the current second, though at another commit number.
+    is_empty: bool,
+    /// At its last check, the table had rows of an earlier release and no stored table kind.
+    is_inherited: bool,
+}
+
+/// A cache of the tables whose table kind has been checked. An entry is valid until the current second ends. Each slot
+/// is a single word that depends on no other, so all accesses are relaxed. A lost update only costs one more read from
+/// the stores.
 pub(crate) struct Kinds {
     slots: Box<[AtomicU64; SLOTS]>,
-    /// For an empty table, its fingerprint combined with the commit number at which it had no kind.
+    /// For tables that were found empty: the table's fingerprint XOR the commit number of the snapshot at that check.
+    /// The result "empty" holds only for that commit number, because any later commit may have given the table a kind.
     empty_at: [AtomicU64; 64],
 }
 
-/// The stored kinds of a database.
+/// Access to the stored table kinds of a database. Direct and logged databases each implement it.
 pub(crate) trait KindStore {
-    /// The table as it is stored now.
+    /// Returns `table` with the table kind that is stored for it now, or `None` if no kind is stored.
     fn stored_kind(&self, table: &Table) -> Result<Option<Table>, Error>;
 
-    /// Stores the table's kind, whatever it was.
+    /// Stores the table kind of `table`, in place of any kind that was stored before.
     fn replace_kind(&self, table: &Table) -> Result<(), Error>;
 
+    /// Whether the table has adds to counters that have not yet been summed up into the counters' plain values.
     fn has_unfolded_adds(&self, table: &Table) -> Result<bool, Error>;
 }
 
@@ -68,16 +87,20 @@ impl Default for Kinds {
 
 impl Kinds {
     pub fn clear(&self) {
-        self.slots.iter().for_each(|slot| slot.store(0, Ordering::Relaxed));
+        for slot in self.slots.iter() {
+            slot.store(0, Ordering::Relaxed);
+        }
     }
 
-    /// The slot that has the table, or else one to replace.
+    /// The cache slot for a table: the slot that already holds the table, or else a free slot, or else a random slot
+    /// whose entry will be overwritten.
     #[inline]
     fn slot(&self, table: &Table) -> &AtomicU64 {
-        let (id, at) = (table.fingerprint(), |probe| &self.slots[(table.fingerprint() as usize + probe) % SLOTS]);
-        let fits = |word: u64| word == 0 || (word ^ id) >> FINGERPRINT_SHIFT == 0;
-        let found = (0..PROBES).map(at).find(|slot| fits(slot.load(Ordering::Relaxed)));
-        found.unwrap_or_else(|| at(fastrand::usize(..PROBES)))
+        let fingerprint = table.fingerprint();
+        let slot_at = |probe| &self.slots[(fingerprint as usize + probe) % SLOTS];
+        let is_free_or_own = |word: u64| word == 0 || (word ^ fingerprint) >> FINGERPRINT_SHIFT == 0;
+        let found = (0..PROBES).map(slot_at).find(|slot| is_free_or_own(slot.load(Ordering::Relaxed)));
+        found.unwrap_or_else(|| slot_at(fastrand::usize(..PROBES)))
     }
 
     #[inline]
@@ -85,7 +108,11 @@ impl Kinds {
         self.slot(table).load(Ordering::Relaxed) == word(table, State::Stored, second)
     }
 
-    /// As [`Shards::check_kind`], for a logged database: only a conversion leaves a table with rows and no stored kind, and none with adds.
+    /// As [`Shards::check_kind`], for a logged database. `stored` reads the stored table kind, and is called only if
+    /// the cache has no answer.
+    ///
+    /// The table's rows need no inspection. In a logged database, only a conversion leaves a table with rows and no
+    /// stored kind, and such a table never has adds.
     pub fn check(
         &self,
         table: &Table,
@@ -93,48 +120,62 @@ impl Kinds {
         second: u64,
         stored: impl FnOnce() -> Result<Option<Table>, Error>,
     ) -> Result<bool, Error> {
-        let read = |_, _| stored()?.map_or(Ok(State::Empty), |kind| compare(kind, table).map(|()| State::Stored));
+        let read = |_| match stored()? {
+            Some(stored) => compare(stored, table).map(|()| State::Stored),
+            None => Ok(State::Empty),
+        };
         if self.knows(table, second) { Ok(true) } else { self.refresh(table, snapshot, second, read) }
     }
 
-    /// Renews a table's slot. `read` is told whether the table was empty within this second, and whether it is inherited.
+    /// Checks a table for which the cache has no current entry with a stored kind, and updates the cache. `read` gets
+    /// the table's state from the stores, and is skipped if the cache already knows that no kind is stored. Returns
+    /// whether a table kind is stored.
     #[cold]
     fn refresh(
         &self,
         table: &Table,
         snapshot: &Snapshot,
         second: u64,
-        read: impl FnOnce(bool, bool) -> Result<State, Error>,
+        read: impl FnOnce(Cached) -> Result<State, Error>,
     ) -> Result<bool, Error> {
         table.has_adds()?;
         let slot = self.slot(table);
         let known = slot.load(Ordering::Relaxed);
-        let (is, was) =
-            (|state| known == word(table, state, second), |state| (known ^ word(table, state, 0)) >> STATE_SHIFT == 0);
+        let is_now = |state| known == word(table, state, second);
+        let was_last = |state| has_state(known, table, state);
         let empty_at = &self.empty_at[table.fingerprint() as usize % self.empty_at.len()];
-        let now = table.fingerprint() ^ snapshot.csn.0;
-        if is(State::Inherited) || is(State::Empty) && empty_at.load(Ordering::Relaxed) == now {
+        let table_at_commit = table.fingerprint() ^ snapshot.csn.0;
+        if is_now(State::Inherited) || (is_now(State::Empty) && empty_at.load(Ordering::Relaxed) == table_at_commit) {
             return Ok(false);
         }
-        let state = match read(is(State::Empty), was(State::Inherited)) {
-            Err(Error::Store(_)) if was(State::Stored) => State::Stored,
-            Err(Error::Store(_)) if was(State::Inherited) => State::Inherited,
+        let cached = Cached { is_empty: is_now(State::Empty), is_inherited: was_last(State::Inherited) };
+        let state = match read(cached) {
+            // While a store fails, a table with rows keeps the state from its last check.
+            Err(Error::Store(_)) if was_last(State::Stored) => State::Stored,
+            Err(Error::Store(_)) if was_last(State::Inherited) => State::Inherited,
             state => state?,
         };
         if state == State::Empty {
-            empty_at.store(now, Ordering::Relaxed);
+            empty_at.store(table_at_commit, Ordering::Relaxed);
         }
         slot.store(word(table, state, second), Ordering::Relaxed);
         Ok(state == State::Stored)
     }
 }
 
+/// The content of a cache slot which says that `table` was found in `state` during `second`.
 fn word(table: &Table, state: State, second: u64) -> u64 {
     table.fingerprint() >> FINGERPRINT_SHIFT << FINGERPRINT_SHIFT
         | (state as u64) << STATE_SHIFT
         | u64::from(second as u16)
 }
 
+/// Whether the content of a cache slot says that `table` was found in `state`, no matter in which second.
+fn has_state(slot_content: u64, table: &Table, state: State) -> bool {
+    (slot_content ^ word(table, state, 0)) >> STATE_SHIFT == 0
+}
+
+/// The key of the reserved row that stores the table's kind.
 pub(crate) fn row_of(table: &Table) -> Vec<u8> {
     records::row(TAG, table.prefix())
 }
@@ -144,6 +185,7 @@ fn has_rows(store: &dyn DynStore, start: &[u8], end: &[u8]) -> Result<bool, Erro
     Ok(!page.rows.is_empty() || page.next.is_some())
 }
 
+/// Fails if the program uses a table with another table kind than the stored one.
 fn compare(stored: Table, used: &Table) -> Result<(), Error> {
     if stored == *used {
         Ok(())
@@ -154,6 +196,8 @@ fn compare(stored: Table, used: &Table) -> Result<(), Error> {
 
 impl KindStore for Shards {
     fn stored_kind(&self, table: &Table) -> Result<Option<Table>, Error> {
+        // Stores whose last call failed are asked last. Any store's copy of the kind will do, but only the first store
+        // can say that no kind is stored.
         let mut shards: Vec<_> = self.all().iter().enumerate().collect();
         shards.sort_by_key(|(_, shard)| shard.has_failed());
         let mut failure = None;
@@ -169,7 +213,10 @@ impl KindStore for Shards {
     }
 
     fn replace_kind(&self, table: &Table) -> Result<(), Error> {
-        Ok(self.all().iter().try_for_each(|shard| records::overrule(&**shard, &row_of(table), &table.encode_kind()))?)
+        for shard in self.all() {
+            records::overrule(&**shard, &row_of(table), &table.encode_kind())?;
+        }
+        Ok(())
     }
 
     fn has_unfolded_adds(&self, table: &Table) -> Result<bool, Error> {
@@ -179,13 +226,14 @@ impl KindStore for Shards {
 }
 
 impl Shards {
-    /// Whether the table has passed the check within this second, and its kind is stored.
+    /// Whether the cache shows that the table's kind is stored, and was found to match within the current second.
     #[inline]
     pub fn knows_kind(&self, table: &Table) -> bool {
         self.kinds.knows(table, self.binding.second())
     }
 
-    /// Checks the kind of a table that is used at `snapshot`. Returns false if none is stored yet.
+    /// Fails if a transaction at `snapshot` uses the table with another table kind than the stored one. Returns true if
+    /// a kind is stored, and false if none is stored yet.
     #[inline]
     pub fn check_kind(&self, table: &Table, snapshot: &Snapshot) -> Result<bool, Error> {
         if self.knows_kind(table) { Ok(true) } else { self.read_kind(table, snapshot) }
@@ -193,70 +241,85 @@ impl Shards {
 
     #[cold]
     fn read_kind(&self, table: &Table, snapshot: &Snapshot) -> Result<bool, Error> {
-        self.kinds.refresh(table, snapshot, self.binding.second(), |is_empty, is_inherited| {
-            // A store that is down must neither stop nor delay transactions on the others.
-            if is_inherited && self.all()[0].has_failed() {
+        self.kinds.refresh(table, snapshot, self.binding.second(), |cached| {
+            // Only the first store can confirm that the table still has no stored kind. If that store is down, it is
+            // not asked, because it must neither stop nor delay transactions on the other stores.
+            if cached.is_inherited && self.all()[0].has_failed() {
                 return Ok(State::Inherited);
             }
             match self.stored_kind(table)? {
                 Some(stored) => compare(stored, table).map(|()| State::Stored),
-                None if is_empty => Ok(State::Empty),
+                None if cached.is_empty => Ok(State::Empty),
                 None => self.inspect_rows(table),
             }
         })
     }
 
-    /// Checks a table without a stored kind against its rows.
+    /// Checks a table that has no stored table kind by looking at its rows. If the table has rows of adds, the program
+    /// must use it as a table with adds.
     fn inspect_rows(&self, table: &Table) -> Result<State, Error> {
         let (start, end) = table.rows(&..)?;
         if self.has_answering_rows(&beside(&start), &beside(&end))? {
             return compare(Table::new(table.name()).with_adds(), table).map(|()| State::Inherited);
         }
-        // The rows may be those of a client that has stored the kind since it was read.
-        match self.has_answering_rows(&start, &end)? {
-            true => self
-                .stored_kind(table)?
-                .map_or(Ok(State::Inherited), |kind| compare(kind, table).map(|()| State::Stored)),
-            false => Ok(State::Empty),
+        if !self.has_answering_rows(&start, &end)? {
+            return Ok(State::Empty);
+        }
+        // Another client may have stored a table kind and written these rows since the kind was read, so read the kind
+        // again.
+        match self.stored_kind(table)? {
+            Some(stored) => compare(stored, table).map(|()| State::Stored),
+            None => Ok(State::Inherited),
         }
     }
 
-    /// Stores the kind of a table, unless it has one. Call it before the first write to the table.
+    /// Stores the table kind of `table` if none is stored yet, and fails if another kind is stored. Call it before the
+    /// first write to the table.
     pub fn store_kind(&self, table: &Table) -> Result<(), Error> {
         let _turn = self.binding.take_turn();
-        let (row, slot) = (row_of(table), self.kinds.slot(table));
-        if (slot.load(Ordering::Relaxed) ^ word(table, State::Stored, 0)) >> STATE_SHIFT == 0 {
+        let row = row_of(table);
+        let slot = self.kinds.slot(table);
+        if has_state(slot.load(Ordering::Relaxed), table, State::Stored) {
             return Ok(());
         }
         let kind = records::agree(&*self.all()[0], &row, &table.encode_kind())?;
         compare(table.with_stored_kind(&kind)?, table)?;
         for shard in self.all()[1..].iter().filter(|shard| !shard.has_failed()) {
-            // A reader that finds no copy asks the first store.
+            // A failure to write this copy of the table kind is harmless: a reader that finds no copy asks the first
+            // store.
             drop(records::agree(&**shard, &row, &kind));
         }
         slot.store(word(table, State::Stored, self.binding.second()), Ordering::Relaxed);
         Ok(())
     }
 
-    /// Replaces the kind of a table, and returns when no transaction uses the old one. After a failure the old one is put back.
+    /// Replaces the stored kind of a table with that of `table`, and returns once no transaction uses the old table
+    /// kind. The old kind is put back if the wait fails, or if the table has meanwhile got adds that the new kind would
+    /// hide.
     pub fn alter_kind(&self, kinds: &dyn KindStore, table: &Table) -> Result<(), Error> {
-        let keeps_adds = || match !table.has_adds()? && kinds.has_unfolded_adds(table)? {
-            true => Err(Error::UnfoldedAdds { table: table.name().to_owned() }),
-            false => Ok(()),
+        let check_no_adds_are_lost = || {
+            if !table.has_adds()? && kinds.has_unfolded_adds(table)? {
+                return Err(Error::UnfoldedAdds { table: table.name().to_owned() });
+            }
+            Ok(())
         };
-        keeps_adds()?;
+        check_no_adds_are_lost()?;
         let old = kinds.stored_kind(table)?;
         kinds.replace_kind(table)?;
         let Some(old) = old.filter(|old| old != table) else { return Ok(()) };
         thread::sleep(NOTICED_AFTER);
-        self.wait_for_earlier(table)
-            .and_then(|()| keeps_adds())
-            .or_else(|error| kinds.replace_kind(&old).and(Err(error)))
+        let outcome = self.wait_for_earlier(table).and_then(|()| check_no_adds_are_lost());
+        if outcome.is_err() {
+            kinds.replace_kind(&old)?;
+        }
+        outcome
     }
 
-    /// Waits until all transactions that have begun have ended.
+    /// Waits until all transactions that began before this call have ended, for at most [`EARLIER_END_WITHIN`]. `table`
+    /// is used only in the error.
     fn wait_for_earlier(&self, table: &Table) -> Result<(), Error> {
-        let (now, give_up) = (self.new_pointer()?, Instant::now() + EARLIER_END_WITHIN);
+        let now = self.new_pointer()?;
+        let give_up = Instant::now() + EARLIER_END_WITHIN;
         loop {
             let settled = self.sequencer().snapshot().map_err(Error::Transport)?.settled();
             if settled >= now {
@@ -268,7 +331,8 @@ impl Shards {
         }
     }
 
-    /// Whether one of the stores that answer has rows in the range. The rows of the others cannot be used anyway.
+    /// Whether any store has rows from `start` to `end`. Among several stores, a store that fails is skipped, because
+    /// its rows cannot be read or written anyway.
     fn has_answering_rows(&self, start: &[u8], end: &[u8]) -> Result<bool, Error> {
         for shard in self.all().iter().filter(|shard| self.all().len() == 1 || !shard.has_failed()) {
             match has_rows(&**shard, start, end) {
@@ -280,13 +344,15 @@ impl Shards {
         Ok(false)
     }
 
-    /// The tables whose kind is stored.
+    /// Lists the tables that have a stored table kind, according to the first store.
     pub fn tables(&self) -> Result<Vec<Table>, Error> {
         let first = &*self.all()[0];
         let mut tables = Vec::new();
         for row in records::rows(first, TAG)? {
             let table = Table::of_prefix(&row[records::row(TAG, &[]).len()..])?;
-            tables.extend(records::agreed(first, &row)?.map(|kind| table.with_stored_kind(&kind)).transpose()?);
+            if let Some(kind) = records::agreed(first, &row)? {
+                tables.push(table.with_stored_kind(&kind)?);
+            }
         }
         Ok(tables)
     }
