@@ -1,9 +1,13 @@
-//! For tests and checks: a store wrapper that observes, delays or fails calls, and injected bugs. Not a stable API.
+//! Helpers for tests and checks: wrappers that observe, delay or fail the calls to a store or to a sequencer, and an
+//! injected bug. Not a stable API.
+
+mod coordinator;
 
 use std::ops::Deref;
 
 use seriatim_core::WritePointer;
 
+pub use self::coordinator::{CoordinatorInterceptor, HiddenFeatures, InterceptedCoordinator};
 pub use crate::identity::mismatch::OVERLOOKED;
 use crate::store::partitions::convertible::{Convertible, Markers, Room, Size};
 use crate::store::partitions::{AddressSource, Answer, Confirmation, Header, Partition, Partitions, Read, Step, Wait};
@@ -12,45 +16,48 @@ use crate::store::{Location, Page, PageLimits, Store, StoreError, Versions, Writ
 /// A call to a [`Store`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoreCall {
-    /// `put` or an unsplit `put_all`, with the version.
+    /// A call to `put`, or to `put_all` if the interceptor does not split that into single puts. The field is the
+    /// version being written.
     Put(WritePointer),
-    /// `remove`, also for each version of a `remove_all`.
+    /// A call to `remove`. A `remove_all` appears as one such call for each version.
     Remove,
-    /// `versions` or `versions_page`.
+    /// A call to `versions` or `versions_page`, which read the versions of one row.
     Versions,
-    /// `scan`.
+    /// A call to `scan`, which reads a range of rows.
     Scan,
-    /// `flush`.
+    /// A call to `flush`, which makes earlier writes durable.
     Flush,
 }
 
 /// A call to the store of a logged database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PartitionCall<'a> {
-    /// `read`.
+    /// A call to `read`, with the requested reads.
     Read(&'a [Read]),
-    /// `apply`.
+    /// A call to `apply`, with the steps: each is one atomic change to a partition.
     Apply(&'a [Step<'a>]),
-    /// `replace_header`.
+    /// A call to `replace_header`, with the partition whose header is replaced.
     ReplaceHeader(Partition),
-    /// `confirm`.
+    /// A call to `confirm` or `confirm_routinely`, which wait until these partitions are durable.
     Confirm(&'a [Partition]),
-    /// A call of a conversion that changes the store.
+    /// Any call that changes the store while a direct database is converted to a logged one.
     Convert,
 }
 
-/// Code that runs around every call to a store, except those for its identity.
+/// Test code that runs around the calls to a store. It does not see the calls for the reserved rows, which hold the
+/// store's identity and the table kinds.
 pub trait Interceptor: Send + Sync + 'static {
     /// Whether `put_all` becomes one `put` for each row, so that a fault can fall between two rows.
     const SPLITS_PUT_ALL: bool = true;
 
-    /// Handles a call. `forward` passes it to the store.
+    /// Handles one call to the store. Calling `forward` passes the call on to the store, and returns the store's
+    /// answer.
     ///
     /// # Errors
     /// The store's error, or an injected one.
     fn intercept<T>(&self, call: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError>;
 
-    /// As `intercept`, for a logged database. Default: passes the call on.
+    /// As [`Interceptor::intercept`], for the calls that a logged database makes. The default passes the call on.
     ///
     /// # Errors
     /// The store's error, or an injected one.
@@ -106,7 +113,10 @@ impl<S: Store, I: Interceptor> Store for Intercepted<S, I> {
 
     fn put_all(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
         if I::SPLITS_PUT_ALL {
-            return writes.iter().try_for_each(|(row, value)| self.put(row, version, *value));
+            for (row, value) in writes {
+                self.put(row, version, *value)?;
+            }
+            return Ok(());
         }
         self.intercept(StoreCall::Put(version), || self.store.put_all(version, writes))
     }

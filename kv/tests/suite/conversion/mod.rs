@@ -9,16 +9,18 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use seriatim_core::feed::{FeedReply, FeedRequest};
-use seriatim_core::{BeginOptions, ChangeSet, CleanBound, CommitNumber, Snapshot, Status, StoreName, WritePointer};
+use seriatim_core::{BeginOptions, ChangeSet, StoreName, WritePointer};
 use seriatim_kv::convert::{self, ConvertError, Converted, Options, Stage};
 use seriatim_kv::logged::{add_row, row};
-use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall, StoreCall};
+use seriatim_kv::testing::{
+    CoordinatorInterceptor, HiddenFeatures, Intercepted, InterceptedCoordinator, Interceptor, PartitionCall, StoreCall,
+};
 use seriatim_kv::{
-    AnyStore, BeginFailure, Begun, CommitFailure, Coordinator, Db, Error, FeedFailure, MemoryStore, Mismatch,
-    PageLimits, Registry, RunOptions, Stock, Store, StoreError, StoreFailure, Table, TransportError,
+    AnyStore, Coordinator, Db, Error, FeedFailure, MemoryStore, Mismatch, PageLimits, RunOptions, Stock, Store,
+    StoreError, Table, TransportError,
 };
 use seriatim_net::Embedded;
-use seriatim_wire::{BatchAction, BatchInfo, BatchReply, BatchRequest};
+use seriatim_wire::{BatchAction, BatchReply, BatchRequest};
 
 use crate::support::accounts::assert_mismatch;
 use crate::support::serving::small;
@@ -91,73 +93,25 @@ impl Interceptor for Trap {
     }
 }
 
-/// A sequencer whose changes pass the trap too.
-struct Trapped(Embedded, Trap);
-
-impl Trapped {
-    fn call<T, E: From<TransportError>>(&self, call: impl FnOnce(&dyn Coordinator) -> Result<T, E>) -> Result<T, E> {
-        self.1.call(Call::Change, || call(&self.0), || TransportError::new("injected", false).into())
-    }
-}
-
-impl Coordinator for Trapped {
-    fn begin(&self, options: BeginOptions) -> Result<Begun, BeginFailure> {
-        Coordinator::begin(&self.0, options)
+/// The requests that change the sequencer's feeds, batches or bookmarks pass the trap too.
+impl CoordinatorInterceptor for Trap {
+    fn hides(&self) -> HiddenFeatures {
+        HiddenFeatures { labels: true, queues: true, recording_batches: true, applying_batches: false }
     }
 
-    fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {
-        Coordinator::commit(&self.0, tx, changes)
-    }
-
-    fn feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure> {
+    fn feed(
+        &self,
+        request: FeedRequest,
+        forward: impl FnOnce(FeedRequest) -> Result<FeedReply, FeedFailure>,
+    ) -> Result<FeedReply, FeedFailure> {
         match request {
-            FeedRequest::List(_) | FeedRequest::Follow(_) => Coordinator::feed(&self.0, request),
-            _ => self.call(|it| it.feed(request)),
+            FeedRequest::List(_) | FeedRequest::Follow(_) => forward(request),
+            _ => self.report(|| forward(request)),
         }
     }
 
-    fn abort(&self, tx: WritePointer) -> Result<Status, TransportError> {
-        Coordinator::abort(&self.0, tx)
-    }
-
-    fn invalidate(&self, tx: WritePointer) -> Result<bool, TransportError> {
-        Coordinator::invalidate(&self.0, tx)
-    }
-
-    fn settle(&self, tx: WritePointer) -> Result<Status, TransportError> {
-        Coordinator::settle(&self.0, tx)
-    }
-
-    fn snapshot(&self) -> Result<Arc<Snapshot>, TransportError> {
-        Coordinator::snapshot(&self.0)
-    }
-
-    fn lease_batches(&self, stores: &[&str]) -> Result<Vec<BatchInfo>, TransportError> {
-        self.0.lease_batches(stores)
-    }
-
-    fn batch_applied(&self, tx: WritePointer, parts: u64) -> Result<Status, TransportError> {
-        self.call(|it| it.batch_applied(tx, parts))
-    }
-
-    fn batch_failed(&self, tx: WritePointer, unreadable: bool) -> Result<Status, TransportError> {
-        self.call(|it| it.batch_failed(tx, unreadable))
-    }
-
-    fn register_store(&self, name: &StoreName) -> Result<bool, StoreFailure> {
-        Coordinator::register_store(&self.0, name)
-    }
-
-    fn clean_bound(&self) -> Result<CleanBound, TransportError> {
-        Coordinator::clean_bound(&self.0)
-    }
-
-    fn store_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), StoreFailure> {
-        self.call(|it| it.store_cleaned(name, bound))
-    }
-
-    fn registry_access(&self) -> Option<Registry<'_>> {
-        self.0.registry_access()
+    fn report<T, E: From<TransportError>>(&self, forward: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+        self.call(Call::Change, forward, || TransportError::new("injected", false).into())
     }
 }
 
@@ -265,7 +219,7 @@ impl Site {
     }
 
     fn open_with(&self, trap: &Trap) -> Db {
-        Db::sharded(self.named(trap), Trapped(self.sequencer.clone(), trap.clone()))
+        Db::sharded(self.named(trap), InterceptedCoordinator::new(self.sequencer.clone(), trap.clone()))
     }
 
     fn stage(&self) -> Stage {
@@ -485,7 +439,7 @@ fn late_batch_whose_report_is_lost_is_not_applied_twice() {
     let done = write(&program, 10, RunOptions { recorded: true, ..RunOptions::default() }).unwrap();
     let trap = Trap::default();
     trap.0.lock().unwrap().1 = true;
-    let applier = Db::sharded(site.named(&Trap::default()), Trapped(site.sequencer.clone(), trap));
+    let applier = Db::sharded(site.named(&Trap::default()), InterceptedCoordinator::new(site.sequencer.clone(), trap));
     site.release();
     assert_eq!((applier.replay().is_err(), visits(&site.open())), (done.pending, 14));
     site.release();

@@ -10,12 +10,12 @@ use std::thread;
 use std::time::Duration;
 
 use seriatim_client::ClientOptions;
-use seriatim_core::feed::FeedId;
-use seriatim_core::{BeginOptions, ChangeSet, CleanBound, CommitNumber, Snapshot, Status, StoreName, WritePointer};
-use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
+use seriatim_core::{ChangeSet, CommitNumber, Status, WritePointer};
+use seriatim_kv::testing::{
+    CoordinatorInterceptor, HiddenFeatures, Intercepted, InterceptedCoordinator, Interceptor, StoreCall,
+};
 use seriatim_kv::{
-    BeginFailure, Begun, CommitFailure, Coordinator, Db, Error, RetryPolicy, RunOptions, StoreError, StoreFailure,
-    TransportError, WritesFailure,
+    BeginFailure, Begun, CommitFailure, Db, Error, RetryPolicy, RunOptions, StoreError, TransportError, WritesFailure,
 };
 
 use super::history_recorder::HistoryRecorder;
@@ -58,7 +58,8 @@ const ATTEMPTS_MAX: u32 = 10_000;
 /// Longest pause between attempts.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
-/// Maximum length of an error text: pipe writes are atomic up to 4096 bytes, and JSON takes at most six for a character.
+/// Maximum length of an error text: pipe writes are atomic up to 4096 bytes, and JSON takes at most six for a
+/// character.
 const WHY_CHARS_MAX: usize = 650;
 
 /// The state of a client process.
@@ -84,7 +85,8 @@ impl Worker {
         let halts = Arc::new(AtomicBool::new(false));
         let halting = Halting { halts: halts.clone(), last: AtomicU64::new(0) };
         let recorder = Arc::new(HistoryRecorder::new(args.record.then_some(args.number.into())));
-        let coordinator = Reporting { coordinator, recorder: recorder.clone(), halts: halts.clone() };
+        let reporting = Reporting { recorder: recorder.clone(), halts: halts.clone() };
+        let coordinator = InterceptedCoordinator::new(coordinator, reporting);
         let db = match args.shard.is_empty() {
             true => Db::new(Intercepted::<_, Halting>::new(HostedStore::new(&args.store), halting), coordinator),
             false => open_shards(&args.shard, args.direct, coordinator)?,
@@ -143,15 +145,15 @@ fn halt() -> ! {
     }
 }
 
-/// Wraps the sequencer to report each begin and each settled commit, and to record the history.
-struct Reporting<C> {
-    coordinator: C,
+/// Intercepts the calls to the sequencer, to report each begin and each settled commit, and to record the history.
+struct Reporting {
     recorder: Arc<HistoryRecorder>,
-    /// On shards, a client halts between a commit and its return, when a logged database's stores have none of the writes.
+    /// On shards, a client halts between a commit and its return, when a logged database's stores have none of
+    /// the writes.
     halts: Arc<AtomicBool>,
 }
 
-impl<C> Reporting<C> {
+impl Reporting {
     fn committed(&self, tx: WritePointer, sent: u64, answer: Result<&CommitNumber, &CommitFailure>) {
         self.recorder.committed(tx, sent, answer);
         if answer.is_ok() && self.halts.load(Ordering::Relaxed) {
@@ -160,31 +162,27 @@ impl<C> Reporting<C> {
     }
 }
 
-impl<C: Coordinator> Coordinator for Reporting<C> {
-    fn begin(&self, options: BeginOptions) -> Result<Begun, BeginFailure> {
+impl CoordinatorInterceptor for Reporting {
+    fn hides(&self) -> HiddenFeatures {
+        HiddenFeatures { labels: true, queues: true, recording_batches: true, applying_batches: true }
+    }
+
+    fn begin(&self, forward: impl FnOnce() -> Result<Begun, BeginFailure>) -> Result<Begun, BeginFailure> {
         let sent = record::now();
-        let begun = self.coordinator.begin(options)?;
+        let begun = forward()?;
         self.recorder.began(sent, &begun);
         Message::Began(begun.tx.0).send();
         Ok(begun)
     }
 
-    fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {
-        let sent = record::now();
-        let answer = self.coordinator.commit(tx, changes);
-        self.committed(tx, sent, answer.as_ref());
-        answer
-    }
-
-    fn commit_with_writes(
+    fn commit(
         &self,
         tx: WritePointer,
         changes: ChangeSet,
-        feed: FeedId,
-        writes: &[u8],
+        forward: impl FnOnce(ChangeSet) -> Result<CommitNumber, WritesFailure>,
     ) -> Result<CommitNumber, WritesFailure> {
         let sent = record::now();
-        let answer = self.coordinator.commit_with_writes(tx, changes, feed, writes);
+        let answer = forward(changes);
         match &answer {
             Ok(csn) => self.committed(tx, sent, Ok(csn)),
             Err(WritesFailure::Commit(failure)) => self.committed(tx, sent, Err(failure)),
@@ -194,43 +192,15 @@ impl<C: Coordinator> Coordinator for Reporting<C> {
         answer
     }
 
-    fn abort(&self, tx: WritePointer) -> Result<Status, TransportError> {
-        self.coordinator.abort(tx)
-    }
-
-    fn invalidate(&self, tx: WritePointer) -> Result<bool, TransportError> {
-        self.coordinator.invalidate(tx)
-    }
-
-    fn settle(&self, tx: WritePointer) -> Result<Status, TransportError> {
+    fn settle(
+        &self,
+        tx: WritePointer,
+        forward: impl FnOnce() -> Result<Status, TransportError>,
+    ) -> Result<Status, TransportError> {
         let sent = record::now();
-        let status = self.coordinator.settle(tx)?;
+        let status = forward()?;
         Message::Settled.send();
         self.recorder.settled(tx, sent, status);
         Ok(status)
-    }
-
-    fn registry_access(&self) -> Option<seriatim_kv::Registry<'_>> {
-        self.coordinator.registry_access()
-    }
-
-    fn snapshot(&self) -> Result<Arc<Snapshot>, TransportError> {
-        self.coordinator.snapshot()
-    }
-
-    fn snapshot_age_max(&self) -> Duration {
-        self.coordinator.snapshot_age_max()
-    }
-
-    fn register_store(&self, name: &StoreName) -> Result<bool, StoreFailure> {
-        self.coordinator.register_store(name)
-    }
-
-    fn clean_bound(&self) -> Result<CleanBound, TransportError> {
-        self.coordinator.clean_bound()
-    }
-
-    fn store_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), StoreFailure> {
-        self.coordinator.store_cleaned(name, bound)
     }
 }
