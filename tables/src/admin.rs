@@ -1,4 +1,6 @@
-//! The metrics on the admin port. `docs/metrics.md` lists them, and a test compares the two.
+//! The names and descriptions of the table server's metrics on the admin port.
+//!
+//! `docs/metrics.md` lists the metrics, and a test compares that page with this list.
 
 use std::sync::Arc;
 

@@ -1,51 +1,55 @@
 //! The table server's metrics.
 
 use std::mem;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use seriatim_net::{Count, Histogram};
 use seriatim_wire::tables::{Action, Call, Failure, FailureKind};
 
-/// The names of the kinds of requests.
+use crate::lock;
+
+/// The names of the types of requests, in the order of [`TableCounts::request_time`].
 pub const REQUESTS: [&str; 9] = ["write", "get", "count", "scan", "commit", "abort", "settle", "follow", "tables"];
-/// The names of the kinds of failures.
+/// The names of the types of failures, in the order of their codes in the protocol and of [`TableCounts::failures`].
 pub const FAILURES: [&str; 8] = ["again", "conflict", "lost", "invalid", "unavailable", "store", "unknown", "feed"];
 
-/// Metrics that any thread may read.
+/// The metrics of a table server. Any thread may read them while the server runs.
 #[derive(Default)]
 #[non_exhaustive]
 pub struct TableCounts {
-    /// The microseconds from a request to its reply, for each of [`REQUESTS`].
+    /// The microseconds from the arrival of a request to its reply, for each type in [`REQUESTS`].
     pub request_time: [Histogram; REQUESTS.len()],
-    /// Failed requests, for each of [`FAILURES`].
+    /// The number of failed requests, for each type in [`FAILURES`].
     pub failures: [Count; FAILURES.len()],
-    /// Rejected connections, by the sequencer's reasons.
+    /// The number of rejected connections for each reason. The reasons are the same as in the sequencer's metrics.
     pub rejections: Arc<[Count]>,
     /// Transactions that have begun.
     pub begun: Count,
-    /// Those that have committed.
+    /// Transactions that have committed.
     pub committed: Count,
-    /// Those that were aborted at their timeout, or with their connection.
+    /// Transactions that the server has aborted because their timeout was over or their connection had ended.
     pub abandoned: Count,
-    /// The commits in each round trip to the sequencer.
+    /// The number of commits that were sent together in each round trip to the sequencer.
     pub commit_batch: Histogram,
     /// Open connections.
     pub connections: Count,
     /// Open transactions.
     pub open: Count,
-    /// Requests without a reply.
+    /// Requests that have no reply yet.
     pub pending: Count,
-    /// The bytes of those transactions and requests.
+    /// The bytes of memory that open transactions and unanswered requests take.
     pub buffered_bytes: Count,
     /// Worker threads.
     pub threads: Count,
-    /// Rises every 25 ms while the server is alive.
+    /// A counter that the server's main thread raises every 25 ms. If it stands still, the server hangs.
     pub ticks: Count,
-    /// Why the server refuses every request.
+    /// The reason why the server refuses every request: it is stopping, or its sequencer has failed. `None` while it
+    /// accepts requests.
     refusal: Mutex<Option<String>>,
-    /// Why it is not ready for lack of its stores. It then still serves the clients that have no better server.
+    /// The reason why the server reports itself as not ready, if it cannot reach its stores. It then still serves the
+    /// clients that have found no better server.
     lost_stores: Mutex<Option<String>>,
-    /// The last one that a client got, for the log.
+    /// The message of the last failure of a store that a client was told about, until the maintenance thread logs it.
     store_failure: Mutex<Option<String>>,
 }
 
@@ -54,24 +58,25 @@ impl TableCounts {
         TableCounts { rejections, ..TableCounts::default() }
     }
 
-    /// The reason why the server sends its clients to another, unless it is ready.
+    /// The reason why the server is not ready, and clients should use another server. `None` if it is ready.
     pub fn obstacle(&self) -> Option<String> {
-        let current = |why: &Mutex<Option<String>>| why.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let current = |why: &Mutex<Option<String>>| lock(why).clone();
         current(&self.refusal).or_else(|| current(&self.lost_stores))
     }
 
-    /// Returns the previous one.
+    /// Sets or clears the reason why the server refuses every request, and returns the previous reason.
     pub(crate) fn replace_refusal(&self, why: Option<String>) -> Option<String> {
-        mem::replace(&mut self.refusal.lock().unwrap_or_else(PoisonError::into_inner), why)
+        mem::replace(&mut lock(&self.refusal), why)
     }
 
-    /// Returns the previous one.
+    /// Sets or clears the reason why the server cannot use its stores, and returns the previous reason.
     pub(crate) fn replace_lost_stores(&self, why: Option<String>) -> Option<String> {
-        mem::replace(&mut self.lost_stores.lock().unwrap_or_else(PoisonError::into_inner), why)
+        mem::replace(&mut lock(&self.lost_stores), why)
     }
 
+    /// The latency histogram for this type of request. The indices below are positions in [`REQUESTS`].
     pub(crate) fn time_of(&self, call: &Call<'_>) -> &Histogram {
-        &self.request_time[match call {
+        let index = match call {
             Call::Transaction(step) => match step.action {
                 Action::Write => 0,
                 Action::Get(_) => 1,
@@ -83,17 +88,19 @@ impl TableCounts {
             },
             Call::Follow(_) => 7,
             Call::Tables => 8,
-        }]
+        };
+        &self.request_time[index]
     }
 
     pub(crate) fn note_failure(&self, Failure { kind, message, .. }: &Failure) {
+        // The protocol's failure codes start at 1.
         self.failures[usize::from(kind.code()) - 1].add(1);
         if *kind == FailureKind::Store {
-            *self.store_failure.lock().unwrap_or_else(PoisonError::into_inner) = Some(message.clone());
+            *lock(&self.store_failure) = Some(message.clone());
         }
     }
 
     pub(crate) fn take_store_failure(&self) -> Option<String> {
-        self.store_failure.lock().unwrap_or_else(PoisonError::into_inner).take()
+        lock(&self.store_failure).take()
     }
 }

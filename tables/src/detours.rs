@@ -1,29 +1,37 @@
-//! Sends a client to another table server when a store fails its request here.
+//! Decides whether a client is sent to another table server when a store fails its request here. That move is a
+//! *detour*.
 //!
-//! The server cannot know whether another one reaches the store, so the client has to try. One that comes back has found no better
-//! server. For a while it is then served as well as possible, and gets the store's failures.
+//! This server cannot know whether another server reaches the store, so the client has to try. A client that comes back
+//! has found no better server. For a while it is then served as well as possible, and gets the store's failures as
+//! replies.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// For so long a client is not sent away again. Each detour ends its open transactions, also those that need no store.
+/// After a detour, a client is not sent away again for this long. Each detour ends all open transactions of the client,
+/// including transactions that need no store.
 const STAY: Duration = Duration::from_secs(15);
 
-/// When each session was last sent away. A client keeps its session when it reconnects.
+/// The recent detours of all clients.
 #[derive(Default)]
-pub(crate) struct Detours(HashMap<u64, Instant>);
+pub(crate) struct Detours {
+    /// The time at which each client was last sent away, by session ID. A client keeps its session ID when it
+    /// reconnects.
+    sent_at: HashMap<u64, Instant>,
+}
 
 impl Detours {
-    /// Returns true if the session is to be sent away now.
+    /// Returns true, and records the detour, if the client with this session is to be sent away now. Returns false if
+    /// the client was sent away less than [`STAY`] ago.
     pub fn begin(&mut self, session: u64, now: Instant) -> bool {
-        let is_due = self.0.get(&session).is_none_or(|sent| now >= *sent + STAY);
+        let is_due = self.sent_at.get(&session).is_none_or(|sent| now >= *sent + STAY);
         if is_due {
-            self.0.insert(session, now);
+            self.sent_at.insert(session, now);
         }
         is_due
     }
 
     pub fn forget_old(&mut self, now: Instant) {
-        self.0.retain(|_, sent| now < *sent + STAY);
+        self.sent_at.retain(|_, sent| now < *sent + STAY);
     }
 }

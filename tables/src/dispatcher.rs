@@ -1,10 +1,14 @@
-//! The clients with their open transactions, and the limits. It turns requests into jobs, and never waits.
+//! The dispatcher: keeps the clients and their open transactions, enforces the limits, and turns requests into jobs.
+//!
+//! All of its methods run under the server's mutex, so none of them waits for the sequencer or a store. Dropping a
+//! transaction aborts it, which may wait. The dispatcher therefore hands each ended transaction to a thread that drops
+//! it without the mutex.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use seriatim_core::{Isolation, WritePointer};
+use seriatim_core::{Isolation, SHORT_TIMEOUT_MS_DEFAULT, WritePointer};
 use seriatim_kv::hosted::{Held, Host, Run, Start};
 use seriatim_net::ConnectionId;
 use seriatim_net::port::{Port, Service};
@@ -15,27 +19,34 @@ use seriatim_wire::{DecodeError, Frame, Hello, Role};
 use crate::counts::TableCounts;
 use crate::detours::Detours;
 use crate::failure::{again, invalid, lost, unavailable};
-use crate::job::{Job, Request, Work, memory_for};
+use crate::job::{ClientRun, Job, Request, Work, memory_for};
 use crate::lanes::{Lane, Lanes, Running};
 
-/// The requests without a reply of one connection.
+/// The most requests of one connection that may be waiting for their replies. The client is told to send a further
+/// request again later.
 const PENDING_MAX: usize = 8192;
-/// A larger request joins no batch.
+/// A request that takes more memory than this is worked on alone, so that it does not delay a batch of small requests.
 const SMALL_BYTES: usize = 64 << 10;
-/// A job that has found no thread for so long fails. It is more than a poll waits.
+/// A job fails if it is still waiting for a thread this long after its request arrived. The limit is above the 10 s
+/// that a poll of the change feed may wait on purpose.
 const WAIT_MAX: Duration = Duration::from_secs(15);
-/// The runs between two attempts, and how long each is kept.
+/// The most runs (series of attempts at one transaction) that are remembered between a failed attempt and the client's
+/// retry. The retry of a run that was not remembered starts like a first attempt.
 const RUNS_MAX: usize = 4096;
+/// How long the state of a run is remembered after a failed attempt, for the client's retry.
 const RUN_KEPT: Duration = Duration::from_secs(2);
+/// A longer label of a client or a transaction is cut to this length.
 const LABEL_BYTES_MAX: usize = 64;
 
 /// The limits of a table server, besides those of its connections.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct TableLimits {
-    /// Open transactions; one connection may have half of them. Further begins wait. Default 65 536.
+    /// The most transactions that may be open at a time; one connection may have half of them. A client whose begin is
+    /// over the limit is told to send it again after a pause. Default 65 536.
     pub open_max: usize,
-    /// The memory of open transactions and of requests. A transaction that needs more fails. Default 256 MiB.
+    /// The most memory that open transactions and unanswered requests may take together. A transaction that needs more
+    /// fails. Default 256 MiB.
     pub buffer_bytes_max: usize,
 }
 
@@ -45,27 +56,56 @@ impl Default for TableLimits {
     }
 }
 
+/// The state of one connection.
 struct Client<'h> {
+    /// The session ID from the client's hello, which stays the same when the client reconnects.
     session: u64,
+    /// The label from the client's hello. Transactions that have no label of their own get this label.
     label: Option<Arc<str>>,
     transactions: HashMap<WritePointer, Slot<'h>>,
+    /// The number of this connection's requests that have no reply yet.
     pending: usize,
+    /// The memory of this connection's open transactions and unanswered requests.
     bytes: usize,
 }
 
-/// An open transaction. While a job has it, the two options are empty.
+/// The dispatcher's record of an open transaction. While a job works on the transaction, the job owns `held` and `run`,
+/// and both are `None` here.
 struct Slot<'h> {
     held: Option<Box<Held<'h>>>,
-    run: Option<Box<(u64, Run)>>,
+    run: Option<Box<ClientRun>>,
+    /// The memory that the transaction took at its last reply, which is counted against the server's limit.
     bytes: usize,
+    /// The end of the transaction's timeout, after which the dispatcher aborts it.
     deadline: Instant,
+    /// Whether a job is committing the transaction. The client can then no longer abort it.
     is_committing: bool,
 }
 
-/// Work for one thread.
+impl Slot<'_> {
+    /// Whether a job has the transaction, because one of its requests has no reply yet.
+    fn is_taken(&self) -> bool {
+        self.held.is_none()
+    }
+}
+
+/// Identifies a run, which is a client's series of attempts at one transaction. Each client numbers its own runs.
+#[derive(PartialEq, Eq, Hash)]
+struct RunId {
+    connection: ConnectionId,
+    number: u64,
+}
+
+/// A run whose last attempt has failed, and whose client is expected to try again.
+struct FailedRun {
+    attempts: Run,
+    failed_at: Instant,
+}
+
+/// A piece of work that waits in a lane until a thread takes it.
 pub(crate) enum Task<'h> {
     Request(Box<Job<'h>>),
-    /// An abort that waits for the sequencer.
+    /// A transaction to abort. The thread drops it, which waits for the sequencer's answer.
     Abort(Box<Held<'h>>),
 }
 
@@ -75,39 +115,45 @@ pub(crate) struct Dispatcher<'h> {
     limits: TableLimits,
     clients: HashMap<ConnectionId, Client<'h>>,
     lanes: Lanes<Task<'h>>,
-    /// The jobs of clients that do not read their replies.
+    /// Jobs that were set aside because too many replies are still unread by clients. [`Dispatcher::tick`] returns the
+    /// jobs to their lanes once the clients have caught up.
     deferred: Vec<Job<'h>>,
-    /// The runs whose last attempt has failed, and when.
-    runs: HashMap<(ConnectionId, u64), (Run, Instant)>,
-    /// Transactions whose aborts are not urgent.
+    /// The runs that are between a failed attempt and the client's retry.
+    failed_runs: HashMap<RunId, FailedRun>,
+    /// Ended transactions whose aborts are not urgent. The next [`Dispatcher::tick`] hands them over to be dropped.
     ended: Vec<Held<'h>>,
     detours: Detours,
+    /// The number of open transactions of all clients.
     open: usize,
+    /// The number of requests of all clients that have no reply yet.
     pending: usize,
+    /// The memory of all open transactions and unanswered requests.
     bytes: usize,
 }
 
+/// The label that a client has sent, cut to [`LABEL_BYTES_MAX`]. An empty text means that there is no label.
 fn label(text: &str) -> Option<Arc<str>> {
     (!text.is_empty()).then(|| text[..text.floor_char_boundary(LABEL_BYTES_MAX)].into())
 }
 
-/// Whether replies have to be read first. Only that of a poll can be longer than a frame.
+/// Whether a job has to wait until clients have read earlier replies, so that unread replies do not fill the memory.
+///
+/// Any job waits while its own connection has too many unread replies. A poll of the change feed also waits while all
+/// connections together have too many, because only the reply to a poll can be longer than a frame.
 fn must_wait(job: &Job<'_>, port: &Port) -> bool {
-    port.is_full(job.request.connection) || job.work.lane == Lane::Poll && port.is_over_limit()
+    port.is_full(job.request.connection) || (job.work.lane == Lane::Poll && port.is_over_limit())
 }
 
 impl Service for Dispatcher<'_> {
     fn opened(&mut self, id: ConnectionId, hello: &Hello<'_>) {
-        self.clients.insert(
-            id,
-            Client {
-                session: hello.session,
-                label: label(hello.label),
-                transactions: HashMap::new(),
-                pending: 0,
-                bytes: 0,
-            },
-        );
+        let client = Client {
+            session: hello.session,
+            label: label(hello.label),
+            transactions: HashMap::new(),
+            pending: 0,
+            bytes: 0,
+        };
+        self.clients.insert(id, client);
     }
 
     fn request(
@@ -117,10 +163,21 @@ impl Service for Dispatcher<'_> {
         frame: &Frame<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), DecodeError> {
-        let (call, counts, arrived) = (Call::decode(frame)?, self.counts, Instant::now());
-        let (id, op, body, time) = (frame.id, call.op(), frame.body.to_vec(), counts.time_of(&call));
-        let bytes = memory_for(&call, body.len());
-        let mut request = Request { connection, role, id, op, body, bytes, arrived, counts, time, taken: None };
+        let call = Call::decode(frame)?;
+        let arrived = Instant::now();
+        let mut request = Request {
+            connection,
+            role,
+            id: frame.id,
+            op: call.op(),
+            body: frame.body.to_vec(),
+            bytes: memory_for(&call, frame.body.len()),
+            arrived,
+            counts: self.counts,
+            time: self.counts.time_of(&call),
+            taken: None,
+        };
+        // A client's abort is answered at once, without a job. The sequencer is told afterwards.
         if let Call::Transaction(Step { target: Target::Open(tx), action: Action::Abort, .. }) = call
             && !self.is_committing(connection, tx)
         {
@@ -132,7 +189,7 @@ impl Service for Dispatcher<'_> {
             Ok(work) => {
                 self.client(connection).pending += 1;
                 self.pending += 1;
-                self.recount(connection, 0, request.bytes);
+                self.add_bytes(connection, request.bytes);
                 self.push(Box::new(Job { request, work }));
             }
             Err(failure) => request.fail(failure, out),
@@ -141,8 +198,11 @@ impl Service for Dispatcher<'_> {
     }
 
     fn ended(&mut self, id: ConnectionId) {
-        for slot in self.clients.remove(&id).into_iter().flat_map(|client| client.transactions.into_values()) {
-            self.counts.abandoned.add(slot.held.is_some().into());
+        let Some(client) = self.clients.remove(&id) else { return };
+        for slot in client.transactions.into_values() {
+            if !slot.is_taken() {
+                self.counts.abandoned.add(1);
+            }
             self.free(id, slot);
         }
     }
@@ -150,9 +210,20 @@ impl Service for Dispatcher<'_> {
 
 impl<'h> Dispatcher<'h> {
     pub fn new(host: &'h Host, counts: &'h TableCounts, limits: TableLimits) -> Dispatcher<'h> {
-        let (clients, deferred, runs, ended, detours, open, pending, bytes) = Default::default();
-        let lanes = Lanes::new();
-        Dispatcher { host, counts, limits, clients, lanes, deferred, runs, ended, detours, open, pending, bytes }
+        Dispatcher {
+            host,
+            counts,
+            limits,
+            clients: HashMap::new(),
+            lanes: Lanes::new(),
+            deferred: Vec::new(),
+            failed_runs: HashMap::new(),
+            ended: Vec::new(),
+            detours: Detours::default(),
+            open: 0,
+            pending: 0,
+            bytes: 0,
+        }
     }
 
     fn client(&mut self, id: ConnectionId) -> &mut Client<'h> {
@@ -163,6 +234,7 @@ impl<'h> Dispatcher<'h> {
         self.clients[&connection].transactions.get(&tx).is_some_and(|slot| slot.is_committing)
     }
 
+    /// Checks a new request against the limits, and prepares the work on it, which includes the choice of its lane.
     fn admit(&mut self, request: &mut Request<'h>, call: &Call<'_>) -> Result<Work<'h>, Failure> {
         if self.client(request.connection).pending >= PENDING_MAX {
             return Err(again(format!(
@@ -174,45 +246,69 @@ impl<'h> Dispatcher<'h> {
         {
             return Ok(work);
         }
-        let is_poll = matches!(call, Call::Follow(Follow { action: FollowAction::Poll(_), .. }));
-        let work = Work { lane: if is_poll { Lane::Poll } else { Lane::Other }, ..Work::default() };
         match call {
             Call::Transaction(Step { target: Target::New(begin), action, .. }) => self.begin(request, begin, action),
+            // A consumer makes its first copy of the tables in a transaction, which counts against the same limits as
+            // any other transaction.
             Call::Follow(Follow { action: FollowAction::FirstCopy(timeout_ms), .. }) => {
                 let begin = Begin { timeout_ms: *timeout_ms, ..Begin::default() };
                 Ok(Work { lane: Lane::Other, ..self.begin(request, &begin, &Action::Write)? })
             }
-            _ => self.check_memory(request, 0).map(|()| work).map_err(again),
+            _ => {
+                self.check_memory(request, 0).map_err(again)?;
+                let is_poll = matches!(call, Call::Follow(Follow { action: FollowAction::Poll(_), .. }));
+                let lane = if is_poll { Lane::Poll } else { Lane::Other };
+                Ok(Work { lane, ..Work::default() })
+            }
         }
     }
 
-    /// Connections that hold much leave a fifth of the memory to the others.
+    /// Fails if the server lacks the memory for a request whose transaction already takes `held_bytes`.
+    ///
+    /// A connection that has more than 1/32 of the memory may fill the server only to four fifths. The last fifth is
+    /// left to connections that need little, so that a few large transactions cannot stop all small transactions.
     fn check_memory(&self, request: &Request<'_>, held_bytes: usize) -> Result<(), Failure> {
-        let (own, all) = (request.bytes + held_bytes, self.limits.buffer_bytes_max);
-        match if self.clients[&request.connection].bytes + request.bytes <= all / 32 { all } else { all / 5 * 4 } {
-            max if own > max => {
-                Err(invalid(format!("the transaction takes {own} bytes in the table server, over the limit of {max}")))
-            }
-            max if self.bytes + request.bytes > max => {
-                Err(unavailable(format!("the table server's {max} bytes for transactions are in use")))
-            }
-            _ => Ok(()),
+        let limit = self.limits.buffer_bytes_max;
+        let connection_bytes = self.clients[&request.connection].bytes + request.bytes;
+        let max = if connection_bytes <= limit / 32 { limit } else { limit / 5 * 4 };
+        let own = request.bytes + held_bytes;
+        if own > max {
+            let why = format!("the transaction takes {own} bytes in the table server, over the limit of {max}");
+            return Err(invalid(why));
+        }
+        if self.bytes + request.bytes > max {
+            return Err(unavailable(format!("the table server's {max} bytes for transactions are in use")));
+        }
+        Ok(())
+    }
+
+    /// Counts memory as used, in the server's total and for the connection.
+    fn add_bytes(&mut self, connection: ConnectionId, bytes: usize) {
+        self.bytes += bytes;
+        if let Some(client) = self.clients.get_mut(&connection) {
+            client.bytes += bytes;
         }
     }
 
-    /// Changes the memory that a connection holds.
-    fn recount(&mut self, connection: ConnectionId, from: usize, to: usize) {
-        let own = self.clients.get_mut(&connection).map(|client| &mut client.bytes);
-        own.into_iter().chain([&mut self.bytes]).for_each(|bytes| *bytes = *bytes + to - from);
+    /// Counts memory as free again, in the server's total and for the connection, unless the connection has ended.
+    fn subtract_bytes(&mut self, connection: ConnectionId, bytes: usize) {
+        self.bytes -= bytes;
+        if let Some(client) = self.clients.get_mut(&connection) {
+            client.bytes -= bytes;
+        }
     }
 
+    /// Prepares the work for a request that begins a transaction. Fails if the server has no room for another
+    /// transaction.
     fn begin(&mut self, request: &Request<'_>, begin: &Begin<'_>, action: &Action<'_>) -> Result<Work<'h>, Failure> {
         self.check_memory(request, 0)?;
-        let (client, max) = (&self.clients[&request.connection], self.limits.open_max);
-        // Any request may be a begin, and any task an abort.
-        if self.open + self.pending.max(self.lanes.waiting()) >= max
-            || client.transactions.len() + client.pending >= max.div_ceil(2)
-        {
+        let client = &self.clients[&request.connection];
+        let max = self.limits.open_max;
+        // Both counts are upper bounds. Any unanswered request may be about to open a transaction, and any waiting task
+        // may be the abort of a transaction that is still open at the sequencer.
+        let open_in_server = self.open + self.pending.max(self.lanes.waiting());
+        let open_in_connection = client.transactions.len() + client.pending;
+        if open_in_server >= max || open_in_connection >= max.div_ceil(2) {
             return Err(again(format!(
                 "too many transactions are open: the limit is {max}, and half of it for a connection"
             )));
@@ -222,25 +318,38 @@ impl<'h> Dispatcher<'h> {
             timeout_ms: Some(begin.timeout_ms).filter(|ms| *ms > 0),
             label: label(begin.label).or_else(|| client.label.clone()),
         };
-        let run = match (self.runs.remove(&(request.connection, begin.run)), action) {
-            (Some((run, _)), _) => run,
+        // Each client numbers its own transaction functions (call sites), so the session tells those of two clients
+        // apart.
+        let site = begin.site ^ client.session;
+        let failed_run = self.failed_runs.remove(&RunId { connection: request.connection, number: begin.run });
+        let attempts = match (failed_run, action) {
+            (Some(failed_run), _) => failed_run.attempts,
+            // If a transaction that may write and retry first reads a hot key, even its first attempt waits in that
+            // key's queue.
             (None, Action::Get(read) | Action::Count(read)) if begin.run != 0 && !begin.is_once => {
-                self.host.run(begin.site ^ client.session, read.table, &read.keys)
+                self.host.run(site, read.table, &read.keys)
             }
-            (None, _) => self.host.run(begin.site ^ client.session, "", &[]),
+            (None, _) => self.host.run(site, "", &[]),
         };
-        let lane = match run.queue() {
-            Some(_) => Lane::Queue,
-            // A begin with a long timeout waits for the disk.
-            None if request.bytes > SMALL_BYTES || begin.timeout_ms > seriatim_core::SHORT_TIMEOUT_MS_DEFAULT => {
-                Lane::Store
-            }
-            None => Lane::Quick,
+        // The sequencer answers a begin with a long timeout only after a write to its disk, which would delay a whole
+        // batch.
+        let has_long_timeout = begin.timeout_ms > SHORT_TIMEOUT_MS_DEFAULT;
+        let lane = if attempts.queue().is_some() {
+            Lane::Queue
+        } else if request.bytes > SMALL_BYTES || has_long_timeout {
+            Lane::Store
+        } else {
+            Lane::Quick
         };
-        Ok(Work { start: Some(start), run: Some(Box::new((begin.run, run))), lane, ..Work::default() })
+        let run = Box::new(ClientRun { number: begin.run, attempts });
+        Ok(Work { start: Some(start), run: Some(run), lane, ..Work::default() })
     }
 
-    /// Takes an open transaction for a step. `None` if the step has to settle it.
+    /// Prepares the work for a further request of the transaction `tx`, and moves the transaction into that work.
+    ///
+    /// Returns `None` if the outcome of the transaction has to be asked from the sequencer instead. That is so if the
+    /// client asks to settle the transaction, or repeats the commit of a transaction that this connection does not
+    /// have. Every failure except "send it again" also ends the transaction.
     fn resume(
         &mut self,
         request: &mut Request<'_>,
@@ -248,10 +357,10 @@ impl<'h> Dispatcher<'h> {
         action: &Action<'_>,
     ) -> Result<Option<Work<'h>>, Failure> {
         let connection = request.connection;
-        let slot = self.client(connection).transactions.get(&tx).map(|slot| (slot.held.is_some(), slot.bytes));
+        let slot = self.clients[&connection].transactions.get(&tx);
         let checked = match (slot, action) {
-            (Some((false, _)), _)
-                if matches!(action, Action::Commit | Action::Settle) || self.is_committing(connection, tx) =>
+            (Some(slot), _)
+                if slot.is_taken() && (matches!(action, Action::Commit | Action::Settle) || slot.is_committing) =>
             {
                 return Err(again(format!("transaction {tx} has a request without a reply")));
             }
@@ -262,12 +371,15 @@ impl<'h> Dispatcher<'h> {
             (None, _) => {
                 Err(lost(format!("transaction {tx} is not open: its timeout is over, or its connection was lost")))
             }
-            (Some((false, _)), _) => {
+            (Some(slot), _) if slot.is_taken() => {
                 Err(invalid(format!("transaction {tx} got a request before the reply to its last one")))
             }
-            (Some((true, bytes)), _) => self.check_memory(request, bytes),
+            (Some(slot), _) => self.check_memory(request, slot.bytes),
         };
-        checked.inspect_err(|_| _ = self.remove(connection, tx))?;
+        if let Err(failure) = checked {
+            self.remove(connection, tx);
+            return Err(failure);
+        }
         let lane = match action {
             _ if request.bytes > SMALL_BYTES || !self.host.is_logged() => Lane::Store,
             Action::Commit => Lane::Commit,
@@ -275,32 +387,49 @@ impl<'h> Dispatcher<'h> {
             _ => Lane::Store,
         };
         let slot = self.client(connection).transactions.get_mut(&tx).expect("it was found");
-        (request.taken, slot.is_committing) = (Some(tx), *action == Action::Commit);
+        slot.is_committing = *action == Action::Commit;
+        request.taken = Some(tx);
         Ok(Some(Work { held: slot.held.take(), run: slot.run.take(), lane, ..Work::default() }))
     }
 
+    /// Appends a job to the lane that its work names.
     fn push(&mut self, job: Box<Job<'h>>) {
-        let key = job.work.run.as_ref().and_then(|run| run.1.queue()).filter(|_| job.work.lane == Lane::Queue);
-        self.lanes.push(job.work.lane, key, Task::Request(job));
+        let hot_key = match &job.work.run {
+            Some(run) if job.work.lane == Lane::Queue => run.attempts.queue(),
+            _ => None,
+        };
+        self.lanes.push(job.work.lane, hot_key, Task::Request(job));
     }
 
-    /// Aborts a transaction, and returns false if the connection did not have it. One that a job has ends with that job.
+    /// Removes a transaction from its connection, and has it aborted. Returns false if the connection did not have the
+    /// transaction.
+    ///
+    /// If a job is working on the transaction, only the slot is removed. [`Dispatcher::reply`] finds the slot gone when
+    /// the job ends, and aborts the transaction then.
     fn remove(&mut self, connection: ConnectionId, tx: WritePointer) -> bool {
-        let slot = self.clients.get_mut(&connection).and_then(|client| client.transactions.remove(&tx));
-        slot.map(|slot| self.free(connection, slot)).is_some()
+        let Some(client) = self.clients.get_mut(&connection) else { return false };
+        let Some(slot) = client.transactions.remove(&tx) else { return false };
+        self.free(connection, slot);
+        true
     }
 
+    /// Stops counting a removed slot against the limits, and has its transaction aborted, unless a job has the
+    /// transaction.
     fn free(&mut self, connection: ConnectionId, slot: Slot<'h>) {
         self.open -= 1;
-        self.recount(connection, slot.bytes, 0);
-        slot.held.into_iter().for_each(|held| self.end(held));
+        self.subtract_bytes(connection, slot.bytes);
+        if let Some(held) = slot.held {
+            self.abort_later(held);
+        }
     }
 
-    fn end(&mut self, held: Box<Held<'h>>) {
+    /// Passes a transaction on to be dropped, and so aborted, outside the server's mutex: by a worker if the abort is
+    /// urgent, and otherwise after the next tick.
+    fn abort_later(&mut self, held: Box<Held<'h>>) {
         if held.has_urgent_abort() {
-            self.lanes.push(Lane::Abort, None, Task::Abort(held))
+            self.lanes.push(Lane::Abort, None, Task::Abort(held));
         } else {
-            self.ended.push(*held)
+            self.ended.push(*held);
         }
     }
 
@@ -308,23 +437,31 @@ impl<'h> Dispatcher<'h> {
         self.lanes.has_batch(Instant::now())
     }
 
-    /// Starts the next batch, which may be empty.
+    /// Starts the next batch, and returns it with its tasks. Jobs whose connection has ended are failed here, and jobs
+    /// that must wait for clients to read replies are set aside, so the batch may be empty.
     pub fn take(&mut self, port: &mut Port) -> Option<(Running, Vec<Task<'h>>)> {
         let (batch, tasks) = self.lanes.take(Instant::now())?;
-        let tasks = tasks.into_iter().filter_map(|task| {
-            match task {
-                Task::Request(job) if !self.clients.contains_key(&job.request.connection) => {
-                    self.fail(job, "the connection has ended", port);
-                }
-                Task::Request(job) if must_wait(&job, port) => self.deferred.push(*job),
-                task => return Some(task),
-            }
-            None
-        });
-        Some((batch, tasks.collect()))
+        let runnable = tasks.into_iter().filter_map(|task| self.keep_if_runnable(task, port)).collect();
+        Some((batch, runnable))
     }
 
-    /// Takes back the jobs of a batch: each has a reply, or goes on in a lane.
+    /// Returns the task if a thread should work on it now. Otherwise fails its job, or sets the job aside.
+    fn keep_if_runnable(&mut self, task: Task<'h>, port: &mut Port) -> Option<Task<'h>> {
+        match task {
+            Task::Request(job) if !self.clients.contains_key(&job.request.connection) => {
+                self.fail(job, "the connection has ended", port);
+                None
+            }
+            Task::Request(job) if must_wait(&job, port) => {
+                self.deferred.push(*job);
+                None
+            }
+            task => Some(task),
+        }
+    }
+
+    /// Takes back the jobs of a batch from its thread. A job that has a reply is answered, and any other job goes on in
+    /// the lane that its work names.
     pub fn finish(&mut self, batch: Running, jobs: impl IntoIterator<Item = Box<Job<'h>>>, port: &mut Port) {
         self.lanes.finish(batch);
         for job in jobs {
@@ -332,39 +469,72 @@ impl<'h> Dispatcher<'h> {
         }
     }
 
-    /// Fails a job that is waiting. One without a transaction may be settling a commit, whose outcome must stay open.
+    /// Fails a job that has waited in a lane, without working on it.
+    ///
+    /// A job without a transaction may be asking for the outcome of a commit in doubt. Its client is told to send the
+    /// request again, because "unavailable" would claim that the commit has not happened.
     fn fail(&mut self, mut job: Box<Job<'h>>, why: &str, port: &mut Port) {
-        job.request.fail(if job.work.run.is_some() { unavailable(why) } else { again(why) }, &mut job.work.reply);
+        let has_transaction = job.work.run.is_some();
+        let failure = if has_transaction { unavailable(why) } else { again(why) };
+        job.request.fail(failure, &mut job.work.reply);
         self.reply(*job, port);
     }
 
+    /// Sends the reply of a finished job. The job's transaction returns to its connection if it stays open, and is
+    /// otherwise aborted, unless it has committed.
     fn reply(&mut self, Job { request, work }: Job<'h>, port: &mut Port) {
-        let (Work { mut held, mut run, stays_open, reply, store_failure, .. }, connection) = (work, request.connection);
-        // A connection that has ended may have been sent away for an earlier request. Its other requests must follow that one.
-        let is_sent_away = |_: &String| {
-            self.clients.get(&connection).is_none_or(|client| self.detours.begin(client.session, Instant::now()))
-        };
-        match store_failure.filter(is_sent_away) {
-            Some(why) => port.send_away(connection, request.id, &why, self),
-            None => port.reply(connection, reply),
+        let Work { mut held, run, stays_open, reply, store_failure, .. } = work;
+        let connection = request.connection;
+        match store_failure {
+            Some(why) if self.begin_detour(connection) => port.send_away(connection, request.id, &why, self),
+            _ => port.reply(connection, reply),
         }
         self.pending -= 1;
-        self.recount(connection, request.bytes, 0);
-        let is_wanted = request.taken.is_none_or(|tx| self.remove(connection, tx));
+        self.subtract_bytes(connection, request.bytes);
+        // If the transaction's slot is already gone, the transaction was ended while the job had it, for example by the
+        // client's abort.
+        let is_wanted = match request.taken {
+            Some(tx) => self.remove(connection, tx),
+            None => true,
+        };
         if let Some(client) = self.clients.get_mut(&connection) {
             client.pending -= 1;
-            if let Some(held) = held.take_if(|_| stays_open && is_wanted) {
-                let (tx, bytes, deadline) = (held.tx(), held.bytes(), Instant::now() + held.time_left());
-                client
-                    .transactions
-                    .insert(tx, Slot { held: Some(held), run: run.take(), bytes, deadline, is_committing: false });
+            if stays_open
+                && is_wanted
+                && let Some(held) = held.take()
+            {
+                let tx = held.tx();
+                let bytes = held.bytes();
+                let deadline = Instant::now() + held.time_left();
+                client.transactions.insert(tx, Slot { held: Some(held), run, bytes, deadline, is_committing: false });
                 self.open += 1;
-                self.recount(connection, 0, bytes);
-            } else if let Some((number @ 1.., run)) = run.map(|run| *run).filter(|_| self.runs.len() < RUNS_MAX) {
-                self.runs.insert((connection, number), (run, Instant::now()));
+                self.add_bytes(connection, bytes);
+            } else if let Some(run) = run {
+                self.keep_for_retry(connection, *run);
             }
         }
-        held.into_iter().for_each(|held| self.end(held));
+        if let Some(held) = held {
+            self.abort_later(held);
+        }
+    }
+
+    /// Decides whether a client whose request has failed at a store is sent to another table server, and records the
+    /// detour if so.
+    fn begin_detour(&mut self, connection: ConnectionId) -> bool {
+        match self.clients.get(&connection) {
+            Some(client) => self.detours.begin(client.session, Instant::now()),
+            // The connection may have ended because an earlier request sent the client away. The client's other failed
+            // requests must then go to the other server too.
+            None => true,
+        }
+    }
+
+    /// Remembers a run whose attempt has failed, unless its client will not retry or too many runs are remembered
+    /// already.
+    fn keep_for_retry(&mut self, connection: ConnectionId, ClientRun { number, attempts }: ClientRun) {
+        if number != 0 && self.failed_runs.len() < RUNS_MAX {
+            self.failed_runs.insert(RunId { connection, number }, FailedRun { attempts, failed_at: Instant::now() });
+        }
     }
 
     /// Whether every request has its reply.
@@ -372,43 +542,65 @@ impl<'h> Dispatcher<'h> {
         self.pending == 0
     }
 
-    /// Does the periodic work, and returns the transactions to drop. `looks_at_all` includes every client.
-    pub fn tick(&mut self, port: &mut Port, looks_at_all: bool) -> Vec<Held<'h>> {
+    /// Does the periodic work: resumes the jobs that were set aside, fails the jobs that have waited too long, and
+    /// updates the gauges. With `checks_expiry`, it also searches all clients for transactions whose timeout is over.
+    ///
+    /// Returns the ended transactions, which the caller aborts by dropping them after it has released the mutex.
+    pub fn tick(&mut self, port: &mut Port, checks_expiry: bool) -> Vec<Held<'h>> {
         let now = Instant::now();
-        let is_due = |job: &mut Job<'_>| !must_wait(job, port) || !self.clients.contains_key(&job.request.connection);
-        Vec::from_iter(self.deferred.extract_if(.., is_due)).into_iter().for_each(|job| self.push(Box::new(job)));
-        for task in
-            self.lanes.take_overdue(|task| matches!(task, Task::Request(job) if now > job.request.arrived + WAIT_MAX))
-        {
-            let Task::Request(job) = task else { continue };
-            self.fail(job, "the request has waited too long in the table server, for a store or a hot key", port);
+        self.resume_deferred(port);
+        self.fail_overdue(now, port);
+        if checks_expiry {
+            self.expire(now);
         }
-        if looks_at_all {
-            self.detours.forget_old(now);
-            self.runs.retain(|_, (_, failed)| now < *failed + RUN_KEPT);
-            let is_over = |_: &_, slot: &mut Slot<'_>| slot.held.is_some() && slot.deadline <= now;
-            let expired = self
-                .clients
-                .iter_mut()
-                .flat_map(|(id, client)| client.transactions.extract_if(is_over).map(|(_, slot)| (*id, slot)));
-            for (id, slot) in expired.collect::<Vec<_>>() {
-                self.counts.abandoned.add(1);
-                self.free(id, slot);
-            }
-        }
-        let TableCounts { connections, open, pending, buffered_bytes, .. } = self.counts;
-        let gauges = [
-            (connections, port.connections()),
-            (open, self.open),
-            (pending, self.pending),
-            (buffered_bytes, self.bytes),
-        ];
-        gauges.into_iter().for_each(|(gauge, value)| gauge.set(value as u64));
+        self.counts.connections.set(port.connections() as u64);
+        self.counts.open.set(self.open as u64);
+        self.counts.pending.set(self.pending as u64);
+        self.counts.buffered_bytes.set(self.bytes as u64);
         std::mem::take(&mut self.ended)
     }
 
-    /// Ends every client's transactions, for a stop. Their jobs that still wait are then answered without work.
+    /// Returns each job that was set aside to its lane, if enough replies have been read by now or the job's connection
+    /// has ended.
+    fn resume_deferred(&mut self, port: &Port) {
+        let is_due = |job: &mut Job<'_>| !must_wait(job, port) || !self.clients.contains_key(&job.request.connection);
+        let due: Vec<_> = self.deferred.extract_if(.., is_due).collect();
+        for job in due {
+            self.push(Box::new(job));
+        }
+    }
+
+    /// Fails the jobs that are still waiting in a lane [`WAIT_MAX`] after their requests arrived.
+    fn fail_overdue(&mut self, now: Instant, port: &mut Port) {
+        let is_overdue = |task: &Task<'_>| matches!(task, Task::Request(job) if now > job.request.arrived + WAIT_MAX);
+        for task in self.lanes.take_overdue(is_overdue) {
+            let Task::Request(job) = task else { continue };
+            self.fail(job, "the request has waited too long in the table server, for a store or a hot key", port);
+        }
+    }
+
+    /// Aborts the transactions whose timeout is over, unless a job has them. Also forgets old detours and failed runs.
+    fn expire(&mut self, now: Instant) {
+        self.detours.forget_old(now);
+        self.failed_runs.retain(|_, run| now < run.failed_at + RUN_KEPT);
+        let mut expired = Vec::new();
+        for (connection, client) in &mut self.clients {
+            for (_, slot) in client.transactions.extract_if(|_, slot| !slot.is_taken() && slot.deadline <= now) {
+                expired.push((*connection, slot));
+            }
+        }
+        for (connection, slot) in expired {
+            self.counts.abandoned.add(1);
+            self.free(connection, slot);
+        }
+    }
+
+    /// Ends the transactions of all clients, because the server is stopping. Jobs that still wait in a lane then get a
+    /// failure as soon as a thread takes them.
     pub fn end_all(&mut self) {
-        Vec::from_iter(self.clients.keys().copied()).into_iter().for_each(|id| self.ended(id));
+        let connections: Vec<_> = self.clients.keys().copied().collect();
+        for connection in connections {
+            self.ended(connection);
+        }
     }
 }

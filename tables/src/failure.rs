@@ -1,4 +1,4 @@
-//! The database's errors, as the failures of the protocol.
+//! Translates the database's errors into the failures of the table protocol, which tell a client what to do next.
 
 use seriatim_core::feed::FeedError;
 use seriatim_core::text::quote;
@@ -7,35 +7,45 @@ use seriatim_kv::hosted::Host;
 use seriatim_kv::{Error, Mismatch, StoreError};
 use seriatim_wire::tables::{Conflict, Failure, FailureKind, FeedReason};
 
-/// The pause before a client repeats a request, or a transaction for which the server had no room.
+/// How long a client is told to pause before it repeats a request, or retries a transaction for which the server had no
+/// room.
 pub(crate) const PAUSE_MS: u64 = 20;
 
+/// A failure that tells the client to send the same request again after a pause. Its transaction is not ended.
 pub(crate) fn again(why: impl ToString) -> Failure {
     Failure::new(FailureKind::Again, why).retry_after(PAUSE_MS)
 }
 
+/// A failure that says that the transaction has ended without a commit. The client may start another attempt.
 pub(crate) fn lost(why: impl ToString) -> Failure {
     Failure::new(FailureKind::Lost, why).retry_after(0)
 }
 
+/// A failure that ends the transaction because the server cannot take it now. The client may start another attempt
+/// after a pause.
 pub(crate) fn unavailable(why: impl ToString) -> Failure {
     Failure::new(FailureKind::Unavailable, why).retry_after(PAUSE_MS)
 }
 
+/// A failure that ends the transaction because the request itself is wrong, so that a retry would not help.
 pub(crate) fn invalid(why: impl ToString) -> Failure {
     Failure::new(FailureKind::Invalid, why)
 }
 
-/// The message of an error that may be this server's alone: it cannot reach a store, or the store's address leads it to another one.
+/// The message of an error, if another table server might not have this error. That is so if this server cannot reach a
+/// store, or if the store's address leads this server to the wrong store. `None` for all other errors, and if a retry
+/// on this server may succeed.
 pub(crate) fn for_another_server(host: &Host, error: &Error) -> Option<String> {
     let may_be_own = matches!(error, Error::Store(StoreError::Refused { .. } | StoreError::Doubtful { .. }))
         || matches!(error.mismatch(), Some(Mismatch::PartitionMissing { .. } | Mismatch::Unlisted { .. }));
     (may_be_own && !host.is_embedded() && !host.is_retryable(error)).then(|| error.to_string())
 }
 
+/// The failure that a client gets for an error of the database.
 pub(crate) fn of_error(host: &Host, error: &Error) -> Failure {
     let kind = match error {
-        // The client sends its commit again, which settles it.
+        // The commit is in doubt. The client sends the commit again, and the server then asks the sequencer for the
+        // outcome.
         Error::Unknown { .. } => return again(error),
         Error::NoAdds { table } => {
             return invalid(format!("table {} holds no counters: keep them in a table of their own", quote(table)));
@@ -71,7 +81,8 @@ pub(crate) fn of_error(host: &Host, error: &Error) -> Failure {
             FailureKind::Feed(FeedReason::Restored, at.to_string())
         }
         Error::Feed(_) => FailureKind::Feed(FeedReason::Other, String::new()),
-        // A large commit finds this out when it stages its writes.
+        // A large commit sends its writes ahead in pieces, and gets this error if its transaction has already ended.
+        // The client sends the commit again, and then learns how the transaction has ended.
         Error::Refused(CommitError::NotInProgress { .. }) => return again(error),
         _ if host.is_retryable(error) => FailureKind::Lost,
         _ => FailureKind::Invalid,

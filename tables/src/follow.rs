@@ -1,4 +1,8 @@
-//! The requests of a feed's consumers. All polls that wait share one thread and one request to the sequencer.
+//! The requests of consumers that follow the change feed.
+//!
+//! The server keeps nothing for a consumer: each request carries a *cursor*, from which the consumer's follower is
+//! rebuilt. A *poll* asks for the commits after the cursor, and may wait if there are none. All waiting polls share one
+//! thread and one request to the sequencer.
 
 use std::time::{Duration, Instant};
 
@@ -9,37 +13,50 @@ use seriatim_wire::tables::replies::{Commit, Followed, Reply};
 use seriatim_wire::tables::{Failure, FailureKind, Follow, FollowAction, Write};
 
 use crate::failure::{self, again, invalid};
-use crate::job::{Job, Request, Work};
+use crate::job::{Awaited, Job, Request, Work};
 use crate::lanes::Lane;
 
+/// The longest time that a poll waits for a new entry, whatever time its client asks for.
 const POLL_WAIT_MAX: Duration = Duration::from_secs(10);
-/// After this time the waiting polls are joined by new ones, whose waits may be shorter.
+/// The longest time that the waiting polls spend in one request to the sequencer. Polls that arrive meanwhile can join
+/// only the next request, and their time limits may be short.
 const ROUND: Duration = Duration::from_millis(50);
 
+/// Works on a consumer's request, and gives its job the reply. A poll that has found nothing and still has time to wait
+/// is assigned to [`Lane::Watch`] instead.
 pub(crate) fn answer<'h>(host: &'h Host, request: &Request<'_>, asked: &Follow<'_>, work: &mut Work<'h>) {
     let mut follower = None;
     let result = act(host, asked, &mut follower, work);
-    if let (FollowAction::Poll(wait_ms), Ok([]), Some(follower)) = (asked.action, result.as_deref(), &follower)
-        && let until = request.arrived + POLL_WAIT_MAX.min(Duration::from_millis(wait_ms))
-        && Instant::now() < until
+    if let FollowAction::Poll(wait_ms) = asked.action
+        && result.as_ref().is_ok_and(Vec::is_empty)
+        && let Some(follower) = &follower
     {
-        (work.lane, work.awaits) = (Lane::Watch, Some((follower.position(), until)));
-        // The feed may drop what this look has passed.
-        work.cursor = Some(follower.cursor());
-        return;
+        let until = request.arrived + POLL_WAIT_MAX.min(Duration::from_millis(wait_ms));
+        if Instant::now() < until {
+            work.lane = Lane::Watch;
+            work.awaits = Some(Awaited { after: follower.position(), until });
+            // The follower may have passed entries that hold nothing for the consumer. The feed may drop those entries
+            // during the wait, so the poll must not start again from the request's older cursor.
+            work.cursor = Some(follower.cursor());
+            return;
+        }
     }
-    let (cursor, position) = follower.map(|it| (it.cursor(), it.position().to_string())).unwrap_or_default();
-    let result = match (&result, &work.held) {
-        // Each action can be repeated.
+    let cursor = follower.as_ref().map(Follower::cursor).unwrap_or_default();
+    let position = follower.map(|follower| follower.position().to_string()).unwrap_or_default();
+    let followed = match (&result, &work.held) {
+        // Every request of a consumer can safely be repeated, so after a passing failure the client is told to send it
+        // again.
         (Err(failure @ Failure { kind: FailureKind::Unavailable, is_retryable: true, .. }), _) => Err(again(failure)),
         (Err(failure), _) => Err(failure.clone()),
         (Ok(_), Some(held)) => Ok(Followed::Copy(held.tx())),
-        (Ok(commits), None) => Ok(Followed::Commits(commits.iter().map(commit).collect())),
+        (Ok(commits), None) => Ok(Followed::Commits(commits.iter().map(commit_for_reply).collect())),
     };
-    request
-        .answer(&Reply::Follow(cursor.as_bytes(), result.map(|followed| (&position[..], followed))), &mut work.reply);
+    let reply = Reply::Follow(cursor.as_bytes(), followed.map(|followed| (position.as_str(), followed)));
+    request.answer(&reply, &mut work.reply);
 }
 
+/// Does the action that a consumer asks for, and returns the commits that a poll has found. The consumer's follower is
+/// left in `follower` even if the action fails, because every reply carries the follower's cursor.
 fn act<'h>(
     host: &'h Host,
     asked: &Follow<'_>,
@@ -47,55 +64,76 @@ fn act<'h>(
     work: &mut Work<'h>,
 ) -> Result<Vec<Committed>, Failure> {
     let failed = |error| failure::of_error(host, &error);
+    // A holder is the name under which the sequencer keeps entries of the feed until the consumer acknowledges them.
     let holder = (!asked.holder.is_empty()).then(|| StoreName::new(asked.holder)).transpose();
     let holder = holder.map_err(|error| invalid(format!("a holder is named like a store: {error}")))?;
     let cursor = work.cursor.as_ref().map_or(asked.cursor, String::as_bytes);
-    let follower = follower.insert(match asked.action {
+    let opened = match asked.action {
         FollowAction::Remove => {
-            return holder
-                .iter()
-                .try_for_each(|name| host.db().remove_holder(name))
-                .map(|()| Vec::new())
-                .map_err(failed);
+            if let Some(holder) = &holder {
+                host.db().remove_holder(holder).map_err(failed)?;
+            }
+            return Ok(Vec::new());
         }
         FollowAction::Open(after) => {
             let after = (!after.is_empty()).then(|| after.parse()).transpose().map_err(invalid)?;
             host.db().follow(FollowOptions { holder, after, limits: None }).map_err(failed)?
         }
-        _ => host
-            .follower(holder, cursor)
-            .map_err(failed)?
-            .ok_or_else(|| invalid("the cursor is not a table server's"))?,
-    });
+        _ => {
+            let rebuilt = host.follower(holder, cursor).map_err(failed)?;
+            rebuilt.ok_or_else(|| invalid("the cursor is not a table server's"))?
+        }
+    };
+    let follower = follower.insert(opened);
     match (asked.action, work.start.take()) {
         (FollowAction::Poll(_), _) => return follower.poll(Duration::ZERO).map_err(failed),
-        (FollowAction::Acknowledge(to), _) => follower.acknowledge(to.parse().map_err(invalid)?).map_err(failed)?,
+        (FollowAction::Acknowledge(position), _) => {
+            let position = position.parse().map_err(invalid)?;
+            follower.acknowledge(position).map_err(failed)?;
+        }
+        // Only a request for a first copy of the tables begins a transaction. The consumer reads the tables in it.
         (_, Some(start)) => {
-            (work.held, work.stays_open) = (Some(Box::new(host.first_copy(follower, &start).map_err(failed)?)), true)
+            let held = host.first_copy(follower, &start).map_err(failed)?;
+            work.held = Some(Box::new(held));
+            work.stays_open = true;
         }
         _ => {}
     }
     Ok(Vec::new())
 }
 
-fn commit(committed: &Committed) -> Commit<'_> {
+/// Converts a commit from the feed into the protocol's form, which lists its changes and then its messages as writes.
+fn commit_for_reply(committed: &Committed) -> Commit<'_> {
     let changes = committed.changes.iter().map(|change| match &change.kind {
         ChangeKind::Put(value) => Write::Put(&change.table, &change.key, value),
         ChangeKind::Delete => Write::Delete(&change.table, &change.key),
         ChangeKind::Add(amount) => Write::Add(&change.table, &change.key, *amount),
     });
-    let writes = changes.chain(committed.messages.iter().map(|it| Write::Emit(&it.topic, &it.payload))).collect();
-    let (position, label) = (committed.position.to_string(), committed.label.as_deref().unwrap_or_default());
-    Commit { position, tx: committed.tx, at_ms: committed.at_ms, label, writes }
+    let messages = committed.messages.iter().map(|message| Write::Emit(&message.topic, &message.payload));
+    Commit {
+        position: committed.position.to_string(),
+        tx: committed.tx,
+        at_ms: committed.at_ms,
+        label: committed.label.as_deref().unwrap_or_default(),
+        writes: changes.chain(messages).collect(),
+    }
 }
 
-/// Waits for one round, and lets the polls look again that may have entries or are due.
+/// Waits for a new entry of the feed on behalf of all waiting polls, for at most one [`ROUND`].
+///
+/// If the feed may have a new entry, all polls return to [`Lane::Poll`] to read again. Otherwise only the polls whose
+/// time is over return, and the others wait for another round.
 pub(crate) fn watch(host: &Host, jobs: &mut [Box<Job<'_>>]) {
-    let awaited = jobs.iter().filter_map(|job| job.work.awaits);
-    let Some((lowest, _)) = awaited.clone().min_by_key(|(position, _)| position.csn) else { return };
-    let wait = awaited.map(|(_, until)| until.saturating_duration_since(Instant::now())).fold(ROUND, Duration::min);
-    let (has_entry, now) = (host.await_entry(lowest, wait + Duration::from_millis(1)), Instant::now());
-    for job in jobs.iter_mut().filter(|job| has_entry || job.work.awaits.is_some_and(|(_, until)| until <= now)) {
-        job.work.lane = Lane::Poll;
+    let polls = jobs.iter().filter_map(|job| job.work.awaits);
+    let Some(furthest_behind) = polls.clone().min_by_key(|poll| poll.after.csn) else { return };
+    let wait = polls.map(|poll| poll.until.saturating_duration_since(Instant::now())).fold(ROUND, Duration::min);
+    // The wait is rounded down to whole milliseconds. Without the extra millisecond it could end just before a poll is
+    // due.
+    let may_have_entry = host.await_entry(furthest_behind.after, wait + Duration::from_millis(1));
+    let now = Instant::now();
+    for job in jobs {
+        if may_have_entry || job.work.awaits.is_some_and(|poll| poll.until <= now) {
+            job.work.lane = Lane::Poll;
+        }
     }
 }

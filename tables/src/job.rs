@@ -1,4 +1,6 @@
-//! A request from its arrival to its reply. It has one owner at a time: a lane, or the thread that works on it.
+//! A job: one request, from its arrival to its reply.
+//!
+//! A job has one owner at a time, which is either the queue in which it waits or the thread that works on it.
 
 use std::time::Instant;
 
@@ -13,61 +15,95 @@ use seriatim_wire::{Frame, Role};
 use crate::counts::TableCounts;
 use crate::lanes::Lane;
 
-/// The parts are apart so that the work can change while the request is borrowed.
+/// A client's request, and the state of the work on it. These are two structs so that a thread can change the work
+/// while it borrows the decoded request.
 pub(crate) struct Job<'h> {
     pub request: Request<'h>,
     pub work: Work<'h>,
 }
 
+/// A request as the client sent it. It does not change once the dispatcher has admitted it.
 pub(crate) struct Request<'h> {
     pub connection: ConnectionId,
     pub role: Role,
+    /// The ID of the request's frame, which the reply repeats.
     pub id: u64,
     pub op: TableOp,
     pub body: Vec<u8>,
-    /// See [`memory_for`].
+    /// The memory that is counted against the server's limit until the request has its reply. [`memory_for`] computes
+    /// it.
     pub bytes: usize,
     pub arrived: Instant,
     pub counts: &'h TableCounts,
+    /// The histogram that records how long requests of this type wait for their replies.
     pub time: &'h Histogram,
-    /// The open transaction that it has taken from its connection.
+    /// The open transaction that this request continues, if any. The request's job has taken the transaction from the
+    /// dispatcher, and gives it back with the reply.
     pub taken: Option<WritePointer>,
 }
 
+/// The state of the work on one request. It moves with its job from lane to lane.
 #[derive(Default)]
 pub(crate) struct Work<'h> {
-    /// The options of a transaction that has yet to begin.
+    /// The options of the transaction that the request asks to begin. `None` once the begin has been attempted, and for
+    /// a request without a begin.
     pub start: Option<Start>,
+    /// The open transaction that the request works on.
     pub held: Option<Box<Held<'h>>>,
-    /// With the client's number for it.
-    pub run: Option<Box<(u64, Run)>>,
-    /// The request's writes are in the transaction.
+    /// The series of attempts that the transaction belongs to. `None` for a request without a transaction, and once no
+    /// further attempt can follow.
+    pub run: Option<Box<ClientRun>>,
+    /// Whether the request's writes have been added to the transaction. A job that moves to another lane must not add
+    /// them again.
     pub has_written: bool,
-    /// The transaction goes on after the reply.
+    /// Whether the transaction stays open after the reply, for further requests of the client.
     pub stays_open: bool,
-    /// The position of a poll that waits for entries, and the end of its wait.
-    pub awaits: Option<(FeedPosition, Instant)>,
-    /// That poll's cursor, in place of the request's.
+    /// Set for a poll of the change feed that has found nothing, and now waits for a new entry.
+    pub awaits: Option<Awaited>,
+    /// The cursor that a waiting poll has reached in the change feed. When the poll reads the feed again, it starts
+    /// here instead of at the cursor in the request.
     pub cursor: Option<String>,
-    /// Its lane, until it has a reply.
+    /// The lane in which the job waits or runs. A thread that cannot finish the job sets the lane in which it goes on.
     pub lane: Lane,
+    /// The encoded reply. It is empty until the job is done.
     pub reply: Vec<u8>,
-    /// The message of a reply that another server might not have given, because it may reach the store.
+    /// The error message, if the request failed at a store that another table server may still reach. The dispatcher
+    /// may then send the client to another server instead of sending `reply`.
     pub store_failure: Option<String>,
 }
 
-/// The memory of a request, and what it may add to its transaction.
+/// A *run*: the attempts that a client makes at one transaction, until an attempt commits or the client gives up.
+pub(crate) struct ClientRun {
+    /// The number that the client sends with each attempt of the run, or 0 if the client will not retry.
+    pub number: u64,
+    /// The conflicts of the earlier attempts, which decide whether the next attempt waits in the queue of a hot key.
+    pub attempts: Run,
+}
+
+/// The wait of a poll for a new entry in the change feed.
+#[derive(Clone, Copy)]
+pub(crate) struct Awaited {
+    /// The position up to which the poll has read the feed.
+    pub after: FeedPosition,
+    /// The time at which the poll is answered even if the feed has no new entry.
+    pub until: Instant,
+}
+
+/// Estimates the bytes of memory that a request needs: its job, its body, and the bookkeeping that its reads and writes
+/// may add to its transaction.
 pub(crate) fn memory_for(call: &Call<'_>, body_bytes: usize) -> usize {
-    size_of::<Job<'_>>() + body_bytes + if let Call::Transaction(step) = call { Held::overhead_of(step) } else { 0 }
+    let added_to_transaction = if let Call::Transaction(step) = call { Held::overhead_of(step) } else { 0 };
+    size_of::<Job<'_>>() + body_bytes + added_to_transaction
 }
 
 impl Request<'_> {
+    /// Decodes the request again. The decoded form borrows from `body`, and so cannot be stored beside it.
     pub fn call(&self) -> Call<'_> {
         Call::decode(&Frame { op: self.op as u8, flags: 0, id: self.id, body: &self.body })
             .expect("it was checked on arrival")
     }
 
-    /// Appends its reply.
+    /// Encodes the reply to this request at the end of `out`, and records its latency and any failure in the metrics.
     pub fn answer(&self, reply: &Reply<'_>, out: &mut Vec<u8>) {
         if let Reply::Transaction(Err(failure)) | Reply::Follow(_, Err(failure)) | Reply::Tables(Err(failure)) = reply {
             self.counts.note_failure(failure);

@@ -1,16 +1,39 @@
-//! The table server: serves a [`Db`](seriatim_kv::Db) to remote clients. `formats/wire/TABLES.md` specifies its protocol.
+//! The table server: serves a [`Db`](seriatim_kv::Db) to remote clients. `formats/wire/TABLES.md` specifies its
+//! protocol.
 //!
-//! | module | job |
+//! A remote client only buffers writes and repeats what has failed. This server keeps the client's open transaction
+//! between two requests, and serves thousands of transactions with a few threads.
+//!
+//! ```text
+//!  socket ─▶ port ─▶ dispatcher ─▶ lane ─▶ batch ─▶ kv ─▶ sequencer, stores
+//! ```
+//!
+//! The *port* reads a request from a socket. The *dispatcher* checks the limits, and joins the request with its open
+//! transaction to a *job*. The job waits in a *lane*, which is the queue for one kind of wait. A worker thread takes a
+//! *batch* of jobs from a lane, and does their work, so that their begins or commits share one round trip to the
+//! sequencer. The dispatcher then sends each reply and takes the transaction back, or passes the job to another lane.
+//!
+//! A *step* is one request of a transaction: some writes, and then one action, such as a read or the commit. A *run* is
+//! the series of attempts that a client makes at one transaction until an attempt commits.
+//!
+//! Changes to threads, batching, limits, metrics and the failures that clients see belong here. The rules of a remote
+//! transaction are in `kv/src/hosted`, sockets and authentication in `net/src/port.rs`, the encoding of requests in
+//! `formats/wire`, and the flags of the command in `cli/server`.
+//!
+//! | file | job |
 //! |---|---|
-//! | `server` | the threads. Start reading there |
-//! | `dispatcher` | open transactions and limits; turns requests into jobs |
-//! | `detours` | which clients are sent to another server after the failure of a store |
-//! | `job`, `lanes` | a request on its way, and the queues that form batches |
-//! | `steps`, `follow` | the work, which may wait for the sequencer and the stores |
-//! | `failure`, `counts`, `admin` | the database's errors on the wire; metrics, and their names on the admin port |
+//! | `server.rs` | the threads, the stop, and the checks of readiness. Start reading there |
+//! | `dispatcher.rs` | the clients, their open transactions and the limits; turns requests into jobs |
+//! | `job.rs` | a request on its way from arrival to reply |
+//! | `lanes.rs` | the queues that form batches and limit the threads |
+//! | `steps.rs` | the work on transactions, which may wait for the sequencer and the stores |
+//! | `follow.rs` | the work for consumers of the change feed |
+//! | `failure.rs` | the translation of the database's errors into the protocol's failures |
+//! | `detours.rs` | decides whether a client is sent to another server after a store has failed |
+//! | `counts.rs`, `admin.rs` | the metrics, and their names on the admin port |
 //!
-//! **Durability.** The server keeps only open transactions. It answers a commit once the sequencer has, and any other server can ask
-//! the sequencer for that outcome.
+//! **Durability.** The server keeps only open transactions. It answers a commit only after the sequencer has answered
+//! it. If that reply is lost, any other table server can ask the sequencer for the outcome.
 #![forbid(unsafe_code)]
 
 #[cfg(feature = "admin")]

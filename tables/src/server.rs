@@ -1,18 +1,23 @@
 //! The server's threads.
 //!
-//! All workers are alike. Each waits for the port, reads what has arrived, takes a batch, works on it, and sends its replies. So a lone
-//! request stays on one thread, and costs no wake-up beyond that of its socket. A worker that takes a batch leaves another one waiting,
-//! and starts it if necessary; the lanes limit their number.
+//! All workers are alike. A worker waits for the port (the sockets), reads the requests that have arrived, takes a
+//! batch of jobs, works on the batch, and sends the replies. A lone request therefore stays on one thread, and costs no
+//! wake-up beyond that of its socket. Before a worker starts on a batch, it makes sure that another worker waits for
+//! the port, and starts a new worker if there is none. The limits of the lanes bound the number of workers.
 //!
-//! **Concurrency.** One mutex guards port and dispatcher, and nothing blocks under it. A transaction is in the dispatcher or in one job,
-//! and moves only under that mutex. A thread that unlocks it with work left raises an event. The thread that consumes that event looks
-//! for work under the mutex afterwards, so none is forgotten.
+//! The thread that calls [`TableServer::run`] enforces the time limits. Three further threads probe the sequencer,
+//! watch the stores and maintain the database.
+//!
+//! **Concurrency.** One mutex guards the port and the dispatcher, and nothing blocks under it. A transaction is either
+//! in the dispatcher or in one job, and moves between them only under that mutex. A thread that unlocks the mutex while
+//! work is left raises an event. The thread that consumes the event looks for work under the mutex afterwards, so no
+//! work is forgotten.
 
 use std::io;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, Scope};
 use std::time::{Duration, Instant};
 
@@ -25,43 +30,49 @@ use seriatim_wire::SequencerId;
 
 use crate::counts::TableCounts;
 use crate::dispatcher::{Dispatcher, TableLimits, Task};
-use crate::steps;
+use crate::{lock, steps};
 
+/// The pause between two *ticks*, in which the main thread enforces the time limits and checks for a stop.
 const TICK: Duration = Duration::from_millis(25);
-/// The ticks from one look at all transactions to the next.
-const TICKS_PER_LOOK: u64 = 8;
-/// How long a worker polls for the next request of a lone client, and the replies without that after a poll in vain.
+/// Only one tick in this many searches for expired transactions, because the search visits every open transaction.
+const TICKS_PER_EXPIRY_CHECK: u64 = 8;
+/// After a reply to a lone client, a worker spins for this long in case the client's next request comes at once.
 const BUSY_POLL: Duration = Duration::from_micros(200);
+/// After a worker has spun for [`BUSY_POLL`] and no request came, this many replies are sent without spinning.
 const BUSY_POLL_PAUSE: u32 = 8;
+/// The pause between two checks that the sequencer answers.
 const PROBE_EVERY: Duration = Duration::from_millis(500);
 const WATCH_STORES_EVERY: Duration = Duration::from_secs(1);
 const MAINTAIN_EVERY: Duration = Duration::from_secs(2);
+/// The least time between two warnings in the log about failed work on the stores.
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
 /// Why a table server did not start, or has ended.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ServeError {
-    /// The database does not open.
+    /// The database cannot be opened.
     #[error(transparent)]
     Database(#[from] Error),
-    /// The embedded log or store takes no more writes.
+    /// The sequencer's log or the store, which both run inside this process, accepts no more writes.
     #[error(
-        "the embedded database has failed: {0}; no acknowledged commit is lost: check its disk for space and errors, and start again"
+        "the embedded database has failed: {0}; no acknowledged commit is lost: check its disk for space and errors, \
+         and start again"
     )]
     Embedded(String),
-    /// The sequencer is behind what it has told this server, which only a new process accepts.
+    /// The sequencer has an older state than it has already shown to this server, for example because it was restored
+    /// from a backup. Only a newly started table server accepts that sequencer.
     #[error("the sequencer has gone back, as it does in a restore ({0}): start the table server again")]
     SequencerWentBack(String),
-    /// The server may not or cannot listen.
+    /// The server cannot listen on its address, or its options do not allow it to.
     #[error(transparent)]
     Listen(#[from] StartError),
-    /// The system has refused a thread, or a wait for sockets; or a thread has panicked.
+    /// The operating system has failed to start a thread or to wait for sockets, or a thread has panicked.
     #[error(transparent)]
     System(#[from] io::Error),
 }
 
-/// A table server that listens, and serves once it is run.
+/// A table server that is listening on its address. It answers requests once [`TableServer::run`] is called.
 pub struct TableServer {
     host: Host,
     port: Port,
@@ -70,58 +81,65 @@ pub struct TableServer {
     address: SocketAddr,
     limits: TableLimits,
     counts: Arc<TableCounts>,
+    /// Whether a worker may spin while it waits for the next request. On a single core, spinning would only keep the
+    /// client from running.
     may_poll: bool,
 }
 
 impl TableServer {
-    /// Checks the database, and listens. Of the options it uses the addresses, the credentials and the limits of connections.
+    /// Checks the database, and starts to listen. Only the addresses, the credentials and the limits of connections are
+    /// taken from `options`.
     ///
     /// # Errors
     /// See [`ServeError`].
     pub fn start(db: Db, options: &ServerOptions, limits: TableLimits) -> Result<TableServer, ServeError> {
         let host = Host::new(db)?;
         let (port, readiness, stop) = Port::listen(options, host.id())?;
-        let (address, counts) = (port.address()?, Arc::new(TableCounts::new(port.rejections())));
+        let address = port.address()?;
+        let counts = Arc::new(TableCounts::new(port.rejections()));
         let may_poll = thread::available_parallelism().is_ok_and(|cores| cores.get() > 1);
         Ok(TableServer { host, port, readiness, stop, address, limits, counts, may_poll })
     }
 
-    /// Where clients connect.
+    /// The address to which clients connect.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// The ID that all servers of this database announce.
+    /// The ID that all table servers of this database announce to their clients.
     pub fn database_id(&self) -> SequencerId {
         self.host.id()
     }
 
-    /// Its metrics.
+    /// The server's metrics.
     pub fn counts(&self) -> Arc<TableCounts> {
         Arc::clone(&self.counts)
     }
 
-    /// A handle that stops it from any thread.
+    /// A handle with which any thread can stop the server.
     pub fn stop_handle(&self) -> Stop {
         self.stop.clone()
     }
 
-    /// Keeps it from busy-polling for the next request of a lone, quick client.
+    /// Turns off busy polling. By default, a worker that has answered a lone client spins briefly for the client's next
+    /// request, which lowers the latency and costs processor time.
     pub fn disable_busy_poll(&mut self) {
         self.may_poll = false;
     }
 
-    /// Serves until it is stopped. The commits that are under way then get their replies, and open transactions are aborted.
+    /// Serves requests until the server is stopped. The commits that are under way then still get their replies, and
+    /// open transactions are aborted.
     ///
     /// # Errors
-    /// See [`ServeError`]. Acknowledged commits are safe; end the process.
+    /// See [`ServeError`]. Acknowledged commits are safe after any of these errors, and the caller should end the
+    /// process.
     pub fn run(self) -> Result<(), ServeError> {
         let TableServer { host, port, readiness, stop, limits, counts, may_poll, .. } = self;
         let state = State {
             port,
             dispatcher: Dispatcher::new(&host, &counts, limits),
-            idle: 0,
-            poll_pause: may_poll.then_some(0),
+            idle_workers: 0,
+            replies_until_poll: may_poll.then_some(0),
             is_over: false,
             failure: None,
         };
@@ -129,24 +147,34 @@ impl TableServer {
         let served = thread::scope(|scope| {
             let served = shared.serve(scope);
             shared.lock().is_over = true;
-            served.and(shared.readiness.wake()).and(shared.readiness.rearm())
+            // The workers have to wake up and see `is_over` even after an error, or the scope would never end.
+            let woken = shared.readiness.wake();
+            let rearmed = shared.readiness.rearm();
+            served.and(woken).and(rearmed)
         });
         let failure = shared.lock().failure.take();
-        failure.map_or(served.map_err(ServeError::from), Err)
+        match failure {
+            Some(failure) => Err(failure),
+            None => Ok(served?),
+        }
     }
 }
 
+/// Everything that the server's one mutex guards.
 struct State<'h> {
     port: Port,
     dispatcher: Dispatcher<'h>,
-    /// The workers that wait for the port.
-    idle: usize,
-    /// The replies until the next busy poll, if there are any.
-    poll_pause: Option<u32>,
+    /// The number of workers that have no batch, and wait for input on the port.
+    idle_workers: usize,
+    /// The number of replies to send before a worker tries busy polling again. `None` if busy polling is turned off.
+    replies_until_poll: Option<u32>,
+    /// Set when the server has stopped. Each worker that sees this flag ends.
     is_over: bool,
+    /// The first fatal failure of any thread, which [`TableServer::run`] returns.
     failure: Option<ServeError>,
 }
 
+/// The data that all threads of a running server share.
 struct Shared<'h> {
     host: &'h Host,
     counts: &'h TableCounts,
@@ -155,7 +183,7 @@ struct Shared<'h> {
     state: Mutex<State<'h>>,
 }
 
-/// Calls `act` now and then, until the channel closes.
+/// Calls `act` at once, and again after each pause of `every`, until the sender of the channel `closed` is dropped.
 fn repeat(every: Duration, closed: &Receiver<()>, mut act: impl FnMut()) {
     act();
     while closed.recv_timeout(every) == Err(RecvTimeoutError::Timeout) {
@@ -169,39 +197,47 @@ fn not_ready(error: &Error) -> String {
 
 impl<'h> Shared<'h> {
     fn lock(&self) -> MutexGuard<'_, State<'h>> {
-        // After a panic the server only stops.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        // A panic may leave the state inconsistent. That is harmless, because the server then only stops.
+        lock(&self.state)
     }
 
-    /// Unlocks, and has a worker look after what is left.
+    /// Unlocks the state. If input is unread or a batch could start, it also wakes a worker for that work.
     fn leave(&self, state: MutexGuard<'_, State<'h>>) -> io::Result<()> {
         let has_work = state.port.has_more() || state.dispatcher.has_batch();
         drop(state);
         if has_work { self.readiness.wake() } else { Ok(()) }
     }
 
+    /// Stops the server because of a fatal failure. If several threads fail, the first failure is reported.
     fn fail(&self, failure: ServeError) {
         self.lock().failure.get_or_insert(failure);
         self.stop.stop();
     }
 
-    /// Starts the other threads, and keeps the time limits.
+    /// The work of the main thread: starts the other threads, and then enforces the time limits until the server has
+    /// stopped.
     fn serve<'s>(&'s self, scope: &'s Scope<'s, '_>) -> io::Result<()> {
-        let [(_probing, probed), (_watching, watched), (_maintaining, maintained)] = [(); 3].map(|()| mpsc::channel());
+        // Nothing is sent on these channels. The return from this function drops the senders, which ends the three
+        // periodic threads.
+        let (_keep_probing, probing) = mpsc::channel();
+        let (_keep_watching, watching) = mpsc::channel();
+        let (_keep_maintaining, maintaining) = mpsc::channel();
         let named = |name: &str| thread::Builder::new().name(name.to_owned());
-        named("tables-probe").spawn_scoped(scope, move || repeat(PROBE_EVERY, &probed, || self.probe()))?;
+        named("tables-probe").spawn_scoped(scope, move || repeat(PROBE_EVERY, &probing, || self.probe()))?;
         if !self.host.is_embedded() {
-            // A thread of its own, because a store that hangs must not delay the probe of the sequencer.
+            // The stores are watched by a thread of their own, because a store that hangs must not delay the probe of
+            // the sequencer.
             let mut watch = StoreWatch::default();
-            let look = move || repeat(WATCH_STORES_EVERY, &watched, || self.watch_stores(&mut watch));
-            named("tables-watch").spawn_scoped(scope, look)?;
+            let watch_stores = move || repeat(WATCH_STORES_EVERY, &watching, || self.watch_stores(&mut watch));
+            named("tables-watch").spawn_scoped(scope, watch_stores)?;
         }
-        let mut warned = None;
-        named("tables-maintain")
-            .spawn_scoped(scope, move || repeat(MAINTAIN_EVERY, &maintained, || self.maintain(&mut warned)))?;
-        self.add_worker(scope, &mut self.lock().idle)?;
+        let mut last_warning = None;
+        let maintain = move || repeat(MAINTAIN_EVERY, &maintaining, || self.maintain(&mut last_warning));
+        named("tables-maintain").spawn_scoped(scope, maintain)?;
+        self.add_worker(scope, &mut self.lock().idle_workers)?;
         loop {
-            let (mut state, is_stopping) = (self.lock(), self.stop.is_asked());
+            let mut state = self.lock();
+            let is_stopping = self.stop.is_asked();
             let State { port, dispatcher, failure, .. } = &mut *state;
             if is_stopping {
                 self.counts.replace_refusal(Some("the table server is stopping".to_owned()));
@@ -209,12 +245,14 @@ impl<'h> Shared<'h> {
                 dispatcher.end_all();
             }
             port.receive(dispatcher)?;
-            let ended = dispatcher.tick(port, self.counts.ticks.get().is_multiple_of(TICKS_PER_LOOK));
+            let checks_expiry = self.counts.ticks.get().is_multiple_of(TICKS_PER_EXPIRY_CHECK);
+            let ended_transactions = dispatcher.tick(port, checks_expiry);
             port.flush(dispatcher);
             let is_done = is_stopping && (dispatcher.is_idle() || failure.is_some());
             self.counts.ticks.add(1);
             self.leave(state)?;
-            drop(ended);
+            // Dropping a transaction aborts it at the sequencer, which must not happen under the mutex.
+            drop(ended_transactions);
             if is_done {
                 return Ok(());
             }
@@ -222,37 +260,41 @@ impl<'h> Shared<'h> {
         }
     }
 
-    fn add_worker<'s>(&'s self, scope: &'s Scope<'s, '_>, idle: &mut usize) -> io::Result<()> {
-        let work = move || {
-            let worked = catch_unwind(AssertUnwindSafe(|| self.work(scope)));
-            if let Err(error) = worked.unwrap_or_else(|_| Err(io::Error::other("a worker has panicked"))) {
-                self.fail(error.into());
-            }
+    /// Starts a worker thread, and counts it as idle. An error or a panic in the worker stops the server.
+    fn add_worker<'s>(&'s self, scope: &'s Scope<'s, '_>, idle_workers: &mut usize) -> io::Result<()> {
+        let work = move || match catch_unwind(AssertUnwindSafe(|| self.work(scope))) {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => self.fail(error.into()),
+            Err(_) => self.fail(io::Error::other("a worker has panicked").into()),
         };
         thread::Builder::new().name("tables-worker".to_owned()).spawn_scoped(scope, work)?;
         self.counts.threads.add(1);
-        *idle += 1;
+        *idle_workers += 1;
         Ok(())
     }
 
+    /// The loop of a worker thread: waits for input, reads the requests, and works on batches until no batch can start.
     fn work<'s>(&'s self, scope: &'s Scope<'s, '_>) -> io::Result<()> {
         loop {
             self.readiness.wait()?;
             let mut state = self.lock();
-            let State { port, dispatcher, idle, is_over, .. } = &mut *state;
+            let State { port, dispatcher, idle_workers, is_over, .. } = &mut *state;
             if *is_over {
-                // The event stays, for the next worker.
+                // This worker ends without consuming the event that woke it, so the event also wakes the next worker.
                 return self.readiness.rearm();
             }
-            *idle -= 1;
-            port.receive(dispatcher).and(self.readiness.rearm())?;
+            *idle_workers -= 1;
+            let received = port.receive(dispatcher);
+            let rearmed = self.readiness.rearm();
+            received.and(rearmed)?;
             loop {
-                let State { port, dispatcher, idle, .. } = &mut *state;
+                let State { port, dispatcher, idle_workers, .. } = &mut *state;
                 port.flush(dispatcher);
                 let Some((batch, tasks)) = dispatcher.take(port) else { break };
-                if *idle == 0 {
-                    // Without a further thread, the port waits for this one or for the next tick.
-                    drop(self.add_worker(scope, idle));
+                if *idle_workers == 0 {
+                    // A failure to start a thread is not fatal. New requests then wait until this worker has finished
+                    // its batch, or until the next tick reads them.
+                    drop(self.add_worker(scope, idle_workers));
                 }
                 self.leave(state)?;
                 let mut jobs = Vec::with_capacity(tasks.len());
@@ -271,52 +313,60 @@ impl<'h> Shared<'h> {
                     self.busy_poll(&mut state)?;
                 }
             }
-            state.idle += 1;
+            state.idle_workers += 1;
             self.leave(state)?;
         }
     }
 
-    /// If there is nothing else to do, replies and polls briefly: waking a thread takes longer than a quick client does.
-    fn busy_poll(&self, State { port, dispatcher, poll_pause, is_over, .. }: &mut State<'h>) -> io::Result<()> {
-        let Some(pause) = poll_pause.as_mut().filter(|_| !*is_over && dispatcher.is_idle() && !dispatcher.has_batch())
-        else {
+    /// If the server has nothing else to do, sends the pending replies and spins briefly for the next request. A quick
+    /// client sends that request in less time than it takes to wake a sleeping thread.
+    fn busy_poll(&self, state: &mut State<'h>) -> io::Result<()> {
+        let State { port, dispatcher, replies_until_poll, is_over, .. } = state;
+        let Some(replies_until_poll) = replies_until_poll else { return Ok(()) };
+        if *is_over || !dispatcher.is_idle() || dispatcher.has_batch() {
             return Ok(());
-        };
-        if *pause > 0 {
-            *pause -= 1;
+        }
+        if *replies_until_poll > 0 {
+            *replies_until_poll -= 1;
             return Ok(());
         }
         self.readiness.disarm()?;
         let until = Instant::now() + BUSY_POLL;
         while dispatcher.is_idle() && Instant::now() < until {
             port.flush(dispatcher);
-            // The client may be waiting for this processor.
+            // A client on the same machine may need this processor to send its next request.
             thread::yield_now();
             port.receive(dispatcher)?;
         }
-        // If another program has had the processor for a time slice, a sleep would have ended sooner.
-        let late = Instant::now().saturating_duration_since(until).as_millis().min(100) as u32;
-        *pause = BUSY_POLL_PAUSE * (u32::from(dispatcher.is_idle()) + 16 * late);
+        // If the loop has ended late, a yield has given the processor to another program for a whole time slice. A
+        // sleeping thread would have been woken sooner, so each millisecond of delay pauses busy polling for long.
+        let late_ms = Instant::now().saturating_duration_since(until).as_millis().min(100) as u32;
+        let was_in_vain = dispatcher.is_idle();
+        *replies_until_poll = BUSY_POLL_PAUSE * (u32::from(was_in_vain) + 16 * late_ms);
         self.readiness.rearm()
     }
 
-    /// Sends the clients to another server while the sequencer does not answer this one.
+    /// Checks that the sequencer answers. While it does not, this server refuses all requests, which sends its clients
+    /// to another table server. A failure that only a restart can mend stops the server.
     fn probe(&self) {
-        let obstacle = match self.host.probe() {
-            _ if let Some(why) = self.host.embedded_failure() => {
-                return self.fail(ServeError::Embedded(why.to_owned()));
-            }
+        let probed = self.host.probe();
+        if let Some(why) = self.host.embedded_failure() {
+            return self.fail(ServeError::Embedded(why.to_owned()));
+        }
+        let obstacle = match probed {
+            Ok(()) => None,
             Err(error @ Error::Transport(_)) if self.host.is_embedded() => {
                 return self.fail(ServeError::Embedded(error.to_string()));
             }
             Err(error) if has_gone_back(&error) => return self.fail(ServeError::SequencerWentBack(error.to_string())),
-            probed => probed.err().as_ref().map(not_ready),
+            Err(error) => Some(not_ready(&error)),
         };
         let mut state = self.lock();
         if self.stop.is_asked() {
             return;
         }
-        match (self.counts.replace_refusal(obstacle.clone()), &obstacle) {
+        let previous = self.counts.replace_refusal(obstacle.clone());
+        match (previous, &obstacle) {
             (None, Some(why)) => tracing::warn!("{why}; check the sequencer and its disk"),
             (Some(_), None) if self.counts.obstacle().is_none() => tracing::info!("the table server is ready again"),
             _ => {}
@@ -324,29 +374,32 @@ impl<'h> Shared<'h> {
         state.port.set_refusal(obstacle);
     }
 
-    /// Fails the readiness probe while this server lacks its stores.
+    /// Reads from each store, and reports this server as not ready on the admin port while it cannot reach the stores
+    /// that it needs.
     fn watch_stores(&self, watch: &mut StoreWatch) {
         let obstacle = match watch.look(self.host) {
             Ok(Reach::Lost(error)) => Some(not_ready(&error)),
             Ok(Reach::Enough) => None,
             Err(error) if has_gone_back(&error) => return self.fail(ServeError::SequencerWentBack(error.to_string())),
-            // The probe of the sequencer reports that.
+            // The sequencer has failed, which says nothing about the stores. `probe` reports failures of the sequencer.
             Err(_) => return,
         };
-        match (self.counts.replace_lost_stores(obstacle.clone()), obstacle) {
+        let previous = self.counts.replace_lost_stores(obstacle.clone());
+        match (previous, obstacle) {
             (None, Some(why)) => tracing::warn!("{why}; check the store, and the network from here to it"),
             (Some(_), None) if self.counts.obstacle().is_none() => tracing::info!("the table server is ready again"),
             _ => {}
         }
     }
 
-    /// `warned` is the time of the last warning.
-    fn maintain(&self, warned: &mut Option<Instant>) {
+    /// Does the database's periodic work on the stores. If that work or a client's request has failed at a store, logs
+    /// a warning, but at most once in [`WARN_EVERY`].
+    fn maintain(&self, last_warning: &mut Option<Instant>) {
         let failure = self.host.maintain().err().map(|error| error.to_string());
-        if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY)
+        if last_warning.is_none_or(|at| at.elapsed() >= WARN_EVERY)
             && let Some(why) = self.counts.take_store_failure().or(failure)
         {
-            *warned = Some(Instant::now());
+            *last_warning = Some(Instant::now());
             tracing::warn!(
                 "work on the stores has failed: {}; check the disk of an embedded database, or external stores with \
                  `seriatim tables status`",
