@@ -1,17 +1,35 @@
-//! Transactions for a table server: they have no closure and no thread, and begin and commit in batches. Not a stable API.
+//! The transactions that a table server runs for its remote clients. Not a stable API.
 //!
-//! Each request resumes an ordinary [`Tx`](crate::Tx), so remote and local programs follow the same rules.
+//! A local transaction is a closure that keeps one thread from its begin to its commit. A remote transaction arrives as
+//! separate requests, and a server has too many of them to give each a thread. Here a transaction is therefore plain
+//! data between two requests, and many transactions begin or commit in one round trip to the sequencer.
+//!
+//! The server wraps its database in a [`Host`]. [`Host::begin_all`] returns a [`Held`] for each new transaction. Each
+//! read or write on a `Held` resumes an ordinary [`Tx`](crate::Tx) and suspends it again, so remote and local programs
+//! follow the same rules. [`Host::commit_all`] ends the transactions. The client does the retries, and a [`Run`]
+//! carries the history of conflicts from one attempt to the next.
+//!
+//! Changes to what a remote request does to its transaction, to the size of its result, and to the server's checks of
+//! the sequencer and the stores belong here. Connections, threads, batching and the server's limits are in the crate
+//! `seriatim-tables`. Rules that hold for local transactions too are in `tx/` and `read/`.
+//!
+//! | file | job |
+//! |---|---|
+//! | `hosted.rs` | begins, commits, retries, the probe of the sequencer, and periodic maintenance |
+//! | `hosted/held.rs` | one open transaction, with its reads and writes |
+//! | `hosted/kinds.rs` | the cache of table kinds (plain, counters, expiring), since clients send only names |
+//! | `hosted/watch.rs` | decides whether the server reaches enough of its stores to be ready |
 
 mod held;
 mod kinds;
 mod watch;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use seriatim_core::feed::FeedError;
-use seriatim_core::feed::{FeedPosition, Follow};
+use seriatim_core::feed::{FeedError, FeedPosition, Follow};
 use seriatim_core::retry::{Attempts, Next};
 use seriatim_core::{
     BeginError, BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber, Full, Isolation, Status, StoreName,
@@ -26,6 +44,7 @@ use crate::db::backend::Mode;
 use crate::db::{Db, contended_id};
 use crate::error::Error;
 use crate::identity::Mismatch;
+use crate::logged::blocking::ToCommit;
 use crate::logged::follower::{self, Follower};
 use crate::sequencer::TransportError;
 use crate::sequencer::registry::Registry;
@@ -35,38 +54,44 @@ use crate::tx::hot_keys::CallSite;
 use crate::tx::options::RunOptions;
 use crate::tx::retry::RetryPolicy;
 
-/// A database as a table server uses it.
+/// A database, with the calls that a table server needs to run transactions for remote clients.
 pub struct Host {
     db: Db,
     id: SequencerId,
     kinds: KnownKinds,
-    /// A request may have failed for lack of disk space, and no probe has passed since. Relaxed: it only asks for a check.
+    /// Set when a request has failed in a way that a full disk at the sequencer may have caused, and cleared when
+    /// [`Host::probe`] succeeds with a begin. Accesses are relaxed, because the flag only asks for that check.
     lacks_space: AtomicBool,
 }
 
-/// The options of a transaction.
+/// The options with which a remote client begins a transaction.
 #[derive(Clone, Debug, Default)]
 pub struct Start {
-    /// As in [`RunOptions`].
+    /// The isolation level, as in [`RunOptions`].
     pub isolation: Isolation,
-    /// As in [`RunOptions`].
+    /// The transaction's timeout in milliseconds, as in [`RunOptions`]. `None` means the default.
     pub timeout_ms: Option<u64>,
-    /// As [`Db::with_label`].
+    /// The name by which operators and conflict errors identify the transaction, as with [`Db::with_label`].
     pub label: Option<Arc<str>>,
 }
 
-/// The attempts of one run of a client's function.
+/// A *run*: the attempts that a remote client makes at one transaction, until an attempt commits or the client gives
+/// up. After a conflict over a key, the next attempt waits its turn in the sequencer's queue for that key.
 pub struct Run {
+    /// Identifies the client's transaction function. Hot keys are remembered for each function separately.
     site: CallSite,
     attempts: Attempts,
-    /// The key in whose queue the next attempt begins.
+    /// The change ID (hash) of the contended key in whose queue the next attempt begins. `None` if the attempt begins
+    /// at once.
     queue: Option<ChangeId>,
-    /// Those of the last commit, if it was queued.
+    /// The change set of the last commit, if that attempt waited in a queue. After repeated conflicts, the run reserves
+    /// these keys.
     changes: Option<Box<ChangeSet>>,
 }
 
-/// Whether the sequencer is behind what it has told this process, as a restored one is. The client refuses such a sequencer, so only
-/// a new process can go on.
+/// Whether an error says that the sequencer has an older state than it has already shown to this process, as after a
+/// restore from a backup. The sequencer's client library refuses such a sequencer for good, so only a new process can
+/// go on.
 pub fn has_gone_back(error: &Error) -> bool {
     match error {
         #[cfg(feature = "client")]
@@ -84,53 +109,70 @@ pub fn has_gone_back(error: &Error) -> bool {
 }
 
 impl Run {
-    /// The key in whose queue the next attempt begins.
+    /// The change ID (hash) of the contended key in whose queue the next attempt begins. `None` if the attempt begins
+    /// at once.
     pub fn queue(&self) -> Option<ChangeId> {
         self.queue
+    }
+
+    /// Takes the run's current attempt apart for its commit. If the attempt has waited in a queue, the run keeps the
+    /// attempt's change set in case the commit fails.
+    fn prepare_commit<'h>(&mut self, held: Held<'h>) -> ToCommit<'h> {
+        let commit = held.into_commit();
+        if self.queue.is_some() {
+            let no_marks = BTreeSet::new();
+            self.changes = changes_of(&commit.touched.writes, no_marks, &commit.touched.reads).ok().map(Box::new);
+        }
+        commit
     }
 }
 
 impl Host {
-    /// Checks the database. Its sequencer must be a client or an embedded one.
+    /// Checks the database, and prepares it for remote transactions. The database's sequencer must be the built-in
+    /// client of a server or an embedded sequencer, because other coordinators lack the calls for batches.
     pub fn new(db: Db) -> Result<Host, Error> {
         db.snapshot()?;
         let identity = match db.backend().known_mode() {
-            // A server has to start while a store is down.
+            // A table server has to start even while a store is down, so this does not verify that all stores answer.
             Mode::Logged(driver) => driver.identity()?,
             Mode::Direct(_) => db.verify()?,
         };
-        let sequencer = db.backend().coordinator.registry_access().map(|registry| registry.0.sequencer());
-        let sequencer =
-            sequencer.ok_or_else(|| Error::Transport(TransportError::new("it does not tell its ID", false)))?;
+        let Some(registry) = db.backend().coordinator.registry_access() else {
+            return Err(Error::Transport(TransportError::new("it does not tell its ID", false)));
+        };
+        let SequencerId(sequencer_id) = registry.0.sequencer();
         Ok(Host {
             db,
-            id: SequencerId(sequencer.0 ^ u128::from(identity.database)),
+            id: SequencerId(sequencer_id ^ u128::from(identity.database)),
             kinds: KnownKinds::default(),
             lacks_space: false.into(),
         })
     }
 
-    /// The database.
+    /// The database that this host serves.
     pub fn db(&self) -> &Db {
         &self.db
     }
 
-    /// An ID that all servers of the database share.
+    /// An ID that all table servers of this database share, and servers of other databases do not. It combines the
+    /// sequencer's ID with the database's.
     pub fn id(&self) -> SequencerId {
         self.id
     }
 
-    /// Whether the database is known to be logged.
+    /// Whether the database is known to be logged, which means that its commits carry their writes to the sequencer.
     pub fn is_logged(&self) -> bool {
         self.db.backend().known_mode().is_logged()
     }
 
-    /// Whether sequencer and store are in this process, where they do not recover from a failure.
+    /// Whether the sequencer and the store run inside this process. They then do not recover from a failure until the
+    /// process is restarted.
     pub fn is_embedded(&self) -> bool {
         self.db.shards().owns_sequencer
     }
 
-    /// Why an embedded store takes no more writes. Commits hide that until the tail is full.
+    /// The reason why the store inside this process accepts no more writes, if it has failed. Commits do not show that
+    /// failure at first: they succeed until the sequencer's buffer of unapplied writes (the tail) is full.
     pub fn embedded_failure(&self) -> Option<&str> {
         let Mode::Logged(driver) = self.db.backend().known_mode() else { return None };
         driver.store_failure().filter(|_| self.is_embedded())
@@ -140,17 +182,19 @@ impl Host {
         self.db.backend().coordinator.registry_access().expect("it was checked")
     }
 
-    /// Fails unless the sequencer answers, and has disk space.
+    /// Fails unless the sequencer answers. If an earlier error suggests that the sequencer's disk is full, it also
+    /// fails unless a transaction can begin.
     pub fn probe(&self) -> Result<(), Error> {
         self.db.backend().coordinator.clean_bound().map_err(Error::Transport)?;
         if self.lacks_space.load(Ordering::Relaxed) {
-            self.begin(&Start::default(), &mut self.run(0, "", &[]))?;
+            self.begin_unqueued(&Start::default())?;
             self.lacks_space.store(false, Ordering::Relaxed);
         }
         Ok(())
     }
 
-    /// Has the next probe look for disk space, if its lack may have caused this error. A server reports it as a failed request.
+    /// Makes the next [`Host::probe`] check for disk space, if a full disk at the sequencer may have caused this error.
+    /// Transport errors count too, because a sequencer server reports a full disk as a failed request.
     pub fn note_error(&self, error: &Error) {
         if let Error::Transport(_)
         | Error::Begin(BeginError::Overloaded(Full::Disk))
@@ -161,7 +205,8 @@ impl Host {
         }
     }
 
-    /// Applies, cleans and replays what other clients have left. It is called every few seconds.
+    /// Does the work that other clients of the database may have left undone: applies their commits to the stores,
+    /// removes old versions, and replays their atomic batches. The table server calls this every few seconds.
     pub fn maintain(&self) -> Result<(), Error> {
         self.kinds.age();
         match self.db.backend().mode()? {
@@ -171,41 +216,54 @@ impl Host {
             }
         }
         match self.db.replay() {
-            Err(Error::Unnamed) => Ok(()),
-            replayed => replayed.map(drop),
+            // Atomic batches need stores with names, so a database without names has no batches to replay.
+            Ok(_) | Err(Error::Unnamed) => Ok(()),
+            Err(error) => Err(error),
         }
     }
 
-    /// A new run of the function `site`, whose first read is of these keys. It does no I/O.
+    /// Starts a new run of the client's transaction function `site`, whose first read is of these keys. If the function
+    /// has lately lost a conflict over one of the keys, the first attempt will begin in that key's queue. This call
+    /// does no I/O.
     pub fn run(&self, site: u64, table: &str, keys: &[&[u8]]) -> Run {
+        /// Only this many keys of the first read are compared with the hot keys.
         const KEYS_MAX: usize = 8;
-        let (site, mut known) = (CallSite::Remote(site), None);
-        let queue = keys.iter().take(KEYS_MAX).find_map(|key| {
-            self.db.backend().hot_keys.find(site, || {
-                let known = known.get_or_insert_with(|| self.kinds.get(table));
-                known.as_ref().and_then(|known| known.table.change_id(key).ok()).unwrap_or(ChangeId(0))
-            })
-        });
+        let site = CallSite::Remote(site);
+        // The table is looked up at most once, and not at all while no key is hot.
+        let mut looked_up = None;
+        let mut change_id_of = |key: &[u8]| {
+            let known = looked_up.get_or_insert_with(|| self.kinds.get(table));
+            known.as_ref().and_then(|known| known.table.change_id(key).ok()).unwrap_or(ChangeId(0))
+        };
+        let hot_keys = &self.db.backend().hot_keys;
+        let queue = keys.iter().take(KEYS_MAX).find_map(|key| hot_keys.find(site, || change_id_of(key)));
         Run { site, attempts: Attempts::new(queue), queue, changes: None }
     }
 
     /// Whether another attempt may succeed after this error.
     pub fn is_retryable(&self, error: &Error) -> bool {
-        // The next attempt takes the kind that is stored by then.
+        // A wrong table kind is final for a local program, but not here. The server has only guessed the table kind,
+        // and the next attempt uses the table kind that is stored by then.
         error.is_retryable()
             || matches!(error.mismatch(), Some(Mismatch::TableKind { .. }))
             || self.db.backend().has_become_logged(error)
     }
 
-    /// Notes a failed attempt. Returns true if the next one waits in a queue instead of pausing.
+    /// Records that an attempt of a run has failed. Returns true if the next attempt will wait in the queue of the
+    /// contended key, so that the client need not pause before it.
     pub fn note_failure(&self, run: &mut Run, error: &Error) -> bool {
         let backend = self.db.backend();
         run.queue = contended_id(error).filter(|_| backend.coordinator.has_queues());
-        run.queue.inspect(|id| backend.hot_keys.lost(run.site, *id));
+        if let Some(contended) = run.queue {
+            backend.hot_keys.lost(run.site, contended);
+        }
         let changes = run.changes.take().unwrap_or_default();
-        matches!(run.attempts.failed(run.queue, &changes, Instant::now(), |_| Some(Duration::ZERO)), Next::Queue)
+        // The client chooses its own pauses and decides when to give up, so the pause given here is always zero.
+        let next = run.attempts.failed(run.queue, &changes, Instant::now(), |_| Some(Duration::ZERO));
+        matches!(next, Next::Queue)
     }
 
+    /// Translates a remote client's options into the form with which a local transaction begins.
     fn beginning<'h, 's>(&'h self, mode: Mode<'h>, start: &'s Start) -> Beginning<'h, 's> {
         let options =
             BeginOptions { timeout_ms: start.timeout_ms, deferred: mode.is_logged(), ..BeginOptions::default() };
@@ -218,50 +276,71 @@ impl Host {
         }
     }
 
-    /// Begins the next attempt of a run, in its queue if it has one.
+    /// Begins the next attempt of a run. If the run has a contended key, this waits for the run's turn in that key's
+    /// queue.
     pub fn begin(&self, start: &Start, run: &mut Run) -> Result<Held<'_>, Error> {
         let mode = self.db.backend().mode()?;
         let begun = self.beginning(mode, start).begin(&mut run.attempts.contender, None)?;
         Ok(Held::new(self, mode, begun, start.isolation))
     }
 
-    /// Begins transactions outside any queue, in one round trip.
-    pub fn begin_all(&self, starts: &[Start]) -> Vec<Result<Held<'_>, Error>> {
-        let Some(Ok(mode)) = starts.first().map(|_| self.db.backend().mode()) else {
-            return starts.iter().map(|start| self.begin(start, &mut self.run(0, "", &[]))).collect();
-        };
-        let all = Vec::from_iter(starts.iter().map(|start| (self.beginning(mode, start).options, start.label.clone())));
-        let taken = Instant::now();
-        let held = starts.iter().zip(self.registry().0.begin_all(&all)).map(|(start, begun)| {
-            Ok(Held::new(self, mode, self.beginning(mode, start).start(begun?, taken, false)?, start.isolation))
-        });
-        held.collect()
+    /// Begins a single transaction that belongs to no client's run, and so waits in no queue.
+    fn begin_unqueued(&self, start: &Start) -> Result<Held<'_>, Error> {
+        self.begin(start, &mut self.run(0, "", &[]))
     }
 
-    /// Commits transactions: in one round trip if each [can share](Held::can_share_commit) one. The number of one without writes is 0.
-    /// A commit in doubt is left to [`Host::settle`].
-    pub fn commit_all(&self, all: Vec<(Held<'_>, &mut Run)>) -> Vec<Result<CommitNumber, Error>> {
-        let shared =
-            all.first().map(|(first, _)| first.mode()).filter(|_| all.iter().all(|(held, _)| held.can_share_commit()));
-        let parts = all.into_iter().map(|(held, run)| {
-            let (mode, (open, snapshot, touched)) = (held.mode(), held.into_parts());
-            if run.queue.is_some() {
-                run.changes = changes_of(&touched.writes, Default::default(), &touched.reads).ok().map(Box::new);
-            }
-            (mode, (open, snapshot, touched))
+    /// Begins several transactions in one round trip to the sequencer. None of them waits in the queue of a hot key.
+    /// The results are in the order of `starts`.
+    pub fn begin_all(&self, starts: &[Start]) -> Vec<Result<Held<'_>, Error>> {
+        if starts.is_empty() {
+            return Vec::new();
+        }
+        let Ok(mode) = self.db.backend().mode() else {
+            // An error cannot be cloned, so each transaction tries on its own and gets its own error.
+            return starts.iter().map(|start| self.begin_unqueued(start)).collect();
+        };
+        let requests: Vec<_> =
+            starts.iter().map(|start| (self.beginning(mode, start).options, start.label.clone())).collect();
+        let sent_at = Instant::now();
+        let answers = self.registry().0.begin_all(&requests);
+        let transactions = starts.iter().zip(answers).map(|(start, answer)| {
+            let is_queued = false;
+            let begun = self.beginning(mode, start).start(answer?, sent_at, is_queued)?;
+            Ok(Held::new(self, mode, begun, start.isolation))
         });
+        transactions.collect()
+    }
+
+    /// Commits transactions, and returns their commit numbers in the same order. A transaction without writes gets the
+    /// number 0.
+    ///
+    /// If every transaction [can share](Held::can_share_commit) a round trip to the sequencer, all go in one round
+    /// trip. Otherwise they commit one after the other. This call does not wait to resolve a commit in doubt: use
+    /// [`Host::settle`] for that.
+    pub fn commit_all(&self, all: Vec<(Held<'_>, &mut Run)>) -> Vec<Result<CommitNumber, Error>> {
+        let can_share = all.iter().all(|(held, _)| held.can_share_commit());
+        let first_mode = all.first().map(|(held, _)| held.mode());
         let retry = RetryPolicy { settle_for: Duration::ZERO, ..RetryPolicy::default() };
         let options = RunOptions { retry, ..RunOptions::default() };
-        let ends: Vec<Result<End, Error>> = match shared {
-            Some(Mode::Logged(driver)) => driver.commit_all(self.registry(), parts.map(|(_, parts)| parts).collect()),
+        let ends: Vec<Result<End, Error>> = match first_mode {
+            Some(Mode::Logged(driver)) if can_share => {
+                let commits = all.into_iter().map(|(held, run)| run.prepare_commit(held)).collect();
+                driver.commit_all(self.registry(), commits)
+            }
             _ => {
-                parts.map(|(mode, (open, snapshot, touched))| mode.commit(open, &snapshot, touched, &options)).collect()
+                let commit_alone = |(held, run): (Held<'_>, &mut Run)| {
+                    let mode = held.mode();
+                    let ToCommit { open, snapshot, touched } = run.prepare_commit(held);
+                    mode.commit(open, &snapshot, touched, &options)
+                };
+                all.into_iter().map(commit_alone).collect()
             }
         };
         ends.into_iter().map(|end| Ok(end?.csn.unwrap_or_default())).collect()
     }
 
-    /// The status of a transaction. With `may_end`, an open one is ended first, if the sequencer permits that.
+    /// Asks the sequencer for the status of a transaction, to resolve a commit in doubt. With `may_end`, a transaction
+    /// that is still open is ended first, if the sequencer permits that.
     pub fn settle(&self, tx: WritePointer, may_end: bool) -> Result<Status, TransportError> {
         match self.registry().0.status(tx)? {
             open @ (Status::Open | Status::Deciding) if may_end => {
@@ -271,22 +350,33 @@ impl Host {
         }
     }
 
-    /// The follower that had this [cursor](Follower::cursor); `None` if it is none.
+    /// Rebuilds a follower of the change feed from the [cursor](Follower::cursor) that a client has sent back. Returns
+    /// `None` if the bytes are not a valid cursor. `holder` is the name under which the sequencer keeps entries for
+    /// this consumer.
     pub fn follower(&self, holder: Option<StoreName>, cursor: &[u8]) -> Result<Option<Follower>, Error> {
         Ok(Follower::at_cursor(self.db.clone(), self.db.feed("follow the feed")?, holder, cursor))
     }
 
-    /// As [`Follower::first_copy`], with a transaction in place of the view.
+    /// Begins a transaction in which a consumer can copy the tables, and moves the follower to that transaction's
+    /// snapshot. This is [`Follower::first_copy`] for a remote client, which reads through a transaction instead of a
+    /// view.
     pub fn first_copy(&self, follower: &mut Follower, start: &Start) -> Result<Held<'_>, Error> {
-        follower.first_copy_by(|_| self.begin(start, &mut self.run(0, "", &[])).map(|held| (held.csn(), held)))
+        follower.first_copy_by(|_| {
+            let held = self.begin_unqueued(start)?;
+            Ok((held.csn(), held))
+        })
     }
 
-    /// Waits for an entry after a position. Returns false if there is certainly none.
+    /// Waits for at most `wait` until the change feed has an entry after a position. Returns false only if there is
+    /// certainly no such entry. After an error it returns true, so that the caller reads the feed and meets the error
+    /// itself.
     pub fn await_entry(&self, after: FeedPosition, wait: Duration) -> bool {
+        let Ok(feed) = self.db.feed("follow the feed") else { return true };
         let wait_ms = wait.as_millis() as u32;
-        let follow = |feed| Follow { feed, after: Some(after), skip: 0, needs: None, wait_ms, bytes_max: 1 };
-        let page =
-            self.db.feed("follow the feed").and_then(|feed| follower::page(self.db.shards().sequencer(), follow(feed)));
-        !page.is_ok_and(|page| page.timeline == after.timeline && page.last <= after.csn)
+        let follow = Follow { feed, after: Some(after), skip: 0, needs: None, wait_ms, bytes_max: 1 };
+        match follower::page(self.db.shards().sequencer(), follow) {
+            Ok(page) => page.timeline != after.timeline || page.last > after.csn,
+            Err(_) => true,
+        }
     }
 }

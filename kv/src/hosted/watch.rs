@@ -1,8 +1,11 @@
-//! Decides whether a table server can serve with the stores that it reaches.
+//! Decides whether a table server reaches enough of its stores to report itself as ready.
 //!
-//! If one store of several is down, it is down for every table server, and all must stay ready for the rows of the others. So a
-//! server gives up only if it reaches no store, or if another process still reaches the one that it has lost. Table servers do not know
-//! each other, but the sequencer shows that a store goes on releasing.
+//! If one of several stores is down, it is down for every table server, and all servers must stay ready for the rows in
+//! the other stores. So a server gives up only if it reaches no store at all, or if another process still reaches a
+//! store that this server has lost.
+//!
+//! Table servers do not know each other, but the sequencer shows whether some process reaches a store. Such a process
+//! keeps *releasing* for the store: it reports up to which commit the store has all writes durably.
 
 use std::collections::BTreeMap;
 
@@ -15,54 +18,69 @@ use crate::identity::Mismatch;
 use crate::identity::guard::Guarded;
 use crate::logged::blocking::probe::Probed;
 
-/// The releases of a lost store that prove another process at work. This process may have had one under way.
+/// If the sequencer shows this many advances of a store that this server cannot read, another process must be writing
+/// to that store. One advance proves nothing, because this process may have had a release (a report of the store's
+/// progress) under way when it lost the store.
 const RELEASES_OF_OTHERS: u32 = 2;
 
-/// What a table server can do with its stores.
+/// Whether a table server reaches enough of its stores to serve clients.
 #[derive(Debug)]
 pub enum Reach {
-    /// It reads some, and for all it knows nobody can read the others.
+    /// The server reads at least one store, and has no sign that another process can read the stores that it cannot.
     Enough,
-    /// It reads none, or has lost one that another process reaches, or they do not fit the sequencer.
+    /// Clients should use another server. This server reads no store, or has lost a store that another process reaches,
+    /// or its stores do not match the sequencer.
     Lost(Error),
 }
 
-/// The stores that the last look could not read.
+/// Watches the stores of a table server over repeated calls of [`StoreWatch::look`].
 #[derive(Default)]
-pub struct StoreWatch(BTreeMap<StoreName, Outage>);
+pub struct StoreWatch {
+    /// The stores that the last call could not read.
+    outages: BTreeMap<StoreName, Outage>,
+}
 
+/// The progress that the sequencer has shown for a store while this server could not read that store.
 #[derive(Clone, Copy)]
 struct Outage {
+    /// The commit up to which the store was last reported to have all writes. `None` in a direct database.
     released: Option<CommitNumber>,
-    /// How often `released` has changed.
+    /// How often `released` has changed since the outage began.
     releases: u32,
 }
 
 impl StoreWatch {
-    /// Reads from each store.
+    /// Reads from each store, and decides whether the server reaches enough of them.
     ///
     /// # Errors
-    /// If the sequencer fails, which says nothing about the stores.
+    /// Fails if the sequencer does not answer. Such an error says nothing about the stores.
     pub fn look(&mut self, host: &Host) -> Result<Reach, Error> {
         let probed = match host.db.backend().known_mode() {
             Mode::Logged(driver) => driver.probe_stores(),
             Mode::Direct(shards) => Ok(shards.all().iter().map(|store| probe_direct(store)).collect()),
         };
-        // A snapshot makes the checks that every begin makes.
-        match (host.db.snapshot().map(drop), probed) {
-            (Err(error @ Error::Transport(_)), _) | (_, Err(error @ Error::Transport(_))) => Err(error),
-            (Err(error @ Error::Mismatch(_)), _) | (_, Err(error)) => Ok(Reach::Lost(error)),
+        // Taking a snapshot checks that the stores match the sequencer, as every begin of a transaction does.
+        let snapshot_error = host.db.snapshot().err();
+        match (snapshot_error, probed) {
+            (Some(error @ Error::Transport(_)), _) | (_, Err(error @ Error::Transport(_))) => Err(error),
+            (Some(error @ Error::Mismatch(_)), _) | (_, Err(error)) => Ok(Reach::Lost(error)),
             (_, Ok(probed)) => Ok(self.judge(probed)),
         }
     }
 
+    /// Updates the outages with the result of one read from each store, and decides whether the server should give up.
     fn judge(&mut self, probed: Vec<Probed>) -> Reach {
         let reads_any = probed.iter().any(|store| store.failure.is_none());
-        let (before, mut reach) = (std::mem::take(&mut self.0), Reach::Enough);
+        let previous_outages = std::mem::take(&mut self.outages);
+        let mut reach = Reach::Enough;
         for Probed { store, failure, released } in probed {
             let Some(failure) = failure else { continue };
-            let releases = before.get(&store).map_or(0, |it| it.releases + u32::from(it.released != released));
-            self.0.insert(store, Outage { released, releases });
+            let releases = match previous_outages.get(&store) {
+                Some(outage) if outage.released != released => outage.releases + 1,
+                Some(outage) => outage.releases,
+                None => 0,
+            };
+            self.outages.insert(store, Outage { released, releases });
             if !reads_any || releases >= RELEASES_OF_OTHERS {
                 reach = Reach::Lost(failure);
             }
@@ -71,6 +89,8 @@ impl StoreWatch {
     }
 }
 
+/// Probes a store of a direct database by reading the record that identifies the store. If the record is missing, the
+/// store was wiped or its address leads to another server, so the next call connects again.
 fn probe_direct(store: &Guarded) -> Probed {
     let failure = match store.record() {
         Ok(Some(_)) => None,

@@ -1,20 +1,36 @@
-//! A logged database behind a [`Db`](crate::Db): drives the logged core with blocking I/O.
+//! Connects a [`Db`](crate::Db) to a logged database, with blocking calls and real threads.
+//!
+//! In a logged database, a commit carries its writes to the sequencer, which keeps them in a *feed*. The writes reach
+//! the stores afterwards. The *core* ([`Logged`]) has all the rules for that, but does no I/O itself: it is `async`
+//! over the trait [`Io`](logged::Io), so that the simulator can run the same code. This folder is what the core needs
+//! in a real program.
+//!
+//! A `Db` calls the [`Driver`]. The driver calls the core with [`Blocking`], whose I/O calls block until they are done,
+//! so every future is ready at its first poll. A read goes through [`Driver::view`]. A commit goes through
+//! [`Driver::commit`], which sends the writes, adds them to the *mirror* (this process's copy of the recent feed), and
+//! wakes the background threads that apply them to the stores.
+//!
+//! Changes to the sending of a commit, to threads and their pauses, to the sharing of round trips between threads, to
+//! warnings and to forks belong here. The rules of applying are in `applier/`, those of reading and caching in
+//! `reads/`, the mirror in `feed/`, and the calls to each kind of store in `store/`.
 //!
 //! | file | job |
 //! |---|---|
-//! | `driver/io.rs` | the core's I/O, as calls to the coordinator and the stores |
-//! | `driver/shared_reads.rs` | round trips that concurrent readers share |
-//! | `driver/commit.rs` | the commit, with the kinds of its tables |
-//! | `driver/batches.rs` | atomic batches that arrive after a conversion |
-//! | `driver/own_commits.rs` | the commits that are on their way into the mirror |
-//! | `driver/applier.rs` | the background threads |
-//! | `driver/failures.rs` | warnings, and the check after a mismatch |
-//! | `driver/unlisted.rs` | the stores that were added after the program started |
-//! | `driver/probe.rs` | which stores answer |
-//! | `driver/report.rs` | the comparison of the stores with the feed |
+//! | `blocking.rs` | opening and closing, forks, and the check of the stores after a restart of the sequencer |
+//! | `blocking/io.rs` | the core's I/O, as calls to the coordinator and the stores |
+//! | `blocking/commit.rs` | the commit, and the storing and checking of table kinds |
+//! | `blocking/threads.rs` | the two background threads, and their pauses |
+//! | `blocking/shared_reads.rs` | lets concurrent readers share round trips to a store |
+//! | `blocking/own_commits.rs` | lets a reader wait briefly for this process's commits to reach the mirror |
+//! | `blocking/batches.rs` | atomic batches that arrive after a direct database was converted |
+//! | `blocking/failures.rs` | warnings about background work, and the check after a store has looked wrong |
+//! | `blocking/unlisted.rs` | connects to the stores that the program has not listed, such as newly added stores |
+//! | `blocking/probe.rs` | finds out which stores answer |
+//! | `blocking/report.rs` | the report that compares the stores with the feed |
 //!
-//! The core and the threads belong to one process. A forked child may inherit their locks held, so it never touches them, and
-//! appends its own to the list.
+//! **Forks.** The core and the threads belong to one process. A forked child may inherit their locks in the locked
+//! state, so it never touches its parent's state. It appends a state of its own to a linked list of [`Process`] values
+//! instead.
 
 mod batches;
 mod commit;
@@ -35,8 +51,10 @@ use std::time::Instant;
 use seriatim_core::feed::{FeedId, FeedRequest, Timeline};
 use seriatim_core::{Snapshot, StoreName};
 
+pub(crate) use self::commit::ToCommit;
 use self::io::Blocking;
-use self::threads::Applier;
+use self::report::Glance;
+use self::threads::BackgroundThreads;
 use crate::db::cleaned::{Cleaned, register_alias};
 use crate::db::fork::process_id;
 use crate::error::Error;
@@ -49,57 +67,71 @@ use crate::read::row::Table;
 use crate::sequencer::Coordinator;
 use crate::sequencer::registry::briefly;
 
+/// An open logged database, with blocking methods for a [`Db`](crate::Db) to call.
 pub(crate) struct Driver {
-    /// The state of the process that opened the database. `None` only during the drop.
+    /// The state of the process that opened the database, which starts the list of the states of forked children.
+    /// `None` only while the driver is being dropped.
     first: Option<Box<Process>>,
+    /// The table kinds that were recently checked against the database, so that not every use of a table reads its
+    /// kind.
     kinds: Kinds,
-    /// For forked children. Relaxed: it guards no other memory.
+    /// The current limit of the row cache, with which a forked child creates its own cache. Accesses are relaxed,
+    /// because the value guards no other memory.
     cache_bytes: AtomicUsize,
     opened: Instant,
-    /// The second, counted from `opened`, of the newest snapshot. Relaxed: it only spaces the reads of kinds.
+    /// The time of the newest snapshot, in whole seconds since `opened`. A checked table kind is trusted until this
+    /// number changes. Accesses are relaxed, because the number only limits how often table kinds are read.
     second: AtomicU64,
-    /// The run of the sequencer in which the full check passed, plus 1; or 0. Its release publishes a clearing of `kinds`.
+    /// The boot ID of the sequencer, plus 1, for which [`Driver::admit`] last checked the stores; 0 before the first
+    /// check. The ID changes when the sequencer restarts or elects a leader. It is stored with `Release`, so a thread
+    /// that sees the new value also sees that `kinds` was cleared.
     verified_in: AtomicU64,
-    /// The timeline of that run.
+    /// The feed's timeline at the last check of the stores. A restore of the sequencer starts a new timeline.
     timeline: AtomicU64,
-    /// Whether the rows end with this value, because all stores are in its memory alone.
+    /// Whether all stores exist only in this process's memory, so that the data ends when the driver is dropped.
     is_temporary: bool,
 }
 
-/// What one process has of the database.
+/// The state of the database that belongs to one operating system process. A forked child creates its own.
 struct Process {
     pid: u32,
     core: Arc<Logged>,
     io: Blocking,
-    applier: Applier,
-    /// The state of the forked child, as that child sees it.
+    threads: BackgroundThreads,
+    /// The state of a forked child. Only the child sets this field, in its own copy of the parent's memory.
     child: OnceLock<Box<Process>>,
 }
 
 impl Process {
     fn new(core: Logged, io: Blocking) -> Box<Process> {
-        let (applier, child) = Default::default();
-        Box::new(Process { pid: process_id(), core: Arc::new(core), io, applier, child })
+        Box::new(Process {
+            pid: process_id(),
+            core: Arc::new(core),
+            io,
+            threads: BackgroundThreads::default(),
+            child: OnceLock::new(),
+        })
     }
 }
 
 impl Driver {
-    /// Creates the database, or completes its creation.
+    /// Creates a logged database in these stores, or completes a creation that was interrupted.
     pub fn create(shards: &Shards, sequencer: &Arc<dyn Coordinator>, partitions: usize) -> Result<(), Error> {
         let proposal = Manifest::of(shards.new_identity(), partitions)?;
         let io = Blocking::of(shards, sequencer);
-        ready(logged::create(&io, &proposal)).map(drop).map_err(|error| io.explain(error))
+        ready(logged::create(&io, &proposal)).map_err(|error| io.explain(error))?;
+        Ok(())
     }
 
-    /// `None` if no store is logged.
+    /// Opens the logged database in these stores. Returns `None` if no store belongs to a logged database.
     pub fn open(
         shards: &Shards,
         sequencer: &Arc<dyn Coordinator>,
         cache_bytes: usize,
     ) -> Result<Option<Driver>, Error> {
         let io = Blocking::of(shards, sequencer);
-        let core =
-            ready(Logged::open(&io, &io.names(), io.sequencer_id(), Settings { cache_bytes, ..Settings::default() }))?;
+        let settings = Settings { cache_bytes, ..Settings::default() };
+        let core = ready(Logged::open(&io, &io.names(), io.sequencer_id(), settings))?;
         Ok(core.map(|core| Driver {
             first: Some(Process::new(core, io)),
             kinds: Kinds::default(),
@@ -112,12 +144,17 @@ impl Driver {
         }))
     }
 
-    /// The last of the list, whichever process it belongs to. Its manifest and its coordinator never change, and have no lock.
+    /// The newest state in the list of processes. Just after a fork this is still the parent's state, so callers may
+    /// use only its manifest and its coordinator, which never change and are behind no lock.
     fn last(&self) -> &Process {
-        let first = self.first.as_deref().expect("it is not dropped");
-        std::iter::successors(Some(first), |parent| parent.child.get().map(Box::as_ref)).last().unwrap_or(first)
+        let mut last = self.first.as_deref().expect("it is not dropped");
+        while let Some(child) = last.child.get() {
+            last = child;
+        }
+        last
     }
 
+    /// The state of the calling process. The first call in a forked child creates that state.
     fn process(&self) -> &Process {
         let last = self.last();
         if last.pid == process_id() {
@@ -135,10 +172,12 @@ impl Driver {
         self.process().core.set_cache_bytes(bytes);
     }
 
-    /// The identity, with the stores that the database has now.
+    /// The database's identity, with its current list of stores. The list is fetched from the sequencer, because stores
+    /// may have been added or removed since the database was created.
     pub fn identity(&self) -> Result<Identity, Error> {
         let Process { core, io, .. } = self.process();
-        let shards = ready(core.learn_map(io))?.1.stores.iter().cloned().collect();
+        let (_, map) = ready(core.learn_map(io))?;
+        let shards = map.stores.iter().cloned().collect();
         Ok(Identity { shards, ..core.manifest().identity.clone() })
     }
 
@@ -154,46 +193,81 @@ impl Driver {
         &*self.last().io.sequencer
     }
 
-    /// The mirror and the partitions, merged for one snapshot.
+    /// The source for reads at one snapshot. It merges the rows in the stores with the recent commits that the stores
+    /// may still lack.
     pub fn view<'a>(&'a self, snapshot: &'a Snapshot) -> Merged<'a, Blocking> {
         let Process { core, io, .. } = self.process();
         core.view(io, snapshot)
     }
 
-    /// Checks the stores in each run of the sequencer, before anything is committed in it. Commits to an older copy of the sequencer
-    /// would otherwise take its feed past the partitions, which would then no longer be seen to be ahead.
+    /// Whether the cache has all these rows for a snapshot, so that reading them now needs no store.
+    ///
+    /// The caller reads the rows next, so the usual case is decided here without copying their values.
+    pub fn has_cached(&self, rows: &[Vec<u8>], snapshot: &Snapshot) -> Result<bool, Error> {
+        let Process { core, io, .. } = self.process();
+        let mut mirror = core.mirror();
+        if mirror.covers(snapshot.id.boot, snapshot.csn).is_ok() {
+            let has_all = rows.iter().all(|row| match mirror.cache.get(row) {
+                None => false,
+                Some(cached) if cached.since <= snapshot.csn => true,
+                // The cached version is newer than the snapshot, but a recent commit in memory may have the older
+                // version.
+                Some(_) => mirror.cached(row, snapshot).is_some(),
+            });
+            return Ok(has_all);
+        }
+        drop(mirror);
+        // This process has not yet received all commits of the snapshot, and they may change the cache. The core waits
+        // for them or fetches them, which costs more than the copies that it then makes.
+        let rows: Vec<_> = rows.iter().map(Vec::as_slice).collect();
+        ready(core.view(io, snapshot).has_cached(&rows))
+    }
+
+    /// Accepts a new snapshot, which was taken at `now`. For the first snapshot after each restart or election of the
+    /// sequencer, it checks that the stores still match the sequencer.
+    ///
+    /// The check must come before any commit. The sequencer may have been replaced by an older copy, which shows in
+    /// stores that are ahead of its feed. New commits would take the feed past the stores, and hide that.
     pub fn admit(&self, snapshot: &Snapshot, now: Instant) -> Result<(), Error> {
-        let (second, run) = (now.saturating_duration_since(self.opened).as_secs(), snapshot.id.boot.wrapping_add(1));
+        let second = now.saturating_duration_since(self.opened).as_secs();
         if self.second.load(Ordering::Relaxed) < second {
             self.second.fetch_max(second, Ordering::Relaxed);
         }
-        if self.verified_in.load(Ordering::Acquire) != run {
+        let boot = snapshot.id.boot.wrapping_add(1);
+        if self.verified_in.load(Ordering::Acquire) != boot {
             let Process { core, io, .. } = self.process();
-            // A store that is down is checked by its next read.
-            let (timeline, looks_sound) = report::glance(io, core)?.unwrap_or((Timeline(0), false));
+            let without_feed = Glance { timeline: Timeline(0), looks_sound: false };
+            let Glance { timeline: Timeline(timeline), looks_sound } =
+                report::glance(io, core)?.unwrap_or(without_feed);
+            // A store that is down does not fail this check. The next read from that store checks it.
             if !looks_sound {
                 self.check(|problem| problem.mismatch().is_some())?;
             }
-            // A restore may have undone the commit that stored a kind.
-            if self.timeline.load(Ordering::Acquire) != timeline.0 {
+            // A new timeline means that the sequencer was restored, which may have undone the commit that stored a
+            // table kind.
+            if self.timeline.load(Ordering::Acquire) != timeline {
                 self.kinds.clear();
-                self.timeline.store(timeline.0, Ordering::Release);
+                self.timeline.store(timeline, Ordering::Release);
             }
-            self.verified_in.store(run, Ordering::Release);
+            self.verified_in.store(boot, Ordering::Release);
         }
         Ok(())
     }
 
-    /// The full check. Every store must answer.
+    /// Checks that every store answers and matches the sequencer's feed, and returns the database's identity.
     pub fn verify(&self) -> Result<Identity, Error> {
-        self.check(|_| true).and_then(|()| self.identity())
+        self.check(|_| true)?;
+        self.identity()
     }
 
-    /// Fails with the first problem that counts.
+    /// Compares all stores with the sequencer's feed, and fails with the first problem for which `is_fatal` is true.
     #[cold]
-    fn check(&self, counts: impl Fn(&Error) -> bool) -> Result<(), Error> {
+    fn check(&self, is_fatal: impl Fn(&Error) -> bool) -> Result<(), Error> {
         let Process { core, io, .. } = self.process();
-        report::problems(io, core)?.into_iter().find(counts).map_or(Ok(()), Err)
+        match report::problems(io, core)?.into_iter().find(is_fatal) {
+            Some(problem) => Err(problem),
+            None => Ok(()),
+        }
     }
 
     pub fn tables(&self, snapshot: &Snapshot) -> Result<Vec<Table>, Error> {
@@ -201,40 +275,61 @@ impl Driver {
         ready(core.tables(io, snapshot))
     }
 
-    /// Applies the feed to every store that answers, and releases what is durable there.
+    /// Applies all committed writes to every store that answers. Then it *releases* them: it tells the sequencer which
+    /// writes the stores have durably, so that the sequencer can drop them from memory.
     pub fn catch_up(&self) -> Result<(), Error> {
         let Process { core, io, .. } = self.process();
-        match ready(core.apply(io)).inspect_err(|error| io.failures.note(error)) {
-            unanswered @ Err(Error::Transport(_)) => unanswered,
-            applied => applied.and(ready(core.release(io)).map_err(|error| io.explain(error))),
+        let applied = ready(core.apply(io));
+        if let Err(error) = &applied {
+            io.failures.note(error);
         }
+        if matches!(applied, Err(Error::Transport(_))) {
+            return applied;
+        }
+        // The sequencer answers, so the healthy stores can release even if one store has failed to apply.
+        let released = ready(core.release(io)).map_err(|error| io.explain(error));
+        applied.and(released)
     }
 
-    /// The first failure of a store to apply, release or collect.
+    /// The message of the first I/O error that a store has returned while this process applied writes, confirmed them
+    /// or collected garbage. It is never cleared.
     pub fn store_failure(&self) -> Option<&str> {
         self.process().io.failures.first_of_store.get().map(String::as_str)
     }
 
+    /// Removes a bounded number of old versions that no snapshot needs any more.
     pub fn collect(&self) -> Result<Cleaned, Error> {
         let Process { core, io, .. } = self.process();
         ready(core.collect(io))
     }
 
-    /// As [`clean`](crate::direct::clean::clean). Values expire by the stored times to live, so `expiring` is only checked.
+    /// Makes one cleaning pass over all stores, as [`clean`](crate::direct::clean::clean) does for a direct database,
+    /// and also reports the pass under the name `alias`.
+    ///
+    /// In a logged database, values expire by the time to live that is stored with their table. The tables in
+    /// `expiring` are therefore only checked against their stored kinds.
     pub fn clean(
         &self,
         alias: Option<&StoreName>,
         expiring: &[Table],
         progress: &mut dyn FnMut(&Cleaned) -> ControlFlow<()>,
     ) -> Result<Cleaned, Error> {
-        let (Process { core, io, .. }, sequencer) = (self.process(), self.sequencer());
+        let Process { core, io, .. } = self.process();
+        let sequencer = self.sequencer();
         self.verify()?;
-        let (taken, snapshot) = (Instant::now(), sequencer.snapshot().map_err(Error::Transport)?);
+        let taken = Instant::now();
+        let snapshot = sequencer.snapshot().map_err(Error::Transport)?;
         self.admit(&snapshot, taken)?;
-        expiring.iter().try_for_each(|table| self.check_kind(table, &snapshot).map(drop))?;
-        alias.into_iter().try_for_each(|alias| register_alias(sequencer, alias))?;
+        for table in expiring {
+            self.check_kind(table, &snapshot)?;
+        }
+        if let Some(alias) = alias {
+            register_alias(sequencer, alias)?;
+        }
         let cleaned = ready(core.sweep(io, progress))?;
-        alias.into_iter().try_for_each(|alias| sequencer.store_cleaned(alias, cleaned.bounds.clean))?;
+        if let Some(alias) = alias {
+            sequencer.store_cleaned(alias, cleaned.bounds.clean)?;
+        }
         Ok(cleaned)
     }
 }
@@ -243,21 +338,27 @@ impl Drop for Driver {
     fn drop(&mut self) {
         let mut next = self.first.take();
         let is_temporary = self.is_temporary && next.as_ref().is_some_and(|first| first.pid == process_id());
-        while let Some(mut one) = next {
-            next = one.child.take();
-            if one.pid != process_id() || next.is_some() {
-                // Another thread may have been changing it during the fork.
-                std::mem::forget(one);
+        while let Some(mut process) = next {
+            next = process.child.take();
+            if process.pid != process_id() || next.is_some() {
+                // This state was inherited from a parent process. One of the parent's threads may have been changing it
+                // during the fork, so it is leaked instead of dropped.
+                std::mem::forget(process);
                 continue;
             }
-            one.applier.stop();
-            one.io.sequencer.registry_access().inspect(|registry| registry.0.end_abandoned());
+            process.threads.stop();
+            if let Some(registry) = process.io.sequencer.registry_access() {
+                registry.0.end_abandoned();
+            }
             if is_temporary {
-                // Otherwise they would stay in a server for good.
-                let manifest = one.core.manifest();
-                briefly(&*one.io.sequencer, |sequencer| {
+                // The data ends with this process. Remove the database's feed and registration too, or a sequencer
+                // server would keep them for good.
+                let manifest = process.core.manifest();
+                briefly(&*process.io.sequencer, |sequencer| {
                     drop(sequencer.feed(FeedRequest::Remove(manifest.feed())));
-                    sequencer.registry_access().inspect(|it| it.0.try_remove(&manifest.identity.registration));
+                    if let Some(registry) = sequencer.registry_access() {
+                        registry.0.try_remove(&manifest.identity.registration);
+                    }
                 });
             }
         }

@@ -1,8 +1,15 @@
-//! Atomic batches of a database that was direct. A program records a blind write without asking any store, so one can arrive at any time
-//! after the conversion.
+//! Applies the atomic batches that arrive after a direct database was converted to a logged one.
 //!
-//! A transaction commits the batch's writes to the feed, and then the batch is reported as applied. Until then the batch holds their keys,
-//! so that transaction declares only a row of its own: a receipt, which lets one of all appliers commit.
+//! An atomic batch is a commit whose writes the sequencer records, for any client to apply to the stores later. A
+//! program can record writes without asking any store, and so without learning of the conversion. A batch can therefore
+//! arrive at any time afterwards.
+//!
+//! An ordinary transaction commits the batch's writes to the feed, and then the batch is reported as applied. Until
+//! that report the batch still holds its keys at the sequencer, so the transaction cannot declare those keys for
+//! conflict detection. It declares only a row of its own, the *receipt*. If several clients apply the same batch, the
+//! receipt lets only one of them commit.
+
+use std::time::Instant;
 
 use seriatim_core::{BeginOptions, ChangeSet, Status, StoreName, WritePointer};
 
@@ -14,78 +21,109 @@ use crate::identity::shards::Shards;
 use crate::logged;
 use crate::read::row::Table;
 use crate::read::{Buffer, NO_WRITES, Reader, ready};
-use crate::sequencer::WritesFailure;
+use crate::sequencer::{TransportError, WritesFailure};
 use crate::store::Write;
 use crate::tx::finish::Open;
 
 impl Driver {
-    /// As [`replay`](crate::direct::recorded::replay).
+    /// Leases the pending atomic batches for this database from the sequencer, commits their writes, and reports each
+    /// batch as applied or failed. [`replay`](crate::direct::recorded::replay) does this for a direct database.
     pub fn replay(&self, shards: &Shards) -> Result<Replayed, Error> {
-        let (sequencer, mut replayed) = (self.sequencer(), Replayed::default());
+        let sequencer = self.sequencer();
+        let mut replayed = Replayed::default();
         let identity = &self.last().core.manifest().identity;
         if !shards.are_named() {
             return Ok(replayed);
         }
-        // The batches of earlier releases name no database, and must not go to a new one whose stores have the same names.
+        // A batch from an earlier release does not name its database. Only a converted database takes such a batch,
+        // because a new database may merely have stores of the same names.
         let was_converted = shards.was_converted(identity)?;
-        // A batch has one receipt, so its lease must have all parts, also those for stores that have left. An only store has any name.
+        // A batch has only one receipt, so all its parts must be committed together. The lease therefore names all
+        // stores with which the database was created, including stores that were removed since. A database with a
+        // single store uses the name that the program has given it, which may be any name.
         let founders = if identity.shards.len() == 1 && shards.all().len() == 1 {
             shards.names()
         } else {
             identity.shards.clone()
         };
-        let (names, own) = (founders.iter().map(StoreName::as_str), address_row(identity));
-        for batch in sequencer.lease_batches(&names.collect::<Vec<_>>()).map_err(Error::Transport)? {
-            let (mut writes, mut applied, mut is_unreadable) = (Vec::new(), 0, false);
+        let names: Vec<_> = founders.iter().map(StoreName::as_str).collect();
+        let own_address = address_row(identity);
+        for batch in sequencer.lease_batches(&names).map_err(Error::Transport)? {
+            let mut writes = Vec::new();
+            // Bit `n` is set if part `n` of the batch is for this database.
+            let mut own_parts = 0;
+            let mut is_unreadable = false;
             for (number, part) in batch.parts.iter().enumerate().filter(|(_, part)| founders.contains(&part.store)) {
-                match part.writes.as_deref().map(read) {
-                    Some(Some((address, rows))) if address.map_or(was_converted, |address| address == own) => {
-                        writes.extend(rows);
-                        applied |= 1 << number;
-                    }
-                    Some(None) => is_unreadable = true,
-                    _ => {}
+                let Some(encoded) = part.writes.as_deref() else { continue };
+                let Some((address, rows)) = read(encoded) else {
+                    is_unreadable = true;
+                    continue;
+                };
+                let is_for_this_database = address.map_or(was_converted, |address| address == own_address);
+                if is_for_this_database {
+                    writes.extend(rows);
+                    own_parts |= 1 << number;
                 }
             }
-            if is_unreadable || applied != 0 && self.commit_batch(batch.tx, &writes).inspect_err(warn).is_err() {
+            let mut has_failed = is_unreadable;
+            if !is_unreadable
+                && own_parts != 0
+                && let Err(error) = self.commit_batch(batch.tx, &writes)
+            {
+                warn(&error);
+                has_failed = true;
+            }
+            if has_failed {
                 replayed.failed += 1;
                 sequencer.batch_failed(batch.tx, is_unreadable).map_err(Error::Transport)?;
                 continue;
             }
-            match sequencer.batch_applied(batch.tx, applied).map_err(Error::Transport)? {
+            match sequencer.batch_applied(batch.tx, own_parts).map_err(Error::Transport)? {
                 Status::Committed(_) => replayed.committed += 1,
-                _ => replayed.partly += u64::from(applied != 0),
+                _ if own_parts != 0 => replayed.partly += 1,
+                _ => {}
             }
         }
-        if replayed.committed > 0 {
-            // The commits stand, whatever the stores do.
-            self.catch_up().unwrap_or_else(|error| self.process().io.report(None, &error));
+        // The batches are committed even if the stores fail to take their writes now, so such a failure is only logged.
+        if replayed.committed > 0
+            && let Err(error) = self.catch_up()
+        {
+            self.process().io.report(None, &error);
         }
         Ok(replayed)
     }
 
+    /// Commits the writes of a batch together with a receipt row for the batch. Does nothing if the receipt exists,
+    /// because the batch has then been committed before.
     fn commit_batch(&self, batch: WritePointer, rows: &[Write<'_>]) -> Result<(), Error> {
         let options = BeginOptions { deferred: true, ..BeginOptions::default() };
-        let ((mut open, snapshot), receipts) =
-            (Open::begin(self.sequencer(), options)?, Table::new("seriatim.batches"));
-        self.admit(&snapshot, std::time::Instant::now())?;
-        let (reader, key) = (Reader { source: self.view(&snapshot), snapshot: &snapshot }, batch.0.to_be_bytes());
+        let (mut open, snapshot) = Open::begin(self.sequencer(), options)?;
+        let receipts = Table::new("seriatim.batches");
+        self.admit(&snapshot, Instant::now())?;
+        let reader = Reader { source: self.view(&snapshot), snapshot: &snapshot };
+        let key = batch.0.to_be_bytes();
         if ready(reader.get(&receipts, &key, &NO_WRITES))?.is_some() {
             return Ok(());
         }
-        let own =
-            |row: &[u8]| key_row(row).map_or_else(|| row.to_vec(), |counter| rows::of(&counter, open.tx(), Kind::Add));
-        let mut writes: Buffer = rows.iter().map(|(row, value)| (own(row), value.map(<[u8]>::to_vec))).collect();
+        // The row of an add to a counter contains the write pointer of its transaction, so each add gets a new row with
+        // the pointer of this transaction.
+        let row_to_write = |row: &[u8]| match key_row(row) {
+            Some(counter) => rows::of(&counter, open.tx(), Kind::Add),
+            None => row.to_vec(),
+        };
+        let mut writes: Buffer =
+            rows.iter().map(|(row, value)| (row_to_write(row), value.map(<[u8]>::to_vec))).collect();
         let receipt = receipts.row(&key)?;
         let mut changes = ChangeSet::of_writes([&receipt[..]]);
         self.check_rows(&writes, &mut changes)?;
         writes.insert(receipt, Some(Vec::new()));
         let entry = logged::encode(&writes, &self.tables(&snapshot)?, &[]);
-        // After a commit in doubt, the next attempt looks for the receipt.
+        // A commit in doubt is treated as a failure. The next attempt at the batch finds the receipt if this commit has
+        // succeeded.
         match self.sequencer().commit_with_writes(open.tx(), changes, self.feed(), &entry) {
             Ok(_) => open.set_ended(),
             Err(WritesFailure::Feed(refusal)) => return Err(refusal.into()),
-            Err(failure) => return Err(Error::Transport(crate::sequencer::TransportError::new(failure, true))),
+            Err(failure) => return Err(Error::Transport(TransportError::new(failure, true))),
         }
         Ok(())
     }

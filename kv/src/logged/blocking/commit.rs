@@ -1,9 +1,11 @@
-//! The commit of a logged database, and the kinds of its tables.
+//! The commit of a logged database, and the storing and checking of table kinds.
 //!
-//! The commit carries the writes, and no store has any of them before it is durable. So a refusal leaves nothing to roll back, and
-//! a commit in doubt is settled as any other.
+//! A commit carries its writes to the sequencer, as one *entry* of the feed. No store has any of the writes before the
+//! commit is durable. So a refused commit leaves nothing to roll back, and a commit in doubt is resolved by asking the
+//! sequencer, as in any other database.
 //!
-//! A table's kind is a reserved row, which the first transaction that writes to the table writes too.
+//! A *table kind* says whether a table holds plain values or counters, and whether its values expire. It is stored in a
+//! reserved row, which the first transaction that writes to the table writes too.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,21 +29,41 @@ use crate::tx::finish::{End, Open, changes_of, conclude};
 use crate::tx::retry::RetryPolicy;
 use crate::tx::touched::{Reads, Touched};
 
-/// The bits of a kind's fingerprint by which two kinds of one table are told apart.
+/// The number of bits of a table's fingerprint (a hash that includes the table kind) that [`declare_kind`] uses to tell
+/// two kinds of one table apart.
 const KIND_BITS: u8 = 32;
-/// The length of a row that every kind of store can hold.
+/// Every type of store can hold a row whose encoded table name and key have at most this many bytes. Only longer rows
+/// are checked against the limits of the actual stores.
 const ROW_BYTES_ANYWHERE: usize = 2_600;
 
-/// A commit that is ready to be sent.
+/// A transaction that has done its reads and writes, and is to be committed.
+pub(crate) struct ToCommit<'a> {
+    pub open: Open<'a>,
+    pub snapshot: Arc<Snapshot>,
+    pub touched: Touched,
+}
+
+/// The contents of a commit, checked and encoded for the sequencer.
 struct Prepared {
+    /// The hashes of the keys that the sequencer checks for conflicts.
     changes: ChangeSet,
+    /// The encoded writes and messages, which become an entry of the feed.
     entry: Vec<u8>,
-    /// These two name the key of a conflict.
+    /// The written rows. The sequencer reports a conflict by a hash, and these rows are searched for its key.
     writes: Buffer,
+    /// The rows and ranges that were read, which are also searched for the key of a conflict.
     reads: Reads,
 }
 
-/// The sequencer's answer to a commit, unless the feed has refused it.
+/// One of the commits that [`Driver::commit_all`] sends in a single round trip.
+struct InBatch<'a> {
+    open: Open<'a>,
+    snapshot: Arc<Snapshot>,
+    prepared: Prepared,
+}
+
+/// Separates the two ways in which a commit with writes can fail. The outer error says that the feed has refused the
+/// writes, for example because it is full. The inner result is the sequencer's answer to the commit itself.
 fn answer_of(outcome: Result<CommitNumber, WritesFailure>) -> Result<Result<CommitNumber, CommitFailure>, Error> {
     match outcome {
         Ok(csn) => Ok(Ok(csn)),
@@ -51,6 +73,8 @@ fn answer_of(outcome: Result<CommitNumber, WritesFailure>) -> Result<Result<Comm
 }
 
 impl Driver {
+    /// Commits one transaction with its writes. If the sequencer's answer is lost, `policy` says for how long the
+    /// outcome is asked for.
     pub fn commit(
         &self,
         open: Open<'_>,
@@ -62,38 +86,37 @@ impl Driver {
         self.send(open, snapshot, touched, &new_kinds, policy)
     }
 
-    /// Commits small transactions in one round trip. So that none delays the others, it settles none, and does not wait for a full tail.
-    pub fn commit_all(
-        &self,
-        registry: Registry<'_>,
-        all: Vec<(Open<'_>, Arc<Snapshot>, Touched)>,
-    ) -> Vec<Result<End, Error>> {
-        let (Process { core, io, .. }, feed) = (self.process(), self.feed());
-        let prepared = Vec::from_iter(all.into_iter().map(|(mut open, snapshot, touched)| {
-            // A refusal passes a queue on, so the abort after it is not urgent.
-            open.may_linger = true;
-            let new_kinds = self.new_kinds(&touched, &snapshot)?;
-            let prepared = self.prepare(touched, &new_kinds)?;
-            open.check_deadline().map(|()| (open, snapshot, prepared))
-        }));
-        let commits = prepared
-            .iter()
-            .flatten()
-            .map(|(open, _, it)| (open.tx(), &it.changes, FeedWrites { feed, staged: 0, bytes: &it.entry }));
+    /// Commits small transactions in one round trip to the sequencer, and returns their results in the same order.
+    ///
+    /// No transaction may delay the others. So unlike [`Driver::commit`], this call does not resolve a commit in doubt,
+    /// and does not make room and try again if the sequencer's buffer of unapplied writes (the tail) is full.
+    pub fn commit_all(&self, registry: Registry<'_>, all: Vec<ToCommit<'_>>) -> Vec<Result<End, Error>> {
+        let Process { core, io, .. } = self.process();
+        let feed = self.feed();
+        let batch: Vec<_> = all.into_iter().map(|commit| self.prepare_for_batch(commit)).collect();
+        // A transaction whose preparation has failed is not sent, and keeps its error as its result.
+        let requests = batch.iter().flatten().map(|InBatch { open, prepared, .. }| {
+            (open.tx(), &prepared.changes, FeedWrites { feed, staged: 0, bytes: &prepared.entry })
+        });
         let under_way = io.own_commits.enter();
-        let mut outcomes = registry.0.commit_all(&commits.collect::<Vec<_>>()).into_iter();
-        let ends = Vec::from_iter(prepared.into_iter().map(|prepared| {
-            let (open, snapshot, Prepared { changes, entry, writes, reads }) = prepared?;
-            let (tx, mut outcome) = (open.tx(), outcomes.next().expect("an outcome for each commit"));
+        let mut outcomes = registry.0.commit_all(&requests.collect::<Vec<_>>()).into_iter();
+        let ends = Vec::from_iter(batch.into_iter().map(|commit| {
+            let InBatch { open, snapshot, prepared } = commit?;
+            let Prepared { changes, entry, writes, reads } = prepared;
+            let tx = open.tx();
+            let mut outcome = outcomes.next().expect("an outcome for each commit");
             if let Err(WritesFailure::Feed(FeedError::OverLimit { .. })) = outcome {
-                // Small log segments need smaller pieces.
+                // A sequencer with small log segments may not take the writes in one piece. This call sends the commit
+                // alone, in smaller pieces.
                 outcome = registry.0.commit_to_feed(tx, &changes, feed, &entry);
             }
             let end = match answer_of(outcome)? {
                 Err(CommitFailure::Unknown(cause)) => return Err(Error::Unknown { tx, source: Some(cause) }),
                 answer => conclude(open, answer, &writes, &reads, &RetryPolicy::default(), drop)?,
             };
-            end.csn.inspect(|csn| core.note_commit(&snapshot, tx, *csn, &entry));
+            if let Some(csn) = end.csn {
+                core.note_commit(&snapshot, tx, csn, &entry);
+            }
             Ok(end)
         }));
         drop(under_way);
@@ -101,15 +124,31 @@ impl Driver {
         ends
     }
 
-    /// Does a committer's share of applying, and wakes the threads. A commit stands, whatever the stores do.
-    pub fn keep_up(&self) {
-        let Process { core, io, applier, .. } = self.process();
-        // A thread that began before this would take the backlog, and might end with it.
-        ready(core.relieve(io)).unwrap_or_else(|error| io.report(None, &error));
-        applier.note_commit(core, io);
+    fn prepare_for_batch<'a>(&self, commit: ToCommit<'a>) -> Result<InBatch<'a>, Error> {
+        let ToCommit { mut open, snapshot, touched } = commit;
+        // When the sequencer refuses a commit, it lets the next transaction in a hot key's queue begin. No transaction
+        // waits for the abort that follows, so that abort may be sent later.
+        open.may_linger = true;
+        let new_kinds = self.new_kinds(&touched, &snapshot)?;
+        let prepared = self.prepare(touched, &new_kinds)?;
+        open.check_deadline()?;
+        Ok(InBatch { open, snapshot, prepared })
     }
 
-    /// The written tables that have no stored kind yet.
+    /// Wakes the background threads after a commit. If too many committed writes are unapplied, the caller first
+    /// applies them to the stores itself. A failure of that work is only logged, because the commit is already durable.
+    pub fn keep_up(&self) {
+        let Process { core, io, threads, .. } = self.process();
+        // The threads are woken last. A thread that started earlier would take over the unapplied writes, and a
+        // short-lived process might end before the thread has applied them.
+        if let Err(error) = ready(core.relieve(io)) {
+            io.report(None, &error);
+        }
+        threads.note_commit(core, io);
+    }
+
+    /// The tables that a transaction has written and that have no stored kind yet. Fails if the transaction has used a
+    /// table with another kind than the stored kind, or a new table with two different kinds.
     fn new_kinds(&self, touched: &Touched, snapshot: &Snapshot) -> Result<Vec<Table>, Error> {
         let mut new_kinds = Vec::new();
         for table in &touched.tables {
@@ -117,15 +156,19 @@ impl Driver {
                 new_kinds.push(table.clone());
             }
         }
-        new_kinds.sort_by(|one, other| one.name().cmp(other.name()));
-        if let Some([stored, used]) = new_kinds.array_windows().find(|[one, other]| one.name() == other.name()) {
+        new_kinds.sort_by(|left, right| left.name().cmp(right.name()));
+        if let Some([stored, used]) = new_kinds.array_windows().find(|[left, right]| left.name() == right.name()) {
             return Err(Mismatch::TableKind { stored: stored.clone(), used: used.clone() }.into());
         }
         Ok(new_kinds)
     }
 
+    /// Checks and encodes the writes of a transaction, and adds the rows that store the kinds of the tables in
+    /// `new_kinds`.
     fn prepare(&self, touched: Touched, new_kinds: &[Table]) -> Result<Prepared, Error> {
-        // A blind write reads no store, and would go on into a tail that cannot be applied.
+        // If background work has found a store that does not match the database, the stores are checked again here. A
+        // transaction that only writes reads no store, so it would not notice, and would add writes that can never be
+        // applied.
         self.process().io.failures.resolve(|| self.check(|problem| problem.mismatch().is_some()))?;
         let Touched { mut writes, marks, reads, tables, messages } = touched;
         let mut changes = changes_of(&writes, marks, &reads)?;
@@ -137,6 +180,8 @@ impl Driver {
         Ok(Prepared { entry: logged::encode(&writes, &tables, &messages), changes, writes, reads })
     }
 
+    /// Sends one commit to the sequencer and waits for its outcome. The commit also stores the kinds of the tables in
+    /// `new_kinds`.
     fn send(
         &self,
         open: Open<'_>,
@@ -145,7 +190,8 @@ impl Driver {
         new_kinds: &[Table],
         policy: &RetryPolicy,
     ) -> Result<End, Error> {
-        let (Process { core, io, applier, .. }, tx) = (self.process(), open.tx());
+        let Process { core, io, threads, .. } = self.process();
+        let tx = open.tx();
         let Prepared { changes, entry, writes, reads } = self.prepare(touched, new_kinds)?;
         let send = |changes| {
             open.check_deadline()?;
@@ -154,37 +200,54 @@ impl Driver {
         let under_way = io.own_commits.enter();
         let answer = match send(changes.clone()) {
             Err(full @ Error::Feed(FeedError::TailFull { .. })) => {
-                // The refusal names the store that is left behind. The threads go on asking that store.
+                // The sequencer's buffer of unapplied writes is full, so make room and send the commit once more. An
+                // error from making room is dropped: the sequencer's refusal already names the store that is behind,
+                // and the background threads keep trying that store.
                 drop(ready(core.shorten_tail(&io.waiting_at_most(open.time_left() / 2))));
-                applier.note_commit(core, io);
+                threads.note_commit(core, io);
                 if open.check_deadline().is_ok() { send(changes) } else { Err(full) }
             }
             Err(Error::Feed(FeedError::UnknownFeed(feed))) => {
-                return Err(self.verify().err().unwrap_or(FeedError::UnknownFeed(feed).into()));
+                // The sequencer does not know this database. A full check usually gives an error that says why.
+                self.verify()?;
+                return Err(FeedError::UnknownFeed(feed).into());
             }
             answer => answer,
         };
         let end = conclude(open, answer?, &writes, &reads, policy, drop)?;
-        end.csn.inspect(|csn| core.note_commit(snapshot, tx, *csn, &entry));
-        drop((under_way, writes, entry));
+        if let Some(csn) = end.csn {
+            core.note_commit(snapshot, tx, csn, &entry);
+        }
+        // `keep_up` may take long. Readers must not wait for this commit meanwhile, and its memory is no longer needed.
+        drop(under_way);
+        drop(writes);
+        drop(entry);
         self.keep_up();
         Ok(end)
     }
 
-    /// Fails if a store cannot hold one of these rows.
+    /// Fails if the key of one of these rows is too long for a store of the database. For a very long key, it also adds
+    /// a read to `changes`, as [`Driver::check_long_row`] explains.
     pub(super) fn check_rows(&self, writes: &Buffer, changes: &mut ChangeSet) -> Result<(), Error> {
-        let longest = writes.keys().filter(|row| row.len() > ROW_BYTES_ANYWHERE).max_by_key(|row| row.len());
-        longest.map_or(Ok(()), |row| self.check_long_row(row, changes))
+        let long_rows = writes.keys().filter(|row| row.len() > ROW_BYTES_ANYWHERE);
+        match long_rows.max_by_key(|row| row.len()) {
+            Some(longest) => self.check_long_row(longest, changes),
+            None => Ok(()),
+        }
     }
 
-    /// Checks a row against the stores of the current map: one that cannot hold it would never get past its entry. A store that
-    /// joins later gets no partition before a marker, with which this transaction then conflicts, or before which it has committed.
+    /// Checks the length of a row against the limit of each current store. Stores apply commits in order, so a store
+    /// that cannot hold the row would never get past this commit.
+    ///
+    /// A store that joins later gets no partition before a *marker* has been committed. This transaction reads the
+    /// marker's change ID, so it either commits before the marker or conflicts with it.
     #[cold]
     fn check_long_row(&self, row: &[u8], changes: &mut ChangeSet) -> Result<(), Error> {
         let Process { core, io, .. } = self.process();
         ready(core.learn_map(io))?;
         for store in core.members() {
-            if let Some(excess @ 1..) = row.len().checked_sub(io.store(store)?.row_bytes_max()) {
+            let excess = row.len().saturating_sub(io.store(store)?.row_bytes_max());
+            if excess > 0 {
                 let (table, key) = split(key_row(row).as_deref().unwrap_or(row))?;
                 return Err(Error::KeyTooLong { table, len: key.len(), max: key.len().saturating_sub(excess) });
             }
@@ -193,7 +256,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Checks the kind of a table that is used at `snapshot`. Returns false if none is stored yet.
+    /// Checks a table that is used at `snapshot` against its stored table kind. Returns true if the two match, returns
+    /// false if no kind is stored yet, and fails if another kind is stored.
     pub fn check_kind(&self, table: &Table, snapshot: &Snapshot) -> Result<bool, Error> {
         self.kinds.check(table, snapshot, self.second.load(Ordering::Relaxed), || self.stored_kind(table))
     }
@@ -202,33 +266,41 @@ impl Driver {
 impl KindStore for Driver {
     fn stored_kind(&self, table: &Table) -> Result<Option<Table>, Error> {
         let Process { core, io, .. } = self.process();
-        ready(core.kind(io, &*self.sequencer().snapshot().map_err(Error::Transport)?, table))
+        let snapshot = self.sequencer().snapshot().map_err(Error::Transport)?;
+        ready(core.kind(io, &snapshot, table))
     }
 
     fn replace_kind(&self, table: &Table) -> Result<(), Error> {
-        let (policy, mut failures) = (RetryPolicy::default(), 0);
+        let policy = RetryPolicy::default();
+        let mut attempts = 0;
         loop {
             let (open, snapshot) =
                 Open::begin(self.sequencer(), BeginOptions { deferred: true, ..Default::default() })?;
-            failures += 1;
+            attempts += 1;
             match self.send(open, &snapshot, Touched::default(), std::slice::from_ref(table), &policy) {
-                Err(error) if error.is_retryable() && failures < policy.attempts_max => {
+                Err(error) if error.is_retryable() && attempts < policy.attempts_max => {
                     std::thread::sleep(error.retry_after().unwrap_or(policy.pause_first));
                 }
-                sent => return sent.map(drop),
+                Err(error) => return Err(error),
+                Ok(_) => return Ok(()),
             }
         }
     }
 
-    /// An add stays for a while after its fold, and is then no longer above the plain version.
+    /// Whether any counter of the table has an add that is not yet *folded*, which means summed into the counter's
+    /// plain value. The row of an add stays for a while after its fold, so only an add that is newer than the plain
+    /// value counts.
     fn has_unfolded_adds(&self, table: &Table) -> Result<bool, Error> {
-        let (snapshot, (start, end)) = (self.sequencer().snapshot().map_err(Error::Transport)?, table.rows(&..)?);
-        let (reader, top) = (Reader { source: self.view(&snapshot), snapshot: &snapshot }, snapshot.read_pointer);
+        let snapshot = self.sequencer().snapshot().map_err(Error::Transport)?;
+        let (start, end) = table.rows(&..)?;
+        let reader = Reader { source: self.view(&snapshot), snapshot: &snapshot };
+        let top = snapshot.read_pointer;
         let mut next = Some(beside(&start));
         while let Some(start) = next {
             let page = ready(reader.source.scan(&start, &beside(&end), top, PageLimits::default()))?;
             for add in page.rows.iter().filter(|found| rows::kind(&found.row) == Kind::Add) {
-                let Some((counter, add)) = key_row(&add.row).zip(add.versions.newest.first()) else { continue };
+                let Some(counter) = key_row(&add.row) else { continue };
+                let Some(add) = add.versions.newest.first() else { continue };
                 let plain = ready(reader.newest_version(&counter, top))?;
                 if snapshot.is_visible(add.pointer) && plain.is_none_or(|plain| plain.pointer < add.pointer) {
                     return Ok(true);
@@ -240,8 +312,13 @@ impl KindStore for Driver {
     }
 }
 
-/// Makes a transaction conflict with those that store another kind for the table, but not with those that store the same: the first
-/// writers of a table often run at once. It marks each bit of its kind, and reads the opposite one.
+/// Makes a transaction that stores a table's kind conflict with transactions that store another kind for that table.
+/// Transactions that store the same kind must not conflict, because the first writers of a table often run at the same
+/// time.
+///
+/// Each bit of the kind's fingerprint has two change IDs, for the values 0 and 1. The transaction marks the ID of its
+/// own value, and reads the ID of the opposite value. Marks do not conflict with each other, but a mark conflicts with
+/// a read, so two transactions conflict exactly if one of these bits differs.
 fn declare_kind(table: &Table, changes: &mut ChangeSet) {
     let id = |bit: u8, value: u64| ChangeId::of(&[b"\xffkind", &[bit, value as u8 & 1][..], table.prefix()].concat());
     for bit in 0..KIND_BITS {

@@ -1,25 +1,30 @@
-//! What one process knows of the failures to apply, release and collect.
+//! One process's record of failed work on the stores: applying writes, releasing them and collecting garbage.
+//!
+//! That work has no caller to return an error to. Its failures are logged at a limited rate, and a store that does not
+//! match the database makes further commits check the stores first.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use seriatim_core::StoreName;
 use seriatim_core::text::{escape, quote};
 
 use crate::error::Error;
+use crate::lock;
 use crate::store::StoreError;
 
-/// The time between two warnings about one store.
+/// The least time between two warnings about the same store.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(super) struct Failures {
-    /// Whether one was a mismatch, since the last check. Relaxed: it only asks for a check, and each further round sets it again.
+    /// Whether background work has found a store that does not match the database, since the last successful check.
+    /// Accesses are relaxed: the flag only asks for a check, and each further round of that work sets it again.
     has_mismatch: AtomicBool,
     warned: Warnings,
     warned_of_replicas: Warnings,
-    /// The message of the first one in a store's I/O.
+    /// The message of the first I/O error of a store after which the store's state was in doubt. It is never cleared.
     pub first_of_store: OnceLock<String>,
 }
 
@@ -32,7 +37,8 @@ impl Failures {
         }
     }
 
-    /// Runs `check` after a mismatch, until it passes.
+    /// Runs `check` if background work has found a store that does not match the database. The mismatch is forgotten
+    /// only when `check` passes, so until then every call runs `check` again.
     pub fn resolve(&self, check: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
         if self.has_mismatch.load(Ordering::Relaxed) {
             check()?;
@@ -41,7 +47,8 @@ impl Failures {
         Ok(())
     }
 
-    /// Logs a warning, unless there is a recent one about this store. Without a store any counts, since it may be of the same error.
+    /// Logs a warning, unless there was a recent warning about this store. If `store` is `None`, a recent warning about
+    /// any store suppresses this warning, because both may be about the same error.
     pub fn warn(&self, store: Option<&StoreName>, error: &Error) {
         if self.warned.is_due(store) {
             let stores =
@@ -50,7 +57,8 @@ impl Failures {
         }
     }
 
-    /// Logs why a replica has not confirmed, unless there is a recent warning about the replicas of this store.
+    /// Logs why a replica of a store has not confirmed that it has the writes, unless there was a recent warning about
+    /// the replicas of this store.
     pub fn warn_of_replica(&self, store: &StoreName, why: &str) {
         if self.warned_of_replicas.is_due(Some(store)) {
             tracing::warn!("a replica of store {} does not confirm: {}", quote(store.as_str()), escape(why));
@@ -58,17 +66,28 @@ impl Failures {
     }
 }
 
-/// The warnings of one kind within the interval, each with its store.
+/// A rate limit for one type of warning.
 #[derive(Default)]
-struct Warnings(Mutex<Vec<(Option<StoreName>, Instant)>>);
+struct Warnings {
+    /// The warnings that were logged within the last [`WARNING_INTERVAL`].
+    recent: Mutex<Vec<Warning>>,
+}
+
+struct Warning {
+    /// The store that the warning was about. `None` if the warning named no store.
+    store: Option<StoreName>,
+    logged_at: Instant,
+}
 
 impl Warnings {
-    /// Whether the caller is to log one now.
+    /// Whether the caller should log a warning about this store now. If so, the warning is recorded as logged.
     fn is_due(&self, store: Option<&StoreName>) -> bool {
-        let mut warned = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        warned.retain(|(_, at)| at.elapsed() < WARNING_INTERVAL);
-        let is_due = !warned.iter().any(|(about, _)| store.is_none() || about.as_ref() == store);
-        warned.extend(is_due.then(|| (store.cloned(), Instant::now())));
-        is_due
+        let mut recent = lock(&self.recent);
+        recent.retain(|warning| warning.logged_at.elapsed() < WARNING_INTERVAL);
+        let is_repeat = recent.iter().any(|warning| store.is_none() || warning.store.as_ref() == store);
+        if !is_repeat {
+            recent.push(Warning { store: store.cloned(), logged_at: Instant::now() });
+        }
+        !is_repeat
     }
 }

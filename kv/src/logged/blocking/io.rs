@@ -1,8 +1,12 @@
-//! The logged core's I/O as blocking calls. Every future is ready at its first poll.
+//! The I/O of the logged core, as blocking calls to the sequencer and the stores. Every future is ready at its first
+//! poll.
+//!
+//! The core names a store by a number. The *listed* stores, which the program has passed to its `Db`, come first. The
+//! *unlisted* stores, which the database has but the program has not named, follow them.
 
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -20,74 +24,87 @@ use crate::error::Error;
 use crate::identity::guard::Guarded;
 use crate::identity::records;
 use crate::identity::shards::{Connector, Shards};
+use crate::lock;
 use crate::logged::Io;
 use crate::sequencer::registry::{BRIEFLY, Entries};
 use crate::sequencer::{Begun, CommitFailure, Coordinator, TransportError, WritesFailure};
 use crate::store::StoreError;
 use crate::store::partitions::{Answer, CONFIRM, Confirmation, Header, Partition, Read, Step, Unconfirmable};
 
-/// A reader that has waited so long for its turn lets the next ones go on beside it. Otherwise, while the sequencer is silent, each
-/// would wait for the timeouts of all before it.
+/// Readers take turns to fetch new commits from the sequencer's feed. A reader that has waited this long for its turn
+/// fetches without keeping the turn, so that the next readers go on beside it. Otherwise, while the sequencer is
+/// silent, each reader would wait for the timeouts of all readers before it.
 const TURN_WAIT_MAX: Duration = Duration::from_millis(250);
-/// How long a database that closes waits for the replicas of a store.
+/// The longest time that a database waits for the replicas of a store while it is being closed.
 const CLOSING_WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// The change ID that the marker of a move writes.
+/// The change ID that is written by a *marker*: the empty commit that comes before a partition is moved to another
+/// store. Transactions with very long keys read this ID, so they conflict with a move to a store that may not hold
+/// their keys.
 pub(super) fn marker_id() -> ChangeId {
     ChangeId::of(b"\xffmove")
 }
 
+/// The blocking implementation of [`Io`] for one process. Clones share their connections, queues and records of
+/// failures.
 #[derive(Clone)]
 pub(crate) struct Blocking {
     pub sequencer: Arc<dyn Coordinator>,
+    /// The stores that the program has listed. The index of a store is its number.
     stores: Arc<[Arc<Guarded>]>,
     unlisted: Arc<Unlisted>,
+    /// The program's function that connects to a store that it has not listed.
     connector: Connector,
-    /// Held during a follow, so that readers who wait for the same entries share one request.
+    /// Held while a reader fetches new commits from the sequencer's feed, so that readers that need the same commits
+    /// share one request.
     turn: Arc<Mutex<()>>,
     shared_reads: Arc<SharedReads>,
     pub(super) own_commits: Arc<OwnCommits>,
+    /// The instant from which [`Io::now`] counts.
     origin: Instant,
-    /// Set when the database closes. Only the I/O of background threads sees that.
+    /// Set when the database closes. Only the copies made by [`Blocking::in_background`] share the flag that is set; in
+    /// all other copies it stays false.
     is_stopping: Arc<AtomicBool>,
-    /// Whether it belongs to a background thread, whose confirmations are routine.
+    /// Whether this copy belongs to a background thread. Such a thread asks the stores again and again what they have
+    /// durably, so a store may answer with an older position to save a wait.
     is_background: bool,
-    /// The end of all waits for replicas.
+    /// The time at which every wait for the replicas of a store ends, if the caller has a deadline.
     waits_until: Option<Instant>,
     pub(super) failures: Arc<Failures>,
 }
 
 impl Blocking {
+    /// The I/O for these stores only. It has no connector, so calls to any other store of the database fail.
     pub fn new(stores: &[Arc<Guarded>], sequencer: &Arc<dyn Coordinator>) -> Blocking {
-        let (unlisted, connector, turn, shared_reads, is_stopping, waits_until, failures) = Default::default();
-        let (sequencer, stores) = (Arc::clone(sequencer), stores.into());
         Blocking {
-            sequencer,
-            stores,
-            unlisted,
-            connector,
-            turn,
-            shared_reads,
+            sequencer: Arc::clone(sequencer),
+            stores: stores.into(),
+            unlisted: Arc::default(),
+            connector: Connector::default(),
+            turn: Arc::default(),
+            shared_reads: Arc::default(),
             own_commits: Arc::default(),
             origin: Instant::now(),
-            is_stopping,
+            is_stopping: Arc::default(),
             is_background: false,
-            waits_until,
-            failures,
+            waits_until: None,
+            failures: Arc::default(),
         }
     }
 
-    /// With the program's connector.
+    /// The I/O for the stores that the program has listed, with the program's connector for any other store of the
+    /// database.
     pub fn of(shards: &Shards, sequencer: &Arc<dyn Coordinator>) -> Blocking {
         Blocking { connector: Arc::clone(&shards.connector), ..Blocking::new(shards.all(), sequencer) }
     }
 
-    /// The I/O for a forked child. It takes no lock of this one.
+    /// A new I/O for a forked child process. This call takes none of the parent's locks, which the child may have
+    /// inherited in the locked state.
     pub fn for_child(&self) -> Blocking {
         Blocking { connector: Arc::clone(&self.connector), ..Blocking::new(&self.stores, &self.sequencer) }
     }
 
-    /// The store with this number. One that is not listed is connected first.
+    /// The store with this number. A store that the program has not listed is connected at its first use.
     #[inline]
     pub fn store(&self, number: usize) -> Result<Cow<'_, Arc<Guarded>>, StoreError> {
         match self.stores.get(number) {
@@ -96,15 +113,20 @@ impl Blocking {
         }
     }
 
+    /// The store with this name. A store that the program has not listed is connected at its first use.
     pub fn named(&self, name: &StoreName) -> Result<Cow<'_, Arc<Guarded>>, StoreError> {
-        self.store(self.stores.iter().position(|store| store.name == *name).unwrap_or_else(|| self.unlisted(name)))
+        let listed = self.stores.iter().position(|store| store.name == *name);
+        self.store(listed.unwrap_or_else(|| self.unlisted(name)))
     }
 
     fn name(&self, number: usize) -> &StoreName {
-        self.stores.get(number).map_or_else(|| &self.unlisted.get(number - self.stores.len()).name, |store| &store.name)
+        match self.stores.get(number) {
+            Some(listed) => &listed.name,
+            None => &self.unlisted.get(number - self.stores.len()).name,
+        }
     }
 
-    /// The listed stores.
+    /// The stores that the program has listed, in the order of their numbers.
     pub fn stores(&self) -> &[Arc<Guarded>] {
         &self.stores
     }
@@ -117,7 +139,8 @@ impl Blocking {
         self.sequencer.registry_access().map(|registry| registry.0.sequencer())
     }
 
-    /// The same I/O for a thread that the drop of the database waits for. A server gets little time for each call.
+    /// A copy of this I/O for a background thread. Closing the database waits for that thread, so each call to a
+    /// sequencer server gets a short time limit.
     pub fn in_background(&self, is_stopping: &Arc<AtomicBool>) -> Blocking {
         let limited = self.sequencer.registry_access().and_then(|registry| registry.0.limited_to(BRIEFLY));
         let sequencer = limited.map_or_else(|| Arc::clone(&self.sequencer), Arc::from);
@@ -128,11 +151,14 @@ impl Blocking {
         self.is_stopping.load(Ordering::SeqCst)
     }
 
-    /// The same I/O for a caller with a deadline: its waits for replicas end within this time from now.
+    /// A copy of this I/O for a caller with a deadline. All its waits for the replicas of a store end within `time`
+    /// from now.
     pub fn waiting_at_most(&self, time: Duration) -> Blocking {
         Blocking { waits_until: Instant::now().checked_add(time), ..self.clone() }
     }
 
+    /// Commits one of the core's own transactions: a fold, which replaces the adds to a counter by their sum, or the
+    /// marker that precedes the move of a partition.
     fn commit_changes(
         &self,
         tx: WritePointer,
@@ -140,13 +166,16 @@ impl Blocking {
         writes: FeedWrites<'_>,
     ) -> Result<CommitNumber, Error> {
         if writes.staged > 0 {
-            // A coordinator takes whole entries. One of folds fits a piece.
+            // A `Coordinator` takes the writes of a commit only as a whole, not in pieces that were sent ahead. The
+            // core's own commits are small enough for one piece, so this error is not expected.
             return Err(FeedError::Pieces { tx, staged: 0, named: writes.staged }.into());
         }
         let committed = self.sequencer.commit_with_writes(tx, changes, writes.feed, writes.bytes);
         committed.map_err(|failure| match failure {
             WritesFailure::Feed(refusal) => refusal.into(),
-            // A failover causes these two. Folds and markers can be repeated, whatever has become of them.
+            // After a failover of the sequencer, the transaction may have ended, or its commit may be in doubt. Both
+            // are reported as transient errors, because the core's own commits can safely be repeated whatever their
+            // outcome was.
             WritesFailure::Commit(CommitFailure::Refused(ended @ CommitError::NotInProgress { .. })) => {
                 Error::Transport(TransportError::new(ended, true))
             }
@@ -158,30 +187,41 @@ impl Blocking {
         })
     }
 
-    /// As [`Partitions::reconnect`](crate::store::partitions::Partitions::reconnect).
+    /// Makes the next call to this store open a new connection, in case the store's address has led to the wrong
+    /// server. See [`Partitions::reconnect`](crate::store::partitions::Partitions::reconnect).
     pub fn reconnect(&self, store: usize) {
         if let Ok(store) = self.store(store) {
             store.reconnect();
         }
     }
 
-    /// Notes a failure to apply, release or collect, and warns of it.
+    /// Records a failure to apply writes, release them or collect garbage, and logs a warning unless the database is
+    /// closing. `store` is the number of the store that has failed, if that is known.
     pub fn report(&self, store: Option<usize>, error: &Error) {
         self.failures.note(error);
-        if !self.is_stopping() {
-            if let Some(store) = store.filter(|_| error.mismatch().is_some()) {
-                self.reconnect(store);
-            }
-            self.failures.warn(store.map(|store| self.name(store)), self.explained(error).as_ref().unwrap_or(error));
+        if self.is_stopping() {
+            return;
         }
+        if let Some(store) = store
+            && error.mismatch().is_some()
+        {
+            self.reconnect(store);
+        }
+        let name = store.map(|store| self.name(store));
+        let explained = self.explained(error);
+        self.failures.warn(name, explained.as_ref().unwrap_or(error));
     }
 
-    /// In place of a refusal for absent replicas, the store's own account, if it has one. The sequencer knows only their number, and
-    /// lowering that does not help while the primary still knows of the replica.
+    /// If the sequencer has refused a request because replicas of a store are absent, returns the store's own
+    /// explanation as an error. Returns `None` for other errors, and if the store has no explanation.
+    ///
+    /// The sequencer knows only the number of replicas. Its message would lead an operator to lower that number, which
+    /// does not help while the store's primary still knows of the absent replica.
     fn explained(&self, error: &Error) -> Option<Error> {
         let Error::Feed(FeedError::ReplicasAbsent { holder, .. }) = error else { return None };
         let named = self.stores.iter().find(|store| store.name == *holder).or_else(|| self.unlisted.connected(holder));
-        // A founder may be listed under another name than its holder's.
+        // The program may list a store with which the database was created under another name than the sequencer has
+        // for it. So if no store has the name, all listed stores are asked.
         let candidates = named.map_or(&self.stores[..], std::slice::from_ref);
         candidates.iter().find_map(|store| {
             let why = store.unguarded().partitions()?.why_unconfirmed()?;
@@ -189,7 +229,8 @@ impl Blocking {
         })
     }
 
-    /// The error, or a better one if it is about replicas.
+    /// Replaces an error about absent replicas by the store's own explanation, if the store has one. Any other error is
+    /// returned unchanged.
     pub fn explain(&self, error: Error) -> Error {
         self.explained(&error).unwrap_or(error)
     }
@@ -217,15 +258,13 @@ impl Io for Blocking {
     }
 
     async fn commit_marker(&self, tx: WritePointer, writes: FeedWrites<'_>) -> Result<CommitNumber, Error> {
-        self.commit_changes(
-            tx,
-            ChangeSet { marks: [marker_id()].into_iter().collect(), ..ChangeSet::default() },
-            writes,
-        )
+        let changes = ChangeSet { marks: [marker_id()].into_iter().collect(), ..ChangeSet::default() };
+        self.commit_changes(tx, changes, writes)
     }
 
     async fn abort(&self, tx: WritePointer) -> Result<(), Error> {
-        self.sequencer.abort(tx).map(drop).map_err(Error::Transport)
+        self.sequencer.abort(tx).map_err(Error::Transport)?;
+        Ok(())
     }
 
     async fn clean_bound(&self) -> Result<CleanBound, Error> {
@@ -233,11 +272,13 @@ impl Io for Blocking {
     }
 
     async fn register(&self, name: &StoreName) -> Result<(), Error> {
-        Ok(self.sequencer.register_store(name).map(drop)?)
+        self.sequencer.register_store(name)?;
+        Ok(())
     }
 
     async fn is_registered(&self, name: &StoreName) -> Result<bool, Error> {
-        Ok(Entries::of(&*self.sequencer).map_err(Error::Transport)?.is_none_or(|entries| entries.get(name).is_some()))
+        let entries = Entries::of(&*self.sequencer).map_err(Error::Transport)?;
+        Ok(entries.is_none_or(|entries| entries.get(name).is_some()))
     }
 
     async fn report_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), Error> {
@@ -267,9 +308,12 @@ impl Io for Blocking {
     }
 
     async fn read(&self, store: usize, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
-        self.store(store)?.call_logged(|partitions| match partitions.is_remote() {
-            true => self.shared_reads.read(store, reads, |reads| partitions.read(reads)),
-            false => partitions.read(reads),
+        self.store(store)?.call_logged(|partitions| {
+            if partitions.is_remote() {
+                self.shared_reads.read(store, reads, |reads| partitions.read(reads))
+            } else {
+                partitions.read(reads)
+            }
         })
     }
 
@@ -294,19 +338,25 @@ impl Io for Blocking {
         replicas: u32,
         wait: Duration,
     ) -> Result<Confirmation, StoreError> {
-        let time = self.waits_until.map_or(wait, |end| wait.min(end.saturating_duration_since(Instant::now())));
+        let time = match self.waits_until {
+            Some(deadline) => wait.min(deadline.saturating_duration_since(Instant::now())),
+            None => wait,
+        };
+        // The store gets the limit as a function, because the limit shrinks if the database closes during the wait.
         let wait = || if self.is_stopping() { time.min(CLOSING_WAIT_MAX) } else { time };
         let name = self.name(store);
         self.store(store)?.call_logged(|store| {
             let confirmation = if self.is_stopping() && store.syncs_slowly() {
-                // Each short process would take a second longer to end. The next one that runs for longer releases instead.
+                // This store syncs only by its own clock. Waiting for that would make every short-lived process take a
+                // second longer to end. The next process that runs for longer confirms these writes instead.
                 return Err(StoreError::Refused { action: "sync", source: "the database is closing".into() });
             } else if self.is_background {
                 store.confirm_routinely(partitions, replicas, &wait, &|| self.is_stopping())?
             } else {
                 store.confirm(partitions, replicas, &wait)?
             };
-            // The sequencer may accept the release all the same. A replica that had no time to answer is not at fault.
+            // A missing replica is logged here, because the sequencer may accept the result without an error. There is
+            // no warning after a very short wait, in which even a healthy replica may not have answered.
             if confirmation.confirmed < confirmation.replicas
                 && wait() > CLOSING_WAIT_MAX
                 && let Some(why) = store.why_unconfirmed()
@@ -338,8 +388,12 @@ impl Io for Blocking {
     }
 
     async fn in_turn<T>(&self, follow: impl Future<Output = T>) -> T {
-        let (asked, turn) = (Instant::now(), self.turn.lock().unwrap_or_else(PoisonError::into_inner));
-        let _turn = (asked.elapsed() < TURN_WAIT_MAX).then_some(turn);
+        let asked = Instant::now();
+        let mut turn = Some(lock(&self.turn));
+        if asked.elapsed() >= TURN_WAIT_MAX {
+            drop(turn.take());
+        }
+        // Holding a mutex across this `await` is safe, because a future of this I/O never suspends.
         follow.await
     }
 }
@@ -356,10 +410,12 @@ mod tests {
     #[test]
     fn readers_behind_a_slow_follow_do_not_wait_for_each_other() {
         let sequencer: Arc<dyn Coordinator> = Arc::new(Embedded::in_memory(&Options::default()).unwrap());
-        let (io, (sender, receiver)) = (&Blocking::new(&[], &sequencer), mpsc::sync_channel(0));
+        let io = &Blocking::new(&[], &sequencer);
+        let (sender, receiver) = mpsc::sync_channel(0);
         let slow = io.turn.lock().unwrap();
         thread::scope(|scope| {
-            // Both have to be in their follows at once.
+            // The channel has no buffer, so the message arrives only if both readers are inside `in_turn` at the same
+            // time.
             let is_met =
                 scope.spawn(move || ready(io.in_turn(async move { receiver.recv_timeout(40 * TURN_WAIT_MAX) })));
             scope.spawn(move || ready(io.in_turn(async move { sender.send(()) })));

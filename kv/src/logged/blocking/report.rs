@@ -1,4 +1,7 @@
-//! The comparison of a logged database's stores with its feed.
+//! Compares the stores of a logged database with its *feed*, the sequencer's ordered list of committed writes.
+//!
+//! Each partition in a store records the position up to which it has applied the feed. The database is sound if the
+//! sequencer still has all entries after each of these positions.
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,58 +19,63 @@ use crate::read::ready;
 use crate::sequencer::Coordinator;
 use crate::store::partitions::{Answer, Query, Read};
 
-/// The result of [`Db::feed_report`](crate::Db::feed_report).
+/// The result of [`Db::feed_report`](crate::Db::feed_report): how far each store has applied the database's feed of
+/// committed writes.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct FeedReport {
-    /// The feed, as it was after the stores were read.
+    /// The state of the feed at the sequencer, as it was after the stores were read.
     pub feed: FeedInfo,
-    /// Its history; `None` from a sequencer of a release without histories.
+    /// The feed's history, which is the older entries that the sequencer keeps on disk. `None` if the sequencer is of a
+    /// release that keeps no history.
     pub history: Option<HistoryInfo>,
-    /// The stores, by name.
+    /// The report of each store, in the order of their names.
     pub stores: Vec<StoreReport>,
-    /// The change of the stores that has begun and not ended.
+    /// The addition or removal of stores that has begun and not yet ended, if there is one.
     pub change: Option<StoreChange>,
 }
 
-/// One store of a logged database.
+/// The state of one store of a logged database.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct StoreReport {
-    /// The name under which it is listed.
+    /// The name under which the program lists the store.
     pub name: StoreName,
-    /// Why it could not be compared: it is down, wiped, or not this part of this database.
+    /// The reason why the store could not be compared with the feed: it is down, was wiped, or is not the store that
+    /// the database expects under this name.
     pub problem: Option<Error>,
-    /// Its partitions, by number.
+    /// The reports of the store's partitions, in the order of their numbers.
     pub partitions: Vec<PartitionReport>,
 }
 
-/// One partition of a store.
+/// The state of one partition, which is a share of the database's rows that is kept in one store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PartitionReport {
-    /// Its number.
+    /// The partition's number.
     pub partition: u16,
-    /// The entry up to which it has the feed; `None` if it is missing or forked.
+    /// The position up to which the partition has applied the feed. `None` if its state is [`PartitionState::Missing`]
+    /// or [`PartitionState::Forked`].
     pub position: Option<FeedPosition>,
-    /// How that compares with the feed.
+    /// How the partition's position compares with the feed.
     pub state: PartitionState,
 }
 
-/// How a partition compares with the feed.
+/// How a partition compares with the feed, which has one entry for each commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PartitionState {
-    /// It has every entry.
+    /// The partition has applied every entry of the feed.
     Current,
-    /// The feed's tail or history has what it lacks, so reads are right.
+    /// The partition lacks some entries, but the sequencer still has them in memory or on disk, so reads are correct.
     Behind,
-    /// The store has lost it.
+    /// The store has lost the partition.
     Missing,
-    /// It lacks entries that the feed no longer has.
+    /// The partition lacks entries that the sequencer no longer has, so it cannot be brought up to date.
     BeforeTail,
-    /// It has entries that the feed lacks.
+    /// The partition has applied entries that the feed lacks, as when the sequencer was replaced by an older copy.
     Ahead,
-    /// It is on a timeline from which it cannot reach the feed's.
+    /// The partition has followed another timeline of the feed, and cannot be brought onto the current timeline. A
+    /// restore of the sequencer starts a new timeline.
     Forked,
 }
 
@@ -85,14 +93,17 @@ impl fmt::Display for PartitionState {
 }
 
 impl FeedReport {
-    /// Whether stores and feed together hold every commit.
+    /// Whether the stores and the feed together hold every commit: each store could be read, and each partition is
+    /// current or merely behind.
     pub fn is_sound(&self) -> bool {
-        let is_sound = |one: &PartitionReport| matches!(one.state, PartitionState::Current | PartitionState::Behind);
+        let is_sound =
+            |partition: &PartitionReport| matches!(partition.state, PartitionState::Current | PartitionState::Behind);
         self.stores.iter().all(|store| store.problem.is_none() && store.partitions.iter().all(is_sound))
     }
 }
 
-/// The core's report, unless the sequencer has not registered the database.
+/// Has the core compare every store with the feed. Returns `None` if no store belongs to a logged database, and fails
+/// if the database is not registered at the sequencer.
 fn compare(io: &Blocking) -> Result<Option<Report>, Error> {
     match ready(logged::verify(io, &io.names(), io.sequencer_id()))? {
         Some(Report { is_registered: false, manifest, .. }) => {
@@ -102,7 +113,7 @@ fn compare(io: &Blocking) -> Result<Option<Report>, Error> {
     }
 }
 
-/// `None` if no store is logged.
+/// Builds the report for these stores. Returns `None` if no store belongs to a logged database.
 pub(crate) fn of(shards: &Shards, sequencer: &Arc<dyn Coordinator>) -> Result<Option<FeedReport>, Error> {
     let io = Blocking::of(shards, sequencer);
     let Some(Report { map, feed, stores, .. }) = compare(&io)? else { return Ok(None) };
@@ -111,27 +122,46 @@ pub(crate) fn of(shards: &Shards, sequencer: &Arc<dyn Coordinator>) -> Result<Op
     Ok(Some(FeedReport { stores, feed, history, change: map.change.clone() }))
 }
 
-/// The core reports the partitions in their order, each with either a position or a problem.
-fn of_store(found: logged::StoreReport, feed: &FeedInfo) -> StoreReport {
-    let (mut problems, mut partitions) = (found.problems.into_iter().peekable(), Vec::new());
-    let fault = |problem: &Error| match *problem.mismatch()? {
-        Mismatch::PartitionMissing { .. } => Some((None, PartitionState::Missing)),
-        Mismatch::PartitionBehind { position, .. } => Some((Some(position), PartitionState::BeforeTail)),
-        Mismatch::PartitionAhead { position, .. } => Some((Some(position), PartitionState::Ahead)),
+/// The state of one partition, as far as the core's report shows it.
+struct Finding {
+    /// The number of the last commit that the partition has applied, if it is known.
+    csn: Option<CommitNumber>,
+    state: PartitionState,
+}
+
+/// Translates a problem that concerns one partition. Returns `None` for a problem of the whole store.
+fn finding_of(problem: &Error) -> Option<Finding> {
+    match *problem.mismatch()? {
+        Mismatch::PartitionMissing { .. } => Some(Finding { csn: None, state: PartitionState::Missing }),
+        Mismatch::PartitionBehind { position, .. } => {
+            Some(Finding { csn: Some(position), state: PartitionState::BeforeTail })
+        }
+        Mismatch::PartitionAhead { position, .. } => {
+            Some(Finding { csn: Some(position), state: PartitionState::Ahead })
+        }
         Mismatch::PartitionTimeline { .. } | Mismatch::CleanedBeyondRestore { .. } => {
-            Some((None, PartitionState::Forked))
+            Some(Finding { csn: None, state: PartitionState::Forked })
         }
         _ => None,
-    };
+    }
+}
+
+/// Converts the core's report of one store into the public form.
+///
+/// The core gives each partition either a position or a problem, and lists the problems in the order of the partitions.
+/// So the next problem belongs to the next partition without a position, unless it is a problem of the whole store.
+fn of_store(found: logged::StoreReport, feed: &FeedInfo) -> StoreReport {
+    let mut problems = found.problems.into_iter().peekable();
+    let mut partitions = Vec::new();
     for partition in found.partitions {
-        let (csn, state): (Option<CommitNumber>, _) = match found.positions.iter().find(|(of, _)| *of == partition) {
-            Some(&(_, csn)) => {
-                (Some(csn), if csn < feed.last { PartitionState::Behind } else { PartitionState::Current })
+        let Finding { csn, state } = match found.positions.iter().find(|(number, _)| *number == partition) {
+            Some(&(_, csn)) if csn < feed.last => Finding { csn: Some(csn), state: PartitionState::Behind },
+            Some(&(_, csn)) => Finding { csn: Some(csn), state: PartitionState::Current },
+            None => {
+                let Some(finding) = problems.peek().and_then(finding_of) else { break };
+                problems.next();
+                finding
             }
-            None => match problems.next_if(|problem| fault(problem).is_some()).as_ref().and_then(fault) {
-                Some(fault) => fault,
-                None => break,
-            },
         };
         let position = csn.map(|csn| FeedPosition { timeline: feed.timeline, csn });
         partitions.push(PartitionReport { partition, position, state });
@@ -139,10 +169,12 @@ fn of_store(found: logged::StoreReport, feed: &FeedInfo) -> StoreReport {
     StoreReport { name: found.name, problem: problems.next(), partitions }
 }
 
-/// All that is wrong with the stores of an open database.
+/// Lists the problems of the individual stores of an open database, such as a store that is down or has lost a
+/// partition. Fails instead if the sequencer fails, or if the stores no longer hold this database at all.
 pub(super) fn problems(io: &Blocking, core: &Logged) -> Result<Vec<Error>, Error> {
     let manifest = core.manifest();
-    let (store, identity) = (io.stores()[0].name.clone(), &manifest.identity);
+    let store = io.stores()[0].name.clone();
+    let identity = &manifest.identity;
     let missing = |store| Error::from(Mismatch::Missing { store, registration: identity.registration.clone() });
     match compare(io) {
         Ok(Some(report)) if report.manifest == *manifest => {
@@ -153,10 +185,11 @@ pub(super) fn problems(io: &Blocking, core: &Logged) -> Result<Vec<Error>, Error
             Err(Mismatch::Database { store, stored, expected: identity.database }.into())
         }
         Ok(None) => Err(missing(store)),
-        // No store that answers has a manifest.
+        // At least one store is down, and no store that answers has a manifest (the record of its database). A store
+        // that answers and should have partitions has therefore been wiped.
         Err(down @ Error::Store(_)) => {
             let wiped = io.stores().iter().filter(|store| matches!(store.manifest(), Ok(None)));
-            let map = ready(core.learn_map(io))?.1;
+            let (_, map) = ready(core.learn_map(io))?;
             let wiped = wiped.filter(|store| map.places.contains(&store.name));
             Ok(wiped.map(|store| missing(store.name.clone())).chain([down]).collect())
         }
@@ -164,24 +197,37 @@ pub(super) fn problems(io: &Blocking, core: &Logged) -> Result<Vec<Error>, Error
     }
 }
 
-/// The feed's timeline, and whether each store that answers is within the tail, which takes one call to each. Otherwise it may
-/// still be healthy.
-pub(super) fn glance(io: &Blocking, core: &Logged) -> Result<Option<(Timeline, bool)>, Error> {
-    let info = || match ready(core.learn_map(io)) {
+/// The result of the quick check [`glance`].
+pub(super) struct Glance {
+    /// The feed's current timeline, which changes when the sequencer is restored.
+    pub timeline: Timeline,
+    /// Whether each partition that has answered is at a position from which the entries in the sequencer's memory go
+    /// on. If false, the stores may still be healthy, and only the full check can tell.
+    pub looks_sound: bool,
+}
+
+/// Compares the stores with the feed quickly, with one call to each store. A store that does not answer is skipped.
+/// Returns `None` if the sequencer does not know the database's feed.
+pub(super) fn glance(io: &Blocking, core: &Logged) -> Result<Option<Glance>, Error> {
+    let feed_info = || match ready(core.learn_map(io)) {
+        Ok((info, _)) => Ok(Some(info)),
         Err(Error::Feed(FeedError::UnknownFeed(_))) => Ok(None),
-        learned => learned.map(|(info, _)| Some(info)),
+        Err(error) => Err(error),
     };
     let headers = |store| {
         let reads = core.partitions_in(store).into_iter().map(|partition| Read { partition, query: Query::Header });
         let reads: Vec<_> = reads.collect();
         if reads.is_empty() { Vec::new() } else { ready(io.read(store, &reads)).unwrap_or_default() }
     };
-    let (before, answers, after) = (info()?, core.members().into_iter().flat_map(headers).collect::<Vec<_>>(), info()?);
-    let Some((before, after)) = before.zip(after) else { return Ok(None) };
+    // The feed moves on while the stores are read. A healthy partition lies between the feed's start before the reads
+    // and its end after them.
+    let before = feed_info()?;
+    let answers: Vec<_> = core.members().into_iter().flat_map(headers).collect();
+    let after = feed_info()?;
+    let (Some(before), Some(after)) = (before, after) else { return Ok(None) };
     let is_within = |answer: &Answer| {
-        answer
-            .header
-            .is_some_and(|it| it.timeline == after.timeline && (before.start..=after.last).contains(&it.position.csn))
+        let Some(header) = answer.header else { return false };
+        header.timeline == after.timeline && (before.start..=after.last).contains(&header.position.csn)
     };
-    Ok(Some((after.timeline, answers.iter().all(is_within))))
+    Ok(Some(Glance { timeline: after.timeline, looks_sound: answers.iter().all(is_within) }))
 }

@@ -1,45 +1,69 @@
 //! Lets concurrent readers of single rows share their round trips to a store.
 //!
-//! A few callers at a time have a *turn*. Others queue, and the next turn takes all their reads along. So a lone caller waits for
-//! nobody, and requests grow with the load while the connections stay few. A caller that gets no answer soon, because the shared call
-//! is slow or has failed, makes its own: errors and timeouts are those of an unshared read.
+//! Only a few callers at a time have a *turn*, which is the right to call the store. The other callers queue, and the
+//! next caller that gets a turn takes all their reads along. So a lone caller never waits, and under load the requests
+//! grow while the connections stay few. If the shared call is slow or has failed, a queued caller makes a call of its
+//! own, so it sees the same errors and timeouts as without sharing.
 //!
-//! The mutex guards the queues, and is never held during a call. Turns and answers travel through each caller's own channel.
+//! **Concurrency.** The mutex guards the queues, and is never held during a call to a store. Turns and answers travel
+//! through each caller's own channel.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{SendError, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use crate::lock;
 use crate::store::StoreError;
 use crate::store::partitions::{Answer, Query, Read};
 
-/// The shared calls to one store at a time.
+/// The most shared calls that run against one store at a time.
 const TURNS: usize = 2;
-/// The reads of a caller that may share, and those of a shared call.
+/// A caller with more reads than this makes a call of its own, and does not queue.
 const CALLER_READS_MAX: usize = 16;
+/// A shared call takes no further queued callers along once it has this many of their reads.
 const CALL_READS_MAX: usize = 256;
-/// A caller that has waited so long makes its own call.
+/// A queued caller that has got neither its answers nor a turn after this time makes a call of its own.
 const WAIT_MAX: Duration = Duration::from_millis(if cfg!(test) { 2_000 } else { 250 });
 
-/// The queue of each store.
+/// The readers of one process that wait to share a call to a store.
 #[derive(Default)]
-pub(super) struct SharedReads(Mutex<Vec<Queue>>);
+pub(super) struct SharedReads {
+    /// The queue of each store, indexed by the store's number.
+    queues: Mutex<Vec<Queue>>,
+}
 
 #[derive(Default)]
 struct Queue {
+    /// The number of callers that now have the right to call this store, which is at most [`TURNS`].
     turns: usize,
-    waiting: VecDeque<(Vec<Read>, SyncSender<Message>)>,
+    waiting: VecDeque<Waiter>,
 }
 
+/// A queued caller, with the reads that it needs.
+struct Waiter {
+    reads: Vec<Read>,
+    sender: SyncSender<Message>,
+}
+
+/// A caller whose reads another caller has taken along in a shared call.
+struct Passenger {
+    read_count: usize,
+    sender: SyncSender<Message>,
+}
+
+/// The message that ends the wait of a queued caller.
 enum Message {
+    /// The caller is to make the next shared call itself.
     Turn(Turn),
+    /// Another caller has done this caller's reads, with these results.
     Answers(Vec<Answer>),
 }
 
-/// The right to make a shared call. Its drop passes it on, also from the channel of a caller that has left.
+/// The right to make a shared call to a store. Dropping a turn passes it to the next queued caller. That also happens
+/// if the turn is dropped unread, with the channel of a caller that has stopped waiting.
 struct Turn {
-    /// `None` once it has been passed on.
+    /// The queues to which the turn returns. `None` once the turn has been passed on.
     shared: Option<Arc<SharedReads>>,
     store: usize,
 }
@@ -48,10 +72,15 @@ impl Drop for Turn {
     fn drop(&mut self) {
         while let Some(shared) = self.shared.take() {
             let mut queues = shared.lock();
-            let Some((_, next)) = queues[self.store].waiting.pop_front() else { return queues[self.store].turns -= 1 };
+            let Some(next) = queues[self.store].waiting.pop_front() else {
+                queues[self.store].turns -= 1;
+                return;
+            };
             drop(queues);
             let turn = Turn { shared: Some(shared), store: self.store };
-            if let Err(SendError(Message::Turn(mut refused))) = next.send(Message::Turn(turn)) {
+            // If that caller has stopped waiting, this loop takes the turn back and tries the next caller. Dropping the
+            // refused turn would do the same, but by recursion.
+            if let Err(SendError(Message::Turn(mut refused))) = next.sender.send(Message::Turn(turn)) {
                 self.shared = refused.shared.take();
             }
         }
@@ -59,7 +88,9 @@ impl Drop for Turn {
 }
 
 impl SharedReads {
-    /// The answers of `call`, which may run on another thread together with other reads.
+    /// Returns the answers to `reads` from the store with this number. `call` does one round trip to that store. Either
+    /// this thread calls it, perhaps with the reads of other threads added, or another thread does these reads in its
+    /// own call.
     pub fn read(
         self: &Arc<Self>,
         store: usize,
@@ -74,33 +105,37 @@ impl SharedReads {
             Some(Message::Answers(answers)) => return Ok(answers),
             None => return call(reads),
         };
-        let (mut all, mut others) = (Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut passengers = Vec::new();
         let mut queues = self.lock();
         while all.len() < CALL_READS_MAX
-            && let Some((reads, caller)) = queues[store].waiting.pop_front()
+            && let Some(waiter) = queues[store].waiting.pop_front()
         {
-            others.push((reads.len(), caller));
-            all.extend(reads);
+            passengers.push(Passenger { read_count: waiter.reads.len(), sender: waiter.sender });
+            all.extend(waiter.reads);
         }
         drop(queues);
-        if others.is_empty() {
+        if passengers.is_empty() {
             return call(reads);
         }
         all.extend_from_slice(reads);
         let answers = call(&all);
         drop(turn);
         let mut answers = match answers {
-            // The row may be another caller's.
+            // The corrupt row may belong to another caller's read, so this caller repeats its own reads alone.
             Err(StoreError::Corrupt { .. }) => return call(reads),
             answers => answers?.into_iter(),
         };
-        for (count, caller) in others {
-            drop(caller.send(Message::Answers(answers.by_ref().take(count).collect())));
+        for Passenger { read_count, sender } in passengers {
+            let own_answers = answers.by_ref().take(read_count).collect();
+            // The send fails if that caller has stopped waiting, and makes a call of its own.
+            drop(sender.send(Message::Answers(own_answers)));
         }
         Ok(answers.collect())
     }
 
-    /// `None` if the caller has to make its own call.
+    /// Takes a free turn to call the store, or else queues until a turn or the answers arrive. Returns `None` if the
+    /// wait has timed out or the shared call has failed; the caller then has to make a call of its own.
     fn wait(self: &Arc<Self>, store: usize, reads: &[Read]) -> Option<Message> {
         let mut queues = self.lock();
         if queues.len() <= store {
@@ -111,13 +146,13 @@ impl SharedReads {
             return Some(Message::Turn(Turn { shared: Some(Arc::clone(self)), store }));
         }
         let (sender, receiver) = sync_channel(1);
-        queues[store].waiting.push_back((reads.to_vec(), sender));
+        queues[store].waiting.push_back(Waiter { reads: reads.to_vec(), sender });
         drop(queues);
         receiver.recv_timeout(WAIT_MAX).ok()
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Queue>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.queues)
     }
 }
 
@@ -140,17 +175,21 @@ mod tests {
         Answer { header: None, page: Page { rows: Vec::new(), next: Some(row.clone()) } }
     }
 
-    /// The sizes of the calls that five queued readers make, and how many of them fail.
+    /// Queues five readers and then frees one turn. Returns the number of reads in each call to the store, and the
+    /// number of readers that got an error. With `fails`, every shared call fails.
     fn calls_of_queued(fails: bool) -> (Vec<usize>, usize) {
-        let (shared, sizes) = (&Arc::<SharedReads>::default(), &Mutex::new(Vec::new()));
+        let shared = &Arc::<SharedReads>::default();
+        let sizes = &Mutex::new(Vec::new());
         let call = |reads: &[Read]| {
             sizes.lock().unwrap().push(reads.len());
-            match fails && reads.len() > 1 {
-                true => Err(StoreError::Refused { action: "read", source: "down".into() }),
-                false => Ok(reads.iter().map(answer).collect()),
+            if fails && reads.len() > 1 {
+                Err(StoreError::Refused { action: "read", source: "down".into() })
+            } else {
+                Ok(reads.iter().map(answer).collect())
             }
         };
-        let (mut turns, start) = (Vec::from_iter((0..TURNS).map(|_| shared.wait(1, &[]))), &Barrier::new(5));
+        let mut turns = Vec::from_iter((0..TURNS).map(|_| shared.wait(1, &[])));
+        let start = &Barrier::new(5);
         let failures = thread::scope(|scope| {
             let reader = |number| {
                 start.wait();

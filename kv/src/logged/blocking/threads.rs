@@ -1,10 +1,15 @@
-//! The threads that keep a logged database's stores up to date. The first commit starts them.
+//! The two background threads that keep a logged database's stores up to date. The first commit starts them.
 //!
-//! One only applies. The other also releases and collects garbage, and so may wait for replicas for seconds. Nothing depends on
-//! them: reads take what the stores lack from the feed, and above a backlog committers do their work.
+//! Each thread works in *rounds*, with pauses between them. One thread only applies committed writes to the stores. The
+//! other also releases (tells the sequencer what the stores have durably) and collects garbage, and so may wait for a
+//! store's replicas for seconds.
 //!
-//! A committer sets a thread's `has_commit` *after* its commit, and the thread clears it *before* a round. Both are `SeqCst`, so a
-//! committer that finds it set knows that a round will begin after its commit.
+//! Correctness does not depend on the threads. Reads take the writes that the stores lack from the sequencer's feed,
+//! and committers do the threads' work themselves when too many writes are unapplied.
+//!
+//! **Concurrency.** A committer sets a thread's `has_commit` *after* its commit, and the thread clears the flag
+//! *before* a round. Both accesses are `SeqCst`, so a committer that finds the flag set knows that a round will begin
+//! after its commit.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -16,105 +21,156 @@ use crate::error::Error;
 use crate::logged::Logged;
 use crate::read::ready;
 
-/// Without commits, the pause between rounds doubles up to this. A round then only looks for garbage that has become due.
+/// While nothing is committed, the pause between two rounds doubles up to this limit. Such a round only looks for
+/// garbage that has become due for removal.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// The longest pause after a failure, so that a store that is back soon gets what it lacks.
+/// The longest pause between two rounds after a failure, so that a store that comes back soon gets the writes that it
+/// lacks.
 const RETRY_MAX: Duration = Duration::from_secs(1);
-/// Below this backlog, rounds are this far apart: their steps would cost more than their rows.
+/// While fewer bytes than this wait to be applied, the load counts as light. The calls to the stores would then cost
+/// more than the rows that they write, so the applying thread waits for [`LIGHT_PAUSE`].
 const LIGHT_BYTES: u64 = 128 << 10;
+/// The pause between two rounds of the applying thread under a light load.
 const LIGHT_PAUSE: Duration = Duration::from_millis(500);
 
+/// The work of one of the two background threads.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Job {
+    /// Applies committed writes to the stores, and waits for no sync.
     Apply,
+    /// Applies too, and also releases and collects garbage.
     Maintain,
 }
 
 impl Job {
-    /// The pause between rounds while there are commits, which a round then takes together. A step costs a store as much as ten rows.
+    /// The pause between two rounds while commits keep coming. A round takes all commits of the pause together, because
+    /// each update of a partition has a fixed cost of about ten rows in its store.
     fn pause_min(self) -> Duration {
-        Duration::from_millis(if self == Job::Apply { 50 } else { 250 })
+        match self {
+            Job::Apply => Duration::from_millis(50),
+            Job::Maintain => Duration::from_millis(250),
+        }
     }
 }
 
+/// The two background threads of one process.
 #[derive(Default)]
-pub(super) struct Applier {
-    workers: [Worker; 2],
+pub(super) struct BackgroundThreads {
+    applying: Worker,
+    maintaining: Worker,
     is_stopping: Arc<AtomicBool>,
 }
 
+/// One background thread.
 #[derive(Default)]
 struct Worker {
+    /// Whether this process has committed since the thread began its last round.
     has_commit: Arc<AtomicBool>,
-    /// `None` if it could not be started.
+    /// The thread's handle. It is unset before the first commit, and `None` if the thread could not be started.
     thread: OnceLock<Option<JoinHandle<()>>>,
 }
 
-impl Applier {
-    /// Makes the threads begin a round soon.
+impl BackgroundThreads {
+    /// Tells both threads about a commit, so that each begins a round soon. The first call starts the threads.
     pub fn note_commit(&self, core: &Arc<Logged>, io: &Blocking) {
-        for (job, Worker { has_commit, thread }) in [Job::Apply, Job::Maintain].into_iter().zip(&self.workers) {
-            if has_commit.load(Ordering::SeqCst) || has_commit.swap(true, Ordering::SeqCst) {
+        for (job, worker) in [(Job::Apply, &self.applying), (Job::Maintain, &self.maintaining)] {
+            // The load spares most commits a write to the flag, which all committing threads share.
+            if worker.has_commit.load(Ordering::SeqCst) || worker.has_commit.swap(true, Ordering::SeqCst) {
                 continue;
             }
-            let thread = thread.get_or_init(|| {
-                let (core, io, has_commit) =
-                    (Arc::clone(core), io.in_background(&self.is_stopping), Arc::clone(has_commit));
-                let builder = thread::Builder::new().name("seriatim-apply".into());
-                let started = builder.spawn(move || run(job, &core, &io, &has_commit));
-                started
-                    .inspect_err(|error| tracing::warn!("cannot start a thread that writes the stores: {error}"))
-                    .ok()
+            let handle = worker.thread.get_or_init(|| {
+                spawn(job, Arc::clone(core), io.in_background(&self.is_stopping), Arc::clone(&worker.has_commit))
             });
-            thread.iter().for_each(|thread| thread.thread().unpark());
+            if let Some(handle) = handle {
+                handle.thread().unpark();
+            }
         }
     }
 
-    /// Ends the threads, and waits for them: they keep the stores open, and with them the lock of a directory.
+    /// Ends the threads, and waits until they have ended. A running thread keeps the stores open, and an open store on
+    /// disk keeps its directory locked.
     pub fn stop(&mut self) {
         self.is_stopping.store(true, Ordering::SeqCst);
-        for thread in self.workers.iter_mut().filter_map(|worker| worker.thread.take().flatten()) {
-            thread.thread().unpark();
-            // A wrapper of a store may have panicked, which the thread has reported.
-            drop(thread.join());
+        for worker in [&mut self.applying, &mut self.maintaining] {
+            if let Some(handle) = worker.thread.take().flatten() {
+                handle.thread().unpark();
+                // The join fails if the thread has panicked, as it may in a program's wrapper of a store. The thread
+                // has then already printed the panic.
+                drop(handle.join());
+            }
         }
     }
 }
 
-fn run(job: Job, core: &Logged, io: &Blocking, has_commit: &AtomicBool) {
-    let (mut pause, mut failing_until, mut is_sequencer_down) = (job.pause_min(), Instant::now(), false);
-    loop {
-        let ended = Instant::now();
-        while !io.is_stopping() {
-            let due = if has_commit.load(Ordering::SeqCst) { job.pause_min() } else { pause };
-            match due.checked_sub(ended.elapsed()) {
-                Some(left) => thread::park_timeout(left),
-                None if job == Job::Apply && core.backlog() < LIGHT_BYTES && ended.elapsed() < LIGHT_PAUSE => {
-                    thread::park_timeout(job.pause_min());
-                }
-                None => break,
-            }
+/// Starts a background thread. If the system refuses, logs a warning and returns `None`.
+fn spawn(job: Job, core: Arc<Logged>, io: Blocking, has_commit: Arc<AtomicBool>) -> Option<JoinHandle<()>> {
+    let builder = thread::Builder::new().name("seriatim-apply".into());
+    match builder.spawn(move || run(job, &core, &io, &has_commit)) {
+        Ok(handle) => Some(handle),
+        Err(error) => {
+            tracing::warn!("cannot start a thread that writes the stores: {error}");
+            None
         }
+    }
+}
+
+/// The loop of a background thread, which alternates pauses and rounds until the database closes.
+fn run(job: Job, core: &Logged, io: &Blocking, has_commit: &AtomicBool) {
+    let mut pause = job.pause_min();
+    let mut failing_until = Instant::now();
+    let mut is_sequencer_down = false;
+    loop {
+        wait_for_round(job, pause, core, io, has_commit);
         let began = Instant::now();
         if io.is_stopping() {
-            // The next client does what is left, so a store or a server that fails is not waited for again.
-            let is_down = || is_sequencer_down || matches!(ready(core.shorten_tail(io)), Err(Error::Transport(_)));
-            if job == Job::Maintain && !is_down() {
-                drop(ready(core.maintain(io)));
+            // The next client of the database does whatever work is left. So the last round does not wait again for a
+            // sequencer or a store that has just failed.
+            if job == Job::Maintain && !is_sequencer_down {
+                last_round(core, io);
             }
             return;
         }
         let had_commit = has_commit.swap(false, Ordering::SeqCst);
-        let round = if job == Job::Apply { ready(core.keep_applied(io)) } else { ready(core.maintain(io)) };
+        let round = match job {
+            Job::Apply => ready(core.keep_applied(io)),
+            Job::Maintain => ready(core.maintain(io)),
+        };
         is_sequencer_down = matches!(round, Err(Error::Transport(_)));
         if let Err(error) = &round {
             io.report(None, error);
-            // The core leaves the store out for a while, and the rounds until then succeed.
+            // The core skips a failed store for a while, so the next rounds succeed although the store is still behind.
+            // The pauses must stay short until the core has tried that store again.
             failing_until = Instant::now() + 2 * RETRY_MAX + 4 * began.elapsed();
         }
+        let pause_max = if began < failing_until { RETRY_MAX } else { PAUSE_MAX };
         pause = match round {
             Ok(had_entries) if had_entries || had_commit => job.pause_min(),
-            _ => (2 * pause).min(if began < failing_until { RETRY_MAX } else { PAUSE_MAX }),
+            _ => (2 * pause).min(pause_max),
         };
+    }
+}
+
+/// Sleeps until the next round is due, or the database closes. A commit shortens `pause` to the job's least pause.
+/// Under a light load, the applying thread sleeps for at least [`LIGHT_PAUSE`].
+fn wait_for_round(job: Job, pause: Duration, core: &Logged, io: &Blocking, has_commit: &AtomicBool) {
+    let since = Instant::now();
+    while !io.is_stopping() {
+        let due = if has_commit.load(Ordering::SeqCst) { job.pause_min() } else { pause };
+        match due.checked_sub(since.elapsed()) {
+            Some(left) => thread::park_timeout(left),
+            None if job == Job::Apply && core.backlog() < LIGHT_BYTES && since.elapsed() < LIGHT_PAUSE => {
+                thread::park_timeout(job.pause_min());
+            }
+            None => break,
+        }
+    }
+}
+
+/// Applies and releases the remaining writes when the database closes. If the sequencer has answered, one more round of
+/// maintenance follows. Errors are ignored, because the sequencer still has the writes.
+fn last_round(core: &Logged, io: &Blocking) {
+    let is_sequencer_down = matches!(ready(core.shorten_tail(io)), Err(Error::Transport(_)));
+    if !is_sequencer_down {
+        drop(ready(core.maintain(io)));
     }
 }

@@ -1,9 +1,11 @@
-//! The stores that the map names and the program has not listed. Each is connected at its first use, by the program's connector.
+//! The stores that belong to the database but that the program has not listed, such as a store that was added after the
+//! program started. Each is connected at its first use, by the *connector* function that the program has supplied.
 //!
-//! They belong to one process, in a list that only grows, so that a store keeps its number and a look-up takes no lock.
+//! Each process keeps these stores in a linked list that only grows. A store therefore keeps its number, and a lookup
+//! takes no lock.
 
 use std::borrow::Cow;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use seriatim_core::StoreName;
 
@@ -11,50 +13,63 @@ use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::identity::guard::Guarded;
 use crate::identity::shards::Connector;
+use crate::lock;
 use crate::sequencer::Coordinator;
 use crate::store::StoreError;
 
+/// A linked list of the stores that the program has not listed. Any thread can append to it.
 #[derive(Default)]
-pub(super) struct Unlisted(OnceLock<Box<Entry>>);
+pub(super) struct Unlisted {
+    first: OnceLock<Box<Entry>>,
+}
 
+/// One store in the list, which may not be connected yet.
 pub(super) struct Entry {
     pub name: StoreName,
     store: OnceLock<Arc<Guarded>>,
-    /// Held while connecting, so that many readers make one connection.
-    turn: Mutex<()>,
-    next: Unlisted,
+    /// Held while a thread connects to the store, so that many concurrent readers make only one connection.
+    connecting: Mutex<()>,
+    rest: Unlisted,
 }
 
 impl Unlisted {
-    /// The place of a store in the list, to which it is added if need be.
+    /// The index of the store with this name in the list. A store that is not in the list yet is appended.
     pub fn place_of(&self, name: &StoreName) -> usize {
-        let new = || {
+        let new_entry = || {
             Box::new(Entry {
                 name: name.clone(),
                 store: OnceLock::new(),
-                turn: Mutex::new(()),
-                next: Unlisted::default(),
+                connecting: Mutex::new(()),
+                rest: Unlisted::default(),
             })
         };
-        let mut all = std::iter::successors(Some(self.0.get_or_init(new)), |entry| {
-            (entry.name != *name).then(|| entry.next.0.get_or_init(new))
-        });
-        all.position(|entry| entry.name == *name).expect("the list ends with it")
+        let mut place = 0;
+        let mut entry = self.first.get_or_init(new_entry);
+        while entry.name != *name {
+            entry = entry.rest.first.get_or_init(new_entry);
+            place += 1;
+        }
+        place
     }
 
-    /// The store of this name, if it is connected.
+    /// The store with this name, if it is in the list and has been connected.
     pub fn connected(&self, name: &StoreName) -> Option<&Arc<Guarded>> {
-        let mut all = std::iter::successors(self.0.get(), |entry| entry.next.0.get());
-        all.find(|entry| entry.name == *name)?.store.get()
+        self.entries().find(|entry| entry.name == *name)?.store.get()
     }
 
+    /// The entry at an index that [`Unlisted::place_of`] has returned.
     pub fn get(&self, place: usize) -> &Entry {
-        std::iter::successors(self.0.get(), |entry| entry.next.0.get()).nth(place).expect("a place from `place_of`")
+        self.entries().nth(place).expect("a place from `place_of`")
+    }
+
+    fn entries(&self) -> impl Iterator<Item = &Entry> {
+        std::iter::successors(self.first.get(), |entry| entry.rest.first.get()).map(Box::as_ref)
     }
 }
 
 impl Entry {
-    /// A store is kept only once it has shown a manifest, so that a wrong address can be corrected.
+    /// Returns the store, and connects to it if necessary. The connection is kept only if the store has a manifest (the
+    /// record of its database). Otherwise the next call connects again, so that a wrong address can be corrected.
     pub fn store(
         &self,
         connector: &Connector,
@@ -63,16 +78,17 @@ impl Entry {
         if let Some(store) = self.store.get() {
             return Ok(Cow::Borrowed(store));
         }
-        let turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let connecting = lock(&self.connecting);
         if let Some(store) = self.store.get() {
             return Ok(Cow::Borrowed(store));
         }
         match connector.get().map_or(Ok(None), |connect| connect(&self.name)) {
             Ok(Some(store)) => {
                 let store = Guarded::new(self.name.clone(), store, Arc::clone(sequencer));
-                // Readers must not wait for each other's timeouts.
-                if store.unguarded().partitions().is_some_and(|it| it.is_remote()) {
-                    drop(turn);
+                // The read of the manifest from a remote store may hang until its timeout. It runs without the lock, so
+                // that readers do not wait for each other's timeouts.
+                if store.unguarded().partitions().is_some_and(|partitions| partitions.is_remote()) {
+                    drop(connecting);
                 }
                 Ok(match store.manifest()? {
                     Some(_) => Cow::Borrowed(self.store.get_or_init(|| store)),
