@@ -1,4 +1,25 @@
-//! A database: a store and a sequencer, and transactions over both.
+//! The entry point of the crate: a [`Db`] joins stores and a sequencer, and runs transactions over both.
+//!
+//! Programs should not have to care whether their database is logged or direct, nor write their own retries. This
+//! folder hides both. Each public method of [`Db`] asks the shared [`Backend`] for the [`Mode`], which is the kind of
+//! database that the stores hold. The mode passes the call on to `logged/` or to `direct/`.
+//!
+//! [`Db::run_with`] is the life of a transaction. It begins an attempt, calls the program's closure with a [`Tx`], and
+//! commits through the mode. If the attempt fails with a retryable error, the next attempt follows after a pause, or
+//! waits in the sequencer's queue for the contended key.
+//!
+//! Change this folder to add a method or a way of opening to [`Db`], and for the retry loop, the recognition of the
+//! kind of database, and the schedule of the background cleaner. The methods of a transaction are in `tx/`. What a
+//! commit or a cleaning pass does to the stores is in `logged/` and `direct/`. Further methods of [`Db`] are in
+//! `logged/follower.rs` for following the feed, and in `admin/` for adding and removing stores and for opening from a
+//! stores file.
+//!
+//! | file | job |
+//! |---|---|
+//! | `backend.rs` | the state that clones share; recognises the kind of database, and passes calls on accordingly |
+//! | `cleaned.rs` | the result of a cleaning pass, and the extra name under which a pass can report |
+//! | `cleaner.rs` | the thread of [`Db::clean_in_background`], and its pauses between passes |
+//! | `fork.rs` | a cheap process ID, by which inherited values notice a `fork()` |
 
 pub(crate) mod backend;
 pub(crate) mod cleaned;
@@ -42,9 +63,11 @@ use crate::tx::hot_keys::CallSite;
 use crate::tx::options::RunOptions;
 use crate::tx::view::View;
 
-/// Tables in a store, with transactions that a sequencer orders. Clones share both.
+/// A database: tables in one or more stores, with transactions that a sequencer orders. Clones share the stores and the
+/// sequencer.
 ///
-/// A database is [logged](Db::init_logged) or direct. A `Db` finds that out from its stores at first use.
+/// A database is either [logged](Db::init_logged) or direct. A `Db` finds out the kind from its stores when it is first
+/// used.
 #[derive(Clone)]
 pub struct Db {
     backend: Arc<Backend>,
@@ -57,30 +80,33 @@ pub struct Db {
 pub struct Done<T> {
     /// The closure's return value.
     pub value: T,
-    /// The transaction.
+    /// The ID of the transaction in which the last, successful attempt ran.
     pub tx: WritePointer,
-    /// The commit number; `None` if the transaction wrote nothing or is pending.
+    /// The commit number, which is the transaction's place in the commit order. It is `None` if the transaction wrote
+    /// nothing, or is an atomic batch that is still pending.
     pub csn: Option<CommitNumber>,
-    /// The number of attempts.
+    /// The number of attempts that were made, including the successful attempt.
     pub attempts: u32,
     /// True if the reply to the commit was lost and the outcome was resolved afterwards.
     pub settled: bool,
     /// True for an [atomic batch](RunOptions::recorded) that a store failed to write, or whose completion the sequencer
-    /// did not confirm. It commits and becomes visible once [`Db::replay`] has applied it.
+    /// did not confirm. The batch commits and becomes visible once [`Db::replay`] has applied it.
     pub pending: bool,
 }
 
 impl Db {
-    /// A database over a store and a sequencer.
+    /// Creates a database over one store and a sequencer.
     ///
-    /// The first write records the sequencer in the store, and registers the store with it. From then on, a use with another
-    /// sequencer, or with an older copy of either, fails with [`Error::Mismatch`]. [`Db::verify`] checks that at once.
+    /// The first write records the sequencer's identity in the store, and registers the store with the sequencer. From
+    /// then on, using the store with another sequencer fails with [`Error::Mismatch`], and so does using an older copy
+    /// of the store or of the sequencer. [`Db::verify`] makes this check at once.
     pub fn new<C: Coordinator>(store: impl Into<AnyStore>, coordinator: C) -> Db {
         Db::over(coordinator, |sequencer| Shards::one(store.into(), sequencer))
     }
 
-    /// A database sharded over several stores. The names and the key determine a row's shard, so
-    /// each store records them, and another list fails with [`Error::Mismatch`]. To mix kinds of stores, convert each to an [`AnyStore`].
+    /// Creates a database that is sharded over several named stores. A row's store follows from its key and from the
+    /// list of names. So each store records the list, and using a different list fails with [`Error::Mismatch`]. To mix
+    /// kinds of stores, convert each store to an [`AnyStore`].
     ///
     /// The list for a logged database may also have stores that are yet to be [added](Db::add_store), or were removed.
     ///
@@ -103,7 +129,8 @@ impl Db {
     /// Opens an embedded database: a fjall store in `store` and a durable sequencer in `log`, below `directory`.
     /// Missing directories are created with mode 0700. Existing data is read and verified whole, and then recovered.
     ///
-    /// A commit is durable before it is acknowledged. The last clone to be dropped stops both cleanly.
+    /// A commit is durable before it is acknowledged. The last clone to be dropped stops the store and the sequencer
+    /// cleanly.
     ///
     /// # Errors
     /// If the directory cannot be used: another process has it open, or synced data is damaged or missing. The source
@@ -113,8 +140,9 @@ impl Db {
         Db::open_with(directory.as_ref(), &seriatim_engine::Options::default())
     }
 
-    /// As [`Db::open`], and follows the clock even if it is more than 300 days ahead of the last time in the log. `open` takes such a
-    /// clock for wrong, and dates commits from that last time on. Following it is permanent, and values expire accordingly.
+    /// Opens an embedded database as [`Db::open`] does, but trusts the system clock even if it is more than 300 days
+    /// ahead of the last time in the log. [`Db::open`] takes such a clock to be wrong, and dates commits from the last
+    /// logged time on. Trusting the clock cannot be undone, and values with a time to live expire accordingly.
     ///
     /// # Errors
     /// As [`Db::open`].
@@ -123,7 +151,8 @@ impl Db {
         Db::open_with(directory.as_ref(), &seriatim_engine::Options { accept_clock: true, ..Default::default() })
     }
 
-    /// As [`Db::open`], for benchmarks. Not a stable API.
+    /// Opens an embedded database as [`Db::open`] does, with the given options for its sequencer. It is meant for
+    /// benchmarks, and is not a stable API.
     #[cfg(all(feature = "fjall", feature = "embedded"))]
     #[doc(hidden)]
     pub fn open_with(directory: &Path, options: &seriatim_engine::Options) -> Result<Db, Error> {
@@ -138,7 +167,8 @@ impl Db {
         Ok(db)
     }
 
-    /// A database in memory, with a sequencer in this process: for tests and first steps. Nothing survives it.
+    /// Creates a database in memory, with a sequencer in this process, for tests and first steps. All data is lost when
+    /// the database is dropped.
     ///
     /// # Errors
     /// If the sequencer cannot reserve 256 MiB for its conflict index. Only the used part takes physical memory.
@@ -149,10 +179,12 @@ impl Db {
         Ok(Db::new(crate::store::memory::MemoryStore::new(), sequencer))
     }
 
-    /// Sets the limits of the feed, for a database whose sequencer runs in this process. Those of the history are stored with it.
+    /// Sets the limits of the feed, for a database whose sequencer runs in this process. The limits of the feed's
+    /// history on disk are stored with the history.
     ///
     /// # Errors
-    /// [`Error::Transport`] if the sequencer is a server, which has flags for these settings, or if a size is out of range.
+    /// [`Error::Transport`] if the sequencer is a server, which has flags for these settings, or if a size is out of
+    /// range.
     #[cfg(feature = "embedded")]
     pub fn set_feed_settings(&self, settings: crate::FeedSettings) -> Result<(), Error> {
         let refused = |why: crate::BoxError| Error::Transport(crate::sequencer::TransportError::new(why, false));
@@ -162,22 +194,25 @@ impl Db {
         }
     }
 
-    /// Makes empty stores a logged database, with 16 partitions and at least one for each store. If they are one already, it only
-    /// checks them, and completes a creation that was cut off. So a program may call it at every start, and many may at once.
+    /// Makes empty stores a logged database, with 16 partitions and at least one partition for each store. If the
+    /// stores already are a logged database, the call only checks them, and completes a creation that was interrupted.
+    /// So a program may call it at every start, and many programs may call it at once.
     ///
-    /// A commit then carries its writes to the sequencer, and takes one sync. The stores get them afterwards, from threads that the
-    /// first commit starts. A store that loses its newest writes is repaired, old versions go by themselves, and consumers can
-    /// [follow](Db::follow) the commits. The sequencer's log, images and backups hold the keys and values.
+    /// A commit then carries its writes to the sequencer, and takes one sync. The stores get them afterwards, from
+    /// threads that the first commit starts. A store that loses its newest writes is repaired, old versions go by
+    /// themselves, and consumers can [follow](Db::follow) the commits. The sequencer's log, images and backups hold the
+    /// keys and values.
     ///
     /// # Errors
     /// [`Mismatch::Direct`](crate::Mismatch::Direct) if a store has been written before,
-    /// [`Mismatch::ListedTwice`](crate::Mismatch::ListedTwice) and [`Error::CannotBeLogged`]; these change nothing.
-    /// Or as for [`Db::verify`]; call it again.
+    /// [`Mismatch::ListedTwice`](crate::Mismatch::ListedTwice) and [`Error::CannotBeLogged`]. After these errors
+    /// nothing has changed. The call can also fail as [`Db::verify`] does, and should then be repeated.
     pub fn init_logged(&self) -> Result<Identity, Error> {
         self.backend.init_logged(PARTITIONS_DEFAULT)
     }
 
-    /// As [`Db::init_logged`], with another number of partitions. A database that exists keeps its number.
+    /// Makes empty stores a logged database as [`Db::init_logged`] does, with the given number of partitions. An
+    /// existing database keeps its number of partitions.
     ///
     /// # Errors
     /// As for [`Db::init_logged`], and [`Error::Partitions`].
@@ -190,21 +225,23 @@ impl Db {
     /// # Errors
     /// As for [`Db::snapshot`].
     pub fn is_logged(&self) -> Result<bool, Error> {
-        self.snapshot().map(|_| self.backend.known_mode().is_logged())
+        self.snapshot()?;
+        Ok(self.backend.known_mode().is_logged())
     }
 
-    /// A clone whose transactions have this label, instead of the client's. The label appears in transaction lists, and
-    /// in the errors of transactions that lose a conflict to them. It is cut to 64 bytes.
+    /// Returns a clone whose transactions have this label instead of the client's label. The label appears in lists of
+    /// transactions, and in the errors of other transactions that lose a conflict to a labelled transaction. The label
+    /// is cut to 64 bytes.
     #[must_use]
     pub fn with_label(&self, label: impl Into<Arc<str>>) -> Db {
         Db { label: Some(label.into()), ..self.clone() }
     }
 
-    /// Sets the memory in which a logged database keeps rows that it has read, for this `Db` and its clones. The default is 64 MiB,
-    /// and 0 turns the cache off. The call empties it.
+    /// Sets the size of the cache in which a logged database keeps rows that it has read, for this `Db` and its clones.
+    /// The default is 64 MiB, and 0 turns the cache off. The call empties the cache.
     ///
-    /// The feed keeps cached rows up to date, so a read returns the same with and without them. Scans, counters and tables with a time
-    /// to live are not cached, and neither is a direct database.
+    /// The feed keeps cached rows up to date, so a read returns the same result with and without the cache. Scans,
+    /// counters and tables with a time to live are not cached, and neither is a direct database.
     pub fn set_cache_bytes(&self, bytes: usize) {
         self.backend.set_cache_bytes(bytes);
     }
@@ -216,13 +253,13 @@ impl Db {
 
     /// Runs a transaction: the closure reads at a snapshot and buffers writes, which are then committed together.
     ///
-    /// After a conflict or a transient failure, the closure runs again on a new snapshot. So it should have no effects
-    /// outside `tx`. If it fails or panics, the transaction is aborted and writes nothing.
-    /// `Ok` means that the commit is durable and visible to every later snapshot.
+    /// After a conflict or a transient failure, the closure runs again on a new snapshot. So the closure should have no
+    /// effects outside `tx`. If the closure fails or panics, the transaction is aborted and writes nothing. `Ok` means
+    /// that the commit is durable and visible to every later snapshot.
     ///
-    /// After a conflict over a key, the next attempt waits in that key's queue at the sequencer; other retries follow a short
-    /// random pause. For the next second, every transaction of the same `run` call in the program joins the queue at once, if
-    /// reading that key is the first thing that it does.
+    /// After a conflict over a key, the next attempt waits in that key's queue at the sequencer; other retries follow a
+    /// short random pause. For the next second, every transaction of the same `run` call in the program joins the queue
+    /// at once, if reading that key is the first thing that the transaction does.
     ///
     /// # Errors
     /// The closure's error, or the reason why the commit failed. The transaction may have committed only if
@@ -233,7 +270,8 @@ impl Db {
         self.run_with(RunOptions::default(), closure).map(|done| done.value)
     }
 
-    /// As [`Db::run`], with options and a detailed result.
+    /// Runs a transaction as [`Db::run`] does, with options. The result also has the transaction's ID, its commit
+    /// number and the number of attempts.
     ///
     /// # Errors
     /// As for [`Db::run`].
@@ -243,21 +281,29 @@ impl Db {
         options: RunOptions,
         mut closure: impl FnMut(&mut Tx<'_>) -> Result<T, Error>,
     ) -> Result<Done<T>, Error> {
-        let (backend, site) = (&*self.backend, CallSite::Local(Location::caller()));
+        let backend = &*self.backend;
+        let site = CallSite::Local(Location::caller());
         let mut attempts = Attempts::new(None);
         loop {
-            let (contender, mut changes) = (&mut attempts.contender, None);
+            let contender = &mut attempts.contender;
+            // The change set of this attempt, if the attempt waited in a queue. After repeated conflicts, the next
+            // attempt reserves these keys at the sequencer.
+            let mut changes = None;
             let result = backend.mode().and_then(|mode| {
-                let (timeout_ms, deferred) = (options.timeout_ms, options.recorded || mode.is_logged());
-                let begin = BeginOptions { timeout_ms, deferred, ..BeginOptions::default() };
-                let attempt = Beginning { backend, mode, options: begin, label: self.label.as_deref(), site };
-                let attempt = attempt.attempt(contender)?;
+                // A deferred transaction promises that no write reaches a store before its commit is decided.
+                let deferred = options.recorded || mode.is_logged();
+                let begin = BeginOptions { timeout_ms: options.timeout_ms, deferred, ..BeginOptions::default() };
+                let beginning = Beginning { backend, mode, options: begin, label: self.label.as_deref(), site };
+                let attempt = beginning.attempt(contender)?;
                 let mut tx = Tx::new(&backend.store, mode, &attempt, options.isolation);
-                let (value, touched) = match closure(&mut tx) {
-                    Ok(value) => (value, tx.into_touched()),
+                let value = match closure(&mut tx) {
+                    Ok(value) => value,
                     Err(error) => return Err(attempt.fail(error)),
                 };
-                attempt.moved().inspect(|moved| contender.clone_from(moved));
+                let touched = tx.into_touched();
+                if let Some(moved) = attempt.moved() {
+                    contender.clone_from(moved);
+                }
                 if contender.is_queued() {
                     changes = changes_of(&touched.writes, Default::default(), &touched.reads).ok();
                 }
@@ -272,7 +318,9 @@ impl Db {
                 Err(error) => error,
             };
             let lost = contended_id(&error).filter(|_| backend.coordinator.has_queues());
-            lost.inspect(|id| backend.hot_keys.lost(site, *id));
+            if let Some(id) = lost {
+                backend.hot_keys.lost(site, id);
+            }
             let allowed = |failures| options.retry.limits().pause(failures, error.retry_after(), fastrand::u64(..));
             match attempts.failed(lost, &changes.unwrap_or_default(), Instant::now(), allowed) {
                 Next::Queue => {}
@@ -289,27 +337,37 @@ impl Db {
     /// # Errors
     /// If the sequencer does not answer, or does not [belong](Error::Mismatch) to the stores.
     pub fn snapshot(&self) -> Result<View, Error> {
-        let (mode, taken) = (self.backend.mode()?, Instant::now());
+        let mode = self.backend.mode()?;
+        let taken = Instant::now();
         let snapshot = self.backend.coordinator.snapshot().map_err(Error::Transport)?;
         let lifetime = Lifetime { taken, age_max: self.backend.coordinator.snapshot_age_max(), holder: None };
         match mode.admit(&snapshot, taken) {
+            Ok(()) => {
+                let is_direct = !mode.is_logged();
+                Ok(View::new(Arc::clone(&self.backend), snapshot, lifetime, is_direct))
+            }
+            // Another client has just made the stores a logged database, so the view must be taken in that mode.
             Err(error) if !mode.is_logged() && self.backend.has_become_logged(&error) => self.snapshot(),
-            admitted => admitted.map(|()| View::new(Arc::clone(&self.backend), snapshot, lifetime, !mode.is_logged())),
+            Err(error) => Err(error),
         }
     }
 
-    /// Writes everything committed so far to the stores of a logged database, and releases it from the feed once it is durable
-    /// there. A program need not call this: it happens in the background.
+    /// Writes everything committed so far to the stores of a logged database, and releases those commits from the feed
+    /// once they are durable in the stores. A program need not call this method, because background threads do the same
+    /// work.
     ///
     /// # Errors
-    /// [`Error::NotLogged`]; or the first failure of a store. The other stores have caught up then. A replica that lacks entries is
-    /// a failure only if the feed has no history, or has the strict rule for replicas.
+    /// [`Error::NotLogged`], or the first failure of a store. If a store fails, the other stores have still caught up.
+    /// A store's replica that lacks commits is a failure only if the feed keeps no history, or has the strict rule for
+    /// replicas.
     pub fn catch_up(&self) -> Result<(), Error> {
         let driver = self.backend.logged("apply the feed")?;
-        self.snapshot().and_then(|_| driver.catch_up())
+        self.snapshot()?;
+        driver.catch_up()
     }
 
-    /// Logs a warning for each store that may lose more than its confirmations show. Not a stable API.
+    /// Logs a warning for each store that is set up so that it may lose writes which it has confirmed. This is not a
+    /// stable API.
     #[doc(hidden)]
     pub fn warn_of_risks(&self) {
         for store in self.shards().all() {
@@ -319,31 +377,39 @@ impl Db {
         }
     }
 
-    /// One of the collections that a logged database makes in the background, for benchmarks. Not a stable API.
+    /// Runs one round of the garbage collection that a logged database otherwise does in the background. It is meant
+    /// for benchmarks, and is not a stable API.
     #[doc(hidden)]
     pub fn collect_due(&self) -> Result<Cleaned, Error> {
         self.backend.logged("collect garbage")?.collect()
     }
 
-    /// Compares each store of a logged database with its identity and with the feed. It changes nothing, and a store that is down
-    /// or does not belong is a part of the report.
+    /// Compares each store of a logged database with the database's identity and with the feed. The call changes
+    /// nothing. A store that is down, or that belongs to another database, is listed in the report and is no error.
     ///
     /// # Errors
-    /// [`Error::NotLogged`]; or if no store names the database, or the sequencer does not answer or does not have it.
+    /// [`Error::NotLogged`]. The call also fails if no store names the database, if the sequencer does not answer, or
+    /// if the sequencer does not have the database.
     pub fn feed_report(&self) -> Result<FeedReport, Error> {
-        let report = report::of(&self.backend.store, &self.backend.coordinator)?;
-        report.map_or_else(|| self.backend.store.examine().and(Err(Error::NotLogged { action: "verify the feed" })), Ok)
+        if let Some(report) = report::of(&self.backend.store, &self.backend.coordinator)? {
+            return Ok(report);
+        }
+        // A store that is down or wiped explains the missing report better than `NotLogged` does.
+        self.backend.store.examine()?;
+        Err(Error::NotLogged { action: "verify the feed" })
     }
 
     /// Collects garbage in one pass: versions of invalid transactions that can no longer write, and old versions and
-    /// tombstones that no reader needs. It also folds the [adds](Tx::add) that all readers see into one version. The pass
-    /// reads every version once, while transactions and views continue. The sequencer forgets an invalid transaction only when every
-    /// database has reported that it has cleaned it.
+    /// tombstones that no reader needs. It also folds the [adds](Tx::add) that all readers see into one version. The
+    /// pass reads every version once, while transactions and views continue. The sequencer forgets an invalid
+    /// transaction only when every database has reported that it has removed the transaction's versions.
     ///
-    /// A logged database does this by itself, a row at a time; a pass also applies its feed, and removes what is due at once.
+    /// A logged database collects its garbage by itself, a row at a time. There a pass also applies the feed to the
+    /// stores, and at once removes everything that is due.
     ///
-    /// A database registers itself, and the pass reports for it. It also registers `name` and reports under that, as earlier
-    /// releases did. The report relies on [`Store::flush`](crate::Store::flush).
+    /// A database registers itself with the sequencer, and the pass reports under that registration. The pass also
+    /// registers `name` and reports under that name, as earlier releases did. The report relies on
+    /// [`Store::flush`](crate::Store::flush) making the removals durable.
     ///
     /// # Errors
     /// If the store fails, or the sequencer does not answer or has too many registered stores. Completed removals stay;
@@ -361,8 +427,9 @@ impl Db {
         self.backend.mode()?.clean(Some(name), expiring, &mut |_| ControlFlow::Continue(()))
     }
 
-    /// As [`Db::clean`], without a further name. It also removes expired values, by the stored times to live. `progress` is called
-    /// after each page of rows, and can stop the pass, which then reports nothing to the sequencer.
+    /// Collects garbage as [`Db::clean`] does, but reports only under the database's own registration. The pass also
+    /// removes expired values, by the time to live that is stored with each table. `progress` is called after each page
+    /// of rows, and can stop the pass. A stopped pass reports nothing to the sequencer.
     ///
     /// # Errors
     /// As for [`Db::clean`].
@@ -371,28 +438,30 @@ impl Db {
         self.backend.mode()?.clean(None, &tables, progress)
     }
 
-    /// Repeats [`Db::clean_pass`] on a thread, until the last clone of this database is dropped. That drop waits for the call
-    /// that the thread is making, so a directory is unlocked afterwards.
+    /// Repeats [`Db::clean_pass`] on a thread, until the last clone of this database is dropped. That drop waits until
+    /// the thread has ended, so the directory of an embedded database is unlocked afterwards.
     ///
-    /// The first pass starts at once. A pause is nine times as long as the pass before it, from 10 s to 10 min. A pass that fails is
-    /// logged as a warning, and repeated after 1 s to 1 min. A second call does nothing, except in a forked child, which inherits no
-    /// thread.
+    /// The first pass starts at once. A pause is nine times as long as the pass before it, but at least 10 s and at
+    /// most 10 min. A pass that fails is logged as a warning, and repeated after 1 s to 1 min. Calling this method
+    /// again does nothing, except in a forked child, which inherits no thread.
     ///
     /// # Errors
     /// If the thread cannot be started.
     pub fn clean_in_background(&self) -> std::io::Result<()> {
-        // With a cleaner of its own, so that it does not count as a clone.
+        // The thread's copy of the database must not share `self.cleaner`. The thread stops when the last reference to
+        // that cleaner is dropped, which would then never happen.
         let db = Db { cleaner: Arc::default(), ..self.clone() };
         self.cleaner.start(move |progress| db.clean_pass(progress))
     }
 
-    /// Applies pending [atomic batches](RunOptions::recorded) of any client to these stores, as many as one lease
-    /// returns. Call it periodically; several clients may do so at once. A store that times out is skipped for a while,
-    /// so that it does not delay the others. A logged database has only those of programs that took it for direct after its conversion.
+    /// Applies pending [atomic batches](RunOptions::recorded) of any client to these stores, as many batches as the
+    /// sequencer hands out in one lease. Call it periodically; several clients may do so at once. A store that times
+    /// out is skipped for a while, so that it does not delay the other stores. A logged database has pending batches
+    /// only from programs that still treated it as direct after its conversion.
     ///
     /// # Errors
-    /// If the sequencer does not answer, or a store does not [belong](Error::Mismatch) to it. A store's failure is no error: the
-    /// batch is offered again later. A batch whose keys are no rows of tables is quarantined.
+    /// If the sequencer does not answer, or a store does not [belong](Error::Mismatch) to it. A store's failure is no
+    /// error: the batch is offered again later. A batch whose keys are no rows of tables is quarantined.
     pub fn replay(&self) -> Result<Replayed, Error> {
         match self.backend.mode()? {
             Mode::Direct(shards) => {
@@ -402,8 +471,9 @@ impl Db {
         }
     }
 
-    /// Checks now that all stores and the sequencer belong together. Empty stores become a direct database, and those of an earlier
-    /// release are adopted. Every transaction checks this too; a program can call it at its start to fail early.
+    /// Checks now that all stores and the sequencer belong together. Empty stores become a direct database. Stores that
+    /// an earlier release wrote, which have no identity yet, are given one. Every transaction makes this check too, but
+    /// a program can call this method at its start to fail early.
     ///
     /// # Errors
     /// [`Error::Mismatch`], or if a store or the sequencer does not answer.
@@ -411,7 +481,8 @@ impl Db {
         self.backend.mode()?.verify()
     }
 
-    /// As [`Db::verify`], but writes nothing. `None` if the stores have no identity yet.
+    /// Checks that all stores and the sequencer belong together, as [`Db::verify`] does, but writes nothing. Returns
+    /// `None` if the stores have no identity yet.
     ///
     /// # Errors
     /// As for [`Db::verify`].
@@ -419,22 +490,26 @@ impl Db {
         self.backend.mode()?.examine()
     }
 
-    /// The identity record of each store, by the name under which it is listed. Checks and changes nothing.
+    /// Reads the identity record of each store, and returns it with the name under which the store is listed. The call
+    /// checks nothing and changes nothing.
     ///
     /// # Errors
     /// If a store does not answer, or its record cannot be read.
     pub fn identities(&self) -> Result<Vec<(StoreName, Option<StoreIdentity>)>, Error> {
-        // Only the sequencer knows the stores that a logged database has now.
-        let members = |feed| match self.backend.coordinator.feed(FeedRequest::List(Some(feed))) {
+        // Stores may have been added to a logged database or removed from it since its creation. Only the sequencer has
+        // the current map of partitions to stores.
+        let current_map = |feed| match self.backend.coordinator.feed(FeedRequest::List(Some(feed))) {
             Ok(FeedReply::Feeds(mut feeds)) => feeds.pop().map(|info| info.map),
             _ => None,
         };
         let record = |shard: &Guarded| match shard.manifest()? {
             Some(bytes) => {
-                let (manifest, own) = Manifest::decode(&shard.name, &bytes)?;
-                let mut shards = Map::of(&manifest, &members(manifest.feed()).unwrap_or_default())?.stores;
-                shards.insert(own.clone());
-                let (place, shards) = (shards.range(..own).count(), shards.into_iter().collect());
+                let (manifest, own_name) = Manifest::decode(&shard.name, &bytes)?;
+                let encoded_map = current_map(manifest.feed()).unwrap_or_default();
+                let mut names = Map::of(&manifest, &encoded_map)?.stores;
+                names.insert(own_name.clone());
+                let place = names.range(..own_name).count();
+                let shards = names.into_iter().collect();
                 Ok(Some(StoreIdentity::new(Identity { shards, ..manifest.identity }, place)))
             }
             None => match shard.record() {
@@ -445,12 +520,14 @@ impl Db {
         self.backend.store.all().iter().map(|shard| Ok((shard.name.clone(), record(shard)?))).collect()
     }
 
-    /// Binds the stores, as they are, to this sequencer and this list of shards. It overrides every [`Mismatch`](crate::Mismatch)
-    /// and repairs none: keys may be absent afterwards, and writes that never committed may be visible.
+    /// Binds the stores, as they are, to this sequencer and this list of shards. The call overrides every
+    /// [`Mismatch`](crate::Mismatch) without repairing its cause: keys may be absent afterwards, and writes that never
+    /// committed may be visible.
     ///
     /// # Errors
-    /// If a store or the sequencer fails; call it again. The call reads all rows, and waits up to 150 s for the sequencer's pointers
-    /// to pass their versions; beyond that it fails with [`Error::VersionsAhead`]. [`Error::NotDirect`] if a store is logged.
+    /// If a store or the sequencer fails; repeat the call then. The call reads all rows, and waits up to 150 s for the
+    /// sequencer's write pointers to pass the newest stored version. If that would take longer, it fails with
+    /// [`Error::VersionsAhead`]. It fails with [`Error::NotDirect`] if a store is logged.
     pub fn attach(&self) -> Result<Identity, Error> {
         self.direct("attach the stores")?.attach().cloned()
     }
@@ -458,12 +535,13 @@ impl Db {
     /// Marks the stores as incomplete, so that every client refuses them until [`Db::attach`].
     ///
     /// # Errors
-    /// If a store fails; call it again. [`Error::NotDirect`] if one is logged.
+    /// If a store fails; repeat the call then. [`Error::NotDirect`] if a store is logged.
     pub fn detach(&self) -> Result<(), Error> {
         self.direct("detach the stores")?.detach(None)
     }
 
-    /// The tables that this release has written to, each with its stored kind.
+    /// Lists the tables of the database, each with its stored table kind: plain, with adds, or with a time to live. A
+    /// table is missing if only earlier releases, which stored no table kinds, have written to it.
     ///
     /// # Errors
     /// If the first store does not answer, or as for [`Db::snapshot`].
@@ -472,9 +550,10 @@ impl Db {
         self.backend.known_mode().tables(view.snapshot())
     }
 
-    /// Changes the stored kind of a table: its time to live, or whether it has adds. Clients that use it as before fail from then
-    /// on. The call waits a second for them to notice, and up to 40 s for open transactions to end.
-    /// A longer time to live brings back expired values that were not cleaned yet.
+    /// Changes the stored kind of a table to the kind of `table`: its time to live, or whether it has adds. Clients
+    /// that still use the old table kind fail from then on. The call waits a second for those clients to notice, and up
+    /// to 40 s for open transactions to end. A longer time to live brings back expired values that were not cleaned
+    /// yet.
     ///
     /// # Errors
     /// [`Error::UnfoldedAdds`] and [`Error::TableInUse`], which leave the old kind; or as for [`Db::verify`].
@@ -491,12 +570,14 @@ impl Db {
         &self.backend.store
     }
 
-    /// The feed, for an action that needs a logged database.
+    /// Returns the ID of the database's feed. If the database is not logged, it fails with an error that names
+    /// `action`.
     pub(crate) fn feed(&self, action: &'static str) -> Result<FeedId, Error> {
         Ok(self.backend.logged(action)?.feed())
     }
 
-    /// The stores, for an action that would damage a logged database. They need not belong together.
+    /// Returns the stores for an `action` that would damage a logged database, and fails if any store is part of a
+    /// logged database. It does not check that the stores belong together.
     pub(crate) fn direct(&self, action: &'static str) -> Result<&Shards, Error> {
         for shard in self.shards().all() {
             if shard.manifest()?.is_some() {
@@ -507,7 +588,8 @@ impl Db {
     }
 }
 
-/// The change ID of the key that another transaction took first.
+/// If `error` says that the transaction lost to another transaction, returns the change ID (the hash) of the contended
+/// key or key prefix. The next attempt can wait in the sequencer's queue for that ID.
 pub(crate) fn contended_id(error: &Error) -> Option<ChangeId> {
     match error {
         Error::Conflict { table, key, .. } => Table::new(table).change_id(key).ok(),

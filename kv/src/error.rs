@@ -1,4 +1,18 @@
 //! The error type of transactions and reads.
+//!
+//! A caller needs three things from a failure: what went wrong, whether to try again, and whether the transaction may
+//! have committed. The other folders have their own error types, which the `From` implementations in this file turn
+//! into one [`Error`]. Its message says what went wrong. [`Error::is_retryable`] and [`Error::retry_after`] steer the
+//! retry loop in `db.rs`, and [`Error::outcome`] says whether a commit is in doubt.
+//!
+//! Change this file to add a variant, to reword its message, or to change which errors are retried. A message must name
+//! the next step, or have a row in the handbook's pages about errors. The messages of wrapped errors are kept with
+//! their types: [`StoreError`] in `store.rs`, [`Mismatch`] in `identity/`, [`TransportError`] in `sequencer.rs`, and
+//! [`MoveError`] in `logged/moves/`.
+//!
+//! | file | job |
+//! |---|---|
+//! | `boxed.rs` | [`BoxError`], which the wrapped error types can import without an import cycle |
 
 pub(crate) mod boxed;
 
@@ -19,9 +33,9 @@ use crate::store::StoreError;
 /// The known outcome of a transaction that returned an error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// It did not commit and never will: no snapshot will ever hold its writes.
+    /// The transaction did not commit and never will. No snapshot will ever include its writes.
     NotCommitted,
-    /// The commit is in doubt. A retry may do the work twice.
+    /// The transaction may or may not have committed. Running it again may do the work twice.
     Unknown,
 }
 
@@ -31,8 +45,8 @@ pub enum Outcome {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// Another transaction wrote this key and committed after this one's snapshot. This transaction wrote the key too
-    /// or, if serializable, read it. Retry.
+    /// Another transaction wrote this key, and committed after this transaction's snapshot was taken. This transaction
+    /// also wrote the key or, if it is serializable, read the key. Run the transaction again.
     #[error(
         "transaction {tx} conflicts on key {} of table {} with {}",
         quote(key), quote(table),
@@ -41,19 +55,21 @@ pub enum Error {
     Conflict {
         /// The transaction that was refused.
         tx: WritePointer,
-        /// Name of the table.
+        /// The name of the table.
         table: String,
-        /// The key.
+        /// The key over which the two transactions conflict.
         key: Vec<u8>,
-        /// The winner's commit number; 0 if it has a reservation and has not committed yet.
+        /// The commit number of the transaction that won the conflict. It is 0 if the winner has only reserved its
+        /// keys, and has not committed yet.
         csn: CommitNumber,
-        /// The winner, if the sequencer still knew it.
+        /// The ID of the transaction that won the conflict, if the sequencer still knew the ID.
         winner: Option<WritePointer>,
-        /// The winner's label, if it had one that was kept.
+        /// The label of the transaction that won the conflict, if it had a label and the sequencer still knew the
+        /// label.
         label: Option<Arc<str>>,
     },
-    /// This serializable transaction scanned a range, and another serializable one has since committed a key with the
-    /// same prefix, possibly inside the range. Retry.
+    /// This serializable transaction scanned a range. Another serializable transaction has since committed a key with
+    /// the same prefix, which may lie inside the range. Run the transaction again.
     #[error(
         "transaction {tx} conflicts on a scan of table {}{} with {}",
         quote(table), key_prefix(prefix),
@@ -62,152 +78,165 @@ pub enum Error {
     RangeConflict {
         /// The transaction that was refused.
         tx: WritePointer,
-        /// Name of the table.
+        /// The name of the table.
         table: String,
-        /// The shared key prefix; empty for the whole table.
+        /// The key prefix that the scanned range and the written key share. It is empty if the conflict covers the
+        /// whole table.
         prefix: Vec<u8>,
-        /// The winner's commit number; 0 if it has a reservation and has not committed yet.
+        /// The commit number of the transaction that won the conflict. It is 0 if the winner has only reserved its
+        /// keys, and has not committed yet.
         csn: CommitNumber,
-        /// The winner, if the sequencer still knew it.
+        /// The ID of the transaction that won the conflict, if the sequencer still knew the ID.
         winner: Option<WritePointer>,
-        /// The winner's label, if it had one that was kept.
+        /// The label of the transaction that won the conflict, if it had a label and the sequencer still knew the
+        /// label.
         label: Option<Arc<str>>,
     },
-    /// The sequencer refused the commit for another reason.
+    /// The sequencer refused the commit, for a reason other than a conflict over a known key or range.
     #[error("the commit was refused: {0}")]
     Refused(#[from] CommitError),
-    /// The sequencer refused the commit, and the reply with the reason was lost. Retry.
+    /// The sequencer refused the commit, and the reply with the reason was lost. Run the transaction again.
     #[error("transaction {tx} was refused; the reason is no longer known")]
     RefusalLost {
-        /// The transaction.
+        /// The transaction whose commit was refused.
         tx: WritePointer,
     },
-    /// The transaction was made invalid before its commit was decided. Run it again.
+    /// The transaction was made invalid before its commit was decided, for example because its timeout passed. No
+    /// snapshot will include its writes. Run the transaction again.
     #[error("transaction {tx} became invalid: {}", invalid_reason(*cause))]
     Invalidated {
-        /// The transaction.
+        /// The transaction that became invalid.
         tx: WritePointer,
-        /// Why it became invalid.
+        /// The reason why the transaction became invalid.
         cause: InvalidCause,
     },
-    /// Atomic batches need named stores, so that appliers can identify them. Use [`Db::sharded`](crate::Db::sharded),
-    /// even for one store.
+    /// An atomic batch was used with a store that has no name. Batches need named stores, so that another client that
+    /// finishes a batch can identify the stores. Use [`Db::sharded`](crate::Db::sharded), even for one store.
     #[error("atomic batches need named stores: open the database with Db::sharded")]
     Unnamed,
-    /// The call needs a logged database.
+    /// The call needs a logged database, but the stores are empty or hold a direct database.
     #[error(
-        "cannot {action}: the database is not logged. Convert it with `seriatim tables convert`, or create one in empty \
-         stores with Db::init_logged or `seriatim tables init`"
+        "cannot {action}: the database is not logged. Convert it with `seriatim tables convert`, or create one in \
+         empty stores with Db::init_logged or `seriatim tables init`"
     )]
     NotLogged {
-        /// The call, as a verb and its object.
+        /// The action that was refused, as a verb and its object that follow "cannot" in the message.
         action: &'static str,
     },
-    /// The call needs a direct database.
+    /// The call needs a direct database, but the stores hold a logged database.
     #[error(
-        "cannot {action}: the database is logged, and its stores are complete only with their feed. `seriatim tables verify` \
-         shows what they lack"
+        "cannot {action}: the database is logged, and its stores are complete only with their feed. \
+         `seriatim tables verify` shows what they lack"
     )]
     NotDirect {
-        /// The call, as a verb and its object.
+        /// The action that was refused, as a verb and its object that follow "cannot" in the message.
         action: &'static str,
     },
-    /// A store of one's own cannot be a part of a logged database.
-    #[error("store {} cannot be logged: use fjall, Redis, PostgreSQL or memory, or keep the database direct", quote(store.as_str()))]
+    /// A store cannot be part of a logged database, because it is a program's own implementation of
+    /// [`Store`](crate::Store). Only the stores of this crate can be logged.
+    #[error(
+        "store {} cannot be logged: use fjall, Redis, PostgreSQL or memory, or keep the database direct",
+        quote(store.as_str())
+    )]
     CannotBeLogged {
-        /// The store.
+        /// The name of the store that cannot be logged.
         store: StoreName,
     },
     /// The topic of a message is too long.
     #[error("a topic of {len} bytes is over the limit of {max}")]
     TopicTooLong {
-        /// Its length.
+        /// The length of the topic, in bytes.
         len: usize,
-        /// The limit.
+        /// The maximum length of a topic, in bytes.
         max: usize,
     },
-    /// The name of a table, which a remote client has sent, is too long.
+    /// A client of a table server has sent a table name that is too long.
     #[error("a table name of {len} bytes is over the limit of {max}")]
     TableTooLong {
-        /// Its length.
+        /// The length of the table name, in bytes.
         len: usize,
-        /// The limit.
+        /// The maximum length of a table name, in bytes.
         max: usize,
     },
-    /// A remote client has written to one of the database's own tables.
+    /// A client of a table server has tried to write to a table whose name is reserved for the database's internal use.
     #[error("table {} is reserved, like all that start with `seriatim.`: choose another name", quote(table))]
     TableReserved {
-        /// Name of the table.
+        /// The name of the table.
         table: String,
     },
     /// The checkpoint belongs to another transaction, or a rollback to an earlier checkpoint discarded it.
     #[error("the transaction has no such checkpoint")]
     NoCheckpoint,
-    /// With [`if_available`](crate::RunOptions::if_available): these stores are unavailable. Nothing was recorded or
-    /// written.
+    /// An atomic batch with the option [`if_available`](crate::RunOptions::if_available) found that some of its stores
+    /// do not answer. Nothing was recorded or written.
     #[error("the batch was not recorded because these stores do not answer: {}", escape(&stores.join(", ")))]
     StoresDown {
-        /// Their names.
+        /// The names of the stores that do not answer.
         stores: Vec<String>,
     },
     /// Another client or an operator aborted the transaction before its commit was decided.
     #[error("transaction {tx} was aborted by another client or an operator")]
     AbortedByOther {
-        /// The transaction.
+        /// The transaction that was aborted.
         tx: WritePointer,
     },
     /// A database could not be opened.
     #[error("cannot open the database in {}: {}", location(directory), with_causes(source.as_ref()))]
     Open {
-        /// Its directory; empty for one in memory.
+        /// The directory of the database. It is empty for a database in memory.
         directory: PathBuf,
-        /// The cause.
+        /// The error of the store or the sequencer that kept the database from opening.
         source: BoxError,
     },
-    /// The sequencer refused to begin.
+    /// The sequencer refused to begin a transaction.
     #[error("the begin was refused: {0}")]
     Begin(#[from] BeginError),
     /// A request to the sequencer failed. No commit is in doubt.
     #[error("{0}")]
     Transport(#[source] TransportError),
-    /// The commit is in doubt: it was sent, and its outcome was not resolved in time.
-    /// [`Coordinator::settle`](crate::Coordinator::settle) resolves it once the sequencer answers.
+    /// The commit is in doubt: it was sent, but its outcome could not be found out in time.
+    /// [`Coordinator::settle`](crate::Coordinator::settle) returns the outcome once the sequencer answers again.
     #[error("it is not known whether transaction {tx} committed: {}", cause_of_doubt(source.as_ref()))]
     Unknown {
-        /// The transaction.
+        /// The transaction that may or may not have committed.
         tx: WritePointer,
-        /// The cause; `None` if the sequencer answered without an outcome.
+        /// The failure that kept the outcome from being found out. It is `None` if the sequencer answered, but without
+        /// an outcome.
         source: Option<TransportError>,
     },
-    /// The store failed.
+    /// A call to a store failed.
     #[error("{0}")]
     Store(#[source] StoreError),
     /// Stores, sequencer and program do not belong together. Nothing was read or committed.
     #[error("{0}")]
     Mismatch(#[source] Box<Mismatch>),
-    /// A table cannot stop having adds while some are not folded: they would no longer count.
+    /// A table cannot stop being a table with adds, because cleaning has not yet summed all adds into their counters.
+    /// Those adds would no longer count.
     #[error(
         "table {} still has adds: stop adding, and clean it once they are older than the snapshot age",
         quote(table)
     )]
     UnfoldedAdds {
-        /// Name of the table.
+        /// The name of the table.
         table: String,
     },
-    /// The stores were not attached, because they hold a version far above the sequencer's pointers.
+    /// [`Db::attach`](crate::Db::attach) did not attach the stores, because they hold a version far above the write
+    /// pointers that the sequencer issues now.
     #[error(
-        "the stores hold version {version}, which is {ahead:.0?} ahead of the sequencer: correct its clock, or wait that long"
+        "the stores hold version {version}, which is {ahead:.0?} ahead of the sequencer: correct its clock, or wait \
+         that long"
     )]
     VersionsAhead {
-        /// The newest version.
+        /// The newest version in the stores.
         version: WritePointer,
-        /// The time until the sequencer reaches it.
+        /// The time until the sequencer's write pointers, which follow its clock, reach the newest stored version.
         ahead: Duration,
     },
-    /// A table's kind was not changed, because a transaction that may use the old one has not ended.
+    /// [`Db::alter_table`](crate::Db::alter_table) did not change a table's kind, because a transaction that may use
+    /// the old table kind has not ended.
     #[error("cannot change table {} while transaction {tx} is open: end it, or wait for it", quote(table))]
     TableInUse {
-        /// Name of the table.
+        /// The name of the table.
         table: String,
         /// The oldest open transaction.
         tx: WritePointer,
@@ -221,45 +250,46 @@ pub enum Error {
     /// The snapshot of a logged database is from before a restore of the sequencer. Take a new one.
     #[error("the snapshot is from before a restore of the sequencer: take a new one")]
     SnapshotUndone,
-    /// A logged database cannot have this many partitions, or none.
+    /// A logged database was to be created with no partitions, or with too many.
     #[error("a logged database has 1 to {max} partitions, not {count}")]
     Partitions {
-        /// The number.
+        /// The number of partitions that was requested.
         count: usize,
-        /// The limit.
+        /// The maximum number of partitions.
         max: usize,
     },
-    /// A store was not added or removed.
+    /// A store could not be added to a logged database, or removed from it.
     #[error(transparent)]
     Move(Box<MoveError>),
     /// A key is too long.
     #[error("a key of {len} bytes for table {table:?} is over the limit of {max}")]
     KeyTooLong {
-        /// Name of the table.
+        /// The name of the table.
         table: String,
-        /// Its length.
+        /// The length of the key, in bytes.
         len: usize,
-        /// The limit.
+        /// The maximum length of the key, in bytes. It is lower than usual if a store allows only short rows.
         max: usize,
     },
-    /// A value is too long.
+    /// A value, or the payload of a message, is too long.
     #[error("a value of {len} bytes is over the limit of {max}")]
     ValueTooLong {
-        /// Its length.
+        /// The length of the value, in bytes.
         len: usize,
-        /// The limit.
+        /// The maximum length of a value, in bytes.
         max: usize,
     },
-    /// The table was not opened [with adds](crate::Table::with_adds).
+    /// A transaction tried to add to a key of a table that was not opened [with adds](crate::Table::with_adds).
     #[error("table {} does not allow adds: open it with Table::with_adds, in every client", quote(table))]
     NoAdds {
-        /// Name of the table.
+        /// The name of the table.
         table: String,
     },
-    /// The table has both adds and a time to live. A sum has no age.
+    /// The table was opened with both adds and a time to live. A counter is a sum of adds from different times, so it
+    /// has no single age at which it could expire.
     #[error("table {} cannot have both adds and a time to live: use a key for each period instead", quote(table))]
     AddsWithTimeToLive {
-        /// Name of the table.
+        /// The name of the table.
         table: String,
     },
     /// A value in a table with adds is not a number.
@@ -269,27 +299,28 @@ pub enum Error {
         quote(table)
     )]
     NotACounter {
-        /// Name of the table.
+        /// The name of the table.
         table: String,
-        /// The key.
+        /// The key whose value is not a number.
         key: Vec<u8>,
-        /// Length of the value.
+        /// The length of the value, in bytes. A counter has 8 bytes.
         len: usize,
     },
-    /// A transaction buffers too much.
+    /// A transaction's buffered writes, or the reads that it has to remember, exceed
+    /// [`TX_BYTES_MAX`](crate::TX_BYTES_MAX).
     #[error("the transaction's writes take {bytes} bytes, over the limit of {max}")]
     TransactionTooLarge {
-        /// Bytes of keys and values with the write that was refused.
+        /// The bytes that the transaction would hold, including the write or read that was refused.
         bytes: usize,
-        /// The limit.
+        /// The maximum number of bytes that a transaction may hold.
         max: usize,
     },
-    /// The snapshot has expired, and its versions may have been collected. Take a new one.
+    /// The snapshot is too old, and versions that it needs may have been removed as garbage. Take a new snapshot.
     #[error("the snapshot is {age_ms} ms old, over the limit of {max_ms} ms")]
     SnapshotTooOld {
-        /// Its age.
+        /// The age of the snapshot, in milliseconds.
         age_ms: u64,
-        /// The limit.
+        /// The maximum age of a snapshot, in milliseconds.
         max_ms: u64,
     },
     /// The closure ended the transaction; see [`Error::abort`].
@@ -330,7 +361,8 @@ impl From<MoveError> for Error {
     }
 }
 
-/// The checks of a store's identity report through its calls.
+/// The identity checks of a store run inside the calls to that store, and so can report an [`Error`] only by wrapping
+/// it in a [`StoreError`]. This conversion unwraps such an error again.
 impl From<StoreError> for Error {
     fn from(error: StoreError) -> Error {
         match error {
@@ -440,7 +472,8 @@ impl Error {
         }
     }
 
-    /// The mismatch, if that is the error, or the reason why a database did not open.
+    /// Returns the [`Mismatch`] if this error is a mismatch, or if a mismatch is the reason why a database could not be
+    /// opened.
     pub fn mismatch(&self) -> Option<&Mismatch> {
         match self {
             Error::Mismatch(mismatch) => Some(mismatch),
@@ -455,13 +488,14 @@ impl Error {
             Error::Refused(CommitError::Overloaded(full))
             | Error::Begin(BeginError::Overloaded(full))
             | Error::Feed(FeedError::Overloaded(full)) => Some(full.retry_after()),
-            // The time for a store to sync.
+            // The sequencer's buffer of commits that the stores still lack is full. The pause gives a store time to
+            // sync, which frees space in that buffer.
             Error::Feed(FeedError::TailFull { .. }) => Some(Duration::from_millis(250)),
             _ => None,
         }
     }
 
-    /// The known outcome of the transaction.
+    /// Says whether the transaction that returned this error has certainly not committed, or may have committed.
     pub fn outcome(&self) -> Outcome {
         match self {
             Error::Unknown { .. } => Outcome::Unknown,
@@ -469,7 +503,8 @@ impl Error {
         }
     }
 
-    /// True if the transaction lost to another one.
+    /// True if the transaction lost a conflict to another transaction. After exhausted retries, the last attempt
+    /// counts.
     pub fn is_conflict(&self) -> bool {
         match self {
             Error::Conflict { .. } | Error::RangeConflict { .. } => true,

@@ -1,7 +1,8 @@
 //! Transactional key-value tables, with MVCC over fjall, Redis, PostgreSQL or memory.
 //!
-//! A [`Store`] keeps versions and knows nothing of transactions; a [`Coordinator`] orders transactions and detects their
-//! conflicts. A [`Db`] puts the two together: snapshot isolation over keys, tables and machines.
+//! A [`Store`] keeps versions of rows and knows nothing of transactions. A [`Coordinator`] is the interface to the
+//! sequencer, which orders transactions and detects their conflicts. A [`Db`] puts the two together, and gives snapshot
+//! isolation across keys, tables and machines.
 //!
 //! ```text
 //!  Db::run(|tx| …) ── begin ──▶ Coordinator            a write pointer and a snapshot
@@ -29,25 +30,48 @@
 //!
 //! With a server, use `Db::new(store, seriatim_client::Client::connect(…)?)` and a store that all clients can reach.
 //!
-//! That is a *logged* database. Without [`Db::init_logged`], the first write makes empty stores a *direct* one: a transaction writes
-//! and syncs its stores first, then commits, and rolls back if it is refused. That takes two syncs and has no [feed](Db::follow), but
-//! works over any [`Store`], and the sequencer sees only hashes. A `Db` recognises the kind, and programs are the same for both.
+//! The diagram and the example show a *logged* database, whose commits carry their writes to the sequencer. Without
+//! [`Db::init_logged`], the first write makes empty stores a *direct* database. There a transaction writes to its
+//! stores and syncs them first, then commits, and rolls back if the commit is refused. A direct commit takes two syncs
+//! and has no [feed](Db::follow), but it works over any [`Store`], and the sequencer sees only hashes of keys. A `Db`
+//! recognises which kind of database its stores hold, and programs are the same for both kinds.
 //!
-//! For other kinds of stores, use a [`TransactionContext`](seriatim_client::TransactionContext) with a participant for
-//! each. It works with a client, or with an embedded sequencer through [`EmbeddedService`].
+//! For stores that do not implement [`Store`], use a [`TransactionContext`](seriatim_client::TransactionContext) with a
+//! participant for each store. The context works with a client of a server, or with an embedded sequencer through
+//! [`EmbeddedService`].
 //!
 //! # Trade-offs
 //!
 //! - Under [`Isolation::Snapshot`], the default, two transactions that each read what the other writes may both commit
-//!   (write skew). [`Isolation::Serializable`] refuses one of them. It checks each key read, present or not, against
-//!   all later writers. It checks scanned ranges only against serializable writers, so make all writers of such a table
-//!   serializable.
+//!   (write skew). [`Isolation::Serializable`] refuses one of the two. It checks each key that was read, present or
+//!   not, against all later writers. It checks scanned ranges only against serializable writers, so make all writers of
+//!   a scanned table serializable.
 //! - A range is tracked by the first 0, 4, 8, 16 or 32 bytes that all its keys share. This adds a few change IDs to
 //!   each serializable commit, and causes false conflicts with writes near the range. Longer prefixes cause fewer.
-//! - In a logged database the sequencer's log, images and backups hold keys and values, and every `Db` receives every write.
+//! - In a logged database the sequencer's log, images and backups hold keys and values, and every `Db` receives every
+//!   write.
 //! - In a direct database, obsolete versions and those of clients that died stay until they are cleaned, by
 //!   [`Db::clean_in_background`] or by `seriatim tables clean`. Each pass reads the whole store once.
 //! - Calls block. From async code use `spawn_blocking`: everything here is `Send + Sync + 'static`.
+//!
+//! # The source code
+//!
+//! Each folder has a root file of the same name, whose header tells the folder's story. Start reading at `db.rs`.
+//!
+//! | folder | job |
+//! |---|---|
+//! | `db/` | [`Db`]: opening, the retry loop of a transaction, and the choice between logged and direct |
+//! | `tx/` | [`Tx`] and [`View`]: the begin, the write buffer, what a commit declares, and the commit's outcome |
+//! | `read/` | the encoding of tables and keys as rows, and the choice of the version that a snapshot sees |
+//! | `counter/` | counters that transactions add to without conflicts, and [`Stock`] |
+//! | `logged/` | logged databases: the feed, the cache, applying commits to stores, garbage, moving partitions |
+//! | `direct/` | direct databases: the store writes of a commit, atomic batches, cleaning |
+//! | `identity/` | the checks that stores, sequencer and table kinds belong together; the placement of rows in shards |
+//! | `store/` | the [`Store`] trait, and the drivers for fjall, Redis, PostgreSQL and memory |
+//! | `sequencer/` | the [`Coordinator`] trait, for a server and for an embedded sequencer |
+//! | `hosted/` | the transactions that a table server runs for its remote clients |
+//! | `admin/` | the work behind operators' commands: backup, conversion, transfer, adding and removing stores |
+//! | `error/` | [`Error`], its messages, and which errors are retried |
 #![forbid(unsafe_code)]
 
 mod admin;
@@ -103,7 +127,8 @@ pub use tx::touched::TX_BYTES_MAX;
 pub use tx::view::View;
 pub use tx::{Checkpoint, TOPIC_BYTES_MAX, Tx, VALUE_BYTES_MAX};
 
-// Modules for the `seriatim` binary. They keep these paths.
+// The `seriatim` binary uses these modules. They are re-exported so that their public paths do not depend on the
+// folders.
 #[cfg(feature = "_servers")]
 #[doc(hidden)]
 pub use admin::stores_file;
@@ -112,7 +137,8 @@ pub use admin::{backup, convert, transfer};
 #[doc(hidden)]
 pub use db::cleaner;
 
-// Core types that appear in this crate's signatures.
+// These types of other Seriatim crates appear in this crate's signatures. They are re-exported so that a program needs
+// no further dependency.
 pub use seriatim_core as core;
 pub use seriatim_core::feed::FeedPosition;
 pub use seriatim_core::{Isolation, StoreName};

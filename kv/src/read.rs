@@ -1,6 +1,34 @@
-//! Reading through a snapshot: the newest version of a row that the snapshot holds.
+//! Reading at a snapshot: finds the version of a key that a transaction or a view must see.
 //!
-//! Reads are `async` so that one path serves blocking callers, the simulator and servers.
+//! A store keeps several versions of each row, each under the write pointer of the transaction that wrote it. Some of
+//! those transactions committed after the reader's snapshot was taken, and in a direct database some never commit. A
+//! read must return the newest version that the snapshot includes, unless that version has expired, or the reading
+//! transaction has written the key itself.
+//!
+//! A read passes through these steps:
+//!
+//! 1. [`Table`] encodes the table's name and the key as one string of bytes, the *row*.
+//! 2. A [`Reader`] looks for the row in the transaction's write buffer, and otherwise asks its [`Source`] for the row's
+//!    newest versions. The source is either the stores of a direct database, or the merged view of a logged database,
+//!    which combines the stores with the recent commits from the feed.
+//! 3. The reader checks the snapshot's [`Lifetime`], because the versions of an old snapshot may have been removed as
+//!    garbage. The check comes after the source has answered: a read that finished in time has missed no version.
+//! 4. The reader chooses the newest visible version, and asks for older versions if none is visible.
+//!
+//! Reads are `async`, so that one path serves blocking callers, the simulator and servers. Blocking callers use
+//! [`ready`].
+//!
+//! Change this folder for the encoding and length limits of keys, the properties of a [`Table`], the rules of
+//! visibility and expiry, and the merging of a scan with a transaction's own writes. Counters are summed in `counter/`.
+//! The cache and the merged view are in `logged/reads/`, and the read set for conflict checks is in `tx/`.
+//!
+//! | file | job |
+//! |---|---|
+//! | `key_range.rs` | the ranges of keys that callers pass to a scan |
+//! | `range.rs` | starts a scan, of a plain table or of a table of counters |
+//! | `row.rs` | [`Table`], its table kind, and the encoding of keys as rows |
+//! | `row/checked.rs` | the methods of [`Table`] that can fail, such as encoding a key that is too long |
+//! | `source.rs` | the [`Source`] that blocking reads use, for both kinds of database |
 
 pub(crate) mod key_range;
 pub(crate) mod range;
@@ -8,6 +36,7 @@ pub(crate) mod row;
 pub(crate) mod source;
 
 use std::collections::{BTreeMap, btree_map};
+use std::ops::Range;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
@@ -21,62 +50,72 @@ use crate::read::row::Table;
 use crate::sequencer::Coordinator;
 use crate::store::{Page, PageLimits, Row, VERSIONS_FIRST, Version, Versions};
 
-/// Versions asked for when the first ones are all excluded.
+/// The number of versions that a read requests in a further call, if the snapshot sees none of the versions from the
+/// first call.
 const VERSIONS_MORE: usize = 64;
 
-/// Writes of a transaction that are not in the store yet, by row; `None` deletes.
+/// The write buffer of a transaction: the writes that are not in a store yet, by encoded row. A value of `None` deletes
+/// the row.
 pub type Buffer = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 /// A key and its visible value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The key.
+    /// The key, without the name of its table.
     pub key: Vec<u8>,
-    /// Its value.
+    /// The value that the reader sees for the key.
     pub value: Vec<u8>,
-    /// The transaction that wrote it; `None` if it is the reading transaction's own, not yet committed.
+    /// The write pointer of the transaction that wrote the value. It is `None` if the reading transaction wrote the
+    /// value itself, and has not committed yet.
     pub version: Option<WritePointer>,
 }
 
 impl Entry {
-    /// `None` for a tombstone.
+    /// Makes an entry from a stored version of a key. Returns `None` if the version is a tombstone, which records a
+    /// deletion.
     pub(crate) fn of(key: &[u8], Version { pointer, value }: Version) -> Option<Entry> {
         value.map(|value| Entry { key: key.to_vec(), value, version: Some(pointer) })
     }
 }
 
-/// The values of entries.
+/// Reduces each entry to its value. An absent key stays `None`.
 pub(crate) fn values(entries: Vec<Option<Entry>>) -> Vec<Option<Vec<u8>>> {
     entries.into_iter().map(|entry| entry.map(|entry| entry.value)).collect()
 }
 
-/// The lifetime of a snapshot. After it, the snapshot's versions may have been collected.
+/// The time for which a snapshot may be read. Afterwards, versions that the snapshot needs may have been removed as
+/// garbage, so reads must fail.
 #[derive(Clone, Copy)]
 pub(crate) struct Lifetime<'a> {
-    /// A time before the snapshot was requested, so that its age is never underestimated.
+    /// A time before the snapshot was requested, so that the snapshot's age is never underestimated.
     pub taken: Instant,
     pub age_max: Duration,
-    /// The transaction that keeps the versions beyond `age_max`, for as long as it is open.
+    /// The transaction that reads the snapshot, or `None` for a view. While the transaction is open, the snapshot's
+    /// versions are kept even beyond `age_max`.
     pub holder: Option<&'a Holder<'a>>,
 }
 
-/// A transaction, as the holder of its snapshot.
+/// A transaction in its role of protecting a snapshot: no version that the snapshot needs is removed as garbage while
+/// the transaction is open.
 pub(crate) struct Holder<'a> {
     pub coordinator: &'a dyn Coordinator,
     pub tx: WritePointer,
     pub timeout: Duration,
-    /// Whether a read has ended after the snapshot age, and the transaction was not known to be open afterwards. Relaxed: the
-    /// closure's end orders it.
+    /// True if a read has ended after the maximum snapshot age, and the transaction was not known to be open
+    /// afterwards. That read may have missed a removed version. Relaxed ordering is enough, because the flag is read
+    /// only after the transaction's closure has returned.
     pub has_doubtful_read: AtomicBool,
 }
 
 impl Lifetime<'_> {
-    /// For a reader that keeps its versions by other means.
+    /// A lifetime that never ends. The reader must make sure by other means that the versions of its snapshot are not
+    /// removed as garbage.
     pub fn unlimited() -> Lifetime<'static> {
         Lifetime { taken: Instant::now(), age_max: Duration::MAX, holder: None }
     }
 
-    /// Call it after the store has answered: a read that finished in time missed no version.
+    /// Fails if versions of the snapshot may have been removed as garbage by now. Call it after the store has answered,
+    /// because only a read that finished in time is sure to have missed no version.
     pub fn check(&self) -> Result<(), Error> {
         let age = self.taken.elapsed();
         check_age(age, self.age_max).or_else(|too_old| match self.holder {
@@ -87,7 +126,9 @@ impl Lifetime<'_> {
 }
 
 impl Holder<'_> {
-    /// Anybody can end a transaction at any time, so only the sequencer knows whether it is still open.
+    /// Checks that the transaction still protects a snapshot that is older than the maximum age, and returns `too_old`
+    /// if it does not. Any client or operator can end a transaction at any time, so only the sequencer knows whether
+    /// the transaction is still open.
     #[cold]
     fn check(&self, age: Duration, too_old: Error) -> Result<(), Error> {
         let checked = match self.coordinator.registry_access() {
@@ -97,7 +138,8 @@ impl Holder<'_> {
                 Ok(_) => Err(too_old),
                 Err(transport) => Err(Error::Transport(transport)),
             },
-            // The end of the transaction shows it.
+            // This coordinator cannot be asked for a status. The read passes for now, and the end of the transaction
+            // shows whether the transaction was still open.
             None => Ok(()),
         };
         self.has_doubtful_read.store(true, Ordering::Relaxed);
@@ -109,52 +151,61 @@ fn check_age(age: Duration, max: Duration) -> Result<(), Error> {
     if age <= max {
         return Ok(());
     }
-    let [age_ms, max_ms] = [age, max].map(|d| d.as_millis() as u64);
-    Err(Error::SnapshotTooOld { age_ms, max_ms })
+    Err(Error::SnapshotTooOld { age_ms: age.as_millis() as u64, max_ms: max.as_millis() as u64 })
 }
 
-/// The versions that a [`Reader`] chooses from: the stores of a direct database, or the merged view of a logged one.
+/// The provider of the versions that a [`Reader`] chooses from. In a direct database these are the stores. In a logged
+/// database it is the merged view, which combines the stores with the recent commits from the feed.
 #[expect(async_fn_in_trait, reason = "each driver knows its source, and whether its futures are `Send`")]
 pub trait Source: Copy {
-    /// The newest visible and unexpired version of each of these rows, of a table without adds. `None`, the default, if the source
-    /// has no better way than a call for each row.
+    /// Reads the newest visible and unexpired version of each of these rows at once. The table must not have adds. The
+    /// default returns `None`, which means that the source has no such shortcut, and the reader has to ask for the
+    /// versions of each row.
     async fn visible(&self, _table: &Table, _rows: &[&[u8]]) -> Option<Result<Vec<Option<Version>>, Error>> {
         None
     }
 
-    /// As [`Store::versions`](crate::Store::versions).
+    /// Reads the newest `limit` versions of a row up to the pointer `at_most`, as
+    /// [`Store::versions`](crate::Store::versions) does.
     async fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error>;
 
-    /// As [`Store::versions_page`](crate::Store::versions_page).
+    /// Reads versions of a row, newest first, and may stop before `limit` to keep the reply small, as
+    /// [`Store::versions_page`](crate::Store::versions_page) does.
     async fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error>;
 
-    /// As [`Store::scan`](crate::Store::scan).
+    /// Reads one page of the rows from `start` up to, but not including, `end`, as [`Store::scan`](crate::Store::scan)
+    /// does.
     async fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, Error>;
 
-    /// The next page for a caller that may stop at any row, and has had so much of the range. Default: a whole page.
+    /// Reads the next page of a scan whose caller may stop at any row. The last argument says how much the scan has
+    /// read so far, so that a source can begin with small pages and let them grow. The default reads a page of the full
+    /// size.
     async fn read_ahead(&self, start: &[u8], end: &[u8], at_most: WritePointer, _had: Had) -> Result<Page, Error> {
         self.scan(start, end, at_most, PageLimits::default()).await
     }
 
-    /// Offers a counter's running total, which later scans may return as a row.
+    /// Offers the source a counter's running total: a partial sum that spares later reads from adding up the same adds
+    /// again. The source may keep the total, and return it in later scans as a version of `row`.
     async fn keep_total(&self, row: &[u8], pointer: WritePointer, value: &[u8]);
 
-    /// Fails if versions of the snapshot may have been collected by now.
+    /// Fails if versions of the snapshot may have been removed as garbage by now. A reader calls it after the source
+    /// has answered.
     fn check(&self) -> Result<(), Error>;
 }
 
-/// The size of the earlier pages of a scan.
+/// The progress of a scan, from which a [`Source`] chooses the size of the next page.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Had {
-    /// Their rows.
+    /// The number of rows in the pages that the scan has read so far.
     pub rows: usize,
-    /// The bytes of those rows and their values.
+    /// The bytes of the rows and values in the pages that the scan has read so far.
     pub bytes: usize,
-    /// The rows that its caller expects to take in all, or 0.
+    /// The number of rows that the scan's caller expects to take in all, or 0 if that is not known.
     pub expected: usize,
 }
 
-/// The result of a future whose I/O blocks.
+/// Runs a future to its end without an async runtime. The future must do only blocking I/O, so that it is complete
+/// after one poll.
 ///
 /// # Panics
 /// If the future is pending.
@@ -166,22 +217,24 @@ pub fn ready<T>(future: impl Future<Output = T>) -> T {
     }
 }
 
-/// A source seen through a snapshot.
+/// Reads keys at a snapshot: it fetches versions from a source, and chooses the versions that the snapshot sees.
 #[derive(Clone, Copy)]
 pub struct Reader<'a, S> {
-    /// The versions.
+    /// The provider of the versions of rows.
     pub source: S,
-    /// The snapshot.
+    /// The snapshot, which decides which versions are visible.
     pub snapshot: &'a Snapshot,
 }
 
 impl<S: Source> Reader<'_, S> {
-    /// The entry of a key, with a transaction's own writes.
+    /// Reads the entry of a key. `own` is the write buffer of the reading transaction, whose writes take precedence
+    /// over stored versions.
     pub async fn get(&self, table: &Table, key: &[u8], own: &Buffer) -> Result<Option<Entry>, Error> {
         self.entry(table, key, &table.row(key)?, own).await
     }
 
-    /// As [`Reader::get`] for each key, with few calls to the stores.
+    /// Reads the entries of several keys, with the same results as [`Reader::get`]. If the source can read many rows at
+    /// once, this takes fewer calls to the stores.
     pub async fn get_many<K: AsRef<[u8]>>(
         &self,
         table: &Table,
@@ -195,15 +248,19 @@ impl<S: Source> Reader<'_, S> {
         self.source.check()?;
         let mut entries = Vec::with_capacity(keys.len());
         for (key, row) in keys.iter().map(K::as_ref).zip(&rows) {
-            entries.push(match (!own.contains_key(row)).then(|| found.next()).flatten() {
+            // `found` has one item for each row that is not in the write buffer, or no items if the source cannot read
+            // many rows at once.
+            let prefetched = if own.contains_key(row) { None } else { found.next() };
+            let entry = match prefetched {
                 Some(version) => version.and_then(|version| Entry::of(key, version)),
                 None => self.entry(table, key, row, own).await?,
-            });
+            };
+            entries.push(entry);
         }
         Ok(entries)
     }
 
-    /// As [`Reader::get`], for a caller that has the key's row.
+    /// Reads the entry of a key as [`Reader::get`] does, for a caller that has already encoded the key as `row`.
     pub(crate) async fn entry(
         &self,
         table: &Table,
@@ -219,7 +276,8 @@ impl<S: Source> Reader<'_, S> {
         }
         if let Some(found) = self.source.visible(table, &[row]).await {
             let found = found?.pop().flatten();
-            return self.source.check().map(|()| found.and_then(|version| Entry::of(key, version)));
+            self.source.check()?;
+            return Ok(found.and_then(|version| Entry::of(key, version)));
         }
         let versions = self.source.versions_page(row, self.snapshot.read_pointer, VERSIONS_FIRST).await?;
         self.source.check()?;
@@ -227,8 +285,11 @@ impl<S: Source> Reader<'_, S> {
         Ok(found.and_then(|version| Entry::of(key, version)))
     }
 
-    /// The newest visible version of a counter up to a pointer. It comes from one call to the store, since a fold may put a version
-    /// above the place where a second call would go on, and remove the one below.
+    /// Reads the newest visible version of a counter's row up to the pointer `at_most`.
+    ///
+    /// The result must come from a single call to the store, so the call is repeated with a higher limit instead of
+    /// being continued. Between two calls, a cleaner may fold the counter: write a new version above the place where
+    /// the second call would continue, and remove the version below. Both calls would then miss the value.
     pub(crate) async fn newest_version(&self, row: &[u8], at_most: WritePointer) -> Result<Option<Version>, Error> {
         let mut limit = VERSIONS_FIRST;
         loop {
@@ -246,8 +307,9 @@ impl<S: Source> Reader<'_, S> {
         table.oldest_unexpired(self.snapshot.settled())
     }
 
-    /// The newest visible version in `versions`, reading older versions from the store if needed. `None` if it has
-    /// expired.
+    /// Chooses the newest version of a row that the snapshot sees. The search starts with `versions`, and fetches older
+    /// versions from the source if none of them is visible. Returns `None` if no version is visible, or if the visible
+    /// version is below `oldest_unexpired` and so has expired.
     pub(crate) async fn choose(
         &self,
         row: &[u8],
@@ -271,34 +333,37 @@ impl<S: Source> Reader<'_, S> {
     }
 }
 
-/// The newest visible versions of a range of rows.
+/// A scan that returns the newest visible version of each row in a range, merged with the writes of the scanning
+/// transaction.
 pub(crate) struct RowScan<'a, S> {
     reader: Reader<'a, S>,
     table: Table,
+    /// Versions below this pointer have outlived the table's time to live.
     oldest_unexpired: WritePointer,
+    /// The rows of the current page that the scan has not passed yet.
     rows: vec::IntoIter<Row>,
+    /// The row at which the next page starts, or `None` if there is no further page.
     next: Option<Vec<u8>>,
     end: Vec<u8>,
     had: Had,
-    /// The transaction's own writes within the range.
+    /// The scanning transaction's buffered writes within the range, as far as the scan has not passed them.
     own: std::iter::Peekable<btree_map::Range<'a, Vec<u8>, Option<Vec<u8>>>>,
 }
 
-/// The writes of a reader without a transaction.
+/// An empty write buffer, for readers that have no transaction.
 pub static NO_WRITES: Buffer = BTreeMap::new();
 
 impl<'a, S: Source> RowScan<'a, S> {
-    pub fn new(reader: Reader<'a, S>, table: &Table, own: &'a Buffer, (start, end): (Vec<u8>, Vec<u8>)) -> Self {
-        // An empty range of a BTreeMap must not run backwards.
+    pub fn new(reader: Reader<'a, S>, table: &Table, own: &'a Buffer, rows: Range<Vec<u8>>) -> Self {
+        let Range { start, end } = rows;
+        // A caller may pass a range whose start is after its end, for which `BTreeMap::range` would panic.
         let own = if start < end { own.range(start.clone()..end.clone()) } else { NO_WRITES.range(Vec::new()..) };
-        let next = (start < end).then_some(start);
-        let (oldest_unexpired, rows) = (reader.oldest_unexpired(table), Vec::new().into_iter());
         RowScan {
             reader,
             table: table.clone(),
-            oldest_unexpired,
-            rows,
-            next,
+            oldest_unexpired: reader.oldest_unexpired(table),
+            rows: Vec::new().into_iter(),
+            next: (start < end).then_some(start),
             end,
             had: Had::default(),
             own: own.peekable(),
@@ -309,6 +374,7 @@ impl<'a, S: Source> RowScan<'a, S> {
         self.had.expected = rows;
     }
 
+    /// Returns the next entry in key order, or `None` at the end of the range. Deleted and expired keys are skipped.
     pub async fn advance(&mut self) -> Result<Option<Entry>, Error> {
         loop {
             while self.rows.as_slice().is_empty()
@@ -322,7 +388,8 @@ impl<'a, S: Source> RowScan<'a, S> {
                     self.had.rows += 1;
                     self.had.bytes += row.len() + values.map(Vec::len).sum::<usize>();
                 }
-                (self.rows, self.next) = (page.rows.into_iter(), page.next);
+                self.rows = page.rows.into_iter();
+                self.next = page.next;
             }
             let own = self.own.peek().map(|(row, _)| *row);
             let stored = self.rows.as_slice().first().map(|stored| &stored.row);

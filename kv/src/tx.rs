@@ -1,4 +1,31 @@
-//! A transaction inside its closure: reads at the snapshot, writes into a buffer.
+//! Transactions as a program sees them, from the begin to the outcome of the commit.
+//!
+//! A transaction must read one consistent snapshot, see its own writes, and show nothing to others before it commits.
+//! So a [`Tx`] reads at its snapshot and keeps its writes in a buffer in memory. It also notes what the sequencer must
+//! check for conflicts. The sequencer sees keys only as hashes, called *change IDs*.
+//!
+//! [`Db::run`](crate::Db::run) takes each attempt through these steps:
+//!
+//! 1. `attempt.rs` begins a transaction at the sequencer, which returns a write pointer and a snapshot.
+//! 2. The program's closure calls the methods of [`Tx`], in this file.
+//! 3. [`Tx::into_touched`] hands over the buffer and the read set. `logged/blocking/commit.rs` or `direct/commit.rs`
+//!    sends the commit, depending on the kind of database.
+//! 4. `finish.rs` turns the sequencer's answer into a result, and ends a transaction that did not commit.
+//!
+//! Change this folder for the methods and size limits of a transaction or a view, for savepoints, isolation levels and
+//! what counts as a conflict, and for the handling of hot keys and of commits in doubt. The retry loop is in `db.rs`,
+//! the choice of the visible version is in `read/`, and a table server's use of a [`Tx`] is in `hosted/`.
+//!
+//! | file | job |
+//! |---|---|
+//! | `attempt.rs` | begins one attempt, and moves it into the queue of a hot key |
+//! | `finish.rs` | the end that both kinds of database share: the change set, the outcome, settling and aborting |
+//! | `hot_keys.rs` | remembers the keys over which transactions have lately lost conflicts |
+//! | `options.rs`, `retry.rs` | the options of a transaction, and the limits of its retries |
+//! | `predicate.rs` | represents scanned ranges as key prefixes, for the serializable conflict check |
+//! | `scan.rs` | the iterator that a scan returns |
+//! | `touched.rs` | the read set, and the bundle of reads and writes that goes to the commit |
+//! | `view.rs` | reads at a snapshot without a transaction |
 
 pub(crate) mod attempt;
 pub(crate) mod finish;
@@ -12,6 +39,7 @@ pub(crate) mod view;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use rustc_hash::FxHashSet;
 use seriatim_core::{ChangeId, Isolation, Snapshot, WritePointer};
@@ -26,7 +54,7 @@ use crate::read::row::{self, Table};
 use crate::read::source::Stores;
 use crate::read::{Buffer, Entry, Reader, ready, values};
 use crate::store::DynStore;
-use crate::tx::attempt::{Source, Started};
+use crate::tx::attempt::{Started, TransactionSource};
 use crate::tx::predicate::{Predicate, mark};
 use crate::tx::scan::Scan;
 use crate::tx::touched::{Reads, TX_BYTES_MAX, Touched};
@@ -36,38 +64,60 @@ pub const VALUE_BYTES_MAX: usize = 16 << 20;
 
 /// The longest topic of a message: 255 bytes.
 pub const TOPIC_BYTES_MAX: usize = 255;
-/// What a message counts beyond its topic and payload, so that the number of empty ones is limited too.
+/// The bytes that each message counts towards the transaction's size limit, besides its topic and payload. Without this
+/// charge a transaction could emit any number of empty messages.
 const MESSAGE_OVERHEAD_BYTES: usize = 16;
 
-/// The buffer entry that a write replaced: a value, a deletion, or none.
-type Overwritten = Option<Option<Vec<u8>>>;
+/// An entry of the undo log, with which a rollback to a checkpoint takes back one write.
+struct Undo {
+    row: Vec<u8>,
+    /// The buffer's entry for the row before the write: `None` if the buffer had no entry, and `Some(None)` if the
+    /// entry was a deletion.
+    before: Option<Option<Vec<u8>>>,
+}
+
+/// A checkpoint to which the transaction can still roll back, with the lengths that the undo log and the list of
+/// messages had when the checkpoint was set.
+#[derive(Clone, Copy)]
+struct CheckpointState {
+    checkpoint: Checkpoint,
+    undo_len: usize,
+    messages_len: usize,
+}
 
 /// An open transaction, as passed to the closure of [`Db::run`](crate::Db::run).
 ///
-/// Nothing it writes reaches the store before the closure has returned.
+/// The transaction buffers its writes. No write reaches a store before the closure has returned.
 pub struct Tx<'a> {
     store: &'a Shards,
     mode: Mode<'a>,
-    source: &'a dyn Source,
+    /// Provides the write pointer and the snapshot. They are not fields, because a first read of a hot key can still
+    /// replace them.
+    source: &'a dyn TransactionSource,
     isolation: Isolation,
     writes: Buffer,
+    /// The topic and the payload of each message that [`Tx::emit`] has added.
     messages: Vec<(String, Vec<u8>)>,
-    /// The size of both.
+    /// The bytes of `writes` and `messages` together, which count towards [`TX_BYTES_MAX`].
     writes_bytes: usize,
-    /// The undo log since the first checkpoint, and its size.
-    undo: Vec<(Vec<u8>, Overwritten)>,
+    /// The undo log: one entry for each write since the first checkpoint, oldest first.
+    undo: Vec<Undo>,
+    /// The bytes of the undo log, which count towards [`TX_BYTES_MAX`].
     undo_bytes: usize,
-    /// The checkpoints, and the lengths of `undo` and `messages` at each.
-    checkpoints: Vec<(Checkpoint, usize, usize)>,
+    /// The checkpoints that no rollback has discarded, oldest first.
+    checkpoints: Vec<CheckpointState>,
+    /// The number of the checkpoint that was set last. Numbers are not reused, so a discarded checkpoint is recognised.
     last_checkpoint: u64,
-    /// Predicates of what was written, if it is serializable.
+    /// The change IDs of the prefixes of all written keys, by which the commit conflicts with concurrent scans of those
+    /// prefixes. Only a serializable transaction collects them.
     marks: BTreeSet<ChangeId>,
     reads: RefCell<Reads>,
-    /// As [`Touched::tables`].
+    /// The written tables whose table kind (plain, with adds, or with a time to live) the commit has to check or store.
     tables: FxHashSet<Table>,
 }
 
-/// The reads and writes of a transaction without checkpoints, between two requests of a remote client.
+/// The reads and writes that a table server keeps for a transaction between two requests of a remote client. The fields
+/// mean the same as in [`Tx`]. There is no undo log, so a transaction with checkpoints cannot be suspended.
 #[derive(Default)]
 pub(crate) struct Suspended {
     writes: Buffer,
@@ -79,10 +129,10 @@ pub(crate) struct Suspended {
 }
 
 impl Suspended {
-    /// About the memory of a write or a read, besides its bytes.
+    /// An estimate of the memory that one buffered write, message or noted read takes, besides its key and value.
     pub const ITEM_BYTES: usize = 128;
 
-    /// About its memory.
+    /// An estimate of the memory that this suspended transaction takes, in bytes.
     pub fn bytes(&self) -> usize {
         let Reads { rows, ranges, adds, counters, bytes } = &self.reads;
         let items = self.writes.len() + self.messages.len() + rows.len() + ranges.len() + adds.len() + counters.len();
@@ -102,7 +152,12 @@ pub struct Checkpoint {
 }
 
 impl<'a> Tx<'a> {
-    pub(crate) fn new(store: &'a Shards, mode: Mode<'a>, source: &'a dyn Source, isolation: Isolation) -> Tx<'a> {
+    pub(crate) fn new(
+        store: &'a Shards,
+        mode: Mode<'a>,
+        source: &'a dyn TransactionSource,
+        isolation: Isolation,
+    ) -> Tx<'a> {
         Tx {
             store,
             mode,
@@ -121,10 +176,9 @@ impl<'a> Tx<'a> {
         }
     }
 
-    pub(crate) fn resume(
-        self,
-        Suspended { writes, messages, writes_bytes, marks, reads, tables }: Suspended,
-    ) -> Tx<'a> {
+    /// Continues a suspended transaction in this new `Tx`, which must not have read or written anything.
+    pub(crate) fn resume(self, suspended: Suspended) -> Tx<'a> {
+        let Suspended { writes, messages, writes_bytes, marks, reads, tables } = suspended;
         Tx { writes, messages, writes_bytes, marks, reads: reads.into(), tables, ..self }
     }
 
@@ -143,7 +197,8 @@ impl<'a> Tx<'a> {
         &self.source.started().snapshot
     }
 
-    /// The value of a key: this transaction's own, else the snapshot's.
+    /// The value of a key. If this transaction has written or deleted the key, the result shows that write. Otherwise
+    /// it is the value in the snapshot.
     ///
     /// # Errors
     /// If the key is too long or the store fails.
@@ -161,7 +216,8 @@ impl<'a> Tx<'a> {
         ready(self.reader(self.source.started_for(&row), table)?.entry(table, key, &row, &self.writes))
     }
 
-    /// The values of several keys, in their order. A logged database reads them with one round trip to each store.
+    /// The values of several keys, in the order of `keys`. A logged database reads all the keys with one round trip to
+    /// each store.
     ///
     /// ```
     /// # fn main() -> Result<(), seriatim_kv::Error> {
@@ -180,25 +236,33 @@ impl<'a> Tx<'a> {
         for key in keys {
             let row = table.row(key.as_ref())?;
             self.note_read(table, &row)?;
-            started.get_or_insert_with(|| self.source.started_for(&row));
+            // Only the first key decides whether the transaction moves into the queue of a hot key.
+            if started.is_none() {
+                started = Some(self.source.started_for(&row));
+            }
         }
         let Some(started) = started else { return Ok(Vec::new()) };
         ready(self.reader(started, table)?.get_many(table, keys, &self.writes)).map(values)
     }
 
+    /// Adds a row to the read set, as far as the commit has to check the row for conflicts. A row that the transaction
+    /// has already written needs no note, because the read returns that write.
     #[inline]
     pub(crate) fn note_read(&self, table: &Table, row: &[u8]) -> Result<(), Error> {
         if self.writes.contains_key(row) {
             return Ok(());
         }
-        let (mut reads, is_serializable) = (self.reads.borrow_mut(), self.isolation == Isolation::Serializable);
+        let mut reads = self.reads.borrow_mut();
+        let is_serializable = self.isolation == Isolation::Serializable;
         if is_serializable {
             reads.note_row(row)?;
         }
-        match table.has_adds()? {
-            true if is_serializable => reads.check_adds(row),
-            true => reads.note_counters(row.to_vec()..row::after(row)),
-            false => Ok(()),
+        if !table.has_adds()? {
+            Ok(())
+        } else if is_serializable {
+            reads.check_adds(row)
+        } else {
+            reads.note_counters(row.to_vec()..row::after(row))
         }
     }
 
@@ -210,7 +274,8 @@ impl<'a> Tx<'a> {
         counter::number(&table.row(key)?, self.entry(table, key)?)
     }
 
-    /// The entries of a range of keys, ascending, this transaction's own writes among them. Take `..` for the table.
+    /// The entries of a range of keys in ascending order, including this transaction's own writes. Pass `..` to scan
+    /// the whole table.
     ///
     /// In a [serializable](Isolation::Serializable) transaction the whole range counts as read, even if the iterator is
     /// dropped early.
@@ -222,23 +287,24 @@ impl<'a> Tx<'a> {
         Scan::new(self.reader(self.source.started(), table)?, table, &self.writes, rows)
     }
 
-    /// Returns the rows of the range.
-    pub(crate) fn note_scan(&self, table: &Table, range: &impl KeyRange) -> Result<(Vec<u8>, Vec<u8>), Error> {
-        let rows = table.rows(range)?;
-        if self.isolation == Isolation::Serializable && rows.0 < rows.1 {
+    /// Adds a scanned range of keys to the read set, as far as the commit has to check the range for conflicts. Returns
+    /// the range of encoded rows that holds those keys.
+    pub(crate) fn note_scan(&self, table: &Table, range: &impl KeyRange) -> Result<Range<Vec<u8>>, Error> {
+        let (start, end) = table.rows(range)?;
+        if self.isolation == Isolation::Serializable && start < end {
             self.reads.borrow_mut().note_range(Predicate::covering(table, range))?;
         }
-        if table.has_adds()? && rows.0 < rows.1 {
-            self.reads.borrow_mut().note_counters(rows.0.clone()..rows.1.clone())?;
+        if table.has_adds()? && start < end {
+            self.reads.borrow_mut().note_counters(start.clone()..end.clone())?;
         }
-        Ok(rows)
+        Ok(start..end)
     }
 
-    /// Writes a value.
+    /// Sets the value of a key. Other transactions see the value once this transaction has committed.
     ///
     /// # Errors
-    /// If the key, the value or the transaction exceeds its size limit, or the table has adds and the value does not have 8
-    /// bytes. The write then has no effect.
+    /// If the key, the value or the transaction exceeds its size limit, or the table has adds and the value does not
+    /// have 8 bytes. The write then has no effect.
     pub fn put(&mut self, table: &Table, key: &[u8], value: &[u8]) -> Result<(), Error> {
         if value.len() > VALUE_BYTES_MAX {
             return Err(Error::ValueTooLong { len: value.len(), max: VALUE_BYTES_MAX });
@@ -251,8 +317,9 @@ impl<'a> Tx<'a> {
 
     /// Adds to a counter in a table [with adds](Table::with_adds). An absent counter starts at 0, and sums wrap around.
     ///
-    /// Adds do not conflict with each other, but with every put and delete of the key. If the transaction also reads the
-    /// counter, before or afterwards, it conflicts with other adds as well, so a limit that it has checked holds.
+    /// Adds do not conflict with each other, but they conflict with every put and delete of the key. If the transaction
+    /// also reads the counter, before or after the add, it conflicts with other adds as well. So a limit that the
+    /// transaction has checked still holds when it commits.
     ///
     /// ```
     /// # fn main() -> Result<(), seriatim_kv::Error> {
@@ -271,7 +338,8 @@ impl<'a> Tx<'a> {
             return Err(Error::NoAdds { table: table.name().to_owned() });
         }
         let mut row = table.row(key)?;
-        // After the transaction's own put or delete, the add goes into that.
+        // If the transaction has already put or deleted this key, the amount is added to that buffered value. Otherwise
+        // the add gets a separate row, so that it does not conflict with other transactions' adds.
         if !self.writes.contains_key(&row) {
             row = rows::of(&row, self.write_pointer(), Kind::Add);
         }
@@ -284,7 +352,10 @@ impl<'a> Tx<'a> {
     /// # Errors
     /// If the key or the transaction exceeds its size limit. The deletion then has no effect.
     pub fn delete(&mut self, table: &Table, key: &[u8]) -> Result<(), Error> {
-        self.write(table, key, table.has_adds()?.then(Vec::new))
+        // A deleted counter gets an empty value instead of a tombstone. Cleaning removes tombstones, and the counter's
+        // earlier adds would then count again.
+        let value = if table.has_adds()? { Some(Vec::new()) } else { None };
+        self.write(table, key, value)
     }
 
     /// Replaces the value with the result of `update`, or deletes the key for `None`. Returns the previous value.
@@ -305,12 +376,12 @@ impl<'a> Tx<'a> {
         Ok(before)
     }
 
-    /// Adds a message to the transaction's entry in the [feed](crate::Db::follow). It goes to no store, and consumers get it if and
-    /// only if the transaction commits, even one that writes nothing else.
+    /// Adds a message to the transaction's entry in the [feed](crate::Db::follow). The message goes to no store.
+    /// Consumers get it if and only if the transaction commits, even if the transaction writes nothing else.
     ///
     /// # Errors
-    /// [`Error::NotLogged`] in a direct database, or if the topic, the payload or the transaction exceeds its size limit. The payload
-    /// has the limit of a value. The call then has no effect.
+    /// [`Error::NotLogged`] in a direct database, or if the topic, the payload or the transaction exceeds its size
+    /// limit. The payload may be as long as a value. The call then has no effect.
     pub fn emit(&mut self, topic: &str, payload: &[u8]) -> Result<(), Error> {
         if !self.mode.is_logged() {
             return Err(Error::NotLogged { action: "emit a message" });
@@ -326,12 +397,16 @@ impl<'a> Tx<'a> {
         Ok(())
     }
 
-    /// Sets a savepoint, to which the transaction can roll back any number of times. From now on, overwritten entries
-    /// count towards the size limit.
+    /// Sets a savepoint, to which the transaction can roll back any number of times. From now on the transaction keeps
+    /// the buffered values that it overwrites, and they count towards its size limit.
     pub fn checkpoint(&mut self) -> Checkpoint {
         self.last_checkpoint += 1;
         let checkpoint = Checkpoint { tx: self.write_pointer(), number: self.last_checkpoint };
-        self.checkpoints.push((checkpoint, self.undo.len(), self.messages.len()));
+        self.checkpoints.push(CheckpointState {
+            checkpoint,
+            undo_len: self.undo.len(),
+            messages_len: self.messages.len(),
+        });
         checkpoint
     }
 
@@ -340,13 +415,13 @@ impl<'a> Tx<'a> {
     /// # Errors
     /// [`Error::NoCheckpoint`] if the checkpoint was discarded. Nothing is undone.
     pub fn roll_back_to(&mut self, checkpoint: Checkpoint) -> Result<(), Error> {
-        let at = self.checkpoints.iter().position(|(known, ..)| *known == checkpoint).ok_or(Error::NoCheckpoint)?;
+        let at = self.checkpoints.iter().position(|state| state.checkpoint == checkpoint).ok_or(Error::NoCheckpoint)?;
         self.checkpoints.truncate(at + 1);
-        let (_, undo_len, messages_len) = self.checkpoints[at];
+        let CheckpointState { undo_len, messages_len, .. } = self.checkpoints[at];
         for (topic, payload) in self.messages.drain(messages_len..) {
             self.writes_bytes -= message_bytes(&topic, &payload);
         }
-        for (row, before) in self.undo.drain(undo_len..).rev() {
+        for Undo { row, before } in self.undo.drain(undo_len..).rev() {
             self.undo_bytes -= entry_bytes(&row, before.as_ref()).max(row.len());
             self.writes_bytes -= entry_bytes(&row, self.writes.get(&row));
             match before {
@@ -354,12 +429,16 @@ impl<'a> Tx<'a> {
                     self.writes_bytes += entry_bytes(&row, Some(&before));
                     self.writes.insert(row, before);
                 }
-                None => drop(self.writes.remove(&row)),
+                None => {
+                    self.writes.remove(&row);
+                }
             }
         }
         Ok(())
     }
 
+    /// Buffers a put or a deletion of a key. Overwriting a counter also makes the commit conflict with concurrent adds
+    /// to that counter.
     fn write(&mut self, table: &Table, key: &[u8], value: Option<Vec<u8>>) -> Result<(), Error> {
         let row = table.row(key)?;
         if table.has_adds()? {
@@ -368,6 +447,8 @@ impl<'a> Tx<'a> {
         self.buffer(table, key, row, value)
     }
 
+    /// Enters a write into the buffer, after checking the length of the row and the size of the transaction. `row` is
+    /// the row of `key`, or the row of an add to `key`.
     fn buffer(&mut self, table: &Table, key: &[u8], row: Vec<u8>, value: Option<Vec<u8>>) -> Result<(), Error> {
         table.check_row(key, &row, self.store.row_bytes_max())?;
         let replaced = entry_bytes(&row, self.writes.get(&row));
@@ -380,23 +461,27 @@ impl<'a> Tx<'a> {
         if self.mode.needs_table(table) && !self.tables.contains(table) {
             self.tables.insert(table.clone());
         }
-        (self.writes_bytes, self.undo_bytes) = (writes_bytes, undo_bytes);
+        self.writes_bytes = writes_bytes;
+        self.undo_bytes = undo_bytes;
         if self.checkpoints.is_empty() {
             self.writes.insert(row, value);
         } else {
             let before = self.writes.insert(row.clone(), value);
-            self.undo.push((row, before));
+            self.undo.push(Undo { row, before });
         }
         Ok(())
     }
 
-    /// What to commit.
+    /// Ends the reading and writing, and returns everything that the commit needs.
     pub(crate) fn into_touched(self) -> Touched {
         let mut reads = self.reads.into_inner();
         if !reads.counters.is_empty() {
-            let added = self.writes.keys().filter_map(|row| rows::key_row(row)).collect::<BTreeSet<_>>();
-            let read = reads.counters.iter().flat_map(|(start, end)| added.range(start.clone()..end.clone()));
-            reads.adds.extend(read.cloned());
+            // If the transaction has both read a counter and added to it, the add may depend on the value that was
+            // read. Concurrent adds to that counter must then be a conflict.
+            let added_to: BTreeSet<_> = self.writes.keys().filter_map(|row| rows::key_row(row)).collect();
+            for (start, end) in &reads.counters {
+                reads.adds.extend(added_to.range(start.clone()..end.clone()).cloned());
+            }
         }
         let tables = self.tables.into_iter().collect();
         Touched { writes: self.writes, marks: self.marks, reads, tables, messages: self.messages }
@@ -416,7 +501,8 @@ fn message_bytes(topic: &str, payload: &[u8]) -> usize {
     MESSAGE_OVERHEAD_BYTES + topic.len() + payload.len()
 }
 
-/// The size of a buffer entry; 0 for `None`.
+/// The bytes of a row and its buffered value together. The result is 0 if the buffer has no entry for the row, which
+/// `write` shows as `None`.
 fn entry_bytes(row: &[u8], write: Option<&Option<Vec<u8>>>) -> usize {
     write.map_or(0, |value| row.len() + value.as_ref().map_or(0, Vec::len))
 }

@@ -1,11 +1,12 @@
-//! The rows of adds and totals.
+//! The encoding of the rows that hold a counter's adds and running totals.
 //!
 //! ```text
 //! escaped(table) 00 04 escaped(key) 00 01 · !pointer u64 · kind u8
 //! ```
 //!
-//! They lie outside the range of every table's keys, newest first for each key. Each has one version, under its pointer, so a
-//! cleaner that knows nothing of adds keeps it.
+//! The row of a key has `00 01` after the table's name, so these rows lie outside the range of every table's keys. The
+//! pointer is inverted, so the rows of one key sort newest first. Each row has a single version, under its pointer. A
+//! cleaner that knows nothing of adds therefore keeps the row, as it keeps the newest version of any row.
 
 use std::ops::Range;
 
@@ -13,52 +14,56 @@ use seriatim_core::WritePointer;
 
 use crate::read::row::{self, table_end};
 
-/// The last byte of a row. A total includes the add of its own pointer, and so comes before it.
+/// Whether a row holds a running total or an add. The value is the last byte of the row. A total includes the add with
+/// the same pointer, so the total sorts first, and a reader that stops at the total does not count that add twice.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Total = 0,
     Add = 1,
 }
 
-/// What is added to the byte that ends a table's name.
+/// The number that is added to the last byte of the terminator after the table's name, to turn the row of a key
+/// (`00 01`) into the start of the rows of its adds (`00 04`).
 const SHIFT: u8 = 3;
-/// Bytes after the key.
-const TAIL: usize = 9;
+/// The number of bytes that follow the key in the row of an add or a total: 8 for the pointer, and 1 for the [`Kind`].
+const SUFFIX_BYTES: usize = 9;
 
-/// Maps a key's row, or a bound of such rows, to the same place among the adds.
+/// Maps the row of a key, or a bound of a range of such rows, to the corresponding place among the rows of the table's
+/// adds. For the row of a key, the result is the prefix of all that key's adds and running totals.
 pub(crate) fn beside(row: &[u8]) -> Vec<u8> {
-    let mut beside = Vec::with_capacity(row.len() + TAIL);
+    let mut beside = Vec::with_capacity(row.len() + SUFFIX_BYTES);
     beside.extend_from_slice(row);
     beside[table_end(row).expect("a row of a table")] += SHIFT;
     beside
 }
 
-/// The row of an add or a total of the key with this row.
+/// Builds the row of the add or the running total with this pointer, for the counter whose key has the row `row`.
 pub(crate) fn of(row: &[u8], pointer: WritePointer, kind: Kind) -> Vec<u8> {
-    let mut of = beside(row);
-    of.extend_from_slice(&(!pointer.0).to_be_bytes());
-    of.push(kind as u8);
-    of
+    let mut encoded = beside(row);
+    encoded.extend_from_slice(&(!pointer.0).to_be_bytes());
+    encoded.push(kind as u8);
+    encoded
 }
 
-/// All adds and totals of the key with this row.
+/// The range of rows that holds all adds and running totals of the counter whose key has the row `row`.
 pub(crate) fn all_of(row: &[u8]) -> Range<Vec<u8>> {
     beside(row)..beside(&row::after(row))
 }
 
+/// Tells an add from a running total. `row` must be the row of one of the two.
 pub(crate) fn kind(row: &[u8]) -> Kind {
     if row.last() == Some(&(Kind::Total as u8)) { Kind::Total } else { Kind::Add }
 }
 
-/// The row of the key that an add or a total belongs to; `None` for any other row.
+/// Maps the row of an add or a running total to the row of its counter's key. Returns `None` for any other row.
 pub(crate) fn key_row(row: &[u8]) -> Option<Vec<u8>> {
     let at = table_end(row).filter(|at| row[*at] == 1 + SHIFT)?;
-    let mut key_row = row.get(..row.len().checked_sub(TAIL)?)?.to_vec();
+    let mut key_row = row.get(..row.len().checked_sub(SUFFIX_BYTES)?)?.to_vec();
     *key_row.get_mut(at)? -= SHIFT;
     row::split(&key_row).is_ok().then_some(key_row)
 }
 
-/// Whether a row is a key's, or one of a counter's adds.
+/// Whether a row holds data of a table: it is the row of a key, or of a counter's add or running total.
 pub(crate) fn is_of_a_table(row: &[u8]) -> bool {
     row::split(row).is_ok() || key_row(row).is_some()
 }

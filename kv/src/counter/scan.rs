@@ -1,10 +1,13 @@
-//! Scans a table with adds, a segment of keys at a time.
+//! Scans a table of counters, one *segment* at a time. A segment is a range of keys whose adds were found with one page
+//! of rows.
 //!
-//! A key may have only adds, only plain versions, or both. Each segment first finds the keys with adds, and only then reads the
-//! plain versions, so a key that a fold moves from the first to the second is never missed. In a logged database adds go only when
-//! every snapshot has their fold, so a failover between the two reads cannot hide both.
+//! A counter may have only adds, only plain versions in the key's own row, or both. For each segment the scan first
+//! finds the keys with adds, and only then reads the plain versions. So it never misses a key whose adds a cleaner
+//! folds into a plain version meanwhile. In a logged database, adds are removed only when every snapshot includes their
+//! fold, so a failover between the two reads cannot hide both the adds and the fold.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use super::{decode, rows};
 use crate::error::Error;
@@ -12,27 +15,41 @@ use crate::read::row::{self, Table};
 use crate::read::{Buffer, Entry, Reader, RowScan, Source};
 use crate::store::PageLimits;
 
+/// A scan that returns the value of each counter in a range of keys, in ascending order.
 pub(crate) struct CounterScan<'a, S> {
     reader: Reader<'a, S>,
     table: Table,
+    /// The write buffer of the scanning transaction.
     own: &'a Buffer,
-    /// The rows of the keys after this segment.
-    rest: (Vec<u8>, Vec<u8>),
-    /// The segment's keys with adds, and its plain entries.
+    /// The part of the scanned range of rows that comes after the current segment.
+    rest: Range<Vec<u8>>,
+    /// The keys of the current segment that have adds, and that the scan has not returned yet.
     with_adds: BTreeSet<Vec<u8>>,
+    /// The scan of the keys' own rows in the current segment, which knows nothing of adds.
     plain: Option<RowScan<'a, S>>,
+    /// An entry that was taken from `plain`, and waits until the smaller keys in `with_adds` have been returned.
     next_plain: Option<Entry>,
 }
 
 impl<'a, S: Source> CounterScan<'a, S> {
-    pub fn new(reader: Reader<'a, S>, table: &Table, own: &'a Buffer, rows: (Vec<u8>, Vec<u8>)) -> Self {
-        let (table, with_adds) = (table.clone(), BTreeSet::new());
-        CounterScan { reader, table, own, rest: rows, with_adds, plain: None, next_plain: None }
+    pub fn new(reader: Reader<'a, S>, table: &Table, own: &'a Buffer, rows: Range<Vec<u8>>) -> Self {
+        CounterScan {
+            reader,
+            table: table.clone(),
+            own,
+            rest: rows,
+            with_adds: BTreeSet::new(),
+            plain: None,
+            next_plain: None,
+        }
     }
 
+    /// Starts the next segment of the scan. The segment ends with the last key of the first page that has adds, or at
+    /// the end of the scanned range if no page follows.
     async fn next_segment(&mut self) -> Result<(), Error> {
-        let (start, mut end) = self.rest.clone();
-        let (mut next, limits) = (Some(rows::beside(&start)), PageLimits { versions: 1, ..PageLimits::default() });
+        let Range { start, mut end } = self.rest.clone();
+        let limits = PageLimits { versions: 1, ..PageLimits::default() };
+        let mut next = Some(rows::beside(&start));
         let mut found = Vec::new();
         while found.is_empty()
             && let Some(from) = next
@@ -42,32 +59,44 @@ impl<'a, S: Source> CounterScan<'a, S> {
             found.extend(page.rows.iter().filter_map(|add| rows::key_row(&add.row)));
             next = page.next;
         }
-        if let (Some(_), Some(last)) = (next, found.last()) {
-            // The next segment skips the further adds of that key.
+        if next.is_some()
+            && let Some(last) = found.last()
+        {
+            // The last key of the page may have further adds. The next segment starts after that key, and so skips
+            // them. They are read when the key's value is summed.
             end = row::after(last);
         }
-        found
-            .extend(self.own.range(rows::beside(&start)..rows::beside(&end)).filter_map(|(add, _)| rows::key_row(add)));
+        let own_adds = self.own.range(rows::beside(&start)..rows::beside(&end));
+        found.extend(own_adds.filter_map(|(add, _)| rows::key_row(add)));
         self.with_adds = found.iter().filter_map(|row| self.table.key_of(row)).collect();
-        self.rest.0.clone_from(&end);
-        self.plain = Some(RowScan::new(self.reader, &self.table, self.own, (start, end)));
+        self.rest.start.clone_from(&end);
+        self.plain = Some(RowScan::new(self.reader, &self.table, self.own, start..end));
         Ok(())
     }
 
+    /// Returns the next counter in key order, or `None` at the end of the range. It merges the keys that have a value
+    /// in their own row with the keys that have adds.
     pub async fn advance(&mut self) -> Result<Option<Entry>, Error> {
         loop {
-            if let (None, Some(plain)) = (&self.next_plain, &mut self.plain) {
+            if self.next_plain.is_none()
+                && let Some(plain) = &mut self.plain
+            {
                 self.next_plain = plain.advance().await?;
             }
-            let first = self.with_adds.first();
-            let entry = match self.next_plain.take_if(|plain| first.is_none_or(|key| plain.key <= *key)) {
-                Some(plain) if first != Some(&plain.key) => {
+            let next_with_adds = self.with_adds.first();
+            let due_plain = self.next_plain.take_if(|plain| next_with_adds.is_none_or(|key| plain.key <= *key));
+            let entry = match due_plain {
+                // This key has no adds, so its own row holds its value. A deleted counter is skipped.
+                Some(plain) if next_with_adds != Some(&plain.key) => {
                     decode(&self.table.row(&plain.key)?, Some(&plain.value))?.map(|_| plain)
                 }
                 _ => match self.with_adds.pop_first() {
                     Some(key) => self.reader.counter(&key, &self.table.row(&key)?, self.own).await?,
-                    None if self.rest.0 >= self.rest.1 => return Ok(None),
-                    None => self.next_segment().await.map(|()| None)?,
+                    None if self.rest.is_empty() => return Ok(None),
+                    None => {
+                        self.next_segment().await?;
+                        None
+                    }
                 },
             };
             if entry.is_some() {

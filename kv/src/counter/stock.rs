@@ -1,4 +1,5 @@
-//! A counter that never goes below zero, in shares that concurrent transactions take from independently.
+//! A quantity that never goes below zero. It is split into shares, from which concurrent transactions take
+//! independently.
 
 use std::ops::Bound;
 
@@ -13,9 +14,10 @@ use crate::tx::view::View;
 
 /// A quantity that never goes below zero, such as the stock of an article.
 ///
-/// Plain [adds](Tx::add) cannot keep a bound, since two of them may each take the last piece. A stock is therefore split into
-/// shares, each a counter. A transaction takes from a random share, and conflicts only with those that change the same one.
-/// It reads further shares only if the first has too little, so the last pieces are sold too.
+/// Plain [adds](Tx::add) cannot keep a bound, since two of them may each take the last piece. A stock is therefore
+/// split into shares, each of which is a counter. A transaction takes from a random share, and conflicts only with
+/// transactions that change the same share. It reads further shares only if the first has too little, so the last
+/// pieces are sold too.
 ///
 /// ```
 /// # fn main() -> Result<(), seriatim_kv::Error> {
@@ -35,14 +37,16 @@ pub struct Stock {
     shares: u8,
 }
 
-/// A key for each stock and each number of shares that it was filled with. They are counters, so that fills do not conflict.
+/// The internal table that records with how many shares each stock was filled. It has a key for each pair of a stock
+/// and a number of shares. The keys are counters, so that concurrent transactions that fill a stock do not conflict.
 fn shares_table() -> Table {
     Table::new("seriatim.shares").with_adds()
 }
 
 impl Stock {
-    /// The stock of this name in a table [with adds](Table::with_adds). Its shares are the keys `key` plus one byte. Choose a few
-    /// times as many as there are concurrent takers. The number may grow later; a smaller one is then refused.
+    /// The stock with the name `key` in a table [with adds](Table::with_adds). Each share is stored under `key` plus
+    /// one byte. Choose a few times as many shares as there are transactions that take at once. The number of shares
+    /// may grow later. Once the stock was filled with a greater number, using a smaller number is refused.
     ///
     /// # Panics
     /// If `shares` is 0.
@@ -51,37 +55,53 @@ impl Stock {
         Stock { table: table.clone(), key: key.to_vec(), shares }
     }
 
-    /// Spreads `amount` over the shares. This reads nothing, so a concurrent take does not make it lose.
+    /// Adds `amount` to the stock, spread evenly over the shares. The call reads nothing, so a concurrent
+    /// [`Stock::take`] does not make this transaction lose a conflict.
     ///
     /// # Errors
     /// As for [`Tx::add`].
     pub fn add(&self, tx: &mut Tx<'_>, amount: u32) -> Result<(), Error> {
-        let (each, rest) = (amount / u32::from(self.shares), amount % u32::from(self.shares));
+        let each = amount / u32::from(self.shares);
+        let rest = amount % u32::from(self.shares);
         let parts = (0..).map(|place| each + u32::from(place < rest)).take_while(|part| *part > 0);
+        // Adding 0 creates the key that records this number of shares.
         tx.add(&shares_table(), &self.shares_key(self.shares), 0)?;
-        self.keys().zip(parts).try_for_each(|(key, part)| tx.add(&self.table, &key, part.into()))
+        for (key, part) in self.keys().zip(parts) {
+            tx.add(&self.table, &key, part.into())?;
+        }
+        Ok(())
     }
 
-    /// Takes `amount`, or returns false and takes nothing if the transaction's snapshot has less.
+    /// Takes `amount` from the stock and returns true. If the stock has less in the transaction's snapshot, the call
+    /// takes nothing and returns false.
     ///
     /// # Errors
     /// As for [`Tx::counter`] and [`Tx::add`]. A part may have been taken then, so the transaction must not commit.
     pub fn take(&self, tx: &mut Tx<'_>, amount: u32) -> Result<bool, Error> {
-        let (mut missing, mut parts) = (i64::from(amount), Vec::new());
+        let mut missing = i64::from(amount);
+        let mut parts = Vec::new();
         let mut keys = self.keys();
         while missing > 0 {
             let Some(key) = keys.next() else {
-                return self.check_shares(tx.scan(&shares_table(), self.more_shares())?).map(|()| false);
+                self.check_shares(tx.scan(&shares_table(), self.more_shares())?)?;
+                return Ok(false);
             };
             let part = tx.counter(&self.table, &key)?.clamp(0, missing);
             missing -= part;
-            parts.extend((part > 0).then_some((key, part)));
+            if part > 0 {
+                parts.push((key, part));
+            }
         }
-        // An add to a counter that was read conflicts with every other change of it.
-        parts.iter().try_for_each(|(key, part)| tx.add(&self.table, key, -part)).map(|()| true)
+        // An add to a counter that the transaction has read conflicts with every other change of that counter. So two
+        // transactions cannot both take the same pieces from a share.
+        for (key, part) in &parts {
+            tx.add(&self.table, key, -part)?;
+        }
+        Ok(true)
     }
 
-    /// The quantity in a transaction. Afterwards its adds to this stock can conflict.
+    /// The quantity in the stock, as a transaction sees it. The call reads all shares, so the transaction's adds to
+    /// this stock can then conflict with other transactions' changes.
     ///
     /// # Errors
     /// As for [`Tx::counter`].
@@ -90,7 +110,7 @@ impl Stock {
         self.keys().map(|key| tx.counter(&self.table, &key)).sum()
     }
 
-    /// The quantity in a view.
+    /// The quantity in the stock, as a view sees it.
     ///
     /// # Errors
     /// As for [`View::counter`].
@@ -99,21 +119,29 @@ impl Stock {
         self.keys().map(|key| view.counter(&self.table, &key)).sum()
     }
 
+    /// The key in [`shares_table`] which records that this stock was filled with `shares` shares: a hash of the stock's
+    /// table and name, followed by the number.
     fn shares_key(&self, shares: u8) -> Vec<u8> {
         let name = ChangeId::of(&[self.table.prefix(), &self.key].concat());
         [&name.0.to_be_bytes()[..], &[shares]].concat()
     }
 
+    /// The range of the keys in [`shares_table`] which record that this stock was filled with more shares than this
+    /// value uses.
     fn more_shares(&self) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
         (Bound::Excluded(self.shares_key(self.shares)), Bound::Included(self.shares_key(u8::MAX)))
     }
 
+    /// Fails if the scan `more`, over the range [`Stock::more_shares`], finds a key. A part of the quantity may then be
+    /// in shares that this value does not read.
     fn check_shares(&self, more: Scan<'_>) -> Result<(), Error> {
-        let Some(stored) = more.last().transpose()?.and_then(|mut entry| entry.key.pop()) else { return Ok(()) };
+        let Some(mut greatest) = more.last().transpose()? else { return Ok(()) };
+        let Some(stored) = greatest.key.pop() else { return Ok(()) };
         Mismatch::Shares { key: self.key.clone(), stored, used: self.shares }.refuse().map_err(Error::from)
     }
 
-    /// The keys of all shares, from a random one on.
+    /// The keys of all shares. The order starts at a random share and wraps around, so that concurrent transactions
+    /// tend to use different shares.
     fn keys(&self) -> impl Iterator<Item = Vec<u8>> {
         let first = fastrand::u8(..self.shares);
         (first..self.shares).chain(0..first).map(|share| [&self.key[..], &[share]].concat())

@@ -1,93 +1,123 @@
-//! Running totals, which keep a read short while adds wait to be folded.
+//! Running totals, which keep the read of a counter short while its adds wait to be folded into one version.
 //!
-//! A total is a counter's value up to a pointer, as one snapshot saw it. Snapshots are prefixes of the commit order, so a later
-//! one differs below that pointer only by the transactions that were open: the *stragglers*. The total lists them as *gaps*: ranges
-//! of pointers that hold none of its adds. Transactions only leave a gap, so a reader that counts as many open ones there can skip it.
+//! A total is a counter's value up to a pointer, as one snapshot saw it. Snapshots are prefixes of the commit order. So
+//! below that pointer, a later snapshot differs only by the transactions that were still open in the total's snapshot,
+//! which are called *stragglers*. The total lists its stragglers as *gaps*: ranges of pointers in which the total
+//! includes no add. A later reader must look into a gap for adds that have committed since. Open transactions can leave
+//! a gap but never enter it, so a reader that still counts as many open transactions in a gap can skip that gap.
 //!
 //! ```text
 //! value i64 · boot u64 · commit number u64 · each gap, ascending · [00]        big-endian
 //! gap = straggler u64  |  first u64, with the top bit set · last u64 · stragglers u64
 //! ```
 //!
-//! Earlier releases know only up to 16 single stragglers, and would derive wrong totals from more. Every other total has the final
-//! byte, which makes them skip it.
+//! Earlier releases understand only totals with at most 16 gaps of one straggler each, and would derive wrong totals
+//! from any other. So every other total ends with the extra byte `00`, which makes those releases skip it.
 //!
-//! Commit numbers repeat after a restore, so a total holds only within the run of its snapshot.
+//! Commit numbers repeat after a restore of the sequencer. So a total is valid only within the run of the sequencer
+//! that issued its snapshot, which `boot` identifies.
 
 use seriatim_core::{POINTERS_PER_MS, Snapshot, WritePointer};
 
 use super::Adds;
 
-/// Rows that a total must spare the next read. A gap to look into counts as two.
+/// A reader leaves a running total only if the total spares the next read at least this many rows. Each gap that the
+/// next read need not look into counts as two rows.
 const ROWS_MIN: usize = 32;
-/// A large total must also spare a row for every 32 gaps, which limits the space that totals take for each add.
+/// A total with many gaps is large. So its successor must also spare the next read one row for every 32 of those gaps,
+/// which limits the space that totals take for each add.
 const GAPS_PER_ROW: usize = 32;
-/// The maximum number of stragglers that earlier releases can take.
+/// The maximum number of open transactions that a total may list, if earlier releases are to understand the total.
 const STRAGGLERS_COMPATIBLE: usize = 16;
-/// A transaction younger than 100 ms will probably end soon. A total stays below it, but leaves out at most 16 adds for that.
+/// An open transaction counts as young for 100 ms, here as a distance between write pointers. A young transaction will
+/// probably end soon, and later readers would then have to look for its add. So a new total preferably ends below all
+/// young transactions.
 const YOUNG: u64 = 100 * POINTERS_PER_MS;
+/// A new total leaves out at most this many of the newest adds in order to end below young open transactions.
 const LEFT_OUT_MAX: usize = 16;
+/// The bit that is set in the first word of an encoded gap if the gap is a range with several transactions.
 const IS_RANGE: u64 = 1 << 63;
 
-/// The pointers from `first` to `last`, of which `open` were in progress.
+/// A range of write pointers, from `first` to `last` inclusive, in which a running total includes no add. Transactions
+/// in the range were still open when the total was computed, so their adds may have committed since.
 #[derive(Clone, Copy)]
 pub(super) struct Gap {
     pub first: WritePointer,
     pub last: WritePointer,
+    /// The number of transactions in the range that were open when the total was computed.
     open: u64,
 }
 
+/// A running total: a counter's value up to a write pointer, as one snapshot saw it.
 pub(super) struct Total {
-    /// The newest add that it includes.
+    /// The write pointer of the newest add that the total includes.
     pub pointer: WritePointer,
     pub value: i64,
+    /// The ID of the sequencer's run that issued the snapshot at which the total was computed.
     boot: u64,
+    /// The number of the last commit in the snapshot at which the total was computed.
     csn: u64,
+    /// The ranges below `pointer` whose transactions were open when the total was computed, in ascending order.
     gaps: Vec<Gap>,
 }
 
 impl Total {
-    /// The total that is worth leaving after a read, if any. The read found `value`, from the plain version `base` and `adds`.
+    /// Computes the running total that a read should leave for later readers, or `None` if a total would spare them too
+    /// few rows. The read has found the counter's `value` at `snapshot`, from the plain version with the pointer `base`
+    /// and from `adds`.
     pub fn of(snapshot: &Snapshot, base: WritePointer, value: i64, adds: &Adds) -> Option<Total> {
         let older = adds.total.as_ref();
         let rows_min = ROWS_MIN.max(older.map_or(0, |older| older.gaps.len() / GAPS_PER_ROW));
         let spared_up_to = |end: WritePointer| {
-            let rows = adds.all.iter().map(|add| &add.0).chain(&adds.skipped);
-            rows.filter(|pointer| base < **pointer && **pointer <= end).count() + 2 * adds.changed.len()
+            let read = adds.visible.iter().map(|add| &add.pointer).chain(&adds.invisible);
+            let spared_adds = read.filter(|pointer| base < **pointer && **pointer <= end).count();
+            spared_adds + 2 * adds.changed_gaps.len()
         };
         if spared_up_to(WritePointer::MAX) < rows_min {
             return None;
         }
-        // A transaction that began before the plain version can no longer change this key.
+        // An open transaction that began before the plain version was written would conflict with that version. It can
+        // no longer change this counter, and is ignored.
         let open = || snapshot.in_progress.iter().skip_while(|pointer| *pointer < base);
-        let young = open().find(|pointer| pointer.0 + YOUNG >= snapshot.read_pointer.0).unwrap_or(WritePointer::MAX);
-        let mut pointers: Vec<_> = adds.all.iter().map(|add| add.0).collect();
+        let is_young = |pointer: &WritePointer| pointer.0 + YOUNG >= snapshot.read_pointer.0;
+        let first_young = open().find(is_young).unwrap_or(WritePointer::MAX);
+        let mut pointers: Vec<_> = adds.visible.iter().map(|add| add.pointer).collect();
         pointers.sort_unstable();
+        // The total ends at the newest add that is below all young transactions, unless that leaves out too many adds.
+        // A pointer that has the total of a later snapshot is passed over.
         let mut candidates = pointers.iter().copied().rev().enumerate();
-        let newest = candidates.find(|(above, at)| (*at < young || *above >= LEFT_OUT_MAX) && !adds.taken.contains(at));
-        // The older total cannot be taken apart. Without a new add above it, it is replaced.
-        let pointer = newest.map(|(_, at)| at).max(older.map(|older| older.pointer))?;
+        let newest = candidates.find(|(left_out, pointer)| {
+            (*pointer < first_young || *left_out >= LEFT_OUT_MAX) && !adds.later_totals.contains(pointer)
+        });
+        // The adds within the older total were not read, so the new total cannot end below the older total. If no add
+        // above the older total was chosen, the new total replaces the older one under the same pointer.
+        let pointer = newest.map(|(_, pointer)| pointer).max(older.map(|older| older.pointer))?;
         if spared_up_to(pointer) < rows_min {
             return None;
         }
-        let stragglers = || open().take_while(|straggler| *straggler < pointer);
-        let mut gaps: Vec<_> = stragglers().map(|at| Gap { first: at, last: at, open: 1 }).collect();
+        let stragglers = open().take_while(|straggler| *straggler < pointer);
+        let mut gaps: Vec<_> = stragglers.map(|straggler| Gap { first: straggler, last: straggler, open: 1 }).collect();
         if gaps.len() > STRAGGLERS_COMPATIBLE {
+            // Earlier releases cannot use a total with this many gaps anyway. To make the total smaller, join
+            // neighbouring gaps that have no add between them.
             let adds_below = |end: WritePointer| pointers.partition_point(|add| *add < end);
             gaps.dedup_by(|next, gap| {
                 let joins = adds_below(gap.last) == adds_below(next.first)
                     && older.is_none_or(|older| older.has_no_add(gap.last, next.first));
                 if joins {
-                    (gap.last, gap.open) = (next.last, gap.open + 1);
+                    gap.last = next.last;
+                    gap.open += 1;
                 }
                 joins
             });
         }
-        let value = adds.all.iter().filter(|add| add.0 > pointer).fold(value, |value, add| value.wrapping_sub(add.1));
+        let left_out = adds.visible.iter().filter(|add| add.pointer > pointer);
+        let value = left_out.fold(value, |value, add| value.wrapping_sub(add.amount));
         Some(Total { pointer, value, boot: snapshot.id.boot, csn: snapshot.csn.0, gaps })
     }
 
-    /// True if it certainly includes no add from `first` to `last`.
+    /// True if this total certainly includes no add with a pointer from `first` to `last`, because that range lies
+    /// above the total or within one of its gaps.
     fn has_no_add(&self, first: WritePointer, last: WritePointer) -> bool {
         let gap = self.gaps.get(self.gaps.partition_point(|gap| gap.last < last));
         first > self.pointer || gap.is_some_and(|gap| gap.first <= first)
@@ -102,29 +132,44 @@ impl Total {
             }
         }
         let is_compatible = self.gaps.len() <= STRAGGLERS_COMPATIBLE && self.gaps.iter().all(|gap| gap.open == 1);
-        words.into_iter().flat_map(u64::to_be_bytes).chain((!is_compatible).then_some(0)).collect()
+        let skip_marker = if is_compatible { None } else { Some(0) };
+        words.into_iter().flat_map(u64::to_be_bytes).chain(skip_marker).collect()
     }
 
-    /// Decodes a total, if it is from the run of `snapshot`.
+    /// Decodes the running total that is stored under `pointer`. Returns `None` if the bytes are malformed, or if the
+    /// total was computed in another run of the sequencer than `snapshot` belongs to.
     pub fn decode(pointer: WritePointer, bytes: Option<&[u8]>, snapshot: &Snapshot) -> Option<Total> {
         let (words, [] | [0]) = bytes?.as_chunks() else { return None };
         let mut words = words.iter().map(|word| u64::from_be_bytes(*word));
-        let (value, boot, csn, mut gaps) = (words.next()?.cast_signed(), words.next()?, words.next()?, Vec::new());
+        let value = words.next()?.cast_signed();
+        let boot = words.next()?;
+        let csn = words.next()?;
+        let mut gaps = Vec::new();
         while let Some(word) = words.next() {
-            let (last, open) = if word & IS_RANGE == 0 { (word, 1) } else { (words.next()?, words.next()?) };
-            gaps.push(Gap { first: WritePointer(word & !IS_RANGE), last: WritePointer(last), open });
+            let first = WritePointer(word & !IS_RANGE);
+            if word & IS_RANGE == 0 {
+                gaps.push(Gap { first, last: first, open: 1 });
+            } else {
+                let last = WritePointer(words.next()?);
+                let open = words.next()?;
+                gaps.push(Gap { first, last, open });
+            }
         }
         (boot == snapshot.id.boot).then_some(Total { pointer, value, boot, csn, gaps })
     }
 
-    /// Whether `snapshot` has every commit of the snapshot that it was summed at.
+    /// Whether `snapshot` includes every commit of the snapshot at which this total was computed. If it does not, the
+    /// total may include adds that the reader must not see.
     pub fn is_in(&self, snapshot: &Snapshot) -> bool {
         self.csn <= snapshot.csn.0
     }
 
-    /// The gaps in which a straggler may have committed since, ascending.
+    /// The gaps in which a transaction may have committed between the computation of this total and `snapshot`, in
+    /// ascending order. The reader must search those ranges for adds that the total lacks.
     pub fn changed_gaps(&self, snapshot: &Snapshot) -> Vec<Gap> {
-        // An abort takes no commit number, so this snapshot could even be the earlier one.
+        // With equal commit numbers, nothing has committed in between. The counts of open transactions may still
+        // differ, in either direction: an abort takes no commit number, so `snapshot` could even be older than the
+        // total.
         if self.csn == snapshot.csn.0 {
             return Vec::new();
         }

@@ -1,5 +1,5 @@
-//! The state that a database, its clones and its views share, and the seam between direct and logged databases. Dropping the last
-//! of them closes it.
+//! The state that a [`Db`](crate::Db), its clones and its views share, and the place where calls branch between direct
+//! and logged databases.
 
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,6 +10,7 @@ use seriatim_core::{Snapshot, StoreName};
 
 use crate::db::cleaned::Cleaned;
 use crate::direct::clean;
+use crate::direct::commit::finish;
 use crate::direct::recorded::{StoreBackoff, record};
 use crate::error::Error;
 use crate::identity::shards::Shards;
@@ -23,23 +24,30 @@ use crate::read::row::Table;
 use crate::read::source::Stores;
 use crate::read::{Lifetime, ready};
 use crate::sequencer::Coordinator;
-use crate::tx::finish::{End, Open, finish};
+use crate::tx::finish::{End, Open};
 use crate::tx::hot_keys::HotKeys;
 use crate::tx::options::RunOptions;
 use crate::tx::touched::Touched;
 
+/// The state that a [`Db`](crate::Db), its clones and its views share. The database closes when the last of them is
+/// dropped.
 pub(crate) struct Backend {
-    /// Set once the stores have turned out to be logged.
+    /// The driver through which a logged database is read and written. It is set once the stores have turned out to be
+    /// logged, and stays empty for a direct database.
     logged: OnceLock<Driver>,
     pub store: Shards,
     pub coordinator: Arc<dyn Coordinator>,
+    /// The stores that the replay of atomic batches skips for a while, because they were slow to fail.
     pub backoff: StoreBackoff,
     pub hot_keys: HotKeys,
-    /// Relaxed: it is written, and handed to the driver, in the binding's turn.
+    /// The size of the row cache, which is kept here because a program may set it before the driver exists. Relaxed
+    /// ordering is enough: the value is written, and handed to the driver, under the lock of
+    /// `store.binding.take_turn()`.
     cache_bytes: AtomicUsize,
 }
 
-/// How a transaction or a view reaches the rows. Stores that are still empty count as direct.
+/// The kind of database, with the object through which transactions and views reach its rows. Stores that are still
+/// empty count as direct.
 #[derive(Clone, Copy)]
 pub(crate) enum Mode<'a> {
     Direct(&'a Shards),
@@ -48,17 +56,26 @@ pub(crate) enum Mode<'a> {
 
 impl Backend {
     pub fn new(store: Shards, coordinator: Arc<dyn Coordinator>) -> Backend {
-        let (logged, backoff, hot_keys) = Default::default();
-        Backend { logged, store, coordinator, backoff, hot_keys, cache_bytes: Settings::default().cache_bytes.into() }
+        Backend {
+            logged: OnceLock::new(),
+            store,
+            coordinator,
+            backoff: StoreBackoff::default(),
+            hot_keys: HotKeys::default(),
+            cache_bytes: AtomicUsize::new(Settings::default().cache_bytes),
+        }
     }
 
     pub fn set_cache_bytes(&self, bytes: usize) {
         let _turn = self.store.binding.take_turn();
         self.cache_bytes.store(bytes, Ordering::Relaxed);
-        self.logged.get().inspect(|driver| driver.set_cache_bytes(bytes));
+        if let Some(driver) = self.logged.get() {
+            driver.set_cache_bytes(bytes);
+        }
     }
 
-    /// The kind of the database. Until the stores belong to one, and during a conversion, every call asks them.
+    /// Finds out whether the database is direct or logged. The answer is normally known without I/O. But while the
+    /// stores belong to no database yet, or are being converted to a logged database, every call asks the stores.
     #[inline]
     pub fn mode(&self) -> Result<Mode<'_>, Error> {
         if self.logged.get().is_none() && (!self.store.binding.is_direct() || self.store.is_converting()) {
@@ -67,12 +84,14 @@ impl Backend {
         Ok(self.known_mode())
     }
 
-    /// The kind as far as it is known.
+    /// The kind of database as far as this process knows, without asking the stores. The database counts as direct
+    /// until its stores have been recognised as logged.
     #[inline]
     pub fn known_mode(&self) -> Mode<'_> {
         self.logged.get().map_or(Mode::Direct(&self.store), Mode::Logged)
     }
 
+    /// Asks the stores whether they hold a logged database, and opens the driver of that database if they do.
     #[cold]
     pub fn recognise(&self) -> Result<(), Error> {
         if self.store.all().iter().all(|shard| shard.unguarded().partitions().is_none()) {
@@ -82,11 +101,15 @@ impl Backend {
         if self.logged.get().is_none() {
             match Driver::open(&self.store, &self.coordinator, self.cache_bytes.load(Ordering::Relaxed)) {
                 Ok(Some(driver)) => drop(self.logged.set(driver)),
-                // A conversion may have been cancelled.
+                // The stores are not logged. If a conversion was under way, it may have been cancelled, so the stores
+                // no longer count as converting.
                 Ok(None) => {
-                    self.store.all().iter().for_each(|shard| shard.is_converting.store(false, Ordering::Relaxed))
+                    for shard in self.store.all() {
+                        shard.is_converting.store(false, Ordering::Relaxed);
+                    }
                 }
-                // The checks of a direct database go on without the store that is down, or report it.
+                // A store is down, so the database counts as direct for now. The identity checks of a direct database
+                // then either go on without that store, or report its failure.
                 Err(Error::Store(_)) => {}
                 Err(error) => return Err(self.explain_missing_feed(error)),
             }
@@ -94,7 +117,9 @@ impl Backend {
         Ok(())
     }
 
-    /// A database that is being converted has no feed yet.
+    /// Replaces the error that the sequencer has no feed for the database with [`Mismatch::Converting`], if the stores
+    /// are being converted from direct to logged. Such a database has no feed yet. Any other error is returned
+    /// unchanged.
     fn explain_missing_feed(&self, error: Error) -> Error {
         let parts = || ready(Parts::read(&Blocking::of(&self.store, &self.coordinator), &self.store.names()));
         let is_converting = matches!(error.mismatch(), Some(Mismatch::NoFeed { .. }))
@@ -102,23 +127,32 @@ impl Backend {
         if is_converting { Mismatch::Converting.into() } else { error }
     }
 
-    /// Whether an attempt failed only because another client has made the stores logged since its begin.
+    /// Whether an attempt failed with `error` only because another client has made the stores a logged database since
+    /// the attempt began. A new attempt will then use the logged database.
     pub fn has_become_logged(&self, error: &Error) -> bool {
         is_of_logged_store(error) && matches!(self.mode(), Ok(Mode::Logged(_)))
     }
 
-    /// The logged database, for an action that needs one.
+    /// Returns the driver of the logged database. If the database is not logged, it fails with an error that names
+    /// `action`.
     pub fn logged(&self, action: &'static str) -> Result<&Driver, Error> {
         match self.mode()? {
             Mode::Logged(driver) => Ok(driver),
-            // A store that is down or wiped is the better explanation.
-            Mode::Direct(shards) => shards.examine().and(Err(Error::NotLogged { action })),
+            Mode::Direct(shards) => {
+                // A logged database whose store is down or wiped also looks direct. If the check finds such a store,
+                // its error is the better explanation.
+                shards.examine()?;
+                Err(Error::NotLogged { action })
+            }
         }
     }
 
-    /// Makes the stores a logged database, unless they are one. Nothing is written unless all of them can be a part of it.
+    /// Makes the stores a logged database, unless they already are one. Nothing is written unless every store can be a
+    /// part of that database.
     pub fn init_logged(&self, partitions: usize) -> Result<Identity, Error> {
-        let (mut is_new, mut has_empty) = (true, false);
+        // The database is new if no store is logged yet.
+        let mut is_new = true;
+        let mut has_empty = false;
         for shard in self.store.all() {
             let store = || shard.name.clone();
             if shard.unguarded().partitions().is_none() {
@@ -131,25 +165,34 @@ impl Backend {
                 Err(error) => return Err(shard.named(error).into()),
             }
         }
-        // A wiped store looks empty too, but the sequencer or this value may know better.
+        // A store that has lost its data looks empty too, and must not be set up as new. The driver that this process
+        // has already opened, or the registrations at the sequencer, can show that the store had data.
         if let Some(driver) = self.logged.get() {
             driver.verify()?;
         } else if !is_new {
             self.store.refuse_wiped()?;
         }
-        if is_new && let Err(error) = self.store.examine() {
-            is_of_logged_store(&error).then_some(()).ok_or(error)?;
+        // Another client may be creating the same logged database right now, so finding a logged store here is no
+        // error.
+        if is_new
+            && let Err(error) = self.store.examine()
+            && !is_of_logged_store(&error)
+        {
+            return Err(error);
         }
         if has_empty {
             self.store.check_creation()?;
         }
         Driver::create(&self.store, &self.coordinator, partitions).map_err(|error| self.explain_missing_feed(error))?;
         let driver = self.logged("create a logged database")?;
-        driver.admit(&*self.coordinator.snapshot().map_err(Error::Transport)?, Instant::now())?;
+        let snapshot = self.coordinator.snapshot().map_err(Error::Transport)?;
+        driver.admit(&snapshot, Instant::now())?;
         driver.identity()
     }
 }
 
+/// Whether `error` says that a store was used as part of a direct database, although it is logged or is being
+/// converted.
 fn is_of_logged_store(error: &Error) -> bool {
     matches!(error.mismatch(), Some(Mismatch::Logged { .. } | Mismatch::Converting))
         || matches!(error, Error::Store(error) if error.is_logged())
@@ -170,18 +213,24 @@ impl<'a> Mode<'a> {
         }
     }
 
-    /// The source of a table's rows at a snapshot, if the table is used as its stored kind.
+    /// Returns the source from which to read a table's rows at a snapshot. Fails if `table` has another table kind
+    /// (plain, with adds, or with a time to live) than the database has stored for it.
     #[inline]
     pub fn source(self, table: &Table, snapshot: &'a Snapshot, lifetime: Lifetime<'a>) -> Result<Stores<'a>, Error> {
         match self {
-            Mode::Direct(shards) => shards.check_kind(table, snapshot).map(|_| Stores::direct(shards, lifetime)),
+            Mode::Direct(shards) => {
+                shards.check_kind(table, snapshot)?;
+                Ok(Stores::direct(shards, lifetime))
+            }
             Mode::Logged(driver) => {
-                driver.check_kind(table, snapshot).map(|_| Stores::logged(driver, snapshot, lifetime))
+                driver.check_kind(table, snapshot)?;
+                Ok(Stores::logged(driver, snapshot, lifetime))
             }
         }
     }
 
-    /// Checks the kind of a table. Returns false if none is stored yet.
+    /// Fails if `table` has another table kind (plain, with adds, or with a time to live) than the database has stored
+    /// for it. Returns false if no kind is stored for the table yet.
     pub fn check_kind(self, table: &Table, snapshot: &Snapshot) -> Result<bool, Error> {
         match self {
             Mode::Direct(shards) => shards.check_kind(table, snapshot),
@@ -189,7 +238,9 @@ impl<'a> Mode<'a> {
         }
     }
 
-    /// Whether a commit has to be told that it writes to this table.
+    /// Whether a transaction that writes to `table` must list the table for its commit, which then checks or stores the
+    /// table kind. A logged commit needs every written table. A direct commit needs only the tables whose stored kind
+    /// was not confirmed within the current second.
     #[inline]
     pub fn needs_table(self, table: &Table) -> bool {
         match self {
@@ -198,7 +249,8 @@ impl<'a> Mode<'a> {
         }
     }
 
-    /// Commits a transaction that read at `snapshot`. The first write also creates a direct database, and stores the kinds of tables.
+    /// Commits a transaction that has read at `snapshot`. If the stores are still empty, the commit also makes them a
+    /// direct database. The first write to a table also stores the table kind.
     #[inline]
     pub fn commit(
         self,
@@ -218,15 +270,17 @@ impl<'a> Mode<'a> {
                         shards.store_kind(table)?;
                     }
                 }
-                match options.recorded {
-                    true => record(open, shards, touched, options),
-                    false => finish(open, shards, touched, &options.retry),
+                if options.recorded {
+                    record(open, shards, touched, options)
+                } else {
+                    finish(open, shards, touched, &options.retry)
                 }
             }
         }
     }
 
-    /// One cleaning pass, which also reports under `alias`.
+    /// Makes one pass of garbage collection. The pass is reported to the sequencer under the database's registered
+    /// name, and also under `alias` if one is given.
     pub fn clean(
         self,
         alias: Option<&StoreName>,
@@ -239,7 +293,8 @@ impl<'a> Mode<'a> {
         }
     }
 
-    /// The full check. It makes empty stores a direct database.
+    /// Checks that all stores and the sequencer belong together, and returns the database's identity. Empty stores
+    /// become a direct database.
     pub fn verify(self) -> Result<Identity, Error> {
         match self {
             Mode::Direct(shards) => shards.verify(true).cloned(),
@@ -247,7 +302,8 @@ impl<'a> Mode<'a> {
         }
     }
 
-    /// The full check, which writes nothing.
+    /// Checks that all stores and the sequencer belong together, without writing anything. Returns `None` if the stores
+    /// have no identity yet.
     pub fn examine(self) -> Result<Option<Identity>, Error> {
         match self {
             Mode::Direct(shards) => Ok(shards.examine()?.cloned()),
@@ -262,6 +318,7 @@ impl<'a> Mode<'a> {
         }
     }
 
+    /// The place where this kind of database stores the table kinds.
     pub fn kinds(self) -> &'a dyn KindStore {
         match self {
             Mode::Direct(shards) => shards,

@@ -1,4 +1,4 @@
-//! What a cleaning pass reports, in a direct database and in a logged one.
+//! The reports of a cleaning pass, to the caller and to the sequencer. Direct and logged databases share them.
 
 use seriatim_core::{CleanBound, StoreName};
 
@@ -9,21 +9,27 @@ use crate::sequencer::registry::Entries;
 /// The result of one cleaning pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Cleaned {
-    /// The bounds that the pass used and reported; 0 if it was stopped before its end.
+    /// The write pointers up to which the pass has cleaned, as the sequencer allowed. Both are 0 if the pass was
+    /// stopped before its end, and so reported nothing to the sequencer.
     pub bounds: CleanBound,
-    /// Rows examined.
+    /// The number of rows that the pass examined.
     pub rows: u64,
-    /// Versions of invalid transactions that were removed.
+    /// The number of removed versions that were written by invalid transactions, which ended without a commit or a
+    /// clean rollback.
     pub invalid: u64,
-    /// Obsolete versions that were removed, including tombstones and folded adds.
+    /// The number of removed versions that no reader needed any more. It includes tombstones, and adds that were summed
+    /// into their counters.
     pub outdated: u64,
 }
 
-/// Registers a further name under which a database reports.
+/// Registers `alias` with the sequencer as a second name under which a database reports its cleaning passes.
 pub(crate) fn register_alias(coordinator: &dyn Coordinator, alias: &StoreName) -> Result<(), Error> {
     if Entries::of(coordinator).map_err(Error::Transport)?.is_some() {
-        // Otherwise the name would count as a promise to clean up after other writers.
+        // The sequencer takes an ordinary registration as a promise to clean up after writers that have not registered
+        // their stores. This bookmark, which must be registered first, tells the sequencer that the alias makes no such
+        // promise.
         coordinator.register_store(&alias.alias_bookmark())?;
     }
-    Ok(coordinator.register_store(alias).map(drop)?)
+    coordinator.register_store(alias)?;
+    Ok(())
 }

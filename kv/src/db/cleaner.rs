@@ -1,12 +1,13 @@
 //! Cleaning in the background: the thread of `Db::clean_in_background`, and the pauses between passes.
 //!
-//! The thread shares no lock with the handles, only a flag. So a `fork()` at any moment leaves the child nothing to wait for.
+//! The thread is controlled through an atomic flag, and never takes the mutex of its `Cleaner`. So whenever the process
+//! forks, the child cannot inherit that mutex locked by the thread, which does not exist in the child.
 
 use std::io;
 use std::ops::ControlFlow;
 use std::process;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -14,54 +15,64 @@ use seriatim_core::text::escape;
 
 use crate::db::cleaned::Cleaned;
 use crate::error::Error;
+use crate::lock;
 
-/// A pause is nine times as long as the pass before it, so that cleaning runs for a tenth of the time, within these limits.
+/// The pause after a pass is nine times as long as the pass, so that cleaning runs for a tenth of the time. The pause
+/// is kept between `PAUSE_MIN` and `PAUSE_MAX`.
 const PAUSE_FACTOR: u32 = 9;
 const PAUSE_MIN: Duration = Duration::from_secs(10);
 const PAUSE_MAX: Duration = Duration::from_secs(600);
-/// The pause after a failure starts here, and doubles with each further one.
+/// The pause after a first failed pass. It doubles with each further failure in a row, up to `RETRY_MAX`.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
-/// The pauses of a continuous cleaner.
+/// Chooses the pauses between the passes of a cleaner that runs continuously.
 #[derive(Default)]
 pub struct Pacing {
+    /// The pause after the last failed pass, or zero if the last pass succeeded.
     retry: Duration,
 }
 
 impl Pacing {
-    /// The pause after a complete pass that took this long.
+    /// Returns the pause to make after a complete pass that ran for the time `took`.
     pub fn after_pass(&mut self, took: Duration) -> Duration {
         self.retry = Duration::ZERO;
         took.saturating_mul(PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)
     }
 
-    /// The pause after a pass that failed.
+    /// Returns the pause to make after a pass that failed. The pause grows with each failure in a row.
     pub fn after_failure(&mut self) -> Duration {
         self.retry = (self.retry * 2).clamp(RETRY_MIN, RETRY_MAX);
         self.retry
     }
 }
 
-/// Asks after each page whether a pass goes on.
+/// The callback that a cleaning pass calls after each page of rows. Its result says whether the pass goes on.
 type Progress<'a> = &'a mut dyn FnMut(&Cleaned) -> ControlFlow<()>;
 
-/// The cleaner that the clones of a database share, if one was started. Dropping it stops the thread.
+/// The handle of the background cleaning thread, which all clones of a database share. Dropping the handle stops the
+/// thread.
 #[derive(Default)]
-pub(crate) struct Cleaner(Mutex<Option<Running>>);
+pub(crate) struct Cleaner {
+    /// The thread, or `None` if no thread has been started.
+    running: Mutex<Option<Running>>,
+}
 
+/// A cleaning thread that has been started. Dropping this value stops the thread.
 struct Running {
-    /// The process that has the thread.
+    /// The ID of the process that started the thread. A forked child inherits this value, but not the thread.
     pid: u32,
-    /// Relaxed: it guards no other memory, and `unpark` orders it before the thread's next check.
+    /// Set to tell the thread to stop. Relaxed ordering is enough: the flag guards no other memory, and `unpark` orders
+    /// the store before the thread's next check.
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Cleaner {
-    /// Repeats `pass` on a thread, unless this process has one already.
+    /// Starts a thread that calls `pass` again and again, with pauses. Does nothing if this process has already started
+    /// the thread.
     pub fn start(&self, pass: impl Fn(Progress<'_>) -> Result<Cleaned, Error> + Send + 'static) -> io::Result<()> {
-        let mut running = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = lock(&self.running);
         if running.as_ref().is_some_and(|running| running.pid == process::id()) {
             return Ok(());
         }
@@ -74,30 +85,36 @@ impl Cleaner {
 }
 
 impl Drop for Running {
-    /// Waits for the thread, because it keeps the stores open, and with them the lock of a directory.
+    /// Stops the thread and waits for its end. The wait is needed because the thread keeps the stores open, and with
+    /// them the lock on an embedded database's directory.
     fn drop(&mut self) {
         let Some(thread) = self.thread.take() else { return };
         if self.pid != process::id() {
-            // The thread is the parent's, and its handle means nothing here.
+            // This is a forked child. The thread exists only in the parent, so its handle must be neither joined nor
+            // dropped here.
             return std::mem::forget(thread);
         }
         self.stop.store(true, Ordering::Relaxed);
         thread.thread().unpark();
-        // A store of the user's may have panicked, which the thread has reported.
+        // The join fails if the thread has panicked, for example in a user's implementation of `Store`. The thread has
+        // already printed that panic, so the error is ignored.
         drop(thread.join());
     }
 }
 
+/// The body of the cleaning thread: calls `pass`, pauses, and starts over, until `stop` is set.
 fn repeat(pass: impl Fn(Progress<'_>) -> Result<Cleaned, Error>, stop: &AtomicBool) {
     let is_stopped = || stop.load(Ordering::Relaxed);
-    let (mut pacing, mut next) = (Pacing::default(), Instant::now());
+    let mut pacing = Pacing::default();
+    let mut next = Instant::now();
     while !is_stopped() {
         let started = Instant::now();
         if started < next {
             thread::park_timeout(next - started);
             continue;
         }
-        let pause = match pass(&mut |_| if is_stopped() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }) {
+        let mut progress = |_: &Cleaned| if is_stopped() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
+        let pause = match pass(&mut progress) {
             Ok(_) => pacing.after_pass(started.elapsed()),
             Err(error) => {
                 tracing::warn!("cleaning failed and will be tried again: {}", escape(&error.to_string()));

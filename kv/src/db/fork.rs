@@ -3,14 +3,21 @@
 use std::cell::RefCell;
 use std::process;
 
-thread_local! {
-    static KNOWN: RefCell<(forkguard::Guard, u32)> = RefCell::new((forkguard::Guard::default(), process::id()));
+/// A cached process ID, with the guard that tells when a `fork()` has made the ID stale.
+struct CachedId {
+    guard: forkguard::Guard,
+    id: u32,
 }
 
-/// As [`process::id`], without its system call.
+thread_local! {
+    static CACHED: RefCell<CachedId> = RefCell::new(CachedId { guard: forkguard::Guard::default(), id: process::id() });
+}
+
+/// Returns the same ID as [`process::id`], but makes the system call only at a thread's first call and after a
+/// `fork()`.
 #[inline]
 pub(crate) fn process_id() -> u32 {
-    KNOWN.with_borrow_mut(|(guard, id)| {
+    CACHED.with_borrow_mut(|CachedId { guard, id }| {
         if guard.detected_fork() {
             *id = process::id();
         }

@@ -1,11 +1,15 @@
 //! Atomic batches: the writes are recorded in the sequencer's log, then applied to the stores.
 //!
-//! The order is the reverse of [`crate::tx::finish`]: the decision comes first, so stores receive only writes that will
-//! commit. If the client dies in between, any applier can finish the batch from the log. Applying is idempotent,
-//! because it puts the same values under the same version.
+//! The order is the reverse of an ordinary commit in [`crate::direct::commit`]: the decision comes first, so stores
+//! receive only writes that will commit. A batch has one *part* for each store that it writes to, and commits once all
+//! parts are durable in their stores.
+//!
+//! If the client dies in between, any other client can finish the batch with [`replay`]. Such a client is called an
+//! *applier*. It *leases* pending batches from the sequencer, and may write their parts only until the lease ends.
+//! Applying a part is idempotent, because it puts the same values under the same version.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use seriatim_core::{BATCH_LEASE_MS_MAX, BatchPart, CommitError, Status, StoreName, WritePointer};
@@ -16,6 +20,7 @@ use crate::error::Error;
 use crate::identity::guard::Guarded;
 use crate::identity::shards::{Shards, placement};
 use crate::identity::{Identity, StoreIdentity};
+use crate::lock;
 use crate::read::Buffer;
 use crate::sequencer::registry::Entries;
 use crate::sequencer::{CommitFailure, Coordinator};
@@ -27,24 +32,31 @@ use crate::tx::touched::Touched;
 /// The result of one pass over pending atomic batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Replayed {
-    /// Batches that this pass, or a concurrent applier, committed.
+    /// The number of batches that this pass, or another client at the same time, has completed and so committed.
     pub committed: u64,
-    /// Batches that still lack a part, because this database does not have its store or skipped it.
+    /// The number of batches of which this pass wrote some parts, but which still lack a part. This database does not
+    /// have the store of the missing part, or has skipped that store.
     pub partly: u64,
-    /// Batches that a store failed to write. They are offered again later. Batches of a skipped store do not count.
+    /// The number of batches that a store failed to write. The sequencer offers them again later. A batch does not
+    /// count here merely because its store was skipped.
     pub failed: u64,
 }
 
-/// The start of an address row. No table's name starts with it, as it is not UTF-8.
+/// The start of an address row, the pseudo-row by which a part of a batch names its database. No row of a table starts
+/// with these bytes, because they are not UTF-8.
 const ADDRESS: &[u8] = b"\xfedatabase";
-/// How long an applier may write after it requested a lease.
+/// How long a client may write the parts of a batch, counted from before the request that recorded or leased the batch.
 const LEASE: Duration = Duration::from_millis(BATCH_LEASE_MS_MAX);
-/// A store that takes `SLOW` or longer to fail is skipped for `BACKOFF_FACTOR` times as long. So it delays the other
-/// stores for at most a tenth of the time.
+/// A store call that takes at least this long to fail makes [`replay`] skip the store for a while.
 const SLOW: Duration = Duration::from_secs(1);
+/// A store that failed slowly is skipped for this many times as long as the failed call took. So the store delays the
+/// other stores for at most a tenth of the time.
 const BACKOFF_FACTOR: u32 = 10;
+/// The mask that reports every part of a batch as applied. The sequencer expects one bit for each part.
+const ALL_PARTS: u64 = u64::MAX;
 
-/// Records the buffer as an atomic batch, then applies it.
+/// Commits a transaction as an atomic batch: records its writes in the sequencer's log, and then writes them to the
+/// stores. Once the batch is recorded, a failure is no error, and the result says that the batch is pending.
 pub(crate) fn record(
     mut open: Open<'_>,
     shards: &Shards,
@@ -58,19 +70,21 @@ pub(crate) fn record(
     if options.if_available {
         check_available(shards, &writes)?;
     }
-    let (tx, coordinator) = (open.tx(), open.coordinator());
+    let tx = open.tx();
+    let coordinator = open.coordinator();
     let changes = changes_of(&writes, marks, &reads)?;
     let by_store = by_store(shards, &writes);
     let asked = Instant::now();
     let recorded = match coordinator.record(tx, changes, parts_of(&by_store, shards.establish()?)) {
         Ok(()) => Status::Recorded,
-        // Another client recorded different writes. Ours would become visible when those commit.
+        // Another client has recorded different writes for this transaction. This client must not write to the stores,
+        // or its writes would become visible when the other client's batch commits.
         Err(CommitFailure::Refused(refusal @ CommitError::NotInProgress { ended: Status::Recorded, .. })) => {
             open.set_ended();
             return Err(refusal.into());
         }
         Err(CommitFailure::Refused(CommitError::NotInProgress { ended, .. })) => ended,
-        // Nothing was written, so dropping aborts.
+        // No store has been written to yet, so no rollback is needed. Dropping `open` aborts the transaction.
         Err(CommitFailure::Refused(refusal)) => return Err(refused(refusal, &writes, &reads)),
         Err(CommitFailure::Transport(transport)) => return Err(Error::Transport(transport)),
         Err(CommitFailure::Unknown(_)) => settle(&mut open, &options.retry)?,
@@ -86,19 +100,26 @@ pub(crate) fn record(
         Status::Aborted => return Err(Error::AbortedByOther { tx }),
         Status::Open | Status::Deciding | Status::Forgotten => return Err(Error::Unknown { tx, source: None }),
     }
-    // The batch will now commit despite any failure. Other appliers write what is missing.
-    let put = |(name, rows): (&&StoreName, &Vec<Write<'_>>)| {
-        shards.named(name).is_some_and(|store| matches!(put_in_time(store, tx, rows, asked), Ok(true)))
-    };
-    let is_applied = by_store.iter().all(put) && shards.flush().is_ok();
-    let csn = match is_applied.then(|| coordinator.batch_applied(tx, u64::MAX)) {
-        Some(Ok(Status::Committed(csn))) => Some(csn),
-        _ => None,
-    };
-    Ok(End { csn, settled: false, pending: csn.is_none() })
+    // The batch is recorded, and will commit despite any failure from here on. If this client does not write all parts,
+    // other clients write the missing parts in `replay`.
+    let pending = End { csn: None, settled: false, pending: true };
+    for (name, rows) in &by_store {
+        let Some(store) = shards.named(name) else { return Ok(pending) };
+        if !matches!(put_in_time(store, tx, rows, asked), Ok(true)) {
+            return Ok(pending);
+        }
+    }
+    if shards.flush().is_err() {
+        return Ok(pending);
+    }
+    match coordinator.batch_applied(tx, ALL_PARTS) {
+        Ok(Status::Committed(csn)) => Ok(End { csn: Some(csn), settled: false, pending: false }),
+        _ => Ok(pending),
+    }
 }
 
-/// Probes every affected store with a read.
+/// Reads one row from each store that `writes` go to, and fails with [`Error::StoresDown`] if any of these stores does
+/// not answer.
 fn check_available(shards: &Shards, writes: &Buffer) -> Result<(), Error> {
     let mut asked = BTreeMap::new();
     for row in writes.keys() {
@@ -109,7 +130,7 @@ fn check_available(shards: &Shards, writes: &Buffer) -> Result<(), Error> {
     if stores.is_empty() { Ok(()) } else { Err(Error::StoresDown { stores }) }
 }
 
-/// The writes by the store that they go to.
+/// Groups a transaction's writes by the name of the store that each write goes to.
 fn by_store<'w>(shards: &'w Shards, writes: &'w Buffer) -> BTreeMap<&'w StoreName, Vec<Write<'w>>> {
     let mut by_store: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (row, value) in writes {
@@ -118,13 +139,15 @@ fn by_store<'w>(shards: &'w Shards, writes: &'w Buffer) -> BTreeMap<&'w StoreNam
     by_store
 }
 
-/// The row by which a part names its database, since the shards of two databases may have the same names. It is no table's. An
-/// applier of an earlier release stores it as a tombstone, which the next cleaning removes.
+/// Builds the address row of a database: a pseudo-row that belongs to no table, and by which a part of a batch names
+/// its database. The name of the part's store is not enough, since the stores of two databases may have the same names.
+/// A client of an earlier release stores the row as a tombstone, which the next cleaning pass removes.
 pub(crate) fn address_row(identity: &Identity) -> Vec<u8> {
     [ADDRESS, &identity.database.to_be_bytes()].concat()
 }
 
-/// Makes a part for the database `from` one for the database `to`.
+/// If a part of a batch is addressed to the database with the ID `from`, readdresses the part to the database with the
+/// ID `to`. A restore needs this, because the restored database has a new ID.
 pub(crate) fn readdress(part: &mut BatchPart, from: u64, to: u64) {
     let [from, to] = [from, to].map(|database| {
         let mut write = Vec::new();
@@ -136,24 +159,31 @@ pub(crate) fn readdress(part: &mut BatchPart, from: u64, to: u64) {
     }
 }
 
-/// Whether the database of an address row is known to be no longer registered.
+/// True if the sequencer confirms that the database which an address row names is no longer registered. The result is
+/// false if the sequencer cannot be asked.
 fn is_unregistered(sequencer: &dyn Coordinator, address: &[u8]) -> bool {
     let id: String = address[ADDRESS.len()..].iter().map(|byte| format!("{byte:02x}")).collect();
-    let is_its = |name: &StoreName| name.as_str().starts_with(&format!("tables/{id}/"));
-    Entries::of(sequencer).is_ok_and(|entries| entries.is_some_and(|entries| !entries.names().any(is_its)))
+    let is_of_database = |name: &StoreName| name.as_str().starts_with(&format!("tables/{id}/"));
+    let Ok(Some(entries)) = Entries::of(sequencer) else { return false };
+    !entries.names().any(is_of_database)
 }
 
+/// Encodes the writes as the parts of a batch, one part for each store. Each part starts with the row that names the
+/// database.
 fn parts_of(by_store: &BTreeMap<&StoreName, Vec<Write<'_>>>, identity: &Identity) -> Vec<BatchPart> {
     let part = |(store, rows): (&&StoreName, &Vec<Write<'_>>)| {
         let mut writes = Vec::new();
         put_write(&mut writes, &address_row(identity), None);
-        rows.iter().for_each(|(row, value)| put_write(&mut writes, row, *value));
+        for (row, value) in rows {
+            put_write(&mut writes, row, *value);
+        }
         BatchPart { store: (*store).clone(), writes: writes.into() }
     };
     by_store.iter().map(part).collect()
 }
 
-/// Writes rows while the lease lasts. Returns false if it expired first.
+/// Writes the rows of a batch to a store, in chunks, for as long as the lease on the batch lasts. `asked` is a time
+/// before the lease was requested. Returns false if the lease expired before all rows were written.
 fn put_in_time(
     store: &dyn DynStore,
     version: WritePointer,
@@ -169,113 +199,146 @@ fn put_in_time(
     Ok(true)
 }
 
-/// Stores that failed slowly, and the time until which each is skipped.
+/// The stores that [`replay`] skips for a while, because a call to them took long to fail.
 #[derive(Default)]
-pub(crate) struct StoreBackoff(Mutex<BTreeMap<StoreName, Instant>>);
+pub(crate) struct StoreBackoff {
+    skipped_until: Mutex<BTreeMap<StoreName, Instant>>,
+}
 
 impl StoreBackoff {
-    fn has(&self, store: &StoreName) -> bool {
-        self.stores().get(store).is_some_and(|until| Instant::now() < *until)
+    fn is_skipped(&self, store: &StoreName) -> bool {
+        lock(&self.skipped_until).get(store).is_some_and(|until| Instant::now() < *until)
     }
 
-    fn stores(&self) -> MutexGuard<'_, BTreeMap<StoreName, Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn skip_for(&self, store: &StoreName, time: Duration) {
+        lock(&self.skipped_until).insert(store.clone(), Instant::now() + time);
     }
 }
 
-/// The result of applying one part of a batch.
+/// The result of applying one part of a batch, which holds the batch's writes to one store.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Part {
+enum PartResult {
     Written,
+    /// The store failed, the lease expired during the writes, or the part's database is no longer registered.
     Failed,
-    /// The store was skipped, or the lease expired. This is no failure of the batch.
+    /// The part is left to a later pass or another client, which is no failure of the batch. The store is being
+    /// skipped, failed its identity check or belongs to another database, or the lease had already expired.
     Untried,
+    /// The part cannot be decoded, or has a row that does not belong into its store. No client can ever apply it.
     Unreadable,
 }
 
-/// Makes the store calls of one pass, and logs each store's first failure.
+/// A part of a batch that a pass has dealt with.
+struct TriedPart {
+    /// The position of the part within its batch.
+    number: usize,
+    result: PartResult,
+}
+
+/// The state of one call of [`replay`]. It makes the calls to the stores, and logs a warning at each store's first
+/// failure.
 struct Pass<'s> {
     sequencer: &'s dyn Coordinator,
     backoff: &'s StoreBackoff,
-    logged: BTreeSet<&'s StoreName>,
-    /// For each store that has been checked: its record if it has one, or the result for all its parts.
-    records: BTreeMap<&'s StoreName, Result<Option<StoreIdentity>, Part>>,
+    /// The stores about which this pass has logged a warning.
+    warned: BTreeSet<&'s StoreName>,
+    /// The result of the identity check of each store that the pass has checked. `Ok` has the store's identity record,
+    /// if the store has a record. `Err` has the result that all parts for that store get.
+    records: BTreeMap<&'s StoreName, Result<Option<StoreIdentity>, PartResult>>,
+    /// The first error of an identity check, other than a failure of the store. [`replay`] returns this error after it
+    /// has served the other stores.
     mismatch: Option<Error>,
 }
 
 impl<'s> Pass<'s> {
-    /// Writes one part. An applier may have only some of a database's stores, so each is checked alone.
-    fn apply(&mut self, store: &'s Guarded, version: WritePointer, writes: &[u8], asked: Instant) -> Part {
-        let Some((address, rows)) = read(writes) else { return Part::Unreadable };
+    /// Writes one part of a batch to its store, without flushing. `asked` is a time before the batch was leased. A
+    /// client that replays batches may have only some of a database's stores, so the identity of each store is checked
+    /// separately.
+    fn apply(&mut self, store: &'s Guarded, version: WritePointer, writes: &[u8], asked: Instant) -> PartResult {
+        let Some((address, rows)) = read(writes) else { return PartResult::Unreadable };
         if !self.records.contains_key(&store.name) {
             let checked = self.check(store);
             self.records.insert(&store.name, checked);
         }
         let record = match &self.records[&store.name] {
             Ok(record) => record.as_ref(),
-            Err(part) => return *part,
+            Err(result) => return *result,
         };
-        let is_misplaced = |record: &StoreIdentity| {
-            rows.iter().any(|(row, _)| placement(row) % record.identity.shards.len() as u64 != record.place as u64)
-        };
-        if address.is_some() && address != record.map(|record| address_row(&record.identity)).as_deref() {
-            if self.logged.insert(&store.name) {
+        if let Some(address) = address
+            && record.is_none_or(|record| address_row(&record.identity) != address)
+        {
+            if self.warned.insert(&store.name) {
                 tracing::warn!("{}", warning(&store.name, &"it is for a store of that name in another database"));
             }
-            // Failures lead to quarantine, where an operator sees a batch that no applier can take.
-            if address.is_some_and(|address| is_unregistered(self.sequencer, address)) {
-                Part::Failed
-            } else {
-                Part::Untried
-            }
-        } else if record.is_some_and(is_misplaced) {
-            Part::Unreadable
+            // If the part's database is no longer registered, no client can apply the part. Reporting failures makes
+            // the sequencer quarantine the batch, so that an operator sees it.
+            return if is_unregistered(self.sequencer, address) { PartResult::Failed } else { PartResult::Untried };
+        }
+        let has_misplaced_row = |record: &StoreIdentity| {
+            rows.iter().any(|(row, _)| placement(row) % record.identity.shards.len() as u64 != record.place as u64)
+        };
+        if record.is_some_and(has_misplaced_row) {
+            PartResult::Unreadable
         } else if asked.elapsed() >= LEASE {
-            Part::Untried
+            PartResult::Untried
         } else {
-            self.ask(&store.name, || put_in_time(store, version, &rows, asked))
+            self.call_store(&store.name, || put_in_time(store, version, &rows, asked))
         }
     }
 
-    fn check(&mut self, store: &'s Guarded) -> Result<Option<StoreIdentity>, Part> {
-        let mut checked = None;
-        let part = self.ask(&store.name, || match store.verify() {
+    /// Checks the identity of a store, and returns the store's identity record if it has one. If the store cannot be
+    /// used, the error is the result that all parts for this store get.
+    fn check(&mut self, store: &'s Guarded) -> Result<Option<StoreIdentity>, PartResult> {
+        let mut verified = None;
+        let call_result = self.call_store(&store.name, || match store.verify() {
             Err(Error::Store(error)) => Err(error),
-            other => Ok(checked.replace(other).is_none()),
+            answer => {
+                verified = Some(answer);
+                Ok(true)
+            }
         });
-        checked.ok_or(part)?.map_err(|error| {
-            self.mismatch.get_or_insert(error);
-            Part::Untried
-        })
+        match verified {
+            Some(Ok(record)) => Ok(record),
+            Some(Err(error)) => {
+                self.mismatch.get_or_insert(error);
+                Err(PartResult::Untried)
+            }
+            // The store is being skipped, or has failed.
+            None => Err(call_result),
+        }
     }
 
-    fn ask(&mut self, store: &'s StoreName, ask: impl FnOnce() -> Result<bool, StoreError>) -> Part {
-        if self.backoff.has(store) {
-            return Part::Untried;
+    /// Makes a call to a store, unless the store is being skipped. `call` returns whether it has completed its work. If
+    /// the call takes long to fail, the store is skipped for a while.
+    fn call_store(&mut self, store: &'s StoreName, call: impl FnOnce() -> Result<bool, StoreError>) -> PartResult {
+        if self.backoff.is_skipped(store) {
+            return PartResult::Untried;
         }
-        let asked = Instant::now();
-        let error = match ask() {
-            Ok(true) => return Part::Written,
-            Ok(false) => return Part::Failed,
+        let started = Instant::now();
+        let error = match call() {
+            Ok(true) => return PartResult::Written,
+            Ok(false) => return PartResult::Failed,
             Err(error) => error,
         };
-        let took = asked.elapsed();
+        let took = started.elapsed();
         if took >= SLOW {
-            self.backoff.stores().insert(store.clone(), Instant::now() + took * BACKOFF_FACTOR);
+            self.backoff.skip_for(store, took * BACKOFF_FACTOR);
         }
-        if self.logged.insert(store) {
+        if self.warned.insert(store) {
             tracing::warn!("{}", warning(store, &error));
         }
-        Part::Failed
+        PartResult::Failed
     }
 }
 
-/// The name and the server's reply may contain line breaks and terminal escapes.
+/// Formats the warning that a batch could not be applied to a store. The text is escaped, because the store's name and
+/// its server's reply may contain line breaks and terminal escapes.
 fn warning(store: &StoreName, error: &dyn std::fmt::Display) -> String {
     format!("cannot apply an atomic batch to store {store}: {error}").escape_debug().to_string()
 }
 
-/// Leases pending batches, and applies those up to a pointer.
+/// Leases pending atomic batches from the sequencer, writes their parts to those stores that this database has, and
+/// reports the results to the sequencer. Batches with a write pointer above `up_to` are handed back untouched.
 pub(crate) fn replay(
     shards: &Shards,
     coordinator: &dyn Coordinator,
@@ -286,38 +349,51 @@ pub(crate) fn replay(
         return Err(Error::Unnamed);
     }
     let asked = Instant::now();
-    let names: Vec<&str> =
-        shards.all().iter().map(|shard| &shard.name).filter(|name| !backoff.has(name)).map(StoreName::as_str).collect();
+    let names: Vec<&str> = shards
+        .all()
+        .iter()
+        .map(|shard| &shard.name)
+        .filter(|name| !backoff.is_skipped(name))
+        .map(StoreName::as_str)
+        .collect();
     if names.is_empty() {
         return Ok(Replayed::default());
     }
     let batches = coordinator.lease_batches(&names).map_err(Error::Transport)?;
-    let mut tried: Vec<(&BatchInfo, Vec<(usize, Part)>)> = Vec::new();
+    let mut tried: Vec<(&BatchInfo, Vec<TriedPart>)> = Vec::new();
     let mut pass =
-        Pass { sequencer: coordinator, backoff, logged: BTreeSet::new(), records: BTreeMap::new(), mismatch: None };
+        Pass { sequencer: coordinator, backoff, warned: BTreeSet::new(), records: BTreeMap::new(), mismatch: None };
     for batch in &batches {
-        let parts = batch.parts.iter().enumerate().filter(|_| batch.tx <= up_to).filter_map(|(number, part)| {
-            let (writes, store) = (part.writes.as_ref()?, shards.named(&part.store)?);
-            Some((number, pass.apply(store, batch.version, writes, asked)))
-        });
-        tried.push((batch, parts.collect()));
+        let mut parts = Vec::new();
+        for (number, part) in batch.parts.iter().enumerate() {
+            if batch.tx <= up_to
+                && let Some(writes) = &part.writes
+                && let Some(store) = shards.named(&part.store)
+            {
+                let result = pass.apply(store, batch.version, writes, asked);
+                parts.push(TriedPart { number, result });
+            }
+        }
+        tried.push((batch, parts));
     }
-    // Flush each store once. A failed flush fails only that store's parts.
+    // Each store that was written to is flushed once. If a flush fails, only the parts for that store count as failed.
     let mut flushed = BTreeMap::new();
     for (batch, parts) in &mut tried {
-        for (number, result) in parts.iter_mut().filter(|(_, result)| *result == Part::Written) {
-            let name = &batch.parts[*number].store;
+        for part in parts.iter_mut().filter(|part| part.result == PartResult::Written) {
+            let name = &batch.parts[part.number].store;
             let store = shards.named(name).expect("the part was written to this store");
-            *result = *flushed.entry(name).or_insert_with(|| pass.ask(name, || store.flush().map(|()| true)));
+            let flush = || store.flush().map(|()| true);
+            part.result = *flushed.entry(name).or_insert_with(|| pass.call_store(name, flush));
         }
     }
     let mut replayed = Replayed::default();
     for (batch, parts) in tried {
-        let are = |asked: Part| parts.iter().filter(move |(_, result)| *result == asked);
-        let applied = are(Part::Written).fold(0, |bits, (number, _)| bits | 1 << number);
-        let is_unreadable = are(Part::Unreadable).next().is_some();
-        let has_failed = is_unreadable || are(Part::Failed).next().is_some();
-        // An empty mask returns the batch without a failure, for an applier that can reach its store.
+        let written = parts.iter().filter(|part| part.result == PartResult::Written);
+        let applied: u64 = written.fold(0, |mask, part| mask | 1 << part.number);
+        let is_unreadable = parts.iter().any(|part| part.result == PartResult::Unreadable);
+        let has_failed = is_unreadable || parts.iter().any(|part| part.result == PartResult::Failed);
+        // `applied` has one bit for each durable part. Reporting an empty mask hands the batch back without counting a
+        // failure, so that a client that can reach the batch's stores may lease it.
         if applied != 0 || !has_failed {
             match coordinator.batch_applied(batch.tx, applied).map_err(Error::Transport)? {
                 Status::Committed(_) => replayed.committed += 1,
@@ -333,8 +409,9 @@ pub(crate) fn replay(
     pass.mismatch.map_or(Ok(replayed), Err)
 }
 
-/// Decodes a part into its address row, if it has one, and its rows. If a row occurs twice, the last write wins. `None` if a key is
-/// no row of a table: no client would ever read it.
+/// Decodes a part of a batch. Returns the address row, which names the part's database, if the part has one, and the
+/// writes. If a row occurs twice, the last write wins. Returns `None` if the part is malformed, or has a row that
+/// belongs to no table, since no client would ever read that row.
 pub(crate) fn read(writes: &[u8]) -> Option<(Option<&[u8]>, Vec<Write<'_>>)> {
     let mut rows: Vec<_> = Writes::new(writes).ok()?.collect::<BTreeMap<_, _>>().into_iter().collect();
     let address = rows.pop_if(|(row, _)| row.starts_with(ADDRESS)).map(|(row, _)| row);

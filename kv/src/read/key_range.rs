@@ -4,7 +4,7 @@ use std::ops::{Bound, Range, RangeBounds, RangeFrom, RangeFull, RangeInclusive, 
 
 /// A range of keys: any Rust range over `AsRef<[u8]>`, a pair of bounds, or `..` for a whole table.
 pub trait KeyRange {
-    /// Where the range starts and ends.
+    /// Returns the start bound and the end bound of the range, in this order.
     fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>);
 }
 

@@ -1,23 +1,30 @@
 //! Scans of a range of keys, in a plain table or in one of counters.
 
+use std::ops::Range;
+
 use crate::counter::scan::CounterScan;
 use crate::error::Error;
 use crate::read::key_range::KeyRange;
 use crate::read::row::Table;
 use crate::read::{Buffer, Entry, Reader, RowScan, Source};
 
-/// The entries of a range of keys, ascending, read page by page.
-pub struct Entries<'a, S>(Kind<'a, S>);
+/// A scan that returns the entries of a range of keys in ascending order. It reads from its source a page at a time.
+pub struct Entries<'a, S> {
+    scan: TableScan<'a, S>,
+}
 
-enum Kind<'a, S> {
+/// The scan that fits the table: a table of counters needs its adds summed, and a plain table does not.
+enum TableScan<'a, S> {
     Plain(Box<RowScan<'a, S>>),
     Counters(Box<CounterScan<'a, S>>),
 }
 
 impl<'a, S: Source> Reader<'a, S> {
-    /// The entries of a range of keys, with a transaction's own writes.
+    /// Starts a scan of a range of keys. `own` is the write buffer of the reading transaction, whose writes take
+    /// precedence over stored versions.
     pub fn range(self, table: &Table, range: impl KeyRange, own: &'a Buffer) -> Result<Entries<'a, S>, Error> {
-        Entries::new(self, table, own, table.rows(&range)?)
+        let (start, end) = table.rows(&range)?;
+        Entries::new(self, table, own, start..end)
     }
 }
 
@@ -26,25 +33,30 @@ impl<'a, S: Source> Entries<'a, S> {
         reader: Reader<'a, S>,
         table: &Table,
         own: &'a Buffer,
-        rows: (Vec<u8>, Vec<u8>),
+        rows: Range<Vec<u8>>,
     ) -> Result<Self, Error> {
-        Ok(Entries(match table.has_adds()? {
-            false => Kind::Plain(Box::new(RowScan::new(reader, table, own, rows))),
-            true => Kind::Counters(Box::new(CounterScan::new(reader, table, own, rows))),
-        }))
+        let scan = if table.has_adds()? {
+            TableScan::Counters(Box::new(CounterScan::new(reader, table, own, rows)))
+        } else {
+            TableScan::Plain(Box::new(RowScan::new(reader, table, own, rows)))
+        };
+        Ok(Entries { scan })
     }
 
+    /// Tells the scan how many rows the caller expects to take, so that it can request pages of a fitting size. A scan
+    /// of counters ignores the hint.
     pub(crate) fn expect(&mut self, rows: usize) {
-        if let Kind::Plain(scan) = &mut self.0 {
+        if let TableScan::Plain(scan) = &mut self.scan {
             scan.expect(rows);
         }
     }
 
-    /// The next entry. Do not call it again after an error.
+    /// Returns the next entry, or `None` at the end of the range. Do not call this method again after it has returned
+    /// an error.
     pub async fn advance(&mut self) -> Result<Option<Entry>, Error> {
-        match &mut self.0 {
-            Kind::Plain(scan) => scan.advance().await,
-            Kind::Counters(scan) => scan.advance().await,
+        match &mut self.scan {
+            TableScan::Plain(scan) => scan.advance().await,
+            TableScan::Counters(scan) => scan.advance().await,
         }
     }
 }

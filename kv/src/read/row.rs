@@ -4,8 +4,9 @@
 //! row = escaped(table) 00 01 escaped(key) 00 01        escaped: every 00 becomes 00 FF
 //! ```
 //!
-//! No row is a prefix of another, so a store may append a version to a row and keep the order. The encoding is
-//! injective: tables and keys that differ have rows that differ, and a row's hash is what the conflict check sees.
+//! No row is a prefix of another row, so a store may append a version to a row without changing the order. Different
+//! pairs of table and key always have different rows. That matters because the conflict check sees only a hash of the
+//! row.
 
 mod checked;
 
@@ -22,23 +23,31 @@ pub const KEY_BYTES_MAX: usize = 16 << 10;
 /// The longest name of a table: 255 bytes.
 pub const TABLE_BYTES_MAX: usize = 255;
 
+/// The encoding of a zero byte within a table's name or a key.
 const ZERO: [u8; 2] = [0x00, 0xff];
+/// The terminator of a table's name, and of a key.
 const END: [u8; 2] = [0x00, 0x01];
-/// Sorts right behind everything that starts with the same bytes and [`END`], and before every longer key.
+/// A terminator for the bounds of ranges. A key that ends with it sorts right after everything that starts with the
+/// same key and [`END`], and before the row of every longer key.
 const AFTER: [u8; 2] = [0x00, 0x02];
-/// The terminator of a prefix predicate. No row ends with it.
+/// The terminator of a key prefix that stands for a scanned range in the conflict check. No row ends with it, so a
+/// prefix and an equal key get different change IDs.
 const PREFIX: [u8; 2] = [0x00, 0x03];
 
-const _: () = assert!(2 * (TABLE_BYTES_MAX + KEY_BYTES_MAX) + 4 + 9 + 8 < 1 << 16); // an add and its version fit a fjall key
+// The longest row must fit into a key of fjall, which has less than 64 KiB. Escaping can double the name and the key.
+// The two terminators take 4 bytes, the row of an add takes 9 more, and the store appends 8 for the version.
+const _: () = assert!(2 * (TABLE_BYTES_MAX + KEY_BYTES_MAX) + 4 + 9 + 8 < 1 << 16);
 
-/// A named table. Cheap to clone; it holds no connection and may be used with every [`Db`](crate::Db).
+/// A named table. The value is cheap to clone, holds no connection, and may be used with every [`Db`](crate::Db).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Table {
     name: Arc<str>,
+    /// The escaped name with its terminator. The row of every key of the table starts with these bytes.
     prefix: Arc<[u8]>,
     time_to_live: Option<Duration>,
     has_adds: bool,
-    /// A hash of name and kind, so that a call need not compare them.
+    /// A hash of the name and the table kind (whether the table has adds or a time to live). Each call checks that a
+    /// table is used as its stored kind, and can compare this hash instead of the fields.
     fingerprint: u64,
 }
 
@@ -60,28 +69,33 @@ impl Table {
         Table { name: name.into(), prefix: prefix.into(), time_to_live: None, has_adds: false, fingerprint }
     }
 
-    /// The plain table whose rows start with `prefix`.
+    /// Decodes the table name at the start of `prefix`, and returns the table of that name without adds or a time to
+    /// live.
     pub(crate) fn of_prefix(prefix: &[u8]) -> Result<Table, StoreError> {
         let name = unescape(prefix).and_then(|(name, _)| String::from_utf8(name).ok());
-        let name = name.filter(|name| name.len() <= TABLE_BYTES_MAX);
-        name.map(|name| Table::new(&name)).ok_or_else(|| StoreError::Corrupt { what: "table", bytes: prefix.to_vec() })
+        match name {
+            Some(name) if name.len() <= TABLE_BYTES_MAX => Ok(Table::new(&name)),
+            _ => Err(StoreError::Corrupt { what: "table", bytes: prefix.to_vec() }),
+        }
     }
 
-    /// Makes values expire `time` after the begin of the transaction that wrote them. The time is stored with the table,
-    /// and a use with another fails; [`Db::alter_table`](crate::Db::alter_table) changes it.
+    /// Makes values expire `time` after the begin of the transaction that wrote them. The time to live is stored with
+    /// the table, and using the table with a different time fails. [`Db::alter_table`](crate::Db::alter_table) changes
+    /// the stored time.
     ///
-    /// Age is measured at the settled pointer of the reader's snapshot, so reads are repeatable. Values therefore live
+    /// A value's age is not measured by the clock, so that reads are repeatable. It is measured at the settled pointer
+    /// of the reader's snapshot: the write pointer up to which all transactions have ended. Values therefore live
     /// longer while older transactions are open or nothing commits. Expired values use space until
     /// [`Db::clean_with`](crate::Db::clean_with) removes them.
     pub fn with_time_to_live(self, time: Duration) -> Table {
         Table { time_to_live: Some(time), ..self }.fingerprinted()
     }
 
-    /// Makes the table's values counters, to which transactions can [add](crate::Tx::add) without conflicts. A counter is a
-    /// big-endian `i64`. That is stored with the table, and a use without adds fails.
+    /// Makes the table's values counters, to which transactions can [add](crate::Tx::add) without conflicts. A counter
+    /// is a big-endian `i64`. The database stores that the table has adds, and using the table without them then fails.
     ///
-    /// A read then takes two calls to the store instead of one. A deleted counter keeps an empty row. The table cannot have a
-    /// time to live.
+    /// A read then takes two calls to the store instead of one. A deleted counter keeps an empty row. The table cannot
+    /// have a time to live.
     pub fn with_adds(self) -> Table {
         Table { has_adds: true, ..self }.fingerprinted()
     }
@@ -98,15 +112,18 @@ impl Table {
         &self.prefix
     }
 
-    /// The stored form of the kind: `u8`, 1 for adds · \[time to live: seconds `u64` · nanoseconds `u32`\], big-endian.
+    /// Encodes the table kind for storing. The first byte is 1 for a table with adds, and otherwise 0. If the table has
+    /// a time to live, its seconds follow as a `u64` and its nanoseconds as a `u32`, both big-endian.
     pub(crate) fn encode_kind(&self) -> Vec<u8> {
-        let time = self
-            .time_to_live
-            .map(|time| [&time.as_secs().to_be_bytes()[..], &time.subsec_nanos().to_be_bytes()].concat());
-        [vec![self.has_adds.into()], time.unwrap_or_default()].concat()
+        let mut kind = vec![u8::from(self.has_adds)];
+        if let Some(time) = self.time_to_live {
+            kind.extend_from_slice(&time.as_secs().to_be_bytes());
+            kind.extend_from_slice(&time.subsec_nanos().to_be_bytes());
+        }
+        kind
     }
 
-    /// The table of this name with a stored kind.
+    /// Returns the table of the same name with the table kind in `kind`, which [`Table::encode_kind`] has encoded.
     pub(crate) fn with_stored_kind(&self, kind: &[u8]) -> Result<Table, StoreError> {
         let plain = Table::new(&self.name);
         let time = |bytes: &[u8]| {
@@ -122,7 +139,7 @@ impl Table {
         }
     }
 
-    /// The kind, as the end of a sentence: "with adds".
+    /// Describes the table kind in words that can end a sentence about the table, such as "with adds".
     pub fn kind(&self) -> String {
         match self.time_to_live {
             Some(time) => format!("with a time to live of {time:?}"),
@@ -131,30 +148,32 @@ impl Table {
         }
     }
 
-    /// Whether its values are [counters](Table::with_adds).
+    /// Whether the table's values are [counters](Table::with_adds).
     pub fn is_counters(&self) -> bool {
         self.has_adds
     }
 
-    /// The [time to live](Table::with_time_to_live) of its values.
+    /// The [time to live](Table::with_time_to_live) of the table's values, or `None` if they never expire.
     pub fn time_to_live(&self) -> Option<Duration> {
         self.time_to_live
     }
 
-    /// Whether it has a time to live.
+    /// Whether the table has a time to live.
     pub(crate) fn expires(&self) -> bool {
         self.time_to_live.is_some()
     }
 
-    /// The oldest unexpired version for a snapshot with this settled pointer.
+    /// The lowest write pointer whose values have not expired, or 0 if the table has no time to live. `settled` serves
+    /// as the current time: it is the pointer up to which all transactions have ended for the reader.
     pub(crate) fn oldest_unexpired(&self, settled: WritePointer) -> WritePointer {
-        // One pointer step is one nanosecond.
+        // Write pointers follow the clock at one pointer for each nanosecond, so a time in nanoseconds can be
+        // subtracted from a pointer.
         const _: () = assert!(POINTERS_PER_MS == 1_000_000);
         let nanoseconds = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         self.time_to_live.map_or(WritePointer(0), |time| WritePointer(settled.0.saturating_sub(nanoseconds(time))))
     }
 
-    /// Whether a row is one of this table's.
+    /// Whether `row` is the row of a key of this table.
     pub(crate) fn holds(&self, row: &[u8]) -> bool {
         row.starts_with(&self.prefix)
     }
@@ -164,34 +183,38 @@ impl Table {
         &self.name
     }
 
-    /// Decodes the key from a row of a [`Store`](crate::Store). `None` if it is not a row of this table.
+    /// Decodes the key from a row of a [`Store`](crate::Store). Returns `None` if the row does not belong to this
+    /// table.
     pub fn key_of(&self, row: &[u8]) -> Option<Vec<u8>> {
         let (key, rest) = unescape(row.strip_prefix(&*self.prefix)?)?;
         rest.is_empty().then_some(key)
     }
 
-    /// As [`Table::key_of`], for a row within this table's range.
+    /// Decodes the key from a row that lies within this table's range of rows. A row that cannot be decoded there is
+    /// reported as corrupt.
     pub(crate) fn key(&self, row: &[u8]) -> Result<Vec<u8>, StoreError> {
         self.key_of(row).ok_or_else(|| corrupt(row))
     }
 }
 
-/// The change ID of an encoded row or predicate.
+/// Hashes an encoded row or key prefix into the change ID by which the sequencer detects conflicts.
 pub(crate) fn change_id(row: &[u8]) -> ChangeId {
     ChangeId::of(row)
 }
 
-/// The position of the byte that ends the table's name in a row, after its zero.
+/// Finds the two-byte terminator of the table's name in a row, and returns the position of its second byte. That byte
+/// differs between the row of a key and the row of an add to a counter.
 pub(crate) fn table_end(row: &[u8]) -> Option<usize> {
     row.windows(2).position(|pair| pair[0] == 0 && pair != ZERO).map(|zero| zero + 1)
 }
 
-/// The bound that sorts right behind a key's row.
+/// Returns the bound that sorts right after a key's row, and before the row of any other key. It serves as the excluded
+/// end of a range that includes the key.
 pub(crate) fn after(row: &[u8]) -> Vec<u8> {
     [&row[..row.len() - END.len()], &AFTER].concat()
 }
 
-/// Table name and key of a row.
+/// Decodes a row into the name of its table and its key.
 pub(crate) fn split(row: &[u8]) -> Result<(String, Vec<u8>), StoreError> {
     let corrupt = || corrupt(row);
     let (table, rest) = unescape(row).ok_or_else(corrupt)?;
@@ -213,7 +236,8 @@ fn escape(bytes: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// The bytes that were escaped at the start of `row`, and what follows their end mark.
+/// Decodes the escaped table name or key at the start of `row`. Returns the decoded bytes and the rest of the row after
+/// their terminator, or `None` if the encoding is invalid.
 fn unescape(row: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let mut bytes = Vec::with_capacity(row.len());
     let mut rest = row;
@@ -235,7 +259,7 @@ mod tests {
 
     use super::*;
 
-    /// Short strings over the bytes that matter to the escape.
+    /// All strings of up to four bytes that consist of the byte values that matter to escaping, in sorted order.
     fn strings() -> Vec<Vec<u8>> {
         let letters = [0x00, 0x01, 0x02, 0xfe, 0xff];
         let mut all = vec![vec![]];
@@ -276,7 +300,7 @@ mod tests {
                     let row = table.row(key).unwrap();
                     let inside = std::ops::RangeBounds::<Vec<u8>>::contains(&range, key);
                     assert_eq!(start <= row && row < end, inside, "{key:?} in {range:?}");
-                    // The same with a version behind the row, as stores keep it.
+                    // Stores append a version to the row, which must not move the row into or out of the range.
                     let versioned = [row.as_slice(), &[0xff; 8]].concat();
                     assert_eq!(start <= versioned && versioned < end, inside, "{key:?} with a version in {range:?}");
                 }

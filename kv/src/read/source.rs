@@ -1,4 +1,5 @@
-//! The source of a database's blocking reads.
+//! The [`Source`] of the blocking reads of a [`Db`](crate::Db). It passes each call on to the stores of a direct
+//! database, or to the merged view of a logged database.
 
 use seriatim_core::{Snapshot, WritePointer};
 
@@ -8,17 +9,20 @@ use crate::read::row::Table;
 use crate::read::{Had, Lifetime, Source, ready};
 use crate::store::{DynStore, Page, PageLimits, Version, Versions};
 
-/// The stores of a database, for the lifetime of one snapshot.
+/// The stored rows of a database, as a [`Source`] for the reads at one snapshot. Reads fail once the snapshot's
+/// lifetime is over.
 #[derive(Clone, Copy)]
 pub(crate) struct Stores<'a> {
     rows: Rows<'a>,
     lifetime: Lifetime<'a>,
 }
 
+/// The place from which the rows are read, which depends on the kind of database.
 #[derive(Clone, Copy)]
 enum Rows<'a> {
     Direct(&'a dyn DynStore),
-    /// Each call looks up the mirror, since a scan may go on in a forked child.
+    /// A logged database. This holds the driver instead of its merged view, and each call asks the driver for the view
+    /// anew. A scan may go on in a forked child, which must not use its parent's in-memory copy of the feed.
     Logged(&'a Driver, &'a Snapshot),
 }
 
@@ -32,7 +36,8 @@ impl<'a> Stores<'a> {
     }
 }
 
-// The logged calls are not awaited, so that the futures of direct reads stay small.
+// The calls to a logged database are run with `ready` instead of `.await`. Awaiting would embed their large futures in
+// the futures of these methods, which reads of a direct database use too.
 impl Source for Stores<'_> {
     async fn visible(&self, table: &Table, rows: &[&[u8]]) -> Option<Result<Vec<Option<Version>>, Error>> {
         let Rows::Logged(driver, snapshot) = self.rows else { return None };
@@ -69,7 +74,8 @@ impl Source for Stores<'_> {
 
     async fn keep_total(&self, row: &[u8], pointer: WritePointer, value: &[u8]) {
         match self.rows {
-            // Only a cache: a reader need not have the right to write.
+            // A failure is ignored. A running total is only a cache, and a reader need not have the right to write to
+            // the store.
             Rows::Direct(store) => drop(store.put_all(pointer, &[(row, Some(value))])),
             Rows::Logged(driver, snapshot) => ready(driver.view(snapshot).keep_total(row, pointer, value)),
         }

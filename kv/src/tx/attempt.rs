@@ -1,7 +1,10 @@
-//! The begin of one attempt at a transaction, and its move into a queue.
+//! The begin of one attempt at a transaction, and the attempt's move into the queue of a hot key.
 //!
-//! Which key a closure wants shows only at its first read. If that key is hot, and the closure has not used its transaction
-//! yet, the transaction is aborted and another begins in the key's queue. The closure does not notice.
+//! A key is *hot* if transactions have lately lost conflicts over it. The sequencer can queue the transactions that
+//! want such a key, so that each begins after the previous one has ended. But the key that a closure wants is known
+//! only at the closure's first read, when a transaction has already begun. If that key is hot, and the closure has not
+//! used its transaction yet, the transaction is aborted and a second transaction begins in the key's queue. The closure
+//! does not notice the exchange.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -11,17 +14,20 @@ use seriatim_core::{BeginOptions, ChangeId, Contender, SHORT_TIMEOUT_MS_DEFAULT,
 
 use crate::db::backend::{Backend, Mode};
 use crate::error::Error;
+use crate::lock;
 use crate::read::row;
 use crate::read::{Holder, Lifetime};
 use crate::sequencer::Begun;
 use crate::tx::finish::Open;
 use crate::tx::hot_keys::CallSite;
 
-/// What a transaction reads from and writes under.
+/// A transaction that has begun: its write pointer, which is in `holder`, and the snapshot that it reads.
 pub(crate) struct Started<'a> {
     pub holder: Holder<'a>,
     pub snapshot: Arc<Snapshot>,
+    /// A time before the begin was sent. The age of the snapshot is measured from this time.
     taken: Instant,
+    /// The age up to which the snapshot's versions are kept even if the transaction has ended.
     age_max: Duration,
 }
 
@@ -31,16 +37,19 @@ impl Started<'_> {
     }
 }
 
-/// The source of a [`Tx`](crate::Tx)'s transaction.
-pub(crate) trait Source: Sync {
-    /// The transaction, which no longer changes after this call.
+/// Provides a [`Tx`](crate::Tx) with its write pointer and snapshot. An [`Attempt`] can still exchange its transaction
+/// at the first read, while a [`Started`] always provides itself.
+pub(crate) trait TransactionSource: Sync {
+    /// Returns the transaction. The caller may use its write pointer or snapshot, so the transaction is never exchanged
+    /// after this call.
     fn started(&self) -> &Started<'_>;
 
-    /// As [`Source::started`], for a read of this row.
+    /// Returns the transaction in which to read `row`. If this is the first use of the transaction and the row is hot,
+    /// the transaction may first be exchanged for one that has waited in the row's queue.
     fn started_for(&self, row: &[u8]) -> &Started<'_>;
 }
 
-impl Source for Started<'_> {
+impl TransactionSource for Started<'_> {
     fn started(&self) -> &Started<'_> {
         self
     }
@@ -50,7 +59,8 @@ impl Source for Started<'_> {
     }
 }
 
-/// How the attempts of one run begin.
+/// The database and the settings with which the attempts of one call of [`Db::run`](crate::Db::run), or of one function
+/// of a remote client, begin their transactions.
 #[derive(Clone, Copy)]
 pub(crate) struct Beginning<'a, 'l> {
     pub backend: &'a Backend,
@@ -60,17 +70,30 @@ pub(crate) struct Beginning<'a, 'l> {
     pub site: CallSite,
 }
 
+/// One execution of the closure of [`Db::run`](crate::Db::run), with the transaction in which the closure runs.
 pub(crate) struct Attempt<'a> {
     beginning: Beginning<'a, 'a>,
+    /// The transaction that began before the closure was called.
     first: Started<'a>,
-    queued: OnceLock<(Started<'a>, Contender)>,
-    /// Relaxed: only the closure's thread uses it.
+    /// The transaction that replaced `first`, if the attempt has moved into the queue of a hot key.
+    queued: OnceLock<Queued<'a>>,
+    /// True once the transaction can no longer be replaced, because the closure has used it or because it began in a
+    /// queue. Relaxed ordering is enough, since only the closure's thread uses the flag.
     is_fixed: AtomicBool,
-    /// The guard of the current transaction, or why there is none.
+    /// The guard that ends the current transaction. If the begin in a queue has failed, this holds the error instead,
+    /// and the attempt fails with that error once the closure has returned.
     open: Mutex<Result<Open<'a>, Error>>,
 }
 
+/// A transaction that began in the queue of a hot key, in place of an attempt's first transaction.
+struct Queued<'a> {
+    started: Started<'a>,
+    /// Records the queue and the time of waiting, from which the priority of later attempts is computed.
+    contender: Contender,
+}
+
 impl<'a> Beginning<'a, 'a> {
+    /// Begins the transaction of a new attempt. `contender` says whether the attempt has to wait in a queue.
     pub fn attempt(self, contender: &mut Contender) -> Result<Attempt<'a>, Error> {
         let (first, open) = self.begin(contender, None)?;
         Ok(Attempt {
@@ -84,20 +107,27 @@ impl<'a> Beginning<'a, 'a> {
 }
 
 impl<'a> Beginning<'a, '_> {
+    /// Begins a transaction at the sequencer, and waits in a queue first if `contender` names one. Returns the
+    /// transaction and the guard that ends it.
+    ///
+    /// `unused` is an earlier transaction that has written nothing. A begin in a queue aborts that transaction first.
     pub fn begin(
         self,
         contender: &mut Contender,
         mut unused: Option<WritePointer>,
     ) -> Result<(Started<'a>, Open<'a>), Error> {
-        let (coordinator, options) = (&*self.backend.coordinator, self.options);
+        let coordinator = &*self.backend.coordinator;
+        let options = self.options;
         let (taken, begun) = loop {
-            // Taken before the begin is sent, so that the client times out no later than the sequencer.
+            // The clock is read before the begin is sent, so that the transaction times out in the client no later than
+            // in the sequencer.
             let taken = Instant::now();
             let begun = match (contender.priority(|| taken), self.label) {
                 (Some(priority), label) => coordinator.begin_with_priority(options, label, priority, unused.take())?,
                 (None, None) => Some(coordinator.begin(options)?),
                 (None, Some(label)) => Some(coordinator.begin_labeled(options, label)?),
             };
+            // `None` means that the begin is still waiting in its queue, and has to be sent again.
             if let Some(begun) = begun {
                 break (taken, begun);
             }
@@ -106,13 +136,16 @@ impl<'a> Beginning<'a, '_> {
         self.start(begun, taken, contender.is_queued())
     }
 
-    /// Takes over a transaction whose begin was sent after `taken`.
+    /// Takes charge of a transaction that the sequencer has begun, and checks that the stores may be read at its
+    /// snapshot. `taken` is a time before the begin was sent, and `is_queued` says whether the begin waited in the
+    /// queue of a hot key.
     pub fn start(self, begun: Begun, taken: Instant, is_queued: bool) -> Result<(Started<'a>, Open<'a>), Error> {
         let coordinator = &*self.backend.coordinator;
         let timeout = Duration::from_millis(self.options.timeout_ms.unwrap_or(SHORT_TIMEOUT_MS_DEFAULT));
-        // From here on an error or a panic ends the transaction.
+        // From here on, an error or a panic drops this guard, which ends the transaction.
         let mut open = Open::new(coordinator, begun.tx, taken, timeout);
-        // The next in a queue waits for the abort. In a direct database, one that is lost leaves an invalid transaction.
+        // The abort may be delayed, except in two cases. In a queue, the next transaction waits for this abort. In a
+        // direct database, an abort that gets lost leaves an invalid transaction behind.
         open.may_linger = self.mode.is_logged() && !is_queued;
         self.mode.admit(&begun.snapshot, taken)?;
         let holder = Holder { coordinator, tx: begun.tx, timeout, has_doubtful_read: false.into() };
@@ -121,42 +154,60 @@ impl<'a> Beginning<'a, '_> {
 }
 
 impl<'a> Attempt<'a> {
-    /// The run's new contender, if the attempt moved into a queue.
+    /// If the attempt has moved into the queue of a hot key, returns the contender that records this. The caller uses
+    /// that contender for the following attempts.
     pub fn moved(&self) -> Option<&Contender> {
-        self.queued.get().map(|(_, contender)| contender)
+        self.queued.get().map(|queued| &queued.contender)
     }
 
-    /// The transaction to finish, and its snapshot.
+    /// Returns the guard and the snapshot of the transaction in which the closure ran, so that the caller can commit
+    /// it. Fails if the attempt tried to move into a queue and that begin failed.
     pub fn into_open(self) -> Result<(Open<'a>, Arc<Snapshot>), Error> {
-        let started = self.queued.into_inner().map_or(self.first, |(started, _)| started);
-        Ok((self.open.into_inner().unwrap_or_else(PoisonError::into_inner)?, started.snapshot))
+        let started = self.queued.into_inner().map_or(self.first, |queued| queued.started);
+        let open = self.open.into_inner().unwrap_or_else(PoisonError::into_inner)?;
+        Ok((open, started.snapshot))
     }
 
-    /// The error to return for the closure's. One that may rest on a read of collected versions is not the user's to handle.
+    /// Ends an attempt whose closure has returned `error`, and chooses the error to report.
+    ///
+    /// Normally that is the closure's error. But a read from a very old snapshot may have missed versions that were
+    /// already removed as garbage, and the closure's error may be a result of the wrong data. After such a read the
+    /// sequencer has to confirm that the transaction was still open, which protects the versions. If the confirmation
+    /// fails, that failure is reported instead.
     pub fn fail(self, error: Error) -> Error {
         if !self.started().holder.has_doubtful_read.load(Ordering::Relaxed) || error.is_retryable() {
             return error;
         }
-        self.into_open().and_then(|(mut open, _)| open.confirm_snapshot()).err().unwrap_or(error)
+        let confirmed = self.into_open().and_then(|(mut open, _)| open.confirm_snapshot());
+        confirmed.err().unwrap_or(error)
     }
 
+    /// Replaces the first transaction, which is still unused, with one that begins in the queue of the key with this
+    /// change ID. Does nothing in a forked child, which must not end its parent's transaction.
     fn move_to_queue(&self, id: ChangeId) {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(first) = open.as_mut().ok().filter(|first| first.check_process().is_ok()) else { return };
-        // After a failure the closure goes on with the first snapshot, and the attempt fails when it returns.
+        let mut open = lock(&self.open);
+        let Ok(first) = open.as_mut() else { return };
+        if first.check_process().is_err() {
+            return;
+        }
         let mut contender = Contender::new(Some(id));
-        *open = self.beginning.begin(&mut contender, Some(self.first.holder.tx)).map(|(started, next)| {
-            first.set_ended();
-            self.queued.get_or_init(|| (started, contender));
-            next
-        });
+        match self.beginning.begin(&mut contender, Some(self.first.holder.tx)) {
+            Ok((started, next)) => {
+                // The begin in the queue has aborted the first transaction.
+                first.set_ended();
+                self.queued.get_or_init(|| Queued { started, contender });
+                *open = Ok(next);
+            }
+            // The closure goes on with the first snapshot, and the attempt fails when the closure has returned.
+            Err(error) => *open = Err(error),
+        }
     }
 }
 
-impl Source for Attempt<'_> {
+impl TransactionSource for Attempt<'_> {
     fn started(&self) -> &Started<'_> {
         self.is_fixed.store(true, Ordering::Relaxed);
-        self.queued.get().map_or(&self.first, |(started, _)| started)
+        self.queued.get().map_or(&self.first, |queued| &queued.started)
     }
 
     fn started_for(&self, row: &[u8]) -> &Started<'_> {

@@ -1,13 +1,13 @@
-//! The commit protocol of a direct database: write to the store, commit, and roll back on failure. A logged one shares its end.
+//! The end of a transaction, as far as logged and direct databases share it.
 //!
-//! Each request to the sequencer makes a claim about the store's contents, so the order matters:
+//! [`changes_of`] builds the change set, which is the list of hashed keys that the sequencer checks for conflicts. The
+//! commit itself is sent by `logged/blocking/commit.rs` or `direct/commit.rs`. [`conclude`] then turns the sequencer's
+//! answer into a result. If the answer was lost, the commit is in doubt, and [`settle`] asks the sequencer for the
+//! outcome. The outcome is never guessed.
 //!
-//! 1. Put every write under the write pointer, and flush: a durable commit must never lack its writes.
-//! 2. Commit in one step.
-//! 3. After a refusal, remove the versions, flush, and only then abort. Snapshots do not exclude an aborted
-//!    transaction, so versions that came back after a power failure would be visible.
-//! 4. If any version may remain or arrive later, invalidate instead of aborting.
-//! 5. Without a reply, settle. Never guess the outcome.
+//! The guard [`Open`] ends every transaction that does not commit. It aborts the transaction only if no store can hold
+//! one of its versions, because snapshots do not exclude an aborted transaction. Otherwise it invalidates the
+//! transaction, which hides the versions from all snapshots.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -22,48 +22,54 @@ use seriatim_core::{
 use crate::counter::rows::key_row;
 use crate::db::fork::process_id;
 use crate::error::Error;
-use crate::identity::shards::Shards;
 use crate::read::Buffer;
 use crate::read::row;
 use crate::sequencer::{CommitFailure, Coordinator, TransportError};
-use crate::store::{DynStore, ROWS_PER_DEADLINE_CHECK, RowVersion, StoreError, Write};
 use crate::tx::predicate::Predicate;
 use crate::tx::retry::RetryPolicy;
-use crate::tx::touched::{Reads, Touched};
+use crate::tx::touched::Reads;
 
 /// The result of a successful commit.
 pub(crate) struct End {
-    /// `None` if there was nothing to commit.
+    /// The commit number. It is `None` if the transaction wrote nothing, or is an atomic batch that is still pending.
     pub csn: Option<CommitNumber>,
     /// True if the reply to the commit was lost and the outcome was resolved afterwards.
     pub settled: bool,
-    /// True for an atomic batch that is not applied yet.
+    /// True for an atomic batch that the sequencer has recorded, but that is not known to be applied to all its stores.
+    /// The batch commits once it is applied.
     pub pending: bool,
 }
 
-/// Guard of an open transaction. If an error or a panic drops it, it aborts, or invalidates if there may be writes.
+/// The guard of an open transaction, which makes sure that an error or a panic does not leave the transaction open.
+/// Dropping the guard aborts the transaction, or invalidates it if a store may hold its writes.
 pub(crate) struct Open<'a> {
     coordinator: &'a dyn Coordinator,
     tx: WritePointer,
-    /// A time before the begin was sent.
+    /// A time before the begin was sent. The transaction's timeout and the age of its snapshot are measured from this
+    /// time.
     since: Instant,
     timeout: Duration,
-    /// The maximum age of its snapshot. A later run of the sequencer may announce another.
+    /// The maximum snapshot age that applied when the transaction began. It is kept here because the sequencer may
+    /// announce another age after a restart.
     pub age_max: Duration,
     written: Written,
-    /// Whether nobody needs its abort at once, nor is harmed if a crash loses it.
+    /// True if the abort of this transaction may be sent later, without waiting for a reply. That requires that no
+    /// other transaction waits for the abort, and that no harm is done if a crash loses the abort.
     pub may_linger: bool,
-    /// The process that began the transaction. Only that one may write or end it.
+    /// The ID of the process that began the transaction. A forked child inherits this guard, but must neither write for
+    /// the transaction nor end it.
     pid: u32,
 }
 
+/// Whether the stores may hold versions of a transaction. This decides how dropping its [`Open`] guard ends the
+/// transaction.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Written {
-    /// No store holds any of its versions.
+    /// No store holds a version of the transaction, so the guard aborts it.
     Nothing,
-    /// Versions of it may be in the store.
+    /// A store may hold versions of the transaction, or its commit is in doubt, so the guard invalidates it.
     Perhaps,
-    /// It has ended, or must not be ended from here.
+    /// The transaction has ended, or must not be ended by this client, so the guard does nothing.
     Ended,
 }
 
@@ -82,9 +88,11 @@ impl<'a> Open<'a> {
         }
     }
 
-    /// Begins a transaction of the database's own, whose deadline only the sequencer checks.
+    /// Begins a transaction that this crate needs for its internal work, and returns its guard and its snapshot. The
+    /// guard has no timeout, so only the sequencer enforces the deadline.
     pub fn begin(coordinator: &'a dyn Coordinator, options: BeginOptions) -> Result<(Open<'a>, Arc<Snapshot>), Error> {
-        let (since, begun) = (Instant::now(), coordinator.begin(options)?);
+        let since = Instant::now();
+        let begun = coordinator.begin(options)?;
         Ok((Open::new(coordinator, begun.tx, since, Duration::MAX), begun.snapshot))
     }
 
@@ -96,12 +104,30 @@ impl<'a> Open<'a> {
         self.coordinator
     }
 
-    /// It has ended, or must not be ended from here.
+    /// Makes dropping the guard do nothing. Call it when the transaction has ended, or must not be ended by this
+    /// client.
     pub fn set_ended(&mut self) {
         self.written = Written::Ended;
     }
 
-    /// Fails in a forked child. Its writes would be mixed with the parent's, and its rollback would remove them.
+    /// Makes dropping the guard invalidate the transaction. Call it before a write is sent to a store.
+    pub fn set_perhaps_written(&mut self) {
+        self.written = Written::Perhaps;
+    }
+
+    /// Makes dropping the guard abort the transaction. Call it only once all the transaction's versions are durably
+    /// removed from the stores, and none can arrive later.
+    pub fn set_nothing_written(&mut self) {
+        self.written = Written::Nothing;
+    }
+
+    /// True if the transaction has not ended, and no store can hold one of its versions.
+    pub fn has_nothing_written(&self) -> bool {
+        self.written == Written::Nothing
+    }
+
+    /// Fails if the caller is a forked child of the process that began the transaction. The child's writes would be
+    /// mixed with the parent's under one write pointer, and a rollback in the child would remove the parent's writes.
     pub fn check_process(&self) -> Result<(), Error> {
         if self.pid == process_id() {
             return Ok(());
@@ -110,7 +136,9 @@ impl<'a> Open<'a> {
         Err(Error::Unknown { tx: self.tx, source: Some(TransportError::new(why, false)) })
     }
 
-    /// Ends a transaction without writes, and fails unless it was open until now. An empty commit verifies that.
+    /// Ends a transaction without writes, and fails unless the transaction was open until now. Success proves that no
+    /// version of its snapshot was removed as garbage. The check is an empty commit, which the sequencer accepts only
+    /// from an open transaction.
     pub fn confirm_snapshot(&mut self) -> Result<(), Error> {
         self.check_process()?;
         let tx = self.tx;
@@ -128,8 +156,9 @@ impl<'a> Open<'a> {
         Ok(())
     }
 
-    /// Ends a read-only transaction. It needs no commit; dropping it aborts. But past the maximum snapshot age, its versions were kept
-    /// only if it stayed open.
+    /// Ends a transaction that has only read. Such a transaction needs no commit, so normally the guard just aborts it.
+    /// But past the maximum snapshot age, the versions that it read were kept only if it stayed open, and the sequencer
+    /// has to confirm that.
     pub fn end_without_writes(mut self) -> Result<End, Error> {
         if self.since.elapsed() > self.age_max {
             self.confirm_snapshot()?;
@@ -141,7 +170,7 @@ impl<'a> Open<'a> {
         self.timeout.saturating_sub(self.since.elapsed())
     }
 
-    /// Fails once its deadline has passed.
+    /// Fails if the transaction's timeout has passed, by the clock of this process.
     pub fn check_deadline(&self) -> Result<(), Error> {
         if self.since.elapsed() < self.timeout { Ok(()) } else { Err(CommitError::Expired { tx: self.tx }.into()) }
     }
@@ -152,8 +181,8 @@ impl Drop for Open<'_> {
         if self.pid != process_id() {
             return;
         }
-        // No retry is needed: after a failure the transaction stays open and excluded, until its deadline invalidates
-        // it.
+        // A request that fails here need not be repeated. The transaction then stays open, so snapshots keep excluding
+        // it, until the sequencer invalidates it at its deadline.
         match self.written {
             Written::Nothing if self.may_linger => self.coordinator.abandon(self.tx),
             Written::Nothing => drop(self.coordinator.abort(self.tx)),
@@ -163,20 +192,11 @@ impl Drop for Open<'_> {
     }
 }
 
-/// Writes the buffer to the store and commits it.
-pub(crate) fn finish(mut open: Open<'_>, store: &Shards, touched: Touched, policy: &RetryPolicy) -> Result<End, Error> {
-    let Touched { writes, marks, reads, .. } = touched;
-    let changes = changes_of(&writes, marks, &reads)?;
-    if let Err(failure) = write(&mut open, store, &writes) {
-        roll_back(open, store, &writes, failure.is_final);
-        return Err(failure.error);
-    }
-    let answer = open.coordinator.commit(open.tx, changes);
-    conclude(open, answer, &writes, &reads, policy, |open| roll_back(open, store, &writes, true))
-}
-
-/// Turns the answer to a commit into its outcome, and settles one that is in doubt. `roll_back` gets a transaction that has
-/// certainly not committed.
+/// Turns the sequencer's answer to a commit into the transaction's result. If the answer leaves the outcome open, the
+/// function asks the sequencer until the outcome is known.
+///
+/// `roll_back` is called, with the guard, only if the transaction has certainly not committed. `writes` and `reads`
+/// serve to name the key of a conflict.
 pub(crate) fn conclude<'a>(
     mut open: Open<'a>,
     answer: Result<CommitNumber, CommitFailure>,
@@ -185,10 +205,12 @@ pub(crate) fn conclude<'a>(
     policy: &RetryPolicy,
     roll_back: impl FnOnce(Open<'a>),
 ) -> Result<End, Error> {
-    let (tx, mut settled) = (open.tx, false);
+    let tx = open.tx;
+    let mut settled = false;
     let status = match answer {
         Ok(csn) => Status::Committed(csn),
-        // An earlier attempt of this commit came first, or another client's abort or invalidation.
+        // The transaction had already ended when this request arrived: by an earlier copy of the same commit request,
+        // or because another client aborted or invalidated it.
         Err(CommitFailure::Refused(CommitError::NotInProgress { ended, .. })) => ended,
         Err(CommitFailure::Refused(refusal)) => {
             let error = refused(refusal, writes, reads);
@@ -222,7 +244,8 @@ pub(crate) fn conclude<'a>(
             Err(Error::RefusalLost { tx })
         }
         Status::Aborted => {
-            // Another client aborted it while its versions were still in the store.
+            // Another client aborted the transaction. In a direct database its versions are still in the stores, and
+            // have to be removed.
             roll_back(open);
             Err(Error::AbortedByOther { tx })
         }
@@ -233,7 +256,9 @@ pub(crate) fn conclude<'a>(
     }
 }
 
-/// The change set for the conflict check.
+/// Builds the change set of a transaction: the change IDs (hashes) of its writes, its reads and its `marks`, which the
+/// sequencer checks for conflicts. `marks` are the change IDs of the prefixes of written keys. Fails if there are more
+/// IDs than one commit may carry.
 pub(crate) fn changes_of(writes: &Buffer, marks: BTreeSet<ChangeId>, reads: &Reads) -> Result<ChangeSet, Error> {
     let mut changes = ChangeSet {
         reads: reads.rows.iter().map(|row| row::change_id(row)).chain(reads.ranges.keys().copied()).collect(),
@@ -246,85 +271,85 @@ pub(crate) fn changes_of(writes: &Buffer, marks: BTreeSet<ChangeId>, reads: &Rea
             None => changes.writes.push(row::change_id(row)),
         }
     }
-    reads.adds.iter().for_each(|row| changes.check_adds(row::change_id(row)));
-    match changes.len() {
-        len if len > CHANGE_IDS_MAX => {
-            Err(CommitError::ChangeSetTooLarge { len: len as u64, max: CHANGE_IDS_MAX as u64 }.into())
-        }
-        _ => Ok(changes),
+    for counter in &reads.adds {
+        changes.check_adds(row::change_id(counter));
     }
-}
-
-struct WriteFailure {
-    error: Error,
-    /// True if every put has either been done or never will be.
-    is_final: bool,
-}
-
-fn write(open: &mut Open<'_>, store: &Shards, writes: &Buffer) -> Result<(), WriteFailure> {
-    let failed = |error: StoreError| WriteFailure { is_final: error.is_final(), error: error.into() };
-    let writes: Vec<Write<'_>> = writes.iter().map(|(row, value)| (&row[..], value.as_deref())).collect();
-    let mut put = |store: &dyn DynStore, some: &[Write<'_>]| {
-        // An invalid transaction is forgotten some time after its deadline. A later write would look committed.
-        open.check_deadline().map_err(|error| WriteFailure { error, is_final: true })?;
-        open.written = Written::Perhaps;
-        store.put_all(open.tx, some).map_err(failed)
-    };
-    store.by_store(
-        &writes,
-        |(row, _)| row,
-        |store, part| part.chunks(ROWS_PER_DEADLINE_CHECK).try_for_each(|some| put(store, some)),
-    )?;
-    store.flush().map_err(|error| WriteFailure { error: error.into(), is_final: true })
-}
-
-/// Removes every version that may have been written. Aborts if they are certainly gone, and otherwise invalidates.
-fn roll_back(mut open: Open<'_>, store: &dyn DynStore, writes: &Buffer, is_final: bool) {
-    if open.written == Written::Nothing {
-        return;
+    let len = changes.len();
+    if len > CHANGE_IDS_MAX {
+        return Err(CommitError::ChangeSetTooLarge { len: len as u64, max: CHANGE_IDS_MAX as u64 }.into());
     }
-    let versions: Vec<RowVersion<'_>> = writes.keys().map(|row| (&row[..], open.tx)).collect();
-    let removed = store.remove_all(&versions).and_then(|()| store.flush());
-    if removed.is_ok() && is_final {
-        open.written = Written::Nothing;
-    }
+    Ok(changes)
 }
 
-/// Settles an in-doubt commit, retrying as long as the policy allows.
+/// Finds out the outcome of a commit whose reply was lost. It asks the sequencer again and again, for as long as
+/// `policy` allows, and then fails with [`Error::Unknown`].
 pub(crate) fn settle(open: &mut Open<'_>, policy: &RetryPolicy) -> Result<Status, Error> {
     let started = Instant::now();
     let wait = |waits| {
         let pause = policy.limits().backoff.pause(waits, fastrand::u64(..));
-        (started.elapsed() < policy.settle_for).then(|| thread::sleep(pause)).is_some()
+        let may_wait = started.elapsed() < policy.settle_for;
+        if may_wait {
+            thread::sleep(pause);
+        }
+        may_wait
     };
     retry::settle(|| open.coordinator.settle(open.tx), |transport| transport.transient, wait).map_err(|source| {
-        // The drop tries to invalidate, which has no effect if the commit did arrive.
+        // The outcome is still unknown. Dropping the guard will try to invalidate the transaction, which has no effect
+        // if the commit did arrive.
         open.written = Written::Perhaps;
         Error::Unknown { tx: open.tx, source }
     })
 }
 
-/// Converts a refusal, and maps a conflict's change ID back to its key or range.
+/// Converts the sequencer's refusal of a commit into an [`Error`]. The sequencer names a conflict only by a change ID,
+/// which is a hash. So the function searches the transaction's writes and reads for the key or range with that ID.
 pub(crate) fn refused(refusal: CommitError, writes: &Buffer, reads: &Reads) -> Error {
     let CommitError::Conflict { tx, change_id, csn, winner, ref label } = refusal else { return refusal.into() };
-    let mut rows = writes.keys().chain(&reads.rows).map(|row| key_row(row).map_or(Cow::from(row), Cow::from));
-    // A reservation also refuses marks: that of an add, and those of the ranges that hold a written key.
-    let row = rows.find(|row| [row::change_id(row), row::change_id(row).adds()].contains(&ChangeId(change_id)));
-    let row = row.or_else(|| reads.adds.iter().find(|row| row::change_id(row).adds().0 == change_id).map(Cow::from));
-    if let Some(Ok((table, key))) = row.map(|row| row::split(&row)) {
+    let id = ChangeId(change_id);
+    if let Some(row) = conflicting_row(id, writes, reads)
+        && let Ok((table, key)) = row::split(&row)
+    {
         return Error::Conflict { tx, table, key, csn, winner, label: label.clone() };
     }
-    let marked = |row: &Vec<u8>| {
-        let (table, key) = row::split(&key_row(row).map_or(Cow::from(row), Cow::from)).ok()?;
-        Predicate::of_mark(&row::Table::new(&table), &key, ChangeId(change_id))
-    };
-    match reads.ranges.get(&ChangeId(change_id)).cloned().or_else(|| writes.keys().find_map(marked)) {
+    match conflicting_range(id, writes, reads) {
         Some(Predicate { table, prefix }) => {
-            let (table, label) = (table.name().to_owned(), label.clone());
-            Error::RangeConflict { tx, table, prefix, csn, winner, label }
+            Error::RangeConflict { tx, table: table.name().to_owned(), prefix, csn, winner, label: label.clone() }
         }
         None => refusal.into(),
     }
+}
+
+/// Finds the row of the key that a transaction has written or read, and over which it lost a conflict with this change
+/// ID.
+fn conflicting_row<'t>(id: ChangeId, writes: &'t Buffer, reads: &'t Reads) -> Option<Cow<'t, [u8]>> {
+    for row in writes.keys().chain(&reads.rows) {
+        let row = row_of_key(row);
+        let row_id = row::change_id(&row);
+        // An add marks a second ID of its counter. The sequencer refuses that mark if another transaction has reserved
+        // the ID.
+        if row_id == id || row_id.adds() == id {
+            return Some(row);
+        }
+    }
+    reads.adds.iter().find(|counter| row::change_id(counter).adds() == id).map(Cow::from)
+}
+
+/// Finds the key prefix over which a transaction lost a conflict with this change ID. Usually it stands for a range
+/// that the transaction has scanned. It can also be a prefix of a written key, if another transaction has reserved that
+/// prefix.
+fn conflicting_range(id: ChangeId, writes: &Buffer, reads: &Reads) -> Option<Predicate> {
+    if let Some(scanned) = reads.ranges.get(&id) {
+        return Some(scanned.clone());
+    }
+    writes.keys().find_map(|row| {
+        let (table, key) = row::split(&row_of_key(row)).ok()?;
+        Predicate::of_mark(&row::Table::new(&table), &key, id)
+    })
+}
+
+/// Maps the row of an add to the row of its counter. Any other row is returned unchanged.
+fn row_of_key(row: &[u8]) -> Cow<'_, [u8]> {
+    key_row(row).map_or(Cow::from(row), Cow::from)
 }
 
 #[cfg(all(test, feature = "embedded"))]
@@ -334,18 +359,23 @@ mod tests {
 
     use super::*;
     use crate::db::backend::Mode;
+    use crate::identity::shards::Shards;
+    use crate::store::DynStore;
     use crate::store::memory::MemoryStore;
     use crate::tx::options::RunOptions;
+    use crate::tx::touched::Touched;
 
     #[test]
     fn forked_child_neither_writes_nor_ends_a_transaction() {
         let sequencer = Arc::new(Embedded::in_memory(&Options::default()).unwrap());
         let shards = Shards::new(vec![(StoreName::new("a").unwrap(), MemoryStore::new().into())], sequencer);
         let sequencer = shards.sequencer();
-        let (tx, options) = (sequencer.begin(BeginOptions::default()).unwrap().tx, RunOptions::default());
+        let tx = sequencer.begin(BeginOptions::default()).unwrap().tx;
+        let options = RunOptions::default();
         let inherited = |written| {
             let mut open = Open::new(sequencer, tx, Instant::now(), Duration::MAX);
-            (open.written, open.pid) = (written, open.pid + 1);
+            open.written = written;
+            open.pid += 1;
             open
         };
         let touched = || Touched { writes: [(b"row".to_vec(), None)].into(), ..Touched::default() };

@@ -4,21 +4,26 @@ use seriatim_core::Isolation;
 
 use crate::tx::retry::RetryPolicy;
 
-/// Options of one transaction.
+/// The options of one transaction, for [`Db::run_with`](crate::Db::run_with).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct RunOptions {
-    /// Default [`Isolation::Snapshot`]. [`Isolation::Serializable`] also checks reads at the commit: keys against all
-    /// writers, and ranges against serializable writers. See the [crate documentation](crate).
+    /// The isolation level. The default is [`Isolation::Snapshot`]. With [`Isolation::Serializable`], the commit also
+    /// checks what the transaction has read: keys against all writers, and ranges against serializable writers. See the
+    /// [crate documentation](crate).
     pub isolation: Isolation,
-    /// Deadline of each attempt in ms; `None` is the sequencer's default, 30 s. At most 24 h.
+    /// The time within which each attempt must commit, in milliseconds and at most 24 h. `None` means the sequencer's
+    /// default, 30 s.
     pub timeout_ms: Option<u64>,
-    /// Bounds on attempts and pauses.
+    /// The limits on the number of attempts, and on the pauses between attempts.
     pub retry: RetryPolicy,
-    /// Commits as an atomic batch: the writes go to the sequencer's log first, then to the stores. If the client or a
-    /// store fails in between, [`Db::replay`](crate::Db::replay) applies the rest. Default false: the writes go only to the stores, before
-    /// the commit, which is cheaper. In a logged database this option and the next change nothing.
+    /// If true, the transaction commits as an atomic batch: the writes go to the sequencer's log first, and then to the
+    /// stores. If the client or a store fails in between, [`Db::replay`](crate::Db::replay) applies the rest. The
+    /// default is false: the writes go only to the stores, before the commit, which is cheaper. The option changes
+    /// nothing in a logged database.
     pub recorded: bool,
-    /// With `recorded`: probes the affected stores first, and fails with [`Error::StoresDown`](crate::Error::StoresDown) if one is unavailable. A
-    /// store can still fail after the probe, so this only makes pending batches rarer. Default false.
+    /// If true, an atomic batch (see `recorded`) first probes the stores that it writes to, and fails with
+    /// [`Error::StoresDown`](crate::Error::StoresDown) if a store is unavailable. A store can still fail after the
+    /// probe, so this only makes pending batches rarer. The default is false. The option changes nothing in a logged
+    /// database.
     pub if_available: bool,
 }

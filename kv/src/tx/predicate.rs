@@ -1,14 +1,18 @@
 //! Prefix predicates, which represent key ranges in a conflict check that compares only single change IDs.
 //!
 //! ```text
-//! a write of "accounts/7/open" marks     ""  "acco"  "accounts"                  its prefixes of 0, 4, 8, 16, 32 bytes
-//! a scan of "accounts/".."accounts0"     reads       "accounts"                  the longest of them that covers the scan
+//! a write of "accounts/7/open" marks     ""  "acco"  "accounts"    the key's prefixes of 0, 4, 8, 16 and 32 bytes
+//! a scan of "accounts/".."accounts0"     reads       "accounts"    the longest such prefix that covers the scan
 //! ```
 //!
-//! A key matches one predicate for each of these lengths up to its own; the empty prefix is the whole table. A
-//! serializable writer marks all predicates of its keys. A serializable scan reads one predicate that covers every
-//! possible key in its range, which prevents phantoms. A write outside the range with the same prefix is a false
-//! conflict, and costs one retry.
+//! A *predicate* stands for all keys of a table that start with one prefix, and has a change ID like a key. A key
+//! matches one predicate for each of the five prefix lengths that does not exceed the key's length. The empty prefix
+//! stands for the whole table.
+//!
+//! A serializable writer *marks* all predicates of its keys. Marks do not conflict with each other, but they conflict
+//! with a concurrent read of the same predicate. A serializable scan reads one predicate that covers every possible key
+//! in its range, which prevents phantoms. A write outside the range that has the same prefix is a false conflict, and
+//! costs one retry.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -19,11 +23,12 @@ use crate::error::Error;
 use crate::read::key_range::KeyRange;
 use crate::read::row::Table;
 
-/// The lengths of marked prefixes. Keys with a common prefix share its mark. The list is fixed, because all readers and
-/// writers of a table must agree on it.
+/// The lengths of the key prefixes that a serializable writer reports to the sequencer, so that concurrent scans
+/// conflict with the write. Keys with a common prefix report the same change ID for it. The list is fixed, because all
+/// readers and writers of a table must agree on it.
 const PREFIX_BYTES: [usize; 5] = [0, 4, 8, 16, 32];
 
-/// All keys of a table that start with these bytes.
+/// The set of all keys of `table` that start with `prefix`. It represents a scanned range in the conflict check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Predicate {
     pub table: Table,
@@ -38,20 +43,22 @@ impl Predicate {
         Predicate { table: table.clone(), prefix: shared[..longest].to_vec() }
     }
 
-    /// The predicate of a key that has this change ID.
+    /// Finds the predicate with the change ID `id` among the predicates that a write of `key` marks. Returns `None` if
+    /// no prefix of the key has that ID.
     pub fn of_mark(table: &Table, key: &[u8], id: ChangeId) -> Option<Predicate> {
         let mut prefixes = PREFIX_BYTES.into_iter().filter_map(|len| key.get(..len));
-        let prefix = prefixes.find(|prefix| table.predicate_id(prefix).is_ok_and(|own| own == id))?;
+        let prefix = prefixes.find(|prefix| table.predicate_id(prefix).is_ok_and(|prefix_id| prefix_id == id))?;
         Some(Predicate { table: table.clone(), prefix: prefix.to_vec() })
     }
 
-    /// The predicate's change ID.
+    /// The change ID, a hash of table and prefix, under which the sequencer checks this predicate for conflicts.
     pub fn id(&self) -> Result<ChangeId, Error> {
         self.table.predicate_id(&self.prefix)
     }
 }
 
-/// Adds a key's predicates.
+/// Adds to `marks` the change IDs of all predicates that a written key matches: one ID for each length in
+/// [`PREFIX_BYTES`] that the key reaches.
 pub(crate) fn mark(table: &Table, key: &[u8], marks: &mut BTreeSet<ChangeId>) -> Result<(), Error> {
     for len in PREFIX_BYTES {
         let Some(prefix) = key.get(..len) else { break };
@@ -60,14 +67,16 @@ pub(crate) fn mark(table: &Table, key: &[u8], marks: &mut BTreeSet<ChangeId>) ->
     Ok(())
 }
 
-/// A prefix of every key within the bounds.
+/// Returns a prefix that every key within the bounds starts with. The prefix is empty if the range is unbounded on
+/// either side.
 fn shared_prefix<'k>((start, end): (Bound<&'k [u8]>, Bound<&'k [u8]>)) -> &'k [u8] {
     let (Bound::Included(first) | Bound::Excluded(first)) = start else { return &[] };
     let (Bound::Included(last) | Bound::Excluded(last)) = end else { return &[] };
     let mut shared = first.iter().zip(last).take_while(|(a, b)| a == b).count();
-    // "ab".."ac" holds exactly the keys with prefix "ab": the end's last byte is one above the start's.
-    if let (Bound::Excluded(_), Some(one), [next]) = (end, first.get(shared), &last[shared..])
-        && one.checked_add(1) == Some(*next)
+    // If an excluded end differs from the start only in its last byte, and that byte is greater by one, the prefix is
+    // one byte longer. For example, "ab".."ac" holds exactly the keys with the prefix "ab".
+    if let (Bound::Excluded(_), Some(start_byte), [end_byte]) = (end, first.get(shared), &last[shared..])
+        && start_byte.checked_add(1) == Some(*end_byte)
     {
         shared += 1;
     }
@@ -101,7 +110,8 @@ mod tests {
     fn every_key_in_range_marks_its_predicate() {
         for seed in 0..20_000_u64 {
             let mut rng = fastrand::Rng::with_seed(seed);
-            // Keys with long common prefixes and extreme byte values.
+            // The key and both bounds start with a part of this stem, so they have long common prefixes and extreme
+            // byte values.
             let stem: Vec<u8> = (0..rng.usize(..40)).map(|_| rng.choice([0, 1, 0xff]).unwrap()).collect();
             let mut key = || {
                 let mut key = stem[..rng.usize(..=stem.len())].to_vec();
@@ -134,7 +144,7 @@ mod tests {
                 mark(&table, key, &mut ids).unwrap();
             }
         }
-        // For each table three rows, and the predicates of 0, 4 and 8 bytes.
+        // Each of the three tables has the IDs of three rows, and of the predicates of 0, 4 and 8 bytes.
         assert_eq!(ids.len(), 3 * (3 + 3));
     }
 }

@@ -4,17 +4,19 @@ use std::time::Duration;
 
 use seriatim_core::retry::{Backoff, RetryLimits};
 
-/// Limits for retrying a transaction and for settling an in-doubt commit.
+/// Limits for retrying a transaction, and for settling a commit in doubt: asking the sequencer for the outcome of a
+/// commit whose reply was lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RetryPolicy {
-    /// Attempts in all, the first included; 0 counts as 1. Default 32.
+    /// The maximum number of attempts, including the first attempt. A value of 0 counts as 1. The default is 32.
     pub attempts_max: u32,
-    /// Longest pause before the second attempt; the longest pause doubles from then on. Default 1 ms.
+    /// The upper limit of the random pause before the second attempt. The limit doubles with each further attempt. The
+    /// default is 1 ms.
     pub pause_first: Duration,
-    /// The longest pause. Default 250 ms.
+    /// The upper limit of every pause between two attempts, however many attempts have failed. The default is 250 ms.
     pub pause_max: Duration,
-    /// How long to try settling an in-doubt commit before returning [`Error::Unknown`](crate::Error::Unknown). Default
-    /// 30 s, which is longer than a restart of the sequencer.
+    /// How long to keep asking the sequencer for the outcome of a commit whose reply was lost, before returning
+    /// [`Error::Unknown`](crate::Error::Unknown). The default is 30 s, which is longer than a restart of the sequencer.
     pub settle_for: Duration,
 }
 
@@ -30,7 +32,7 @@ impl Default for RetryPolicy {
 }
 
 impl RetryPolicy {
-    /// A policy of one attempt.
+    /// A policy that runs a transaction once, and never retries it.
     pub fn once() -> RetryPolicy {
         RetryPolicy { attempts_max: 1, ..RetryPolicy::default() }
     }

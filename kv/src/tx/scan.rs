@@ -1,28 +1,38 @@
 //! The blocking scan of a range of keys.
 
+use std::ops::Range;
+
 use crate::error::Error;
 use crate::read::range::Entries;
 use crate::read::row::Table;
 use crate::read::source::Stores;
 use crate::read::{Buffer, Entry, Reader, ready};
 
-/// The entries of a range of keys, ascending, read page by page. After an error it ends.
-pub struct Scan<'a>(Option<Entries<'a, Stores<'a>>>);
+/// An iterator over the entries of a range of keys, in ascending order. It reads from the stores a page at a time, and
+/// ends after the first error.
+pub struct Scan<'a> {
+    /// The entries that are still to come. It is `None` once the scan has returned an error.
+    entries: Option<Entries<'a, Stores<'a>>>,
+}
 
 impl<'a> Scan<'a> {
-    /// The rows from `start` up to, but not including, `end`, all of which are this table's.
+    /// Creates a scan of the encoded rows in `rows`, which must all belong to `table`. `own` is the write buffer of the
+    /// scanning transaction, whose entries take precedence over stored rows.
     pub(crate) fn new(
         reader: Reader<'a, Stores<'a>>,
         table: &Table,
         own: &'a Buffer,
-        rows: (Vec<u8>, Vec<u8>),
+        rows: Range<Vec<u8>>,
     ) -> Result<Scan<'a>, Error> {
-        Ok(Scan(Some(Entries::new(reader, table, own, rows)?)))
+        Ok(Scan { entries: Some(Entries::new(reader, table, own, rows)?) })
     }
 
-    /// Sizes the pages by the number of entries that the caller expects to take.
-    pub(crate) fn expecting(mut self, entries: usize) -> Scan<'a> {
-        self.0.iter_mut().for_each(|scan| scan.expect(entries));
+    /// Tells the scan how many entries the caller expects to take, so that the scan can request pages of a fitting
+    /// size.
+    pub(crate) fn expecting(mut self, count: usize) -> Scan<'a> {
+        if let Some(entries) = &mut self.entries {
+            entries.expect(count);
+        }
         self
     }
 }
@@ -31,7 +41,10 @@ impl Iterator for Scan<'_> {
     type Item = Result<Entry, Error>;
 
     fn next(&mut self) -> Option<Result<Entry, Error>> {
-        let result = ready(self.0.as_mut()?.advance());
-        result.inspect_err(|_| self.0 = None).transpose()
+        let result = ready(self.entries.as_mut()?.advance());
+        if result.is_err() {
+            self.entries = None;
+        }
+        result.transpose()
     }
 }

@@ -1,4 +1,4 @@
-//! What a transaction has read and written, which its commit declares.
+//! The reads and writes that a transaction has collected, and that its commit declares to the sequencer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -10,31 +10,41 @@ use crate::read::Buffer;
 use crate::read::row::Table;
 use crate::tx::predicate::Predicate;
 
-/// The buffer limit of a transaction: 64 MiB of written keys, values and messages. A serializable transaction may also read 64
-/// MiB of keys.
+/// The buffer limit of a transaction: 64 MiB of written keys, values and messages. A serializable transaction may also
+/// read 64 MiB of keys.
 pub const TX_BYTES_MAX: usize = 64 << 20;
 
-/// The read set of a serializable transaction, and the counters that any transaction depends on.
+/// The reads that a commit has to check for conflicts. Keys and ranges are noted only by serializable transactions, and
+/// counters at every isolation level.
 #[derive(Default)]
 pub(crate) struct Reads {
+    /// The rows of the keys that a serializable transaction has read, whether they were present or not.
     pub rows: BTreeSet<Vec<u8>>,
+    /// The key prefixes that cover the ranges that a serializable transaction has scanned, by their change IDs.
     pub ranges: BTreeMap<ChangeId, Predicate>,
-    /// The rows of the counters whose concurrent adds are a conflict.
+    /// The rows of the counters to which no concurrent transaction may add. If one does, this transaction's commit is
+    /// refused.
     pub adds: BTreeSet<Vec<u8>>,
-    /// The ranges of counters that were read.
+    /// The ranges of rows in which the transaction has read counters, each as a start and an excluded end. If the
+    /// transaction also adds to a counter in such a range, the counter is entered into `adds` before the commit.
     pub counters: BTreeSet<(Vec<u8>, Vec<u8>)>,
+    /// The bytes of all noted rows and prefixes together, which may be at most [`TX_BYTES_MAX`].
     pub bytes: usize,
 }
 
-/// The writes, marks, reads and messages to commit.
+/// Everything that the commit of a transaction needs: the buffered writes and messages, and the reads to check for
+/// conflicts.
 #[derive(Default)]
 pub(crate) struct Touched {
     pub writes: Buffer,
+    /// The change IDs of the prefixes of all written keys, by which the commit conflicts with concurrent scans of those
+    /// prefixes. The set is empty unless the transaction is serializable.
     pub marks: BTreeSet<ChangeId>,
     pub reads: Reads,
-    /// The written tables that the database [needs](crate::db::backend::Mode::needs_table).
+    /// The written tables whose table kind (plain, with adds, or with a time to live) the commit has to check or store.
+    /// [`Mode::needs_table`](crate::db::backend::Mode::needs_table) selects them.
     pub tables: Vec<Table>,
-    /// Topics and payloads.
+    /// The topic and the payload of each message that the transaction has emitted for the feed.
     pub messages: Vec<(String, Vec<u8>)>,
 }
 
@@ -53,6 +63,7 @@ impl Reads {
         Ok(())
     }
 
+    /// Makes the commit conflict with every concurrent add to the counter with this row.
     pub fn check_adds(&mut self, row: &[u8]) -> Result<(), Error> {
         if !self.adds.contains(row) {
             self.reserve(row.len())?;
@@ -61,11 +72,13 @@ impl Reads {
         Ok(())
     }
 
+    /// Notes that the transaction has read the counters in a range of rows.
     pub fn note_counters(&mut self, rows: Range<Vec<u8>>) -> Result<(), Error> {
-        let rows = (rows.start, rows.end);
-        if !self.counters.contains(&rows) {
-            self.reserve(rows.0.len() + rows.1.len())?;
-            self.counters.insert(rows);
+        let bytes = rows.start.len() + rows.end.len();
+        let bounds = (rows.start, rows.end);
+        if !self.counters.contains(&bounds) {
+            self.reserve(bytes)?;
+            self.counters.insert(bounds);
         }
         Ok(())
     }

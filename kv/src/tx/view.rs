@@ -1,4 +1,4 @@
-//! A read-only view: one snapshot, no transaction.
+//! A read-only view, which reads one snapshot without beginning a transaction.
 
 use std::sync::Arc;
 
@@ -13,13 +13,15 @@ use crate::read::source::Stores;
 use crate::read::{Entry, Lifetime, NO_WRITES, Reader, ready, values};
 use crate::tx::scan::Scan;
 
-/// A read-only view of exactly the commits before it was taken. It never conflicts, and needs no commit or abort.
+/// A read-only view of the database. It sees exactly the transactions that committed before the view was taken. A view
+/// never conflicts, and needs no commit or abort.
 #[derive(Clone)]
 pub struct View {
     backend: Arc<Backend>,
     snapshot: Arc<Snapshot>,
     lifetime: Lifetime<'static>,
-    /// Whether it is of a direct database. A conversion keeps no version for an earlier snapshot.
+    /// True if the database was direct when the view was taken. Such a view must not switch to logged reads if the
+    /// database is converted later, because a conversion keeps no versions for earlier snapshots.
     is_direct: bool,
 }
 
@@ -30,17 +32,19 @@ impl View {
         lifetime: Lifetime<'static>,
         is_direct: bool,
     ) -> View {
-        // A view of stores that were still empty sees no row in either way.
+        // Stores that are still empty count as direct, but may yet become a logged database. A view of empty stores
+        // sees no row in either kind of database, so it need not insist on direct reads.
         let is_direct = is_direct && backend.store.binding.is_direct();
         View { backend, snapshot, lifetime, is_direct }
     }
 
-    /// The same view without a limit to its age, for a caller that keeps its versions by other means.
+    /// Removes the limit on the view's age. The caller must make sure by other means that the versions of the snapshot
+    /// are not removed as garbage.
     pub(crate) fn unlimited(self) -> View {
         View { lifetime: Lifetime::unlimited(), ..self }
     }
 
-    /// The view's snapshot.
+    /// The snapshot that this view reads.
     pub fn snapshot(&self) -> &Arc<Snapshot> {
         &self.snapshot
     }
@@ -48,7 +52,7 @@ impl View {
     /// The value of a key.
     ///
     /// # Errors
-    /// If the view is too old, see [`crate::SNAPSHOT_AGE_MAX`], the key too long, or the store fails.
+    /// If the view is too old (see [`crate::SNAPSHOT_AGE_MAX`]), the key is too long, or the store fails.
     pub fn get(&self, table: &Table, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         Ok(self.entry(table, key)?.map(|entry| entry.value))
     }
@@ -77,12 +81,14 @@ impl View {
         counter::number(&table.row(key)?, self.entry(table, key)?)
     }
 
-    /// The entries of a range of keys, ascending. Take `..` for the whole table.
+    /// The entries of a range of keys, in ascending order. Pass `..` to scan the whole table.
     ///
     /// # Errors
     /// If a bound is too long. The iterator reports an expired view and store failures.
     pub fn scan(&self, table: &Table, range: impl KeyRange) -> Result<Scan<'_>, Error> {
-        Scan::new(self.reader(table)?, table, &NO_WRITES, table.rows(&range)?)
+        let reader = self.reader(table)?;
+        let (start, end) = table.rows(&range)?;
+        Scan::new(reader, table, &NO_WRITES, start..end)
     }
 
     fn reader(&self, table: &Table) -> Result<Reader<'_, Stores<'_>>, Error> {

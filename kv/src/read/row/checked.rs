@@ -1,4 +1,5 @@
-//! The uses of a table that can fail: with a key that is too long, or a kind that contradicts itself.
+//! The methods of [`Table`] that can fail: because a key is too long, or because the table has both adds and a time to
+//! live.
 
 use std::ops::Bound;
 
@@ -9,15 +10,15 @@ use crate::error::Error;
 use crate::read::key_range::KeyRange;
 
 impl Table {
-    /// Whether the values are counters.
+    /// Whether the table's values are counters. Fails if the table also has a time to live, which counters cannot have.
     pub(crate) fn has_adds(&self) -> Result<bool, Error> {
-        match self.has_adds && self.time_to_live.is_some() {
-            true => Err(Error::AddsWithTimeToLive { table: self.name.to_string() }),
-            false => Ok(self.has_adds),
+        if self.has_adds && self.time_to_live.is_some() {
+            return Err(Error::AddsWithTimeToLive { table: self.name.to_string() });
         }
+        Ok(self.has_adds)
     }
 
-    /// The change ID of a key.
+    /// The change ID of a key of this table: the hash by which the sequencer detects conflicts over the key.
     ///
     /// # Errors
     /// If the key is longer than [`KEY_BYTES_MAX`].
@@ -25,17 +26,19 @@ impl Table {
         Ok(change_id(&self.row(key)?))
     }
 
-    /// The change ID of a prefix predicate.
+    /// The change ID that stands for all keys of this table that start with `prefix`. Serializable transactions use
+    /// such IDs to detect conflicts between scans and writes.
     pub(crate) fn predicate_id(&self, prefix: &[u8]) -> Result<ChangeId, Error> {
         Ok(change_id(&self.key_ending(prefix, PREFIX)?))
     }
 
-    /// The row of a key.
+    /// Encodes the table's name and a key as the row under which the stores keep the key. Fails if the key is too long.
     pub(crate) fn row(&self, key: &[u8]) -> Result<Vec<u8>, Error> {
         self.key_ending(key, END)
     }
 
-    /// Fails if a row of this key is longer than the stores allow.
+    /// Fails if `row`, which encodes `key` or an add to it, is longer than the `row_bytes_max` that the stores allow.
+    /// The error states the limit in bytes of the key.
     pub(crate) fn check_row(&self, key: &[u8], row: &[u8], row_bytes_max: usize) -> Result<(), Error> {
         if row.len() > row_bytes_max {
             let max = row_bytes_max.saturating_sub(row.len() - key.len());
@@ -44,7 +47,8 @@ impl Table {
         Ok(())
     }
 
-    /// The rows from `start` up to, but not including, `end` that hold exactly the keys in `range`.
+    /// Encodes a range of keys as a range of rows. Returns `(start, end)`: the rows from `start` up to, but not
+    /// including, `end` hold exactly the keys in `range`.
     pub(crate) fn rows(&self, range: &impl KeyRange) -> Result<(Vec<u8>, Vec<u8>), Error> {
         let (start, end) = range.bounds();
         let start = match start {
@@ -65,11 +69,14 @@ impl Table {
         Ok((start, end))
     }
 
+    /// Encodes the table's name and a key, and appends `ending`. The ending decides whether the result is the key's
+    /// row, the bound right after that row, or the name of a key prefix.
     fn key_ending(&self, key: &[u8], ending: [u8; 2]) -> Result<Vec<u8>, Error> {
         if key.len() > KEY_BYTES_MAX {
             return Err(Error::KeyTooLong { table: self.name.to_string(), len: key.len(), max: KEY_BYTES_MAX });
         }
-        // Room to escape the zeros of a key that is a number.
+        // Escaping turns each zero byte into two bytes. Keys that are numbers have many zeros, so the capacity includes
+        // up to 16 bytes for them.
         let mut row = Vec::with_capacity(self.prefix.len() + key.len() + key.len().min(16) + 2);
         row.extend_from_slice(&self.prefix);
         escape(key, &mut row);
