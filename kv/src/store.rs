@@ -1,4 +1,41 @@
-//! The interface to a store: put and remove versions of rows, and read them newest first.
+//! The stores that keep the rows of a database: their interfaces, and the drivers for fjall, Redis, PostgreSQL and
+//! memory.
+//!
+//! A store keeps several versions of each row, and knows nothing of transactions. A *row* is a table's name together
+//! with a key. A version is numbered with the *write pointer* (the ID) of the transaction that wrote it. The code above
+//! this folder decides which version a reader may see, so it works in the same way with every driver.
+//!
+//! Each driver implements two interfaces:
+//!
+//! - [`Store`] serves a *direct* database, whose transactions write their versions to the store before they commit.
+//!   Programs may implement this trait for a store of their own.
+//! - The hidden trait `Partitions` serves a *logged* database, whose commits go to the sequencer's feed first. The
+//!   committed writes reach the store afterwards, in commit order.
+//!
+//! A call arrives through one of these traits, and the driver translates it into its own layout of keys. fjall and
+//! memory answer within the process. Redis and PostgreSQL take a connection from a pool, and send the request again
+//! only where that is safe. After a failure, the [`StoreError`] tells the caller whether the request certainly had no
+//! effect, or may still take effect.
+//!
+//! | file | job |
+//! |---|---|
+//! | `store.rs` | the trait [`Store`], pages of rows, and errors |
+//! | `any.rs` | [`AnyStore`], and the choice of a driver by the scheme of an address |
+//! | `partitions.rs`, `partitions/` | the interface for logged databases, and the rules that all drivers share |
+//! | `fjall.rs`, `fjall/` | the embedded store on disk: its keys, syncs and recovery |
+//! | `redis.rs`, `redis/` | Redis and Valkey: addresses, keys, scripts, Sentinels and clusters |
+//! | `postgres.rs`, `postgres/` | PostgreSQL: addresses, the table, statements and standbys |
+//! | `memory.rs`, `tree.rs` | the store in memory, and its sorted map of versions |
+//! | `connections.rs` | which failed requests to a server are repeated, and how large writes are split |
+//! | `pool.rs` | idle connections, and the queue of callers that wait for a connection |
+//! | `socket.rs` | timeouts, keepalives and other options of sockets |
+//! | `logins.rs` | passwords that are rotated while the program runs |
+//! | `tls.rs`, `tls/` | which certificates a connection to a store accepts and presents |
+//!
+//! A change belongs here if it concerns how rows are laid out in a store, how a server is reached, or how a write is
+//! proved durable. Which version a transaction sees belongs to `read/`. What is written or removed, and when, belongs
+//! to `direct/` and `logged/`. Noticing a wiped or swapped store belongs to `identity/`, and the file that lists the
+//! stores' addresses belongs to `admin/`.
 
 mod any;
 #[cfg(any(feature = "redis", feature = "postgres"))]
@@ -32,27 +69,31 @@ use self::partitions::Partitions;
 
 use crate::error::boxed::BoxError;
 
-/// The maximum number of rows written between two checks of a deadline.
+/// The maximum number of rows that a transaction writes to a store before it checks its deadline again.
 pub(crate) const ROWS_PER_DEADLINE_CHECK: usize = 1024;
 
-/// Versions that a read asks for at first; the newest one is nearly always visible.
+/// The number of versions that the first request for a row asks for. A few are enough, because the reader can nearly
+/// always see the newest version.
 pub(crate) const VERSIONS_FIRST: usize = 4;
 
-/// The start of the rows that hold a store's identity (`identity/records.rs`).
+/// The prefix of the reserved rows, which belong to no table. A database keeps its own records there, such as the
+/// identity of the store (see `identity/`).
 pub(crate) const RESERVED: [u8; 8] = [0xff; 8];
 
 pub(crate) fn is_reserved(row: &[u8]) -> bool {
     row.starts_with(&RESERVED)
 }
 
-/// The maximum size of a page or of a write request: 1 MiB of rows and values. A larger version travels alone.
+/// The maximum size of a page or of a write request: 1 MiB of rows and values. A single version that is larger gets a
+/// page or a request to itself.
 pub(crate) const PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// A store of versioned rows.
 ///
-/// Rows are opaque bytes, none a prefix of another. A version is a write pointer with a value, or with none: a
-/// tombstone, which a reader takes for "deleted". The store needs no transactions and no snapshot of its own: what a
-/// reader may see is decided by the sequencer's snapshot, and versions that a snapshot holds do not change.
+/// Rows are opaque bytes, and no row is a prefix of another. A version is a write pointer with a value. A version
+/// without a value is a tombstone, which tells a reader that the row was deleted. The store needs no transactions and
+/// no snapshots of its own: the sequencer's snapshot decides what a reader may see, and the versions in a snapshot do
+/// not change.
 ///
 /// All calls may come from many threads at once. Each of `put` and `remove` is atomic, and seen by every call that
 /// starts after it returned.
@@ -98,8 +139,8 @@ pub trait Store: Send + Sync + 'static {
     /// If the store cannot answer.
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError>;
 
-    /// As `versions`, but it may end after any version if it sets [`Versions::more`]. The stores of this crate return at most
-    /// 1 MiB, or one version. Default: `versions`.
+    /// Like [`Store::versions`], but the store may stop after any version, provided that it sets [`Versions::more`].
+    /// The stores of this crate return at most 1 MiB, or a single larger version. The default calls `versions`.
     ///
     /// # Errors
     /// If the store cannot answer.
@@ -107,9 +148,10 @@ pub trait Store: Send + Sync + 'static {
         self.versions(row, at_most, limit)
     }
 
-    /// Rows in `start..end`, in order, each with its newest versions at or below `at_most`. Rows without such a version
-    /// are omitted. A page may end early if [`Page::next`] is set and is greater than `start`, and so may the versions of a
-    /// row if [`Versions::more`] is set. The stores of this crate return at most 1 MiB, or one version.
+    /// Returns the rows in `start..end`, in order, each with its newest versions at or below `at_most`. Rows without
+    /// such a version are omitted. The store may end a page early, provided that [`Page::next`] is set and is greater
+    /// than `start`. It may also end a row's versions early, provided that [`Versions::more`] is set. The stores of
+    /// this crate return at most 1 MiB, or a single larger version.
     ///
     /// # Errors
     /// If the store cannot answer.
@@ -119,7 +161,7 @@ pub trait Store: Send + Sync + 'static {
     /// before each commit, and before a removal is reported to the sequencer.
     ///
     /// # Errors
-    /// If it is not known whether all of it is durable.
+    /// If the store cannot tell whether all those writes are durable.
     fn flush(&self) -> Result<(), StoreError>;
 
     /// Writes one version and makes it durable. A database keeps its identity this way, in rows that start with `0xff`.
@@ -130,22 +172,26 @@ pub trait Store: Send + Sync + 'static {
         self.put(row, version, Some(value)).and_then(|()| self.flush())
     }
 
-    /// Where the rows are. A database recognises a wiped store by it. Default: unknown.
+    /// The place where this store keeps its rows. If a database finds an empty store at a location that had rows
+    /// before, it knows that the store was wiped. The default is [`Location::Unknown`].
     fn store_location(&self) -> Location {
         Location::Unknown
     }
 
-    /// Makes every later call fail, except for rows that start with `0xff`, while the store has no version of `row` at or above
-    /// `at_least`. This replaces an earlier requirement. The error's source is [`RequiredVersionMissing`].
+    /// Asks the store to notice if it is wiped or replaced by an older copy while it is open. From now on, calls must
+    /// fail as long as the store has no version of `row` at or above `at_least`, with [`RequiredVersionMissing`] as the
+    /// error's source. Calls for rows that start with `0xff` are exempt. Each requirement replaces the previous
+    /// requirement.
     ///
-    /// Returns true if the store does that, or cannot lose rows while it is open. Default false: the database then looks for the
-    /// version itself, in a read of its own, at intervals and after each read that finds nothing.
+    /// Returns true if the store makes this check, or cannot lose rows while it is open. The default returns false. The
+    /// database then looks for the version with an extra read, at intervals and after each read that finds nothing.
     fn require_version(&self, row: &[u8], at_least: WritePointer) -> bool {
         let _ = (row, at_least);
         false
     }
 
-    /// The calls that a logged database needs. A store that wraps one of this crate returns that one's.
+    /// The interface that a logged database needs, or `None` if this store serves only direct databases. A wrapper
+    /// around a store of this crate should forward the call to the wrapped store.
     #[doc(hidden)]
     fn partitions(&self) -> Option<&dyn Partitions> {
         None
@@ -156,30 +202,34 @@ pub trait Store: Send + Sync + 'static {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Location {
-    /// The store does not say.
+    /// The store does not report its location.
     Unknown,
-    /// In this process, and nowhere else.
+    /// The rows are only in the memory of this process.
     Memory {
-        /// Whether the rows outlive this value, because it is one of several handles.
+        /// True if other handles refer to the same rows, so that the rows outlive this handle of the store.
         is_shared: bool,
     },
-    /// At a place that no other store of the same sequencer has. Only a hash of the text leaves the process.
+    /// A text that names the place, such as a host and a database. No other store of the same sequencer may have the
+    /// same text. Only a hash of the text leaves the process.
     At(String),
 }
 
 impl Location {
-    /// A place such as a host and a database, or a path. Paths and loopback addresses are unique only with this machine's name.
+    /// The location for `place`, which is a host with a database, or a path. Paths and loopback addresses repeat on
+    /// other machines, so on Linux this machine's name is put before them.
     #[cfg(any(feature = "fjall", feature = "redis", feature = "postgres"))]
     fn of(place: &str) -> Location {
         let is_local = ["/", "localhost", "127.", "::1", "[::1]"].iter().any(|start| place.starts_with(start));
-        // A system call, since a hardened service sees no host name in /proc. Stored hashes include the newline of that file.
-        let is_named = is_local && cfg!(target_os = "linux");
-        let machine = is_named.then(|| format!("{}\n", rustix::system::uname().nodename().to_string_lossy()));
+        // The name comes from a system call, because a hardened service cannot read the host name in /proc. That file
+        // ends with a newline, which is part of the hashes that are stored already, so the newline is added here.
+        let needs_machine = is_local && cfg!(target_os = "linux");
+        let machine = needs_machine.then(|| format!("{}\n", rustix::system::uname().nodename().to_string_lossy()));
         Location::At(machine.unwrap_or_default() + place)
     }
 }
 
-/// An address without the white space and the quotes that come along when it is copied from a shell or a file of variables.
+/// Strips the white space and the quotes that surround an address if it was copied from a shell or from a file of
+/// environment variables.
 fn unquoted(address: &str) -> &str {
     let address = address.trim();
     let inner = |quote| address.strip_prefix(quote)?.strip_suffix(quote);
@@ -201,10 +251,10 @@ pub enum Durability {
     Process,
 }
 
-/// A row, and what is written to it; `None` is a tombstone.
+/// A row and the value to write to it. A value of `None` writes a tombstone, which marks the row as deleted.
 pub type Write<'w> = (&'w [u8], Option<&'w [u8]>);
 
-/// A row, and which version of it.
+/// A row and the write pointer of one of its versions.
 pub type RowVersion<'r> = (&'r [u8], WritePointer);
 
 /// One version of a row.
@@ -221,7 +271,7 @@ pub struct Version {
 pub struct Versions {
     /// The versions, newest first.
     pub newest: Vec<Version>,
-    /// True if there may be older ones.
+    /// True if the row may have older versions than those in `newest`.
     pub more: bool,
 }
 
@@ -230,7 +280,7 @@ pub struct Versions {
 pub struct Row {
     /// The row's bytes.
     pub row: Vec<u8>,
-    /// Its newest versions within the bound that was asked for; at least one.
+    /// The row's newest versions at or below the write pointer that the scan asked for. There is at least one version.
     pub versions: Versions,
 }
 
@@ -239,16 +289,17 @@ pub struct Row {
 pub struct Page {
     /// Rows in ascending order.
     pub rows: Vec<Row>,
-    /// Where the next page starts; `None` if this was the last.
+    /// The row at which the next page starts, or `None` if this page is the last of the scan.
     pub next: Option<Vec<u8>>,
 }
 
 /// How much one page of a scan may hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageLimits {
-    /// Rows in the page, at least 1. Default 256.
+    /// The maximum number of rows in the page. It must be at least 1, and the default is 256.
     pub rows: usize,
-    /// Versions of each row, at least 1. Default 4: the newest one is nearly always the one that is read.
+    /// The maximum number of versions of each row. It must be at least 1. The default is 4, because a reader nearly
+    /// always needs only the newest version.
     pub versions: usize,
 }
 
@@ -258,10 +309,13 @@ impl Default for PageLimits {
     }
 }
 
-/// The bytes that a page can still take. Once a version does not fit, no later one does.
+/// The byte limit of a page that is being filled with versions. Once a version does not fit, no later version fits
+/// either.
 struct Budget {
+    /// The bytes that the page can still take.
     left: usize,
-    /// The most that a version counts for. If that is the whole page, the first one always fits.
+    /// The most bytes that one version is charged, however large it is. If this equals the size of the page, the first
+    /// version always fits, so a scan cannot get stuck at a huge value.
     charge_max: usize,
 }
 
@@ -274,42 +328,52 @@ impl Budget {
         Budget { left: usize::MAX, charge_max: 0 }
     }
 
-    /// For a [range](partitions::Query::Range) with this share, if the page's first row is not the start of the range.
+    /// The budget for a [range query](partitions::Query::Range) that may fill `share` bytes, or a whole page if `share`
+    /// is `None`. A version that is larger than the share does not fit. If the page's first row is the start of the
+    /// range, the caller lifts that restriction with [`Budget::admit_first`].
     fn of_share(share: Option<usize>) -> Budget {
-        let left = share.map(|bytes| bytes.clamp(1, PAGE_BYTES_MAX));
-        left.map_or_else(Budget::page, |left| Budget { left, charge_max: left + 1 })
+        let Some(share) = share else { return Budget::page() };
+        let left = share.clamp(1, PAGE_BYTES_MAX);
+        Budget { left, charge_max: left + 1 }
     }
 
-    /// Lets the next version fit, if nothing was taken yet.
+    /// Makes the next version fit, however large it is. Call this only while the page is still empty.
     fn admit_first(&mut self) {
         self.charge_max = self.left;
     }
 
-    /// Charges for a version, and returns whether it fits.
+    /// Subtracts the size of a version of `row` from the budget, and returns whether the version fits into the page.
     fn take(&mut self, row: &[u8], value_len: usize) -> bool {
-        let left = self.left.checked_sub((row.len() + size_of::<WritePointer>() + value_len).min(self.charge_max));
+        let size = row.len() + size_of::<WritePointer>() + value_len;
+        let left = self.left.checked_sub(size.min(self.charge_max));
         self.left = left.unwrap_or(0);
         left.is_some()
     }
 }
 
-/// A page of one row's versions, for a store whose server bounds only the size of scans.
+/// Reads a page of one row's versions by scanning a range that holds only that row. Redis and PostgreSQL need this,
+/// because only their scans limit the bytes of a reply.
 #[cfg(any(feature = "redis", feature = "postgres"))]
 fn scan_row(store: &impl Store, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
     let mut page = store.scan(row, &[row, &[0]].concat(), at_most, PageLimits { rows: 1, versions: limit })?;
     Ok(page.rows.pop().map(|found| found.versions).unwrap_or_default())
 }
 
-/// The first `count` rows of all tables, each with the pointer of its newest version.
+/// Returns the store's first `count` rows that belong to any table, each with the write pointer of its newest version.
 pub(crate) fn first_rows(store: &dyn DynStore, count: usize) -> Result<Vec<(Vec<u8>, WritePointer)>, StoreError> {
-    let (mut rows, mut next) = (Vec::new(), Some(Vec::new()));
-    while let Some(start) = next.filter(|_| rows.len() < count) {
-        // Every row starts with the name of a table, which is UTF-8.
-        let page =
-            store.scan(&start, &[0xff], WritePointer::MAX, PageLimits { rows: count - rows.len(), versions: 1 })?;
-        rows.extend(
-            page.rows.into_iter().filter_map(|found| Some((found.row, found.versions.newest.first()?.pointer))),
-        );
+    let mut rows = Vec::new();
+    let mut next = Some(Vec::new());
+    while let Some(start) = next
+        && rows.len() < count
+    {
+        let limits = PageLimits { rows: count - rows.len(), versions: 1 };
+        // A table's rows start with its name. That is UTF-8, which has no byte 0xff, so the scan can end there.
+        let page = store.scan(&start, &[0xff], WritePointer::MAX, limits)?;
+        for found in page.rows {
+            if let Some(newest) = found.versions.newest.first() {
+                rows.push((found.row, newest.pointer));
+            }
+        }
         next = page.next;
     }
     Ok(rows)
@@ -327,8 +391,12 @@ pub enum StoreError {
         /// The cause.
         source: BoxError,
     },
-    /// The request may have taken effect, or may still.
-    #[error("{} failed to {action}, and the request may still take effect: {}", subject(source), with_causes(source.as_ref()))]
+    /// The request may have taken effect, or may still take effect later. A timeout is an example.
+    #[error(
+        "{} failed to {action}, and the request may still take effect: {}",
+        subject(source),
+        with_causes(source.as_ref())
+    )]
     Doubtful {
         /// The operation, as a verb and its object.
         action: &'static str,
@@ -340,7 +408,7 @@ pub enum StoreError {
     Corrupt {
         /// The kind of item that failed to decode.
         what: &'static str,
-        /// The bytes.
+        /// The bytes that could not be decoded.
         bytes: Vec<u8>,
     },
 }
@@ -355,19 +423,21 @@ impl StoreError {
         self.cause_as::<RequiredVersionMissing>().is_some()
     }
 
-    /// True if a call of [`Store`] met the store of a logged database.
+    /// True if a method of [`Store`] failed because the store belongs to a logged database, which allows no direct
+    /// reads or writes.
     #[doc(hidden)]
     pub fn is_logged(&self) -> bool {
         self.cause_as::<partitions::StoreIsLogged>().is_some()
     }
 
-    /// True if the creation of a logged database met the rows of a direct one.
+    /// True if a logged database could not be created because the store already holds the rows of a direct database.
     #[doc(hidden)]
     pub fn is_direct(&self) -> bool {
         self.cause_as::<partitions::StoreIsDirect>().is_some()
     }
 
-    /// The same error, with the name of its store in the message.
+    /// Adds the name of the store to this error's message, so that an operator can tell which of several stores has
+    /// failed.
     pub(crate) fn in_store(self, store: &StoreName) -> StoreError {
         let named = |cause| InStore { store: store.clone(), cause }.into();
         match self {
@@ -377,6 +447,8 @@ impl StoreError {
         }
     }
 
+    /// Returns the cause of this error if it has the type `E`. It looks through the wrapper that
+    /// [`StoreError::in_store`] adds.
     fn cause_as<E: std::error::Error + 'static>(&self) -> Option<&E> {
         match self {
             StoreError::Refused { source, .. } | StoreError::Doubtful { source, .. } => {
@@ -392,7 +464,8 @@ impl StoreError {
     }
 }
 
-/// A cause, and the store that had it. The variants of [`StoreError`] have no field for that.
+/// Wraps the cause of an error together with the name of the store that has failed. The public variants of
+/// [`StoreError`] have no field for the name, so the name travels inside their `source`.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", with_causes(cause.as_ref()))]
 struct InStore {
@@ -401,12 +474,15 @@ struct InStore {
     cause: BoxError,
 }
 
+/// The words with which an error's message refers to the store: its name if the cause carries a name, and otherwise
+/// "the store".
 fn subject(source: &BoxError) -> String {
     let named = source.downcast_ref::<InStore>();
     named.map_or_else(|| "the store".to_owned(), |named| format!("store {}", quote(named.store.as_str())))
 }
 
-/// The cause of a call that took several requests, of which a later one was refused.
+/// The cause of a failed write that was split into several requests. The earlier requests succeeded and a later request
+/// was refused, so some rows have changed, but no request is still under way.
 #[derive(Debug, thiserror::Error)]
 #[error("only some of the rows were changed: {}", with_causes(.0.as_ref()))]
 struct PartlyDone(#[source] BoxError);
@@ -467,7 +543,8 @@ impl<S: Store> Store for Arc<S> {
     }
 }
 
-/// [`Store`] without its constant, so that transactions need not name the type of their store.
+/// A form of [`Store`] that can be used as a trait object, because it has no associated constants. With it,
+/// transactions need not name the type of their store.
 pub(crate) trait DynStore: Send + Sync {
     fn row_bytes_max(&self) -> usize;
     fn put_all(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError>;

@@ -1,4 +1,4 @@
-//! A type-erased store, so that one database can mix kinds of stores.
+//! A type-erased store, so that one database can mix stores of different drivers.
 
 use super::{Durability, DynStore, Store, StoreError, first_rows, unquoted};
 
@@ -23,11 +23,12 @@ impl AnyStore {
         Ok(first_rows(&*self.0, 1)?.is_empty())
     }
 
-    /// Connects to the kind of store that the address names: `redis://HOST:PORT` or
-    /// `postgres://USER@HOST:PORT/DATABASE`, or another form that their stores take. Quotes and white space around it are dropped.
+    /// Connects to Redis or PostgreSQL, depending on the address: `redis://HOST:PORT`,
+    /// `postgres://USER@HOST:PORT/DATABASE`, or any other form that these two drivers accept. Quotes and white space
+    /// around the address are ignored.
     ///
     /// # Errors
-    /// If the address is of neither kind, or as the store's own `connect`.
+    /// If the address is for neither Redis nor PostgreSQL, or if the driver's own `connect` fails.
     #[cfg_attr(not(any(feature = "redis", feature = "postgres")), expect(unused_variables))]
     pub fn connect(address: &str, durability: Durability) -> Result<AnyStore, StoreError> {
         let address = unquoted(address);
@@ -40,7 +41,8 @@ impl AnyStore {
             _ if super::postgres::is_address(address) => {
                 Ok(super::postgres::PostgresStore::connect(address, durability)?.into())
             }
-            // The rest of it may hold a password.
+            // No driver accepts the address. The message quotes at most the scheme, because the rest of the address may
+            // hold a password.
             scheme => {
                 let is_scheme = address[scheme.len()..].starts_with("://")
                     && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte));
@@ -53,7 +55,8 @@ impl AnyStore {
         }
     }
 
-    /// As [`AnyStore::connect`], but it writes nothing: a missing PostgreSQL table reads as empty until the first write creates it.
+    /// Like [`AnyStore::connect`], but writes nothing to the store. A missing PostgreSQL table reads as empty until the
+    /// first write creates it.
     ///
     /// # Errors
     /// As for [`AnyStore::connect`].

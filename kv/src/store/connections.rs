@@ -1,11 +1,12 @@
 //! Requests on the pooled connections of a store, and the rules for repeating them.
 //!
-//! A put whose reply is lost is never repeated. The first copy may still wait in a proxy or for a lock; if the second succeeded,
-//! the transaction could be rolled back and aborted, and the first would then appear as committed. So stale connections are
-//! found before a write is sent. A late copy of a read or a removal does no harm.
+//! A put whose reply is lost is never repeated. The first copy of the request may still be waiting in a proxy or for a
+//! lock. If a second copy succeeded, the transaction could be rolled back and aborted. The first copy could then write
+//! its version after all, and readers would take that version for committed. So stale connections are detected before a
+//! put is sent. A late copy of a read or a removal does no harm, so these requests may be repeated.
 //!
-//! A pooled connection that stays silent may have been dropped on the way to a healthy server. So a read gets one more attempt
-//! after a timeout, on a new connection.
+//! If a pooled connection stays silent, a firewall may have dropped it although the server is healthy. So a read that
+//! times out gets one more attempt, on a new connection.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -17,31 +18,36 @@ use super::socket::TIMEOUT;
 use super::{Budget, PartlyDone, ROWS_PER_DEADLINE_CHECK, RequiredVersionMissing, RowVersion, StoreError, Write};
 use crate::error::boxed::BoxError;
 
-/// A connection that was idle for longer is pinged before a put: a firewall or a reboot may have ended it silently.
+/// A connection that was idle for longer than this is pinged before it carries a put. A firewall or a reboot may have
+/// ended the connection silently, and a put cannot be repeated.
 const IDLE_MAX: Duration = Duration::from_secs(1);
 /// A put is refused if it cannot be sent within this time after the call, however long name lookups and connects took.
 const SEND_WITHIN: Duration = Duration::from_secs(30);
 
 /// A connection to a server.
 pub(super) trait Connection: Sized {
-    /// False if the connection is known to be lost. The check may be skipped for a read, which can be repeated.
+    /// Returns false if the connection is known to be lost. A driver may skip the check if `request` is a read, because
+    /// a failed read can be repeated on a new connection.
     fn is_open(&mut self, request: Request) -> bool;
 
     /// Makes a round trip that changes nothing.
     fn ping(&mut self) -> Result<(), Failure>;
 
-    /// True if a connection failed only because the server has too many.
+    /// True if this attempt to connect failed only because the server has reached its limit of connections.
     fn is_crowded(_: &Failure) -> bool {
         false
     }
 }
 
-/// The kind of a request.
+/// The class of a request, which decides whether the request may be sent again after a failure.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Request {
+    /// A request that changes nothing.
     Read,
+    /// A removal, or any other write that does no harm if it runs twice or late.
     Remove,
-    /// A put, and when the store was called for it.
+    /// A write that must not be sent again once it may have reached the server. The time is when the store was called,
+    /// from which [`SEND_WITHIN`] counts.
     Put(Instant),
 }
 
@@ -52,9 +58,10 @@ pub(super) enum Fault {
     Refused,
     /// The server did nothing. A new connection may reach a server that serves the request.
     Unavailable,
-    /// The server may have executed the request, or may still.
+    /// The server may have executed the request, or may still execute it later.
     Lost,
-    /// As `Lost`, and another attempt is pointless, except for a read on a pooled connection.
+    /// The server may have executed the request, or may still execute it, and another attempt is pointless. The
+    /// exception is a read on a pooled connection, which is tried once more on a new connection.
     TimedOut,
 }
 
@@ -74,12 +81,16 @@ impl Failure {
         Failure::new(Fault::Unavailable, source)
     }
 
-    /// The request ran, in a store without the version of [`Store::require_version`](super::Store::require_version).
+    /// The failure of a request that ran, but found that the store lacks the version that
+    /// [`Store::require_version`](super::Store::require_version) demands. A write has then changed the store, so it
+    /// gets the fault that leaves it in doubt and prevents another attempt.
     pub fn lacks_required_version(request: Request) -> Failure {
         Failure::new(if request == Request::Read { Fault::Refused } else { Fault::TimedOut }, RequiredVersionMissing)
     }
 
-    /// The failure of a connection after all addresses were tried. Each kind may hide the primary, so it has the last of both.
+    /// The failure to connect after all addresses of a store were tried. `unsuitable` is the last failure of a server
+    /// that answered but cannot be used, and `unreachable` that of a server that did not answer. Either server could be
+    /// the intended primary, so the message reports both.
     pub fn of_addresses(unsuitable: Option<Failure>, unreachable: Option<Failure>) -> Failure {
         match (unsuitable, unreachable) {
             (Some(unsuitable), Some(unreachable)) => Failure::unavailable(format!(
@@ -87,7 +98,9 @@ impl Failure {
                 with_causes(unreachable.source.as_ref()),
                 with_causes(unsuitable.source.as_ref())
             )),
-            (one, other) => one.or(other).unwrap_or_else(|| Failure::unavailable("invalid address: it names no host")),
+            (unsuitable, unreachable) => {
+                unsuitable.or(unreachable).unwrap_or_else(|| Failure::unavailable("invalid address: it names no host"))
+            }
         }
     }
 
@@ -110,13 +123,14 @@ impl From<io::Error> for Failure {
     }
 }
 
+/// A pool of connections to one server, together with the function that opens a new connection.
 pub(super) struct Connections<C: Connection> {
     connect: Box<dyn Fn() -> Result<C, Failure> + Send + Sync>,
     pool: Pool<C>,
 }
 
 impl<C: Connection> Connections<C> {
-    /// A pool that holds `first`, and keeps at most `spare_max` idle connections.
+    /// Creates a pool that starts with the open connection `first`, and keeps at most `spare_max` idle connections.
     pub fn new(
         spare_max: usize,
         first: C,
@@ -127,8 +141,9 @@ impl<C: Connection> Connections<C> {
         pool
     }
 
-    /// Opens at most `limit` connections, and keeps them while they are needed. Further callers wait in order, so a request must not
-    /// make another. Only [`Connections::ask`] keeps to the limit.
+    /// Limits the pool to `limit` connections, which stay open while they are needed. Further callers wait in order. A
+    /// request must therefore not start a second request while it holds a connection, or it could wait for itself. Only
+    /// [`Connections::ask`] observes the limit.
     pub fn limited(mut self, limit: usize) -> Connections<C> {
         self.pool.limit = Some(limit);
         self
@@ -139,31 +154,36 @@ impl<C: Connection> Connections<C> {
         Connections { connect: Box::new(connect), pool: Pool::new(spare_max) }
     }
 
-    /// A pooled or a new connection, for a caller that talks to several servers at once, and then calls `keep` or `clear`.
+    /// Takes an idle connection or opens a new connection, for a caller that talks to several servers at once.
+    /// Afterwards the caller returns the connection with `keep`, or calls `clear` if the connection has failed.
     #[cfg(feature = "redis")]
     pub fn take(&self, request: Request) -> Result<C, Failure> {
         self.take_usable(request).map_or_else(&self.connect, Ok)
     }
 
-    /// Sends a request on a pooled connection and, if that fails and repeating is safe, once more on a new one.
+    /// Runs `ask` on a pooled connection, or on a new connection if none is idle. If a pooled connection fails and the
+    /// request is safe to repeat, runs `ask` once more on a new connection.
     pub fn ask<T>(
         &self,
         action: &'static str,
         request: Request,
         ask: impl Fn(&mut C) -> Result<T, Failure>,
     ) -> Result<T, StoreError> {
-        let failed = |in_doubt, Failure { source, .. }| match in_doubt {
-            true => StoreError::Doubtful { action, source },
-            false => StoreError::Refused { action, source },
+        let failed = |in_doubt, Failure { source, .. }| {
+            if in_doubt { StoreError::Doubtful { action, source } } else { StoreError::Refused { action, source } }
         };
         let is_put = matches!(request, Request::Put(_));
         let wait = |in_doubt| self.pool.lease(TIMEOUT).ok_or_else(|| failed(in_doubt, Failure::no_turn()));
-        let mut lease = wait(false)?;
-        let (mut pooled, mut in_doubt) = (self.take_usable(request), false);
+        // This becomes true once an attempt may have taken effect on the server.
+        let mut in_doubt = false;
+        let mut lease = wait(in_doubt)?;
+        let mut pooled = self.take_usable(request);
         loop {
             let is_new = pooled.is_none();
             let mut connection = match pooled.take().map_or_else(&self.connect, Ok) {
-                Err(failure) if C::is_crowded(&failure) && lease.make_do() => {
+                // The server accepts no more connections, so the caller queues for a connection that the pool has
+                // already.
+                Err(failure) if C::is_crowded(&failure) && lease.lower_limit() => {
                     drop(lease);
                     lease = wait(in_doubt)?;
                     pooled = self.take_usable(request);
@@ -185,7 +205,7 @@ impl<C: Connection> Connections<C> {
                 }
             };
             drop(connection);
-            // The other connections lead to the same server.
+            // The idle connections lead to the same server as the connection that failed, so they are closed too.
             self.clear();
             in_doubt |= failure.fault != Fault::Unavailable;
             let is_pointless = failure.fault == Fault::TimedOut && request != Request::Read;
@@ -195,10 +215,16 @@ impl<C: Connection> Connections<C> {
         }
     }
 
+    /// Takes an idle connection that is still open, and closes the dead connections that it meets. Before a put, a
+    /// connection that was idle for long must also answer a ping.
     pub fn take_usable(&self, request: Request) -> Option<C> {
         let is_put = matches!(request, Request::Put(_));
-        let mut all = std::iter::from_fn(|| self.pool.take());
-        let mut idle = all.find_map(|mut idle| idle.connection.is_open(request).then_some(idle))?;
+        let mut idle = loop {
+            let mut candidate = self.pool.take()?;
+            if candidate.connection.is_open(request) {
+                break candidate;
+            }
+        };
         if is_put && idle.since.elapsed() > IDLE_MAX && idle.connection.ping().is_err() {
             self.clear();
             return None;
@@ -215,13 +241,14 @@ impl<C: Connection> Connections<C> {
     }
 }
 
-/// Calls `put` for each request's share of the writes.
+/// Splits the writes into requests of at most `len_max` rows and 1 MiB, and calls `put` for each request.
 pub(super) fn put_in_chunks(
     writes: &[Write<'_>],
     len_max: usize,
     put: impl Fn(Request, &[Write<'_>]) -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
-    // A transaction checks its deadline once for each outer chunk, so the inner ones share one time limit.
+    // A transaction checks its deadline only once for every `ROWS_PER_DEADLINE_CHECK` rows. So all requests for such a
+    // group of rows share one time limit for being sent.
     write_each(writes.chunks(ROWS_PER_DEADLINE_CHECK), |writes| {
         let request = Request::Put(Instant::now());
         let fits = |budget: &mut Budget, (row, value): &Write<'_>| budget.take(row, value.map_or(0, <[u8]>::len));
@@ -229,7 +256,7 @@ pub(super) fn put_in_chunks(
     })
 }
 
-/// Calls `remove` for each request's share of the versions.
+/// Splits the versions into requests of at most `len_max` versions and 1 MiB, and calls `remove` for each request.
 pub(super) fn remove_in_chunks(
     versions: &[RowVersion<'_>],
     len_max: usize,
@@ -238,7 +265,8 @@ pub(super) fn remove_in_chunks(
     write_each(chunks(versions, len_max, |budget, (row, _)| budget.take(row, 0)), remove)
 }
 
-/// Chunks of at most `len_max` items, each within the size of a page.
+/// Splits `items` into chunks that have at most `len_max` items and at most the bytes of one page. `fits` charges an
+/// item to the chunk's budget, and returns whether the item fits.
 pub(super) fn chunks<T>(
     mut items: &[T],
     len_max: usize,
@@ -251,17 +279,22 @@ pub(super) fn chunks<T>(
     })
 }
 
-/// A refusal after the first chunk is not a refusal of the whole call.
+/// Calls `write` for each chunk, and stops at the first error. If a chunk after the first is refused, the earlier
+/// chunks have been written already. The error then becomes `Doubtful`, because `Refused` would promise that nothing
+/// has changed.
 fn write_each<T>(
     chunks: impl Iterator<Item = T>,
     write: impl Fn(T) -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
-    chunks.enumerate().try_for_each(|(number, chunk)| match write(chunk) {
-        Err(StoreError::Refused { action, source }) if number > 0 => {
-            Err(StoreError::Doubtful { action, source: PartlyDone(source).into() })
+    for (number, chunk) in chunks.enumerate() {
+        match write(chunk) {
+            Err(StoreError::Refused { action, source }) if number > 0 => {
+                return Err(StoreError::Doubtful { action, source: PartlyDone(source).into() });
+            }
+            written => written?,
         }
-        written => written,
-    })
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -271,7 +304,8 @@ mod tests {
 
     use super::*;
 
-    /// The first connection holds a counted reference and fails pings; later ones hold none.
+    /// A fake connection whose pings always fail. Only the pool's first connection holds `Some`, so a test can tell it
+    /// from the connections that are opened later.
     struct Fake(Option<Arc<()>>);
 
     impl Connection for Fake {

@@ -13,13 +13,14 @@ use super::partitions::{
 use super::tree::Tree;
 use super::{Budget, Location, Page, PageLimits, Store, StoreError, Versions, Write};
 
-/// Rows in a tree behind one lock.
+/// A store that keeps its rows in memory, in sorted maps behind one lock.
 #[derive(Debug, Default)]
 pub struct MemoryStore {
     content: RwLock<Content>,
 }
 
-/// The rows of a direct database, or a manifest and partitions. During a conversion it has both.
+/// The data of a [`MemoryStore`]. A direct database uses `rows`, and a logged database uses `manifest` and
+/// `partitions`. While a direct database is converted into a logged database, all three are in use.
 #[derive(Debug, Default)]
 struct Content {
     rows: Tree,
@@ -28,6 +29,7 @@ struct Content {
 }
 
 impl Content {
+    /// Returns the rows of the direct database, or refuses `action` if the store belongs to a logged database.
     fn direct(&self, action: &'static str) -> Result<&Tree, StoreError> {
         if self.manifest.is_some() { Err(StoreIsLogged::refusal(action)) } else { Ok(&self.rows) }
     }
@@ -128,7 +130,7 @@ impl Partitions for MemoryStore {
 
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
         let content = self.shared();
-        let answer = |read: &Read| content.partitions.get(&read.partition).map(|it| it.read(&read.query));
+        let answer = |read: &Read| content.partitions.get(&read.partition).map(|partition| partition.read(&read.query));
         Ok(reads.iter().map(|read| answer(read).unwrap_or_default()).collect())
     }
 
@@ -169,7 +171,8 @@ impl Convertible for MemoryStore {
     fn put_back(&self, partitions: &[Partition], header: Header) -> Result<(), StoreError> {
         let mut content = self.exclusive();
         if content.partitions.get(&partitions[0]).is_some_and(|first| first.header == header) {
-            (content.manifest, content.partitions) = Default::default();
+            content.manifest = None;
+            content.partitions.clear();
         }
         Ok(())
     }
@@ -187,15 +190,21 @@ impl Convertible for MemoryStore {
     fn put_aside(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
         let mut content = self.exclusive();
         if !content.rows.is_empty() {
-            writes.iter().for_each(|(row, value)| content.rows.put(row, version, value.map(<[u8]>::to_vec)));
+            for (row, value) in writes {
+                content.rows.put(row, version, value.map(<[u8]>::to_vec));
+            }
         }
         Ok(())
     }
 
     fn drop_aside(&self, progress: &mut dyn FnMut(u64)) -> Result<(), StoreError> {
-        let dropped =
-            Some(self.exclusive()).filter(|it| it.manifest.is_some()).map(|mut it| std::mem::take(&mut it.rows));
-        dropped.inspect(|rows| progress(rows.version_count() as u64));
+        let mut content = self.exclusive();
+        if content.manifest.is_none() {
+            return Ok(());
+        }
+        let dropped = std::mem::take(&mut content.rows);
+        drop(content);
+        progress(dropped.version_count() as u64);
         Ok(())
     }
 }

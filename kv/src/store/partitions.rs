@@ -1,10 +1,31 @@
-//! The interface to a store of a logged database: partitions that know how far they have come. Not a stable API.
+//! The interface between a logged database and its stores. Not a stable API.
 //!
-//! A partition holds committed versions and a [`Header`], and changes only in atomic [`Step`]s. A crash or a failover may take it
-//! back, but only to its state after an earlier step. No call waits for a sync, except [`Partitions::confirm`] and
-//! [`Partitions::create`].
+//! A logged database commits to the sequencer's *feed*, a log with one *entry* for the writes of each commit. Any
+//! number of processes copy the entries to the stores afterwards, and a store may lose its latest writes in a crash. So
+//! each store must record how much of the feed it holds, atomically with the rows.
 //!
-//! Rows are not empty, and none is a prefix of another. Versions are at most [`WritePointer::MAX`].
+//! For that, the rows are divided into *partitions*. A partition holds committed versions and a [`Header`] with its
+//! position in the feed. It changes only in atomic [`Step`]s, which name the position that they follow, so a repeated
+//! or late step does no harm. A crash or a failover may take a partition back, but only to its state after an earlier
+//! step.
+//!
+//! A writer calls [`Partitions::apply`] with steps. A reader calls [`Partitions::read`], and gets the rows together
+//! with the header, from which it learns which entries to add from the feed. Before the sequencer may drop entries,
+//! [`Partitions::confirm`] proves which positions are durable. No call waits for a sync, except [`Partitions::confirm`]
+//! and [`Partitions::create`].
+//!
+//! Rows are not empty, and no row is a prefix of another. Versions are at most [`WritePointer::MAX`].
+//!
+//! | file in `partitions/` | job |
+//! |---|---|
+//! | `rules.rs` | what a step does to a partition, for fjall and memory |
+//! | `encoding.rs` | the bytes of a header, and of a step's conditions |
+//! | `replicas.rs` | counting the replicas of a Redis or PostgreSQL primary that have a write |
+//! | `convertible.rs` | the interface for converting a direct store into a logged store |
+//! | `in_memory.rs` | a partition in memory, for `MemoryStore` and for tests |
+//!
+//! A change belongs here if it concerns what all drivers must do. How one driver does it belongs to that driver's
+//! `partitions.rs`. Which steps are sent, and when, belongs to `logged/`.
 
 pub mod convertible;
 #[cfg(any(feature = "fjall", feature = "redis", feature = "postgres"))]
@@ -24,7 +45,7 @@ pub use self::in_memory::MemoryPartition;
 pub(super) use self::rules::{StepRows, check_steps};
 use super::{Page, PageLimits, Row, StoreError, Versions};
 
-// The actions in errors.
+// The names of the operations, as they appear in the message of a `StoreError`.
 pub(super) const CREATE: &str = "create a logged database";
 pub(super) const APPLY: &str = "apply a step";
 #[cfg(any(feature = "fjall", feature = "redis", feature = "postgres"))]
@@ -38,36 +59,44 @@ pub(crate) const CONFIRM: &str = "confirm its positions";
 /// The number of a partition.
 pub type Partition = u16;
 
-/// How much of the feed a partition holds.
+/// How far a partition has come in the feed, which is the sequencer's log with one entry for the writes of each commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Position {
-    /// It holds every entry up to this one. The number is that of an entry, or 0.
+    /// The commit number of the last entry that the partition holds completely, together with all earlier entries. It
+    /// is 0 before the first entry.
     pub csn: CommitNumber,
-    /// And this many writes of the next entry, which is too large for one step.
+    /// The number of writes that the partition already holds of the entry after `csn`. This is above 0 while an entry
+    /// that is too large for one atomic step is applied in parts.
     pub writes: u32,
 }
 
-/// What a partition knows about itself.
+/// The record that a partition stores beside its rows, and changes atomically with them. It says how much of the feed
+/// the rows reflect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// The timeline of the position.
+    /// The branch of the feed's history that `position` refers to. The feed starts a new timeline when the sequencer is
+    /// restored from a backup, because commit numbers are then used again.
     pub timeline: Timeline,
-    /// The position.
+    /// How far the partition has come in the feed.
     pub position: Position,
-    /// The highest visibility bound that a step has relied on.
+    /// The highest [`Step::bound`] of all steps so far. Versions that only snapshots below this bound could see may
+    /// have been removed.
     pub bound: WritePointer,
-    /// The timeline that it is leaving, while it removes versions that a restore of the sequencer has undone. Then `timeline` is a
-    /// random number, and `position.writes` counts the progress.
+    /// The partition's old timeline, while the partition removes the versions of commits that a restore of the
+    /// sequencer has undone. During that removal, `timeline` is a random number, and `position.writes` counts the
+    /// progress. At all other times this is `None`.
     pub undoing: Option<Timeline>,
 }
 
 impl Header {
-    /// The first header of a *draft*: a copy that a move is filling or emptying. `number` is random, so no client accepts it.
+    /// The first header of a *draft*. A draft is a copy of a partition that is not in use, because a move between
+    /// stores is still filling it or is emptying it. `number` is a random timeline, so no client accepts the copy as
+    /// the real partition.
     pub fn draft(number: Timeline) -> Header {
         Header { timeline: number, position: Position::default(), bound: WritePointer::MAX, undoing: None }
     }
 
-    /// Whether it is the header of a draft.
+    /// Whether this header belongs to a draft: a copy of a partition that a move between stores is filling or emptying.
     pub fn is_draft(&self) -> bool {
         self.bound == WritePointer::MAX
     }
@@ -82,12 +111,13 @@ pub struct Read {
     pub query: Query,
 }
 
-/// What a read asks for. An answer has at most 1 MiB, or one version.
+/// The data that a read asks a partition for. An answer has at most 1 MiB, or a single larger version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Query {
-    /// Only the header.
+    /// Only the partition's header, without any rows.
     Header,
-    /// As [`Store::versions_page`](super::Store::versions_page). The page has this row, or none.
+    /// The newest versions of one row, as [`Store::versions_page`](super::Store::versions_page) returns them. The
+    /// answer's page holds this row, or is empty if the row has no such version.
     Row {
         /// The row.
         row: Vec<u8>,
@@ -96,7 +126,7 @@ pub enum Query {
         /// The maximum number of versions.
         limit: usize,
     },
-    /// As [`Store::scan`](super::Store::scan).
+    /// A page of the rows in a range, as [`Store::scan`](super::Store::scan) returns it.
     Range {
         /// The first row.
         start: Vec<u8>,
@@ -104,24 +134,25 @@ pub enum Query {
         end: Vec<u8>,
         /// The newest version to return.
         at_most: WritePointer,
-        /// The size of the page.
+        /// The maximum numbers of rows in the page, and of versions of each row.
         limits: PageLimits,
-        /// The bytes of the page, if it is one of several that are merged. Only the row at `start` may then bring a larger version:
-        /// the page ends before any other such row.
+        /// A reduced maximum for the bytes of the page, for a scan that merges the pages of several partitions.
+        /// Only the row at `start` may then return a version that exceeds the limit. The page ends before any other row
+        /// with so large a version.
         share: Option<usize>,
     },
 }
 
-/// Rows of a partition, with its header at the same moment.
+/// The answer to a [`Read`]: rows of a partition, and the header that the partition had at the same moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Answer {
-    /// `None` if the partition, or a part of it, is missing.
+    /// The partition's header, or `None` if the store lacks the partition or a part of it.
     pub header: Option<Header>,
     /// The rows.
     pub page: Page,
 }
 
-/// A version to write. Writing it again replaces it.
+/// A version of a row that a [`Step`] writes. Writing the same version again replaces it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Put<'a> {
     /// The row.
@@ -139,126 +170,152 @@ pub struct Removal<'a> {
     pub row: &'a [u8],
     /// The version that `reach` refers to.
     pub version: WritePointer,
-    /// Which versions go.
+    /// Which versions are removed, relative to `version`.
     pub reach: Reach,
 }
 
-/// The versions that a [`Removal`] takes.
+/// The versions of a row that a [`Removal`] removes, relative to the version that it names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// That version alone.
+    /// Removes only the named version.
     Only,
-    /// If that version is present: all below it, and itself too if it is a tombstone.
+    /// Removes the older versions that the named version hides, and the named version too if it is a tombstone. Removes
+    /// nothing if the row lacks the named version.
     Hidden,
-    /// That version and all below it.
+    /// Removes the named version and all older versions.
     UpTo,
-    /// All below that version. It needs no lookup, but the row must have that version, a newer one, or none at all.
+    /// Removes all versions that are older than the named version. Unlike `Hidden`, this needs no lookup. In return,
+    /// the caller must know that the row has the named version, a newer version, or no version at all.
     Below,
 }
 
 /// One atomic change of a partition.
 ///
-/// It is refused if the partition is missing, on another timeline or below `from`. Otherwise, in this order: if the position is
-/// below `to`, the puts are written and the position becomes `to`; the removals are made, in their order; the header's bound rises to `bound`.
+/// The step changes nothing if the partition is missing, is on another timeline, or has not reached the position
+/// `from`. Otherwise the store does the following, in this order:
 ///
-/// A step whose `to` is its `from` applies no entry. Its puts are written at any position, and also by a Redis that is full.
+/// 1. If the partition's position is below `to`, the store writes the puts and sets the position to `to`.
+/// 2. The store makes the removals, in their order.
+/// 3. The store raises the header's bound to `bound`.
+///
+/// A step whose `to` equals its `from` applies no entry of the feed. Its puts are written even if the partition is past
+/// that position, and even by a Redis server that is out of memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step<'a> {
     /// The partition.
     pub partition: Partition,
-    /// The timeline of the positions.
+    /// The timeline (the branch of the feed's history) that `from` and `to` refer to.
     pub timeline: Timeline,
-    /// The position that the puts follow.
+    /// The position in the feed that the partition must have reached before this step.
     pub from: Position,
-    /// The position after them.
+    /// The position in the feed that the partition has reached once the puts are written.
     pub to: Position,
     /// The versions to write, in any order of pointers.
     pub puts: Vec<Put<'a>>,
     /// The versions to remove.
     pub removals: Vec<Removal<'a>>,
-    /// The visibility bound that the step relies on.
+    /// The visibility bound that the step relies on: the step may remove versions that only snapshots below this write
+    /// pointer could see. The header keeps the highest bound, so that a restore of the sequencer to an earlier state
+    /// can tell that versions it needs may be gone.
     pub bound: WritePointer,
 }
 
-/// Headers that were made durable.
+/// The result of [`Partitions::confirm`]: headers that are durable on the store's primary, and the number of replicas
+/// that have them too.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Confirmation {
-    /// The headers, in the order of the request. They survive a crash of the primary.
+    /// The header of each requested partition, in the order of the request, or `None` for a missing partition. These
+    /// headers survive a crash of the primary.
     pub headers: Vec<Option<Header>>,
-    /// The replicas that the primary had after the headers were read, including those that are still copying it.
+    /// The number of replicas that the primary had after the headers were read, including replicas that are still
+    /// making their first copy.
     pub replicas: u32,
-    /// The replicas on which the headers are durable.
+    /// The number of replicas on which the headers are durable.
     pub confirmed: u32,
 }
 
-/// How long a confirmation waits for replicas in all. The store asks again every 100 ms, so the caller can end the wait.
+/// Returns the total time that [`Partitions::confirm`] may wait for replicas. The store calls the function again every
+/// 100 ms, so the caller can end the wait early by returning a shorter time.
 pub type Wait<'a> = &'a dyn Fn() -> Duration;
 
-/// Returns the address that a store has now, if that can be read.
+/// Returns a store's current address, whose password may have been rotated, or `None` if the address cannot be read at
+/// the moment.
 pub type AddressSource = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
-/// The partitions in one store. Results come in the order of the requests, and a call takes one round trip where it can. After an
-/// error, any of its requests may have taken effect, or may still.
+/// The partitions of a logged database that one store holds.
+///
+/// Results come in the order of the requests, and a call takes one round trip where it can. If a call fails, any of its
+/// requests may have taken effect, or may still take effect later.
 pub trait Partitions: Send + Sync {
-    /// The bytes that [`Partitions::create`] stored. `None` if the store is empty or direct.
+    /// Returns the manifest, which is the description of the database that [`Partitions::create`] stored. Returns
+    /// `None` if the store is empty or belongs to a direct database.
     ///
     /// # Errors
     /// If the store cannot answer.
     fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError>;
 
-    /// Changes nothing. Returns a text that is the same for all addresses of this store, and that no other store has now.
+    /// Checks that a logged database can be created in this store, and changes nothing. Returns a text that identifies
+    /// the store: it is the same for all addresses of this store, and no other store has it now. The caller can so
+    /// detect a store that is listed twice.
     ///
     /// # Errors
-    /// If its settings or the user's rights would make [`Partitions::create`] fail.
+    /// If the store's settings or the user's rights would make [`Partitions::create`] fail.
     fn check_creation(&self) -> Result<String, StoreError>;
 
-    /// Makes an empty store logged, in one durable step, and returns its manifest: this one, or an earlier one. From then on the
-    /// calls of [`Store`](super::Store) fail, also those of earlier releases.
+    /// Gives an empty store a manifest and empty partitions, atomically and durably. Returns the manifest that the
+    /// store has afterwards, which differs from `manifest` if another caller came first. From then on the methods of
+    /// [`Store`](super::Store) fail, also in programs of earlier releases.
     ///
     /// # Errors
-    /// [`StoreError::Refused`] if it holds rows of a direct database.
+    /// [`StoreError::Refused`] if the store holds rows of a direct database.
     fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError>;
 
-    /// Gives a logged store an empty partition, unless it has that partition or a part of it. Returns the header afterwards.
+    /// Adds an empty partition to a logged store, unless the store already has that partition or a part of it. Returns
+    /// the partition's header afterwards.
     ///
     /// # Errors
     /// If the store cannot answer.
     fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError>;
 
-    /// Reads. Each answer is atomic by itself.
+    /// Answers each read. The rows and the header of one answer are from the same moment, but different answers may be
+    /// from different moments.
     ///
     /// # Errors
     /// If the store cannot answer.
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError>;
 
-    /// Applies steps, each atomically by itself, and returns the header after each.
+    /// Applies steps, and returns the partition's header after each step, or `None` if the partition is missing. Each
+    /// step is atomic, but the call as a whole is not.
     ///
     /// # Errors
     /// If the store cannot answer.
     fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError>;
 
-    /// Replaces a header if it is `old`, and returns the header afterwards. It is not sent again once it may have taken effect, so
-    /// one call changes at most one primary.
+    /// Replaces the partition's header with `new` if it equals `old`, and returns the header afterwards. The request is
+    /// not sent again once it may have taken effect, so even during a failover one call changes at most one primary.
     ///
     /// # Errors
     /// If the store cannot answer.
     fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError>;
 
-    /// Reads headers within a real write, and waits on the same connection until that write is durable on the primary, and for
-    /// at most `wait` until it is durable on all its replicas, which are at least `replicas`.
+    /// Finds out which positions of these partitions are durable. The store reads the headers as part of a real write,
+    /// and waits on the same connection until that write is durable on the primary. It then waits for at most `wait`
+    /// until the write is durable on all replicas. The caller expects at least `replicas` replicas.
     ///
-    /// No replica makes it fail. If one is absent, lags, or cannot be seen or proved, fewer have confirmed than the store has, or than
-    /// `replicas`. A store that [syncs slowly](Partitions::syncs_slowly) takes a second, whatever `wait` is.
+    /// A replica never makes the call fail. If a replica is absent, lags, or cannot be seen or proved to have the
+    /// write, then [`Confirmation::confirmed`] is lower than the store's number of replicas, or lower than `replicas`.
+    /// A store that [syncs slowly](Partitions::syncs_slowly) takes a second, whatever `wait` returns.
     ///
     /// # Errors
     /// If the store cannot answer, or cannot tell whether the write is durable on the primary.
     fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Wait<'_>) -> Result<Confirmation, StoreError>;
 
-    /// As [`Partitions::confirm`], for a caller that repeats it every second or so. A store that syncs slowly may return the headers
-    /// that the previous call has read, which saves the wait for its clock.
+    /// Like [`Partitions::confirm`], for a caller that repeats the call about once a second. A store that syncs only
+    /// periodically may return the headers that the previous call has read. Those have been synced in the meantime, so
+    /// the call need not wait for the next sync.
     ///
     /// # Errors
-    /// Also if `is_closing` becomes true during such a wait.
+    /// As for [`Partitions::confirm`], and if `is_closing` returns true while the call waits for a periodic sync.
     fn confirm_routinely(
         &self,
         partitions: &[Partition],
@@ -269,40 +326,48 @@ pub trait Partitions: Send + Sync {
         self.confirm(partitions, replicas, wait)
     }
 
-    /// Why the last confirmation lacked a replica, and the remedy. `None` if it lacked none that the primary knows of.
+    /// A message for the operator that says why a replica did not confirm the last [`Partitions::confirm`], and what to
+    /// do. `None` if all replicas that the primary knows of have confirmed.
     fn why_unconfirmed(&self) -> Option<String> {
         None
     }
 
-    /// What the store may lose, beyond what its confirmations show. `None` also if it does not answer.
+    /// A warning for the operator if the store may lose writes even though it has confirmed them, for example because
+    /// it keeps no log on disk. `None` if there is no such risk, or if the store does not answer.
     fn risk(&self) -> Option<String> {
         None
     }
 
-    /// Whether a call takes a round trip, so that callers gain by sharing one.
+    /// Whether each call takes a round trip to a server. If so, callers save time by combining their requests into one
+    /// call.
     fn is_remote(&self) -> bool {
         false
     }
 
-    /// Has each new connection take its user and password from `source`, in a direct database too.
+    /// Makes each new connection take its user and password from `source`, so that a password can be rotated while the
+    /// program runs. This works for a direct database too.
     fn follow_login(&self, _source: AddressSource) {}
 
-    /// Closes the idle connections, and finds the servers anew from the address. It is called when the store looks like another one:
-    /// its name may have led to a foreign server for a while, and that server causes no error.
+    /// Closes the idle connections, and looks the servers up again from the store's address. The database calls this
+    /// when the store's content seems to belong to another store. The host name may have pointed to a foreign server
+    /// for a while, and connections to that server would stay open, because they cause no error.
     fn reconnect(&self) {}
 
-    /// Whether [`Partitions::confirm`] has to wait for a sync that the store makes by its own clock.
+    /// Whether the store syncs only periodically, as Redis does with `appendfsync everysec`. [`Partitions::confirm`]
+    /// then has to wait for the next sync.
     fn syncs_slowly(&self) -> bool {
         false
     }
 
-    /// The calls that turn a direct store into a logged one.
+    /// The interface for converting this store from a direct into a logged database, or `None` if the store does not
+    /// support that.
     fn convertible(&self) -> Option<&dyn Convertible> {
         None
     }
 }
 
-/// The cause of a failed call of [`Store`](super::Store) after [`Partitions::create`].
+/// The cause with which a method of [`Store`](super::Store) fails once [`Partitions::create`] has given the store to a
+/// logged database.
 #[derive(Debug, thiserror::Error)]
 #[error("it belongs to a logged database, which has no direct reads or writes: use it through a Db")]
 pub struct StoreIsLogged;
@@ -313,7 +378,7 @@ impl StoreIsLogged {
     }
 }
 
-/// The cause of a refused [`Partitions::create`].
+/// The cause with which [`Partitions::create`] is refused if the store holds the rows of a direct database.
 #[derive(Debug, thiserror::Error)]
 #[error("it has rows of a direct database: convert that with `seriatim tables convert`, or use an empty store")]
 pub struct StoreIsDirect;
@@ -324,32 +389,40 @@ impl StoreIsDirect {
     }
 }
 
-/// The cause of a missing confirmation that an operator can remove. The text says how.
+/// The cause of an error if a store cannot prove that its writes are durable until an operator changes a setting or a
+/// right. The text says what to change.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Unconfirmable(pub String);
 
-/// The answer to a [`Query::Row`].
+/// Builds the page that answers a [`Query::Row`]. The page is empty if `versions` is empty.
 pub(super) fn row_page(row: &[u8], versions: Versions) -> Page {
     let found = (!versions.newest.is_empty()).then(|| Row { row: row.to_vec(), versions });
     Page { rows: found.into_iter().collect(), next: None }
 }
 
-/// A page of a store that puts `len` bytes before each row to name its partition.
+/// Removes the first `len` bytes from each row of a page, and from the start of the next page. fjall and PostgreSQL
+/// store each row behind such a prefix, which names the row's partition.
 #[cfg(any(feature = "fjall", feature = "postgres"))]
 pub(super) fn without_prefix(mut page: Page, len: usize) -> Page {
-    page.rows.iter_mut().map(|found| &mut found.row).chain(&mut page.next).for_each(|row| drop(row.drain(..len)));
+    for found in &mut page.rows {
+        found.row.drain(..len);
+    }
+    if let Some(next) = &mut page.next {
+        next.drain(..len);
+    }
     page
 }
 
-/// Waits until new partitions are on every replica: no feed brings them back after a failover.
+/// Waits until newly created partitions are on every replica. After a failover the feed can bring back lost rows, but
+/// it cannot bring back a lost partition.
 #[cfg(any(feature = "redis", feature = "postgres"))]
 pub(super) fn confirm_creation(store: &impl Partitions, partitions: &[Partition]) -> Result<(), StoreError> {
     let Confirmation { replicas, confirmed, .. } = store.confirm(partitions, 0, &|| super::socket::TIMEOUT)?;
     require_replicas(replicas::Counts { replicas, confirmed, why: store.why_unconfirmed() })
 }
 
-/// Fails a creation that some replicas have not confirmed.
+/// Returns an error for the creation of a logged database, unless all replicas have confirmed the creation.
 #[cfg(any(feature = "redis", feature = "postgres"))]
 pub(super) fn require_replicas(counts: replicas::Counts) -> Result<(), StoreError> {
     if counts.has_all(0) {

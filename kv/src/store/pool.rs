@@ -1,22 +1,26 @@
-//! The connections of a store in one process: those that are idle, and a queue for callers beyond the limit.
+//! The pool of one process's connections to a store: the idle connections, and a queue of the callers that wait because
+//! the limit of connections is reached.
 //!
-//! A caller needs a *lease* before it takes or opens a connection, and returns the connection before the lease. So there are never more
-//! connections than the limit. A lease goes straight to the caller that has waited longest.
+//! A caller needs a *lease*, which is the right to one connection, before it takes or opens a connection. It returns
+//! the connection before it returns the lease. So there are never more connections than the limit. A returned lease
+//! goes straight to the caller that has waited longest.
 //!
-//! A forked child starts a pool of its own and never touches its parent's: the lock may be held, and dropping a connection could remove
-//! its socket from the parent's epoll set.
+//! A forked child starts a pool of its own, and never touches its parent's pool. The parent's lock may have been held
+//! during the fork, and dropping a connection could remove its socket from the parent's epoll set.
 
 use std::collections::VecDeque;
 use std::mem;
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 
 use crate::db::fork::process_id;
+use crate::lock;
 
-/// How long a pool with a limit keeps a connection beyond its spare ones, and how long a full server lowers that limit.
+/// The time for which a pool with a limit keeps an idle connection in excess of its spare connections. It is also the
+/// time for which the pool's limit stays lowered after the server has refused a connection as one too many.
 const HOLD: Duration = Duration::from_secs(10);
 
 pub(super) struct Idle<C> {
@@ -26,29 +30,45 @@ pub(super) struct Idle<C> {
 
 pub(super) struct Pool<C> {
     own: ArcSwap<OfProcess<C>>,
+    /// The number of idle connections that stay open however long they are unused.
     spare_max: usize,
+    /// The maximum number of leases, and so of connections in use. `None` means no limit.
     pub limit: Option<usize>,
 }
 
+/// The state of a pool together with the process that owns it. A forked child sees a foreign `pid`, and starts with a
+/// new state.
 struct OfProcess<C> {
     pid: u32,
     state: Mutex<State<C>>,
 }
 
 struct State<C> {
-    /// The newest is last and is taken first, so that surplus ones age.
+    /// The idle connections. The most recently used connection is at the back and is taken first, so that surplus
+    /// connections grow old at the front and can be closed.
     idle: VecDeque<Idle<C>>,
+    /// The number of leases that callers hold now.
     leases: usize,
+    /// The callers that wait for a lease, oldest first. A message on a caller's channel hands it a lease.
     waiting: VecDeque<SyncSender<()>>,
-    /// The connections that a full server has left to this pool, and when.
-    lowered: Option<(usize, Instant)>,
-    /// Set when the server gave the pool no connection at all. It was then rather down than full, so `lowered` ends once it answers.
+    /// A temporary limit, which replaces the pool's own after the server has refused a connection as one too many.
+    lowered: Option<LoweredLimit>,
+    /// Set when the server refused a connection while the pool had no other. Such a server is more likely down than
+    /// full, so the lowered limit is lifted as soon as the server answers again.
     is_shut_out: bool,
-    /// The number of connections that came back in order.
+    /// How often a working connection was returned to the pool. A waiting caller watches this counter to see whether
+    /// the queue still moves.
     returns: u64,
 }
 
-/// The right to one connection.
+/// A limit of connections that holds for [`HOLD`] after `since`.
+#[derive(Clone, Copy)]
+struct LoweredLimit {
+    connections: usize,
+    since: Instant,
+}
+
+/// The right to use one connection of a pool. Dropping the lease passes it on to the next waiting caller.
 pub(super) struct Lease<'a, C> {
     pool: &'a Pool<C>,
     own: Arc<OfProcess<C>>,
@@ -67,16 +87,17 @@ impl<C> OfProcess<C> {
         Arc::new(OfProcess { pid: process_id(), state: Mutex::new(state) })
     }
 
-    /// Only a failed allocation can panic under the lock.
+    /// Locks the state. Only a failed allocation can panic under this lock, so a poisoned lock is safe to use.
     fn lock(&self) -> MutexGuard<'_, State<C>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 
 impl<C> State<C> {
     fn has_room(&mut self, limit: Option<usize>) -> bool {
-        self.lowered.take_if(|(_, since)| since.elapsed() > HOLD);
-        self.lowered.map(|(lowered, _)| lowered).or(limit).is_none_or(|limit| self.leases < limit)
+        self.lowered.take_if(|lowered| lowered.since.elapsed() > HOLD);
+        let limit = self.lowered.map(|lowered| lowered.connections).or(limit);
+        limit.is_none_or(|limit| self.leases < limit)
     }
 
     fn note_return(&mut self) {
@@ -92,6 +113,8 @@ impl<C> Pool<C> {
         Pool { own: ArcSwap::new(OfProcess::new()), spare_max, limit: None }
     }
 
+    /// Returns this process's state of the pool. In a forked child, the first call replaces the parent's state and
+    /// leaks it, so that the parent's connections are never closed by the child.
     fn own(&self) -> Arc<OfProcess<C>> {
         let found = self.own.load_full();
         if found.pid == process_id() {
@@ -102,7 +125,8 @@ impl<C> Pool<C> {
         self.own.load_full()
     }
 
-    /// Waits for as long as the queue moves. `None` once no connection has come back for `patience`.
+    /// Takes a lease, and waits in the queue if the limit is reached. The wait lasts as long as other callers keep
+    /// returning connections. Returns `None` once no connection has been returned for the time `patience`.
     pub fn lease(&self, patience: Duration) -> Option<Lease<'_, C>> {
         let own = self.own();
         let mut state = own.lock();
@@ -119,11 +143,13 @@ impl<C> Pool<C> {
                 if turn.try_recv().is_ok() {
                     break;
                 }
-                if mem::replace(&mut returns, state.returns) == state.returns {
-                    // Under the lock, so that no lease is sent in between.
+                if state.returns == returns {
+                    // The caller gives up. It closes its channel while it holds the lock, so that no other thread can
+                    // send it a lease, which would be lost.
                     drop(turn);
                     return None;
                 }
+                returns = state.returns;
             }
         }
         Some(Lease { pool: self, own })
@@ -133,16 +159,19 @@ impl<C> Pool<C> {
         self.own().lock().idle.pop_back()
     }
 
+    /// Returns a working connection to the pool, and closes the oldest idle connections if the pool has more than it
+    /// needs.
     pub fn keep(&self, connection: C) {
-        let (since, own) = (Instant::now(), self.own());
+        let since = Instant::now();
+        let own = self.own();
         let mut state = own.lock();
         state.note_return();
         state.idle.push_back(Idle { connection, since });
         let beyond_spare = state.idle.iter().take(state.idle.len().saturating_sub(self.spare_max));
         let unneeded = beyond_spare.take_while(|idle| self.limit.is_none() || since - idle.since > HOLD).count();
-        let over_limit = state.lowered.map_or(0, |(lowered, _)| state.idle.len().saturating_sub(lowered));
+        let over_limit = state.lowered.map_or(0, |lowered| state.idle.len().saturating_sub(lowered.connections));
         let surplus: Vec<_> = state.idle.drain(..unneeded.max(over_limit)).collect();
-        // Closing takes a system call.
+        // Closing a connection takes a system call, so the lock is released first.
         drop(state);
         drop(surplus);
     }
@@ -153,7 +182,7 @@ impl<C> Pool<C> {
         drop(idle);
     }
 
-    /// Makes the oldest idle connection older.
+    /// Pretends that the oldest idle connection has been idle for `by` longer.
     #[cfg(test)]
     pub fn age(&self, by: Duration) {
         self.own().lock().idle[0].since -= by;
@@ -162,24 +191,28 @@ impl<C> Pool<C> {
 
 impl<C> Drop for Pool<C> {
     fn drop(&mut self) {
+        // In a forked child, this call leaks the parent's state, so that dropping the pool does not close the parent's
+        // connections.
         self.own();
     }
 }
 
 impl<C> Lease<'_, C> {
-    /// Lowers the limit to three quarters of the connections that the pool has without this lease, which leaves the server's
-    /// other clients some room. False if it has none.
-    pub fn make_do(&self) -> bool {
+    /// Reacts to a server that has refused a new connection as one too many. For a while, the limit becomes three
+    /// quarters of the connections that the pool has apart from this lease, which leaves some connections to the
+    /// server's other clients. Returns false if the pool has no other connection, so that waiting is pointless.
+    pub fn lower_limit(&self) -> bool {
         let mut state = self.own.lock();
         let others = (state.leases - 1 + state.idle.len()).min(self.pool.limit.unwrap_or(usize::MAX));
         state.is_shut_out = others == 0;
         if others > 0 {
-            state.lowered = Some((others - others / 4, Instant::now()));
+            state.lowered = Some(LoweredLimit { connections: others - others / 4, since: Instant::now() });
         }
         others > 0
     }
 
-    /// Tells the waiting callers that the queue moves, if the connections themselves are kept in other pools.
+    /// Records that a request has succeeded, so that waiting callers see the queue move and do not give up. A Redis
+    /// Cluster needs this: it takes its leases from one pool, but returns its connections to the pools of the nodes.
     #[cfg(feature = "redis")]
     pub fn note_answer(&self) {
         self.own.lock().note_return();
@@ -193,7 +226,10 @@ impl<C> Drop for Lease<'_, C> {
         while state.has_room(self.pool.limit)
             && let Some(next) = state.waiting.pop_front()
         {
-            state.leases += usize::from(next.send(()).is_ok());
+            // Sending fails if that caller has given up waiting.
+            if next.send(()).is_ok() {
+                state.leases += 1;
+            }
         }
     }
 }
@@ -215,7 +251,8 @@ mod tests {
 
     #[test]
     fn waiting_callers_are_served_in_order() {
-        let (pool, order) = (limited(1, ()), Mutex::new(Vec::new()));
+        let pool = limited(1, ());
+        let order = Mutex::new(Vec::new());
         let first = pool.lease(LONG).unwrap();
         thread::scope(|scope| {
             for caller in 0..5 {
@@ -243,10 +280,10 @@ mod tests {
         let pool = limited(3, ());
         let first = pool.lease(LONG).unwrap();
         pool.take().unwrap();
-        assert!(!first.make_do());
-        assert!(pool.lease(LONG).unwrap().make_do());
+        assert!(!first.lower_limit());
+        assert!(pool.lease(LONG).unwrap().lower_limit());
         assert!(pool.lease(Duration::ZERO).is_none());
-        pool.own().lock().lowered.as_mut().unwrap().1 -= 2 * HOLD;
+        pool.own().lock().lowered.as_mut().unwrap().since -= 2 * HOLD;
         drop(first);
         assert!([(); 3].map(|()| pool.lease(Duration::ZERO)).iter().all(Option::is_some));
     }
@@ -254,8 +291,10 @@ mod tests {
     #[test]
     fn full_server_gets_a_quarter_of_the_connections_back() {
         let pool = limited(100, 0);
-        (1..8).for_each(|connection| pool.keep(connection));
-        assert!(pool.lease(LONG).unwrap().make_do());
+        for connection in 1..8 {
+            pool.keep(connection);
+        }
+        assert!(pool.lease(LONG).unwrap().lower_limit());
         pool.keep(pool.take().unwrap().connection);
         assert_eq!(std::iter::from_fn(|| pool.take()).count(), 6);
     }
@@ -265,8 +304,8 @@ mod tests {
         let pool = limited(3, ());
         pool.take().unwrap();
         let last = pool.lease(LONG).unwrap();
-        assert!(pool.lease(LONG).unwrap().make_do());
-        assert!(!last.make_do());
+        assert!(pool.lease(LONG).unwrap().lower_limit());
+        assert!(!last.lower_limit());
         pool.keep(());
         assert!(pool.lease(Duration::ZERO).is_some());
     }

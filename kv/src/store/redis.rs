@@ -1,11 +1,38 @@
-//! Versions in a Redis server.
+//! The store driver for Redis and Valkey: a single server, a primary that Sentinels name, or a cluster.
+//!
+//! Redis has no versions and no rollback, may sync late or never, and replicates asynchronously. This driver builds
+//! versioned rows from sorted sets and hashes, makes each change atomic with one Redis transaction or one script, and
+//! checks that the server is a primary whose settings keep the promised durability.
+//!
+//! A direct database has these keys, and touches no others:
 //!
 //! ```text
-//!  rows      sorted set   every row, once                       scans
-//!  v:<row>   sorted set   version, inverted · kind · value      the newest first, from any version on
+//!   rows      sorted set   every row, once                            for scans
+//!   v:<row>   sorted set   inverted version · tombstone flag · value  for reading a row, newest version first
 //! ```
-//! All scores are equal, so members sort by their bytes. Each change is one Redis transaction or one script.
-//! Other keys are not touched. `redis/partitions.rs` has the keys of a logged database.
+//! All scores are equal, so the members of a set sort by their bytes. `redis/partitions.rs` describes the keys of a
+//! logged database.
+//!
+//! A call of a direct database starts in this file, and a call of a logged database in `partitions.rs`. Both build
+//! commands. `servers.rs` picks a connection to the right primary. `session.rs` adds checks of the server's role and
+//! settings to the same round trip, and `transport.rs` writes the bytes.
+//!
+//! | file in `redis/` | job |
+//! |---|---|
+//! | `address.rs` | the forms and options of an address |
+//! | `servers.rs`, `sentinel.rs`, `cluster.rs`, `cluster/` | finding the primary for a call, also after a failover |
+//! | `session.rs`, `settings.rs` | checks of a server's role and settings, and the meaning of its errors |
+//! | `transport.rs`, `reply.rs` | connecting, TLS, logging in, and the Redis protocol |
+//! | `scan.rs` | scans of a direct database |
+//! | `keys.rs` | the key names and hash slots of a logged database |
+//! | `partitions.rs`, `partitions.lua`, `read.rs` | writing and reading the partitions of a logged database |
+//! | `create.rs`, `convert.rs` | creating a logged database, in an empty store or from a direct database |
+//! | `confirm.rs`, `rounds.rs`, `replication.rs` | proving that a write is durable on the primary and its replicas |
+//! | `source.rs` | reading other programs' keys, for `seriatim tables import` |
+//! | `plain.rs` | unchecked connections for benchmarks |
+//!
+//! A change belongs here if it is specific to Redis. Pooling, the rules for repeating a request, socket options and the
+//! checks of certificates are shared with PostgreSQL, and belong to the parent folder.
 
 mod address;
 mod cluster;
@@ -51,19 +78,25 @@ use super::{
 };
 use crate::store::{VERSIONS_FIRST, is_reserved};
 
+/// The key of the sorted set that lists all rows of a direct database. A logged database keeps its manifest under this
+/// key, as a hash, so that direct calls fail with `WRONGTYPE`.
 const ROWS: &[u8] = b"rows";
+// The byte that follows the write pointer in a stored version. It tells a deletion from a value.
 const TOMBSTONE: u8 = 0;
 const VALUE: u8 = 1;
 /// The maximum number of versions in one Redis transaction or script.
 const CHUNK_LEN: usize = 256;
 
-/// Removes versions, and each row with its last one. A full server runs this script, but refuses every command inside `MULTI`.
+/// The script that removes versions, and takes a row out of the index `rows` when its last version goes. It is a script
+/// because a server that is out of memory still runs it, but refuses every command inside `MULTI`.
 const REMOVE: &str = "for i = 1, #KEYS - 1 do \
                           redis.call('ZREMRANGEBYLEX', KEYS[i + 1], ARGV[3 * i - 2], ARGV[3 * i - 1]) \
                           if redis.call('EXISTS', KEYS[i + 1]) == 0 then redis.call('ZREM', KEYS[1], ARGV[3 * i]) end \
                       end";
 
-/// Puts one version. A full server runs it too, because its first write frees memory. In a logged store it fails before that.
+/// The script that writes one version of a database's own record. Redis checks for free memory only at a script's first
+/// write. Here that write is a removal, so the script runs even on a full server. The read at the start makes the
+/// script fail in a logged store, before it writes anything.
 const PUT_RECORD: &str = "redis.call('ZRANGEBYLEX', KEYS[1], '+', '-') \
                           redis.call('ZREMRANGEBYLEX', KEYS[2], ARGV[1], ARGV[2]) \
                           redis.call('ZADD', KEYS[2], 0, ARGV[3]) redis.call('ZADD', KEYS[1], 0, ARGV[4])";
@@ -72,31 +105,44 @@ const PUT_RECORD: &str = "redis.call('ZRANGEBYLEX', KEYS[1], '+', '-') \
 pub struct RedisStore {
     servers: Servers,
     location: Location,
-    /// The command that finds the version of [`Store::require_version`].
+    /// The command that looks for the version that [`Store::require_version`] demands. It is sent along with each
+    /// request for a table's rows, to notice a server that has lost data.
     required: ArcSwapOption<Cmd>,
-    /// Set once the server has denied a script to a scan. Relaxed: it guards no other memory.
+    /// Set once the server has denied `EVAL` to a scan. Later scans then use plain commands at once. Relaxed ordering
+    /// is enough, because the flag guards no other memory.
     denies_scripts: AtomicBool,
-    /// The write of the last routine confirmation, which the next one proves, and its partitions.
-    unproved: ArcSwapOption<(Vec<Partition>, Arc<Round>)>,
+    /// The write that the last call of [`Partitions::confirm_routinely`] made, on a server that syncs only once a
+    /// second. The next call proves that this write has been synced, and returns the headers that it read.
+    unproved: ArcSwapOption<UnprovedWrite>,
+    /// The message for [`Partitions::why_unconfirmed`], which each confirmation replaces.
     why_unconfirmed: ArcSwapOption<String>,
 }
 
+/// A write to the headers of some partitions, which the server may not have synced yet.
+struct UnprovedWrite {
+    partitions: Vec<Partition>,
+    round: Arc<Round>,
+}
+
 impl RedisStore {
-    /// Connects to `redis://HOST:PORT`, which may be any node of a cluster, to `rediss://HOST:PORT` with TLS, or through
-    /// `redis+sentinel://HOST:PORT,HOST:PORT/NAME`. The handbook's page on stores lists all forms and options. A cluster, Sentinels and
-    /// the option `key-prefix` need a logged database.
+    /// Connects to `redis://HOST:PORT`, which may be any node of a cluster, to `rediss://HOST:PORT` with TLS, or
+    /// through `redis+sentinel://HOST:PORT,HOST:PORT/NAME`. The handbook's page on stores lists all forms and options.
+    /// A cluster, Sentinels and the option `key-prefix` need a logged database.
     ///
     /// [`Durability::Sync`] requires that the server syncs before it replies (`appendonly yes`, `appendfsync always`,
-    /// `no-appendfsync-on-rewrite no`) and evicts nothing (`maxmemory-policy noeviction`). Every connection and every write checks
-    /// these settings. A logged database also accepts `volatile-*` eviction and, from Redis 7.2 on, `appendfsync everysec` and a
-    /// server without `CONFIG`. So does an empty server, which then refuses direct writes.
+    /// `no-appendfsync-on-rewrite no`) and evicts nothing (`maxmemory-policy noeviction`). Every connection and every
+    /// write checks these settings. A logged database also accepts `volatile-*` eviction and, from Redis 7.2 on,
+    /// `appendfsync everysec` and a server without `CONFIG`. An empty server with these weaker settings is accepted
+    /// too, because it may become logged, but direct writes to it are refused.
     ///
     /// # Errors
     /// If the address is invalid, or the server is unreachable, a replica, or less durable than requested.
     pub fn connect(address: &str, durability: Durability) -> Result<RedisStore, StoreError> {
         let refused = |source| StoreError::Refused { action: "connect", source };
         let address = Address::parse(address).map_err(|why| refused(why.into()))?;
-        address.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        for warning in &address.warnings {
+            tracing::warn!("{warning}");
+        }
         let servers = Servers::connect(address, durability).map_err(refused)?;
         let Address { hosts, database, service, .. } = &*servers.terms.dialer.address;
         let names = service.iter().map(|service| &*service.name).chain([servers.terms.keys.own_prefix()]);
@@ -126,7 +172,8 @@ impl RedisStore {
         Ok(self.ask_all(action, request, row, pipe().add_command(command))?.remove(0))
     }
 
-    /// Runs commands for `row` and the rows after it.
+    /// Runs the commands of a direct database in one round trip, and returns their replies. `row` is the first row that
+    /// the commands touch. If it is a reserved row, the check of [`Store::require_version`] is left out.
     fn ask_all<T: FromRedisValue>(
         &self,
         action: &'static str,
@@ -141,7 +188,8 @@ impl RedisStore {
             let answer = direct.ask(action, request, |session| session.run(request, commands, required));
             return answer.map_err(|error| self.explain(action, error));
         }
-        // Such a store reads as empty until it is logged.
+        // A cluster, an address of Sentinels and a key prefix do not support a direct database. Such a store refuses
+        // writes, and reads as empty until a logged database is created in it.
         let source = match needs_logged {
             _ if self.manifest()?.is_some() => StoreIsLogged.into(),
             Some(what) => format!("{what} needs a logged database: create one with `seriatim tables init`").into(),
@@ -155,23 +203,30 @@ impl RedisStore {
     }
 }
 
+/// The key of the sorted set that holds the versions of `row` in a direct database.
 fn key_of(row: &[u8]) -> Vec<u8> {
     [b"v:", row].concat()
 }
 
-/// The first bytes of a version's member: greater versions come first.
+/// The *place* of a version: the 8 bytes with which its member of a sorted set starts. They are the inverted write
+/// pointer, so that newer versions sort first.
 fn place(version: WritePointer) -> [u8; 8] {
     (!version.0).to_be_bytes()
 }
 
-/// Where the members of a version begin, and where those of the next older one do.
+/// The two bounds for `ZRANGEBYLEX` or `ZREMRANGEBYLEX` that select exactly this version of a row, whatever its value
+/// is. The range ends where the next older version would begin.
 fn range_of(version: WritePointer) -> (Vec<u8>, Vec<u8>) {
-    let end = [b"(", &(!version.0).wrapping_add(1).to_be_bytes()[..]].concat();
-    // There is none older than 0.
-    ([b"[", &place(version)[..]].concat(), if version.0 == 0 { b"+".to_vec() } else { end })
+    let start = [b"[", &place(version)[..]].concat();
+    let end = match version.0.checked_sub(1) {
+        Some(older) => [b"(", &place(WritePointer(older))[..]].concat(),
+        // No version is older than 0, so its range runs to the end of the set.
+        None => b"+".to_vec(),
+    };
+    (start, end)
 }
 
-/// The command for the newest `count` members of a row.
+/// Builds the command that reads the newest `count` versions of a row at or below `at_most`.
 fn newest(row: &[u8], at_most: WritePointer, count: usize) -> Cmd {
     let mut command = cmd("ZRANGEBYLEX");
     command.arg(key_of(row)).arg([b"[", &place(at_most)[..]].concat()).arg("+").arg("LIMIT").arg(0);
@@ -179,13 +234,15 @@ fn newest(row: &[u8], at_most: WritePointer, count: usize) -> Cmd {
     command
 }
 
-/// Decodes at most `limit` members. A further one shows that there are more.
+/// Decodes at most `limit` members of a row's sorted set into versions. Callers fetch one member more than `limit`: if
+/// that member is present, the row has more versions.
 fn versions_of(members: Vec<Vec<u8>>, limit: usize) -> Result<Versions, StoreError> {
     let more = members.len() > limit;
-    Ok(Versions { newest: members.into_iter().take(limit).map(version_of).collect::<Result<_, _>>()?, more })
+    let newest = members.into_iter().take(limit).map(version_of).collect::<Result<_, _>>()?;
+    Ok(Versions { newest, more })
 }
 
-/// Decodes a member, and keeps its memory for the value.
+/// Decodes one stored version. The buffer of `member` is reused for the value, which saves an allocation.
 fn version_of(mut member: Vec<u8>) -> Result<Version, StoreError> {
     let (pointer, has_value) = match member.split_first_chunk::<8>() {
         Some((place, kind @ ([VALUE, ..] | [TOMBSTONE]))) => {
@@ -197,13 +254,18 @@ fn version_of(mut member: Vec<u8>) -> Result<Version, StoreError> {
     Ok(Version { pointer, value: has_value.then_some(member) })
 }
 
+/// Encodes a version as it is stored: the inverted write pointer, a byte that tells a value from a tombstone, and the
+/// value.
 fn member(version: WritePointer, value: Option<&[u8]>) -> Vec<u8> {
     let kind = [if value.is_some() { VALUE } else { TOMBSTONE }];
     [&place(version)[..], &kind, value.unwrap_or_default()].concat()
 }
 
+/// Adds the commands that write one version to a Redis transaction. They remove an earlier write of the same version,
+/// add the version, and list the row in the index.
 fn put_into(change: &mut Pipeline, version: WritePointer, (row, value): Write<'_>) {
-    let (key, (from, to)) = (key_of(row), range_of(version));
+    let key = key_of(row);
+    let (from, to) = range_of(version);
     change.cmd("ZREMRANGEBYLEX").arg(&key).arg(from).arg(to);
     change.cmd("ZADD").arg(&key).arg(0).arg(member(version, value));
     change.cmd("ZADD").arg(ROWS).arg(0).arg(row);
@@ -216,13 +278,18 @@ impl Store for RedisStore {
         self.put_all(version, &[(row, value)])
     }
 
-    /// Batches rows into transactions, because round trips and syncs dominate the cost.
+    /// Writes many rows in each Redis transaction, because round trips and syncs dominate the cost.
     fn put_all(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
         put_in_chunks(writes, CHUNK_LEN, |request, writes| {
             let mut change = pipe();
             change.cmd("MULTI");
-            writes.iter().for_each(|write| put_into(&mut change, version, *write));
-            self.ask_all::<()>("put a version", request, writes[0].0, change.cmd("EXEC")).map(drop)
+            for write in writes {
+                put_into(&mut change, version, *write);
+            }
+            change.cmd("EXEC");
+            let (first_row, _) = writes[0];
+            self.ask_all::<()>("put a version", request, first_row, &change)?;
+            Ok(())
         })
     }
 
@@ -241,15 +308,20 @@ impl Store for RedisStore {
                 let (from, to) = range_of(*version);
                 script.arg(from).arg(to).arg(*row);
             }
-            self.ask("remove a version", Request::Remove, versions[0].0, script)
+            let (first_row, _) = versions[0];
+            self.ask("remove a version", Request::Remove, first_row, script)
         })
     }
 
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        versions_of(self.ask("read a row", Request::Read, row, newest(row, at_most, limit.saturating_add(1)))?, limit)
+        let command = newest(row, at_most, limit.saturating_add(1));
+        let members = self.ask("read a row", Request::Read, row, command)?;
+        versions_of(members, limit)
     }
 
-    /// Only a script can see the size of a member, and would slow every read down. So a first look gets just the newest version.
+    /// Only a script can limit the bytes of a reply, and a script would slow every read down. So the first read of a
+    /// row, which has a small `limit`, fetches only the newest version with a plain command. A read with a larger
+    /// `limit` uses the script of a scan.
     fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
         if limit > VERSIONS_FIRST {
             return scan_row(self, row, at_most, limit);
@@ -262,19 +334,21 @@ impl Store for RedisStore {
         if start >= end {
             return Ok(Page::default());
         }
-        // Lua's numbers are floats.
+        // The limits are passed to a Lua script. Its numbers are floats, which cannot hold a huge integer exactly.
         let [rows, versions] = [limits.rows, limits.versions].map(|limit| limit.clamp(1, 1 << 30));
         scan::page(self, start, end, at_most, PageLimits { rows, versions })
     }
 
-    /// Nothing is left to do: a server that syncs does so before it answers.
+    /// Does nothing. A server that is set to sync each write has synced before it replied to the write.
     fn flush(&self) -> Result<(), StoreError> {
         Ok(())
     }
 
-    /// A cleaner writes its progress first, and must be able to free a full server.
+    /// Writes with a script that runs even if the server is out of memory. The cleaner records its progress through
+    /// this method before it removes old versions, and it must be able to free a full server.
     fn put_and_flush(&self, row: &[u8], version: WritePointer, value: &[u8]) -> Result<(), StoreError> {
-        let (mut script, (from, to)) = (cmd("EVAL"), range_of(version));
+        let (from, to) = range_of(version);
+        let mut script = cmd("EVAL");
         script.arg(PUT_RECORD).arg(2).arg(ROWS).arg(key_of(row));
         script.arg(from).arg(to).arg(member(version, Some(value))).arg(row);
         self.ask("put a version", Request::Put(Instant::now()), row, script)
@@ -286,7 +360,8 @@ impl Store for RedisStore {
 
     fn require_version(&self, row: &[u8], at_least: WritePointer) -> bool {
         let mut find = cmd("ZRANGEBYLEX");
-        find.arg(key_of(row)).arg("-").arg(range_of(at_least).1);
+        let (_, end) = range_of(at_least);
+        find.arg(key_of(row)).arg("-").arg(end);
         self.required.store(Some(Arc::new(find)));
         true
     }

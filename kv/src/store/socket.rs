@@ -1,8 +1,9 @@
 //! Sockets to store servers, set up so that an abandoned request is not delivered later.
 //!
-//! By default Linux retransmits the data of a closed TCP connection for over 100 s. With `SO_LINGER` at zero it discards the data
-//! at the close, also when the process is killed. `TCP_USER_TIMEOUT` covers sockets that stay open: in a stopped process, or in a
-//! forked child.
+//! A write that reaches the server long after the client gave up could bring back a version that was rolled back. By
+//! default, Linux retransmits the data of a closed TCP connection for over 100 s. With `SO_LINGER` at zero, Linux
+//! discards the data when the socket is closed, also if the process is killed. `TCP_USER_TIMEOUT` covers sockets that
+//! stay open, because the process is stopped or a forked child has inherited them.
 //!
 //! A NAT or a load balancer forgets a connection that stays idle, and tells neither end. Keepalives prevent that.
 
@@ -18,7 +19,8 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 /// The idle time before the first keepalive. The shortest idle limits of common load balancers are about a minute.
 pub(super) const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
 
-/// Looks a host up. Every new connection does so, because a failover may move the name.
+/// Resolves a host name. Every new connection resolves the name again, because after a failover the name may point to
+/// another server.
 pub(super) fn resolve(host: &str, port: u16) -> io::Result<Vec<SockAddr>> {
     Ok((host, port).to_socket_addrs()?.map(SockAddr::from).collect())
 }
@@ -27,7 +29,7 @@ pub(super) fn resolve(host: &str, port: u16) -> io::Result<Vec<SockAddr>> {
 pub(super) fn connect(address: &SockAddr, timeout: Duration) -> io::Result<Socket> {
     let socket = Socket::new(address.domain(), Type::STREAM, None)?;
     if address.is_unix() {
-        // Limits the wait for a server whose backlog is full.
+        // On a Unix socket, the write timeout also limits how long `connect` waits for a server whose backlog is full.
         socket.set_write_timeout(Some(timeout))?;
         socket.connect(address)?;
     } else {

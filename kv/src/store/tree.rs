@@ -1,4 +1,5 @@
-//! The versions of rows in memory, for a direct store and for a partition.
+//! A sorted map of rows and their versions. The store in memory uses one map for a direct database, or one for each
+//! partition of a logged database.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -8,49 +9,54 @@ use seriatim_core::WritePointer;
 
 use super::{Budget, Page, PageLimits, Row, Version, Versions};
 
-/// Versions of one row: newest first.
+/// The versions of one row, newest first. A value of `None` is a tombstone.
 type RowVersions = BTreeMap<Reverse<WritePointer>, Option<Vec<u8>>>;
 
-/// Rows in order. Each has at least one version.
+/// Rows in ascending order, with their versions. A row is removed together with its last version.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Tree(BTreeMap<Vec<u8>, RowVersions>);
+pub(super) struct Tree {
+    rows: BTreeMap<Vec<u8>, RowVersions>,
+}
 
 impl Tree {
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.rows.is_empty()
     }
 
-    /// The number of versions in tables.
+    /// The number of versions in all tables. Reserved rows, which start with `0xff`, are not counted.
     pub fn version_count(&self) -> usize {
-        self.0.range(..vec![0xff]).map(|(_, row)| row.len()).sum()
+        self.rows.range(..vec![0xff]).map(|(_, row)| row.len()).sum()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], WritePointer, Option<&[u8]>)> {
-        self.0.iter().flat_map(|(row, all)| all.iter().map(|(version, value)| (&row[..], version.0, value.as_deref())))
+        self.rows.iter().flat_map(|(row, versions)| {
+            versions.iter().map(|(Reverse(version), value)| (&row[..], *version, value.as_deref()))
+        })
     }
 
     pub fn get(&self, row: &[u8], version: WritePointer) -> Option<&Option<Vec<u8>>> {
-        self.0.get(row)?.get(&Reverse(version))
+        self.rows.get(row)?.get(&Reverse(version))
     }
 
     pub fn put(&mut self, row: &[u8], version: WritePointer, value: Option<Vec<u8>>) {
-        match self.0.get_mut(row) {
-            Some(versions) => drop(versions.insert(Reverse(version), value)),
-            None => drop(self.0.insert(row.to_vec(), BTreeMap::from([(Reverse(version), value)]))),
+        if let Some(versions) = self.rows.get_mut(row) {
+            versions.insert(Reverse(version), value);
+        } else {
+            self.rows.insert(row.to_vec(), BTreeMap::from([(Reverse(version), value)]));
         }
     }
 
     pub fn remove(&mut self, row: &[u8], range: RangeInclusive<WritePointer>) {
-        if let Some(versions) = self.0.get_mut(row) {
+        if let Some(versions) = self.rows.get_mut(row) {
             versions.extract_if(Reverse(*range.end())..=Reverse(*range.start()), |_, _| true).for_each(drop);
             if versions.is_empty() {
-                self.0.remove(row);
+                self.rows.remove(row);
             }
         }
     }
 
     pub fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize, mut budget: Budget) -> Versions {
-        self.0.get(row).map(|versions| newest(row, versions, at_most, limit, &mut budget)).unwrap_or_default()
+        self.rows.get(row).map(|versions| newest(row, versions, at_most, limit, &mut budget)).unwrap_or_default()
     }
 
     pub fn scan(
@@ -65,7 +71,7 @@ impl Tree {
         if start >= end {
             return page;
         }
-        for (row, versions) in self.0.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end))) {
+        for (row, versions) in self.rows.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end))) {
             if page.rows.is_empty() && row == start {
                 budget.admit_first();
             }
@@ -83,6 +89,8 @@ impl Tree {
     }
 }
 
+/// Copies a row's newest versions at or below `at_most`, until it has `limit` versions or the next version exceeds the
+/// budget.
 fn newest(row: &[u8], versions: &RowVersions, at_most: WritePointer, limit: usize, budget: &mut Budget) -> Versions {
     let mut newest = Vec::new();
     for (pointer, value) in versions.range(Reverse(at_most)..) {

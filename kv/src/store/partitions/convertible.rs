@@ -1,11 +1,12 @@
-//! The calls with which a direct store becomes a logged one in place. `convert.rs` has the steps. Not a stable API.
+//! The interface with which a direct database is converted into a logged database within the same store.
+//! `admin/convert.rs` describes the procedure that uses it. Not a stable API.
 
 use seriatim_core::WritePointer;
 
 use super::{Header, Partition};
 use crate::store::{Page, PageLimits, StoreError, Write};
 
-// The actions in errors.
+// The names of the operations, as they appear in the message of a `StoreError`.
 #[cfg(any(feature = "redis", feature = "postgres"))]
 pub(in crate::store) const INSPECT: &str = "prepare a conversion";
 #[cfg(any(feature = "fjall", feature = "redis", feature = "postgres"))]
@@ -17,48 +18,53 @@ pub(in crate::store) mod action {
     pub const DROP_ASIDE: &str = "drop the direct rows";
 }
 
-/// An amount of rows, each with one version.
+/// The size of the data that a conversion copies, counting one version of each row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Size {
-    /// Their number.
+    /// The number of rows.
     pub rows: u64,
-    /// The bytes of their keys, with the names of their tables.
+    /// The total bytes of the rows' keys, including the table name in each row.
     pub key_bytes: u64,
-    /// The bytes of their values.
+    /// The total bytes of the rows' values.
     pub value_bytes: u64,
 }
 
-/// The space for a copy, in memory or on disk.
+/// The space that a conversion needs for its copy of the rows, and the space that the store has. Depending on the
+/// store, this is memory or disk space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Room {
-    /// An estimate of what the copy takes.
+    /// An estimate of the bytes that the copy takes in the store.
     pub needed_bytes: u64,
-    /// `None` if the store has no limit, or cannot tell.
+    /// The bytes that the store has free. `None` if the store has no limit, or cannot tell.
     pub free_bytes: Option<u64>,
 }
 
-/// A store whose direct rows can lie *aside*: beside its partitions, where only these calls reach them.
+/// A store that can be converted from a direct into a logged database. During the conversion, the rows of the direct
+/// database are *set aside*: they stay in the store beside the new partitions, and only the methods of this trait can
+/// reach them.
 pub trait Convertible: Send + Sync {
-    /// Changes nothing. Returns the room for partitions of this size.
+    /// Checks that the store can be converted, and changes nothing. Returns the space that partitions of the size
+    /// `copy` would need, and the space that is free.
     ///
     /// # Errors
     /// If the user's rights or the store's state would make a later call fail.
     fn inspect(&self, copy: Size) -> Result<Room, StoreError>;
 
-    /// As [`Partitions::create`](super::Partitions::create), and sets the direct rows aside in the same atomic step.
-    /// Does nothing in a logged store.
+    /// Creates the manifest and the partitions, like [`Partitions::create`](super::Partitions::create), and atomically
+    /// with that sets the rows of the direct database aside. Does nothing if the store is logged already.
     ///
     /// # Errors
     /// If the store cannot answer.
     fn set_aside(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<(), StoreError>;
 
-    /// Undoes [`Convertible::set_aside`], if the first of the partitions has this header. A full store does that too.
+    /// Undoes [`Convertible::set_aside`], so that the store is direct again. Does nothing unless the first of
+    /// `partitions` still has `header`. This works even if the store is full.
     ///
     /// # Errors
     /// If the store cannot answer.
     fn put_back(&self, partitions: &[Partition], header: Header) -> Result<(), StoreError>;
 
-    /// As [`Store::scan`](crate::Store::scan).
+    /// Scans the rows of the direct database that were set aside, like [`Store::scan`](crate::Store::scan).
     ///
     /// # Errors
     /// If the store cannot answer.
@@ -70,33 +76,39 @@ pub trait Convertible: Send + Sync {
         limits: PageLimits,
     ) -> Result<Page, StoreError>;
 
-    /// As [`Store::put_all`](crate::Store::put_all). It is durable after a confirmation.
+    /// Writes to the rows of the direct database that were set aside, like [`Store::put_all`](crate::Store::put_all).
+    /// The writes are durable after the next [`Partitions::confirm`](super::Partitions::confirm).
     ///
     /// # Errors
     /// If the store cannot answer.
     fn put_aside(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError>;
 
-    /// Drops the rows that lie aside, if there are any. After each piece, `progress` gets the number in it.
+    /// Deletes the rows of the direct database that were set aside, if there are any. The store deletes in batches, and
+    /// calls `progress` with the size of each batch.
     ///
     /// # Errors
     /// If the store cannot answer; call it again.
     fn drop_aside(&self, progress: &mut dyn FnMut(u64)) -> Result<(), StoreError>;
 
-    /// The markers that replace dropped rows, if earlier releases could not tell otherwise that the store is logged.
+    /// Returns the interface to the store's markers, if it has any. A marker replaces a deleted direct row, and makes a
+    /// read of that row fail. A store needs markers if programs of earlier releases could not otherwise notice that it
+    /// has become logged.
     fn markers(&self) -> Option<&dyn Markers> {
         None
     }
 }
 
-/// A store in which earlier releases read a single row without looking at anything else.
+/// A store in which programs of earlier releases read a single row without checking whether the store has become
+/// logged. After a conversion they would take every row for absent, so each deleted row leaves a *marker*, on which
+/// their read fails.
 pub trait Markers {
-    /// The addresses of the connections that look like those of an earlier release.
+    /// Returns the client addresses of the store's connections that seem to come from programs of an earlier release.
     ///
     /// # Errors
     /// If the store does not list its connections.
     fn earlier_programs(&self) -> Result<Vec<String>, StoreError>;
 
-    /// Removes the markers. After each piece, `progress` gets the number in it.
+    /// Removes the markers in batches, and calls `progress` with the number of markers in each batch.
     ///
     /// # Errors
     /// If the store cannot answer; call it again.

@@ -1,4 +1,5 @@
-//! The stored bytes of a header, and the terms of a step as a server gets them.
+//! The stored bytes of a partition's header, and the bytes in which a server receives the *terms* of a step: its
+//! timeline, its two positions and its bound.
 //!
 //! ```text
 //! header   = timeline u64 · position · bound u64 · [undoing u64]
@@ -21,7 +22,8 @@ impl Position {
 
 impl Header {
     pub(in crate::store) fn encode(self) -> Vec<u8> {
-        let (timeline, bound) = (self.timeline.0.to_be_bytes(), self.bound.0.to_be_bytes());
+        let timeline = self.timeline.0.to_be_bytes();
+        let bound = self.bound.0.to_be_bytes();
         let undoing = self.undoing.map(|timeline| timeline.0.to_be_bytes());
         [&timeline[..], &self.position.encode(), &bound, undoing.as_slice().as_flattened()].concat()
     }
@@ -42,8 +44,11 @@ impl Header {
 
 #[cfg(any(feature = "redis", feature = "postgres"))]
 impl super::Step<'_> {
+    /// Encodes the step's timeline, positions and bound. A server compares these bytes with the partition's header to
+    /// decide whether the step applies.
     pub(in crate::store) fn terms(&self) -> Vec<u8> {
-        let (timeline, bound) = (self.timeline.0.to_be_bytes(), self.bound.0.to_be_bytes());
+        let timeline = self.timeline.0.to_be_bytes();
+        let bound = self.bound.0.to_be_bytes();
         [&timeline[..], &self.from.encode(), &self.to.encode(), &bound].concat()
     }
 }

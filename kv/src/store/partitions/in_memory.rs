@@ -9,10 +9,11 @@ use super::{Answer, Header, Put, Query, Step, StepRows, row_page};
 use crate::store::tree::Tree;
 use crate::store::{Budget, Page};
 
-/// A partition of a [`MemoryStore`](crate::MemoryStore). A test can keep a clone as a replica, or as the state after a crash.
+/// A partition of a [`MemoryStore`](crate::MemoryStore). A test can keep a clone of the partition to model a replica,
+/// or the state to which a crash returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemoryPartition {
-    /// Its header.
+    /// The partition's header, with its position in the feed.
     pub header: Header,
     rows: Tree,
 }
@@ -37,7 +38,8 @@ impl MemoryPartition {
         Answer { header: Some(self.header), page }
     }
 
-    /// Applies a step, whichever partition it names, and returns the header afterwards.
+    /// Applies a step to this partition, and returns the header afterwards. The partition number in the step is not
+    /// checked.
     pub fn apply(&mut self, step: &Step<'_>) -> Header {
         let Ok(header) = step.run(self.header, &mut self.rows);
         self.header = header;

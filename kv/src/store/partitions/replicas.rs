@@ -1,30 +1,36 @@
 //! Counts the replicas of a primary from its connections to them.
 //!
-//! A replica that reconnects has two connections until the old one times out, and two replicas can have the same name or address. A
-//! count that is too high is recorded for good, and one that is too low releases what a replica lacks. So a further connection of one
-//! name counts only once it has acknowledged the write, and until then the write is not confirmed.
+//! Connections and replicas do not match one to one. A replica that reconnects has two connections until the old
+//! connection times out, and two different replicas can have the same name or address. Both mistakes do harm. The
+//! sequencer records a count that is too high permanently, and then waits for a replica that does not exist. A count
+//! that is too low lets the sequencer drop entries that a replica lacks. So a second connection with the same name
+//! counts as a replica only once it has acknowledged the write, and until then the write is not confirmed.
 
 use std::time::Duration;
 
 use seriatim_core::text::quote;
 
-/// The longest time between two checks of the replicas, and of the caller's [`Wait`](super::Wait).
+/// While a write waits for replicas, the replicas and the caller's time limit ([`Wait`](super::Wait)) are checked at
+/// least this often.
 pub(in crate::store) const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// The replicas' connections to a primary, at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::store) struct Links {
+    /// The number of open connections from replicas.
     pub open: u32,
-    /// The different names or addresses among them.
+    /// The number of different names or addresses among the open connections. It is lower than `open` if a replica has
+    /// reconnected, or if two replicas share a name.
     pub names: u32,
 }
 
-/// The replicas that a primary has, and those that have confirmed a write.
+/// The number of replicas that a primary has, and the number of replicas that have confirmed a write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::store) struct Counts {
     pub replicas: u32,
     pub confirmed: u32,
-    /// The cause and the remedy, if the primary knows of a replica that has not confirmed.
+    /// A message for the operator with the cause and the remedy, if the primary knows of a replica that has not
+    /// confirmed.
     pub why: Option<String>,
 }
 
@@ -33,33 +39,38 @@ impl Counts {
         Counts { replicas, confirmed, why: None }
     }
 
-    /// Whether all replicas have confirmed, and at least `expected`.
+    /// Whether all of the primary's replicas have confirmed the write, and they number at least `expected`.
     pub fn has_all(&self, expected: u32) -> bool {
         self.confirmed >= self.replicas.max(expected)
     }
 
-    /// These counts, changed if need be so that they show a replica that has not confirmed.
+    /// Adjusts the counts so that they show at least one replica that has not confirmed, with `why` as the explanation.
+    /// This is for a caller that knows of a missing replica, or cannot rule a missing replica out.
     pub fn lacking(self, why: Option<String>) -> Counts {
         let replicas = self.replicas.max(1);
         Counts { replicas, confirmed: self.confirmed.min(replicas - 1), why }
     }
 
-    /// These counts with a cause, if they need one.
+    /// Adds the explanation that `why` returns, if some replica has not confirmed.
     pub fn explained_by(self, why: impl FnOnce() -> Option<String>) -> Counts {
         if self.has_all(0) { self } else { Counts { why: why(), ..self } }
     }
 }
 
-/// The cause for connected replicas of these names that lack a write, if there are any.
+/// Builds the message for the operator about replicas that are connected but lack a write. It names the first of
+/// `names`, and is `None` if `names` is empty.
 pub(in crate::store) fn lagging(names: &[&str]) -> Option<String> {
     let name = quote(names.first()?);
     Some(format!("replica {name} is connected, but has not received the write in time: let it catch up, or stop it"))
 }
 
-/// What the looks at a primary have shown since a write.
+/// Collects what a primary reports about its replicas while a caller polls it, waiting for the replicas to acknowledge
+/// one write.
 pub(in crate::store) struct Tally {
-    /// The connections at the time of the write. One that came later may belong to a replica that has acknowledged already.
+    /// The number of replica connections at the time of the write. A connection that was opened later may belong to a
+    /// replica that has acknowledged on its old connection already, and must not count twice.
     open_before: u32,
+    /// The highest numbers of connections and of names that any poll has shown.
     most: Links,
     acknowledged: u32,
 }
@@ -69,21 +80,27 @@ impl Tally {
         Tally { open_before, most: Links::default(), acknowledged: 0 }
     }
 
-    /// Notes a look, at which this many connections had acknowledged the write.
+    /// Records one poll of the primary: the replica connections that it has `now`, and how many of these have
+    /// acknowledged the write.
     pub fn note(&mut self, now: Links, acknowledged: u32) {
         self.most = Links { open: now.open.max(self.most.open), names: now.names.max(self.most.names) };
         self.acknowledged = acknowledged;
     }
 
-    /// The number of acknowledgements to wait for, unless they are there.
+    /// Returns the total number of acknowledgements to wait for, or `None` if enough have arrived. The total is the
+    /// highest number of connections seen, and at least `expected`.
     pub fn awaited(&self, expected: u32) -> Option<u32> {
-        Some(self.most.open.max(expected)).filter(|all| self.acknowledged < *all)
+        let needed = self.most.open.max(expected);
+        (self.acknowledged < needed).then_some(needed)
     }
 
+    /// Turns the polls into numbers of replicas. As long as any connection has not certainly acknowledged the write,
+    /// the result shows fewer confirmations than replicas.
     pub fn counts(&self) -> Counts {
         let certain = self.acknowledged.min(self.open_before.max(1));
         let replicas = self.most.names.max(certain);
-        Counts::new(replicas, if certain < self.most.open { certain.min(replicas.saturating_sub(1)) } else { certain })
+        let confirmed = if certain < self.most.open { certain.min(replicas.saturating_sub(1)) } else { certain };
+        Counts::new(replicas, confirmed)
     }
 }
 

@@ -1,4 +1,5 @@
-//! The rules of a step, for the stores in this process. Redis and PostgreSQL have them as a script and as statements.
+//! The rules by which a [`Step`] changes a partition, for the stores that run in this process: fjall and memory. Redis
+//! has the same rules in a Lua script, and PostgreSQL in SQL statements.
 
 use std::ops::RangeInclusive;
 
@@ -7,32 +8,40 @@ use seriatim_core::WritePointer;
 use super::{Header, Put, Reach, Removal, Step};
 use crate::store::StoreError;
 
-/// The rows of a partition during a step. Each call sees the effect of those before.
+/// Access to the rows of a partition while a [`Step`] changes them. Each call must see the effects of the earlier calls
+/// of the same step.
 pub(in crate::store) trait StepRows {
     type Error;
 
     fn put(&mut self, put: &Put<'_>);
 
-    /// `None` if the row lacks this version.
+    /// Returns whether this version of the row is a tombstone, or `None` if the row lacks the version.
     fn is_tombstone(&self, row: &[u8], version: WritePointer) -> Result<Option<bool>, Self::Error>;
 
     fn remove(&mut self, row: &[u8], versions: RangeInclusive<WritePointer>) -> Result<(), Self::Error>;
 }
 
 impl Step<'_> {
-    /// Changes the rows of a partition with this header, and returns its next header.
+    /// Applies this step to the `rows` of a partition whose current header is `header`. Returns the header that the
+    /// caller must store together with the changed rows.
     pub(in crate::store) fn run<R: StepRows>(&self, header: Header, rows: &mut R) -> Result<Header, R::Error> {
         if header.timeline != self.timeline || header.position < self.from {
             return Ok(header);
         }
         if header.position < self.to || self.from == self.to {
-            self.puts.iter().for_each(|put| rows.put(put));
+            for put in &self.puts {
+                rows.put(put);
+            }
         }
         for &Removal { row, version, reach } in &self.removals {
             let newest = match reach {
                 Reach::Only | Reach::UpTo => Some(version.0),
                 Reach::Below => version.0.checked_sub(1),
-                Reach::Hidden => rows.is_tombstone(row, version)?.and_then(|is| version.0.checked_sub((!is).into())),
+                Reach::Hidden => match rows.is_tombstone(row, version)? {
+                    Some(true) => Some(version.0),
+                    Some(false) => version.0.checked_sub(1),
+                    None => None,
+                },
             };
             if let Some(newest) = newest {
                 let oldest = if reach == Reach::Only { version } else { WritePointer(0) };

@@ -1,7 +1,8 @@
 //! Parses the address of a Redis store, in the forms that providers and frameworks hand out.
 //!
-//! Earlier releases ignored every option that the `redis` crate does not know. An address that this crate takes therefore keeps its
-//! meaning, and gets a warning where any other gets an error. No message quotes what may be a part of a password.
+//! Earlier releases passed the address to the `redis` crate, which ignores options that it does not know. An address
+//! that the `redis` crate accepts must therefore keep its meaning: an unknown option in it causes only a warning. In
+//! any other form of address, an unknown option is an error. No message quotes text that may be a part of a password.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -12,13 +13,15 @@ use crate::store::tls::{Tls, Verify};
 use crate::store::unquoted;
 
 const INVALID: &str = "invalid address: use redis://USER:PASSWORD@HOST:PORT/DB, rediss:// for TLS, \
-                       redis+sentinel://HOST:PORT,HOST:PORT/NAME or redis+unix:///PATH, and percent-encode the password";
+                       redis+sentinel://HOST:PORT,HOST:PORT/NAME or redis+unix:///PATH, \
+                       and percent-encode the password";
 pub(super) const DEFAULT_USER: &str = "default";
 const SENTINEL_PORT: u16 = 26379;
-/// Options that tune other clients, and mean nothing for what is stored or how it is protected.
-const TUNING: &str = "clientname connectiontimeout connecttimeout decoderesponses dialtimeout encoding family healthcheckinterval \
-                      maxretries minidleconns pooltimeout protocol readtimeout retryontimeout \
-                      socketconnecttimeout socketkeepalive sockettimeout timeout writetimeout";
+/// The options that other Redis clients use for tuning, in lower case and without separators. They are ignored without
+/// a warning, because they affect neither what is stored nor how it is protected.
+const TUNING: &str = "clientname connectiontimeout connecttimeout decoderesponses dialtimeout encoding family \
+                      healthcheckinterval maxretries minidleconns pooltimeout protocol readtimeout \
+                      retryontimeout socketconnecttimeout socketkeepalive sockettimeout timeout writetimeout";
 
 /// Where a server listens.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +36,8 @@ pub(super) struct Login {
     pub password: Option<String>,
 }
 
-/// The Sentinels' name for the primary, and the login at the Sentinels.
+/// The part of an address that is specific to Sentinels: the name under which they know the primary, and the login for
+/// the Sentinels themselves.
 #[derive(Default)]
 pub(super) struct Service {
     pub name: String,
@@ -42,35 +46,43 @@ pub(super) struct Service {
 
 #[derive(Default)]
 pub(super) struct Address {
-    /// Servers, nodes of a cluster, or Sentinels. Never empty.
+    /// The hosts that the address lists: single servers, nodes of a cluster, or Sentinels. The list is never empty.
     pub hosts: Vec<Endpoint>,
     pub login: Login,
     pub database: i64,
     pub prefix: Option<String>,
     pub tls: Option<Tls>,
     pub service: Option<Service>,
-    /// Whether the operator declares that all replicas sync each write.
+    /// Whether the address has the option `replica-appendfsync=always`, by which the operator declares that all
+    /// replicas sync each write. A primary cannot see that setting of its replicas.
     pub replicas_sync: bool,
-    /// The most connections to one server, if the address limits them.
+    /// The maximum number of connections to one server, if the address sets a limit.
     pub pool_size: Option<usize>,
     pub warnings: Vec<String>,
 }
 
-/// Whether a scheme asks for TLS, and what follows its `+` or `-`.
-fn parse_scheme(scheme: &str) -> Option<(bool, &'static str)> {
+/// The meaning of an address's scheme, such as `rediss+sentinel`.
+struct Scheme {
+    has_tls: bool,
+    /// How the server is reached: `unix`, `sentinel`, `cluster`, or an empty text for a plain host.
+    kind: &'static str,
+}
+
+/// Returns `None` if the scheme is not one of those that Redis clients use.
+fn parse_scheme(scheme: &str) -> Option<Scheme> {
     let scheme = scheme.to_ascii_lowercase();
     let (name, kind) = scheme.split_once(['+', '-']).unwrap_or((&scheme, ""));
     let kind = ["", "unix", "sentinel", "cluster"].into_iter().find(|known| *known == kind)?;
     match (name, kind) {
-        ("redis" | "valkey", _) => Some((false, kind)),
-        ("rediss" | "valkeys", "" | "sentinel" | "cluster") => Some((true, kind)),
-        ("unix", "") => Some((false, "unix")),
-        ("sentinel", "") => Some((false, "sentinel")),
+        ("redis" | "valkey", _) => Some(Scheme { has_tls: false, kind }),
+        ("rediss" | "valkeys", "" | "sentinel" | "cluster") => Some(Scheme { has_tls: true, kind }),
+        ("unix", "") => Some(Scheme { has_tls: false, kind: "unix" }),
+        ("sentinel", "") => Some(Scheme { has_tls: false, kind: "sentinel" }),
         _ => None,
     }
 }
 
-/// Whether an address with this scheme is one of Redis.
+/// Whether an address with this scheme names a Redis store.
 pub(in crate::store) fn is_scheme(scheme: &str) -> bool {
     parse_scheme(scheme).is_some()
 }
@@ -78,10 +90,11 @@ pub(in crate::store) fn is_scheme(scheme: &str) -> bool {
 impl Address {
     pub fn parse(text: &str) -> Result<Address, String> {
         let text = unquoted(text);
-        // The parser's message may quote the address, and with it the password.
         let (scheme, rest) = text.split_once(':').ok_or(INVALID)?;
-        let (has_tls, kind) = parse_scheme(scheme).ok_or(INVALID)?;
-        // It takes some lists of hosts for one name.
+        let Scheme { has_tls, kind } = parse_scheme(scheme).ok_or(INVALID)?;
+        // `earlier` is the address as the `redis` crate, and so earlier releases, understood it. The crate's error is
+        // dropped, because it may quote the password. The crate mistakes some lists of hosts for one host name, so a
+        // result with a comma in the host is dropped too.
         let earlier = text.parse::<ConnectionInfo>().ok();
         let earlier = earlier.filter(|info| kind == "unix" || !info.addr().to_string().contains(','));
         let mut address = Address {
@@ -98,15 +111,21 @@ impl Address {
             None if [query, fragment].iter().any(|end| end.contains(&separator)) => {
                 return Err("invalid address: put the options of a list after the last address".into());
             }
-            // Celery lists whole addresses.
-            None => rest.split(&separator).try_for_each(|one| address.add_hosts(one, scheme))?,
+            // The Celery framework lists several whole addresses, separated by semicolons.
+            None => {
+                for listed in rest.split(&separator) {
+                    address.add_hosts(listed, scheme)?;
+                }
+            }
         }
         address.set_options(query, earlier.is_some())?;
         let last_login = rest.rsplit(separator.as_str()).find_map(|listed| listed.rsplit_once('@'));
         let has_single_word = last_login.is_some_and(|(login, _)| !login.contains(':'));
         if has_single_word && kind != "unix" && address.login.password.is_none() {
-            // redis-cli takes the word for the password. Earlier releases sent nothing, which suits a server without a password.
-            // Such a server still admits the client, because it takes any password that comes with the name of its default user.
+            // The login is a single word without a colon, as in `redis://WORD@HOST`. redis-cli takes that word for the
+            // password, and so does this parser. Earlier releases sent no login then, which suits a server without a
+            // password. Such a server still admits the client, because it accepts any password that comes with the name
+            // of its default user.
             address.login = Login { password: address.login.user.take(), user: Some(DEFAULT_USER.into()) };
         }
         match (fragment, &mut address.tls, &mut address.service) {
@@ -136,20 +155,22 @@ impl Address {
         }
     }
 
-    /// Takes `//USER:PASSWORD@HOST:PORT,HOST:PORT/NAME/DB`.
+    /// Parses `//USER:PASSWORD@HOST:PORT,HOST:PORT/NAME/DB`, and adds its hosts, login, Sentinel service name and
+    /// database to this address.
     fn add_hosts(&mut self, text: &str, scheme: &str) -> Result<(), String> {
         let text = text.strip_prefix("//").ok_or(INVALID)?;
         let (authority, path) = text.split_once('/').unwrap_or((text, ""));
         let (login, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
-        // Lettuce, whose schemes have a hyphen, takes a single word for the password.
+        // The Java client Lettuce, whose schemes have a hyphen, takes a login of a single word for the password. A
+        // colon before the word makes the `redis` crate read it that way.
         let colon = if scheme.contains('-') && !login.contains(':') { ":" } else { "" };
         let mut database = path.trim_matches('/');
         if path.contains('@') {
             return Err(INVALID.into());
         } else if let Some(service) = self.service.as_mut().filter(|_| database.parse::<u32>().is_err()) {
-            let name;
-            (name, database) = database.split_once('/').unwrap_or((database, ""));
+            let (name, after_name) = database.split_once('/').unwrap_or((database, ""));
             service.name = decode(name);
+            database = after_name;
         }
         for host in hosts.split(',') {
             let url = format!("redis://{colon}{login}@{}/{database}", self.with_port(host));
@@ -163,9 +184,12 @@ impl Address {
         if has_port || self.service.is_none() { host.into() } else { format!("{host}:{SENTINEL_PORT}") }
     }
 
+    /// Applies the options that follow the `?` of an address. `is_earlier` is true if earlier releases accepted the
+    /// address. Most faulty options then cause only a warning, so that the address keeps working.
     fn set_options(&mut self, query: &str, is_earlier: bool) -> Result<(), String> {
         let url = parse_redis_url(&format!("redis://host?{query}")).ok_or(INVALID)?;
-        // An unescaped `?` or `&` in a password starts what looks like an option.
+        // If a password has an unescaped `?` or `&`, the rest of the password looks like an option. Messages must not
+        // quote the name of such an option.
         let mut may_be_secret = query.split('&').any(|option| option.split('=').next().unwrap_or("").contains('@'));
         for (name, value) in url.query_pairs() {
             let key = name.to_ascii_lowercase().replace(['_', '-'], "");
@@ -198,7 +222,8 @@ impl Address {
         }
     }
 
-    /// Returns whether the option is known. `key` is its name in lower case, without separators. An error names the right values.
+    /// Applies one option of the address, and returns whether the option is known. `key` is the option's `name` in
+    /// lower case and without separators. If the value is invalid, the error describes the valid values.
     fn set_option(&mut self, name: &str, key: &str, value: &str, is_earlier: bool) -> Result<bool, &'static str> {
         let is_unix = matches!(self.hosts[0], Endpoint::Unix(_));
         match (key, &mut self.service) {
@@ -207,12 +232,14 @@ impl Address {
             }
             _ if name == "key-prefix" => self.prefix = Some(value.into()),
             _ if is_unix && ["db", "user", "pass"].contains(&name) => {}
-            // For other clients, 0 and negative numbers mean no limit.
+            // Other Redis clients take a pool size of 0 or below for "no limit", so this parser does the same.
             ("poolsize" | "maxconnections", _) => self.pool_size = value.parse().ok().filter(|size| *size > 0),
             ("replicaappendfsync", _) if value == "always" => self.replicas_sync = true,
             ("replicaappendfsync", _) => return Err("only always"),
             ("db" | "database", _) if !is_earlier => self.database = value.parse().map_err(|_| "a number")?,
-            // Whether earlier releases took TLS depends on the program's features. Two programs must not choose two databases.
+            // Earlier releases ignored the option `db`, and accepted TLS addresses only if the program enabled that
+            // feature of the `redis` crate. An old and a new program must not choose different databases from one
+            // address, so the option has to agree with the path.
             ("db" | "database", _) if self.tls.is_some() && value.parse() != Ok(self.database) => {
                 return Err("only the number in the path: write rediss://HOST/DB");
             }
@@ -245,10 +272,15 @@ fn set_tls_option(tls: &mut Tls, key: &str, value: &str) -> Result<bool, &'stati
         "" => return Err("only true, because the scheme asks for TLS"),
         "cacerts" | "cacert" | "cacertfile" | "cafile" | "rootcert" => tls.roots = Some(value.into()),
         "certfile" | "cert" => {
-            // One file may hold both.
-            tls.identity = Some((value.into(), tls.identity.take().map_or_else(|| value.into(), |(_, key)| key)));
+            // One file may hold both the certificate and its key, so the certificate's file is also the default for the
+            // key.
+            let key_file = tls.identity.take().map_or_else(|| value.into(), |(_, key_file)| key_file);
+            tls.identity = Some((value.into(), key_file));
         }
-        "keyfile" | "key" => tls.identity.get_or_insert_default().1 = value.into(),
+        "keyfile" | "key" => {
+            let (_, key_file) = tls.identity.get_or_insert_default();
+            *key_file = value.into();
+        }
         "certreqs" | "verifypeer" => match word.trim_start_matches("ssl.").trim_start_matches("cert_") {
             "none" | "false" | "0" => tls.verify = Verify::Nothing,
             "ca" => tls.verify = Verify::Authority,
@@ -280,7 +312,8 @@ impl Endpoint {
         }
     }
 
-    /// The server that this one has named. Without a host, it is on the same one.
+    /// Returns the endpoint of a server that the server at `self` has named in a reply, such as a redirection. An empty
+    /// or unknown (`?`) host means that both servers are on the same host.
     pub fn peer(&self, host: &str, port: u16) -> Endpoint {
         match (host, self) {
             ("" | "?", Endpoint::Tcp(own, _)) => Endpoint::Tcp(own.clone(), port),
@@ -290,7 +323,8 @@ impl Endpoint {
     }
 }
 
-/// A direct database is registered under a hash of this text.
+/// This text must not change: it is part of the store's location, and the sequencer knows the store of a direct
+/// database by a hash of that location.
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

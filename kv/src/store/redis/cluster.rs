@@ -1,18 +1,22 @@
 //! Sends calls to the primaries of a Redis Cluster, and follows their redirections.
 //!
-//! The map of slots is a hint: a node runs only what it serves, and a redirected call has had no effect. A node that fails gets the
-//! treatment of a single server: one more attempt, here with a new map, unless a put may have run.
+//! A cluster divides the keys into hash slots, and each slot has one primary. The driver's map of the slots is only a
+//! hint: a node runs only the calls for slots that it serves, and a call that it redirects has had no effect. A node
+//! that fails is treated like a single server: the request gets one more attempt, here with a fresh map, unless it is a
+//! put that may have run.
 //!
-//! The `redis` crate's cluster client repeats writes whose reply is lost, cannot wait for replicas on the connection of a write, and
-//! shares its sockets with a forked child.
+//! The cluster client of the `redis` crate is not used. It repeats writes whose reply is lost, cannot wait for replicas
+//! on the connection of a write, and shares its sockets with a forked child.
+//!
+//! `cluster/map.rs` has the map of nodes and slots. `cluster/confirm.rs` proves that writes are durable in all shards.
 
 mod confirm;
 mod map;
 
 use std::cell::OnceCell;
 use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{mem, thread};
 
 use arc_swap::ArcSwap;
 use redis::Value;
@@ -27,36 +31,58 @@ use crate::store::partitions::Unconfirmable;
 use crate::store::pool::Pool;
 use crate::store::socket::TIMEOUT;
 
-/// The redirections that are followed at once. After them the pauses grow, up to `PAUSE_MAX`.
+/// The number of times that a request is sent again without a pause, after a redirection or a failure. Further rounds
+/// follow pauses that double, up to `PAUSE_MAX`.
 const PROMPT_ROUNDS: u32 = 2;
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 pub(super) struct Cluster {
     terms: Arc<Terms>,
     map: ArcSwap<Map>,
-    /// Limits the requests under way, and so the connections to each node. A request needs several nodes at once, and with a queue
-    /// for each node it would hold some connections while it waits for others.
+    /// A queue that limits the number of requests under way, and with that the connections to each node. It holds no
+    /// connections itself. All nodes share this queue, because a request needs several nodes at once: with a queue for
+    /// each node, it would hold some connections while it waits for others.
     turns: Pool<()>,
 }
 
 /// Why a node has not run a call.
 enum Redirect {
-    /// The map now names another primary.
+    /// The node replied `MOVED`: another primary owns the hash slot. The map has been corrected.
     Moved,
-    /// The keys are on this node, but the slot is not yet.
+    /// The node replied `ASK`: the hash slot is being migrated, and the call's keys are already on the node given here,
+    /// which does not own the slot yet.
     Ask(Arc<Node>),
-    /// Only some of the keys have moved.
+    /// The node replied `TRYAGAIN`: the hash slot is being migrated, and only some of the call's keys have moved so
+    /// far.
     TryAgain,
 }
 
-/// The failures of one request so far.
+/// A call of a request that has no reply yet.
+struct Pending {
+    /// The index of the call in the request.
+    at: usize,
+    /// The node to which an `ASK` has redirected the call. Without it, the call goes to the owner of its hash slot.
+    asked: Option<Arc<Node>>,
+}
+
+/// The calls that one node gets in one round trip.
+struct NodeBatch<'c> {
+    node: Arc<Node>,
+    batch: Batch<'c>,
+    /// For each call in `batch`, its index in the request.
+    places: Vec<usize>,
+}
+
+/// The history of one request's attempts, which decides whether and when the request is sent again.
 struct Attempts {
     action: &'static str,
     request: Request,
     began: Instant,
     rounds: u32,
-    /// The nodes that have failed once.
+    /// The nodes that have failed during this request. If such a node fails a second time, the request fails.
     failed: Vec<Endpoint>,
+    /// Whether some call of the request has taken effect or may have, so that an error must not be reported as a
+    /// refusal.
     in_doubt: bool,
 }
 
@@ -66,13 +92,13 @@ impl Attempts {
     }
 
     fn error(&self, source: impl Into<crate::error::boxed::BoxError>) -> StoreError {
-        match self.in_doubt {
-            true => StoreError::Doubtful { action: self.action, source: source.into() },
-            false => StoreError::Refused { action: self.action, source: source.into() },
-        }
+        let action = self.action;
+        let source = source.into();
+        if self.in_doubt { StoreError::Doubtful { action, source } } else { StoreError::Refused { action, source } }
     }
 
-    /// Waits before the next round. False once the request has taken `patience`.
+    /// Pauses before the request is sent again, and returns whether it may be sent again. The first rounds follow at
+    /// once. After those, this returns false once the request has taken longer than `patience`.
     fn pause(&mut self, patience: Duration) -> bool {
         self.rounds += 1;
         let Some(doublings) = self.rounds.checked_sub(PROMPT_ROUNDS + 1) else { return true };
@@ -99,7 +125,9 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Takes the cluster that a host of the address belongs to. The host is a random one, since another may be foreign too.
+    /// Closes the idle connections, and adopts whichever cluster a host of the store's address belongs to now. The
+    /// caller suspects that the known cluster is a foreign cluster. The hosts are tried in random order, because a
+    /// fixed first host could lead to the foreign cluster every time.
     pub fn rediscover(&self) {
         self.map.load().close_idle();
         let mut hosts = Vec::from_iter(&self.terms.dialer.address.hosts);
@@ -109,19 +137,24 @@ impl Cluster {
         }
     }
 
-    /// Asks for the map: first a primary, then the hosts of the address, then the other nodes, and last those that have failed. The
-    /// hosts come early because all nodes may have moved, and each old address may cost a timeout.
+    /// Fetches a new map of the slots. It asks one primary first, then the hosts of the store's address, then the other
+    /// known nodes, and last the nodes in `failed`. The hosts of the address come early because all nodes may have
+    /// moved, and each outdated address may cost a timeout.
     ///
-    /// If no node of the known cluster answers, it may have been replaced. Only the address can lead to its successor.
+    /// If no node of the known cluster answers, the cluster may have been replaced. A different cluster is accepted as
+    /// its successor only if a host of the store's address leads to it.
     fn refresh(&self, failed: &[Endpoint]) -> Result<(), Failure> {
-        let (old, hosts) = (self.map.load_full(), &self.terms.dialer.address.hosts);
+        let old = self.map.load_full();
+        let hosts = &self.terms.dialer.address.hosts;
         let mut primaries = Vec::from_iter(old.primaries().into_iter().map(|node| &node.endpoint));
         fastrand::shuffle(&mut primaries);
         let first = primaries.iter().copied().find(|primary| !failed.contains(primary));
         let all = first.into_iter().chain(hosts).chain(primaries).chain(old.nodes.iter().map(|node| &node.endpoint));
         let mut endpoints: Vec<&Endpoint> = Vec::new();
         for endpoint in all {
-            endpoints.extend(Some(endpoint).filter(|new| !endpoints.contains(new)));
+            if !endpoints.contains(&endpoint) {
+                endpoints.push(endpoint);
+            }
         }
         endpoints.sort_by_key(|endpoint| failed.contains(endpoint));
         let successor = OnceCell::new();
@@ -139,6 +172,8 @@ impl Cluster {
         Ok(())
     }
 
+    /// Asks one node for the cluster's nodes and slots, on an idle connection if there is one, and otherwise on a new
+    /// connection.
     fn listing_of(&self, endpoint: &Endpoint) -> Result<Listing, Failure> {
         let pooled = self.map.load_full().node(endpoint).and_then(|node| {
             let mut session = node.sessions.take_usable(Request::Read)?;
@@ -146,7 +181,8 @@ impl Cluster {
             node.sessions.keep(session);
             Some(listing)
         });
-        // A replica answers too, so this connection is no session.
+        // A replica can list the slots too. So the new connection does not become a `Session`, which would insist on a
+        // primary.
         let ask = |mut transport| {
             self.terms.dialer.log_in(&mut transport, 0)?;
             Listing::parse(endpoint, transport.call(&Listing::command())?)
@@ -158,8 +194,9 @@ impl Cluster {
         self.map.store(Arc::new(self.map.load().adopt(&self.terms, listing)));
     }
 
-    /// Makes a request once the nodes have connections to spare. If one turns out to be full, the request waits and starts again.
-    /// A put is a single call, so it was not sent then.
+    /// Runs `request` once the limit of concurrent requests allows it. If a node refuses a connection as one too many,
+    /// the limit is lowered, and the request queues and starts again. That is safe even for a put, which is a single
+    /// call and so cannot have been sent.
     pub fn in_turn<T>(
         &self,
         action: &'static str,
@@ -170,12 +207,24 @@ impl Cluster {
             let Some(turn) = self.turns.lease(TIMEOUT) else {
                 return Err(StoreError::Refused { action, source: Failure::no_turn().source });
             };
-            match request() {
-                // The last other request may have returned its connections a moment too late, so a lone one tries twice.
-                Err(error)
-                    if error.cause_as::<Crowded>().is_some()
-                        && (turn.make_do() || !mem::replace(&mut was_alone, true)) => {}
-                done => return done.inspect(|_| turn.note_answer()),
+            let error = match request() {
+                Ok(answer) => {
+                    turn.note_answer();
+                    return Ok(answer);
+                }
+                Err(error) => error,
+            };
+            if error.cause_as::<Crowded>().is_none() {
+                return Err(error);
+            }
+            let has_other_requests = turn.lower_limit();
+            if !has_other_requests {
+                // No other request is under way that could free a connection. But the last other request may have
+                // returned its connections a moment too late, so a lone request still gets a second attempt.
+                if was_alone {
+                    return Err(error);
+                }
+                was_alone = true;
             }
         }
     }
@@ -184,7 +233,9 @@ impl Cluster {
     pub fn on_any_primary<T>(&self, call: impl Fn(&mut Session) -> Result<T, Failure>) -> Result<T, Failure> {
         first_of(self.map.load().primaries(), |node| {
             let mut session = node.sessions.take(Request::Read).map_err(|failure| node.named(failure))?;
-            call(&mut session).inspect(|_| node.sessions.keep(session))
+            let answer = call(&mut session)?;
+            node.sessions.keep(session);
+            Ok(answer)
         })
     }
 
@@ -192,7 +243,7 @@ impl Cluster {
         self.map.load().primaries().into_iter().map(|node| node.take(Request::Read)).collect()
     }
 
-    /// The primary of a slot.
+    /// Returns the primary that serves a hash slot. If the map has no node for the slot, the map is refreshed once.
     fn owner(&self, slot: u16, attempts: &Attempts) -> Result<Arc<Node>, StoreError> {
         let known = || self.map.load().owner(slot).cloned();
         known().or_else(|| self.refresh(&[]).ok().and_then(|()| known())).ok_or_else(|| {
@@ -200,14 +251,20 @@ impl Cluster {
         })
     }
 
-    /// Reads a reply as a redirection, and corrects the map.
+    /// Returns the redirection in a reply, or `None` if the reply is not a redirection. The node that it names is added
+    /// to the map, and after `MOVED` becomes the owner of the slot.
     fn redirect(&self, from: &Node, slot: u16, reply: &Value) -> Option<Redirect> {
         let Value::ServerError(error) = reply else { return None };
         if error.code() == "TRYAGAIN" {
             return Some(Redirect::TryAgain);
         }
-        let is_moved = Some(error.code()).filter(|code| ["MOVED", "ASK"].contains(code))? == "MOVED";
-        let (host, port) = error.details()?.split_once(' ')?.1.rsplit_once(':')?;
+        let is_moved = match error.code() {
+            "MOVED" => true,
+            "ASK" => false,
+            _ => return None,
+        };
+        let (_slot, target) = error.details()?.split_once(' ')?;
+        let (host, port) = target.rsplit_once(':')?;
         let to = from.endpoint.peer(host, port.parse().ok()?);
         let mut node = None;
         self.map.rcu(|old| {
@@ -218,11 +275,14 @@ impl Cluster {
         if is_moved { Some(Redirect::Moved) } else { node.map(Redirect::Ask) }
     }
 
-    /// Takes note of failed nodes, and returns the error unless the request may be sent again.
+    /// Handles the nodes that have failed in one round of a request: it closes their idle connections, and refreshes
+    /// the map. Returns `Ok` if the request may be sent again, and otherwise the request's error.
     fn recover(&self, attempts: &mut Attempts, failures: Vec<(Arc<Node>, Failure)>) -> Result<(), StoreError> {
-        let (mut last, mut is_stale) = (None, false);
+        let mut final_failure = None;
+        let mut is_stale = false;
         if failures.iter().any(|(_, failure)| failure.fault == Fault::TimedOut) {
-            // Whatever has dropped one connection may have dropped all, and each would cost a timeout.
+            // A network fault that has silently dropped one connection may have dropped the connections to all nodes,
+            // and each dead connection would cost a timeout.
             self.map.load().close_idle();
         }
         for (node, failure) in failures {
@@ -243,55 +303,63 @@ impl Cluster {
                 Request::Put(_) => failure.fault != Fault::Unavailable,
             };
             if is_repeated || is_final {
-                last = Some(node.named(failure));
+                final_failure = Some(node.named(failure));
             }
         }
         if is_stale {
-            // Without a new map the next attempt fails as this one did.
+            // An error of the refresh is ignored. With the old map, the next attempt fails as this attempt did, and
+            // reports that failure.
             let _ = self.refresh(&attempts.failed);
         }
-        last.map_or(Ok(()), |failure| Err(attempts.error(failure.source)))
+        final_failure.map_or(Ok(()), |failure| Err(attempts.error(failure.source)))
     }
 
-    /// Returns a reply for each call, none of which is an error. All nodes get their calls before the first reply is awaited.
+    /// Sends each call to the primary of its hash slot, and follows redirections. Returns one reply for each call, and
+    /// fails if any reply is an error. All nodes get their calls before the first reply is awaited, so that they work
+    /// in parallel.
     pub fn run(&self, action: &'static str, request: Request, calls: &[Call]) -> Result<Vec<Value>, StoreError> {
-        let (mut attempts, mut replies) = (Attempts::new(action, request), vec![Value::Nil; calls.len()]);
-        // Each call that is left, with the node that an `ASK` has named.
-        let mut left: Vec<(usize, Option<Arc<Node>>)> = (0..calls.len()).map(|at| (at, None)).collect();
+        let mut attempts = Attempts::new(action, request);
+        let mut replies = vec![Value::Nil; calls.len()];
+        let mut left: Vec<_> = (0..calls.len()).map(|at| Pending { at, asked: None }).collect();
         loop {
-            let mut parts: Vec<(Arc<Node>, Batch<'_>, Vec<usize>)> = Vec::new();
-            for (at, asked) in left.drain(..) {
+            let mut parts: Vec<NodeBatch<'_>> = Vec::new();
+            for Pending { at, asked } in left.drain(..) {
                 let is_asking = asked.is_some();
                 let node = asked.map_or_else(|| self.owner(calls[at].slot, &attempts), Ok)?;
-                let found = parts.iter().position(|part| Arc::ptr_eq(&part.0, &node) && part.1.is_asking == is_asking);
+                let found =
+                    parts.iter().position(|part| Arc::ptr_eq(&part.node, &node) && part.batch.is_asking == is_asking);
                 let found = found.unwrap_or_else(|| {
-                    parts.push((node, Batch { is_asking, ..Batch::of(request, &[]) }, Vec::new()));
+                    let batch = Batch { request, calls: Vec::new(), is_asking };
+                    parts.push(NodeBatch { node, batch, places: Vec::new() });
                     parts.len() - 1
                 });
-                parts[found].1.calls.push(&calls[at]);
-                parts[found].2.push(at);
+                parts[found].batch.calls.push(&calls[at]);
+                parts[found].places.push(at);
             }
-            let send = |(node, batch, _): &(Arc<Node>, Batch<'_>, _)| {
-                let mut session = node.take(request)?;
-                session.send(batch).map(|()| session)
+            let send = |part: &NodeBatch<'_>| {
+                let mut session = part.node.take(request)?;
+                session.send(&part.batch).map(|()| session)
             };
-            let (sent, mut failures): (Vec<_>, _) = (parts.iter().map(send).collect(), Vec::new());
+            let sent: Vec<_> = parts.iter().map(send).collect();
+            let mut failures = Vec::new();
             let mut is_overdue = false;
-            for ((node, batch, places), session) in parts.into_iter().zip(sent) {
+            for (NodeBatch { node, batch, places }, session) in parts.into_iter().zip(sent) {
                 let received = session.and_then(|mut session| {
-                    // All nodes have had the same time, so they share one timeout.
+                    // All nodes got their calls at the same time. Once one node has timed out, any other node that is
+                    // still silent has timed out too, and is not waited for again.
                     if is_overdue && session.is_silent() {
                         return Err(Failure::timed_out());
                     }
-                    let answers =
-                        session.receive(&batch).inspect_err(|it| is_overdue |= it.fault == Fault::TimedOut)?;
+                    let answers = session.receive(&batch);
+                    is_overdue |= answers.as_ref().is_err_and(|failure| failure.fault == Fault::TimedOut);
+                    let answers = answers?;
                     node.sessions.keep(session);
                     without_errors(request, answers)
                 });
                 let answers = match received {
                     Ok(answers) => answers,
                     Err(failure) => {
-                        left.extend(places.into_iter().map(|at| (at, None)));
+                        left.extend(places.into_iter().map(|at| Pending { at, asked: None }));
                         failures.push((node, failure));
                         continue;
                     }
@@ -300,27 +368,28 @@ impl Cluster {
                 for (at, answer) in places.into_iter().zip(answers) {
                     let slot = calls[at].slot;
                     attempts.in_doubt |= request != Request::Read && code(&answer).is_none();
-                    // A call that follows a redirected one of its slot goes with it, to keep their order.
-                    if let Some((_, asked)) = left[first..].iter().find(|(other, _)| calls[*other].slot == slot) {
-                        left.push((at, asked.clone()));
+                    // If an earlier call for the same hash slot was redirected, this call is sent again behind it, so
+                    // that the calls for one slot keep their order.
+                    if let Some(earlier) = left[first..].iter().find(|earlier| calls[earlier.at].slot == slot) {
+                        left.push(Pending { at, asked: earlier.asked.clone() });
                         continue;
                     }
                     match self.redirect(&node, slot, &answer) {
-                        Some(Redirect::Ask(target)) => left.push((at, Some(target))),
+                        Some(Redirect::Ask(target)) => left.push(Pending { at, asked: Some(target) }),
                         None if code(&answer).is_none() => replies[at] = answer,
-                        _ => left.push((at, None)),
+                        _ => left.push(Pending { at, asked: None }),
                     }
                 }
             }
             if !failures.is_empty() {
                 self.recover(&mut attempts, failures)?;
-                // The time for redirections starts anew, since a timeout has used it up. Each node fails at most once.
+                // The time limit for following redirections starts again, because a node's timeout may have used it up.
+                // The loop still ends, since a second failure of the same node fails the request.
                 attempts.began = Instant::now();
             }
-            match left.first() {
-                None => return Ok(replies),
-                Some((at, _)) if !attempts.pause(TIMEOUT) => return Err(attempts.error(unsettled(calls[*at].slot))),
-                Some(_) => {}
+            let Some(pending) = left.first() else { return Ok(replies) };
+            if !attempts.pause(TIMEOUT) {
+                return Err(attempts.error(unsettled(calls[pending.at].slot)));
             }
         }
     }
@@ -340,11 +409,13 @@ fn without_errors(request: Request, mut replies: Vec<Value>) -> Result<Vec<Value
 }
 
 impl Node {
-    /// A session. Without one, nothing was sent.
+    /// Takes or opens a connection to this node. Any failure counts as `Unavailable`, because without a connection no
+    /// call has been sent.
     fn take(&self, request: Request) -> Result<Session, Failure> {
         self.sessions.take(request).map_err(|failure| Failure::unavailable(failure.source))
     }
 
+    /// Adds this node's address to the message of a failure.
     fn named(&self, failure: Failure) -> Failure {
         let is_unconfirmable = failure.source.is::<Unconfirmable>();
         let named = failure.within(format_args!("node {}", self.endpoint));

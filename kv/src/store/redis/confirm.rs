@@ -1,18 +1,20 @@
 //! Waits until the last write of a connection is durable, on the primary and on its replicas.
 //!
-//! | | the primary | a replica |
+//! | durability | proof for the primary | proof for a replica |
 //! |---|---|---|
-//! | `Sync`, with `WAITAOF` | `WAITAOF` and `INFO`; unless it syncs each write, twice (`rounds.rs`) | `WAITAOF` |
-//! | `Sync`, before Redis 7.2 | `appendfsync always` | `WAIT`, if the address declares `appendfsync always` for the replicas |
+//! | `Sync`, with `WAITAOF` | `WAITAOF` and `INFO`; twice if it syncs periodically (`rounds.rs`) | `WAITAOF` |
+//! | `Sync`, before Redis 7.2 | `appendfsync always` | `WAIT`, if the address has `replica-appendfsync=always` |
 //! | `Process` | nothing | `WAIT` |
 //!
-//! `WAIT` proves that a replica has applied a write. It has also synced it only under `appendfsync always`, and a primary does not
-//! know the settings of its replicas. Where `WAIT` is disabled, the offsets in `INFO` prove the same, up to a second later.
+//! `WAIT` proves that a replica has applied a write. The replica has also synced the write only if it runs with
+//! `appendfsync always`, and a primary does not know the settings of its replicas. Where `WAIT` is disabled, the
+//! replicas' offsets in `INFO` prove as much as `WAIT`, up to a second later.
 //!
-//! Both commands compare offsets, which mean nothing if the server was demoted and promoted again since the write. Its replication ID
-//! shows that.
+//! `WAIT` and `WAITAOF` compare offsets in the replication stream. These mean nothing if the server was demoted and
+//! promoted again since the write. A changed replication ID reveals that, and fails the wait.
 //!
-//! A replica never makes the wait fail. One that cannot be seen or proved counts as one that has not confirmed.
+//! A replica never makes the wait fail. A replica that cannot be seen, or whose sync cannot be proved, counts as not
+//! having confirmed.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -21,52 +23,58 @@ use redis::{Cmd, FromRedisValue, Value, cmd};
 
 use super::replication::Replication;
 use super::rounds::AppendOnlyFile;
-use super::session::{Session, if_enabled};
+use super::session::{Checks, Session, if_enabled};
 use super::settings::{info_field, text};
 use crate::store::connections::{Failure, Fault, Request};
 use crate::store::partitions::replicas::{Counts, PAUSE_MAX, Tally, lagging};
 use crate::store::partitions::{Unconfirmable, Wait};
 use crate::store::socket::TIMEOUT;
 
-/// The longest wait of one command, which has to end before the socket's timeout.
+/// The longest time for which one `WAIT` or `WAITAOF` may block. The command has to return before the socket's read
+/// times out.
 const BLOCK_MAX: Duration = TIMEOUT.saturating_sub(Duration::from_secs(1));
-/// The pause between two looks at `INFO`.
+/// The pause between two `INFO` commands while the driver polls the server for a sync or for its replicas.
 const PAUSE: Duration = Duration::from_millis(10);
 
-// Why replicas do not confirm.
-const HIDDEN: &str = "the server does not list its replicas, so it may have some that lack a write: allow INFO if the user is \
-    denied it. If the service hides them, accept that with --accept-volatile (Durability::Process in a program), and for an existing \
-    database also run `seriatim feed set-replicas` with 0";
-const UNPROVABLE: &str = "without WAITAOF the server cannot tell whether its replicas have synced a write: upgrade to Redis 7.2 and \
-    allow WAITAOF, or set appendfsync always on every replica and add the option replica-appendfsync=always to the address";
-const UNSYNCED: &str = "a replica has received the write, but has not synced it to an append-only file: set appendonly yes and \
-    appendfsync everysec on every replica, also on one that is never promoted, and check its disk";
+// Messages for the operator, each with a reason why replicas do not confirm a write, and the remedy.
+const HIDDEN: &str = "the server does not list its replicas, so it may have some that lack a write: allow INFO if the \
+    user is denied it. If the service hides them, accept that with --accept-volatile (Durability::Process in a \
+    program), and for an existing database also run `seriatim feed set-replicas` with 0";
+const UNPROVABLE: &str = "without WAITAOF the server cannot tell whether its replicas have synced a write: upgrade to \
+    Redis 7.2 and allow WAITAOF, or set appendfsync always on every replica and add the option \
+    replica-appendfsync=always to the address";
+const UNSYNCED: &str = "a replica has received the write, but has not synced it to an append-only file: set \
+    appendonly yes and appendfsync everysec on every replica, also on one that is never promoted, and check its disk";
 
-/// The primary before the write.
+/// The state of a primary just before a write that is to be confirmed, and the means by which this server can prove the
+/// write durable. Later states are compared with this state, to notice a failover and replicas that have reconnected.
 pub(super) struct Before {
     replication: Replication,
     uses_waitaof: bool,
-    /// Whether the acknowledgement of a replica proves as much as the durability demands.
+    /// Whether a replica's acknowledgement is enough for the store's durability. It is not enough if the store demands
+    /// a sync, the server lacks `WAITAOF`, and the address does not declare that replicas sync each write.
     can_prove_replicas: bool,
-    /// Whether the durability demands a list of the replicas.
+    /// Whether the server must list its replicas in `INFO`. `Durability::Sync` demands that, because an unlisted
+    /// replica could lack a write and be promoted.
     needs_list: bool,
 }
 
-/// The primary at one moment.
+/// The result of one poll of a primary: its state according to `INFO`, and the reply to a command that ran just before.
 struct Look {
-    /// The reply to the command, if there was one.
+    /// The reply to the `WAIT` or `WAITAOF` that was sent before `INFO`, if the poll included such a command.
     reply: Option<Value>,
     replication: Replication,
-    /// `INFO persistence`, if it was asked for and is allowed.
+    /// The reply to `INFO persistence`. It is empty if that section was not asked for, or if the user may not read it.
     persistence: String,
 }
 
-/// Checks role and settings, and then sends the command, if any, and `INFO`.
+/// Polls the primary in one round trip. It checks the server's role and settings, runs `command` if there is one, and
+/// then reads `INFO replication` and, if requested, `INFO persistence`.
 fn look(session: &mut Session, command: Option<Cmd>, with_persistence: bool) -> Result<Look, Failure> {
     let has_command = command.is_some();
     let sections = ["replication"].into_iter().chain(with_persistence.then_some("persistence"));
     let commands: Vec<_> = command.into_iter().chain(sections.map(|name| cmd("INFO").arg(name).clone())).collect();
-    let mut replies = session.exchange(Request::Read, true, &commands)?.into_iter();
+    let mut replies = session.exchange(Request::Read, Checks::RoleAndSettings, &commands)?.into_iter();
     let reply = if has_command { replies.next() } else { None };
     let mut next_section = || {
         let section = replies.next().map(if_enabled).transpose()?.flatten();
@@ -86,7 +94,7 @@ impl Before {
         })
     }
 
-    /// Why no wait can prove that all replicas have a write.
+    /// Returns a message for the operator if no amount of waiting can prove that all replicas have a write.
     fn obstacle(&self, now: &Replication) -> Option<&'static str> {
         if self.needs_list && !now.lists_replicas {
             Some(HIDDEN)
@@ -97,6 +105,8 @@ impl Before {
         }
     }
 
+    /// Polls the primary after the write, and fails if its replication ID has changed, which means that it was a
+    /// replica in between.
     fn look(&self, session: &mut Session, command: Option<Cmd>) -> Result<Look, Failure> {
         let now = look(session, command, self.uses_waitaof)?;
         if now.replication.id != self.replication.id {
@@ -105,10 +115,12 @@ impl Before {
         Ok(now)
     }
 
-    /// Waits for the primary and for this many replicas. Returns the number that have acknowledged, unless `WAIT` is disabled.
+    /// Runs one `WAITAOF` or `WAIT`, which blocks for at most `time` until the primary and `replicas` replicas have the
+    /// write. Returns the number of replicas that have acknowledged, or `None` if `WAIT` is disabled, and the primary's
+    /// state afterwards.
     fn block(&self, session: &mut Session, replicas: u32, time: Duration) -> Result<(Option<u32>, Look), Failure> {
         let mut command = if self.uses_waitaof { cmd("WAITAOF").arg(1).clone() } else { cmd("WAIT") };
-        // A timeout of 0 means none.
+        // Redis takes a timeout of 0 for "wait forever", so the timeout is at least 1 ms.
         command.arg(replicas).arg(time.min(BLOCK_MAX).as_millis().max(1) as u64);
         let mut now = self.look(session, Some(command))?;
         let reply = now.reply.take().unwrap_or(Value::Nil);
@@ -120,8 +132,8 @@ impl Before {
         if local == 0 { Err(no_sync()) } else { Ok((Some(acknowledged), now)) }
     }
 
-    /// Waits until the primary runs no sync in the background, and fails if its last one has failed. `persistence` is from the look
-    /// after `WAITAOF`.
+    /// Waits until the primary has no background sync of its append-only file in progress, and fails if the last sync
+    /// has failed. `persistence` is the reply to the `INFO persistence` that followed `WAITAOF`.
     fn await_sync(&self, session: &mut Session, mut persistence: String) -> Result<AppendOnlyFile, Failure> {
         let began = Instant::now();
         while info_field(&persistence, "aof_pending_bio_fsync").is_some_and(|pending| pending != "0") {
@@ -131,7 +143,8 @@ impl Before {
             thread::sleep(PAUSE);
             persistence = self.look(session, None)?.persistence;
         }
-        // The server reads the status before the number of syncs, so a sync may have failed in between.
+        // `INFO` is read once more. The server collects the status of the last sync before the number of pending syncs,
+        // so the previous reply could miss a sync that failed between the two.
         let persistence = self.look(session, None)?.persistence;
         if info_field(&persistence, "aof_last_write_status").is_some_and(|status| status != "ok") {
             let why = "the server has failed to write or sync its append-only file: repair its disk, and restart it";
@@ -143,12 +156,14 @@ impl Before {
 
 fn no_sync() -> Failure {
     let why = format!(
-        "the server did not sync its append-only file within {BLOCK_MAX:?}: check its disk, and that appendfsync is everysec or always"
+        "the server did not sync its append-only file within {BLOCK_MAX:?}: check its disk, and that appendfsync is \
+         everysec or always"
     );
     Failure::new(Fault::TimedOut, why)
 }
 
-/// Fails unless the replicas of the server can confirm a write. Returns its replication ID, if it shows one.
+/// Checks that this server is able to prove that its replicas have a write. Returns the server's replication ID, unless
+/// the server hides it.
 pub(super) fn check(session: &mut Session) -> Result<Option<String>, Failure> {
     let before = Before::of(session)?;
     match before.obstacle(&before.replication) {
@@ -157,8 +172,12 @@ pub(super) fn check(session: &mut Session) -> Result<Option<String>, Failure> {
     }
 }
 
-/// Waits for the primary, and for at most `wait` for all replicas, which are at least `expected`. Waits for several primaries
-/// share the time at which they `began`. Also returns the primary's file, if its sync still has to be proved.
+/// Waits until the session's last write is durable on the primary, and then for at most `wait` until all replicas have
+/// it. The caller expects at least `expected` replicas. `began` is the start of the wait for replicas: the first call
+/// sets it, so that the primaries of a cluster share one time limit.
+///
+/// Returns the counts of replicas. If the primary syncs only periodically, it also returns the state of its append-only
+/// file, with which a second round proves the sync (see `rounds.rs`).
 pub(super) fn wait(
     session: &mut Session,
     before: &Before,
@@ -167,14 +186,17 @@ pub(super) fn wait(
     began: &mut Option<Instant>,
 ) -> Result<(Counts, Option<AppendOnlyFile>), Failure> {
     let (mut counted, mut now) = before.block(session, 0, BLOCK_MAX)?;
-    let unproved = match before.uses_waitaof && session.syncs_slowly {
-        true => Some(before.await_sync(session, std::mem::take(&mut now.persistence))?),
-        false => None,
+    let unproved = if before.uses_waitaof && session.syncs_slowly {
+        Some(before.await_sync(session, std::mem::take(&mut now.persistence))?)
+    } else {
+        None
     };
-    let (written, began) = (now.replication.offset, *began.get_or_insert_with(Instant::now));
+    let written = now.replication.offset;
+    let began = *began.get_or_insert_with(Instant::now);
     let mut tally = Tally::new(before.replication.links().open);
     loop {
-        let (links, behind) = (now.replication.links(), now.replication.behind(written));
+        let links = now.replication.links();
+        let behind = now.replication.behind(written);
         if let Some(why) = before.obstacle(&now.replication) {
             return Ok((Counts::new(links.names, 0).lacking(Some(why.into())), unproved));
         }
@@ -183,10 +205,8 @@ pub(super) fn wait(
         tally.note(links, if before.can_prove_replicas { acknowledged } else { 0 });
         let left = wait().saturating_sub(began.elapsed());
         let Some(awaited) = tally.awaited(expected).filter(|_| !left.is_zero()) else {
-            let why = || match before.uses_waitaof && received > acknowledged {
-                true => Some(UNSYNCED.into()),
-                false => lagging(&behind),
-            };
+            let is_unsynced = before.uses_waitaof && received > acknowledged;
+            let why = || if is_unsynced { Some(UNSYNCED.into()) } else { lagging(&behind) };
             return Ok((tally.counts().explained_by(why), unproved));
         };
         if counted.is_none() {
@@ -196,10 +216,11 @@ pub(super) fn wait(
     }
 }
 
-/// What a logged database risks on this server, which its durability has accepted.
+/// Returns a warning if this server may lose confirmed writes, because it has no append-only file or does not list its
+/// replicas. These are risks that the store's durability setting has accepted.
 pub(super) fn risk(session: &mut Session) -> Result<Option<String>, Failure> {
-    const OUTCOME: &str = "The feed's history repairs that as far as it reaches back. A store that comes back empty, or older than the \
-        history, is refused and needs a restore from a backup";
+    const OUTCOME: &str = "The feed's history repairs that as far as it reaches back. A store that comes back empty, \
+        or older than the history, is refused and needs a restore from a backup";
     let Look { replication, persistence, .. } = look(session, None, true)?;
     let restart = match info_field(&persistence, "aof_enabled") {
         Some("0") => Some("has no append-only file, so a restart takes it back to its last snapshot, or empties it"),

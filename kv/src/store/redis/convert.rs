@@ -1,13 +1,16 @@
-//! The conversion of a direct Redis store. One script renames the index `rows` to `seriatim:direct`, and puts the manifest in its
-//! place. From then on every direct put and scan fails. The keys `v:<row>` stay where they are.
+//! Converts a direct Redis store into a logged store. One script renames the index `rows` to `seriatim:direct`, which
+//! sets the direct rows aside, and stores the manifest under the old name. From then on every direct put and scan
+//! fails. The keys `v:<row>` stay where they are until the rows have been copied.
 //!
-//! Earlier releases read a single row without the index, so each dropped key leaves a *marker*: a string, on which that read fails
-//! with `WRONGTYPE`. No marker can stand for a row that is created later, so their connections are looked for too. Those of this
-//! release have a name.
+//! Programs of earlier releases read a single row without touching the index, and would take a deleted key for an
+//! absent row. So each deleted key leaves a *marker*: a string, on which that read fails with `WRONGTYPE`. Rows that
+//! are created after the conversion have no marker. The conversion therefore also looks for the connections of such
+//! programs, which unlike those of this release have no name.
 //!
-//! Redis has no rollback, so a put that fails at the index still leaves its version in `v:<row>`. Its transaction never commits.
+//! Redis has no rollback, so a put that fails at the index still leaves its version in `v:<row>`. The transaction of
+//! that put never commits.
 //!
-//! Each script begins with a write that needs no memory, so a full server runs it.
+//! Each script begins with a write that needs no memory, so that a server that is out of memory still runs it.
 
 use std::time::Instant;
 
@@ -23,17 +26,20 @@ use crate::store::partitions::convertible::{Convertible, INSPECT, Markers, Room,
 use crate::store::partitions::{Header, Partition, Partitions, StoreIsLogged};
 use crate::store::{Page, PageLimits, RESERVED, StoreError, Write};
 
+/// The key under which the index of the direct rows is kept during a conversion.
 const ASIDE: &str = "seriatim:direct";
 const MARKER: &str = "converted";
-/// What a row takes in a partition, besides its key and its value.
+/// An estimate of the memory that Redis needs for one row of a partition, in addition to the row's key and value.
 const ROW_BYTES: u64 = 200;
 
-/// Returns what would stop a conversion, or nothing. Before Redis 7 a script cannot ask for its rights.
+/// The script that checks whether a conversion can run. It returns a message if the key for the renamed index is taken
+/// or the user lacks a right, and otherwise nothing. Before Redis 7 a script cannot ask for its rights, so they are not
+/// checked there.
 const OBSTACLE: &str = "if redis.call('TYPE', KEYS[1]).ok == 'zset' and redis.call('EXISTS', KEYS[2]) == 1 then \
         return 'there is a key ' .. KEYS[2] .. ' already: rename or delete it' \
     end \
-    for _, call in ipairs({{'RENAMENX', KEYS[1], KEYS[2]}, {'HSET', KEYS[1], '', ''}, {'UNLINK', 'v:'}, {'SET', 'v:', ''}, \
-        {'ZREMRANGEBYLEX', KEYS[2], '+', '-'}, {'SCAN', '0'}}) do \
+    for _, call in ipairs({{'RENAMENX', KEYS[1], KEYS[2]}, {'HSET', KEYS[1], '', ''}, {'UNLINK', 'v:'}, \
+        {'SET', 'v:', ''}, {'ZREMRANGEBYLEX', KEYS[2], '+', '-'}, {'SCAN', '0'}}) do \
         if redis.acl_check_cmd and not redis.acl_check_cmd(unpack(call)) then \
             return 'the user may not run ' .. call[1] .. ': allow it on the keys rows, v:* and seriatim:*' \
         end \
@@ -47,7 +53,9 @@ const PUT_ASIDE_SCRIPT: &str = "if redis.call('EXISTS', KEYS[1]) == 0 then \
         redis.call('ZADD', 'v:' .. ARGV[i], '0', ARGV[i + 1]) redis.call('ZADD', KEYS[1], '0', ARGV[i]) \
     end";
 
-/// The keys of failed puts go into the index in the same step, or no cleaner would find their versions.
+/// The script that cancels a conversion: it deletes the manifest and the partitions, and gives the index its old name
+/// back. Direct puts that failed during the conversion have left keys that the index lacks. The script adds these to
+/// the index, because otherwise no cleaner would ever find their versions.
 const PUT_BACK_SCRIPT: &str = "local call, cursor = redis.call, '0' \
     if call('HGET', KEYS[3], '') ~= ARGV[1] or call('EXISTS', KEYS[2]) == 0 then return end \
     call('ZREMRANGEBYLEX', KEYS[2], '+', '-') \
@@ -61,7 +69,9 @@ const PUT_BACK_SCRIPT: &str = "local call, cursor = redis.call, '0' \
     call('UNLINK', KEYS[1], unpack(KEYS, 3)) \
     call('RENAMENX', KEYS[2], KEYS[1])";
 
-/// Drops the first rows of the index, and returns their number. No earlier release reads a reserved row.
+/// The script that deletes the first 512 direct rows of the renamed index, and returns their number. It replaces each
+/// row's key with a marker string, on which programs of earlier releases fail. Reserved rows get no marker, because no
+/// earlier release reads them.
 const DROP: &str = "local rows = redis.call('ZRANGEBYLEX', KEYS[1], '-', '+', 'LIMIT', '0', '512') \
     for _, row in ipairs(rows) do \
         redis.call('UNLINK', 'v:' .. row) \
@@ -70,7 +80,8 @@ const DROP: &str = "local rows = redis.call('ZRANGEBYLEX', KEYS[1], '-', '+', 'L
     if #rows > 0 then redis.call('ZREMRANGEBYLEX', KEYS[1], '-', '[' .. rows[#rows]) end \
     return #rows";
 
-/// Returns the next cursor, and the number of markers that it has removed.
+/// The script that deletes the marker strings among one page of `SCAN`. It returns the next cursor, and the number of
+/// markers that it has deleted.
 const UNMARK: &str = "local found, count = redis.call('SCAN', ARGV[2], 'MATCH', 'v:*\\0*', 'COUNT', '1000'), 0 \
     for _, key in ipairs(found[2]) do \
         if redis.call('TYPE', key).ok == 'string' and redis.call('GET', key) == ARGV[1] then \
@@ -89,23 +100,27 @@ impl RedisStore {
         Ok(self.servers.run(action, request, &[Call::command(0, command.clone())])?.remove(0))
     }
 
-    /// The error of a direct call, or its reason if it has met the manifest or a marker.
+    /// Improves the error of a direct call. Redis reports only `WRONGTYPE` when the call meets the manifest or a marker
+    /// of a converted store. If the store is indeed logged, the error is replaced by an error that says so.
     #[cold]
     pub(super) fn explain(&self, action: &'static str, error: StoreError) -> StoreError {
-        match error.to_string().contains("WRONGTYPE") && self.manifest().is_ok_and(|found| found.is_some()) {
-            true => StoreError::Doubtful { action, source: StoreIsLogged.into() },
-            false => error,
+        let is_wrong_type = error.to_string().contains("WRONGTYPE");
+        if is_wrong_type && self.manifest().is_ok_and(|found| found.is_some()) {
+            return StoreError::Doubtful { action, source: StoreIsLogged.into() };
         }
+        error
     }
 }
 
-/// The addresses in a reply to `CLIENT LIST` whose last command in this database is one that ends a request of a direct store.
+/// Finds the clients in a reply to `CLIENT LIST` that look like programs of an earlier release, and returns their
+/// addresses. Such a client has no name, uses this database, and last ran a command with which the requests of a direct
+/// store end.
 fn unnamed_clients(list: &str, database: i64) -> Vec<String> {
     let address = |line: &str| {
         let field = |name: &str| line.split(' ').find_map(|field| field.strip_prefix(name));
         let is_direct = matches!(field("cmd=")?, "zrangebylex" | "exec" | "eval");
         let is_earlier = is_direct && field("name=")?.is_empty() && field("db=")?.parse() == Ok(database);
-        Some(field("addr=")?.to_owned()).filter(|_| is_earlier)
+        if is_earlier { field("addr=").map(String::from) } else { None }
     };
     list.lines().filter_map(address).collect()
 }
@@ -120,18 +135,22 @@ impl Convertible for RedisStore {
         let number = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok());
         let limit = number("maxmemory:").filter(|limit| *limit > 0);
         Ok(Room {
-            // The allocator rounds a size up by at most a quarter.
+            // Each key is stored twice, in the hash of newest versions and in the index. Redis's allocator rounds a
+            // size up by at most a quarter.
             needed_bytes: rows * ROW_BYTES + (2 * key_bytes + value_bytes) * 5 / 4,
             free_bytes: limit.zip(number("used_memory:")).map(|(limit, used)| limit.saturating_sub(used)),
         })
     }
 
     fn set_aside(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<(), StoreError> {
-        // Without either key `rows`, a direct store would look empty.
+        // If creating the manifest fails, the script renames the index back. Otherwise the key `rows` would hold
+        // neither the index nor a manifest, and the direct store would look empty.
         let script = format!(
             "local function make() {MAKE} end \
             if redis.call('TYPE', KEYS[1]).ok ~= 'zset' then return end \
-            if redis.call('RENAMENX', KEYS[1], '{ASIDE}') == 0 then return redis.error_reply('ERR the key {ASIDE} exists') end \
+            if redis.call('RENAMENX', KEYS[1], '{ASIDE}') == 0 then \
+                return redis.error_reply('ERR the key {ASIDE} exists') \
+            end \
             local is_done, made = pcall(make) \
             if is_done and type(made) == 'string' then return end \
             redis.call('RENAMENX', '{ASIDE}', KEYS[1]) \
@@ -143,10 +162,10 @@ impl Convertible for RedisStore {
     fn put_back(&self, partitions: &[Partition], header: Header) -> Result<(), StoreError> {
         let mut script = cmd("EVAL");
         script.arg(PUT_BACK_SCRIPT).arg(2 + 3 * partitions.len()).arg(ROWS).arg(ASIDE);
-        partitions
-            .iter()
-            .fold(&mut script, |script, partition| self.keys().add_all(script, *partition))
-            .arg(header.encode());
+        for partition in partitions {
+            self.keys().add_all(&mut script, *partition);
+        }
+        script.arg(header.encode());
         self.ask_aside(PUT_BACK, Request::Remove, &script)
     }
 
@@ -195,8 +214,8 @@ impl Markers for RedisStore {
         let mut cursor = 0_u64;
         loop {
             let script = cmd("EVAL").arg(UNMARK).arg(0).arg(MARKER).arg(cursor).clone();
-            let count;
-            (cursor, count) = self.ask_aside("remove the markers", Request::Remove, &script)?;
+            let (next_cursor, count) = self.ask_aside("remove the markers", Request::Remove, &script)?;
+            cursor = next_cursor;
             progress(count);
             if cursor == 0 {
                 return Ok(());

@@ -1,7 +1,9 @@
 //! The keys of a logged store, and their hash slots.
 //!
-//! A prefix has no braces, and a brace follows it in every key, so stores with different prefixes share no key. Only the default prefix
-//! outside a cluster has its manifest in `rows`, which fences direct clients off. They reach no other layout.
+//! Several logged stores can share a server if they have different key prefixes. A prefix has no braces, and a brace
+//! follows the prefix in every key, so two such stores never share a key. One case is special: with the default prefix
+//! and outside a cluster, the manifest is stored under the key `rows`. A direct database needs that key as a sorted
+//! set, so clients that take the store for direct fail. Direct clients cannot use the other layouts at all.
 
 use redis::Cmd;
 
@@ -9,48 +11,69 @@ use super::ROWS;
 use crate::store::partitions::Partition;
 
 const PREFIX_DEFAULT: &str = "seriatim:";
-/// The keys of a partition.
+/// The last parts of the names of a partition's three keys.
 const NAMES: [&str; 3] = ["newest", "older", "index"];
+/// The number of hash slots in a Redis Cluster.
 pub(super) const SLOTS: usize = 16384;
-/// The slots are divided into this many equal ranges, each with a tag.
+/// The hash slots of a cluster are divided into this many equal ranges, and [`TAGS`] has one hash tag for each range.
 const RANGES: usize = 1024;
 
-/// For each range of slots, the lowest number whose digits hash into it, and that slot. Stored keys depend on it.
-static TAGS: [(u16, u16); RANGES] = {
-    let (mut tags, mut missing, mut number) = ([(0, 0); RANGES], RANGES, 10_000u16);
+/// A hash tag: the number between the braces of a key, from which a Redis Cluster computes the key's hash slot.
+#[derive(Clone, Copy)]
+struct Tag {
+    number: u16,
+    /// The hash slot of all keys with this tag.
+    slot: u16,
+}
+
+/// For each range of hash slots, the lowest five-digit number that hashes into the range. With these tags a partition
+/// can be placed in a chosen part of the cluster. The names of stored keys depend on this table, so it must not change.
+static TAGS: [Tag; RANGES] = {
+    let mut tags = [Tag { number: 0, slot: 0 }; RANGES];
+    let mut missing = RANGES;
+    let mut number = 10_000u16;
     while missing > 0 {
-        let (mut digits, mut at, mut rest) = ([0; 5], 5, number);
+        let mut digits = [0; 5];
+        let mut at = digits.len();
+        let mut rest = number;
         while at > 0 {
             at -= 1;
-            (digits[at], rest) = (b'0' + (rest % 10) as u8, rest / 10);
+            digits[at] = b'0' + (rest % 10) as u8;
+            rest /= 10;
         }
         let slot = slot_of(&digits);
         let tag = &mut tags[slot as usize / (SLOTS / RANGES)];
-        if tag.0 == 0 {
-            (*tag, missing) = ((number, slot), missing - 1);
+        if tag.number == 0 {
+            *tag = Tag { number, slot };
+            missing -= 1;
         }
         number += 1;
     }
     tags
 };
 
-/// The CRC-16 of Redis Cluster. The `redis` crate's cannot run at compile time.
+/// Computes the hash slot of a hash tag, with the CRC-16 of Redis Cluster. The `redis` crate has such a function too,
+/// but it cannot run at compile time.
 const fn slot_of(mut tag: &[u8]) -> u16 {
     let mut crc = 0u16;
     while let [byte, rest @ ..] = tag {
         let high = (crc >> 8) ^ *byte as u16;
         let high = high ^ (high >> 4);
-        (crc, tag) = ((crc << 8) ^ (high << 12) ^ (high << 5) ^ high, rest);
+        crc = (crc << 8) ^ (high << 12) ^ (high << 5) ^ high;
+        tag = rest;
     }
     crc % SLOTS as u16
 }
 
-/// Steps near the golden ratio spread any first partitions, and every n-th of them, evenly over the slots. With these two numbers the
-/// default of 16 divides as evenly as it can among 2, 3, 4, 6 or 8 primaries.
-fn tag_of(partition: Partition) -> (u16, u16) {
+/// Chooses the hash tag of a partition in a cluster. The multiplier is near 65 536 divided by the golden ratio. That
+/// spreads the partitions evenly over the hash slots, however many there are, and also if a store holds only every n-th
+/// partition. With these two constants, the default of 16 partitions divides as evenly as possible among 2, 3, 4, 6 or
+/// 8 primaries.
+fn tag_of(partition: Partition) -> Tag {
     TAGS[usize::from(partition.wrapping_mul(40_183).wrapping_add(63_488)) / (65_536 / RANGES)]
 }
 
+/// Builds the names of the keys of one logged store.
 #[derive(Clone)]
 pub(super) struct Keys {
     prefix: String,
@@ -67,12 +90,13 @@ impl Keys {
         !self.is_cluster && self.prefix == PREFIX_DEFAULT
     }
 
-    /// The prefix, unless it is the default.
+    /// Returns the key prefix that the address has set, or an empty text if the store uses the default prefix.
     pub fn own_prefix(&self) -> &str {
         if self.prefix == PREFIX_DEFAULT { "" } else { &self.prefix }
     }
 
-    /// The prefix of the logged store that would have this key, in the same deployment.
+    /// If `key` is named like a key of a logged store on the same server or cluster, returns the key prefix of that
+    /// store. It does not check whether that store exists.
     pub fn prefix_of<'k>(&self, key: &'k [u8]) -> Option<&'k str> {
         if key == ROWS {
             return (!self.is_cluster).then_some(PREFIX_DEFAULT);
@@ -84,12 +108,13 @@ impl Keys {
         (is_of_partition || rest == "manifest}").then_some(prefix)
     }
 
-    /// Two keys in different slots.
+    /// Returns two key names with this store's prefix that hash to different slots. A cluster rejects a command that
+    /// names both, which reveals that the server is part of a cluster.
     pub fn apart(&self) -> [String; 2] {
         ["a", "b"].map(|tag| format!("{}{{{tag}}}", self.prefix))
     }
 
-    /// The hash with the manifest.
+    /// The key of the Redis hash that holds the manifest, which is the stored description of the logged database.
     pub fn manifest(&self) -> Vec<u8> {
         if self.has_rows() { ROWS.into() } else { format!("{}{{manifest}}", self.prefix).into() }
     }
@@ -99,7 +124,7 @@ impl Keys {
     }
 
     pub fn slot(&self, partition: Partition) -> u16 {
-        tag_of(partition).1
+        tag_of(partition).slot
     }
 
     /// Adds the three keys of a partition to a command.
@@ -107,10 +132,10 @@ impl Keys {
         NAMES.into_iter().fold(command, |command, name| self.add(command, partition, name))
     }
 
-    /// Adds one of them.
+    /// Adds one key of a partition to a command. `name` is one of [`NAMES`].
     pub fn add<'c>(&self, command: &'c mut Cmd, partition: Partition, name: &str) -> &'c mut Cmd {
         let prefix = &self.prefix;
-        match self.is_cluster.then(|| tag_of(partition).0) {
+        match self.is_cluster.then(|| tag_of(partition).number) {
             Some(tag) => {
                 redis::RedisWrite::write_arg_fmt(command, format_args!("{prefix}{{{tag}}}:{partition}:{name}"))
             }
@@ -131,9 +156,10 @@ mod tests {
             for primaries in 2..=8 {
                 let mut shares = vec![0; primaries];
                 for partition in (0..count).step_by(stores) {
-                    shares[usize::from(tag_of(partition).1) * primaries / SLOTS] += 1;
+                    shares[usize::from(tag_of(partition).slot) * primaries / SLOTS] += 1;
                 }
-                let (least, most) = (shares.iter().min().unwrap(), shares.iter().max().unwrap());
+                let least = shares.iter().min().unwrap();
+                let most = shares.iter().max().unwrap();
                 assert!(most - least <= 2 + count / 256, "{count} in {stores} stores: {shares:?}");
             }
         }

@@ -1,14 +1,21 @@
--- One request to one partition. partitions.rs describes the keys. Returns nothing if one of them is missing or stale, and otherwise the header
--- and the pages of a read.
+-- Runs one request on one partition of a logged database. ARGV[1] names the operation. partitions.rs describes the
+-- three keys. The reply is empty if a key is missing or stale. Otherwise it has the partition's header, followed for a
+-- read by one page for each query.
+--
+-- A stored version is a "place", one byte that is 0 for a tombstone, and the value. The place is the inverted write
+-- pointer in 8 bytes, so newer versions sort first. The "top" of a row is its newest version.
 local newest, older, index = KEYS[1], KEYS[2], KEYS[3]
 local call, byte, sub, decode = redis.call, string.byte, string.sub, struct.unpack
 local ONLY, HIDDEN, UP_TO = '0', '1', '2'
--- After a row and a place, AFTER sorts behind that version. After a row, END sorts behind all its versions.
+-- Suffixes for the ends of ranges in the set `older`. Appended to a row and a place, AFTER sorts behind that version.
+-- Appended to a row, END sorts behind all versions of the row.
 local AFTER, END = '\255', '\255\255\255\255\255\255\255\255\255'
 
--- A mark sorts behind all rows.
+-- The prefix of the mark, a member that all three keys must share to be of the same time. The prefix sorts behind all
+-- rows, so that scans never meet the mark.
 local MARK = '\255\255\255\255\255\255\255\255\255\255\255\255\255\255\255\255\255'
--- The most arguments of one command. It is even, and well within Lua's stack.
+-- The most arguments that one command gets. The number is even, so that pairs stay together, and it is well within the
+-- size of Lua's stack.
 local ARGUMENTS_MAX = 2000
 
 local first = call('HMGET', newest, '', AFTER)
@@ -16,7 +23,9 @@ local header, mark = first[1], first[2] or ''
 if not (header and call('ZSCORE', older, mark) and call('ZSCORE', index, mark)) then return {} end
 if ARGV[1] == 'read' and #ARGV == 1 then return {header} end
 
--- Compares big-endian numbers in words of 32 bits: Lua's numbers are floats, and it compares strings by the server's locale.
+-- Compares two big-endian numbers of `len` bytes, which start at the given offsets of `a` and `b`. The result is
+-- negative, zero or positive. It works in words of 32 bits, because Lua's numbers are floats, and Lua compares strings
+-- by the server's locale.
 local function compare(a, a_at, b, b_at, len)
   for offset = 0, len - 4, 4 do
     local difference = decode('>I4', a, a_at + offset) - decode('>I4', b, b_at + offset)
@@ -25,7 +34,8 @@ local function compare(a, a_at, b, b_at, len)
   return 0
 end
 
--- As compare, for two places.
+-- Compares two versions by their first 8 bytes, the inverted write pointers. The result is positive if `a` is older
+-- than `b`, and negative if `a` is newer.
 local function age_of(a, b)
   local a_high, a_low = decode('>I4I4', a)
   local b_high, b_low = decode('>I4I4', b)
@@ -37,10 +47,13 @@ local function remove_older(row_and_place)
 end
 
 local function call_with(command, key, arguments, len)
-  for at = 1, len, ARGUMENTS_MAX do call(command, key, unpack(arguments, at, math.min(at + ARGUMENTS_MAX - 1, len))) end
+  for at = 1, len, ARGUMENTS_MAX do
+    call(command, key, unpack(arguments, at, math.min(at + ARGUMENTS_MAX - 1, len)))
+  end
 end
 
--- The newest version of each row in ARGV from `from` to `to`, or false.
+-- Returns a table from rows to their newest versions, with false for a row that has no version. The rows are every
+-- `stride`-th argument from ARGV[from] to ARGV[to].
 local function tops_of(from, to, stride)
   local tops, rows, len = {}, {}, 0
   for i = from, to, stride do
@@ -55,7 +68,9 @@ local function tops_of(from, to, stride)
   return tops
 end
 
--- Writes the puts in ARGV from `from` to `to`, with one command for each key, and `after` as the header. ZADD comes first.
+-- Writes the pairs of a row and a version from ARGV[from] to ARGV[to], and stores `after` as the header. The writes are
+-- collected into one command for each key. ZADD runs first, so that nothing has changed yet if the server refuses that
+-- command.
 local function put_all(from, to, after)
   local tops, fields, olds, news = tops_of(from, to, 2), {'', after}, {'0', mark}, {}
   local fields_len, olds_len, news_len = 2, 2, 0
@@ -81,6 +96,8 @@ local function put_all(from, to, after)
   call_with('HSET', newest, fields, fields_len)
 end
 
+-- Removes the versions of a row that `reach` selects, relative to the version at `place`. If only the newest version
+-- goes, the next older version moves into the hash `newest`. If none is left, the row leaves the index.
 local function remove(tops, row, place, reach)
   local top = tops[row]
   if not top then return end
@@ -90,7 +107,8 @@ local function remove(tops, row, place, reach)
     if age ~= 0 and not found then return end
     takes_it = (found and byte(found, #row + 9) or byte(top, 9)) == 0
   end
-  call('ZREMRANGEBYLEX', older, '[' .. at .. (takes_it and '' or AFTER), '(' .. (reach == ONLY and at .. AFTER or row .. END))
+  call('ZREMRANGEBYLEX', older, '[' .. at .. (takes_it and '' or AFTER),
+    '(' .. (reach == ONLY and at .. AFTER or row .. END))
   if takes_it and (age == 0 or age < 0 and reach == UP_TO) then
     local heir = reach == ONLY and call('ZRANGEBYLEX', older, '[' .. row, '(' .. row .. END, 'LIMIT', '0', '1')[1]
     if heir then
@@ -105,13 +123,19 @@ local function remove(tops, row, place, reach)
   end
 end
 
--- A full server refuses a script only at its first write, and only if that one can add data. This one cannot.
+-- Lets the rest of the script run on a server that is out of memory. Redis refuses a script only at its first write,
+-- and only if that write can add data. This removal of an empty range cannot add data.
 local function pass_if_full()
   call('ZREMRANGEBYLEX', older, '+', '-')
 end
 
--- ARGV: the terms, a new mark or nothing, and the numbers of puts and of ranges; a row and a version for each put; the ends of each
--- range of older versions to remove; and a row, a place and a reach for each other removal.
+-- Applies one step, by the rules that the Rust type `Step` documents. The arguments from ARGV[2] on are:
+-- - the step's timeline, positions and bound, as encoding.rs lays them out;
+-- - a new mark, or an empty string;
+-- - the number of puts, and the number of ranges;
+-- - a row and a version for each put;
+-- - the two ends of each range of older versions to remove;
+-- - a row, a place and a reach for each other removal.
 local function step()
   local terms, ranges = ARGV[2], 6 + 2 * ARGV[4]
   local removals = ranges + 2 * ARGV[5]
@@ -122,11 +146,12 @@ local function step()
   local applies_no_entry = sub(terms, 9, 20) == sub(terms, 21, 32)
   local puts, removes = (is_new or applies_no_entry) and ranges > 6, ranges <= #ARGV
   if not (puts or removes) and after == header then return {header} end
-  -- A partition that is undoing commits has a longer header. Its puts replace garbage records.
+  -- On a full server, only a step that adds the rows of new commits may be refused. A header of more than 28 bytes
+  -- belongs to a partition that is undoing commits. Its puts only replace garbage records, so they pass too.
   if not puts or applies_no_entry or #header > 28 then pass_if_full() end
   if puts or removes then
-    -- A script has no rollback. So each command that writes runs once without effect, and meets any refusal first, except for
-    -- ZADD, which makes the first change.
+    -- A script has no rollback, so a command must not be denied halfway. Each command that writes therefore runs once
+    -- without effect, before anything changes. ZADD needs no such trial, because it makes the first change.
     call('HSET', newest, '', header)
     if puts then pass_if_full() end
     if removes then
@@ -150,8 +175,9 @@ local function step()
   return {after}
 end
 
--- The page has the form of scan.rs. Lua copies what it fetches, so it asks for as many versions as would fit if each were as large
--- as the largest so far.
+-- Builds a page from the versions of `rows` at or below `place`, in the format that scan.rs decodes. `left` is the
+-- page's size in bytes. Lua copies all that it fetches, so each fetch asks only for as many versions as would fit if
+-- each were as large as the largest version so far.
 local function page_of(rows, place, rows_max, limit, charge_max, left)
   local page, len, largest, row, count, more = {''}, 1, 0
   local function add(version)
@@ -185,13 +211,18 @@ local function page_of(rows, place, rows_max, limit, charge_max, left)
   return page
 end
 
--- ARGV, for each query: the ends of a range, or a row and nothing; a place; the limits of rows, versions and bytes; and the most
--- that a version counts for, unless the first row is the start of the range.
+-- Answers queries. From ARGV[2] on, each query has seven arguments:
+-- - the two ends of a range, or a row and an empty string;
+-- - the place of the newest version to return;
+-- - the page's limits of rows, of versions for each row, and of bytes;
+-- - the most bytes that one version is charged. If the first row is the start of the range, the page's size is used
+--   instead, so that the first version always fits.
 local function read()
   local reply = {header}
   for i = 2, #ARGV, 7 do
     local rows_max = tonumber(ARGV[i + 3])
-    local rows = ARGV[i + 1] == '' and {ARGV[i]} or call('ZRANGEBYLEX', index, ARGV[i], ARGV[i + 1], 'LIMIT', '0', rows_max + 1)
+    local rows = ARGV[i + 1] == '' and {ARGV[i]}
+      or call('ZRANGEBYLEX', index, ARGV[i], ARGV[i + 1], 'LIMIT', '0', rows_max + 1)
     local charge_max = tonumber(rows[1] == sub(ARGV[i], 2) and ARGV[i + 5] or ARGV[i + 6])
     reply[#reply + 1] = page_of(rows, ARGV[i + 2], rows_max, tonumber(ARGV[i + 4]), charge_max, tonumber(ARGV[i + 5]))
   end
@@ -201,7 +232,8 @@ end
 if ARGV[1] == 'read' then return read() end
 if ARGV[1] == 'step' then return step() end
 
--- ARGV: the old and the new header. It always writes, because a confirmation needs something to wait for.
+-- The remaining operation replaces the header with ARGV[3] if it equals ARGV[2]. The header is written even if it stays
+-- the same, because a confirmation needs a write to wait for.
 if header == ARGV[2] then header = ARGV[3] end
 pass_if_full()
 call('HSET', newest, '', header)

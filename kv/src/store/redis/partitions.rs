@@ -1,18 +1,26 @@
-//! The partitions of a logged database in Redis. `keys.rs` names the keys.
+//! The partitions of a logged database in Redis. `keys.rs` builds the full names of these keys:
 //!
 //! ```text
-//!  manifest   hash         the manifest                                        as `rows`, its type makes direct calls fail
-//!  newest     hash         row → its newest version; "" → header; FF → mark    these three for each partition
-//!  older      sorted set   row · version, for all others; the mark
-//!  index      sorted set   every row; the mark                                 scans
+//!   once for the store:
+//!     manifest   hash         the description of the database
+//!   for each partition:
+//!     newest     hash         row → its newest version; "" → the header; FF → the mark
+//!     older      sorted set   row · version, for all other versions; the mark
+//!     index      sorted set   every row, for scans; the mark
 //! ```
-//! A version is encoded as in a direct store: its place, its kind and its value. Most rows have only one, and cost a field and a
-//! member. Further ones cost the logarithm of their number. The *mark*, at first empty, keeps the sets in existence, so a lost key shows.
-//! A cluster moves keys one by one, and a migration that fails can leave keys of different times together. There each step that
-//! changes rows sets a random mark, so such a partition counts as missing too.
+//! Where a direct database is possible, the manifest has the key `rows`, and its type makes direct calls fail.
 //!
-//! Each change of a partition is one run of `partitions.lua`. Redis logs and replicates the writes of a script as one transaction,
-//! so a crash or a failover keeps a prefix of the steps. Every request can be repeated.
+//! A version is encoded as in a direct store: the inverted write pointer, a tombstone flag and the value. Most rows
+//! have only one version, and cost one field in `newest` and one member in `index`. Access to further versions takes
+//! time logarithmic in their number.
+//!
+//! The *mark* is a member of both sorted sets that is not a row. At first it is the empty string. Redis deletes empty
+//! sets, so the mark keeps the sets in existence, and a missing set proves that a key was lost. A cluster moves keys
+//! one by one, and a migration that fails can leave keys from different times together. So in a cluster, each step that
+//! changes rows writes a new random mark to all three keys. A partition whose marks differ counts as missing too.
+//!
+//! Each change of a partition is one run of `partitions.lua`. Redis logs and replicates the writes of a script as one
+//! transaction, so a crash or a failover keeps a prefix of the steps. Every request can be repeated.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::Write;
@@ -24,8 +32,8 @@ use redis::{Cmd, RedisWrite, Value, cmd};
 use super::create::{self, MANIFEST};
 use super::read::{self, header};
 use super::rounds::{Plan, Proof, Round};
-use super::session::{Call, Session, is_fenced, probe};
-use super::{RedisStore, TOMBSTONE, VALUE, place};
+use super::session::{Call, Checks, Session, is_fenced, probe};
+use super::{RedisStore, TOMBSTONE, UnprovedWrite, VALUE, place};
 use crate::store::connections::Request;
 use crate::store::partitions::convertible::Convertible;
 use crate::store::partitions::{
@@ -34,11 +42,14 @@ use crate::store::partitions::{
 };
 use crate::store::{Store, StoreError};
 
-/// As in `partitions.lua`. Its first byte is that script's `AFTER`.
+/// Appended to a row, these bytes sort behind all versions of the row. Appended to a row and an inverted write pointer,
+/// the first byte alone sorts behind that version. `partitions.lua` calls the two suffixes `END` and `AFTER`.
 const END: [u8; 9] = [0xff; 9];
 
 impl RedisStore {
-    /// A confirmation, and its [`Proof::next`].
+    /// Rewrites the headers of the partitions unchanged, and waits until that write is durable. On a server that syncs
+    /// only once a second, the proof takes a second write. That write is returned too, so that the next confirmation
+    /// can start from it (see [`Proof::next`]).
     fn confirm_by(
         &self,
         partitions: &[Partition],
@@ -47,17 +58,21 @@ impl RedisStore {
         let calls: Vec<_> = partitions.iter().map(|partition| self.replacement(*partition, &[], &[])).collect();
         let Proof { replies, counts, next } = self.servers.confirm(CONFIRM, &calls, plan)?;
         self.why_unconfirmed.store(counts.why.map(Arc::new));
-        Ok((Confirmation { headers: headers(&replies)?, replicas: counts.replicas, confirmed: counts.confirmed }, next))
+        let headers = headers(&replies)?;
+        Ok((Confirmation { headers, replicas: counts.replicas, confirmed: counts.confirmed }, next))
     }
 
-    /// A run of `partitions.lua`. `arguments` adds those of the operation.
+    /// Builds a call of `partitions.lua` for one partition. `operation` is `read`, `step` or `replace`, and the closure
+    /// `arguments` appends the arguments of that operation.
     pub(super) fn script(&self, partition: Partition, operation: &str, arguments: impl FnOnce(&mut Cmd)) -> Call {
         let mut command = Cmd::with_capacity(16, 256);
-        arguments(self.keys().add_all(command.arg(3), partition).arg(operation));
+        self.keys().add_all(command.arg(3), partition).arg(operation);
+        arguments(&mut command);
         Call::script(self.keys().slot(partition), command)
     }
 
-    /// Writes the header, as `new` if it is `old`.
+    /// Builds the call that replaces a partition's header with `new` if the header equals `old`. Otherwise the call
+    /// writes the header back unchanged, so that a confirmation always has a write to wait for.
     fn replacement(&self, partition: Partition, old: &[u8], new: &[u8]) -> Call {
         self.script(partition, "replace", |command| {
             command.arg(old).arg(new);
@@ -65,10 +80,13 @@ impl RedisStore {
     }
 
     fn step(&self, step: &Step<'_>) -> Call {
-        // A forked child would repeat its parent's random numbers, but not the time.
+        // In a cluster, each step writes a random mark to the partition's three keys, to detect keys that a failed
+        // migration has left from different times. The time goes into the mark because a forked child would repeat its
+        // parent's random numbers.
         let mark = self.keys().is_cluster.then(|| RandomState::new().hash_one(Instant::now()).to_be_bytes());
         self.script(step.partition, "step", |command| {
-            // These never take a row's newest version, so their place among the removals makes no difference.
+            // Removals with `Reach::Below` are sent separately, as plain ranges of the set `older`. They never remove a
+            // row's newest version, so their order among the other removals makes no difference.
             let ranges = step.removals.iter().filter(|removal| removal.reach == Reach::Below);
             command.arg(step.terms()).arg(mark.as_slice().as_flattened());
             command.arg(step.puts.len()).arg(ranges.clone().count());
@@ -93,10 +111,12 @@ impl RedisStore {
     }
 }
 
-/// Adds one argument.
+/// Adds the concatenation of `parts` to a command as one argument, without a temporary buffer.
 fn add_joined(command: &mut Cmd, parts: &[&[u8]]) {
     let mut argument = command.writer_for_next_arg();
-    parts.iter().for_each(|part| argument.write_all(part).expect("it writes to memory"));
+    for part in parts {
+        argument.write_all(part).expect("it writes to memory");
+    }
 }
 
 fn headers(replies: &[Vec<Value>]) -> Result<Vec<Option<Header>>, StoreError> {
@@ -104,13 +124,20 @@ fn headers(replies: &[Vec<Value>]) -> Result<Vec<Option<Header>>, StoreError> {
 }
 
 impl Partitions for RedisStore {
-    /// A direct store is asked only what its user is allowed to ask.
+    /// First tests with a command of a direct database whether the store is logged at all. The Redis user of a direct
+    /// database may lack the right to run `HGET`, which reads the manifest.
     fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        let is_unfenced = |session: &mut Session| match session.exchange(Request::Read, false, &[probe()])? {
-            found if is_fenced(&found[0]) => Ok(false),
-            found => Session::answers::<Value>(Request::Read, found).map(|_| true),
+        let is_direct_or_empty = |session: &mut Session| {
+            let replies = session.exchange(Request::Read, Checks::Role, &[probe()])?;
+            if is_fenced(&replies[0]) {
+                return Ok(false);
+            }
+            Session::answers::<Value>(Request::Read, replies)?;
+            Ok(true)
         };
-        if self.servers.direct().map_or(Ok(false), |direct| direct.ask(READ, Request::Read, is_unfenced))? {
+        if let Some(direct) = self.servers.direct()
+            && direct.ask(READ, Request::Read, is_direct_or_empty)?
+        {
             return Ok(None);
         }
         let get = cmd("HGET").arg(self.keys().manifest()).arg(MANIFEST).clone();
@@ -169,9 +196,10 @@ impl Partitions for RedisStore {
         wait: Wait<'_>,
         is_closing: &dyn Fn() -> bool,
     ) -> Result<Confirmation, StoreError> {
-        let earlier = self.unproved.swap(None).filter(|last| last.0 == partitions).map(|last| Arc::clone(&last.1));
+        let last_write = self.unproved.swap(None).filter(|last| last.partitions == partitions);
+        let earlier = last_write.map(|last| Arc::clone(&last.round));
         let (confirmation, next) = self.confirm_by(partitions, Plan { replicas, wait, earlier, is_closing })?;
-        self.unproved.store(next.map(|round| Arc::new((partitions.to_vec(), round))));
+        self.unproved.store(next.map(|round| Arc::new(UnprovedWrite { partitions: partitions.to_vec(), round })));
         Ok(confirmation)
     }
 

@@ -1,4 +1,5 @@
-//! Connections for a benchmark's own commands, so that it takes the same addresses as a store. Not a stable API.
+//! Connections on which a benchmark sends its own Redis commands. They come from a store, so the benchmark accepts the
+//! same addresses as a store does. Not a stable API.
 
 use redis::{Cmd, Value};
 
@@ -6,11 +7,11 @@ use super::RedisStore;
 use super::transport::Transport;
 use crate::error::boxed::BoxError;
 
-/// A connection that checks and repeats nothing.
+/// A connection to one Redis server that neither checks the server's role and settings nor repeats a failed request.
 pub struct PlainConnection(Transport);
 
 impl RedisStore {
-    /// A connection to each primary.
+    /// Returns one connection to each primary of this store, for a benchmark's own commands.
     #[doc(hidden)]
     pub fn plain_connections(&self) -> Result<Vec<PlainConnection>, BoxError> {
         let sessions = self.servers.take_sessions().map_err(|failure| failure.source)?;
@@ -22,6 +23,10 @@ impl PlainConnection {
     /// Runs commands in one round trip, and returns the last reply, or the first error.
     pub fn run(&mut self, commands: &[Cmd]) -> Result<Value, BoxError> {
         let replies = self.0.exchange(commands).map_err(|failure| failure.source)?;
-        Ok(replies.into_iter().try_fold(Value::Nil, |_, reply| reply.extract_error())?)
+        let mut last = Value::Nil;
+        for reply in replies {
+            last = reply.extract_error()?;
+        }
+        Ok(last)
     }
 }

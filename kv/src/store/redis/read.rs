@@ -1,8 +1,10 @@
-//! Reads from partitions.
+//! Reads rows from the partitions of a logged database in Redis.
 //!
-//! Most reads want the newest version of a row. One `HMGET` gets those of a partition together with its header, at a fraction of a
-//! script's cost. That hash is right for its header by itself: on a replica too, and whatever has become of the other two keys. So
-//! these reads check neither the role nor those keys. Every other read does, and so notices what makes the header fall behind.
+//! Most reads want the newest version of a row. One `HMGET` on the partition's hash `newest` gets the newest versions
+//! of several rows together with the header, at a fraction of a script's cost. The rows in that hash always match the
+//! header in it: on a replica too, and even if the partition's other two keys are lost. So these reads check neither
+//! the server's role nor those keys. Every other read runs the script and checks both, and so notices the faults that
+//! keep the header from advancing.
 
 use redis::{Cmd, Value};
 
@@ -12,58 +14,89 @@ use crate::store::connections::Request;
 use crate::store::partitions::{Answer, Header, Query, READ, Read, row_page};
 use crate::store::{Budget, StoreError, VERSIONS_FIRST, Versions};
 
-/// The maximum number of rows in a page, and of versions of one row. The server does nothing else while it collects them.
+/// The maximum number of rows in a page, and of versions of one row. The limit keeps a script short, because Redis
+/// serves no other client while a script runs.
 const PAGE_LEN_MAX: usize = 4096;
 
+/// A read that has no answer yet.
+#[derive(Clone, Copy)]
+struct Pending {
+    /// The index of the read among the caller's reads.
+    at: usize,
+    /// Whether to fetch only the row's newest version, with `HMGET`. Otherwise the read runs the script.
+    is_newest_only: bool,
+}
+
+/// Answers the reads in one round trip. If the newest version of a row turns out to be too new for its reader, a second
+/// round trip reads that row's older versions.
 pub(super) fn read(store: &RedisStore, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
     if reads.iter().any(|read| read.query == Query::Header) {
         store.servers.look_again();
     }
     let wants_newest = |read: &Read| matches!(read.query, Query::Row { limit, .. } if limit <= VERSIONS_FIRST);
-    // The place of each read, and whether the newest version may answer it.
-    let mut left: Vec<_> = reads.iter().map(wants_newest).enumerate().collect();
+    let mut left: Vec<_> =
+        reads.iter().enumerate().map(|(at, read)| Pending { at, is_newest_only: wants_newest(read) }).collect();
     let mut answers = vec![Answer::default(); reads.len()];
     while !left.is_empty() {
-        let group_of = |&(at, is_newest): &(usize, bool)| (reads[at].partition, is_newest);
+        let group_of = |pending: &Pending| (reads[pending.at].partition, pending.is_newest_only);
         left.sort_unstable_by_key(group_of);
-        let groups = || left.chunk_by(|one, other| group_of(one) == group_of(other));
+        let groups = || left.chunk_by(|pending, next| group_of(pending) == group_of(next));
         let calls: Vec<_> = groups().map(|group| call(store, reads, group)).collect();
         let mut too_new = Vec::new();
         for (group, reply) in groups().zip(store.servers.run(READ, Request::Read, &calls)?) {
             let Value::Array(reply) = reply else { return Err(corrupt()) };
-            let (header, mut parts) = (header(&reply)?, reply.into_iter().skip(1));
-            for &(at, is_newest) in group.iter().filter(|_| header.is_some()) {
-                answers[at].header = header;
+            let Some(header) = header(&reply)? else { continue };
+            // After the header, the reply has one part for each query that asks for rows.
+            let mut parts = reply.into_iter().skip(1);
+            for &Pending { at, is_newest_only } in group {
+                answers[at].header = Some(header);
                 let query = &reads[at].query;
-                match (query, (*query != Query::Header).then(|| parts.next())) {
-                    (_, None) => {}
-                    (_, Some(Some(Value::Nil))) if is_newest => {}
-                    (Query::Row { row, at_most, .. }, Some(Some(Value::BulkString(member)))) => {
-                        match version_of(member)? {
-                            newest if newest.pointer > *at_most => too_new.push((at, false)),
-                            newest => answers[at].page = row_page(row, Versions { newest: vec![newest], more: true }),
+                if *query == Query::Header {
+                    continue;
+                }
+                match (query, parts.next()) {
+                    (_, Some(Value::Nil)) if is_newest_only => {}
+                    (Query::Row { row, at_most, .. }, Some(Value::BulkString(member))) => {
+                        let newest = version_of(member)?;
+                        if newest.pointer > *at_most {
+                            too_new.push(Pending { at, is_newest_only: false });
+                        } else {
+                            answers[at].page = row_page(row, Versions { newest: vec![newest], more: true });
                         }
                     }
-                    (_, Some(Some(Value::Array(page)))) => answers[at].page = scan::decode(page)?,
+                    (_, Some(Value::Array(page))) => answers[at].page = scan::decode(page)?,
                     _ => return Err(corrupt()),
                 }
             }
         }
-        too_new.iter().for_each(|(at, _)| answers[*at].header = None);
+        for pending in &too_new {
+            answers[pending.at].header = None;
+        }
         left = too_new;
     }
     Ok(answers)
 }
 
-/// The call for reads of one partition and kind.
-fn call(store: &RedisStore, reads: &[Read], group: &[(usize, bool)]) -> Call {
-    let (partition, queries) = (reads[group[0].0].partition, group.iter().map(|(at, _)| &reads[*at].query));
-    if !group[0].1 {
-        return store.script(partition, "read", |command| queries.for_each(|query| add_query(command, query)));
+/// Builds the one command that answers a group of reads. All reads of the group are from the same partition, and either
+/// all use `HMGET` or all use the script.
+fn call(store: &RedisStore, reads: &[Read], group: &[Pending]) -> Call {
+    let partition = reads[group[0].at].partition;
+    let queries = group.iter().map(|pending| &reads[pending.at].query);
+    if !group[0].is_newest_only {
+        return store.script(partition, "read", |command| {
+            for query in queries {
+                add_query(command, query);
+            }
+        });
     }
     let rows = queries.filter_map(|query| if let Query::Row { row, .. } = query { Some(row) } else { None });
-    let mut command = Cmd::with_capacity(3 + group.len(), 64 + rows.clone().map(Vec::len).sum::<usize>());
-    rows.fold(store.keys().add(command.arg("HMGET"), partition, "newest").arg(""), |command, row| command.arg(row));
+    let row_bytes: usize = rows.clone().map(Vec::len).sum();
+    let mut command = Cmd::with_capacity(3 + group.len(), 64 + row_bytes);
+    // The field with the empty name holds the partition's header.
+    store.keys().add(command.arg("HMGET"), partition, "newest").arg("");
+    for row in rows {
+        command.arg(row);
+    }
     Call::on_any_copy(store.keys().slot(partition), command)
 }
 
@@ -71,6 +104,7 @@ fn corrupt() -> StoreError {
     StoreError::Corrupt { what: "partition", bytes: Vec::new() }
 }
 
+/// Decodes the header with which each reply about a partition starts. Returns `None` if the partition is missing.
 pub(super) fn header(reply: &[Value]) -> Result<Option<Header>, StoreError> {
     match reply.first() {
         None | Some(Value::Nil) => Ok(None),
@@ -79,6 +113,7 @@ pub(super) fn header(reply: &[Value]) -> Result<Option<Header>, StoreError> {
     }
 }
 
+/// Adds the seven arguments that the function `read` in `partitions.lua` takes for one query.
 fn add_query(command: &mut Cmd, query: &Query) {
     let (at_most, rows, versions, budget) = match query {
         Query::Header => return,
@@ -87,7 +122,8 @@ fn add_query(command: &mut Cmd, query: &Query) {
             (at_most, 1, *limit, Budget::page())
         }
         Query::Range { start, end, at_most, limits, share } => {
-            // The empty member is no row.
+            // The index may hold an empty member, which only keeps the set in existence and is not a row. A range from
+            // the very start excludes that member.
             command.arg([if start.is_empty() { b"(" } else { b"[" }, &start[..]].concat());
             command.arg([b"(", &end[..]].concat());
             (at_most, limits.rows, limits.versions, Budget::of_share(*share))

@@ -1,4 +1,4 @@
-//! What a primary says about its replicas in `INFO replication`.
+//! Parses a primary's reply to `INFO replication`, which lists its replicas and how far each has come.
 
 use std::collections::HashSet;
 
@@ -6,25 +6,29 @@ use super::settings::info_field;
 use crate::store::partitions::replicas::Links;
 
 pub(super) struct Replication {
-    /// The replication ID, which no other primary has. Some services leave it out.
+    /// The primary's replication ID, which no other primary has. Some hosted services leave it out of the reply.
     pub id: Option<String>,
-    /// Whether the server lists its replicas. Some services do not, whatever the user's rights.
+    /// Whether the reply lists the server's replicas. Some hosted services hide them, whatever rights the user has.
     pub lists_replicas: bool,
-    /// The end of the replication stream.
+    /// The primary's current offset in its replication stream. A replica that has reached this offset has all writes so
+    /// far.
     pub offset: Option<u64>,
     replicas: Vec<Replica>,
 }
 
 /// One connection of a replica.
 struct Replica {
-    /// Its address. One that announces no port has the number of its line instead, so that it counts by itself.
+    /// The replica's IP address and port. A replica that announces no port is named after the number of its line in the
+    /// reply instead, so that two such replicas on one host are not taken for the same replica.
     name: String,
-    /// How much of the stream it has acknowledged, once it has finished its copy.
+    /// The offset in the replication stream that the replica has acknowledged. `None` while the replica is still making
+    /// its first copy.
     offset: Option<u64>,
 }
 
 impl Replica {
-    /// `None` for a download of a snapshot, which announces no port, and is no replica.
+    /// Parses the `fields` of the line `slaveN`, where N is `number`. Returns `None` for a client that only downloads a
+    /// snapshot, such as a backup tool. That client announces no port and is not online, and it is not a replica.
     fn parse(number: &str, fields: &str) -> Option<Replica> {
         let field = |name: &str| fields.split(',').find_map(|field| field.strip_prefix(name));
         let is_online = field("state=")? == "online";
@@ -57,7 +61,8 @@ impl Replication {
         Links { open: self.replicas.len() as u32, names: names.len() as u32 }
     }
 
-    /// The names of the connections that have not acknowledged the stream up to `offset`.
+    /// Returns the names of the replica connections that have not acknowledged the replication stream up to `offset`.
+    /// If the offset is unknown, all connections count as behind.
     pub fn behind(&self, offset: Option<u64>) -> Vec<&str> {
         let is_behind = |replica: &&Replica| offset.is_none() || replica.offset < offset;
         self.replicas.iter().filter(is_behind).map(|replica| &*replica.name).collect()

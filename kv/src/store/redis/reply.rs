@@ -1,6 +1,7 @@
 //! Reads the replies of RESP2, the protocol that a connection speaks unless it asks for another.
 //!
-//! The `redis` crate's general parser takes more than a third of a transaction's instructions, so it gets only the error lines.
+//! The general parser of the `redis` crate would take more than a third of a transaction's instructions. So this file
+//! parses the replies itself, and passes only error replies to that parser.
 
 use std::io::{self, BufRead, Read};
 
@@ -9,9 +10,11 @@ use redis::Value;
 use crate::store::connections::{Failure, Fault};
 
 const LINE_BYTES_MAX: u64 = 64 << 10;
-/// No reply to this store's commands is nested deeper.
+/// The deepest nesting of arrays that a reply may have. No command of this driver gets a deeper reply, and the limit
+/// protects the stack from a faulty server.
 const DEPTH_MAX: usize = 8;
-/// The most that is allocated on the word of a length, before the bytes have come.
+/// The most bytes that are reserved for a string or an array before its content has arrived. A faulty server could
+/// announce a huge length.
 const RESERVED_MAX: usize = 64 << 10;
 
 /// Reads one reply. `line` is scratch space.

@@ -1,5 +1,5 @@
-//! Reads a page of rows. Only a script can measure versions before they are sent, so a user without `EVAL` gets pages that are
-//! bounded in rows alone.
+//! Reads a page of the rows of a direct database in Redis. Only a script can measure versions before the server sends
+//! them. So if the user may not run `EVAL`, a page is limited in its number of rows, but not in bytes.
 
 use std::sync::atomic::Ordering;
 
@@ -12,11 +12,13 @@ use crate::store::{PAGE_BYTES_MAX, Page, PageLimits, Row, StoreError, Versions};
 
 const ACTION: &str = "scan rows";
 
-/// Returns the start of the next page, or an empty text. Then for each row: itself, the number of its members, negated if it has
-/// more, and the members. Nested lists would double the server's time.
+/// The script that reads one page. Its reply is a flat list, because nested lists would double the server's time. The
+/// first item is the row at which the next page starts, or an empty text after the last page. For each row there follow
+/// the row itself, the number of its versions, and the versions. The number is negated if the row has more versions.
 ///
-/// It fetches as many members at once as would fit if each were as large as the largest so far, and at first only one: Lua copies
-/// them, and the server does nothing else meanwhile.
+/// Lua copies all that it fetches, and the server serves no other client meanwhile. So the script first fetches a
+/// single version, and from then on only as many as would fit into the page if each were as large as the largest
+/// version so far.
 const SCAN: &str = "local rows, limit, bytes = ARGV[4] - 1, ARGV[5] - 1, ARGV[6] + 0 \
     local call, from, all, page, len, left, largest = redis.call, ARGV[3], ARGV[5], {''}, 1, bytes, 0 \
     local names = call('ZRANGEBYLEX', ARGV[7], ARGV[1], ARGV[2], 'LIMIT', '0', ARGV[4]) \
@@ -44,7 +46,8 @@ const SCAN: &str = "local rows, limit, bytes = ARGV[4] - 1, ARGV[5] - 1, ARGV[6]
     end \
     return page";
 
-/// The script for a page of the rows in `index`. It declares no key, because the user would need the right to write it.
+/// Builds the call of [`SCAN`] for a page of the rows that the sorted set `index` lists. The call declares no keys,
+/// because Redis would demand the right to write each declared key.
 pub(super) fn script(index: &[u8], start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Cmd {
     let mut script = cmd("EVAL");
     script
@@ -74,20 +77,19 @@ pub(super) fn page(
     let mut names = cmd("ZRANGEBYLEX");
     names.arg(ROWS).arg(&range).arg("LIMIT").arg(0).arg(limits.rows + 1);
     let mut names: Vec<Vec<u8>> = store.ask(ACTION, Request::Read, start, names)?;
-    let next = (names.len() > limits.rows).then(|| names.pop()).flatten();
+    let next = if names.len() > limits.rows { names.pop() } else { None };
     let mut content = pipe();
     for row in &names {
         content.add_command(newest(row, at_most, limits.versions + 1));
     }
-    let content: Vec<Vec<Vec<u8>>> = match names.is_empty() {
-        true => Vec::new(),
-        false => store.ask_all(ACTION, Request::Read, start, &content)?,
-    };
+    let content: Vec<Vec<Vec<u8>>> =
+        if names.is_empty() { Vec::new() } else { store.ask_all(ACTION, Request::Read, start, &content)? };
     let rows = names.into_iter().zip(content).filter(|(_, members)| !members.is_empty());
     let rows = rows.map(|(row, members)| Ok(Row { row, versions: versions_of(members, limits.versions)? }));
     Ok(Page { rows: rows.collect::<Result<_, StoreError>>()?, next })
 }
 
+/// Decodes a page in the format that [`SCAN`] describes. `partitions.lua` returns its pages in the same format.
 pub(super) fn decode(reply: Vec<Value>) -> Result<Page, StoreError> {
     let corrupt = || StoreError::Corrupt { what: "page", bytes: Vec::new() };
     let bytes = |value| if let Value::BulkString(bytes) = value { Ok(bytes) } else { Err(corrupt()) };

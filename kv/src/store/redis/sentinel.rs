@@ -1,7 +1,10 @@
-//! Asks Sentinels for the primary: for each new connection, and so after each error.
+//! Finds the primary of a Redis store by asking its Sentinels. They are asked for each new connection, and therefore
+//! after each error.
 //!
-//! A deposed primary that the Sentinels cannot reach answers without any error. Its positions keep reads right, and it confirms
-//! nothing, because its replicas have left. So the question is also repeated once a second, by calls that no transaction waits for.
+//! A deposed primary that the Sentinels cannot reach keeps answering without any error. Reads stay right, because its
+//! partitions report how far they have come in the feed. It confirms nothing, because its replicas have left. To find
+//! the new primary all the same, the Sentinels are also asked once a second, during calls that no transaction waits
+//! for.
 //!
 //! The `redis` crate's Sentinel client returns connections of its own kind, which `transport.rs` cannot use.
 
@@ -18,25 +21,35 @@ use super::transport::{Dialer, Transport, first_of};
 use crate::store::connections::{Connections, Failure, Request};
 use crate::store::logins::Logins;
 
-/// The atomics are hints, and relaxed.
+/// The Sentinels of one store, and the primary that they named last. The atomic fields are only hints, so they use
+/// relaxed ordering.
 pub(super) struct Sentinels {
     terms: Arc<Terms>,
-    /// A connection to each host of the address.
+    /// A pool of one connection for each Sentinel, in the order of the hosts in the address.
     pools: Vec<Connections<Transport>>,
-    /// The one to ask first.
+    /// The index of the Sentinel to ask first, modulo the number of Sentinels. It is normally the Sentinel that
+    /// answered last.
     first: AtomicUsize,
-    /// The last answer, and the flag that retires the connections to that server.
-    primary: ArcSwapOption<(Endpoint, Arc<AtomicBool>)>,
+    /// The primary that a Sentinel named most recently.
+    primary: ArcSwapOption<NamedPrimary>,
     opened: Instant,
-    /// The second, counted from `opened`, of the last routine question.
+    /// The second, counted from `opened`, up to which [`Sentinels::look_again`] does not ask the Sentinels again.
     asked: AtomicU64,
+}
+
+/// A server that a Sentinel has named as the primary.
+struct NamedPrimary {
+    endpoint: Endpoint,
+    /// A flag that all connections to this server share. Setting it makes the pool discard those connections.
+    is_retired: Arc<AtomicBool>,
 }
 
 fn service(terms: &Terms) -> &Service {
     terms.dialer.address.service.as_ref().expect("the address is one of Sentinels")
 }
 
-/// Sentinels without a password of their own in the address have none, or that of the servers.
+/// Logs in at a Sentinel. If the address has no separate password for the Sentinels, the Sentinel either needs no
+/// password, or is tried with the password of the Redis servers.
 fn log_in(address: &Address, transport: &mut Transport) -> Result<(), Failure> {
     match address.service.as_ref().map(|service| &service.login).filter(|own| own.password.is_some()) {
         Some(own) => transport.log_in(own, 0),
@@ -60,21 +73,32 @@ fn needs_password() -> Failure {
 
 impl Sentinels {
     pub fn new(terms: &Arc<Terms>) -> Sentinels {
-        // A login that a Sentinel accepts may have a wrong password for the servers, and the other way round.
+        // The Sentinels get their own record of which login has worked. While passwords are rotated, an address that a
+        // Sentinel accepts may have the wrong password for the Redis servers, and the other way round.
         let logins = Arc::new(terms.dialer.logins.for_other_servers());
         let pool = |host: &Endpoint| {
-            let (terms, logins, host) = (Arc::clone(terms), Arc::clone(&logins), host.clone());
+            let terms = Arc::clone(terms);
+            let logins = Arc::clone(&logins);
+            let host = host.clone();
             Connections::unopened(1, move || connect(&terms.dialer, &logins, &host))
         };
-        let (pools, (first, primary, asked)) =
-            (terms.dialer.address.hosts.iter().map(pool).collect(), Default::default());
-        Sentinels { terms: Arc::clone(terms), pools, first, primary, opened: Instant::now(), asked }
+        Sentinels {
+            terms: Arc::clone(terms),
+            pools: terms.dialer.address.hosts.iter().map(pool).collect(),
+            first: AtomicUsize::new(0),
+            primary: ArcSwapOption::empty(),
+            opened: Instant::now(),
+            asked: AtomicU64::new(0),
+        }
     }
 
     /// Connects to the first server that a Sentinel names, and that is a primary.
     pub fn open(&self) -> Result<Session, Failure> {
-        // Whatever has dropped the connections to the primary may have dropped these too, and each would cost a timeout.
-        self.pools.iter().for_each(Connections::clear);
+        // The idle connections to the Sentinels are closed first. A network fault that has dropped the connections to
+        // the primary may have dropped them too, and each dead connection would cost a timeout.
+        for pool in &self.pools {
+            pool.clear();
+        }
         self.first_answer(|primary| {
             let mut session = Session::open(&self.terms, &primary)
                 .map_err(|failure| failure.within(format_args!("the Sentinels name {primary} as the primary")))?;
@@ -83,34 +107,42 @@ impl Sentinels {
         })
     }
 
-    /// Retires the connections if there is another primary by now. Does nothing for a second afterwards.
+    /// Asks the Sentinels for the primary. If they name a new server, the connections to the old server are discarded.
+    /// The Sentinels are asked at most once a second, and further calls do nothing.
     pub fn look_again(&self) {
         let second = self.opened.elapsed().as_secs();
         if self.asked.fetch_max(second, Relaxed) < second {
-            // The primary serves without its Sentinels. If they hang, asking them takes at most a tenth of the time.
+            // A failure is ignored, because the primary works without its Sentinels. If the Sentinels hang, the next
+            // question is put off by ten times the wait, so that asking takes at most a tenth of the time.
             let began = Instant::now();
             let _ = self.first_answer(|primary| Ok(self.note(primary)));
             self.asked.fetch_max(second + 10 * began.elapsed().as_secs(), Relaxed);
         }
     }
 
-    /// Turns to the next Sentinel, because this one may be cut off together with a deposed primary.
+    /// Makes the next question go to another Sentinel. The caller suspects that the primary is deposed, and the current
+    /// Sentinel may be cut off from the others together with that primary.
     pub fn doubt(&self) {
         self.first.fetch_add(1, Relaxed);
     }
 
+    /// Asks the Sentinels in turn for the primary, until `take` succeeds with a server that a Sentinel names. That
+    /// Sentinel is asked first the next time.
     fn first_answer<T>(&self, take: impl Fn(Endpoint) -> Result<T, Failure>) -> Result<T, Failure> {
         let first = self.first.load(Relaxed) % self.pools.len();
         first_of((first..self.pools.len()).chain(0..first), |at| {
             let primary = self
                 .ask(at)
                 .map_err(|failure| failure.within(format_args!("Sentinel {} of the address failed", at + 1)))?;
-            take(primary).inspect(|_| self.first.store(at, Relaxed))
+            let taken = take(primary)?;
+            self.first.store(at, Relaxed);
+            Ok(taken)
         })
     }
 
     fn ask(&self, at: usize) -> Result<Endpoint, Failure> {
-        let (name, mut transport) = (&service(&self.terms).name, self.pools[at].take(Request::Read)?);
+        let name = &service(&self.terms).name;
+        let mut transport = self.pools[at].take(Request::Read)?;
         let reply = transport.call(cmd("SENTINEL").arg("GET-MASTER-ADDR-BY-NAME").arg(name))?;
         match code(&reply) {
             Some("NOAUTH") => return Err(needs_password()),
@@ -123,13 +155,16 @@ impl Sentinels {
         }
     }
 
+    /// Records the primary that a Sentinel has named, and returns the flag for the connections to it. If the primary
+    /// has changed, the connections to the old primary are retired.
     fn note(&self, primary: Endpoint) -> Arc<AtomicBool> {
-        if let Some(known) = self.primary.load().as_deref().filter(|known| known.0 == primary) {
-            return Arc::clone(&known.1);
+        if let Some(known) = self.primary.load().as_deref().filter(|known| known.endpoint == primary) {
+            return Arc::clone(&known.is_retired);
         }
         let is_retired = Arc::default();
-        if let Some(old) = self.primary.swap(Some(Arc::new((primary, Arc::clone(&is_retired))))) {
-            old.1.store(true, Relaxed);
+        let named = NamedPrimary { endpoint: primary, is_retired: Arc::clone(&is_retired) };
+        if let Some(old) = self.primary.swap(Some(Arc::new(named))) {
+            old.is_retired.store(true, Relaxed);
         }
         is_retired
     }

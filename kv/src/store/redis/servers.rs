@@ -1,4 +1,5 @@
-//! The servers of a store: one primary, perhaps found by Sentinels, or a cluster. The calls of a logged store need not know which.
+//! Routes calls to the servers of a Redis store: either one primary, which Sentinels may name, or the primaries of a
+//! cluster. The code that builds the calls need not know which of these it has.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -21,12 +22,13 @@ use crate::store::{Durability, StoreError};
 pub(super) struct Servers {
     pub terms: Arc<Terms>,
     route: Route,
-    /// Whether the first connection found a server that syncs by its own clock.
+    /// Whether the first connection found a server that syncs only periodically (`appendfsync everysec`), or that may
+    /// do so.
     pub syncs_slowly: bool,
 }
 
 enum Route {
-    Primary(Connections<Session>, Option<Arc<Sentinels>>),
+    Primary { connections: Connections<Session>, sentinels: Option<Arc<Sentinels>> },
     Cluster(Cluster),
 }
 
@@ -36,7 +38,8 @@ impl Servers {
         let terms = Arc::new(Terms { dialer: Arc::new(Dialer::new(address)?), keys, durability });
         let sentinels = terms.dialer.address.service.is_some().then(|| Arc::new(Sentinels::new(&terms)));
         let open = {
-            let (terms, sentinels) = (Arc::clone(&terms), sentinels.clone());
+            let terms = Arc::clone(&terms);
+            let sentinels = sentinels.clone();
             move || match &sentinels {
                 Some(sentinels) => sentinels.open(),
                 None => first_of(&terms.dialer.address.hosts, |host| Session::open(&terms, host)),
@@ -45,9 +48,10 @@ impl Servers {
         let servers = match open() {
             Err(failure) if failure.source.is::<IsCluster>() => Servers::of_cluster(&terms),
             opened => opened.and_then(|mut first| {
-                let syncs_slowly = first.warn().map(|()| first.syncs_slowly)?;
+                first.warn()?;
+                let syncs_slowly = first.syncs_slowly;
                 let connections = Connections::new(SPARE_MAX, first, open).limited(terms.dialer.connections_max());
-                Ok(Servers { terms, route: Route::Primary(connections, sentinels), syncs_slowly })
+                Ok(Servers { terms, route: Route::Primary { connections, sentinels }, syncs_slowly })
             }),
         };
         servers.map_err(|failure| failure.source)
@@ -61,24 +65,27 @@ impl Servers {
         Ok(Servers { terms, route: Route::Cluster(cluster), syncs_slowly })
     }
 
-    /// The connections for the commands of a direct database, unless the store cannot hold one.
+    /// Returns the connections for the commands of a direct database. Returns `None` for a cluster or a store with a
+    /// key prefix, which cannot hold a direct database.
     pub fn direct(&self) -> Option<&Connections<Session>> {
         match &self.route {
-            Route::Primary(connections, _) if self.terms.keys.has_rows() => Some(connections),
+            Route::Primary { connections, .. } if self.terms.keys.has_rows() => Some(connections),
             _ => None,
         }
     }
 
-    /// The part of the deployment that only a logged database supports.
+    /// If this store uses a feature that only a logged database supports, returns the name of that feature for an error
+    /// message.
     pub fn needs_logged(&self) -> Option<&'static str> {
         match &self.route {
             Route::Cluster(_) => Some("Redis Cluster"),
-            Route::Primary(_, Some(_)) => Some("an address of Sentinels"),
-            Route::Primary(..) => (!self.terms.keys.has_rows()).then_some("a key prefix"),
+            Route::Primary { sentinels: Some(_), .. } => Some("an address of Sentinels"),
+            Route::Primary { .. } => (!self.terms.keys.has_rows()).then_some("a key prefix"),
         }
     }
 
-    /// Runs calls in one round trip where it can, and fails if one does. Those of one slot run in their order.
+    /// Runs calls, in one round trip where possible, and fails if any call fails. Calls for the same hash slot run in
+    /// their order.
     pub fn run<T: FromRedisValue>(
         &self,
         action: &'static str,
@@ -87,7 +94,7 @@ impl Servers {
     ) -> Result<Vec<T>, StoreError> {
         let replies = match &self.route {
             _ if calls.is_empty() => Vec::new(),
-            Route::Primary(connections, _) => {
+            Route::Primary { connections, .. } => {
                 let batch = Batch::of(request, calls);
                 connections.ask(action, request, |session| Session::answers(request, session.call(&batch)?))?
             }
@@ -96,8 +103,9 @@ impl Servers {
         decode(replies)
     }
 
-    /// Runs calls that always write, and waits for them as [`Partitions::confirm`](crate::store::partitions::Partitions::confirm).
-    /// They may run more than once.
+    /// Runs calls that always write, and waits until the writes are durable, as
+    /// [`Partitions::confirm`](crate::store::partitions::Partitions::confirm) describes. The calls may run more than
+    /// once.
     pub fn confirm<T: FromRedisValue>(
         &self,
         action: &'static str,
@@ -109,63 +117,74 @@ impl Servers {
         Ok(Proof { replies: decode(replies)?, counts, next })
     }
 
+    /// Runs the calls once, and waits for the primaries and replicas to acknowledge the writes. On a server that syncs
+    /// only periodically, one such round does not prove a sync yet (see `rounds.rs`).
     fn round(&self, action: &'static str, calls: &[Call], replicas: u32, wait: Wait<'_>) -> Result<Round, StoreError> {
         match &self.route {
-            Route::Primary(connections, sentinels) => {
+            Route::Primary { connections, sentinels } => {
                 let round = connections.ask(action, Request::Remove, |session| {
                     let before = Before::of(session)?;
-                    let replies = Session::answers(Request::Remove, session.call(&Batch::of(Request::Remove, calls))?)?;
+                    let batch = Batch::of(Request::Remove, calls);
+                    let replies = Session::answers(Request::Remove, session.call(&batch)?)?;
                     let (counts, unproved) = confirm::wait(session, &before, replicas, wait, &mut None)?;
                     Ok(Round { replies, counts, unproved: Vec::from_iter(unproved), ended: Instant::now() })
                 })?;
-                // With a history the caller waits for no replica. A primary that has none may be a deposed one all the same.
+                // If too few replicas confirm, the server may be a deposed primary, so another Sentinel is asked next
+                // time. At least one replica is expected even if the caller waits for none, as it does when the
+                // sequencer keeps a history of the feed: a primary without replicas may be deposed all the same.
                 let is_doubtful = round.counts.confirmed < replicas.max(1);
-                sentinels.iter().filter(|_| is_doubtful).for_each(|sentinels| sentinels.doubt());
+                if is_doubtful && let Some(sentinels) = sentinels {
+                    sentinels.doubt();
+                }
                 Ok(round)
             }
             Route::Cluster(cluster) => cluster.in_turn(action, || cluster.confirm(action, calls, replicas, wait)),
         }
     }
 
-    /// Fails unless the replicas of every primary can confirm. Returns a text that no other server or cluster has.
+    /// Checks that every primary is able to prove that its replicas have a write. Returns a text that identifies this
+    /// server or cluster, normally a replication ID.
     pub fn check(&self, action: &'static str) -> Result<String, StoreError> {
         let id = match &self.route {
-            Route::Primary(connections, _) => connections.ask(action, Request::Read, confirm::check)?,
+            Route::Primary { connections, .. } => connections.ask(action, Request::Read, confirm::check)?,
             Route::Cluster(cluster) => cluster.check(action)?,
         };
-        // A service that hides its replication ID is known only by its address.
+        // Some hosted services hide the replication ID. Such a store can be identified only by its address.
         Ok(id.unwrap_or_else(|| self.terms.dialer.address.hosts[0].to_string()))
     }
 
-    /// As [`Partitions::risk`](crate::store::partitions::Partitions::risk).
+    /// Returns a warning if the server may lose confirmed writes. This implements
+    /// [`Partitions::risk`](crate::store::partitions::Partitions::risk).
     pub fn risk(&self) -> Option<String> {
         match &self.route {
-            Route::Primary(connections, _) => {
+            Route::Primary { connections, .. } => {
                 connections.ask("show its settings", Request::Read, confirm::risk).ok()?
             }
             Route::Cluster(cluster) => cluster.on_any_primary(confirm::risk).ok()?,
         }
     }
 
-    /// Takes a connection to each primary out of its pool.
+    /// Returns one connection to each primary. The connections leave their pools, and belong to the caller.
     pub fn take_sessions(&self) -> Result<Vec<Session>, Failure> {
         match &self.route {
-            Route::Primary(connections, _) => Ok(vec![connections.take(Request::Read)?]),
+            Route::Primary { connections, .. } => Ok(vec![connections.take(Request::Read)?]),
             Route::Cluster(cluster) => cluster.take_sessions(),
         }
     }
 
-    /// As [`Partitions::reconnect`](crate::store::partitions::Partitions::reconnect).
+    /// Closes the idle connections, and finds the servers again from the address. This implements
+    /// [`Partitions::reconnect`](crate::store::partitions::Partitions::reconnect).
     pub fn reconnect(&self) {
         match &self.route {
-            Route::Primary(connections, _) => connections.clear(),
+            Route::Primary { connections, .. } => connections.clear(),
             Route::Cluster(cluster) => cluster.rediscover(),
         }
     }
 
-    /// Notices a failover that has caused no error.
+    /// Asks the Sentinels, if the store has any, whether the primary has changed. A deposed primary may keep answering
+    /// without errors, so a failover could otherwise go unnoticed.
     pub fn look_again(&self) {
-        if let Route::Primary(_, Some(sentinels)) = &self.route {
+        if let Route::Primary { sentinels: Some(sentinels), .. } = &self.route {
             sentinels.look_again();
         }
     }

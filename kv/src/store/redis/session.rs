@@ -1,8 +1,9 @@
 //! A connection to a Redis primary: checks of the server, and the meaning of its error replies.
 //!
-//! `REPLICAOF` and `CONFIG SET` leave connections open. So every request asks for the server's role in the same round trip, and
-//! every write under [`Durability::Sync`] for its settings. The role comes first: a server that is the primary after the reader took
-//! its snapshot has every version of that snapshot. A logged store relies on the settings only when it confirms its positions.
+//! `REPLICAOF` and `CONFIG SET` change a server without closing its connections. So requests ask for the server's role
+//! in the same round trip, and under [`Durability::Sync`] every direct write also asks for the settings. The role is
+//! asked first: a server that is the primary after the reader took its snapshot has every version of that snapshot. A
+//! logged store relies on the settings only when it confirms that its positions are durable.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,26 +19,59 @@ use crate::store::Durability;
 use crate::store::connections::{Connection, Failure, Fault, Request};
 use crate::store::partitions::StoreIsLogged;
 
-/// The idle connections to one server that a store keeps for good. Small plans of providers allow 20 in all.
+/// The number of idle connections to one server that a store keeps open indefinitely. It is low because the small plans
+/// of hosting providers allow only 20 connections in all.
 pub(super) const SPARE_MAX: usize = 8;
 const SCRIPT: &str = include_str!("partitions.lua");
 /// Error codes that only a cluster sends.
 const CLUSTER: [&str; 5] = ["CROSSSLOT", "MOVED", "ASK", "CLUSTERDOWN", "TRYAGAIN"];
-/// Other error codes with which a server rejects a command, or a script before its first write.
+/// The error codes, apart from those of a cluster, that prove that a command had no effect. The server sends them
+/// instead of running a command, or before the first write of a script.
 const REJECTED: [&str; 10] =
     ["OOM", "READONLY", "LOADING", "MASTERDOWN", "MISCONF", "BUSY", "NOREPLICAS", "NOAUTH", "NOPERM", "EXECABORT"];
-/// The commands that run a script, by its digest and by its text. Those that only read are new in Redis 7.
-const ANY_SCRIPT: [&str; 2] = ["EVALSHA", "EVAL"];
-const READING_SCRIPT: [&str; 2] = ["EVALSHA_RO", "EVAL_RO"];
 
-/// What all connections of a store have in common.
+/// The two commands that run a script: by its SHA-1 digest, and by its full text.
+struct ScriptCommands {
+    by_digest: &'static str,
+    by_text: &'static str,
+}
+
+const ANY_SCRIPT: ScriptCommands = ScriptCommands { by_digest: "EVALSHA", by_text: "EVAL" };
+/// The commands for a script that only reads. They need no right to write, and exist from Redis 7 on.
+const READING_SCRIPT: ScriptCommands = ScriptCommands { by_digest: "EVALSHA_RO", by_text: "EVAL_RO" };
+
+/// How a request names the script of a logged store.
+#[derive(Clone, Copy)]
+enum ScriptBy {
+    Digest,
+    /// The full text is sent, because the server has replied that it does not know the digest.
+    Text,
+}
+
+/// The properties of the server that [`Session::exchange`] checks in the same round trip as its commands.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Checks {
+    Role,
+    RoleAndSettings,
+}
+
+/// The kind of database whose demands the server's settings are checked against.
+#[derive(Clone, Copy)]
+enum Database {
+    Direct,
+    Logged,
+}
+
+/// The configuration that all connections of one store share: how to connect, how keys are named, and which durability
+/// the server must offer.
 pub(super) struct Terms {
     pub dialer: Arc<Dialer>,
     pub keys: Keys,
     pub durability: Durability,
 }
 
-/// The cause of a failed connection to what was taken for a single server.
+/// The cause of a failed connection if the driver expected a single server and found a node of a cluster. On a store's
+/// first connection, this makes the driver switch to cluster mode. Later it is reported as an error.
 #[derive(Debug, thiserror::Error)]
 #[error("the server has become a node of a Redis Cluster: check the address, and connect again")]
 pub(super) struct IsCluster;
@@ -55,12 +89,14 @@ impl Call {
         Call { slot, command, is_script: false, needs_primary: true }
     }
 
-    /// A run of `partitions.lua`. The arguments start with the number of keys.
+    /// A call that runs `partitions.lua`. `arguments` starts with the number of keys. The session puts the command's
+    /// name and the script's digest before the arguments.
     pub fn script(slot: u16, arguments: Cmd) -> Call {
         Call { is_script: true, ..Call::command(slot, arguments) }
     }
 
-    /// A read whose answer is right even if the server has become a replica.
+    /// A read whose answer is right even if the server has become a replica, so that the server's role need not be
+    /// checked.
     pub fn on_any_copy(slot: u16, command: Cmd) -> Call {
         Call { needs_primary: false, ..Call::command(slot, command) }
     }
@@ -70,7 +106,8 @@ impl Call {
 pub(super) struct Batch<'c> {
     pub request: Request,
     pub calls: Vec<&'c Call>,
-    /// Whether they follow an `ASK`.
+    /// Whether a cluster node has redirected these calls here with `ASK`, because their hash slot is being migrated.
+    /// Each call must then be preceded by the command `ASKING`.
     pub is_asking: bool,
 }
 
@@ -80,32 +117,44 @@ impl<'c> Batch<'c> {
     }
 }
 
+/// A logged-in connection to a Redis primary, together with what the driver has learnt about that server.
 pub(super) struct Session {
     transport: Transport,
-    /// The cheapest command that this server answers with its role; `None` if all are disabled.
+    /// The cheapest command that makes this server report whether it is a primary or a replica. `None` if all such
+    /// commands are disabled.
     role: Option<Cmd>,
-    /// The queries for the settings; empty under [`Durability::Process`].
+    /// The commands that read the server's settings for syncing and eviction. The list is empty under
+    /// [`Durability::Process`], which demands no settings.
     settings: Vec<Cmd>,
-    /// Why direct writes are refused, if the settings are safe only for a logged database.
+    /// Set if the server's settings are safe for a logged database but not for a direct database. Direct writes are
+    /// then refused with this message.
     logged_only: Option<String>,
-    /// Whether the server syncs by its own clock, or may.
+    /// Whether the server syncs only periodically (`appendfsync everysec`). It is also true if the server hides that
+    /// setting.
     pub syncs_slowly: bool,
     /// Whether the address declares that the replicas sync each write.
     pub replicas_sync: bool,
-    /// Set once Sentinels have named another primary. Relaxed: it guards no other memory.
+    /// A flag that all connections to this server share, if Sentinels have named the server. It is set once they name
+    /// another primary, and the pool then discards this connection. Relaxed ordering is enough, because the flag guards
+    /// no other memory.
     pub is_retired: Option<Arc<AtomicBool>>,
-    /// `None` until it matters.
+    /// Whether the server has the command `WAITAOF` and allows it. `None` until [`Session::has_waitaof`] first asks the
+    /// server.
     has_waitaof: Option<bool>,
-    /// The SHA-1 of the script of a logged store, once the server has computed it.
+    /// The SHA-1 digest of `partitions.lua`, by which calls name the script. The server computes the digest before this
+    /// connection first runs the script.
     digest: Option<String>,
-    /// Whether reads use `EVALSHA_RO`, because the server has denied `EVALSHA`, which needs the right to write the keys.
+    /// Whether reads run the script with `EVALSHA_RO`. This is set once the server has denied `EVALSHA`, which needs
+    /// the right to write the keys even if the script only reads.
     is_reader: bool,
-    /// A reference that lasts as long as the connection; see [`Session::counted_by`].
+    /// A clone of the `Arc` with which a cluster counts its open connections to one node. It is never read: dropping it
+    /// with the session lowers the count. See [`Session::counted_by`].
     _counted: Option<Arc<()>>,
 }
 
 impl Session {
-    /// Connects to the first of the host's addresses that passes the checks.
+    /// Connects to a server. A host name may resolve to several IP addresses: the session uses the first address whose
+    /// server accepts the login, is a primary, and has suitable settings.
     pub fn open(terms: &Terms, endpoint: &Endpoint) -> Result<Session, Failure> {
         terms.dialer.dial(endpoint, |transport| Session::check(transport, terms))
     }
@@ -115,7 +164,8 @@ impl Session {
         Session { _counted: Some(Arc::clone(counter)), ..self }
     }
 
-    /// Whether nothing has arrived since the last reply. It does not wait.
+    /// Whether the server has neither sent anything since the last reply that was read, nor closed the connection. The
+    /// call does not block.
     pub fn is_silent(&mut self) -> bool {
         self.transport.is_open(Request::Read)
     }
@@ -124,18 +174,22 @@ impl Session {
         self.transport
     }
 
+    /// Turns a new connection into a session. It logs in, finds out which commands show the server's role and settings,
+    /// and checks both.
     fn check(mut transport: Transport, Terms { dialer, keys, durability }: &Terms) -> Result<Session, Failure> {
         dialer.log_in(&mut transport, dialer.address.database)?;
         if !keys.is_cluster && is_cluster(&mut transport, keys)? {
             return Err(Failure::new(Fault::Refused, IsCluster));
         }
         if keys.has_rows() {
-            // A conversion takes connections without a name for those of earlier releases.
+            // The conversion to a logged database looks for programs of earlier releases, and recognises them by their
+            // unnamed connections. So this release names its connections.
             transport.call(cmd("CLIENT").arg("SETNAME").arg("seriatim"))?;
         }
         let mut role = None;
         for command in [cmd("ROLE"), cmd("HELLO"), cmd("INFO").arg("replication").clone()] {
-            if if_enabled(transport.call(&command)?)?.is_some_and(|reply| role_in(&reply).is_some()) {
+            let reply = if_enabled(transport.call(&command)?)?;
+            if reply.is_some_and(|reply| role_in(&reply).is_some()) {
                 role = Some(command);
                 break;
             }
@@ -158,14 +212,9 @@ impl Session {
             _counted: None,
         };
         if let Err(failure) = session.ping() {
-            // An empty server may be about to become logged.
-            let mut may_be_logged = || {
-                let has_no_rows = |found: Value| is_fenced(&found) || found == Value::Array(Vec::new());
-                Ok::<_, Failure>(
-                    session.is_sync() && (!keys.has_rows() || has_no_rows(session.transport.call(&probe())?)),
-                )
-            };
-            if failure.fault != Fault::Unavailable || !may_be_logged().unwrap_or(false) {
+            // The first check applied the strict demands of a direct database. If the store is logged, or is empty and
+            // may become logged, the server gets a second check with the weaker demands of a logged database.
+            if failure.fault != Fault::Unavailable || !session.may_be_logged(keys).unwrap_or(false) {
                 return Err(failure);
             }
             if session.has_waitaof()? && !settings::has_config(&mut session.transport)? {
@@ -180,7 +229,20 @@ impl Session {
         Ok(session)
     }
 
-    /// Logs the risks that are no reason to refuse the server.
+    /// Whether the weaker demands of a logged database on the server's settings could apply: the settings are checked
+    /// at all, and the store holds no rows of a direct database.
+    fn may_be_logged(&mut self, keys: &Keys) -> Result<bool, Failure> {
+        if !self.is_sync() {
+            return Ok(false);
+        }
+        if !keys.has_rows() {
+            return Ok(true);
+        }
+        let first_row = self.transport.call(&probe())?;
+        Ok(is_fenced(&first_row) || first_row == Value::Array(Vec::new()))
+    }
+
+    /// Logs warnings about properties of the server that are risky, but are no reason to refuse it.
     pub fn warn(&mut self) -> Result<(), Failure> {
         if self.role.is_none() {
             tracing::warn!("the Redis server does not report its role, so stale reads from a replica go unnoticed");
@@ -192,9 +254,12 @@ impl Session {
         Ok(())
     }
 
-    /// Runs the commands of a direct store and its checks in one round trip. A put is `MULTI` to `EXEC`; a removal is one script.
-    /// `required` must find something; without it the store must not be logged. That comes last, so that it also covers a wipe or
-    /// a creation in between.
+    /// Runs the commands of a direct database in one round trip with the checks of the server. The commands of a put
+    /// run from `MULTI` to `EXEC`, and a removal is one script.
+    ///
+    /// A last command checks the store's content. If `required` is given, that command must find a version. Otherwise a
+    /// probe must show that the store is not logged. This check comes last, so that it also notices if the store was
+    /// wiped or made logged while the commands ran.
     pub fn run<T: FromRedisValue>(
         &mut self,
         request: Request,
@@ -211,7 +276,7 @@ impl Session {
         let found = checks.pop().expect("a reply for each command");
         let replies = checks.split_off(checks.len() - commands.len());
         let fault = fault_of(request, &replies);
-        self.verify(checks, false).map_err(|failure| Failure { fault, ..failure })?;
+        self.verify(checks, Database::Direct).map_err(|failure| Failure { fault, ..failure })?;
         if probe.is_some() && is_fenced(&found) {
             return Err(Failure { source: StoreIsLogged.into(), ..Failure::lacks_required_version(request) });
         }
@@ -224,19 +289,14 @@ impl Session {
         }
     }
 
-    /// Runs the commands of a logged store in one round trip, after a check of the role, and perhaps of the settings. Returns
-    /// their replies, errors included.
-    pub fn exchange(
-        &mut self,
-        request: Request,
-        checks_settings: bool,
-        commands: &[Cmd],
-    ) -> Result<Vec<Value>, Failure> {
-        let settings = if checks_settings { &self.settings[..] } else { &[] };
-        let mut checks = self.transport.exchange(self.role.iter().chain(settings).chain(commands))?;
-        let replies = checks.split_off(checks.len() - commands.len());
+    /// Runs commands for a logged store in one round trip, preceded by the `checks` of the server. Returns the
+    /// commands' replies, including error replies.
+    pub fn exchange(&mut self, request: Request, checks: Checks, commands: &[Cmd]) -> Result<Vec<Value>, Failure> {
+        let settings = if checks == Checks::RoleAndSettings { &self.settings[..] } else { &[] };
+        let mut check_replies = self.transport.exchange(self.role.iter().chain(settings).chain(commands))?;
+        let replies = check_replies.split_off(check_replies.len() - commands.len());
         let fault = fault_of(request, &replies);
-        self.verify(checks, true).map_err(|failure| Failure { fault, ..failure })?;
+        self.verify(check_replies, Database::Logged).map_err(|failure| Failure { fault, ..failure })?;
         Ok(replies)
     }
 
@@ -256,25 +316,25 @@ impl Session {
         self.receive(batch)
     }
 
-    /// The first half of [`Session::call`].
+    /// Sends a batch without waiting for the replies, which [`Session::receive`] reads. A cluster uses the two methods
+    /// to send to all its nodes before it waits for any.
     pub fn send(&mut self, batch: &Batch<'_>) -> Result<(), Failure> {
         if self.digest.is_none() && batch.calls.iter().any(|call| call.is_script) {
             let reply = self.transport.call(cmd("EVAL").arg("return redis.sha1hex(ARGV[1])").arg(0).arg(SCRIPT));
             let digest = reply.and_then(|reply| Session::answers(Request::Read, vec![reply]));
-            // None of the calls was sent.
-            self.digest = Some(
-                digest
-                    .map_err(|failure| match failure.fault {
-                        Fault::Lost => Failure::unavailable(failure.source),
-                        _ => failure,
-                    })?
-                    .remove(0),
-            );
+            // If the connection is lost here, none of the calls has been sent, so the batch is not in doubt.
+            let mut digest = digest.map_err(|failure| match failure.fault {
+                Fault::Lost => Failure::unavailable(failure.source),
+                _ => failure,
+            })?;
+            self.digest = Some(digest.remove(0));
         }
-        self.send_as(batch, self.is_reader && batch.request == Request::Read, false)
+        let as_reader = self.is_reader && batch.request == Request::Read;
+        self.send_as(batch, as_reader, ScriptBy::Digest)
     }
 
-    /// The second half. If the server lacks the script, or denies this way to run it, all calls run again.
+    /// Reads the replies to a batch that [`Session::send`] has sent. All calls of the batch are sent again if the
+    /// server does not know the script. A denied read is also sent again, switching between `EVALSHA` and `EVALSHA_RO`.
     pub fn receive(&mut self, batch: &Batch<'_>) -> Result<Vec<Value>, Failure> {
         let was_reader = self.is_reader && batch.request == Request::Read;
         let replies = self.receive_or_load(batch, was_reader)?;
@@ -282,7 +342,7 @@ impl Session {
             && has_code(&replies, "NOPERM")
             && batch.calls.iter().any(|call| call.is_script)
         {
-            self.send_as(batch, !was_reader, false)?;
+            self.send_as(batch, !was_reader, ScriptBy::Digest)?;
             let again = self.receive_or_load(batch, !was_reader)?;
             if again.iter().all(|reply| code(reply).is_none_or(|code| CLUSTER.contains(&code))) {
                 self.is_reader = !was_reader;
@@ -292,12 +352,14 @@ impl Session {
         Ok(replies)
     }
 
+    /// Reads the replies to a batch. If the server does not know the script's digest, sends the batch again with the
+    /// script's text.
     fn receive_or_load(&mut self, batch: &Batch<'_>, as_reader: bool) -> Result<Vec<Value>, Failure> {
         let replies = self.receive_once(batch)?;
         if !has_code(&replies, "NOSCRIPT") {
             return Ok(replies);
         }
-        self.send_as(batch, as_reader, true)?;
+        self.send_as(batch, as_reader, ScriptBy::Text)?;
         self.receive_once(batch)
     }
 
@@ -305,13 +367,15 @@ impl Session {
         self.role.is_some() && batch.calls.iter().any(|call| call.needs_primary)
     }
 
-    fn send_as(&mut self, batch: &Batch<'_>, as_reader: bool, with_text: bool) -> Result<(), Failure> {
+    fn send_as(&mut self, batch: &Batch<'_>, as_reader: bool, script_by: ScriptBy) -> Result<(), Failure> {
         if let Some(role) = self.role.as_ref().filter(|_| self.checks_role(batch)) {
             self.transport.queue(&[], role);
         }
-        let [by_digest, by_text] = if as_reader { READING_SCRIPT } else { ANY_SCRIPT };
-        let script =
-            if with_text { [by_text, SCRIPT] } else { [by_digest, self.digest.as_deref().unwrap_or_default()] };
+        let commands = if as_reader { READING_SCRIPT } else { ANY_SCRIPT };
+        let script = match script_by {
+            ScriptBy::Digest => [commands.by_digest, self.digest.as_deref().unwrap_or_default()],
+            ScriptBy::Text => [commands.by_text, SCRIPT],
+        };
         for call in &batch.calls {
             if batch.is_asking {
                 self.transport.queue(&["ASKING"], &Cmd::new());
@@ -323,16 +387,19 @@ impl Session {
 
     fn receive_once(&mut self, batch: &Batch<'_>) -> Result<Vec<Value>, Failure> {
         let role = self.transport.receive(self.checks_role(batch).into())?;
-        let mut replies = self.transport.receive(batch.calls.len() << u8::from(batch.is_asking))?;
+        let replies_per_call = if batch.is_asking { 2 } else { 1 };
+        let mut replies = self.transport.receive(batch.calls.len() * replies_per_call)?;
         if batch.is_asking {
-            // A denied `ASKING` explains more than the `MOVED` after it.
-            let pairs = replies.as_chunks_mut().0.iter_mut();
+            // Each call has two replies, of which the first answers `ASKING`. If `ASKING` was denied, its error is
+            // kept, because it explains more than the `MOVED` that the call then gets.
+            let (pairs, _) = replies.as_chunks_mut();
             replies = pairs
+                .iter_mut()
                 .map(|[asking, reply]| std::mem::take(if code(asking).is_some() { asking } else { reply }))
                 .collect();
         }
         if !role.is_empty() {
-            self.verify(role, true)
+            self.verify(role, Database::Logged)
                 .map_err(|failure| Failure { fault: fault_of(batch.request, &replies), ..failure })?;
         }
         Ok(replies)
@@ -343,15 +410,18 @@ impl Session {
         !self.settings.is_empty()
     }
 
-    /// Whether the server has the command, and the user may run it.
+    /// Whether the server has the command `WAITAOF`, and the user may run it. Only the first call asks the server.
     pub fn has_waitaof(&mut self) -> Result<bool, Failure> {
         if self.has_waitaof.is_none() {
-            self.has_waitaof = Some(if_enabled(self.transport.call(cmd("WAITAOF").arg(0).arg(0).arg(1))?)?.is_some());
+            let reply = self.transport.call(cmd("WAITAOF").arg(0).arg(0).arg(1))?;
+            self.has_waitaof = Some(if_enabled(reply)?.is_some());
         }
         Ok(self.has_waitaof == Some(true))
     }
 
-    fn verify(&mut self, mut replies: Vec<Value>, is_logged: bool) -> Result<(), Failure> {
+    /// Checks the replies to the role command and, if there are more replies, to the queries for the settings. Fails
+    /// unless the server is a primary whose settings suit `database`.
+    fn verify(&mut self, mut replies: Vec<Value>, database: Database) -> Result<(), Failure> {
         if self.role.is_some() {
             let reply = replies.remove(0);
             let kind = match role_in(&reply) {
@@ -368,9 +438,13 @@ impl Session {
             return Ok(());
         }
         let replies = replies.into_iter().map(if_enabled).collect::<Result<Vec<_>, _>>()?;
-        let demands =
-            if is_logged { Demands::Logged { has_waitaof: self.has_waitaof == Some(true) } } else { Demands::Direct };
-        self.syncs_slowly = !settings::verify(&Vec::from_iter(replies.into_iter().flatten()), demands)?;
+        let demands = match database {
+            Database::Direct => Demands::Direct,
+            Database::Logged => Demands::Logged { has_waitaof: self.has_waitaof == Some(true) },
+        };
+        let allowed_replies: Vec<_> = replies.into_iter().flatten().collect();
+        let syncs_each_write = settings::verify(&allowed_replies, demands)?;
+        self.syncs_slowly = !syncs_each_write;
         Ok(())
     }
 }
@@ -385,11 +459,13 @@ impl Connection for Session {
         let mut replies =
             self.transport.exchange([&cmd("PING")].into_iter().chain(&self.role).chain(&self.settings))?;
         let pong = replies.remove(0);
-        // A server that cannot write to its disk still serves reads.
+        // A server that cannot write to its disk answers `PING` with `MISCONF`. That server still serves reads, so the
+        // error is ignored.
         if code(&pong) != Some("MISCONF") {
             pong.extract_error()?;
         }
-        self.verify(replies, self.logged_only.is_some())
+        let database = if self.logged_only.is_some() { Database::Logged } else { Database::Direct };
+        self.verify(replies, database)
     }
 
     fn is_crowded(failure: &Failure) -> bool {
@@ -397,17 +473,21 @@ impl Connection for Session {
     }
 }
 
-/// The command for the first row of a direct store.
+/// Builds the command that reads the first row of a direct database. Its reply also shows whether the store is empty,
+/// or logged (see [`is_fenced`]).
 pub(super) fn probe() -> Cmd {
     cmd("ZRANGEBYLEX").arg(ROWS).arg("-").arg("+").arg("LIMIT").arg(0).arg(1).clone()
 }
 
-/// Whether this reply to [`probe`] is that of a logged store.
+/// Whether a reply to [`probe`] shows that the store is logged. A logged store keeps a hash under the key `rows`, so
+/// the probe's command for sorted sets fails with `WRONGTYPE`.
 pub(super) fn is_fenced(reply: &Value) -> bool {
     code(reply) == Some("WRONGTYPE")
 }
 
-/// Keys of two hash slots find a cluster without admin commands. The user may have the right to only one of the two pairs.
+/// Finds out whether the server is a node of a cluster, without admin commands: a cluster rejects a command whose keys
+/// are in two hash slots. The user may have rights only to the keys of a direct database or only to those of a logged
+/// database, so a pair of each is tried.
 fn is_cluster(transport: &mut Transport, keys: &Keys) -> Result<bool, Failure> {
     let direct = keys.has_rows().then(|| cmd("EXISTS").arg(ROWS).arg(key_of(b"")).clone());
     for exists in direct.iter().chain([&*cmd("EXISTS").arg(&keys.apart())]) {
@@ -421,11 +501,13 @@ fn is_cluster(transport: &mut Transport, keys: &Keys) -> Result<bool, Failure> {
     Ok(false)
 }
 
-/// The fault of a request with these replies, if it fails.
+/// Decides how a request with these replies counts if it fails: as `Unavailable` if it certainly changed nothing, and
+/// otherwise as `Lost`.
 fn fault_of(request: Request, replies: &[Value]) -> Fault {
     if request == Request::Read || did_nothing(replies) { Fault::Unavailable } else { Fault::Lost }
 }
 
+/// Returns the code of an error reply, such as `NOPERM`, or `None` if the reply is not an error.
 pub(super) fn code(reply: &Value) -> Option<&str> {
     match reply {
         Value::ServerError(error) => Some(error.code()),
@@ -437,7 +519,9 @@ fn has_code(replies: &[Value], wanted: &str) -> bool {
     replies.iter().any(|reply| code(reply) == Some(wanted))
 }
 
-/// `None` if the command is unknown or forbidden. An error such as `BUSY` must not switch a check off.
+/// Interprets the reply to a command that the server may not offer. Returns `None` if the command is unknown or
+/// forbidden. A temporary error such as `BUSY` is a failure instead, because the caller would otherwise switch a check
+/// off for good.
 pub(super) fn if_enabled(reply: Value) -> Result<Option<Value>, Failure> {
     match code(&reply) {
         None => Ok(Some(reply)),
@@ -454,8 +538,8 @@ fn role_in(reply: &Value) -> Option<&str> {
     })
 }
 
-/// True if the replies prove that a write changed nothing. Redis has no rollback: an error inside `EXEC` or a script proves
-/// nothing, and after a rejected `MULTI` the commands run one by one.
+/// True if the replies prove that a write changed nothing. Redis has no rollback, so an error inside `EXEC` or inside a
+/// script proves nothing. If the server rejects `MULTI` itself, it runs the following commands one by one.
 fn did_nothing(replies: &[Value]) -> bool {
     let is_rejected = |reply| code(reply).is_some_and(|code| REJECTED.contains(&code) || CLUSTER.contains(&code));
     matches!(replies, [Value::Okay, .., exec] if is_rejected(exec)) || replies.iter().all(is_rejected)

@@ -1,13 +1,15 @@
 //! The settings of a server that [`Durability::Sync`](crate::Durability::Sync) relies on.
 //!
-//! A direct database needs a sync before each reply, which only `CONFIG` shows. For a logged one a confirmation proves each sync
-//! that matters, and `INFO` shows the rest. Its keys never expire, so only the policies `allkeys-*` evict them.
+//! A direct database needs the server to sync before each reply, and only `CONFIG GET` shows that setting. A logged
+//! database needs less: its confirmations prove each sync that matters, and `INFO` shows the other settings. Its keys
+//! never expire, so only the eviction policies `allkeys-*` could evict them.
 
 use redis::{Cmd, Value, cmd};
 
 use super::transport::Transport;
 use crate::store::connections::Failure;
 
+/// The name of each setting that is checked, and the value that a direct database needs.
 const SETTINGS: [(&str, &str); 4] = [
     ("appendonly", "yes"),
     ("appendfsync", "always"),
@@ -26,7 +28,8 @@ fn query(names: &[&str]) -> Cmd {
     cmd("CONFIG").arg("GET").arg(names).clone()
 }
 
-/// From Redis 7 on, one query names all settings.
+/// Returns the `CONFIG GET` commands that read all checked settings from this server. From Redis 7 on, one command can
+/// name all settings. An older server needs one command for each setting.
 pub(super) fn queries(transport: &mut Transport) -> Result<Vec<Cmd>, Failure> {
     let names = SETTINGS.map(|(name, _)| name);
     let reply = transport.call(&query(&names))?;
@@ -34,7 +37,8 @@ pub(super) fn queries(transport: &mut Transport) -> Result<Vec<Cmd>, Failure> {
     Ok(names.chunks(if has_all { names.len() } else { 1 }).map(query).collect())
 }
 
-/// Some services answer `CONFIG GET` with only a few settings.
+/// Whether one `CONFIG GET` shows all checked settings. Some hosted services allow the command, but answer with only a
+/// few settings.
 pub(super) fn has_config(transport: &mut Transport) -> Result<bool, Failure> {
     let reply = transport.call(&query(&SETTINGS.map(|(name, _)| name)))?;
     Ok(SETTINGS.iter().all(|(name, _)| field(&reply, name).is_some()))
@@ -44,7 +48,8 @@ pub(super) fn queries_without_config() -> Vec<Cmd> {
     ["persistence", "memory"].map(|section| cmd("INFO").arg(section).clone()).into()
 }
 
-/// Checks the replies to the queries. Returns whether the server is known to sync each write.
+/// Fails unless the settings in `replies`, which come from `CONFIG GET` or `INFO`, meet the `demands`. Returns whether
+/// the server is known to sync each write.
 pub(super) fn verify(replies: &[Value], demands: Demands) -> Result<bool, Failure> {
     let in_info = |name: &str| replies.iter().filter_map(text).find_map(|info| info_field(info, name));
     let value = |setting: &str| {
@@ -75,11 +80,12 @@ pub(super) fn verify(replies: &[Value], demands: Demands) -> Result<bool, Failur
         let logged = match demands {
             _ if has_waitaof || (found.is_some() && !suits_logged(true)) => "",
             Demands::Direct if found.is_some() => {
-                ". From Redis 7.2 on, a logged database accepts it, if WAITAOF is allowed: run `seriatim tables convert` before you \
-                 change the setting"
+                ". From Redis 7.2 on, a logged database accepts it, if WAITAOF is allowed: run \
+                 `seriatim tables convert` before you change the setting"
             }
             _ => {
-                ". From Redis 7.2 on, a logged database accepts it, if the server has an append-only file and allows WAITAOF"
+                ". From Redis 7.2 on, a logged database accepts it, if the server has an append-only file and allows \
+                 WAITAOF"
             }
         };
         let accept = "accept the risk with --accept-volatile (in a program, Durability::Process)";
@@ -88,14 +94,16 @@ pub(super) fn verify(replies: &[Value], demands: Demands) -> Result<bool, Failur
     Ok(value("appendfsync") == Some("always"))
 }
 
-/// A value in a reply to `INFO`.
+/// Returns the value of the line `name:value` in a reply to `INFO`.
 pub(super) fn info_field<'i>(info: &'i str, name: &str) -> Option<&'i str> {
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
 }
 
-/// A text in a reply of names and values.
+/// Returns the text that belongs to `name` in a reply of alternating names and values, such as the reply to
+/// `CONFIG GET` or `HELLO`.
 pub(super) fn field<'r>(reply: &'r Value, name: &str) -> Option<&'r str> {
-    text(reply.as_map_iter()?.find(|(found, _)| text(found) == Some(name))?.1)
+    let (_, value) = reply.as_map_iter()?.find(|(found, _)| text(found) == Some(name))?;
+    text(value)
 }
 
 pub(super) fn text(value: &Value) -> Option<&str> {

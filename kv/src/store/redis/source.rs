@@ -1,7 +1,7 @@
 //! Reads the strings and hashes that other programs keep in Redis, for `seriatim tables import`.
 //!
-//! Each primary is scanned on one connection, because a cursor means nothing to another server. So a failover or the migration of
-//! a slot is an error, and is not followed.
+//! Each primary is scanned on a single connection, because the cursor of a `SCAN` means nothing to another server. So
+//! the scan fails if a failover happens or a hash slot is migrated, instead of following the keys.
 
 use std::collections::HashMap;
 
@@ -11,61 +11,85 @@ use seriatim_core::text::quote;
 use super::address::Address;
 use super::keys::Keys;
 use super::servers::Servers;
-use super::session::{Call, Session, code};
+use super::session::{Call, Checks, Session, code};
 use super::{ROWS, key_of};
 use crate::store::connections::{Failure, Fault, Request};
 use crate::store::{Durability, StoreError};
 use crate::tx::VALUE_BYTES_MAX;
 
 const ACTION: &str = "read the keys";
-/// The keys, or fields, that one call asks for.
+/// The number of keys that one `SCAN` asks for, and of fields that one `HSCAN` asks for.
 const PAGE_LEN: usize = 500;
-/// The bytes of the strings in one round trip, besides its last.
+/// Strings are fetched in batches. A batch is sent as soon as its values add up to this many bytes, so only its last
+/// string can exceed the limit.
 const STRINGS_BYTES: usize = 4 << 20;
-/// The fields of a hash are held back until they have this many bytes, in case it goes before its last page.
+/// The fields of a hash are collected until they have this many bytes, before the caller gets any. If a smaller hash is
+/// deleted while it is read, it can then be skipped as a whole.
 const FIELDS_BYTES: usize = 4 << 20;
-/// The hashes whose first pages share a round trip. Together these ask for as many fields as one later page.
+/// The number of hashes whose first pages are fetched in one round trip. Together these first pages ask for as many
+/// fields as one later page of a single hash.
 const HASHES_MAX: usize = 32;
+/// The reply of `PTTL` or `HPTTL` for a key or a field that has no time to live.
+const TTL_NONE: i64 = -1;
+/// The reply of `PTTL` or `HPTTL` for a key or a field that does not exist.
+const TTL_GONE: i64 = -2;
 
-/// A key that matches. It may come twice, and a long hash comes in consecutive parts.
+/// A Redis key that matches the pattern of [`plain_keys`], with its content. `SCAN` may return a key twice, so the
+/// caller may get it twice. A long hash is passed in several consecutive parts.
 pub struct PlainKey<'a> {
-    /// Its name.
+    /// The name of the key.
     pub key: &'a [u8],
-    /// Whether it has a time to live.
+    /// Whether the key has a time to live.
     pub expires: bool,
-    /// What it holds.
+    /// The value of the key, or the reason why it was not read.
     pub content: Content,
 }
 
-/// What a key holds.
+/// The content of a Redis key that an import has found.
 pub enum Content {
     /// A string.
     String(Vec<u8>),
-    /// A string of this length, which no table can hold.
+    /// A string that was not read, because it is longer than any value that a table can hold. The number is its length
+    /// in bytes.
     TooLong(usize),
-    /// A part of a hash. A field may come twice.
+    /// Some or all fields of a hash. `HSCAN` may return a field twice, so the caller may get it twice.
     Fields {
-        /// Its fields.
+        /// The fields in this part of the hash.
         fields: Vec<Field>,
-        /// Whether the hash ends here.
+        /// Whether this is the last part of the hash.
         is_last: bool,
     },
-    /// Another type, under the server's name for it.
+    /// A key that is neither a string nor a hash. The text is the server's name for its type, such as `list`.
     Other(String),
-    /// A part of a store.
+    /// A key that belongs to a Seriatim store on the same server. Its content is not read.
     Own,
 }
 
 /// A field of a hash.
 pub struct Field {
-    /// Its name.
+    /// The name of the field.
     pub name: Vec<u8>,
-    /// Its value.
+    /// The value of the field.
     pub value: Vec<u8>,
-    /// Whether it has a time to live of its own.
+    /// Whether the field has a time to live of its own, apart from that of its hash.
     pub expires: bool,
 }
 
+/// A key that `SCAN` has returned, and whose content is still to be read.
+#[derive(Clone, Copy)]
+struct Found<'k> {
+    key: &'k [u8],
+    expires: bool,
+}
+
+/// One reply to `HSCAN`.
+struct HashPage {
+    /// The cursor for the next page, or 0 if this page is the last.
+    cursor: u64,
+    fields: Vec<Field>,
+}
+
+/// The reason why a scan ends early: the server has failed, or the caller's function has returned an error.
 enum Stop<E> {
     Store(StoreError),
     Caller(E),
@@ -77,10 +101,11 @@ impl<E> From<Failure> for Stop<E> {
     }
 }
 
-/// Passes each key that matches a pattern of `SCAN` to `each`, until that fails. It writes nothing.
+/// Calls `each` for every key that matches `pattern`, which has the syntax of `SCAN`, and stops at the first error of
+/// `each`. Nothing is written to the server.
 ///
 /// # Errors
-/// If a server fails. The inner error is that of `each`.
+/// The outer error means that a server has failed. The inner error is the error that `each` has returned.
 pub fn plain_keys<E>(
     address: &str,
     pattern: &[u8],
@@ -88,7 +113,9 @@ pub fn plain_keys<E>(
 ) -> Result<Result<(), E>, StoreError> {
     let refused = |source| StoreError::Refused { action: "connect", source };
     let address = Address::parse(address).map_err(|why| refused(why.into()))?;
-    address.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    for warning in &address.warnings {
+        tracing::warn!("{warning}");
+    }
     let servers = Servers::connect(address, Durability::Process).map_err(refused)?;
     let mut stores = Stores { servers: &servers, known: HashMap::new() };
     for mut session in servers.take_sessions().map_err(|failure| refused(failure.source))? {
@@ -102,10 +129,11 @@ pub fn plain_keys<E>(
     Ok(Ok(()))
 }
 
+/// The function that receives each key: its name, whether it has a time to live, and its content.
 type Each<'a, E> = &'a mut dyn FnMut(&[u8], bool, Content) -> Result<(), Stop<E>>;
 
 fn ask<T: FromRedisValue>(session: &mut Session, commands: impl Iterator<Item = Cmd>) -> Result<Vec<T>, Failure> {
-    let replies = session.exchange(Request::Read, false, &commands.collect::<Vec<_>>())?;
+    let replies = session.exchange(Request::Read, Checks::Role, &commands.collect::<Vec<_>>())?;
     match replies.iter().find_map(code) {
         Some("MOVED" | "ASK") => Err(Failure::new(Fault::Refused, "a hash slot is moving: wait for it, and try again")),
         _ => Session::answers(Request::Read, replies),
@@ -120,43 +148,50 @@ fn scan<E>(session: &mut Session, pattern: &[u8], stores: &mut Stores<'_>, each:
     let mut cursor = 0u64;
     loop {
         let next = cmd("SCAN").arg(cursor).arg("MATCH").arg(pattern).arg("COUNT").arg(PAGE_LEN).clone();
-        let keys: Vec<Vec<u8>>;
-        (cursor, keys) = ask(session, [next].into_iter())?.remove(0);
+        let (next_cursor, keys): (u64, Vec<Vec<u8>>) = ask(session, [next].into_iter())?.remove(0);
+        cursor = next_cursor;
         let kinds: Vec<String> = ask(session, keys.iter().map(|key| about("TYPE", key)))?;
-        let lives: Vec<i64> = ask(session, keys.iter().map(|key| about("PTTL", key)))?;
-        let (mut strings, mut hashes) = (Vec::new(), Vec::new());
-        for ((key, kind), life) in keys.iter().map(Vec::as_slice).zip(kinds).zip(lives) {
+        let ttls: Vec<i64> = ask(session, keys.iter().map(|key| about("PTTL", key)))?;
+        let mut strings = Vec::new();
+        let mut hashes = Vec::new();
+        for ((key, kind), ttl) in keys.iter().map(Vec::as_slice).zip(kinds).zip(ttls) {
+            let expires = ttl >= 0;
             match kind.as_str() {
-                // It is gone since the scan.
-                _ if kind == "none" || life == -2 => {}
-                "string" => strings.push((key, life >= 0)),
+                // The key was deleted or has expired since `SCAN` returned it.
+                _ if kind == "none" || ttl == TTL_GONE => {}
+                "string" => strings.push(Found { key, expires }),
                 _ if stores.has(key, &kind).map_err(Stop::Store)? => each(key, false, Content::Own)?,
-                "hash" => hashes.push((key, life >= 0)),
-                _ => each(key, life >= 0, Content::Other(kind))?,
+                "hash" => hashes.push(Found { key, expires }),
+                _ => each(key, expires, Content::Other(kind))?,
             }
         }
         read_strings(session, &strings, each)?;
-        hashes.chunks(HASHES_MAX).try_for_each(|hashes| read_hashes(session, hashes, each))?;
+        for batch in hashes.chunks(HASHES_MAX) {
+            read_hashes(session, batch, each)?;
+        }
         if cursor == 0 {
             return Ok(());
         }
     }
 }
 
-fn read_strings<E>(session: &mut Session, keys: &[(&[u8], bool)], each: Each<E>) -> Result<(), Stop<E>> {
-    let lengths: Vec<usize> = ask(session, keys.iter().map(|(key, _)| about("STRLEN", key)))?;
-    let (mut wanted, mut bytes) = (Vec::new(), 0);
-    for (at, (&(key, expires), len)) in keys.iter().zip(lengths).enumerate() {
+fn read_strings<E>(session: &mut Session, keys: &[Found<'_>], each: Each<E>) -> Result<(), Stop<E>> {
+    let lengths: Vec<usize> = ask(session, keys.iter().map(|found| about("STRLEN", found.key)))?;
+    let mut wanted = Vec::new();
+    let mut bytes = 0;
+    for (at, (&found, len)) in keys.iter().zip(lengths).enumerate() {
         if len > VALUE_BYTES_MAX {
-            each(key, expires, Content::TooLong(len))?;
+            each(found.key, found.expires, Content::TooLong(len))?;
         } else {
-            wanted.push((key, expires));
+            wanted.push(found);
             bytes += len;
         }
         if bytes >= STRINGS_BYTES || at + 1 == keys.len() {
-            let values: Vec<Option<Vec<u8>>> = ask(session, wanted.iter().map(|(key, _)| about("GET", key)))?;
-            for ((key, expires), value) in wanted.drain(..).zip(values) {
-                value.map_or(Ok(()), |value| each(key, expires, Content::String(value)))?;
+            let values: Vec<Option<Vec<u8>>> = ask(session, wanted.iter().map(|found| about("GET", found.key)))?;
+            for (Found { key, expires }, value) in wanted.drain(..).zip(values) {
+                if let Some(value) = value {
+                    each(key, expires, Content::String(value))?;
+                }
             }
             bytes = 0;
         }
@@ -164,70 +199,84 @@ fn read_strings<E>(session: &mut Session, keys: &[(&[u8], bool)], each: Each<E>)
     Ok(())
 }
 
-fn read_hashes<E>(session: &mut Session, keys: &[(&[u8], bool)], each: Each<E>) -> Result<(), Stop<E>> {
-    let starts: Vec<_> = keys.iter().map(|(key, _)| (*key, 0)).collect();
-    let first = hash_pages(session, &starts, PAGE_LEN / HASHES_MAX)?;
-    // A hash without fields is gone.
-    let mut found = keys.iter().zip(first).filter(|(_, it)| it.0 != 0 || !it.1.is_empty());
-    found.try_for_each(|(key, first)| read_hash(session, *key, first, each))
+fn read_hashes<E>(session: &mut Session, keys: &[Found<'_>], each: Each<E>) -> Result<(), Stop<E>> {
+    let starts: Vec<_> = keys.iter().map(|found| (found.key, 0)).collect();
+    let first_pages = hash_pages(session, &starts, PAGE_LEN / HASHES_MAX)?;
+    for (found, first) in keys.iter().zip(first_pages) {
+        // Redis has no empty hashes, so a hash without any fields was deleted after `SCAN` returned it.
+        let is_gone = first.cursor == 0 && first.fields.is_empty();
+        if !is_gone {
+            read_hash(session, *found, first, each)?;
+        }
+    }
+    Ok(())
 }
 
-/// Goes on from the first page.
-fn read_hash<E>(
-    session: &mut Session,
-    (key, expires): (&[u8], bool),
-    (mut cursor, mut fields): (u64, Vec<Field>),
-    each: Each<E>,
-) -> Result<(), Stop<E>> {
-    let size = |fields: &[Field]| fields.iter().map(|it| size_of::<Field>() + it.name.len() + it.value.len()).sum();
-    let (mut bytes, mut is_begun): (usize, _) = (size(&fields), false);
+/// Reads the rest of a hash whose `first` page has been fetched, and passes all its fields to `each`.
+fn read_hash<E>(session: &mut Session, found: Found<'_>, first: HashPage, each: Each<E>) -> Result<(), Stop<E>> {
+    let Found { key, expires } = found;
+    let HashPage { mut cursor, mut fields } = first;
+    let size = |fields: &[Field]| -> usize {
+        fields.iter().map(|field| size_of::<Field>() + field.name.len() + field.value.len()).sum()
+    };
+    let mut bytes = size(&fields);
+    let mut has_passed_fields = false;
     while cursor != 0 {
         if bytes >= FIELDS_BYTES {
             each(key, expires, Content::Fields { fields: std::mem::take(&mut fields), is_last: false })?;
-            (bytes, is_begun) = (0, true);
+            bytes = 0;
+            has_passed_fields = true;
         }
-        let (next, more) = hash_pages(session, &[(key, cursor)], PAGE_LEN)?.remove(0);
-        // The scan of a key that is gone ends like any other.
-        if next == 0 && more.is_empty() && ask::<i64>(session, [about("PTTL", key)].into_iter())? == [-2] {
+        let page = hash_pages(session, &[(key, cursor)], PAGE_LEN)?.remove(0);
+        // If the hash was deleted meanwhile, `HSCAN` returns an empty last page and no error. A complete scan can end
+        // in the same way, so `PTTL` has to tell whether the key still exists.
+        let is_empty_end = page.cursor == 0 && page.fields.is_empty();
+        if is_empty_end && ask::<i64>(session, [about("PTTL", key)].into_iter())? == [TTL_GONE] {
             let why = format!("the hash {} went away while it was read: try again", quote(key));
-            return if is_begun { Err(Failure::new(Fault::Refused, why).into()) } else { Ok(()) };
+            return if has_passed_fields { Err(Failure::new(Fault::Refused, why).into()) } else { Ok(()) };
         }
-        (cursor, bytes) = (next, bytes + size(&more));
-        fields.extend(more);
+        cursor = page.cursor;
+        bytes += size(&page.fields);
+        fields.extend(page.fields);
     }
     each(key, expires, Content::Fields { fields, is_last: true })
 }
 
-/// For each hash and cursor, the next cursor and about `len` fields.
-fn hash_pages(session: &mut Session, from: &[(&[u8], u64)], len: usize) -> Result<Vec<(u64, Vec<Field>)>, Failure> {
-    type Page = (u64, Vec<(Vec<u8>, Vec<u8>)>);
+/// Reads one page of about `len` fields for each pair of a hash's key and a cursor in `from`. It also asks which of
+/// these fields have a time to live.
+fn hash_pages(session: &mut Session, from: &[(&[u8], u64)], len: usize) -> Result<Vec<HashPage>, Failure> {
+    type Reply = (u64, Vec<(Vec<u8>, Vec<u8>)>);
     let scans = from.iter().map(|(key, cursor)| about("HSCAN", key).arg(cursor).arg("COUNT").arg(len).clone());
-    let pages: Vec<Page> = ask(session, scans)?;
-    let lives = from.iter().zip(&pages).filter(|(_, page)| !page.1.is_empty()).map(|((key, _), (_, fields))| {
+    let replies: Vec<Reply> = ask(session, scans)?;
+    let with_fields = from.iter().zip(&replies).filter(|(_, (_, fields))| !fields.is_empty());
+    let ttl_queries = with_fields.map(|((key, _), (_, fields))| {
         let names: Vec<_> = fields.iter().map(|(name, _)| name).collect();
         about("HPTTL", key).arg("FIELDS").arg(names.len()).arg(names).clone()
     });
-    let lives: Vec<Vec<i64>> = match ask(session, lives) {
-        // Fields expire from Redis 7.4 and Valkey 9 on.
+    let ttls: Vec<Vec<i64>> = match ask(session, ttl_queries) {
+        // Servers before Redis 7.4 and Valkey 9 lack `HPTTL`, and their fields cannot expire.
         Err(failure) if failure.source.to_string().contains("unknown command") => Vec::new(),
-        lives => lives?,
+        ttls => ttls?,
     };
-    // -1 stands for no time to live, and -2 for a field that is gone by now.
-    let mut lives = lives.into_iter().flatten();
-    let mut field = |(name, value)| {
-        let life = lives.next().unwrap_or(-1);
-        (life != -2).then_some(Field { name, value, expires: life >= 0 })
+    let mut ttls = ttls.into_iter().flatten();
+    let mut unless_gone = |(name, value)| {
+        let ttl = ttls.next().unwrap_or(TTL_NONE);
+        (ttl != TTL_GONE).then_some(Field { name, value, expires: ttl >= 0 })
     };
-    Ok(pages
-        .into_iter()
-        .map(|(cursor, fields)| (cursor, fields.into_iter().filter_map(&mut field).collect()))
-        .collect())
+    let mut pages = Vec::with_capacity(replies.len());
+    for (cursor, fields) in replies {
+        let fields = fields.into_iter().filter_map(&mut unless_gone).collect();
+        pages.push(HashPage { cursor, fields });
+    }
+    Ok(pages)
 }
 
-/// The stores that the source holds. A key is a store's if it has such a name, and that store exists.
+/// Recognises the keys of Seriatim's own stores on the scanned server, which an import must leave out. A key belongs to
+/// a store if it is named like a key of that store, and the store really exists.
 struct Stores<'a> {
     servers: &'a Servers,
-    /// By prefix; `None` is the direct store.
+    /// Whether a store exists, for each key prefix that has been checked already. The prefix `None` stands for the
+    /// direct store.
     known: HashMap<Option<String>, bool>,
 }
 
@@ -242,12 +291,15 @@ impl Stores<'_> {
             return Ok(*exists);
         }
         let keys = Keys::new(prefix.as_deref(), self.servers.terms.keys.is_cluster);
-        let (root, slot) = (keys.manifest(), keys.manifest_slot());
+        let root = keys.manifest();
+        let slot = keys.manifest_slot();
         let ask = |command| self.servers.run::<Value>(ACTION, Request::Read, &[Call::command(slot, command)]);
-        let is = |kind: &str| ask(about("TYPE", &root)).map(|it| it == [Value::SimpleString(kind.to_owned())]);
+        let is =
+            |kind: &str| ask(about("TYPE", &root)).map(|replies| replies == [Value::SimpleString(kind.to_owned())]);
         let exists = match prefix {
             Some(_) => is("hash")? && ask(about("HEXISTS", &root).arg("manifest").clone())? == [Value::Int(1)],
-            // A row has a zero byte or is reserved, and no name or number of another program is like that.
+            // Another program could have a sorted set named `rows` too, so its first member is examined. A row of a
+            // direct store contains a zero byte or is reserved, unlike the names or numbers that other programs keep.
             None if keys.has_rows() && is("zset")? => {
                 let first = ask(about("ZRANGE", ROWS).arg(0).arg(0).clone())?.remove(0);
                 let rows = Vec::<Vec<u8>>::from_redis_value(first).unwrap_or_default();

@@ -1,7 +1,8 @@
 //! Connects to Redis servers, with or without TLS, sends commands and reads the replies.
 //!
-//! The `redis` crate's connection hides the socket, which is needed to see that an idle connection was closed, and cannot check a
-//! certificate without its host name.
+//! The connection type of the `redis` crate is not used, for two reasons. It hides the socket, which is needed to see
+//! that the server has closed an idle connection. And it cannot check a certificate's authority without also checking
+//! the host name.
 
 use std::fmt;
 use std::io::{self, BufReader, Read, Write};
@@ -26,25 +27,29 @@ const SEND_MAX: Duration = Duration::from_secs(20);
 /// The most memory that an idle connection keeps for its next request.
 const BUFFER_BYTES: usize = 16 << 10;
 
-/// A wait for replicas occupies a connection for seconds, and must not hold up reads.
+/// The lowest limit of connections to one server, whatever the address says. A wait for replicas occupies a connection
+/// for seconds, so reads need a second connection.
 const CONNECTIONS_MIN: usize = 2;
 
-/// The start of a full server's reply.
+/// The start of the error with which a server refuses a connection because it has reached `maxclients`.
 const FULL: &str = "max number of clients";
 
-/// The cause of a failed connection to a server that may have too many. With TLS, such a server closes it without a word.
+/// The cause of a failed connection if the server has, or may have, reached its limit of connections. It is often only
+/// a suspicion, because with TLS such a server closes the connection without a message.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct Crowded(String);
 
 impl Failure {
-    /// The same failure, with `context` before its text.
+    /// Puts `context` before the message of this failure. The fault stays the same, and a [`Crowded`] cause stays
+    /// recognisable.
     pub(super) fn within(self, context: impl fmt::Display) -> Failure {
         let described = Failure::new(self.fault, format!("{context}: {}", with_causes(&*self.source)));
         described.crowded_if(self.source.is::<Crowded>())
     }
 
-    /// The same failure, but [`Crowded`] only if the server itself has said that it is full.
+    /// Stops treating this failure as a sign of too many connections ([`Crowded`]), unless the server itself has
+    /// replied that it has too many. A connection that was merely closed then counts as an ordinary failure.
     pub(super) fn crowded_only_by_reply(self) -> Failure {
         let text = with_causes(&*self.source);
         if self.source.is::<Crowded>() && !text.contains(FULL) { Failure::new(self.fault, text) } else { self }
@@ -65,17 +70,19 @@ impl HasLogin for Address {
 
     fn has_same_login(&self, other: &Address) -> bool {
         let [at_sentinels, other_at_sentinels] =
-            [self, other].map(|it| it.service.as_ref().map(|service| &service.login));
+            [self, other].map(|address| address.service.as_ref().map(|service| &service.login));
         self.login == other.login && at_sentinels == other_at_sentinels
     }
 }
 
-/// Opens connections on the terms of an address.
+/// Opens connections to Redis servers, with the TLS settings and the login of one store's address.
 pub(super) struct Dialer {
     pub address: Arc<Address>,
-    /// They replace the logins in `address`.
+    /// The logins to try on a new connection. They are used instead of the login in `address`, because the password may
+    /// have been rotated since the address was parsed.
     pub logins: Logins<Address>,
-    /// The settings of TLS at the first connection.
+    /// The TLS configuration as it was loaded when the store was opened, or `None` without TLS. It is used unless the
+    /// address names certificate files that can be read again.
     config: Option<Arc<ClientConfig>>,
 }
 
@@ -85,7 +92,7 @@ impl Dialer {
         Ok(Dialer { config: config_of(&address)?, logins: Logins::new(Arc::clone(&address)), address })
     }
 
-    /// The most connections to one server.
+    /// The maximum number of connections to one server.
     pub fn connections_max(&self) -> usize {
         self.address.pool_size.map_or(usize::MAX, |size| size.max(CONNECTIONS_MIN))
     }
@@ -93,8 +100,8 @@ impl Dialer {
     /// Authenticates at a server, and selects the database.
     pub fn log_in(&self, transport: &mut Transport, database: i64) -> Result<(), Failure> {
         self.logins.attempt(|address| {
-            // A login without a password may send nothing, so only a command shows that the server still
-            // needs the earlier login.
+            // While a password is being removed, the new login has no password and sends no `AUTH`, so it cannot fail.
+            // A `PING` shows whether the server still needs the earlier login.
             if address.login.password.is_none()
                 && self.logins.has_fallback()
                 && let Value::ServerError(error) = transport.call(&cmd("PING"))?
@@ -106,7 +113,8 @@ impl Dialer {
         })
     }
 
-    /// Returns what `check` makes of the first of a host's addresses that passes it.
+    /// Connects to each IP address of the endpoint in turn, and passes the connection to `check`. Returns the first
+    /// successful result of `check`.
     pub fn dial<T>(&self, endpoint: &Endpoint, check: impl Fn(Transport) -> Result<T, Failure>) -> Result<T, Failure> {
         match endpoint {
             Endpoint::Unix(path) => check(Transport::new(Timed::connect(&SockAddr::unix(path)?)?, None)),
@@ -114,14 +122,18 @@ impl Dialer {
         }
     }
 
-    /// Clusters and Sentinels often name a server by its IP address, while its certificate has the name in the store's address.
+    /// Connects to one IP address of `host`, with TLS if the store's address asks for it. Clusters and Sentinels often
+    /// name a server by its IP address, while its certificate has the host name from the store's address. So if the
+    /// certificate does not match such an IP address, the host names of the store's address are tried too.
     fn connect(&self, at: &SockAddr, host: &str) -> Result<Transport, Failure> {
         let (Some(first), Some(tls)) = (&self.config, &self.address.tls) else {
             return Ok(Transport::new(Timed::connect(at)?, None));
         };
-        // Files of the address are read again, because certificates are renewed. Those of the system take too long.
+        // Certificate files that the address names are read again for each connection, because certificates get
+        // renewed. The system's authorities alone are not read again, because that takes too long.
         let has_files = tls.roots.is_some() || tls.identity.is_some();
-        let config = has_files.then(|| config_of(&self.address).ok()?).flatten().unwrap_or_else(|| Arc::clone(first));
+        let reloaded = if has_files { config_of(&self.address).ok().flatten() } else { None };
+        let config = reloaded.unwrap_or_else(|| Arc::clone(first));
         let is_announced_ip = host.parse::<IpAddr>().is_ok() && !self.names().any(|name| name == host);
         let mut names = self.names().filter(|name| is_announced_ip && name.parse::<IpAddr>().is_err());
         let mut name = host;
@@ -149,19 +161,27 @@ fn config_of(address: &Address) -> Result<Option<Arc<ClientConfig>>, BoxError> {
     address.tls.as_ref().map(|tls| tls.config().map(Arc::new)).transpose()
 }
 
-/// The first success, or else the last failure of each kind. A refusal ends the search.
+/// Tries the candidates in order, and returns the first success. A failure with [`Fault::Refused`] ends the search at
+/// once. If all candidates fail, the error reports the last unsuitable candidate and the last unreachable candidate.
 pub(super) fn first_of<C, T>(
     candidates: impl IntoIterator<Item = C>,
     attempt: impl Fn(C) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    let (mut unsuitable, mut unreachable) = (None, None);
-    // The pool has to learn of a full server, whatever the other candidates say.
+    let mut unsuitable = None;
+    let mut unreachable = None;
+    // If any candidate has too many connections, the final error must say so, however the other candidates fail. The
+    // pool then lowers its limit and waits, instead of failing the request.
     let mut is_crowded = false;
     for candidate in candidates {
-        match attempt(candidate).inspect_err(|failure| is_crowded |= failure.source.is::<Crowded>()) {
-            Err(failure) if failure.fault == Fault::Unavailable => unsuitable = Some(failure),
-            Err(failure) if failure.fault != Fault::Refused => unreachable = Some(failure),
-            done => return done,
+        let failure = match attempt(candidate) {
+            Ok(done) => return Ok(done),
+            Err(failure) => failure,
+        };
+        is_crowded |= failure.source.is::<Crowded>();
+        match failure.fault {
+            Fault::Refused => return Err(failure),
+            Fault::Unavailable => unsuitable = Some(failure),
+            Fault::Lost | Fault::TimedOut => unreachable = Some(failure),
         }
     }
     Err(Failure::of_addresses(unsuitable, unreachable).crowded_if(is_crowded))
@@ -178,8 +198,8 @@ fn handshake_failure(error: &io::Error) -> Failure {
     };
     let why = tls::explain(error).unwrap_or_else(|| {
         format!(
-            "TLS failed: {cause}: check that the port speaks TLS, whether the server requires a client certificate, and \
-             whether it has reached maxclients"
+            "TLS failed: {cause}: check that the port speaks TLS, whether the server requires a client \
+             certificate, and whether it has reached maxclients"
         )
     });
     Failure::unavailable(why).crowded_if(is_closed(error))
@@ -193,11 +213,13 @@ fn is_closed(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe)
 }
 
-/// A connection.
+/// A connection to a Redis server or a Sentinel, which sends commands and reads replies without interpreting them.
 pub(super) struct Transport {
     stream: BufReader<Stream>,
-    /// The next request, and scratch space for replies.
+    /// The encoded commands that wait to be sent. While replies are read, the buffer serves as scratch space.
     bytes: Vec<u8>,
+    /// Whether the server has ever answered on this connection. A failure before the first answer hints at a problem
+    /// with TLS or with the server's limit of connections.
     has_replied: bool,
 }
 
@@ -211,15 +233,16 @@ impl Transport {
     pub fn log_in(&mut self, login: &Login, database: i64) -> Result<(), Failure> {
         if let Some(password) = &login.password {
             let mut reply = self.call(cmd("AUTH").arg(&login.user).arg(password))?;
-            // Redis 5 has no user names.
+            // Redis 5 has no user names and rejects `AUTH` with two arguments, so the password is sent alone.
             if is_error_with(&reply, "wrong number of arguments") {
                 reply = self.call(cmd("AUTH").arg(password))?;
             }
-            // Later servers without a password admit their default user with any password, so Redis 5 is treated alike.
+            // From Redis 6 on, a server without a password admits its default user with any password. Redis 5 replies
+            // with an error instead, which is ignored so that all versions behave alike.
             let is_admitted =
                 login.user.as_deref() == Some(DEFAULT_USER) && is_error_with(&reply, "no password is set");
             if !is_admitted && let Value::ServerError(error) = reply {
-                // The text of the reply may quote the password.
+                // The message has only the error's code, because the text of the reply may quote the password.
                 return Err(Failure::unavailable(format!("authentication failed ({})", error.code())));
             }
         }
@@ -229,7 +252,9 @@ impl Transport {
         Ok(())
     }
 
-    /// Sends one command. Fails with the server's reason if it rejects the connection itself, which it then closes.
+    /// Sends one command, and returns its reply, even an error reply. The exception is an error that rejects the
+    /// connection itself, because of protected mode or too many clients. The server closes the connection after such an
+    /// error, so it is returned as a failure.
     pub fn call(&mut self, command: &Cmd) -> Result<Value, Failure> {
         match self.exchange([command])?.remove(0) {
             Value::ServerError(error) if error.code() == "DENIED" => Err(Failure::unavailable(RedisError::from(error))),
@@ -240,14 +265,19 @@ impl Transport {
         }
     }
 
-    /// One round trip. Returns one reply for each command, error replies included.
+    /// Sends the commands in one round trip. Returns one reply for each command, including error replies.
     pub fn exchange<'c>(&mut self, commands: impl IntoIterator<Item = &'c Cmd>) -> Result<Vec<Value>, Failure> {
-        let count = commands.into_iter().map(|command| self.queue(&[], command)).count();
+        let mut count = 0;
+        for command in commands {
+            self.queue(&[], command);
+            count += 1;
+        }
         self.send()?;
         self.receive(count)
     }
 
-    /// Adds a command to the next request, with `first` before its words.
+    /// Encodes a command into the buffer that [`Transport::send`] sends. The words in `first`, such as `EVALSHA` and a
+    /// digest, are put before the command's own words.
     pub fn queue(&mut self, first: &[&str], command: &Cmd) {
         let words = command.args_iter().map(|word| if let redis::Arg::Simple(bytes) = word { bytes } else { &[] });
         push_length(&mut self.bytes, b'*', first.len() + words.len());
@@ -268,14 +298,16 @@ impl Transport {
     pub fn receive(&mut self, count: usize) -> Result<Vec<Value>, Failure> {
         let mut replies = Vec::with_capacity(count);
         for _ in 0..count {
-            replies.push(super::reply::read(&mut self.stream, &mut self.bytes).map_err(|it| self.explain(it))?);
+            let reply = super::reply::read(&mut self.stream, &mut self.bytes);
+            replies.push(reply.map_err(|failure| self.explain(failure))?);
         }
         self.bytes.clear();
         self.has_replied = true;
         Ok(replies)
     }
 
-    /// A server that wants TLS, or a client's certificate, shows that only by failing the first request.
+    /// Adds likely causes to an I/O error on a connection that has never had a reply. A server that wants TLS or a
+    /// client certificate, or that has too many connections, may show that only by failing the first request.
     fn explain(&self, failure: Failure) -> Failure {
         let Stream { socket, tls } = self.stream.get_ref();
         let is_tcp = || socket.socket.local_addr().is_ok_and(|address| !address.is_unix());
@@ -299,13 +331,17 @@ impl Connection for Transport {
     }
 
     fn ping(&mut self) -> Result<(), Failure> {
-        self.call(&cmd("PING")).map(drop)
+        self.call(&cmd("PING"))?;
+        Ok(())
     }
 }
 
+/// Appends the line that starts an array (`kind` is `*`) or a string (`kind` is `$`) in the Redis protocol, with the
+/// length in decimal digits.
 fn push_length(bytes: &mut Vec<u8>, kind: u8, length: usize) {
     bytes.push(kind);
-    let (start, mut rest) = (bytes.len(), length);
+    let start = bytes.len();
+    let mut rest = length;
     while rest > 0 || bytes.len() == start {
         bytes.push(b'0' + (rest % 10) as u8);
         rest /= 10;
@@ -342,7 +378,8 @@ impl Read for Stream {
     }
 }
 
-/// A socket on which sending has a deadline, and signals neither fail a call nor prolong it without end.
+/// A socket with time limits. Sending must be finished by `send_by`, and a read waits for [`TIMEOUT`]. A system call
+/// that a signal interrupts is repeated, but only until its time limit has passed.
 struct Timed {
     socket: Socket,
     send_by: Instant,

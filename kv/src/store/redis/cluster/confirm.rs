@@ -1,16 +1,20 @@
-//! Confirms writes in a cluster: each on its primary and on all replicas of that primary.
+//! Proves that writes to a Redis Cluster are durable: each write on its primary, and on all replicas of that primary. A
+//! primary with its replicas is a *shard*.
 //!
-//! **Replicas.** The sequencer records one number for a store. Here it is the lowest that any shard has, and every shard must reach
-//! it. A shard must also have the answers of all replicas that the cluster lists for it, connected or not, because any of them may be
-//! promoted. A deposed primary still lists its successor, which never answers. If a shard lacks an answer, the store counts at least one
-//! replica, and fewer that have confirmed.
+//! **Replicas.** The sequencer records one number of replicas for a store. For a cluster, that is the lowest number
+//! that any shard has, and every shard must reach it. A shard also needs the acknowledgements of all replicas that the
+//! cluster lists for it, connected or not, because any of them may be promoted. A deposed primary still lists its
+//! successor as a replica, which never acknowledges. If a shard lacks an acknowledgement, the store reports at least
+//! one replica, and fewer confirmations than replicas.
 //!
-//! **Migrations.** A key moves with all its writes, so a later move takes no position back. But until a move is over, a failover of the
-//! source can bring the old copy back, which lacks what the target has confirmed. So a confirmation follows no `ASK`, and counts only
-//! if after the wait no slot of it is being migrated, and all its primaries agree on the owners. They then vote for no stale claim.
+//! **Migrations.** A key moves to another shard with all its writes, so a later migration takes no position back. But
+//! until a migration is over, a failover of the source can bring the old copy back, which lacks what the target has
+//! confirmed. So a confirmation does not follow an `ASK`. It counts only if, after the wait, none of its slots is being
+//! migrated, and all primaries involved agree on the owners of these slots. These primaries then vote for no replica
+//! that claims a slot it has lost.
 //!
-//! Redis deletes a moved key before the target's replicas have it. A failover in between loses the whole key, whatever was released,
-//! and the partition is refused as missing.
+//! Redis deletes a moved key at the source before the target's replicas have it. A failover of the target in between
+//! loses the whole key, however much was confirmed before. The partition is then refused as missing.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -25,14 +29,43 @@ use crate::store::partitions::replicas::Counts;
 use crate::store::partitions::{Unconfirmable, Wait};
 use crate::store::redis::confirm::{self, Before};
 use crate::store::redis::rounds::Round;
-use crate::store::redis::session::{Batch, Call, Session};
+use crate::store::redis::session::{Batch, Call, Checks, Session};
 
-/// A node's reply to `CLUSTER NODES`.
+/// One node's view of the cluster: the text of its reply to `CLUSTER NODES`.
 struct View(String);
+
+/// The line about one node in a reply to `CLUSTER NODES`.
+struct NodeLine<'v> {
+    id: &'v str,
+    /// Flags such as `myself` and `fail`, separated by commas.
+    flags: &'v str,
+    /// The ID of the node's primary, or `-` if the node is not a replica.
+    primary: &'v str,
+    /// The node's hash slots: `5`, a range `0-9`, or `[7->-ID]` for a slot that is being migrated.
+    slots: Vec<&'v str>,
+}
+
+impl<'v> NodeLine<'v> {
+    /// A line has the node's ID, address, flags and primary, four fields that are not needed here, and the slots.
+    fn parse(line: &'v str) -> Option<NodeLine<'v>> {
+        let mut fields: Vec<_> = line.split(' ').collect();
+        let [id, _address, flags, primary, _, _, _, _, ..] = fields[..] else { return None };
+        fields.drain(..8);
+        Some(NodeLine { id, flags, primary, slots: fields })
+    }
+
+    fn has_any_flag(&self, wanted: &[&str]) -> bool {
+        self.flags.split(',').any(|flag| wanted.contains(&flag))
+    }
+
+    fn is_replica(&self) -> bool {
+        self.primary != "-"
+    }
+}
 
 impl View {
     fn of(session: &mut Session) -> Result<View, Failure> {
-        let reply = session.exchange(Request::Read, false, &[cmd("CLUSTER").arg("NODES").clone()])?.remove(0);
+        let reply = session.exchange(Request::Read, Checks::Role, &[cmd("CLUSTER").arg("NODES").clone()])?.remove(0);
         match reply.extract_error() {
             Ok(text) => String::from_redis_value(text).map(View).map_err(Failure::unavailable),
             Err(error) => {
@@ -42,54 +75,57 @@ impl View {
         }
     }
 
-    /// For each node: its ID, address, flags and primary, four more fields, and its slots.
-    fn lines(&self) -> impl Iterator<Item = Vec<&str>> {
-        self.0.lines().map(|line| line.split(' ').collect::<Vec<_>>()).filter(|fields| fields.len() >= 8)
+    fn nodes(&self) -> impl Iterator<Item = NodeLine<'_>> {
+        self.0.lines().filter_map(NodeLine::parse)
     }
 
+    /// The ID of the node that has sent this view.
     fn own_id(&self) -> Option<&str> {
-        self.lines().find(|fields| fields[2].split(',').any(|flag| flag == "myself")).map(|fields| fields[0])
+        self.nodes().find(|node| node.has_any_flag(&["myself"])).map(|node| node.id)
     }
 
     fn replicas_of(&self, primary: Option<&str>) -> u32 {
-        self.lines().filter(|fields| Some(fields[3]) == primary).count() as u32
+        self.nodes().filter(|node| Some(node.primary) == primary).count() as u32
     }
 
+    /// The number of replicas that the cluster lists for the node that has sent this view, connected or not.
     fn replicas(&self) -> u32 {
         self.replicas_of(self.own_id())
     }
 
-    /// The IDs of the viewer's replicas that it takes for failed.
+    /// The IDs of those replicas of the view's sender that the sender considers failed or has no address for.
     fn failed_replicas(&self) -> Vec<&str> {
-        let has_failed =
-            |fields: &Vec<&str>| fields[2].split(',').any(|flag| matches!(flag, "fail" | "fail?" | "noaddr"));
-        let own = self.lines().filter(|fields| Some(fields[3]) == self.own_id());
-        own.filter(has_failed).map(|fields| fields[0]).collect()
+        let own = self.nodes().filter(|node| Some(node.primary) == self.own_id());
+        own.filter(|node| node.has_any_flag(&["fail", "fail?", "noaddr"])).map(|node| node.id).collect()
     }
 
-    /// Whether some shards have replicas and others have none, although no primary has lost its slots in a failover.
+    /// Whether the cluster was set up with replicas for some shards and none for others. A failover can also leave a
+    /// shard without a replica. That case does not count, and shows in a former primary that has no slots.
     fn is_uneven(&self) -> bool {
-        let is_former_primary = |fields: Vec<&str>| fields[3] == "-" && fields.len() == 8;
+        let is_former_primary = |node: NodeLine<'_>| !node.is_replica() && node.slots.is_empty();
         self.fewest_replicas() == 0
-            && self.lines().any(|fields| fields[3] != "-")
-            && !self.lines().any(is_former_primary)
+            && self.nodes().any(|node| node.is_replica())
+            && !self.nodes().any(is_former_primary)
     }
 
-    /// The replicas of the shard that has fewest. Any shard may get a partition.
+    /// The lowest number of replicas that any primary with slots has. Primaries that hold no partition count too,
+    /// because a migration may bring a partition to any of them.
     fn fewest_replicas(&self) -> u32 {
-        let primaries = self.lines().filter(|fields| fields.len() > 8);
-        primaries.map(|fields| self.replicas_of(Some(fields[0]))).min().unwrap_or(0)
+        let primaries = self.nodes().filter(|node| !node.slots.is_empty());
+        primaries.map(|node| self.replicas_of(Some(node.id))).min().unwrap_or(0)
     }
 
-    /// One of these slots that the node `owner` lacks, or that the viewer is sending or receiving.
+    /// Returns the first of `slots` whose ownership is not settled in this view: either the node with the ID `owner`
+    /// does not own the slot, or the view's sender is migrating the slot in or out.
     fn unsettled(&self, owner: Option<&str>, slots: &[u16]) -> Option<u16> {
-        let (mut owned, mut moving) = (Vec::new(), Vec::new());
-        for fields in self.lines() {
-            for range in &fields[8..] {
+        let mut owned = Vec::new();
+        let mut moving = Vec::new();
+        for node in self.nodes() {
+            for range in &node.slots {
                 let (first, last) = range.split_once('-').unwrap_or((range, range));
                 match first.strip_prefix('[') {
                     Some(slot) => moving.extend(slot.parse::<u16>()),
-                    None if Some(fields[0]) == owner => owned.extend(first.parse::<u16>().ok().zip(last.parse().ok())),
+                    None if Some(node.id) == owner => owned.extend(first.parse::<u16>().ok().zip(last.parse().ok())),
                     None => {}
                 }
             }
@@ -99,7 +135,8 @@ impl View {
     }
 }
 
-/// The share of one primary.
+/// One primary's part in a confirmation: the connection that has written to it, its state before the write, and the
+/// hash slots that were written.
 struct Shard {
     node: Arc<Node>,
     session: Session,
@@ -108,28 +145,36 @@ struct Shard {
 }
 
 /// Why an attempt has confirmed nothing.
-enum Setback {
+enum AttemptError {
+    /// This hash slot is being migrated or has a new owner. The attempt is repeated while there is time.
     Unsettled(u16),
+    /// A request to this node has failed. [`Cluster::recover`] decides whether the attempt is repeated.
     Failed(Arc<Node>, Failure),
+    /// An error that another attempt would not remove.
     Final(StoreError),
 }
 
 impl Cluster {
-    /// Fails unless the replicas of every primary can confirm. Returns the replication ID of the first.
+    /// Checks that every primary is able to prove that its replicas have a write. Returns the replication ID of the
+    /// primary with the lowest hash slot, which identifies the cluster.
     pub fn check(&self, action: &'static str) -> Result<Option<String>, StoreError> {
         let check = |session: &mut Session| View::of(session).and_then(|_| confirm::check(session));
         let mut attempts = Attempts::new(action, Request::Read);
-        // Two addresses of one cluster must give the same answer.
+        // The map is refreshed first. Two addresses of the same cluster must return the same ID, and an outdated map
+        // could name another first primary.
         self.refresh(&[]).map_err(|failure| attempts.error(failure.source))?;
         loop {
-            let (mut ids, mut failures) = (Vec::new(), Vec::new());
+            let mut ids = Vec::new();
+            let mut failures = Vec::new();
             for node in self.map.load().primaries() {
                 let checked = node.take(Request::Read).and_then(|mut session| {
                     ids.push(check(&mut session)?);
                     node.sessions.keep(session);
                     Ok(())
                 });
-                failures.extend(checked.err().map(|failure| (Arc::clone(node), failure)));
+                if let Err(failure) = checked {
+                    failures.push((Arc::clone(node), failure));
+                }
             }
             if failures.is_empty() {
                 return Ok(ids.into_iter().next().flatten());
@@ -138,6 +183,8 @@ impl Cluster {
         }
     }
 
+    /// Runs calls that write, and waits for each shard's primary and replicas to acknowledge the writes. It starts
+    /// again after a redirection, or after the first failure of a node.
     pub fn confirm(
         &self,
         action: &'static str,
@@ -151,25 +198,32 @@ impl Cluster {
             let written = self.write(calls, &mut shards, &mut attempts);
             let done = written.and_then(|replies| wait_for(&mut shards, replies, replicas, wait));
             for Shard { node, session, .. } in shards {
-                if !matches!(&done, Err(Setback::Failed(failed, _)) if Arc::ptr_eq(failed, &node)) {
+                if !matches!(&done, Err(AttemptError::Failed(failed, _)) if Arc::ptr_eq(failed, &node)) {
                     node.sessions.keep(session);
                 }
             }
             match done {
                 Ok(done) => return Ok(done),
-                Err(Setback::Unsettled(_)) if attempts.pause(wait()) => {}
-                Err(Setback::Unsettled(slot)) => return Err(attempts.error(unsettled(slot))),
-                Err(Setback::Failed(node, failure)) => self.recover(&mut attempts, vec![(node, failure)])?,
-                Err(Setback::Final(error)) => return Err(error),
+                Err(AttemptError::Unsettled(_)) if attempts.pause(wait()) => {}
+                Err(AttemptError::Unsettled(slot)) => return Err(attempts.error(unsettled(slot))),
+                Err(AttemptError::Failed(node, failure)) => self.recover(&mut attempts, vec![(node, failure)])?,
+                Err(AttemptError::Final(error)) => return Err(error),
             }
         }
     }
 
-    /// All shards get their writes before any wait, so that they sync at the same time.
-    fn write(&self, calls: &[Call], shards: &mut Vec<Shard>, attempts: &mut Attempts) -> Result<Vec<Value>, Setback> {
+    /// Runs the calls on their primaries, adds each of these primaries to `shards`, and returns the replies. It does
+    /// not wait for syncs: all shards get their writes first, so that they sync at the same time.
+    fn write(
+        &self,
+        calls: &[Call],
+        shards: &mut Vec<Shard>,
+        attempts: &mut Attempts,
+    ) -> Result<Vec<Value>, AttemptError> {
         let owners = calls.iter().map(|call| self.owner(call.slot, attempts)).collect::<Result<Vec<_>, _>>();
-        let (owners, mut replies, mut redirected) =
-            (owners.map_err(Setback::Final)?, vec![Value::Nil; calls.len()], None);
+        let owners = owners.map_err(AttemptError::Final)?;
+        let mut replies = vec![Value::Nil; calls.len()];
+        let mut redirected = None;
         for node in &owners {
             if shards.iter().any(|shard| Arc::ptr_eq(&shard.node, node)) {
                 continue;
@@ -180,9 +234,11 @@ impl Cluster {
             let write = || {
                 let mut session = node.take(Request::Remove)?;
                 let before = Before::of(&mut session)?;
-                Ok((without_errors(Request::Remove, session.call(&batch)?)?, before, session))
+                let answers = without_errors(Request::Remove, session.call(&batch)?)?;
+                Ok((answers, before, session))
             };
-            let (answers, before, session) = write().map_err(|failure| Setback::Failed(Arc::clone(node), failure))?;
+            let (answers, before, session) =
+                write().map_err(|failure| AttemptError::Failed(Arc::clone(node), failure))?;
             attempts.in_doubt = true;
             for (at, answer) in places.into_iter().zip(answers) {
                 if let Value::ServerError(_) = answer {
@@ -194,51 +250,59 @@ impl Cluster {
             let slots = batch.calls.iter().map(|call| call.slot).collect();
             shards.push(Shard { node: Arc::clone(node), session, before, slots });
         }
-        redirected.map_or(Ok(replies), |slot| Err(Setback::Unsettled(slot)))
+        redirected.map_or(Ok(replies), |slot| Err(AttemptError::Unsettled(slot)))
     }
 }
 
-fn wait_for(shards: &mut [Shard], replies: Vec<Value>, recorded: u32, wait: Wait<'_>) -> Result<Round, Setback> {
-    let (mut began, mut counts, mut unproved, mut views) = (None, Vec::new(), Vec::new(), Vec::new());
+/// Waits until each shard has acknowledged its write, and then checks that none of the written hash slots has moved.
+/// `recorded` is the number of replicas that the caller expects of every shard.
+fn wait_for(shards: &mut [Shard], replies: Vec<Value>, recorded: u32, wait: Wait<'_>) -> Result<Round, AttemptError> {
+    let mut began = None;
+    let mut counts = Vec::new();
+    let mut unproved = Vec::new();
+    let mut views = Vec::new();
     for Shard { node, session, before, slots } in shards.iter_mut() {
         let running = View::of(session).map(|view| view.replicas() - view.failed_replicas().len() as u32);
         let found = running.and_then(|running| confirm::wait(session, before, recorded.max(running), wait, &mut began));
-        let (own, file) = found.map_err(|failure| Setback::Failed(Arc::clone(node), failure))?;
+        let (own, file) = found.map_err(|failure| AttemptError::Failed(Arc::clone(node), failure))?;
         counts.push(own);
         unproved.extend(file.map(|file| file.with_slots(slots)));
     }
     for Shard { node, session, .. } in shards.iter_mut() {
-        views.push(View::of(session).map_err(|failure| Setback::Failed(Arc::clone(node), failure))?);
+        views.push(View::of(session).map_err(|failure| AttemptError::Failed(Arc::clone(node), failure))?);
     }
     for (shard, own) in shards.iter().zip(&views) {
         if let Some(slot) = views.iter().find_map(|view| view.unsettled(own.own_id(), &shard.slots)) {
-            return Err(Setback::Unsettled(slot));
+            return Err(AttemptError::Unsettled(slot));
         }
     }
     let each = counts.into_iter().zip(&views).zip(&*shards);
     let all: Vec<_> = each.map(|((counts, view), shard)| ShardCounts::of(counts, view, &shard.node)).collect();
     let counts = match views.first() {
         Some(view) => combine(&all, view.fewest_replicas(), view.is_uneven()),
-        // Without a write, there is nothing to lose.
+        // There were no calls, so no shard was written and nothing can be lost. All expected replicas count as having
+        // confirmed.
         None => Counts::new(recorded, recorded),
     };
     Ok(Round { replies, counts, unproved, ended: Instant::now() })
 }
 
-/// The replicas of one primary.
+/// The numbers of replicas of one primary in a cluster.
 struct ShardCounts {
+    /// The replicas that are connected to the primary, and how many of them have confirmed the write.
     connected: Counts,
-    /// The number that the cluster lists for it.
+    /// The number of replicas that `CLUSTER NODES` lists for the primary, including replicas that are not connected.
     listed: u32,
 }
 
 impl ShardCounts {
     fn of(connected: Counts, view: &View, node: &Node) -> ShardCounts {
-        let (listed, failed) = (view.replicas(), view.failed_replicas());
+        let listed = view.replicas();
+        let failed = view.failed_replicas();
         let absent = (listed > connected.replicas).then(|| {
             format!(
-                "the cluster lists a replica that is not connected, and could promote it: start it, or if it is gone for good, \
-                 run CLUSTER FORGET {} on every node",
+                "the cluster lists a replica that is not connected, and could promote it: start it, or if it is \
+                 gone for good, run CLUSTER FORGET {} on every node",
                 failed.first().unwrap_or(&"with its ID")
             )
         });
@@ -247,13 +311,17 @@ impl ShardCounts {
     }
 }
 
-/// The counts of the store. `fewest` is the lowest number of replicas that any shard has.
+/// Combines the replica counts of the written shards into one pair of counts for the whole store. `fewest` is the
+/// lowest number of replicas that any shard of the cluster has. `is_uneven` says that the cluster was set up with
+/// replicas for only some shards.
 fn combine(shards: &[ShardCounts], fewest: u32, is_uneven: bool) -> Counts {
     let replicas = shards.iter().map(|shard| shard.connected.replicas).fold(fewest, u32::min);
     let confirmed = shards.iter().map(|shard| shard.connected.confirmed).min().unwrap_or(0);
     match shards.iter().find(|shard| !shard.connected.has_all(shard.listed)) {
         Some(shard) => Counts::new(replicas, confirmed).lacking(shard.connected.why.clone()),
-        // A missing answer has the sequencer record one replica, which a shard that never had any could not reach.
+        // All listed replicas have confirmed. If an earlier confirmation lacked a replica, the sequencer has recorded
+        // that the store has one replica. A shard that never had a replica could not reach that number, so an uneven
+        // cluster reports at least one confirmation.
         None => Counts::new(replicas, confirmed.max(is_uneven.into())),
     }
 }
@@ -264,7 +332,8 @@ mod tests {
 
     #[test]
     fn no_shard_makes_up_for_the_replicas_of_another() {
-        // For each shard: connected, confirmed and listed.
+        // Each shard is given by three numbers of replicas: those that are connected, those that have confirmed, and
+        // those that the cluster lists.
         for (shards, is_uneven, expected, case) in [
             ([(1, 1, 1), (2, 2, 2)], false, (1, 1), "all confirm"),
             ([(2, 2, 2), (2, 2, 2)], false, (1, 2), "a third shard has only one"),

@@ -1,7 +1,8 @@
 //! The nodes of a cluster, and the primary of each hash slot.
 //!
-//! An address says nothing about the node behind it: Kubernetes gives that of a pod to any other, also to a node of another cluster. So
-//! a cluster is recognised by the IDs of its nodes. Two replies to `CLUSTER SLOTS` are of one cluster if they share an ID.
+//! An IP address does not identify a node: Kubernetes may give the address of a deleted pod to any other pod, even to a
+//! node of another cluster. So a cluster is recognised by the IDs of its nodes. Two replies to `CLUSTER SLOTS` come
+//! from the same cluster if they share an ID.
 
 use std::collections::HashSet;
 use std::ops::RangeInclusive;
@@ -13,18 +14,21 @@ use redis::{Cmd, FromRedisValue, Value, cmd};
 use crate::store::connections::{Connections, Failure, Request};
 use crate::store::redis::address::Endpoint;
 use crate::store::redis::keys::SLOTS;
-use crate::store::redis::session::{SPARE_MAX, Session, Terms};
+use crate::store::redis::session::{Checks, SPARE_MAX, Session, Terms};
 
+/// The entry in [`Map::owners`] for a hash slot that no node serves.
 const UNSERVED: u16 = u16::MAX;
 
 /// The nodes that a reply to `CLUSTER SLOTS` lists.
-pub(super) struct Listing(Vec<Listed>);
+pub(super) struct Listing {
+    nodes: Vec<Listed>,
+}
 
 struct Listed {
     endpoint: Endpoint,
-    /// Empty if a proxy leaves it out.
+    /// The node's ID in the cluster. It is empty if a proxy leaves the ID out of the reply.
     id: String,
-    /// `None` for a replica.
+    /// One range of hash slots for which the node is the primary, or `None` if the node is listed as a replica.
     slots: Option<RangeInclusive<u16>>,
 }
 
@@ -34,7 +38,8 @@ impl Listing {
     }
 
     pub fn ask(session: &mut Session, from: &Endpoint) -> Result<Listing, Failure> {
-        Listing::parse(from, session.exchange(Request::Read, false, &[Listing::command()])?.remove(0))
+        let reply = session.exchange(Request::Read, Checks::Role, &[Listing::command()])?.remove(0);
+        Listing::parse(from, reply)
     }
 
     pub fn parse(from: &Endpoint, reply: Value) -> Result<Listing, Failure> {
@@ -48,7 +53,9 @@ impl Listing {
             let Some([first, last, nodes @ ..]) = range.as_sequence() else { continue };
             let mut slots = number(first).zip(number(last)).map(|(first, last)| first..=last);
             for node in nodes {
-                let (slots, Some([host, port, rest @ ..])) = (slots.take(), node.as_sequence()) else { continue };
+                // The first node of a range is its primary and gets the slots. The others are replicas.
+                let slots = slots.take();
+                let Some([host, port, rest @ ..]) = node.as_sequence() else { continue };
                 let endpoint = from.peer(&text(host), number(port).unwrap_or_default());
                 listed.push(Listed { endpoint, id: rest.first().map(text).unwrap_or_default(), slots });
             }
@@ -56,11 +63,11 @@ impl Listing {
         if listed.is_empty() {
             return Err(Failure::unavailable("the Redis Cluster serves no slots: see redis-cli --cluster check"));
         }
-        Ok(Listing(listed))
+        Ok(Listing { nodes: listed })
     }
 
     fn shares_node(&self, ids: &HashSet<String>) -> bool {
-        self.0.iter().any(|node| ids.contains(&node.id))
+        self.nodes.iter().any(|node| ids.contains(&node.id))
     }
 }
 
@@ -75,11 +82,13 @@ pub(super) struct Node {
 
 #[derive(Clone)]
 pub(super) struct Map {
-    /// Primaries and replicas.
+    /// All known nodes of the cluster, both primaries and replicas.
     pub nodes: Vec<Arc<Node>>,
-    /// For each slot, the place of its primary.
+    /// For each hash slot, the index of its primary in `nodes`, or [`UNSERVED`].
     owners: Vec<u16>,
-    /// The IDs in the newest listing. All maps of a store share them, and so do the pools, which outlive a map.
+    /// The node IDs in the newest reply to `CLUSTER SLOTS`. A new connection is checked against them, to detect a node
+    /// of another cluster. The set is shared by all successive maps of a store, because the nodes' connection pools
+    /// outlive a single map.
     ids: Arc<ArcSwap<HashSet<String>>>,
 }
 
@@ -88,7 +97,7 @@ impl Map {
         Map { nodes: Vec::new(), owners: vec![UNSERVED; SLOTS], ids: Arc::default() }
     }
 
-    /// Whether a listing is of this cluster.
+    /// Whether a listing comes from this cluster, which is the case if it names at least one known node ID.
     pub fn recognises(&self, listing: &Listing) -> bool {
         listing.shares_node(&self.ids.load())
     }
@@ -101,24 +110,31 @@ impl Map {
         self.nodes.iter().find(|node| node.endpoint == *endpoint)
     }
 
-    /// In the order of their first slots.
+    /// Returns the nodes that serve hash slots, in the order of their first slots.
     pub fn primaries(&self) -> Vec<&Arc<Node>> {
         let mut places: Vec<u16> = Vec::new();
         for run in self.owners.chunk_by(u16::eq) {
-            places.extend(Some(run[0]).filter(|place| !places.contains(place)));
+            if !places.contains(&run[0]) {
+                places.push(run[0]);
+            }
         }
         places.into_iter().filter_map(|place| self.nodes.get(usize::from(place))).collect()
     }
 
-    /// Adds a node unless it is known, and gives it slots.
+    /// Adds the node at `endpoint` to the map, unless the map has it already. If `slots` is given, the node becomes the
+    /// primary of these hash slots.
     pub fn add(&mut self, terms: &Arc<Terms>, endpoint: &Endpoint, slots: Option<RangeInclusive<u16>>) -> Arc<Node> {
         let place = self.nodes.iter().position(|node| node.endpoint == *endpoint).unwrap_or_else(|| {
             let limit = terms.dialer.connections_max();
-            let (terms, to, ids) = (Arc::clone(terms), endpoint.clone(), Arc::clone(&self.ids));
+            let terms = Arc::clone(terms);
+            let to = endpoint.clone();
+            let ids = Arc::clone(&self.ids);
             let counter = Arc::new(());
             let open = move || {
-                // A proxy before a dead node closes new connections as a full node does, and a full node slows all
-                // shards down. So a closed connection means a full node only beside other sessions with the node.
+                // A node with too many clients may close a new connection without a message, but so does a proxy in
+                // front of a dead node. Taking a dead node for a full node would lower the limit of requests for all
+                // shards. So a closed connection counts as a sign of a full node only while this process has other
+                // connections open to that node.
                 let has_sessions = || Arc::strong_count(&counter) > 1;
                 let judge = |failure: Failure| if has_sessions() { failure } else { failure.crowded_only_by_reply() };
                 let mut session = Session::open(&terms, &to).map_err(judge)?.counted_by(&counter);
@@ -128,17 +144,25 @@ impl Map {
             self.nodes.push(Arc::new(Node { endpoint: endpoint.clone(), sessions }));
             self.nodes.len() - 1
         });
-        let range = slots.map(|slots| usize::from(*slots.start())..=usize::from(*slots.end()));
-        range.and_then(|range| self.owners.get_mut(range)).unwrap_or_default().fill(place as u16);
+        if let Some(slots) = slots
+            && let Some(owners) = self.owners.get_mut(usize::from(*slots.start())..=usize::from(*slots.end()))
+        {
+            owners.fill(place as u16);
+        }
         Arc::clone(&self.nodes[place])
     }
 
-    /// The map of a listing, whose cluster is the store's from now on. Nodes that stay keep their connections.
-    pub fn adopt(&self, terms: &Arc<Terms>, Listing(listed): Listing) -> Map {
+    /// Builds a new map from a listing, and from now on recognises the listing's cluster as the store's cluster. Nodes
+    /// that are in both the old and the new map keep their connections.
+    pub fn adopt(&self, terms: &Arc<Terms>, Listing { nodes: listed }: Listing) -> Map {
         self.ids.store(Arc::new(listed.iter().map(|node| node.id.clone()).collect()));
         let mut map = Map { ids: Arc::clone(&self.ids), ..Map::empty() };
         for Listed { endpoint, slots, .. } in listed {
-            map.nodes.extend(self.node(&endpoint).filter(|_| map.node(&endpoint).is_none()).cloned());
+            if let Some(known) = self.node(&endpoint)
+                && map.node(&endpoint).is_none()
+            {
+                map.nodes.push(Arc::clone(known));
+            }
             map.add(terms, &endpoint, slots);
         }
         map
@@ -146,6 +170,8 @@ impl Map {
 
     /// Closes the idle connections to all nodes.
     pub fn close_idle(&self) {
-        self.nodes.iter().for_each(|node| node.sessions.clear());
+        for node in &self.nodes {
+            node.sessions.clear();
+        }
     }
 }
