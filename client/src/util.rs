@@ -3,6 +3,7 @@
 pub(crate) mod clock;
 pub(crate) mod fork;
 pub(crate) mod hot_key;
+pub(crate) mod mutex;
 pub(crate) mod panic;
 pub(crate) mod random;
 pub(crate) mod registrations;

@@ -45,6 +45,7 @@ use crate::failure::{Failure, StartError};
 use crate::group_commit::GroupCommit;
 use crate::monitoring::alarms::StallAlarm;
 use crate::monitoring::large_sets::LargeSets;
+use crate::mutex::lock;
 use crate::options::Options;
 use crate::recovery::{Check, RecoveryReport, recover_if};
 use crate::testing::{BatchBug, BugFlags};
@@ -450,7 +451,7 @@ impl Shared {
     fn note_large(&self, tx: WritePointer, changes: &ChangeSet) {
         let (limits, ids) = (self.core.limits(), changes.len());
         if LargeSets::is_large(limits, ids) {
-            let mut large = self.large_sets.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut large = lock(&self.large_sets);
             large.note(limits, self.started.0.elapsed(), tx, ids);
         }
     }
@@ -596,7 +597,7 @@ impl Shared {
     /// The maintenance thread: advances the group commit every few milliseconds, unless there is a log writer.
     fn maintain(&self) {
         let mut disk = StallAlarm::of_disk();
-        let mut stopping = self.stopping.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stopping = lock(&self.stopping);
         while !*stopping {
             stopping =
                 self.stop_signal.wait_timeout(stopping, MAINTENANCE_EVERY).unwrap_or_else(PoisonError::into_inner).0;
@@ -616,7 +617,7 @@ impl Shared {
                     error!("{}", with_causes(&failure));
                 }
             }
-            stopping = self.stopping.lock().unwrap_or_else(PoisonError::into_inner);
+            stopping = lock(&self.stopping);
         }
         // This thread stops the log, because it may have a write in flight.
         if self.has_log
@@ -663,7 +664,7 @@ impl Drop for Inner {
             // The threads and the log are the parent's.
             return std::mem::forget((self.maintenance.take(), self.shared.clone()));
         }
-        *self.shared.stopping.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        *lock(&self.shared.stopping) = true;
         self.shared.stop_signal.notify_all();
         if let Some(maintenance) = self.maintenance.take() {
             let _ = maintenance.join();

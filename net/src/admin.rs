@@ -41,6 +41,7 @@ use seriatim_wire::{
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use crate::mutex::lock;
 use crate::pipeline::InternalAccess;
 use crate::server::{Server, ServerOptions, retry_while_in_use};
 pub use http::AdminThread;
@@ -201,7 +202,7 @@ impl Site {
         // If the pipeline does not reply, the metrics are still reported.
         let members = self.members().await.unwrap_or_default();
         let mut status = status::status(&self.about, &self.counts, up, wall_ms, members.as_ref());
-        let cleaning = self.internal.cleaning.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
+        let cleaning = lock(&self.internal.cleaning).clone();
         status["cleaning"] = status::cleaning(&cleaning);
         status["feeds"] = status::feeds(&self.internal.feeds.get());
         Ok(status)

@@ -30,6 +30,7 @@ mod cluster;
 mod deprecated;
 mod loop_clock;
 mod monitoring;
+mod mutex;
 mod pipeline;
 #[doc(hidden)]
 pub mod port;

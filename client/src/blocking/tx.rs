@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use seriatim_types::{
@@ -17,6 +17,7 @@ use crate::connection::handle::Handle;
 use crate::connection::link::Link;
 use crate::error::{Error, Outcome};
 use crate::util::fork::Creator;
+use crate::util::mutex::lock;
 use crate::util::withheld::withheld;
 
 /// An open transaction. If it is dropped before it has ended:
@@ -174,7 +175,7 @@ impl Tx {
     }
 
     pub(crate) fn checkpoints(&self) -> MutexGuard<'_, Vec<WritePointer>> {
-        self.checkpoints.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.checkpoints)
     }
 
     /// The transaction ID, for logs and [`Client::status`](crate::Client::status). For writing use [`write_pointer`](Tx::write_pointer), which

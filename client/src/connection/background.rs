@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 use rustc_hash::FxHashMap;
 use seriatim_types::{LONG_TIMEOUT_MS_DEFAULT, WritePointer};
 
+use crate::util::mutex::lock;
+
 /// The pause before an end is sent again.
 const REPEAT_AFTER: Duration = Duration::from_millis(500);
 /// How long an abort that is not urgent waits for others. They then share a request, and a write of the log.
@@ -174,7 +176,7 @@ impl BackgroundQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     fn run(&self) {

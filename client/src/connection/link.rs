@@ -45,6 +45,7 @@ use crate::protocol::session::feeds::AnyAnswer;
 use crate::protocol::session::{Answer, Session};
 use crate::util::clock::{Deadline, finite};
 use crate::util::fork::Creator;
+use crate::util::mutex::lock;
 use crate::util::panic::caught;
 
 /// A connection that many callers share. Its [`Keeper`] replaces it when it is lost.
@@ -451,7 +452,7 @@ impl Link {
 
     pub(crate) fn lock(&self) -> Guard<'_> {
         // Nothing that can panic leaves the state half changed.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Locks the state once there is a connection.

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 use once_cell::race::OnceBox;
@@ -23,6 +23,7 @@ use crate::connection::timestamp_cache::{self, TimestampCache};
 use crate::error::Error;
 use crate::util::clock::Deadline;
 use crate::util::hot_key::HotKey;
+use crate::util::mutex::lock;
 use crate::util::registrations::Registrations;
 use crate::util::withheld::{Unremoved, WITHHELD};
 
@@ -133,7 +134,7 @@ impl SharedConnection {
     }
 
     pub fn registrations(&self) -> MutexGuard<'_, Registrations> {
-        self.local().registrations.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.local().registrations)
     }
 
     /// The request about a transaction that a program names by its ID, or by its withheld pointer. A program that has
@@ -145,7 +146,7 @@ impl SharedConnection {
     }
 
     pub fn unremoved(&self) -> MutexGuard<'_, Unremoved> {
-        self.local().unremoved.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.local().unremoved)
     }
 
     pub fn hot_keys(&self) -> &Mutex<FxHashMap<&'static str, HotKey>> {

@@ -4,11 +4,13 @@
 //! next. Only the first caller, or the first after an idle period, waits for the server.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use seriatim_types::WritePointer;
 use seriatim_wire::Block;
+
+use crate::util::mutex::lock;
 
 /// Timestamps in one block, unless the server's limit is lower.
 pub(crate) const BLOCK: u32 = 4096;
@@ -39,7 +41,7 @@ pub(crate) struct Taken {
 impl TimestampCache {
     /// The next timestamp; `None` if no fresh block is left.
     pub fn take(&self, now: Instant) -> Option<Taken> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = lock(&self.state);
         while state.blocks.front().is_some_and(|(_, came)| now.saturating_duration_since(*came) > AGE_MAX) {
             state.blocks.pop_front();
         }
@@ -59,7 +61,7 @@ impl TimestampCache {
     /// Adds a block, or records a failed fetch with `None`. Age counts from the arrival: counted from the request,
     /// every block could be stale on a slow network.
     pub fn put(&self, block: Option<Block>, came: Instant) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = lock(&self.state);
         state.renewing = false;
         let newest = state.blocks.back().map_or(state.last, |(block, _)| block.first);
         // Concurrent fetches may finish in any order. An overtaken block is discarded.

@@ -5,12 +5,13 @@
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use rustls::ClientConnection;
 
 use crate::config::tls::{Tls, invalid};
+use crate::util::mutex::lock;
 
 /// The maximum size of a TLS record on the wire.
 const RECORD_BYTES: usize = 18 << 10;
@@ -94,6 +95,6 @@ impl TlsStream {
     }
 
     fn lock(&self) -> MutexGuard<'_, ClientConnection> {
-        self.session.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.session)
     }
 }

@@ -5,7 +5,7 @@
 
 use std::fmt;
 use std::panic::RefUnwindSafe;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,7 @@ use seriatim_types::{ViewGuard, WritePointer};
 use crate::context::service::TransactionService;
 use crate::error::Error;
 use crate::util::clock::Clock;
+use crate::util::mutex::lock;
 use crate::util::withheld::withheld;
 
 thread_local! {
@@ -124,7 +125,7 @@ impl Guard {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

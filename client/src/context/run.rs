@@ -1,6 +1,6 @@
 //! Runs a closure in a transaction without participants, with retries.
 
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::{Duration, Instant};
 
 use rustc_hash::FxHashMap;
@@ -12,6 +12,7 @@ use crate::blocking::tx::Tx;
 use crate::context::retry::Retries;
 use crate::error::{Error, Outcome};
 use crate::util::hot_key::HotKey;
+use crate::util::mutex::lock;
 
 impl Client {
     /// Runs a closure in a transaction and commits the change set that it returns with its value. Conflicts and
@@ -117,6 +118,6 @@ impl<'c> Run<'c> {
     }
 
     fn hot_keys(&self) -> MutexGuard<'c, FxHashMap<&'static str, HotKey>> {
-        self.client.connection().hot_keys().lock().unwrap_or_else(PoisonError::into_inner)
+        lock(self.client.connection().hot_keys())
     }
 }

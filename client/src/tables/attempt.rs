@@ -14,6 +14,7 @@ use crate::connection::table_calls::{self, other_reply};
 use crate::error::Error;
 use crate::util::clock::{Deadline, finite};
 use crate::util::fork::Creator;
+use crate::util::mutex::lock;
 
 const NAME_BYTES_MAX: usize = 255;
 const KEY_BYTES_MAX: usize = 16 << 10;
@@ -61,7 +62,7 @@ impl Attempt {
             return Err(Error::Forked { tx: tx.unwrap_or_default() });
         }
         // The caller's code never runs under this lock.
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = lock(&self.state);
         state.failure.clone().map_or(Ok(state), Err)
     }
 }

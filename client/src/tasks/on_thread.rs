@@ -5,8 +5,10 @@
 use std::future::poll_fn;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
+
+use crate::util::mutex::lock;
 
 /// Fails if no thread can be started. The work goes on if the future is dropped, and can ask whether it is still wanted.
 pub(crate) async fn on_thread<T: Send + 'static>(
@@ -16,14 +18,14 @@ pub(crate) async fn on_thread<T: Send + 'static>(
     let filled = Arc::clone(&slot);
     std::thread::Builder::new().name("seriatim-waits".into()).spawn(move || {
         let result = catch_unwind(AssertUnwindSafe(|| work(&|| Arc::strong_count(&filled) > 1)));
-        let mut slot = filled.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = lock(&filled);
         slot.0 = Some(result);
         let task = slot.1.clone();
         drop(slot);
         task.wake();
     })?;
     let result = poll_fn(|context| {
-        let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = lock(&slot);
         slot.1.clone_from(context.waker());
         slot.0.take().map_or(Poll::Pending, Poll::Ready)
     });

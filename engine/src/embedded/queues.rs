@@ -6,7 +6,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, SyncSender};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use seriatim_core::{
@@ -15,6 +15,7 @@ use seriatim_core::{
 
 use super::log_writer::LogWriter;
 use super::{Embedded, EmbeddedError, Shared};
+use crate::mutex::lock;
 use crate::queues::{Entrant, Exit, LEASE_MAX, QueueCounts, Queues};
 
 #[derive(Default)]
@@ -35,7 +36,7 @@ struct Waiter {
 
 impl SharedQueues {
     fn lock(&self) -> MutexGuard<'_, Queues<Waiter>> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.queues)
     }
 
     /// Wakes all waiters without a transaction.

@@ -1,7 +1,7 @@
 //! Prometheus export of the server's metrics. `docs/metrics.md` lists them, and a test compares the two.
 
 use std::fmt;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use hyper::body::Incoming;
 use hyper::header::ACCEPT;
@@ -23,6 +23,7 @@ use seriatim_wire::{AlarmInfo, Alarms};
 use super::http::{Reply, text, typed};
 use crate::monitoring::feeds::{FeedReport, SharedFeedReport};
 use crate::monitoring::rejections::REASONS;
+use crate::mutex::lock;
 use crate::server::Server;
 use crate::tephra::TephraCounts;
 
@@ -244,7 +245,7 @@ impl fmt::Debug for ServerMetrics {
 impl Collector for ServerMetrics {
     fn encode(&self, mut out: DescriptorEncoder<'_>) -> fmt::Result {
         let counts = &*self.counts;
-        let cleaning = self.cleaning.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let cleaning = lock(&self.cleaning).clone();
         for (name, help, value) in [
             ("begun_transactions", "Transactions begun since the start", counts.begun.get()),
             ("refused_begins", "Begins refused since the start", counts.begins_refused.get()),

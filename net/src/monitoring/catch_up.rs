@@ -1,6 +1,8 @@
 //! The event loop's answer to the probe `/caughtupz`.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
+
+use crate::mutex::lock;
 
 /// Why this server has not caught up; `None` if it has. Written with each maintenance run, and shared by all clones.
 #[derive(Clone)]
@@ -14,11 +16,11 @@ impl Default for CatchUpReport {
 
 impl CatchUpReport {
     pub(crate) fn set(&self, obstacle: Option<String>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = obstacle;
+        *lock(&self.0) = obstacle;
     }
 
     #[cfg(feature = "admin")]
     pub(crate) fn obstacle(&self) -> Option<String> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.0).clone()
     }
 }

@@ -2,7 +2,7 @@
 //! history. Only a leader raises those about holders.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use seriatim_core::StoreName;
@@ -11,6 +11,8 @@ use seriatim_engine::driver::{FeedCounts, FeedStatus, GroupCommit, alarms, memor
 use seriatim_engine::{Counts, Now};
 use seriatim_wal::Storage;
 use seriatim_wire::AlarmInfo;
+
+use crate::mutex::lock;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 /// Replicas may be absent for this long without an alarm, as during their restart: 10 s.
@@ -58,7 +60,7 @@ pub(crate) struct SharedFeedReport(Arc<Mutex<Arc<FeedReport>>>);
 
 impl SharedFeedReport {
     pub fn get(&self) -> Arc<FeedReport> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.0).clone()
     }
 }
 
@@ -101,7 +103,7 @@ impl FeedMonitor {
         }
         let report =
             Arc::new(FeedReport { feeds, counts: log.feed_counts(), waiting_follows, causes, wall_ms: now.wall_ms });
-        *self.report.0.lock().unwrap_or_else(PoisonError::into_inner) = report.clone();
+        *lock(&self.report.0) = report.clone();
         for alarm in ALARMS {
             alarms::set(counts, alarm, report.causes.iter().any(|(active, ..)| *active == alarm));
         }

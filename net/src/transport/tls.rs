@@ -8,7 +8,7 @@ use std::fmt;
 use std::io::{self, Read, Write};
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
@@ -23,6 +23,7 @@ use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
 use crate::monitoring::rejections::{Rejection, RejectionCounts, Rejections};
+use crate::mutex::lock;
 
 /// A server's certificate and private key. Clones share them, so any clone can reload the files.
 #[derive(Clone)]
@@ -42,7 +43,7 @@ struct Failures {
 
 impl Failures {
     fn lock(&self) -> MutexGuard<'_, Rejections> {
-        self.rejections.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.rejections)
     }
 }
 

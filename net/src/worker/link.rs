@@ -13,7 +13,7 @@
 //! event loop never holds `returned` together with a slot.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -25,6 +25,7 @@ use seriatim_engine::driver::decide::Progress;
 use seriatim_engine::{Count, Counts};
 
 use super::{Handover, Worker};
+use crate::mutex::lock;
 use crate::request_handler::LogView;
 use crate::transport::sockets::Sockets;
 
@@ -182,11 +183,6 @@ impl Link {
     pub fn wake(&self) {
         wake(self.waker.as_deref());
     }
-}
-
-/// A worker's panic ends the server through `has_failed`.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn wake(waker: Option<&Waker>) {

@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 mod certificates;
+mod mutex;
 mod port;
 pub mod postgres;
 mod process;

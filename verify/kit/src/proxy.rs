@@ -5,12 +5,14 @@ use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::thread;
 use std::time::Instant;
 
 use seriatim_wire::{Frame, HEADER_BYTES};
 use socket2::Socket;
+
+use crate::mutex::lock;
 
 /// What happens to the traffic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -157,7 +159,7 @@ impl Link {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     fn listen<C: Into<OwnedFd>, S: Into<OwnedFd>, F: Fn(&Link, Way, &[u8]) -> io::Result<()> + Sync>(

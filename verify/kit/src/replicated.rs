@@ -12,6 +12,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
 
+use crate::mutex::lock;
 use crate::postgres;
 use crate::proxy::{Link, Proxy, Unit, Way};
 use crate::redis::Redis;
@@ -245,7 +246,7 @@ impl Node {
 
 impl Routes {
     fn lock(&self) -> MutexGuard<'_, RouteState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     fn change(&self, change: impl FnOnce(&mut RouteState)) {

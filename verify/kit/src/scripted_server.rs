@@ -19,6 +19,7 @@ use tempfile::TempDir;
 
 pub use self::call::{Call, Greeting, Verdict};
 pub use self::feed_call::FeedCall;
+use crate::mutex::lock;
 use crate::port::Port;
 use crate::sequencer::TestSequencer;
 
@@ -284,9 +285,4 @@ fn decode<'f>(frame: &Frame<'f>) -> Request<'f> {
 
 fn decode_feed<'f>(frame: &Frame<'f>) -> feed::Call<'f> {
     feed::Call::decode(frame).expect("the client sends good frames")
-}
-
-/// A script's failed assertion must not keep the server from stopping.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,6 +1,6 @@
 //! The real sequencer without its log and its clock.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use seriatim_core::event::{Event, PointerContext};
 use seriatim_core::feed::{FeedError, FeedId, FeedReply, FeedRequest, HolderLimits, Release};
@@ -10,6 +10,8 @@ use seriatim_core::{
     Scratch, Sequencer, SequencerTime, Snapshot, Status, StoreName, StoreRefusal, Submission, WritePointer,
 };
 use seriatim_core::{FeedChange, FeedRecord, HolderChange, LoggedEntry};
+
+use crate::mutex::lock;
 
 /// Time stands still, so nothing expires.
 const NOW: SequencerTime = SequencerTime(0);
@@ -239,7 +241,7 @@ impl TestSequencer {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// Makes a decision and publishes its events.

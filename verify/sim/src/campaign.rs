@@ -8,6 +8,7 @@ use std::time::Instant;
 use crate::frame_fuzz;
 use crate::hot_keys::HotKeyBug;
 use crate::logged::bugs::{self, LoggedBug};
+use crate::mutex::lock;
 use crate::probes::Probes;
 use crate::run_options::{Outcome, RunOptions};
 use crate::violation::Violation;
@@ -104,7 +105,7 @@ impl Campaign {
                 return;
             }
             let outcome = self.run_seed(seed);
-            let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut tally = lock(tally);
             tally.add(&outcome);
             if tally.runs.is_multiple_of(PROGRESS_EVERY) {
                 let _ = writeln!(io::stderr(), "{} of {} seeds", tally.runs, self.seeds);

@@ -14,7 +14,6 @@ mod storage;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use seriatim_wal::{BLOCK_BYTES, FileName, Finished, Job, MemoryHistory, SegmentWrite, Source};
 
@@ -424,9 +423,4 @@ impl Disk {
             }
         }
     }
-}
-
-/// Locks the disk. There is one thread, so this never blocks.
-pub(crate) fn lock(disk: &Mutex<Disk>) -> MutexGuard<'_, Disk> {
-    disk.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -64,6 +64,7 @@ mod job;
 mod knobs;
 mod log_reader;
 mod logged;
+mod mutex;
 mod network;
 mod peers;
 mod probes;

@@ -10,7 +10,8 @@ use seriatim_net::{ConnectionId, Network, NetworkEvent, ReadOutcome};
 use seriatim_wire::FrameBuffer;
 
 use crate::clock::SimClock;
-use crate::disk::{Disk, lock};
+use crate::disk::Disk;
+use crate::mutex::lock;
 use crate::reply_monitor::{PendingRequest, QueueTraffic, ReplyMonitor, TrafficCounts};
 
 /// A node's client address and peer address.

@@ -1,10 +1,11 @@
 //! A member's side of the network between members: message queues that the simulation fills and drains.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use seriatim_net::{MemberId, Peers};
 
 use crate::clock::SimClock;
+use crate::mutex::lock;
 
 /// A member's incoming and outgoing messages.
 struct MessageQueues {
@@ -31,7 +32,7 @@ impl PeerNetwork {
     }
 
     fn queues(&self) -> MutexGuard<'_, MessageQueues> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// Queues a message, which the process sees when its own clock reaches `at_us`.

@@ -1,12 +1,13 @@
 //! Disks that hang or are slow.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use seriatim_wal::{Stall, Stallable, Wait};
 
 use super::Disk;
 use super::storage::SimStorage;
 use crate::clock::SimClock;
+use crate::mutex::lock;
 
 /// The storage of a simulated server.
 pub(crate) type NodeStorage = Stallable<SimStorage>;
@@ -21,7 +22,7 @@ pub(crate) struct Stalls {
 
 impl Stalls {
     pub fn hang(&self, part: Stall, to_us: u64) {
-        *self.hang.lock().unwrap_or_else(PoisonError::into_inner) = Some((part, to_us));
+        *lock(&self.hang) = Some((part, to_us));
     }
 
     pub fn end(&mut self) {
@@ -33,7 +34,7 @@ impl Stalls {
     pub fn storage(&self, disk: Arc<Mutex<Disk>>, clock: SimClock) -> NodeStorage {
         let hang = self.hang.clone();
         Stallable::new(SimStorage::new(disk), move |asked, wait| {
-            let hang = *hang.lock().unwrap_or_else(PoisonError::into_inner);
+            let hang = *lock(&hang);
             wait == Wait::No && hang.is_some_and(|(part, to_us)| part == asked && clock.now_us() < to_us)
         })
     }

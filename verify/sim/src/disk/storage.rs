@@ -10,9 +10,10 @@ use seriatim_wal::{
 };
 
 use super::history::NeverSynced;
-use super::{Disk, DiskBehavior, PendingWrite, lock};
+use super::{Disk, DiskBehavior, PendingWrite};
 use crate::injected_bugs::{Bug, is_injected};
 use crate::logged::bugs::LoggedBug;
+use crate::mutex::lock;
 
 /// Pause before a write or a job is tried again.
 const RETRY_US: u64 = 100_000;

@@ -11,9 +11,9 @@ use seriatim_core::{ChangeId, ChangeSet, CommitError, InvalidCause, Snapshot, St
 use seriatim_wire::{Fenced, ListKind, State, TransactionInfo};
 
 use crate::call::{Call, CallContext, CallResult};
-use crate::disk::lock;
 use crate::invariants;
 use crate::log_reader::WrittenGroup;
+use crate::mutex::lock;
 use crate::probes::{ExtraProbe, Probe};
 use crate::reference::TxState;
 use crate::store::{ADDS, BULK, Key, LATE, Version, first_value};

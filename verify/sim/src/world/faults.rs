@@ -4,10 +4,10 @@ use seriatim_core::WRITES_WITHOUT_DEADLINE_MS;
 use seriatim_wal::Stall;
 use seriatim_wire::{Hello, Op, request};
 
-use crate::disk::lock;
 use crate::injected_bugs::{Bug, is_injected};
 use crate::job::Role;
 use crate::knobs::{Fault, pick};
+use crate::mutex::lock;
 use crate::network::Arrival;
 use crate::probes::Probe;
 use crate::queue::Event;

@@ -9,11 +9,12 @@ use seriatim_quorum::raft::{PROMISE, Raft};
 use seriatim_wal::OpenError;
 
 use crate::clock::{NodeClock, SimClock};
-use crate::disk::{Disk, NodeStorage, Stalls, Torn, lock};
+use crate::disk::{Disk, NodeStorage, Stalls, Torn};
 use crate::hot_keys::HotKeyBug;
 use crate::injected_bugs::SimHooks;
 use crate::invariants;
 use crate::knobs::{CLOCK_RATES, Knobs};
+use crate::mutex::lock;
 use crate::network::{Sent, SimNetwork, addresses};
 use crate::peers::PeerNetwork;
 use crate::probes::Probe;

@@ -3,9 +3,10 @@
 use seriatim_net::StartError;
 use seriatim_wal::{FileName, OpenError};
 
-use crate::disk::{DiskWrite, lock};
+use crate::disk::DiskWrite;
 use crate::invariants;
 use crate::log_reader::WrittenGroup;
+use crate::mutex::lock;
 use crate::probes::Probe;
 use crate::violation::{CheckResult, ensure, violation};
 use crate::world::{Phase, World};

@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 
+use crate::mutex::lock;
 use crate::queue::Event;
 use crate::violation::{CheckResult, Violation};
 use crate::world::World;
@@ -46,7 +47,7 @@ struct TaskWaker(u64, Arc<Mutex<VecDeque<u64>>>);
 
 impl Wake for TaskWaker {
     fn wake(self: Arc<Self>) {
-        self.1.lock().unwrap_or_else(PoisonError::into_inner).push_back(self.0);
+        lock(&self.1).push_back(self.0);
     }
 }
 
@@ -137,7 +138,7 @@ impl Tasks {
     }
 
     fn next_woken(&self) -> Option<u64> {
-        self.woken.lock().unwrap_or_else(PoisonError::into_inner).pop_front()
+        lock(&self.woken).pop_front()
     }
 }
 

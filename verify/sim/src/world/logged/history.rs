@@ -7,8 +7,8 @@ use seriatim_kv::logged::{Io, Pieces};
 use seriatim_wal::HistoryFiles;
 
 use super::io::SimIo;
-use crate::disk::lock;
 use crate::logged::history_knobs::HistoryKnobs;
+use crate::mutex::lock;
 use crate::probes::{LoggedProbe, Probe};
 use crate::reference::FEED;
 use crate::violation::CheckResult;

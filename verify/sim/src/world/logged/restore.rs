@@ -10,11 +10,12 @@ use seriatim_net::{Clock, SavedState, Until};
 use seriatim_wal::{FileName, Log};
 
 use crate::clock::SimClock;
-use crate::disk::{Disk, Stalls, lock};
+use crate::disk::{Disk, Stalls};
 use crate::invariants;
 use crate::job::Role;
 use crate::log_reader::WrittenGroup;
 use crate::logged::tables::STORE_NAMES;
+use crate::mutex::lock;
 use crate::probes::LoggedProbe;
 use crate::recorder::Recorder;
 use crate::reference::{self, Reference};
