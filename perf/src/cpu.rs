@@ -1,18 +1,53 @@
 //! How much processor time a thread, or another process of this machine, has used, and how much the host took away.
 
-use std::fs;
+use std::path::Path;
 use std::sync::mpsc::{self, TryRecvError};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use rustix::time::{ClockId, clock_gettime};
 
 /// `USER_HZ`, which is 100 on every current architecture.
 const TICKS_PER_S: f64 = 100.0;
+/// Fields of `/proc/PID/stat`, counted from the state. Each pair is user time and system time, in ticks.
+const PARENT: usize = 1;
+const OWN_TIME: [usize; 2] = [11, 12];
+const ENDED_CHILDREN_TIME: [usize; 2] = [13, 14];
 
 /// CPU time of the calling thread, accurate to one scheduler tick. `None` if the kernel does not report it.
 pub(crate) fn of_this_thread() -> Option<Duration> {
-    let stat = fs::read_to_string("/proc/thread-self/schedstat").ok()?;
+    of_thread(Path::new("/proc/thread-self"))
+}
+
+/// CPU time of the thread with this directory in `/proc`. `None` also if the thread has ended.
+fn of_thread(directory: &Path) -> Option<Duration> {
+    let stat = fs::read_to_string(directory.join("schedstat")).ok()?;
     stat.split_ascii_whitespace().next()?.parse().ok().map(Duration::from_nanos)
+}
+
+/// CPU seconds of this process, including its threads that have ended.
+pub fn of_this_process() -> f64 {
+    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default().as_secs_f64()
+}
+
+/// CPU seconds of the threads that a process has now.
+pub fn of_threads(pid: u32) -> io::Result<f64> {
+    let times = fs::read_dir(format!("/proc/{pid}/task"))?.filter_map(|thread| of_thread(&thread.ok()?.path()));
+    let sum = times.reduce(|sum, time| sum + time).ok_or_else(|| io::Error::other("no time in schedstat"))?;
+    Ok(sum.as_nanos() as f64 / 1e9)
+}
+
+/// CPU seconds of a process and its children, including the children that have ended.
+pub fn of_family(pid: u32) -> io::Result<f64> {
+    let all = fs::read_dir("/proc")?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    let children: f64 = all.filter(|&one| parent(one) == Some(pid)).filter_map(|child| of_threads(child).ok()).sum();
+    let ended = stat_of(pid).and_then(|stat| ticks_in(&stat, ENDED_CHILDREN_TIME)).unwrap_or(0);
+    Ok(of_threads(pid)? + children + ended as f64 / TICKS_PER_S)
+}
+
+/// The parent of a process. `None` if the process is gone.
+pub fn parent(pid: u32) -> Option<u32> {
+    field_in(&stat_of(pid)?, PARENT)?.try_into().ok()
 }
 
 /// The share of a processor that this process uses while the caller sleeps for `time`.
@@ -22,9 +57,8 @@ pub(crate) fn share_while_asleep(time: Duration) -> f64 {
 
 /// The result of `work`, and the processors that this process kept busy meanwhile.
 pub(crate) fn share_during<T>(work: impl FnOnce() -> T) -> (T, f64) {
-    let used = || Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
-    let (before, started) = (used(), Instant::now());
-    (work(), used().saturating_sub(before).div_duration_f64(started.elapsed()))
+    let (before, started) = (of_this_process(), Instant::now());
+    (work(), (of_this_process() - before).max(0.0) / started.elapsed().as_secs_f64())
 }
 
 /// The result of `work`, during which another thread keeps one processor busy.
@@ -39,16 +73,20 @@ pub(crate) fn beside_busy_thread<T>(work: impl FnOnce() -> T) -> T {
 
 /// Processor time that a process has used so far, all its threads together, in steps of 10 ms. `None` if it is gone.
 pub(crate) fn of_process(pid: u32) -> Option<Duration> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    Some(Duration::from_secs_f64(ticks_in(&stat)? as f64 / TICKS_PER_S))
+    Some(Duration::from_secs_f64(ticks_in(&stat_of(pid)?, OWN_TIME)? as f64 / TICKS_PER_S))
 }
 
-/// User and system time of a line of `/proc/PID/stat`, in ticks.
-fn ticks_in(stat: &str) -> Option<u64> {
-    // The name, in brackets, may hold anything; the state behind it is field 3, the times are 14 and 15.
-    let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11);
-    let mut next = || fields.next()?.parse::<u64>().ok();
-    Some(next()? + next()?)
+fn stat_of(pid: u32) -> Option<String> {
+    fs::read_to_string(format!("/proc/{pid}/stat")).ok()
+}
+
+fn ticks_in(stat: &str, [user, system]: [usize; 2]) -> Option<u64> {
+    Some(field_in(stat, user)? + field_in(stat, system)?)
+}
+
+fn field_in(stat: &str, field: usize) -> Option<u64> {
+    // The name of the process, in brackets, may hold anything, so the fields are counted from the last bracket.
+    stat.rsplit_once(')')?.1.split_ascii_whitespace().nth(field)?.parse().ok()
 }
 
 /// The machine's ticks so far: those that the hypervisor gave to other guests, and all.
@@ -81,8 +119,8 @@ mod tests {
     #[test]
     fn ticks_are_parsed_after_any_process_name() {
         let line = "77 (a) b (c) S 1 77 77 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 1 0 1234 0 0";
-        assert_eq!(ticks_in(line), Some(300));
-        assert_eq!(ticks_in("77 (a) S 1"), None);
+        assert_eq!(ticks_in(line, OWN_TIME), Some(300));
+        assert_eq!(ticks_in("77 (a) S 1", OWN_TIME), None);
     }
 
     #[test]

@@ -19,7 +19,8 @@ pub mod baseline;
 pub mod benchmarks;
 mod blocking_connection;
 mod connection;
-mod cpu;
+#[doc(hidden)]
+pub mod cpu;
 mod embedded_driver;
 mod error;
 mod error_kind;

@@ -6,7 +6,6 @@ pub mod args;
 pub mod calls;
 pub mod child_process;
 pub mod coordinator;
-pub mod cpu;
 pub mod network;
 pub mod raw_connection;
 pub mod report;

@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use seriatim_client::{Client, ClientOptions};
 use seriatim_core::{BeginOptions, ChangeSet};
 use seriatim_kit::{Port, Ports, Process, Signal, StartError, poll};
+use seriatim_perf::cpu;
 
 use super::args::{InjectedBug, value_name};
 use super::child_process::{self, Restrictions};
-use super::cpu;
 use super::threads::lock;
 use crate::error::{CheckError, doing};
 

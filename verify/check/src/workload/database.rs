@@ -15,6 +15,7 @@ use seriatim_core::CommitNumber;
 use seriatim_kit::TIMEOUT;
 use seriatim_kv::{AnyStore, Coordinator, Db, Durability, RunOptions, Table};
 use seriatim_net::Options;
+use seriatim_perf::cpu;
 
 use super::host::postgres::PostgresHost;
 use super::host::redis::RedisHost;
@@ -22,7 +23,6 @@ use super::host::{Host, Tenant, require_disk};
 use super::rounds::{Caller, Cpu, Side};
 use super::{REQUEST_TIMEOUT, Registration, Workload, audit, store_name};
 use crate::error::{CheckError, asking, doing, running};
-use crate::harness::cpu;
 use crate::harness::run::Run;
 use crate::harness::server::{Server, ServerSetup, connect};
 

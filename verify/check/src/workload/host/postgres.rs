@@ -6,10 +6,10 @@ use std::time::Duration;
 use seriatim_console::output::{chain, note};
 use seriatim_kit::{Port, Supervised, TIMEOUT, postgres};
 use seriatim_kv::store::postgres::plain::PlainConnection;
+use seriatim_perf::cpu;
 use tokio_postgres::SimpleQueryMessage;
 
 use crate::error::{CheckError, asking, doing};
-use crate::harness::cpu;
 use crate::harness::run::Run;
 
 /// PostgreSQL's defaults, where the kit has smaller values.

@@ -14,12 +14,12 @@ use futures_util::future::{join, join3};
 use redis::{Value, cmd, from_redis_value};
 use seriatim_kv::store::redis::plain::PlainConnection;
 use seriatim_kv::{BoxError, Error};
+use seriatim_perf::cpu;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Row, Statement};
 
 use super::accounts::{Accounts, OPENING, Transfer, balance, chunks, key};
 use crate::error::{CheckError, asking};
-use crate::harness::cpu;
 use crate::harness::run::Run;
 use crate::workload::database::{DatabaseArgs, cpu_of};
 use crate::workload::host::postgres::Session;
