@@ -14,7 +14,7 @@ use seriatim_kv::{Db, Error, FollowOptions};
 use super::load::{Acknowledged, Load, Pace, newest};
 use crate::error::{CheckError, running};
 use crate::harness::Harness;
-use crate::harness::report::{Durations, write_counts};
+use crate::harness::report::{Durations, median, write_counts};
 use crate::harness::stores::open_shards;
 use crate::harness::threads::{alongside, lock};
 
@@ -141,11 +141,6 @@ fn read_all(db: &Db, options: FollowOptions, missed: &[Acknowledged]) -> Result<
     }
     follower.acknowledge(end)?;
     Ok(expected.next().map(|commit| format!("the consumer did not get commit {} from the history", commit.csn)))
-}
-
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
 }
 
 impl CatchUp {
