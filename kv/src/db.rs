@@ -188,7 +188,7 @@ impl Db {
     #[cfg(feature = "embedded")]
     pub fn set_feed_settings(&self, settings: crate::FeedSettings) -> Result<(), Error> {
         let refused = |why: crate::BoxError| Error::Transport(crate::sequencer::TransportError::new(why, false));
-        match self.shards().sequencer().registry_access().and_then(|registry| registry.0.embedded()) {
+        match self.shards().sequencer().built_in().and_then(|built_in| built_in.embedded()) {
             Some(sequencer) => sequencer.set_feed_settings(settings).map_err(|error| refused(error.into())),
             None => Err(refused("a server has the feed's settings as flags: pass them to `seriatim serve`".into())),
         }

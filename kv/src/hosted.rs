@@ -47,7 +47,7 @@ use crate::identity::Mismatch;
 use crate::logged::blocking::ToCommit;
 use crate::logged::follower::{self, Follower};
 use crate::sequencer::TransportError;
-use crate::sequencer::registry::Registry;
+use crate::sequencer::registry::BuiltInSequencer;
 use crate::tx::attempt::Beginning;
 use crate::tx::finish::{End, changes_of};
 use crate::tx::hot_keys::CallSite;
@@ -137,10 +137,10 @@ impl Host {
             Mode::Logged(driver) => driver.identity()?,
             Mode::Direct(_) => db.verify()?,
         };
-        let Some(registry) = db.backend().coordinator.registry_access() else {
+        let Some(built_in) = db.backend().coordinator.built_in() else {
             return Err(Error::Transport(TransportError::new("it does not tell its ID", false)));
         };
-        let SequencerId(sequencer_id) = registry.0.sequencer();
+        let SequencerId(sequencer_id) = built_in.sequencer();
         Ok(Host {
             db,
             id: SequencerId(sequencer_id ^ u128::from(identity.database)),
@@ -178,8 +178,8 @@ impl Host {
         driver.store_failure().filter(|_| self.is_embedded())
     }
 
-    fn registry(&self) -> Registry<'_> {
-        self.db.backend().coordinator.registry_access().expect("it was checked")
+    fn built_in(&self) -> &dyn BuiltInSequencer {
+        self.db.backend().coordinator.built_in().expect("it was checked")
     }
 
     /// Fails unless the sequencer answers. If an earlier error suggests that the sequencer's disk is full, it also
@@ -302,7 +302,7 @@ impl Host {
         let requests: Vec<_> =
             starts.iter().map(|start| (self.beginning(mode, start).options, start.label.clone())).collect();
         let sent_at = Instant::now();
-        let answers = self.registry().0.begin_all(&requests);
+        let answers = self.built_in().begin_all(&requests);
         let transactions = starts.iter().zip(answers).map(|(start, answer)| {
             let is_queued = false;
             let begun = self.beginning(mode, start).start(answer?, sent_at, is_queued)?;
@@ -325,7 +325,7 @@ impl Host {
         let ends: Vec<Result<End, Error>> = match first_mode {
             Some(Mode::Logged(driver)) if can_share => {
                 let commits = all.into_iter().map(|(held, run)| run.prepare_commit(held)).collect();
-                driver.commit_all(self.registry(), commits)
+                driver.commit_all(self.built_in(), commits)
             }
             _ => {
                 let commit_alone = |(held, run): (Held<'_>, &mut Run)| {
@@ -342,7 +342,7 @@ impl Host {
     /// Asks the sequencer for the status of a transaction, to resolve a commit in doubt. With `may_end`, a transaction
     /// that is still open is ended first, if the sequencer permits that.
     pub fn settle(&self, tx: WritePointer, may_end: bool) -> Result<Status, TransportError> {
-        match self.registry().0.status(tx)? {
+        match self.built_in().status(tx)? {
             open @ (Status::Open | Status::Deciding) if may_end => {
                 Ok(self.db.backend().coordinator.settle(tx).unwrap_or(open))
             }

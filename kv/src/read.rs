@@ -131,9 +131,9 @@ impl Holder<'_> {
     /// the transaction is still open.
     #[cold]
     fn check(&self, age: Duration, too_old: Error) -> Result<(), Error> {
-        let checked = match self.coordinator.registry_access() {
+        let checked = match self.coordinator.built_in() {
             _ if age > self.timeout => Err(too_old),
-            Some(registry) => match registry.0.status(self.tx) {
+            Some(built_in) => match built_in.status(self.tx) {
                 Ok(Status::Open) => return Ok(()),
                 Ok(_) => Err(too_old),
                 Err(transport) => Err(Error::Transport(transport)),

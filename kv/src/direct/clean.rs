@@ -88,11 +88,11 @@ pub(crate) fn clean(
         shard.note(Field::Cleaned, bounds.clean)?;
         shard.stamp(newest, coordinator)?;
     }
-    if let Some(registry) = coordinator.registry_access().filter(|_| store.owns_sequencer) {
+    if let Some(built_in) = coordinator.built_in().filter(|_| store.owns_sequencer) {
         // After an earlier release or an early crash, the sequencer may wait for unregistered writers to clean up their
         // invalid transactions. This sequencer belongs to this database alone, so no other store can hold versions of
         // those transactions, and the wait can end.
-        registry.0.try_remove(&StoreName::new(Unregistered::Plain.name()).expect("a short name"));
+        built_in.try_remove(&StoreName::new(Unregistered::Plain.name()).expect("a short name"));
     }
     if let Some(alias) = alias {
         coordinator.store_cleaned(alias, bounds.clean)?;

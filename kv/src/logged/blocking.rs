@@ -347,8 +347,8 @@ impl Drop for Driver {
                 continue;
             }
             process.threads.stop();
-            if let Some(registry) = process.io.sequencer.registry_access() {
-                registry.0.end_abandoned();
+            if let Some(built_in) = process.io.sequencer.built_in() {
+                built_in.end_abandoned();
             }
             if is_temporary {
                 // The data ends with this process. Remove the database's feed and registration too, or a sequencer
@@ -356,8 +356,8 @@ impl Drop for Driver {
                 let manifest = process.core.manifest();
                 briefly(&*process.io.sequencer, |sequencer| {
                     drop(sequencer.feed(FeedRequest::Remove(manifest.feed())));
-                    if let Some(registry) = sequencer.registry_access() {
-                        registry.0.try_remove(&manifest.identity.registration);
+                    if let Some(built_in) = sequencer.built_in() {
+                        built_in.try_remove(&manifest.identity.registration);
                     }
                 });
             }

@@ -22,7 +22,7 @@ use crate::identity::shards::kinds::KindStore;
 use crate::logged;
 use crate::read::row::{Table, split};
 use crate::read::{Buffer, Reader, Source, ready};
-use crate::sequencer::registry::Registry;
+use crate::sequencer::registry::BuiltInSequencer;
 use crate::sequencer::{CommitFailure, WritesFailure};
 use crate::store::{DynStore, PageLimits};
 use crate::tx::finish::{End, Open, changes_of, conclude};
@@ -90,7 +90,7 @@ impl Driver {
     ///
     /// No transaction may delay the others. So unlike [`Driver::commit`], this call does not resolve a commit in doubt,
     /// and does not make room and try again if the sequencer's buffer of unapplied writes (the tail) is full.
-    pub fn commit_all(&self, registry: Registry<'_>, all: Vec<ToCommit<'_>>) -> Vec<Result<End, Error>> {
+    pub fn commit_all(&self, built_in: &dyn BuiltInSequencer, all: Vec<ToCommit<'_>>) -> Vec<Result<End, Error>> {
         let Process { core, io, .. } = self.process();
         let feed = self.feed();
         let batch: Vec<_> = all.into_iter().map(|commit| self.prepare_for_batch(commit)).collect();
@@ -99,7 +99,7 @@ impl Driver {
             (open.tx(), &prepared.changes, FeedWrites { feed, staged: 0, bytes: &prepared.entry })
         });
         let under_way = io.own_commits.enter();
-        let mut outcomes = registry.0.commit_all(&requests.collect::<Vec<_>>()).into_iter();
+        let mut outcomes = built_in.commit_all(&requests.collect::<Vec<_>>()).into_iter();
         let ends = Vec::from_iter(batch.into_iter().map(|commit| {
             let InBatch { open, snapshot, prepared } = commit?;
             let Prepared { changes, entry, writes, reads } = prepared;
@@ -108,7 +108,7 @@ impl Driver {
             if let Err(WritesFailure::Feed(FeedError::OverLimit { .. })) = outcome {
                 // A sequencer with small log segments may not take the writes in one piece. This call sends the commit
                 // alone, in smaller pieces.
-                outcome = registry.0.commit_to_feed(tx, &changes, feed, &entry);
+                outcome = built_in.commit_to_feed(tx, &changes, feed, &entry);
             }
             let end = match answer_of(outcome)? {
                 Err(CommitFailure::Unknown(cause)) => return Err(Error::Unknown { tx, source: Some(cause) }),

@@ -136,13 +136,13 @@ impl Blocking {
     }
 
     pub fn sequencer_id(&self) -> Option<SequencerId> {
-        self.sequencer.registry_access().map(|registry| registry.0.sequencer())
+        self.sequencer.built_in().map(|built_in| built_in.sequencer())
     }
 
     /// A copy of this I/O for a background thread. Closing the database waits for that thread, so each call to a
     /// sequencer server gets a short time limit.
     pub fn in_background(&self, is_stopping: &Arc<AtomicBool>) -> Blocking {
-        let limited = self.sequencer.registry_access().and_then(|registry| registry.0.limited_to(BRIEFLY));
+        let limited = self.sequencer.built_in().and_then(|built_in| built_in.limited_to(BRIEFLY));
         let sequencer = limited.map_or_else(|| Arc::clone(&self.sequencer), Arc::from);
         Blocking { sequencer, is_stopping: Arc::clone(is_stopping), is_background: true, ..self.clone() }
     }
