@@ -1,33 +1,48 @@
-//! The core of a logged database, whose commits carry their writes. Not a stable API.
+//! A logged database, whose commits carry their writes to the sequencer. Not a stable API.
 //!
-//! The sequencer keeps the writes in a feed. *Appliers* copy them to the partitions in the stores, afterwards and in commit order,
-//! and each process keeps the recent ones in a *mirror*. A read merges the two.
+//! A transaction does not write to the stores. It sends its writes with its commit, and the sequencer logs them as one
+//! *entry* of the database's *feed*, numbered by its commit number (`csn`). So a commit takes one sync, and the stores
+//! only ever hold committed versions. The rows are spread over a fixed number of *partitions*, and a *map* assigns each
+//! partition to a store. Each partition has a *header* with its *position*: the last entry that it holds.
 //!
-//! | file | job |
+//! An entry then goes through these stages:
+//!
+//! 1. Each process follows the feed, and keeps the recent entries in memory, in its *mirror* (`feed/`).
+//! 2. A read merges the versions in a partition with the newer versions in the mirror (`reads/`).
+//! 3. Any process *applies* the entry to the partitions, in commit order, in atomic writes called *steps* (`applier/`).
+//! 4. Once a store has the entry durably, a process *releases* the entry for that store (`applier/`). When all stores
+//!    have released the entry, it leaves the sequencer's memory, the *tail*. It may stay in the *history* on disk.
+//! 5. When no snapshot needs the versions that the entry has overwritten, they are removed (`garbage/`).
+//!
+//! A restore of the sequencer from a backup undoes the last entries, and begins a new *timeline* that uses their commit
+//! numbers again. So a position in the feed is a timeline and a commit number.
+//!
+//! [`Logged`] holds one process's state, and its methods hand each call to one of the parts below. Except for
+//! `blocking/` and `follower.rs`, this code is `async` and reaches the outside only through [`Io`], so that `Db` and
+//! the simulator run the same code.
+//!
+//! | part | open it to change |
 //! |---|---|
-//! | `io.rs` | all that the core does outside its memory, time included |
-//! | `manifest.rs`, `setup.rs` | what each store records; creating, opening and verifying |
-//! | `map.rs`, `routes.rs` | which store has which partition, and a process's copy of that |
-//! | `restore.rs`, `conversion.rs` | filling new partitions from a backup, or from a direct database |
-//! | `entry.rs` | the bytes of an entry |
-//! | `mirror.rs`, `recent.rs`, `follow.rs` | the mirror, its entries, and the requests that fill it |
-//! | `cache.rs` | rows that were read, which the mirror keeps up to date |
-//! | `merged.rs`, `totals.rs` | the merged view |
-//! | `overflow.rs`, `room.rs` | a full store: reads past what it has refused, and the removal of deleted rows |
-//! | `dependency.rs` | the record of removals that rely on entries which a partition lacks |
-//! | `standing.rs` | partitions that look wrong, and their way onto a new timeline |
-//! | `apply.rs` | steps and releases |
-//! | `repair.rs` | stores that have fallen back |
-//! | `garbage.rs`, `collect.rs`, `sweep.rs` | the removal of old versions |
-//! | `maintenance.rs` | the schedule of applying, releasing and collecting |
-//! | `moves.rs`, `mover.rs`, `copy.rs`, `compare.rs` | adding and removing stores |
+//! | `applier/` | how entries are written to stores and released; refused partitions; stores that have lost data |
+//! | `blocking/` | how `Db` drives all this: its commit, its calls to stores, background threads, warnings, reports |
+//! | `feed/` | the bytes of an entry; the mirror, and the requests that fill it |
+//! | `garbage/` | the removal of old, deleted and expired versions; folding counters; making room in a full store |
+//! | `moves/` | adding and removing stores: the map, each process's copy of it, and the move of a partition |
+//! | `reads/` | the merged view of stores and mirror; the cache of rows; reads from a store that is far behind |
+//! | `setup/` | creating, opening and verifying; the manifest; filling partitions from a backup or a direct database |
+//! | `follower.rs` | the public `Follower`, with which an application consumes the feed |
+//! | `io.rs` | the trait for all that this code does outside its memory, clocks and randomness included |
+//! | `maintenance.rs` | when to apply, release and collect: periods, pauses after failures, help by committers |
+//! | `injected_bugs.rs` | deliberate bugs, with which the simulator tests its own checks |
 //!
-//! **Concurrency.** Any number of tasks and processes may run any call, stall at any `await`, or be dropped there. Mirror, totals, summaries, routes and
-//! schedule each have a mutex, which is never held across an `await` or together with another. The atomics are hints, and relaxed.
+//! **Concurrency.** Any number of tasks and processes may run any call, stall at any `await`, or be dropped there. Each
+//! part of the state in [`Logged`] has its own mutex, which is never held across an `await` or together with another.
+//! The atomics are hints, and relaxed, except for the count of changes to the map that `moves/routes.rs` explains.
 //!
-//! **Durability.** A crash or a failover takes a partition back to its state after an earlier step. The tail is released only up to
-//! positions that the primary has, and the sequencer's history covers what a replica lacks or a sync has not kept. Where the feed does not
-//! rely on a history for that, the tail is released only up to positions that all replicas have.
+//! **Durability.** A crash or a failover takes a partition back to its state after an earlier step. Entries are
+//! released only up to positions that the store's primary has synced. The sequencer's history covers what a replica
+//! lacks or a sync has not kept. If the feed does not rely on a history for that, entries are released only up to
+//! positions that all replicas have.
 
 mod applier;
 pub(crate) mod blocking;
@@ -41,22 +56,26 @@ pub(crate) mod moves;
 pub(crate) mod reads;
 pub(crate) mod setup;
 
+use std::ops::ControlFlow;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use seriatim_core::feed::{FeedWrites, PIECE_BYTES_MAX};
-use seriatim_core::{CommitNumber, Snapshot, WritePointer};
+use seriatim_core::feed::{FeedInfo, FeedPosition, FeedWrites, PIECE_BYTES_MAX};
+use seriatim_core::{CommitNumber, Snapshot, StoreName, WritePointer};
 
 use self::applier::repair::Repairs;
+use self::applier::standing::Examiner;
+use self::applier::{Applied, Applier, PartitionCopy};
 use self::feed::entry::Decoded;
 pub use self::feed::entry::{Change, Pieces, add_row, changes, encode, kind_write, row};
 use self::feed::mirror::Mirror;
+use self::garbage::collector::Collector;
 use self::injected_bugs::Hooks;
 pub use self::injected_bugs::LoggedBug;
 pub use self::io::Io;
 pub(crate) use self::io::history_info;
-use self::maintenance::Maintenance;
+use self::maintenance::{Cause, Maintenance, Turn};
 pub use self::moves::CheckedChange;
 pub use self::moves::map::Map;
 pub use self::moves::mover::MOVE_HOLDER;
@@ -67,43 +86,51 @@ use self::reads::totals::Totals;
 pub use self::setup::manifest::{Manifest, PARTITIONS_DEFAULT, PARTITIONS_MAX};
 pub(crate) use self::setup::restore::Restore;
 pub use self::setup::{Report, StoreReport, create, verify};
+use crate::db::cleaned::Cleaned;
 use crate::error::Error;
 use crate::lock;
 pub use crate::read::range::Entries;
 pub use crate::read::{Buffer, Had, NO_WRITES, Reader, Source, ready};
 use crate::sequencer::TransportError;
+use crate::store::partitions::{Header, Partition};
 
-/// How often a call starts over because the feed or a partition has changed under it.
+/// How often a call starts over because the feed or a partition has changed while the call was running. After that the
+/// call fails with the error of [`unsteady`].
 const ATTEMPTS_MAX: usize = 16;
 
-/// The limits and periods of one process.
+/// The limits and periods with which one process works on a logged database.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// The memory of the mirror, besides its newest entry. Default 32 MiB.
+    /// The most memory for the process's mirror of recent entries of the feed, not counting the newest entry. Default
+    /// 32 MiB.
     pub mirror_bytes: usize,
-    /// The memory of the cache. Default 64 MiB.
+    /// The most memory for the cache of rows that were read from the stores. Default 64 MiB.
     pub cache_bytes: usize,
-    /// A step ends once it has this many bytes. Default 256 KiB.
+    /// One atomic write to a partition takes no further rows once it has this many bytes. Default 256 KiB.
     pub step_bytes: usize,
-    /// Or this many rows. Default 1024.
+    /// One atomic write to a partition takes no further rows once it has this many rows. Default 1024.
     pub step_rows: usize,
-    /// The size of a page of the feed. Default 1 MiB.
+    /// The most bytes of entries that one request fetches from the sequencer. Default 1 MiB.
     pub page_bytes: usize,
-    /// The size of the pieces of [`Logged::stage`]. Default 1 MiB.
+    /// The size of the pieces in which [`Logged::stage`] sends a large entry to the sequencer. Default 1 MiB.
     pub piece_bytes: usize,
-    /// The backlog at which a committer applies. At 16 times as much it also releases and collects. Default 2 MiB.
+    /// Once the process has committed more than this many bytes without applying them to the stores, a committing
+    /// thread applies them itself. At 16 times as many bytes without a release, the thread also releases entries and
+    /// collects garbage. Default 2 MiB.
     pub backlog_bytes: u64,
-    /// How long the mirror keeps applied entries, for reads that are under way. Default 100 ms.
+    /// How long the process keeps an entry in memory after the stores have it. A read that is under way may have got
+    /// its answer from the store before that, and still needs the entry. Default 100 ms.
     pub trim_after: Duration,
-    /// A mirror that has not followed for so long starts again at the end of the feed. Default 5 s.
+    /// If the process has not followed the feed for this long, it skips the entries that it has missed, and starts its
+    /// mirror again at the end of the feed. Default 5 s.
     pub idle_after: Duration,
-    /// The pause between releases. Default 1 s.
+    /// How often a background thread syncs each store and tells the sequencer which entries it may drop. Default 1 s.
     pub release_every: Duration,
-    /// The pause between collections of garbage. Default 2 s.
+    /// How often a background thread removes old versions from each store. Default 2 s.
     pub collect_every: Duration,
-    /// How long a store waits for its replicas. Default 3 s.
+    /// How long a store that is asked to sync waits for its replicas to catch up. Default 3 s.
     pub confirm_wait: Duration,
-    /// A bug to inject.
+    /// A deliberate bug to switch on, so that the simulator can show that its checks find it. Default `None`.
     pub bug: Option<LoggedBug>,
 }
 
@@ -127,35 +154,47 @@ impl Default for Settings {
     }
 }
 
-/// One process's state of a logged database. Losing it loses nothing.
+/// One process's state of a logged database. All of it can be rebuilt from the sequencer and the stores, so a crash of
+/// the process loses no data.
 pub struct Logged {
     manifest: Manifest,
     settings: Settings,
+    /// Which store has which partition, as far as this process knows.
     routes: Routes,
+    /// The recent entries of the feed, which the stores may still lack, and the cache of rows.
     mirror: Mutex<Mirror>,
+    /// Sums of counters that earlier reads have computed, so that later reads need not add up everything again.
     totals: Mutex<Totals>,
+    /// Which rows each page of the feed may contain. Only reads from a store that refuses new entries need this.
     summaries: Mutex<Summaries>,
+    /// When to apply, release and collect next for each store.
     maintenance: Maintenance,
+    /// How far each store should be, and which stores have lost data and are catching up.
     repairs: Repairs,
-    /// The partition that last answered for reserved rows.
+    /// The progress of garbage collection that is remembered from one turn to the next.
+    collector: Collector,
+    /// The partition that answered the last read of reserved rows, such as the settings of tables. Every partition has
+    /// a copy of these rows, and the next read tries this partition first.
     answering: AtomicUsize,
 }
 
 impl Logged {
-    /// Starts with an empty mirror and the stores of the manifest, and checks nothing. See [`Logged::open`].
+    /// Creates the state for a database whose partitions are still in the stores that the manifest names. It asks
+    /// neither the sequencer nor the stores; [`Logged::open`] does, and checks that they belong together.
     pub fn new(manifest: Manifest, settings: Settings) -> Logged {
         let routes = Routes::new(manifest.stores().to_vec(), Arc::new(Map::first(&manifest)), |_| unreachable!());
         Logged::routed(manifest, settings, routes)
     }
 
-    /// The state for a forked child. It takes no lock of this one.
+    /// Creates a fresh state of the same database for a forked child process. It takes none of the locks in `self`,
+    /// because a thread of the parent may have held them at the fork.
     pub fn for_child(&self, io: &impl Io, settings: Settings) -> Logged {
         let (listed, map) = self.routes.first.clone();
         Logged::routed(self.manifest.clone(), settings, Routes::new(listed, map, |store| io.unlisted(store)))
     }
 
     fn routed(manifest: Manifest, settings: Settings, routes: Routes) -> Logged {
-        let (mirror, maintenance) = (Mutex::new(Mirror::new(manifest.places.len(), &settings)), Maintenance::new());
+        let mirror = Mutex::new(Mirror::new(manifest.places.len(), &settings));
         Logged {
             manifest,
             settings,
@@ -163,28 +202,30 @@ impl Logged {
             mirror,
             totals: Mutex::default(),
             summaries: Mutex::default(),
-            maintenance,
+            maintenance: Maintenance::new(),
             repairs: Repairs::default(),
+            collector: Collector::default(),
             answering: AtomicUsize::new(0),
         }
     }
 
-    /// The database.
+    /// The description of the database that each of its stores records: its identity, its feed and its partitions.
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
     }
 
-    /// Its settings.
+    /// The limits and periods with which this state was created.
     pub fn settings(&self) -> Settings {
         self.settings
     }
 
-    /// Empties the cache, and sets its limit.
+    /// Empties the cache of rows, and sets the most memory that the cache may take from now on.
     pub fn set_cache_bytes(&self, bytes: usize) {
         self.mirror().cache.resize(bytes);
     }
 
-    /// Stages all pieces of an entry but the last, and returns what the commit has to carry.
+    /// Prepares the commit of an entry that may be too large for one request. Sends all pieces of `bytes` but the last
+    /// to the sequencer in advance, and returns the last piece, which the commit itself has to carry.
     pub async fn stage<'a>(&self, io: &impl Io, tx: WritePointer, bytes: &'a [u8]) -> Result<FeedWrites<'a>, Error> {
         let mut rest = FeedWrites { feed: self.manifest.feed(), staged: 0, bytes };
         while let Some((stage, left)) = rest.next_piece(tx, self.settings.piece_bytes)? {
@@ -194,7 +235,8 @@ impl Logged {
         Ok(rest)
     }
 
-    /// Notes a commit of this process, which the mirror then need not fetch. `snapshot` is that of the transaction.
+    /// Notes that this process has committed the entry `bytes`, so that it need not fetch the entry from the sequencer
+    /// again. `snapshot` is the snapshot at which the transaction `tx` has read.
     pub fn note_commit(&self, snapshot: &Snapshot, tx: WritePointer, csn: CommitNumber, bytes: &[u8]) {
         self.maintenance.add_backlog(bytes.len());
         if let Ok(entry) = Decoded::new(&self.manifest, csn, tx, bytes) {
@@ -211,7 +253,170 @@ impl Logged {
     }
 }
 
-/// The error after [`ATTEMPTS_MAX`] attempts.
+/// Applying, releasing and collecting. Each of these jobs is tried for every store even if one store fails. The call
+/// returns the first error, and [`Io::note_failure`] receives the errors of all stores.
+impl Logged {
+    /// Writes all entries that were committed before this call to the stores.
+    pub async fn apply(&self, io: &impl Io) -> Result<(), Error> {
+        Turn::new(self, io, Cause::Request).apply().await?;
+        Ok(())
+    }
+
+    /// Syncs each store, and tells the sequencer that it may drop the entries which the store now has durably.
+    pub async fn release(&self, io: &impl Io) -> Result<(), Error> {
+        Turn::new(self, io, Cause::Request).release().await
+    }
+
+    /// Removes a limited number of old versions from each store, guided by the garbage records that list what was
+    /// written. In the result, `rows` counts the versions in these records, and `outdated` the removed adds to
+    /// counters.
+    pub async fn collect(&self, io: &impl Io) -> Result<Cleaned, Error> {
+        Turn::new(self, io, Cause::Request).collect().await
+    }
+
+    /// Lets a thread that has just committed help with maintenance. The call does nothing unless this process has
+    /// committed more than [`Settings::backlog_bytes`] without applying them, or far more without releasing them.
+    pub async fn relieve(&self, io: &impl Io) -> Result<(), Error> {
+        Turn::new(self, io, Cause::Backlog).reduce_backlog().await
+    }
+
+    /// Applies and releases at once, because the sequencer has no room for further entries or the process is ending. A
+    /// store that has just taken long to fail is left out, so that the attempts of a transaction wait for it only once.
+    pub async fn shorten_tail(&self, io: &impl Io) -> Result<(), Error> {
+        Turn::new(self, io, Cause::Urgency).apply_and_release().await
+    }
+
+    /// One turn of a background thread: applies, releases and collects where that is due. Returns whether the feed had
+    /// new entries. A release can take seconds, during which a second thread that calls this function goes on applying.
+    pub async fn maintain(&self, io: &impl Io) -> Result<bool, Error> {
+        Turn::new(self, io, Cause::Clock).do_all().await
+    }
+
+    /// The part of [`Logged::maintain`] that only applies entries, and so waits for no sync. Returns whether the feed
+    /// had new entries.
+    pub async fn keep_applied(&self, io: &impl Io) -> Result<bool, Error> {
+        Turn::new(self, io, Cause::Clock).apply().await
+    }
+
+    /// The bytes that this process has committed since it last applied entries to the stores. Until it first applies,
+    /// this includes the unreleased entries that it found when it opened the database.
+    pub fn backlog(&self) -> u64 {
+        self.maintenance.unapplied_bytes()
+    }
+
+    /// Takes over the unreleased entries that earlier processes have left, when this process opens the database.
+    pub(crate) fn inherit(&self, info: &FeedInfo) {
+        self.repairs.note_releases(self, info);
+        self.maintenance.inherit_backlog(info, &self.settings);
+    }
+}
+
+/// Cleaning on request.
+impl Logged {
+    /// Reads all rows, removes every version that no snapshot needs, and tells the sequencer how far the database is
+    /// clean. `progress` is called after each page of rows, and can stop the sweep. The first failure ends the sweep.
+    pub async fn sweep(
+        &self,
+        io: &impl Io,
+        progress: &mut dyn FnMut(&Cleaned) -> ControlFlow<()>,
+    ) -> Result<Cleaned, Error> {
+        garbage::sweep::run(self, io, progress).await
+    }
+}
+
+/// Finding the store of a partition. A store is identified by the number under which [`Io`] knows it.
+impl Logged {
+    /// The number of the store that has a partition. Partitions can move, so the next call may return another store.
+    #[inline]
+    pub fn store_of(&self, partition: Partition) -> usize {
+        self.routes.store_of(partition)
+    }
+
+    /// The partitions of a store, in ascending order. A store that is joining or leaving the database may have none.
+    pub fn partitions_in(&self, store: usize) -> Vec<Partition> {
+        self.routes.partitions_in(store)
+    }
+
+    /// The numbers of the stores that belong to the database, in the order of their names.
+    pub fn members(&self) -> Vec<usize> {
+        self.routes.members()
+    }
+
+    /// Asks the sequencer for the state of the feed and for the map of partitions to stores, and returns both. From now
+    /// on this process finds partitions by that map.
+    pub async fn learn_map(&self, io: &impl Io) -> Result<(FeedInfo, Arc<Map>), Error> {
+        self.routes.learn_map(io, &self.manifest).await
+    }
+
+    /// The name that the store with this number has, or would have, in the map of partitions.
+    pub(crate) fn name_of(&self, store: usize) -> StoreName {
+        self.routes.name_of(store)
+    }
+
+    /// The number under which `io` knows the store with this name.
+    pub(crate) fn number_of(&self, io: &impl Io, store: &StoreName) -> usize {
+        self.routes.number_of(io, store)
+    }
+
+    /// How often this process has changed its map of partitions. Read the count before looking up a store, and pass it
+    /// to [`Logged::reroute`] if the call to that store fails.
+    #[inline]
+    pub(crate) fn routing(&self) -> u64 {
+        self.routes.changes()
+    }
+
+    /// Handles the failure of a call to a store. Returns `Ok` if the call may have used an outdated map of partitions,
+    /// so that the caller should try again, and otherwise an error. `routing` comes from [`Logged::routing`].
+    pub(crate) async fn reroute(&self, io: &impl Io, routing: u64, error: Error) -> Result<(), Error> {
+        self.routes.reroute(io, &self.manifest, routing, error).await
+    }
+}
+
+/// The calls that `reads/` and `setup/` make to `applier/`.
+impl Logged {
+    /// Brings all partitions of a store up to the position `end`. See [`Applier::apply_store`].
+    pub(crate) async fn apply_store(
+        &self,
+        io: &impl Io,
+        store: usize,
+        end: FeedPosition,
+        last_seen: Option<CommitNumber>,
+    ) -> Result<Applied, Error> {
+        Applier::new(self, io).apply_store(store, end, last_seen).await
+    }
+
+    /// Checks a partition that looks wrong against the feed, and returns its header. After a restore of the sequencer
+    /// this removes the versions of the undone commits, and adds their number to `undone`.
+    pub(crate) async fn examine(&self, io: &impl Io, partition: Partition, undone: &mut u64) -> Result<Header, Error> {
+        Applier::new(self, io).examine(partition, undone).await
+    }
+
+    /// Checks that the sequencer can serve all entries that a store's copy of a partition lacks. Returns the header
+    /// that the copy has, and then the header with which it would continue. See [`Examiner::check_with_history`].
+    pub(crate) async fn standing_with_history(
+        &self,
+        io: &impl Io,
+        store: usize,
+        partition: Partition,
+        checked_from: &mut Option<CommitNumber>,
+    ) -> Result<(Header, Header), Error> {
+        let examiner = Examiner::new(self, io, PartitionCopy { store, partition });
+        let standing = examiner.check_with_history(checked_from).await?;
+        Ok((standing.stored, standing.current))
+    }
+
+    /// The position up to which a store is known to have confirmed the feed as durable. See [`Repairs::released_by`].
+    pub(crate) fn released_by(&self, store: usize) -> Option<FeedPosition> {
+        self.repairs.released_by(store)
+    }
+
+    /// Updates the result of [`Logged::released_by`] from the sequencer, unless that was done recently for this store.
+    pub(crate) async fn refresh_releases(&self, io: &impl Io, store: usize) {
+        self.repairs.refresh_releases(self, io, store).await;
+    }
+}
+
+/// The error of a call that has started over [`ATTEMPTS_MAX`] times because the feed or a partition kept changing.
 fn unsteady() -> Error {
     Error::Transport(TransportError::new("the feed and the stores did not reach a common position: try again", true))
 }

@@ -1,250 +1,305 @@
-//! Appliers, which copy entries to the partitions, and releases, which let the sequencer drop them.
+//! Copies committed writes from the feed to the stores, and tells the sequencer which entries it may drop.
 //!
-//! A step names the position that it follows and the one that it reaches, and the store checks both. So appliers need no lease. A step
-//! that starts below the partition's position writes versions again that may have been removed, but also whatever hid them, and a
-//! garbage record for all.
+//! A commit of a logged database is durable once the sequencer has added its writes to the feed, as one *entry*. The
+//! stores do not have these writes yet. The sequencer keeps the entries that a store still needs in memory, in the
+//! feed's *tail*, and refuses commits when the tail is full. So the entries must reach the stores and leave the tail:
+//!
+//! 1. An [`Applier`] reads the headers of a store's partitions, which say up to which entry each partition is complete.
+//! 2. If a header looks wrong, an [`Examiner`] compares the partition with the feed. It accepts the partition, refuses
+//!    it, or takes it back to the point to which the sequencer was restored.
+//! 3. The applier writes the missing entries to each partition in *steps*. A step is one atomic write of limited size.
+//!    It is not synced.
+//! 4. Later a [`Releaser`](release::Releaser) has the store sync its partitions, and *releases* the entries that are
+//!    now durable there. The sequencer drops an entry from the tail once all stores have released it.
+//!
+//! Change this folder for the contents and the size of a step, for the conditions of a release, for the reasons to
+//! refuse a partition, and for stores that have lost data or have outlived a restore of the sequencer. `maintenance.rs`
+//! decides *when* to apply and release, `blocking/` has the threads that do it, and `garbage/` removes old versions.
+//!
+//! | file | job |
+//! |---|---|
+//! | `applier.rs` | builds steps, and brings the partitions of a store up to date |
+//! | `applier/release.rs` | makes a store's progress durable, waits for its replicas, and releases entries |
+//! | `applier/standing.rs` | examines partitions that look wrong, and removes the writes that a restore has undone |
+//! | `applier/repair.rs` | notices that a store has lost released entries, and reports the progress of its repair |
+//!
+//! **Concurrency.** A step names the position that it follows and the position that it reaches, and the store checks
+//! both. So any number of appliers may work on one partition without a lease. A step that starts below the partition's
+//! position may write versions again that were already removed as garbage. That is harmless: the step also writes the
+//! versions that hid them, and a garbage record for all of them.
 
+pub(crate) mod release;
 pub(crate) mod repair;
 pub(crate) mod standing;
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use seriatim_core::feed::{FeedError, FeedInfo, FeedPosition, FeedRequest, HistoryMode, HolderKind, Release};
-use seriatim_core::{CommitNumber, StoreName, WritePointer};
+use seriatim_core::feed::FeedPosition;
+use seriatim_core::{CommitNumber, WritePointer};
 
+use self::repair::Repairs;
+use self::standing::Examiner;
 use super::feed::entry::{Decoded, Kind};
 use super::garbage::{Encoded, Garbage};
-use super::io::{Io, history_info};
+use super::io::Io;
 use super::{ATTEMPTS_MAX, Logged, unsteady};
 use crate::error::Error;
-use crate::store::partitions::{Confirmation, Header, Partition, Position, Put, Query, Read, Step};
+use crate::store::partitions::{Header, Partition, Position, Put, Query, Read, Step};
 
-/// How long a caller that cannot wait gives the replicas of a store, if the history covers what they lack.
-const BRIEF_WAIT: Duration = Duration::from_millis(20);
-
-/// The terms of a release.
+/// One store's copy of a partition. A partition has copies in two stores while it is moved from one to the other.
 #[derive(Clone, Copy)]
-pub(crate) struct ReleaseTerms {
-    /// Nothing after this entry is released.
-    pub limit: CommitNumber,
-    /// A commit or the end of the process waits for this release.
-    pub is_awaited: bool,
-    /// Count the replicas even if the store has released everything.
-    pub counts_when_idle: bool,
+pub(crate) struct PartitionCopy {
+    /// The number by which [`Io`] knows the store.
+    pub store: usize,
+    pub partition: Partition,
 }
 
-/// The result of applying to a store.
+/// The result of applying entries of the feed to a store.
 pub(crate) struct Applied {
-    /// The lowest position of its partitions.
+    /// The last entry that all the partitions of the store have.
     pub lowest: CommitNumber,
-    /// The undone versions that were removed.
+    /// The number of versions that were removed because a restore of the sequencer has undone their commits.
     pub undone: u64,
 }
 
-impl Logged {
-    /// Brings the partitions of a store to `end`. With `seen`, it does nothing if another applier has passed that number.
-    pub(crate) async fn apply_store(
+/// The next atomic write to a partition, before its garbage records are added to its puts. The puts only borrow their
+/// bytes, so the caller must keep the records somewhere and add them itself.
+pub(crate) struct NextStep<'a> {
+    pub step: Step<'a>,
+    /// The records that list the versions which the step writes, so that old versions can be found and removed later.
+    pub garbage: Vec<Encoded>,
+}
+
+/// Writes the entries of the feed to the partitions in the stores. An applier is made for one call, and costs nothing
+/// to make.
+pub(crate) struct Applier<'a, I> {
+    db: &'a Logged,
+    io: &'a I,
+    /// The state that outlives the call: how far each store has released, and which stores are being repaired.
+    repairs: &'a Repairs,
+}
+
+/// The state of one call of [`Applier::apply_to`], which brings some partitions of one store up to date.
+struct CatchUp<'a> {
+    store: usize,
+    partitions: &'a [Partition],
+    /// For each of `partitions`, the header in the store's latest answer. `None` if the partition was missing.
+    answered: Vec<Option<Header>>,
+    /// Consecutive entries of the feed. They are kept between writes to the store, because a large entry takes many.
+    entries: Vec<Arc<Decoded>>,
+    /// The commit number that the first of `entries` follows.
+    entries_after: CommitNumber,
+    /// The number of versions removed so far because a restore of the sequencer has undone their commits.
+    undone: u64,
+}
+
+impl CatchUp<'_> {
+    /// Whether the entries that were fetched earlier include the entry after `csn`.
+    fn has_entry_after(&self, csn: CommitNumber) -> bool {
+        self.entries_after <= csn && self.entries.last().is_some_and(|last| last.csn > csn)
+    }
+}
+
+impl<'a, I: Io> Applier<'a, I> {
+    pub fn new(db: &'a Logged, io: &'a I) -> Applier<'a, I> {
+        Applier { db, io, repairs: &db.repairs }
+    }
+
+    /// Brings all partitions of a store up to the position `end`. If the call fails because a partition has moved to
+    /// another store, it starts over with the new map.
+    ///
+    /// `last_seen` is the store's position at the caller's previous visit. If it is given and the store has advanced
+    /// since, another applier is at work there, and this call writes nothing.
+    pub async fn apply_store(
         &self,
-        io: &impl Io,
         store: usize,
         end: FeedPosition,
-        seen: Option<CommitNumber>,
+        last_seen: Option<CommitNumber>,
     ) -> Result<Applied, Error> {
         for _ in 0..ATTEMPTS_MAX {
-            let (routing, partitions) = (self.routing(), self.partitions_in(store));
+            let routing = self.db.routing();
+            let partitions = self.db.partitions_in(store);
             if partitions.is_empty() {
                 return Ok(Applied { lowest: end.csn, undone: 0 });
             }
-            match self.apply_to(io, store, &partitions, end, seen).await {
-                Err(error) => self.reroute(io, routing, error).await?,
-                applied => return applied,
+            match self.apply_to(store, &partitions, end, last_seen).await {
+                Ok(applied) => return Ok(applied),
+                Err(error) => self.db.reroute(self.io, routing, error).await?,
             }
         }
         Err(unsteady())
     }
 
-    /// The same for a store's copies of these partitions, wherever the map has them.
-    pub(crate) async fn apply_to(
+    /// Brings a store's copies of the given partitions up to the position `end`, whether or not the map assigns these
+    /// partitions to that store. [`Applier::apply_store`] explains `last_seen`.
+    pub async fn apply_to(
         &self,
-        io: &impl Io,
         store: usize,
         partitions: &[Partition],
         end: FeedPosition,
-        mut seen: Option<CommitNumber>,
+        mut last_seen: Option<CommitNumber>,
     ) -> Result<Applied, Error> {
-        // A copy that a move is making is behind without having lost anything.
-        let released = self.released_by(store).filter(|_| partitions.iter().all(|it| self.store_of(*it) == store));
-        let reads: Vec<_> = partitions.iter().map(|&partition| Read { partition, query: Query::Header }).collect();
-        let mut answered: Vec<_> = io.read(store, &reads).await?.into_iter().map(|answer| answer.header).collect();
-        // The entries after a number. They are kept between steps, since a large one takes many.
-        let (mut after, mut entries) = (CommitNumber(0), Vec::<Arc<Decoded>>::new());
-        let (mut undone, mut setbacks) = (0, 0);
-        while setbacks < ATTEMPTS_MAX {
-            let mut headers = Vec::with_capacity(partitions.len());
-            for (partition, answered) in partitions.iter().zip(&answered) {
-                let heard = self.mirror().hear(*partition, *answered);
-                headers.push(match heard {
-                    Some(header) => header,
-                    None => self.examine_in(io, store, *partition, &mut undone).await?,
-                });
-            }
-            answered = headers.iter().copied().map(Some).collect();
+        let released = self.expected_position(store, partitions);
+        let mut catch_up = self.begin_catch_up(store, partitions).await?;
+        let mut failed_rounds = 0;
+        while failed_rounds < ATTEMPTS_MAX {
+            let headers = self.check_headers(&mut catch_up).await?;
             let lowest = headers.iter().map(|header| header.position.csn).min().expect("a store has a partition");
             if headers.iter().any(|header| header.timeline != end.timeline) {
                 break;
             }
-            self.watch_repair(io, store, released, FeedPosition { csn: lowest, ..end }).await;
-            // A repair can take minutes, and its steps are kept.
-            let leaves_repair = io.is_ending() && self.is_in_repair(store);
-            if lowest >= end.csn || leaves_repair || seen.take().is_some_and(|seen| lowest > seen) {
-                return Ok(Applied { lowest, undone });
+            let reached = FeedPosition { csn: lowest, ..end };
+            self.repairs.watch(self.db, self.io, store, released, reached).await;
+            // A process that is ending does not finish the repair of a store, which can take minutes. The store keeps
+            // what was written so far, and the next process goes on from there.
+            let leaves_repair = self.io.is_ending() && self.repairs.is_under_way(store);
+            let has_other_applier = last_seen.take().is_some_and(|seen| lowest > seen);
+            if lowest >= end.csn || leaves_repair || has_other_applier {
+                return Ok(Applied { lowest, undone: catch_up.undone });
             }
-            if lowest < after || entries.last().is_none_or(|last| last.csn <= lowest) {
-                (after, entries) = (lowest, self.entries_after(io, FeedPosition { csn: lowest, ..end }).await?);
+            if !catch_up.has_entry_after(lowest) {
+                catch_up.entries = self.entries_after(reached).await?;
+                catch_up.entries_after = lowest;
             }
-            if entries.is_empty() {
+            if catch_up.entries.is_empty() {
+                // The feed does not continue from the position of the partition that is furthest behind. Either that
+                // partition's header is out of date, or the examination refuses the partition.
                 let at = headers.iter().position(|header| header.position.csn == lowest).expect("it is one of them");
-                (answered[at], setbacks) =
-                    (Some(self.examine_in(io, store, partitions[at], &mut undone).await?), setbacks + 1);
+                let examiner = Examiner::new(self.db, self.io, PartitionCopy { store, partition: partitions[at] });
+                catch_up.answered[at] = Some(examiner.examine(&mut catch_up.undone).await?);
+                failed_rounds += 1;
                 continue;
             }
-            let (mut places, mut steps, mut records) = (Vec::new(), Vec::new(), Vec::new());
-            for (at, header) in headers.iter().enumerate() {
-                let (step, garbage) = self.step(partitions[at], header, &entries);
-                if step.to > step.from {
-                    places.push(at);
-                    steps.push(step);
-                    records.push(garbage);
-                }
+            let are_all_accepted = self.write_steps(&mut catch_up, &headers).await?;
+            if !are_all_accepted {
+                failed_rounds += 1;
             }
-            for (step, records) in steps.iter_mut().zip(&records) {
-                step.puts.extend(records.iter().map(Encoded::put));
-            }
-            let results = io.apply(store, &steps).await?;
-            let is_refused = |(step, after): (&Step<'_>, &Option<Header>)| after.is_none_or(|h| h.position < step.to);
-            setbacks += usize::from(steps.iter().zip(&results).any(is_refused));
-            places.into_iter().zip(results).for_each(|(at, header)| answered[at] = header);
         }
         Err(unsteady())
     }
 
-    /// The next entries, from the mirror or the sequencer. None if neither goes on from that position.
-    pub(crate) async fn entries_after(&self, io: &impl Io, after: FeedPosition) -> Result<Vec<Arc<Decoded>>, Error> {
-        let bytes = self.settings.step_bytes.saturating_mul(self.manifest.places.len());
-        let mirrored = self.mirror().entries_after(after, bytes);
+    /// The position below which these partitions must have lost data, because their store has released the entries up
+    /// to there. `None` if that position is unknown, or if the map has one of the partitions in another store: a copy
+    /// that a move is still making is behind without having lost anything.
+    fn expected_position(&self, store: usize, partitions: &[Partition]) -> Option<FeedPosition> {
+        let released = self.repairs.released_by(store)?;
+        let are_in_service = partitions.iter().all(|partition| self.db.store_of(*partition) == store);
+        are_in_service.then_some(released)
+    }
+
+    /// Reads the headers of the partitions, to learn where each partition needs entries from.
+    async fn begin_catch_up<'p>(&self, store: usize, partitions: &'p [Partition]) -> Result<CatchUp<'p>, Error> {
+        let reads: Vec<_> = partitions.iter().map(|&partition| Read { partition, query: Query::Header }).collect();
+        let answers = self.io.read(store, &reads).await?;
+        let answered = answers.into_iter().map(|answer| answer.header).collect();
+        Ok(CatchUp { store, partitions, answered, entries: Vec::new(), entries_after: CommitNumber(0), undone: 0 })
+    }
+
+    /// Returns a trustworthy header for each partition. The header in the store's latest answer serves if it agrees
+    /// with what this process knows of the feed. Otherwise the partition is examined with the sequencer's help.
+    async fn check_headers(&self, catch_up: &mut CatchUp<'_>) -> Result<Vec<Header>, Error> {
+        let mut headers = Vec::with_capacity(catch_up.partitions.len());
+        for (&partition, answered) in catch_up.partitions.iter().zip(&mut catch_up.answered) {
+            let plausible = self.db.mirror().hear(partition, *answered);
+            let header = match plausible {
+                Some(header) => header,
+                None => {
+                    let copy = PartitionCopy { store: catch_up.store, partition };
+                    Examiner::new(self.db, self.io, copy).examine(&mut catch_up.undone).await?
+                }
+            };
+            *answered = Some(header);
+            headers.push(header);
+        }
+        Ok(headers)
+    }
+
+    /// Sends the store one atomic write for each partition that lacks some of the fetched entries, all in one call, and
+    /// notes the headers in the answer. Returns whether the store has accepted all these writes.
+    async fn write_steps(&self, catch_up: &mut CatchUp<'_>, headers: &[Header]) -> Result<bool, Error> {
+        // For each step, the index of its partition in `catch_up.partitions`.
+        let mut indexes = Vec::new();
+        let mut steps = Vec::new();
+        let mut records = Vec::new();
+        for (index, header) in headers.iter().enumerate() {
+            let NextStep { step, garbage } = self.next_step(catch_up.partitions[index], header, &catch_up.entries);
+            if step.to > step.from {
+                indexes.push(index);
+                steps.push(step);
+                records.push(garbage);
+            }
+        }
+        for (step, records) in steps.iter_mut().zip(&records) {
+            step.puts.extend(records.iter().map(Encoded::put));
+        }
+        let headers_after = self.io.apply(catch_up.store, &steps).await?;
+        let mut are_all_accepted = true;
+        for ((index, step), header) in indexes.into_iter().zip(&steps).zip(headers_after) {
+            if header.is_none_or(|header| header.position < step.to) {
+                are_all_accepted = false;
+            }
+            catch_up.answered[index] = header;
+        }
+        Ok(are_all_accepted)
+    }
+
+    /// The next entries of the feed after a position: from this process's in-memory mirror if it has them, or else from
+    /// the sequencer. The result is empty if neither continues from that position.
+    pub async fn entries_after(&self, after: FeedPosition) -> Result<Vec<Arc<Decoded>>, Error> {
+        let bytes = self.db.settings.step_bytes.saturating_mul(self.db.manifest.places.len());
+        let mirrored = self.db.mirror().entries_after(after, bytes);
         if !mirrored.is_empty() {
             return Ok(mirrored);
         }
-        Ok(self.fetch(io, after, None).await?.map(|(entries, _)| entries).unwrap_or_default())
+        let fetched = self.db.fetch(self.io, after, None).await?;
+        Ok(fetched.map(|(entries, _)| entries).unwrap_or_default())
     }
 
-    /// The next step of a partition, and its garbage records. The entries start at or before its position.
-    pub(crate) fn step<'a>(
-        &self,
-        partition: Partition,
-        header: &Header,
-        entries: &'a [Arc<Decoded>],
-    ) -> (Step<'a>, Vec<Encoded>) {
-        let (from, mut garbage) = (header.position, Garbage::default());
-        let (mut to, mut puts, mut bytes, mut bound) = (from, Vec::new(), 0, WritePointer(0));
-        'entries: for entry in &entries[entries.partition_point(|entry| entry.csn <= from.csn)..] {
+    /// Builds the next atomic write for a partition that has this header. `entries` must start at or before the
+    /// partition's position. The write ends in the middle of an entry if it reaches its limit of rows or bytes there.
+    pub fn next_step<'e>(&self, partition: Partition, header: &Header, entries: &'e [Arc<Decoded>]) -> NextStep<'e> {
+        let settings = &self.db.settings;
+        let hooks = self.db.hooks();
+        let from = header.position;
+        let mut to = from;
+        let mut puts = Vec::new();
+        let mut bytes = 0;
+        let mut bound = WritePointer(0);
+        let mut garbage = Garbage::default();
+        let first_missing = entries.partition_point(|entry| entry.csn <= from.csn);
+        'entries: for entry in &entries[first_missing..] {
             for (index, write) in entry.writes.iter().enumerate().skip(to.writes as usize) {
                 if write.partition.is_some_and(|own| own != partition) {
                     continue;
                 }
-                if !puts.is_empty() && (puts.len() >= self.settings.step_rows || bytes >= self.settings.step_bytes) {
-                    to = self.hooks().within(entry, Position { writes: index as u32, ..to });
+                if !puts.is_empty() && (puts.len() >= settings.step_rows || bytes >= settings.step_bytes) {
+                    to = hooks.within(entry, Position { writes: index as u32, ..to });
                     break 'entries;
                 }
                 if let Kind::Fold(version) = write.kind {
                     bound = bound.max(version);
                 }
                 puts.push(Put { row: &write.row, version: write.version, value: write.value.as_deref() });
-                garbage.list(write, self.hooks().writer(entry, write), entry.csn);
+                garbage.list(write, hooks.writer(entry, write), entry.csn);
                 bytes += write.bytes();
             }
             to = Position { csn: entry.csn, writes: 0 };
         }
         let step = Step { partition, timeline: header.timeline, from, to, puts, removals: Vec::new(), bound };
-        (step, garbage.encode(from, to))
+        NextStep { step, garbage: garbage.encode(from, to) }
     }
 
-    /// The number of replicas that the sequencer has recorded for a store, and how far that store has released.
-    pub(crate) fn holder(&self, info: &FeedInfo, name: &StoreName) -> Result<(u32, CommitNumber), Error> {
-        match info.holders.iter().find(|holder| holder.name == *name).map(|holder| (holder.kind, holder.released)) {
-            Some((HolderKind::Store { replicas }, released)) => Ok((replicas, released)),
-            _ => Err(FeedError::UnknownHolder(name.clone()).into()),
-        }
-    }
-
-    pub(crate) async fn confirm(
-        &self,
-        io: &impl Io,
-        store: usize,
-        partitions: &[Partition],
-        replicas: u32,
-    ) -> Result<Confirmation, Error> {
-        let confirmation = io.confirm(store, partitions, replicas, self.settings.confirm_wait).await?;
-        Ok(self.hooks().confirmation(confirmation, replicas))
-    }
-
-    /// Releases the entries that a store has durably, and tells the sequencer whether all its replicas have them too.
-    pub(crate) async fn release_store(&self, io: &impl Io, store: usize, terms: ReleaseTerms) -> Result<(), Error> {
+    /// Runs [`Examiner::examine`] on the copy of a partition that is in service, and returns the copy's header. If the
+    /// partition moves to another store meanwhile, the examination starts over there.
+    pub async fn examine(&self, partition: Partition, undone: &mut u64) -> Result<Header, Error> {
         for _ in 0..ATTEMPTS_MAX {
-            match self.release_by_map(io, store, terms).await {
-                Err(Error::Feed(FeedError::MapChanged | FeedError::UnknownHolder(_))) => {}
-                released => return released,
+            let routing = self.db.routing();
+            let copy = PartitionCopy { store: self.db.store_of(partition), partition };
+            match Examiner::new(self.db, self.io, copy).examine(undone).await {
+                Ok(header) => return Ok(header),
+                Err(error) => self.db.reroute(self.io, routing, error).await?,
             }
         }
         Err(unsteady())
-    }
-
-    async fn release_by_map(&self, io: &impl Io, store: usize, terms: ReleaseTerms) -> Result<(), Error> {
-        let (known, holder) = (self.partitions_in(store), self.name_of(store));
-        let (info, map) = self.learn_map(io).await?;
-        if !map.stores.contains(&holder) {
-            return Ok(());
-        }
-        let (recorded, released) = self.holder(&info, &holder)?;
-        self.note_releases(&info);
-        let is_idle = released >= info.last;
-        // The history makes no difference to the releases of a store without replicas.
-        let needs_mode = recorded > 0 || (is_idle && terms.counts_when_idle);
-        let history = if needs_mode { history_info(io, info.feed).await? } else { None };
-        let history = history.filter(|history| history.mode == HistoryMode::On);
-        let has_work_when_idle = match &history {
-            Some(history) => history.stores.iter().any(|it| it.name == holder && it.replicated < released),
-            // Only a replica that is counted keeps its entries in the tail, and one may come while nobody commits.
-            None => terms.counts_when_idle,
-        };
-        if is_idle && !has_work_when_idle {
-            return Ok(());
-        }
-        let partitions = self.hooks().released(known, map.partitions_in(&holder));
-        let Confirmation { headers, replicas, confirmed } = match partitions.is_empty() {
-            // It is joining or leaving, has nothing to lose, and may be out of this program's reach.
-            true => Confirmation { headers: Vec::new(), replicas: 0, confirmed: recorded },
-            // The release passes without the replicas, so those that are not connected are not waited for.
-            false if history.is_some() => {
-                let wait = self.settings.confirm_wait;
-                let wait = if terms.is_awaited { wait.min(BRIEF_WAIT) } else { wait };
-                self.hooks().confirmation(io.confirm(store, &partitions, 0, wait).await?, recorded)
-            }
-            false => self.confirm(io, store, &partitions, recorded).await?,
-        };
-        let mut csn = info.last.min(terms.limit);
-        for (partition, header) in partitions.into_iter().zip(headers) {
-            match header.filter(|header| header.timeline == info.timeline) {
-                Some(header) => csn = csn.min(header.position.csn),
-                None => return self.examine(io, partition, &mut 0).await.map(drop),
-            }
-        }
-        let (feed, to) = (info.feed, FeedPosition { timeline: info.timeline, csn });
-        match io.feed(FeedRequest::Release(Release { feed, holder, to, replicas, confirmed, map: map.id })).await {
-            // Only a release of nothing is refused with a history.
-            Err(Error::Feed(FeedError::ReplicasAbsent { .. })) if history.is_some() && csn == CommitNumber(0) => Ok(()),
-            released => released.map(drop),
-        }
     }
 }

@@ -1,21 +1,54 @@
-//! Garbage records: reserved rows in which a step lists what it wrote, so that nobody has to search for old versions.
+//! Removes the versions that no snapshot needs any more: overwritten, deleted and expired values, and adds to counters.
+//!
+//! Searching all rows for old versions would cost as much as the store is large. So each *step*, an atomic write of
+//! entries to a partition, also writes a *garbage record*: a reserved row that lists the versions which the step has
+//! written. The sequencer's *visibility bound* is the write pointer up to which every snapshot sees all commits. A
+//! record is *due* once that bound has reached its newest writer. From then on, no reader needs the versions that the
+//! listed versions hide.
+//!
+//! Every few seconds `maintenance.rs` calls the [`Collector`](collector::Collector) for each store. The collector asks
+//! the sequencer for the bound, reads the records that are due, and deletes each record in the step that removes the
+//! old versions. A record is thus written and deleted in the same steps as the versions that it concerns, so records
+//! and versions agree after any failover.
+//!
+//! Change this folder for which versions are removed and in what portions, for expiry by a time to live, for the
+//! folding of counters, and for getting a full store to work again. `maintenance.rs` decides how often to collect,
+//! `applier/` removes the versions that a restore has undone, and `kv/src/direct/` cleans direct databases.
+//!
+//! | file | job |
+//! |---|---|
+//! | `garbage.rs` | the format of garbage records |
+//! | `garbage/collector.rs` | one turn of collection for a store, and the state that is kept between turns |
+//! | `garbage/basis.rs` | the bounds and the settings of tables that a collection relies on |
+//! | `garbage/collect.rs` | reads the records that are due, and removes the versions that they make obsolete |
+//! | `garbage/fold.rs` | replaces the adds to a counter by their sum |
+//! | `garbage/room.rs` | frees space in a full store, by removing deleted rows before the store has their deletes |
+//! | `garbage/dependency.rs` | records in a partition that it has made such an early removal |
+//! | `garbage/sweep.rs` | a pass over all rows, on request, which also finds what no record lists |
+//!
+//! The rows of garbage records sort by the time at which they are due. `from` and `to` are the step's positions.
 //!
 //! ```text
-//! FF×8 'g' due · from · to                         all versions; due when the visibility bound reaches their newest writer
-//! FF×8 'e' escaped(table) 00 01 · due · from · to  those of a table with a time to live; due when the newest has expired
+//! FF×8 'g' due · from · to
+//!     all versions; due when the visibility bound reaches their newest writer
+//! FF×8 'e' escaped(table) 00 01 · due · from · to
+//!     the versions in a table with a time to live; due when the newest of them has expired
 //!
-//! position = commit number u64 · writes u32        big-endian
-//! value    = for each version a write of its row, with: kind u8 · commit number u64 · version u64 · [writer u64, of a fold]
+//! position = commit number u64 · writes u32, big-endian
+//! value    = for each version, a write of its row with these fields:
+//!            kind u8 · commit number u64 · version u64 · [writer u64, only for a fold]
 //! ```
-//!
-//! A record is written and deleted in the same steps as what it lists, so the two agree after any failover.
 
+pub(crate) mod basis;
 pub(crate) mod collect;
+pub(crate) mod collector;
 pub(crate) mod dependency;
+pub(crate) mod fold;
 pub(crate) mod room;
 pub(crate) mod sweep;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use seriatim_core::{CommitNumber, WritePointer};
 use seriatim_wire::{Writes, put_write};
@@ -27,86 +60,127 @@ use crate::read::row::table_end;
 use crate::store::partitions::{Position, Put, Reach, Removal};
 use crate::store::{Page, StoreError};
 
+/// The tag in the rows of ordinary garbage records, which list all versions that were written.
 const WRITTEN: u8 = b'g';
+/// The tag in the rows of the garbage records that list the versions of one table with a time to live.
 const EXPIRING: u8 = b'e';
 
-/// What a listed version is.
+/// The type of a version that a garbage record lists. The numbers are stored, and must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Listed {
+    /// An ordinary value of a key.
     Value = 0,
+    /// The deletion of a key.
     Tombstone = 1,
+    /// An amount that a transaction has added to a counter. Each add has a row of its own.
     Add = 2,
+    /// The value of a counter that garbage collection has computed from the counter's adds.
     Fold = 3,
-    /// A put of a counter.
+    /// The value of a counter that a transaction has set with a put.
     Counter = 4,
 }
 
-/// A listed version.
+/// One version that a garbage record lists as written.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Item {
     pub kind: Listed,
     pub row: Vec<u8>,
     pub version: WritePointer,
+    /// The transaction that wrote the version. It differs from `version` only for a fold, which writes the sum of a
+    /// counter's adds under the version of the newest add.
     pub writer: WritePointer,
-    /// The entry that wrote it.
+    /// The commit number of the feed's entry that wrote the version.
     pub csn: CommitNumber,
 }
 
+/// A garbage record that was read from a partition: the list of the versions that one atomic write has stored.
 pub(crate) struct Record {
+    /// The reserved row in which the record itself is stored.
     pub row: Vec<u8>,
-    /// Also the record's own version.
+    /// The newest transaction that wrote one of the items. The record itself is stored under this version.
     pub due: WritePointer,
     pub items: Vec<Item>,
 }
 
 impl Record {
-    /// Whether it lists nothing of a later entry.
+    /// Whether all versions in this record were written by entries of the feed up to the commit number `csn`.
     pub fn is_up_to(&self, csn: CommitNumber) -> bool {
         self.items.iter().all(|item| item.csn <= csn)
     }
 
+    /// The removal of this record's own row from its partition.
     pub fn removal(&self) -> Removal<'_> {
         Removal { row: &self.row, version: self.due, reach: Reach::Only }
     }
 
-    /// What is left of it when the entries after `csn` are undone, if anything.
+    /// The record that replaces this record when a restore of the sequencer has undone the entries after `csn`. `None`
+    /// if nothing is left to list.
     ///
-    /// An undone fold is in no mirror, so no add may go because of it. It is listed as its newest add, which asks for a new fold.
+    /// An undone fold of a counter is no longer in the feed, so a reader cannot get it from there, and the counter's
+    /// adds must not be removed because of it. The fold is therefore listed as its newest add, which makes a later
+    /// collection fold the counter again.
     pub fn cut_after(&self, csn: CommitNumber) -> Option<Encoded> {
         let mut value = Vec::new();
         for item in &self.items {
+            let version = item.version;
             if item.csn <= csn {
-                put_item(&mut value, item.kind, &item.row, item.csn, [item.version, item.writer]);
+                let fields = ItemFields { kind: item.kind, csn: item.csn, version, writer: item.writer };
+                put_item(&mut value, &item.row, fields);
             } else if item.kind == Listed::Fold {
-                let add = rows::of(&item.row, item.version, rows::Kind::Add);
-                put_item(&mut value, Listed::Add, &add, CommitNumber(0), [item.version; 2]);
+                let add = rows::of(&item.row, version, rows::Kind::Add);
+                put_item(
+                    &mut value,
+                    &add,
+                    ItemFields { kind: Listed::Add, csn: CommitNumber(0), version, writer: version },
+                );
             }
         }
-        (!value.is_empty()).then(|| Encoded(self.row.clone(), self.due, value))
+        (!value.is_empty()).then(|| Encoded { row: self.row.clone(), due: self.due, value })
     }
 }
 
-/// The records that are due below a pointer: those of expiring versions in the table with this prefix, or else the ordinary ones.
-pub(crate) fn range(table: Option<&[u8]>, below: WritePointer) -> (Vec<u8>, Vec<u8>) {
-    let start = table.map_or_else(|| records::row(WRITTEN, &[]), |prefix| records::row(EXPIRING, prefix));
+/// The rows of the garbage records whose newest writer is below the pointer `below`. With the prefix of a `table`,
+/// these are the records of that table's expiring versions. With `None`, they are the ordinary records.
+pub(crate) fn range(table: Option<&[u8]>, below: WritePointer) -> Range<Vec<u8>> {
+    let start = match table {
+        Some(prefix) => records::row(EXPIRING, prefix),
+        None => records::row(WRITTEN, &[]),
+    };
     let end = [&start[..], &below.0.to_be_bytes()].concat();
-    (start, end)
+    start..end
 }
 
-/// The records of a step, while it is built.
+/// Builds the garbage records for one atomic write to a partition, while the versions of that write are gathered.
 #[derive(Default)]
-pub(crate) struct Garbage<'a>(BTreeMap<Option<&'a [u8]>, (WritePointer, Vec<u8>)>);
+pub(crate) struct Garbage<'a> {
+    /// The key `None` has the ordinary record, which lists every version. The prefix of a table with a time to live has
+    /// a further record, which lists that table's versions again.
+    records: BTreeMap<Option<&'a [u8]>, UnfinishedRecord>,
+}
 
-/// The row, the version and the value of a record.
-pub(crate) struct Encoded(Vec<u8>, WritePointer, Vec<u8>);
+#[derive(Default)]
+struct UnfinishedRecord {
+    /// The newest transaction that wrote one of the versions listed so far.
+    due: WritePointer,
+    /// The encoded list of versions.
+    value: Vec<u8>,
+}
+
+/// A garbage record in the form in which it is written to a partition.
+pub(crate) struct Encoded {
+    row: Vec<u8>,
+    due: WritePointer,
+    value: Vec<u8>,
+}
 
 impl Encoded {
     pub fn put(&self) -> Put<'_> {
-        Put { row: &self.0, version: self.1, value: Some(&self.2) }
+        Put { row: &self.row, version: self.due, value: Some(&self.value) }
     }
 }
 
 impl<'a> Garbage<'a> {
+    /// Adds a version to the records. `writer` is the transaction that wrote the version, and `csn` its commit number.
     pub fn list(&mut self, write: &'a Write, writer: WritePointer, csn: CommitNumber) {
         let kind = match write.kind {
             Kind::Fold(_) => Listed::Fold,
@@ -115,61 +189,92 @@ impl<'a> Garbage<'a> {
             Kind::Plain if key_row(&write.row).is_some() => Listed::Add,
             _ => Listed::Value,
         };
-        let table = (write.kind == Kind::Expiring).then(|| table_end(&write.row).map(|end| &write.row[..=end]));
-        for record in [None].into_iter().chain(table) {
-            let (due, value) = self.0.entry(record).or_default();
-            *due = writer.max(*due);
-            put_item(value, kind, &write.row, csn, [write.version, writer]);
+        let fields = ItemFields { kind, csn, version: write.version, writer };
+        self.list_in(None, &write.row, fields);
+        if write.kind == Kind::Expiring {
+            let table_prefix = table_end(&write.row).map(|end| &write.row[..=end]);
+            self.list_in(table_prefix, &write.row, fields);
         }
     }
 
+    fn list_in(&mut self, table: Option<&'a [u8]>, row: &[u8], fields: ItemFields) {
+        let record = self.records.entry(table).or_default();
+        record.due = record.due.max(fields.writer);
+        put_item(&mut record.value, row, fields);
+    }
+
+    /// Finishes the records of a write that takes its partition from the position `from` to the position `to`. The
+    /// positions become a part of each record's row, so that the records of different writes do not replace each other.
     pub fn encode(self, from: Position, to: Position) -> Vec<Encoded> {
-        let encode = |(table, (due, value))| {
-            let mut row = range(table, due).1;
+        let encode = |(table, UnfinishedRecord { due, value })| {
+            let mut row = range(table, due).end;
             for position in [from, to] {
                 row.extend(position.csn.0.to_be_bytes().into_iter().chain(position.writes.to_be_bytes()));
             }
-            Encoded(row, due, value)
+            Encoded { row, due, value }
         };
-        self.0.into_iter().map(encode).collect()
+        self.records.into_iter().map(encode).collect()
     }
 }
 
-fn put_item(out: &mut Vec<u8>, kind: Listed, row: &[u8], csn: CommitNumber, [version, writer]: [WritePointer; 2]) {
-    let mut fields = [kind as u8; 25];
-    fields[1..9].copy_from_slice(&csn.0.to_be_bytes());
-    fields[9..17].copy_from_slice(&version.0.to_be_bytes());
-    fields[17..].copy_from_slice(&writer.0.to_be_bytes());
-    put_write(out, row, Some(&fields[..if kind == Listed::Fold { 25 } else { 17 }]));
+/// The fields of an [`Item`] besides its row, so that an item can be encoded without a copy of the row.
+#[derive(Clone, Copy)]
+struct ItemFields {
+    kind: Listed,
+    csn: CommitNumber,
+    version: WritePointer,
+    writer: WritePointer,
 }
 
-fn item((row, fields): (&[u8], Option<&[u8]>)) -> Option<Item> {
-    let (kind, numbers) = fields?.split_first()?;
+/// Appends one listed version to the value of a garbage record. The writer is stored only for a fold of a counter,
+/// because for all other versions the writer equals the version.
+fn put_item(out: &mut Vec<u8>, row: &[u8], fields: ItemFields) {
+    let mut bytes = [fields.kind as u8; 25];
+    bytes[1..9].copy_from_slice(&fields.csn.0.to_be_bytes());
+    bytes[9..17].copy_from_slice(&fields.version.0.to_be_bytes());
+    bytes[17..].copy_from_slice(&fields.writer.0.to_be_bytes());
+    let length = if fields.kind == Listed::Fold { 25 } else { 17 };
+    put_write(out, row, Some(&bytes[..length]));
+}
+
+fn decode_item(row: &[u8], fields: &[u8]) -> Option<Item> {
+    let (kind, numbers) = fields.split_first()?;
     let (csn, pointers) = numbers.split_first_chunk()?;
-    let kind =
-        *[Listed::Value, Listed::Tombstone, Listed::Add, Listed::Fold, Listed::Counter].get(usize::from(*kind))?;
-    let [version, writer] =
-        [pointers.first_chunk()?, pointers.last_chunk()?].map(|bytes| WritePointer(u64::from_be_bytes(*bytes)));
+    let kinds = [Listed::Value, Listed::Tombstone, Listed::Add, Listed::Fold, Listed::Counter];
+    let kind = *kinds.get(usize::from(*kind))?;
+    let version = WritePointer(u64::from_be_bytes(*pointers.first_chunk()?));
+    // An item without a stored writer has only one pointer, which is then read as both the version and the writer.
+    let writer = WritePointer(u64::from_be_bytes(*pointers.last_chunk()?));
     Some(Item { kind, row: row.to_vec(), version, writer, csn: CommitNumber(u64::from_be_bytes(*csn)) })
 }
 
-fn record(row: &[u8], due: WritePointer, value: &[u8]) -> Option<Record> {
-    Some(Record { row: row.to_vec(), due, items: Writes::new(value).ok()?.map(item).collect::<Option<_>>()? })
+fn decode_record(row: &[u8], due: WritePointer, value: &[u8]) -> Option<Record> {
+    let items = Writes::new(value).ok()?.map(|(row, fields)| decode_item(row, fields?));
+    Some(Record { row: row.to_vec(), due, items: items.collect::<Option<_>>()? })
 }
 
-/// The first records of a page, until they list `items_max` versions, and the row at which the others start.
-pub(crate) fn decode(page: Page, items_max: usize) -> Result<(Vec<Record>, Option<Vec<u8>>), StoreError> {
-    let (mut records, mut items) = (Vec::new(), 0);
+/// Consecutive garbage records from one read of a partition.
+pub(crate) struct RecordPage {
+    pub records: Vec<Record>,
+    /// The row at which the next read must start. `None` if the range that was read has no further records.
+    pub next: Option<Vec<u8>>,
+}
+
+/// Decodes the first garbage records in a page of rows, and stops once they list `items_max` versions together.
+pub(crate) fn decode(page: Page, items_max: usize) -> Result<RecordPage, StoreError> {
+    let mut records = Vec::new();
+    let mut items = 0;
     for found in page.rows {
         if items >= items_max.max(1) {
-            return Ok((records, Some(found.row)));
+            return Ok(RecordPage { records, next: Some(found.row) });
         }
-        let decoded = found.versions.newest.first().and_then(|v| record(&found.row, v.pointer, v.value.as_ref()?));
-        let decoded = decoded.ok_or(StoreError::Corrupt { what: "garbage record", bytes: found.row })?;
-        items += decoded.items.len();
-        records.push(decoded);
+        let newest = found.versions.newest.first();
+        let decoded = newest.and_then(|version| decode_record(&found.row, version.pointer, version.value.as_ref()?));
+        let record = decoded.ok_or(StoreError::Corrupt { what: "garbage record", bytes: found.row })?;
+        items += record.items.len();
+        records.push(record);
     }
-    Ok((records, page.next))
+    Ok(RecordPage { records, next: page.next })
 }
 
 #[cfg(test)]
@@ -179,22 +284,22 @@ mod tests {
 
     #[test]
     fn records_round_trip_and_sort_by_when_they_are_due() {
-        let (table, [old, new]) = (Table::new("t"), [3, 8].map(WritePointer));
+        let table = Table::new("t");
+        let [old, new] = [3, 8].map(WritePointer);
         let row = table.row(b"k").unwrap();
         let write =
             |kind| Write { kind, row: row[..].into(), version: old, value: Some([][..].into()), partition: None };
-        let (expiring, fold) = (write(Kind::Expiring), write(Kind::Fold(old)));
-        let (mut garbage, to) = (Garbage::default(), Position { csn: CommitNumber(2), writes: 1 });
+        let expiring = write(Kind::Expiring);
+        let fold = write(Kind::Fold(old));
+        let mut garbage = Garbage::default();
+        let to = Position { csn: CommitNumber(2), writes: 1 };
         garbage.list(&fold, new, to.csn);
         garbage.list(&expiring, old, to.csn);
         let [all, expiry] = &garbage.encode(Position::default(), to)[..] else { panic!("two records") };
-        let is_due = |record: &Encoded, table, below| {
-            let (start, end) = range(table, WritePointer(below));
-            (start..end).contains(&record.0)
-        };
+        let is_due = |record: &Encoded, table, below| range(table, WritePointer(below)).contains(&record.row);
         assert_eq!([8, 9].map(|below| is_due(all, None, below)), [false, true]);
         assert_eq!([3, 4].map(|below| is_due(expiry, Some(table.prefix()), below)), [false, true]);
-        let decoded = record(&all.0, all.1, &all.2).unwrap();
+        let decoded = decode_record(&all.row, all.due, &all.value).unwrap();
         let item = |kind, writer| Item { kind, row: row.clone(), version: old, writer, csn: to.csn };
         assert_eq!(decoded.items, [item(Listed::Fold, new), item(Listed::Value, old)]);
     }

@@ -1,132 +1,232 @@
-//! The schedule of applying, releasing and collecting.
+//! Decides when a process applies, releases and collects for each store.
 //!
-//! A background thread does it by the clock, and a committer when its backlog shows that no thread keeps up. Each store has its own
-//! schedule, so one that is down costs the others little.
+//! A logged database has three recurring *duties* for each store: to *apply* new entries of the feed to the store, to
+//! *release* the entries that the store has durably so that the sequencer can drop them (both in `applier/`), and to
+//! *collect* old versions (`garbage/`). This file has only their schedule: periods, pauses after failures, and the
+//! backlog at which a committing thread helps. The threads themselves are in `blocking/`.
 //!
-//! A release waits for replicas: that of the thread for seconds, and that of a committer only briefly. Where the feed needs all
-//! replicas and one is absent, the thread goes on asking, and committers leave that store to it.
+//! A background thread does the duties by the clock. A committing thread does them when the bytes that its process has
+//! committed show that no background thread keeps up. Each store has its own schedule, so a store that is down delays
+//! the others little.
+//!
+//! A release waits for the store's replicas: for seconds in a background thread, and only briefly in a committing
+//! thread. If the feed needs all replicas and one is absent, the background thread goes on asking, and committing
+//! threads leave that store to the background thread.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use seriatim_core::CommitNumber;
 use seriatim_core::feed::{FeedError, FeedInfo, FeedPosition, HolderKind, PIECE_OVERHEAD_BYTES};
-use seriatim_core::{CommitNumber, WritePointer};
 
-use super::applier::ReleaseTerms;
-use super::garbage::room::Pass;
+use super::applier::Applier;
+use super::applier::release::{ReleaseTerms, Releaser};
 use super::io::Io;
-use super::reads::overflow::Summaries;
-use super::{Logged, lock};
+use super::{Logged, Settings};
 use crate::db::cleaned::Cleaned;
 use crate::error::Error;
+use crate::lock;
 
-/// A committer releases at this multiple of the backlog at which it applies.
+/// A committing thread applies entries to the stores at a backlog of `Settings::backlog_bytes`. At this multiple of
+/// that backlog it also syncs the stores and releases the entries at the sequencer.
 const RELEASE_FACTOR: u64 = 16;
-/// Above that, new processes try a release this many times for each further such backlog.
+/// How often short-lived processes retry a release that keeps failing: this many times while the unreleased entries
+/// grow by the backlog at which a committing thread releases. See [`Maintenance::inherit_backlog`].
 const RELEASE_RETRIES: u64 = 4;
-/// After a failure a duty rests four times as long as the attempt took, within these limits.
+/// After a duty has failed for a store, the duty pauses for this multiple of the time that the failed attempt took.
+const REST_FACTOR: u32 = 4;
+/// The shortest pause of a duty after it has failed for a store.
 const REST_MIN: Duration = Duration::from_millis(500);
+/// The longest pause of a duty after it has failed for a store.
 const REST_MAX: Duration = Duration::from_secs(30);
-/// The time for which other threads leave a duty to the one that has begun it.
+/// Once a background thread has begun a duty for a store, other background threads skip that duty until the first
+/// thread is done, but at most for this time.
 const CLAIM: Duration = Duration::from_secs(30);
-/// The pause between two counts of the replicas of a store that has released everything.
+/// How often the replicas of a store are counted while the store has no entries to release.
 const IDLE_COUNT_EVERY: Duration = Duration::from_secs(5);
-/// The collections for each routine report.
+/// A background thread reports its progress in cleaning to the sequencer once in this many periods of garbage
+/// collection.
 const COLLECTIONS_PER_REPORT: u32 = 5;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// A recurring job that is done for each store.
+#[derive(Clone, Copy)]
 enum Duty {
-    Apply,
+    /// Write the entries of the feed up to `end` to the store.
+    Apply { end: FeedPosition },
+    /// Sync the store, and tell the sequencer which entries the store no longer needs.
     Release,
+    /// Remove old versions from the store.
     Collect,
 }
 
-/// Why a duty is done.
+/// The reason for doing a duty now. It decides which stores are skipped.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Cause {
-    /// For every store.
+pub(crate) enum Cause {
+    /// The program has explicitly asked for the duty. No store is skipped.
     Request,
-    /// For those that are not resting after a slow failure.
+    /// The sequencer has no room for further entries, or the process is ending. A store is skipped only while it pauses
+    /// after a failure that took long.
     Urgency,
-    /// For those that are not resting.
+    /// A committing thread has found that the background threads do not keep up. A store is skipped while it pauses
+    /// after any failure.
     Backlog,
-    /// For those where it is due.
+    /// A background thread takes its regular turn. A store is skipped until its period or its pause has passed.
     Clock,
 }
 
+impl Cause {
+    /// Whether a commit or the end of the process waits for the duty.
+    fn is_awaited(self) -> bool {
+        matches!(self, Cause::Urgency | Cause::Backlog)
+    }
+}
+
+/// The times at which one duty may next be done for one store.
 #[derive(Clone, Copy, Default)]
 struct Times {
+    /// When a background thread next does the duty.
     due: Duration,
+    /// The end of the pause after a failed attempt. Until then, a thread that commits does not help with the duty.
     rests_until: Duration,
+    /// Whether the last attempt failed and took long to do so, as with a store that does not answer.
     was_slow: bool,
+}
+
+impl Times {
+    /// The times of a duty after an attempt that lasted from `began` to `now`. `period` is the duty's regular pause.
+    fn after(result: &Result<(), Error>, period: Duration, began: Duration, now: Duration) -> Times {
+        let rest = match result {
+            Ok(()) => Duration::ZERO,
+            Err(_) => (REST_FACTOR * now.saturating_sub(began)).clamp(REST_MIN, REST_MAX),
+        };
+        // While a replica is absent, the background thread soon asks again. Committing threads keep the full pause.
+        let lacks_replica = matches!(result, Err(Error::Feed(FeedError::ReplicasAbsent { .. })));
+        let background_rest = if lacks_replica { REST_MIN } else { rest };
+        Times { due: now + period.max(background_rest), rests_until: now + rest, was_slow: rest > REST_MIN }
+    }
 }
 
 #[derive(Clone, Default)]
 struct StoreSchedule {
-    duties: [Times; 3],
-    /// The lowest position at the last look, and when the next look is due although nothing is new.
-    seen: Option<CommitNumber>,
-    look_due: Duration,
-    /// The end of the feed at the last routine release.
+    apply: Times,
+    release: Times,
+    collect: Times,
+    /// The lowest position of the store's partitions when this process last applied entries to the store, or tried to
+    /// and found nothing to do.
+    last_seen: Option<CommitNumber>,
+    /// When a background thread next reads the store's positions even if the store seems to have every entry.
+    recheck_due: Duration,
+    /// The end of the feed at the previous release by a background thread. The next such release goes no further.
     releasable: CommitNumber,
-    /// When the replicas are next counted although there is nothing to release.
+    /// When the store's replicas are next counted even if the store has no entries to release.
     idle_count_due: Option<Duration>,
-    /// Whether the store has failed the last attempt to apply, and how far the search for deleted rows has come since.
-    is_stuck: bool,
-    pass: Option<Pass>,
+}
+
+impl StoreSchedule {
+    fn times_of(&mut self, duty: Duty) -> &mut Times {
+        match duty {
+            Duty::Apply { .. } => &mut self.apply,
+            Duty::Release => &mut self.release,
+            Duty::Collect => &mut self.collect,
+        }
+    }
 }
 
 #[derive(Default)]
 struct Schedule {
-    /// By their numbers. A store gets its place with its first duty.
+    /// Indexed by the number of the store. The vector grows when a store has its first duty.
     stores: Vec<StoreSchedule>,
+    /// The end of the feed when this process last began to apply entries.
     end: Option<FeedPosition>,
+    /// When a background thread next considers reporting its progress in cleaning to the sequencer.
     report_due: Duration,
-    reported: WritePointer,
 }
 
+/// The schedule and the backlog of one process, which all its threads share.
 pub(crate) struct Maintenance {
     schedule: Mutex<Schedule>,
-    /// The bytes that this process has committed since it last began to apply, and to release.
+    /// The bytes that this process has committed since it last began to apply entries to the stores.
     unapplied: AtomicU64,
+    /// The bytes that this process has committed since it last began to release entries at the sequencer.
     unreleased: AtomicU64,
+    /// The most bytes of unreleased entries that the sequencer keeps. Beyond that, the sequencer refuses commits.
     tail_bytes_max: AtomicU64,
 }
 
 impl Maintenance {
     pub fn new() -> Maintenance {
-        let schedule = Mutex::default();
-        Maintenance { schedule, unapplied: 0.into(), unreleased: 0.into(), tail_bytes_max: u64::MAX.into() }
-    }
-
-    pub fn add_backlog(&self, bytes: usize) {
-        for backlog in [&self.unapplied, &self.unreleased] {
-            backlog.fetch_add((bytes + PIECE_OVERHEAD_BYTES) as u64, Ordering::Relaxed);
+        Maintenance {
+            schedule: Mutex::default(),
+            unapplied: AtomicU64::new(0),
+            unreleased: AtomicU64::new(0),
+            tail_bytes_max: AtomicU64::new(u64::MAX),
         }
     }
 
-    /// A routine release stays a period behind, so that a follower without a holder finds its entries in the tail.
+    /// Counts a commit of this process, whose entry has this size, as neither applied nor released.
+    pub fn add_backlog(&self, bytes: usize) {
+        let bytes = (bytes + PIECE_OVERHEAD_BYTES) as u64;
+        self.unapplied.fetch_add(bytes, Ordering::Relaxed);
+        self.unreleased.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub fn unapplied_bytes(&self) -> u64 {
+        self.unapplied.load(Ordering::Relaxed)
+    }
+
+    /// Counts the unreleased entries that earlier processes have left at the sequencer as this process's own backlog.
+    /// Otherwise processes that each commit once and end would never reach the backlog at which they release.
+    ///
+    /// If the inherited backlog is already over that limit, an earlier process has tried to release and failed. So that
+    /// not every new process waits for the same failure, the excess is cut off in multiples of a quarter of the limit.
+    /// Only the commit that takes the unreleased entries past the next such multiple tries again.
+    pub fn inherit_backlog(&self, info: &FeedInfo, settings: &Settings) {
+        self.tail_bytes_max.store(info.bytes_max, Ordering::Relaxed);
+        let stores = info.holders.iter().filter(|holder| matches!(holder.kind, HolderKind::Store { .. }));
+        let inherited = stores.map(|holder| holder.bytes).max().unwrap_or(0);
+        let limit = self.unreleased_max(settings);
+        let retry_every = (limit / RELEASE_RETRIES).max(1);
+        let excess = inherited.saturating_sub(limit).next_multiple_of(retry_every);
+        self.unapplied.store(inherited, Ordering::Relaxed);
+        self.unreleased.store(inherited.saturating_sub(excess), Ordering::Relaxed);
+    }
+
+    /// The backlog in bytes above which a committing thread releases entries itself. It is at most a quarter of the
+    /// size at which the sequencer refuses commits.
+    fn unreleased_max(&self, settings: &Settings) -> u64 {
+        let tail_share = self.tail_bytes_max.load(Ordering::Relaxed) / 4;
+        settings.backlog_bytes.saturating_mul(RELEASE_FACTOR).min(tail_share)
+    }
+
+    /// Chooses how far a release for a store may go, and how long it may take.
+    ///
+    /// A background thread releases only the entries that the feed already had at its previous release. So each entry
+    /// stays in the sequencer's memory for at least one period, and a consumer of the feed that has not asked the
+    /// sequencer to keep entries still finds them there.
     fn release_terms(&self, store: usize, cause: Cause, now: Duration) -> ReleaseTerms {
         let Schedule { stores, end, .. } = &mut *lock(&self.schedule);
         let schedule = &mut stores[store];
-        let limit = match end.filter(|_| cause == Cause::Clock) {
-            Some(end) => std::mem::replace(&mut schedule.releasable, end.csn),
-            None => CommitNumber(u64::MAX),
+        let limit = match end {
+            Some(end) if cause == Cause::Clock => std::mem::replace(&mut schedule.releasable, end.csn),
+            _ => CommitNumber(u64::MAX),
         };
         let count_due = schedule.idle_count_due.get_or_insert(now + IDLE_COUNT_EVERY);
         let counts_when_idle = cause == Cause::Clock && *count_due <= now;
         if counts_when_idle {
             *count_due = now + IDLE_COUNT_EVERY;
         }
-        ReleaseTerms { limit, is_awaited: matches!(cause, Cause::Urgency | Cause::Backlog), counts_when_idle }
+        ReleaseTerms { limit, is_awaited: cause.is_awaited(), counts_when_idle }
     }
 
-    /// Whether the caller is to do a duty for a store now.
+    /// Whether the caller should do a duty for a store now. If a background thread gets true, other background threads
+    /// get false until the first has called [`Maintenance::reschedule`], or [`CLAIM`] has passed.
     fn claim(&self, store: usize, duty: Duty, cause: Cause, now: Duration) -> bool {
         let stores = &mut lock(&self.schedule).stores;
-        stores.resize_with(stores.len().max(store + 1), StoreSchedule::default);
-        let times = &mut stores[store].duties[duty as usize];
+        if stores.len() <= store {
+            stores.resize_with(store + 1, StoreSchedule::default);
+        }
+        let times = stores[store].times_of(duty);
         let is_due = match cause {
             Cause::Request => true,
             Cause::Urgency => !times.was_slow || times.rests_until <= now,
@@ -138,209 +238,203 @@ impl Maintenance {
         }
         is_due
     }
+
+    /// Sets the times at which a duty that was just attempted may be done again for a store.
+    fn reschedule(&self, store: usize, duty: Duty, times: Times) {
+        let schedule = &mut lock(&self.schedule).stores[store];
+        *schedule.times_of(duty) = times;
+        // A store that took long to fail at applying would take as long to fail at the other duties, so they pause too.
+        // A full store fails at once, and needs the other duties to get room again.
+        if matches!(duty, Duty::Apply { .. }) && times.was_slow {
+            schedule.release = times;
+            schedule.collect = times;
+        }
+    }
 }
 
-/// Resets a backlog that is over its limit. Of several committers only one gets true.
-fn take(backlog: &AtomicU64, limit: u64) -> bool {
+/// Resets a count of bytes to zero if it is over `limit`, and returns whether it was. Of several threads that find the
+/// count over its limit only one gets true, so only that thread does the work.
+fn take_if_over(backlog: &AtomicU64, limit: u64) -> bool {
     backlog.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |bytes| (bytes > limit).then_some(0)).is_ok()
 }
 
-impl Logged {
-    /// Takes over what earlier processes have left, each of which may have committed once and ended. If that is over the limit, one
-    /// of them has failed to release. Then only the commit that takes the tail past the next step tries again.
-    pub(crate) fn inherit(&self, info: &FeedInfo) {
-        self.note_releases(info);
-        let stores = info.holders.iter().filter(|holder| matches!(holder.kind, HolderKind::Store { .. }));
-        self.maintenance.tail_bytes_max.store(info.bytes_max, Ordering::Relaxed);
-        let (held, limit) = (stores.map(|holder| holder.bytes).max().unwrap_or(0), self.unreleased_max());
-        let excess = held.saturating_sub(limit).next_multiple_of((limit / RELEASE_RETRIES).max(1));
-        self.maintenance.unapplied.store(held, Ordering::Relaxed);
-        self.maintenance.unreleased.store(held.saturating_sub(excess), Ordering::Relaxed);
+/// One thread's turn at maintenance: goes through the stores, and does the duties that the shared schedule allows.
+///
+/// A failure of one store does not stop the turn. Each method returns the first error, and passes all errors of stores
+/// to [`Io::note_failure`].
+pub(crate) struct Turn<'a, I> {
+    db: &'a Logged,
+    io: &'a I,
+    maintenance: &'a Maintenance,
+    cause: Cause,
+}
+
+impl<'a, I: Io> Turn<'a, I> {
+    pub fn new(db: &'a Logged, io: &'a I, cause: Cause) -> Turn<'a, I> {
+        Turn { db, io, maintenance: &db.maintenance, cause }
     }
 
-    /// The backlog above which a committer releases.
-    fn unreleased_max(&self) -> u64 {
-        let tail_share = self.maintenance.tail_bytes_max.load(Ordering::Relaxed) / 4;
-        self.settings.backlog_bytes.saturating_mul(RELEASE_FACTOR).min(tail_share)
-    }
-
-    /// The bytes that this process has committed or found in the tail since it last applied.
-    pub fn backlog(&self) -> u64 {
-        self.maintenance.unapplied.load(Ordering::Relaxed)
-    }
-
-    /// Applies all entries that were committed before this call. As all duties, it tries every store, and returns the first error.
-    /// [`Io::note_failure`] gets them all.
-    pub async fn apply(&self, io: &impl Io) -> Result<(), Error> {
-        self.apply_for(io, Cause::Request).await.map(drop)
-    }
-
-    /// Releases the entries that each store has durably.
-    pub async fn release(&self, io: &impl Io) -> Result<(), Error> {
-        self.each_store(io, Duty::Release, Cause::Request, None).await.map(drop)
-    }
-
-    /// Takes a bounded number of garbage records that are due. It counts the versions that they list, and the adds that went.
-    pub async fn collect(&self, io: &impl Io) -> Result<Cleaned, Error> {
-        let collected = self.each_store(io, Duty::Collect, Cause::Request, None).await;
-        let reported = self.report_for(io, Cause::Request).await;
-        collected.and_then(|cleaned| reported.map(|()| cleaned))
-    }
-
-    /// A committer's share of the work: none, unless its backlog is over the limit.
-    pub async fn relieve(&self, io: &impl Io) -> Result<(), Error> {
-        if take(&self.maintenance.unreleased, self.unreleased_max()) {
-            self.do_all(io, Cause::Backlog).await?;
-        } else if take(&self.maintenance.unapplied, self.settings.backlog_bytes) {
-            self.apply_for(io, Cause::Backlog).await?;
+    /// Does all duties if this process has committed too many bytes since its last release, or only applies if it has
+    /// committed too many since it last applied. Usually neither is the case, and the call does nothing.
+    pub async fn reduce_backlog(&self) -> Result<(), Error> {
+        let settings = &self.db.settings;
+        if take_if_over(&self.maintenance.unreleased, self.maintenance.unreleased_max(settings)) {
+            self.do_all().await?;
+        } else if take_if_over(&self.maintenance.unapplied, settings.backlog_bytes) {
+            self.apply().await?;
         }
         Ok(())
     }
 
-    /// Applies and releases for a caller that cannot wait for the schedule: the tail is full, or the process ends. It leaves out a
-    /// store that has just been slow to fail, so the attempts of a transaction wait for it only once.
-    pub async fn shorten_tail(&self, io: &impl Io) -> Result<(), Error> {
-        match self.apply_for(io, Cause::Urgency).await {
-            Err(unanswered @ Error::Transport(_)) => Err(unanswered),
-            applied => applied.and(self.each_store(io, Duty::Release, Cause::Urgency, None).await).map(drop),
-        }
-    }
-
-    /// One turn of a background thread. Returns whether the feed had new entries. A release can take seconds, during which a second
-    /// thread that calls this goes on applying.
-    pub async fn maintain(&self, io: &impl Io) -> Result<bool, Error> {
-        self.do_all(io, Cause::Clock).await
-    }
-
-    /// The part of [`Logged::maintain`] that waits for no sync.
-    pub async fn keep_applied(&self, io: &impl Io) -> Result<bool, Error> {
-        self.apply_for(io, Cause::Clock).await
-    }
-
-    async fn do_all(&self, io: &impl Io, cause: Cause) -> Result<bool, Error> {
-        let applied = self.apply_for(io, cause).await;
+    /// Applies, releases and collects. Returns whether the feed had new entries. If the sequencer does not answer, the
+    /// call ends after the first duty.
+    pub async fn do_all(&self) -> Result<bool, Error> {
+        let applied = self.apply().await;
         if matches!(applied, Err(Error::Transport(_))) {
             return applied;
         }
-        let released = self.each_store(io, Duty::Release, cause, None).await;
-        let collected = self.each_store(io, Duty::Collect, cause, None).await;
-        let reported = self.report_for(io, cause).await;
-        applied.and_then(|is_new| released.and(collected).and(reported).map(|()| is_new))
+        let released = self.release().await;
+        let collected = self.collect().await;
+        let has_new_entries = applied?;
+        released?;
+        collected?;
+        Ok(has_new_entries)
     }
 
-    async fn apply_for(&self, io: &impl Io, cause: Cause) -> Result<bool, Error> {
-        self.maintenance.unapplied.store(0, Ordering::Relaxed);
-        let end = self.refresh(io).await?;
-        let is_new = lock(&self.maintenance.schedule).end.replace(end) != Some(end);
-        let applied = self.each_store(io, Duty::Apply, cause, Some(end)).await;
-        self.mirror().trim(io.now(), self.settings.trim_after);
-        applied.map(|_| is_new)
-    }
-
-    /// Does a duty for the stores. Applying needs the `end` of the feed.
-    async fn each_store(
-        &self,
-        io: &impl Io,
-        duty: Duty,
-        cause: Cause,
-        end: Option<FeedPosition>,
-    ) -> Result<Cleaned, Error> {
-        let (mut cleaned, mut failure) = (Cleaned::default(), None);
-        if cause == Cause::Request {
-            self.learn_map(io).await?;
+    /// Applies and then releases. If the sequencer does not answer, the call ends without trying to release.
+    pub async fn apply_and_release(&self) -> Result<(), Error> {
+        let applied = self.apply().await;
+        if let Err(unanswered @ Error::Transport(_)) = applied {
+            return Err(unanswered);
         }
-        for store in self.members() {
+        let released = self.release().await;
+        applied?;
+        released
+    }
+
+    /// Writes the entries up to the current end of the feed to the stores. Returns whether that end has changed since
+    /// this process last applied.
+    pub async fn apply(&self) -> Result<bool, Error> {
+        self.maintenance.unapplied.store(0, Ordering::Relaxed);
+        let end = self.db.refresh(self.io).await?;
+        let previous_end = lock(&self.maintenance.schedule).end.replace(end);
+        let applied = self.for_each_store(Duty::Apply { end }).await;
+        self.db.mirror().trim(self.io.now(), self.db.settings.trim_after);
+        applied?;
+        Ok(previous_end != Some(end))
+    }
+
+    /// Syncs the stores, and tells the sequencer which entries they no longer need.
+    pub async fn release(&self) -> Result<(), Error> {
+        self.for_each_store(Duty::Release).await?;
+        Ok(())
+    }
+
+    /// Removes a limited amount of garbage from each store, and reports the progress to the sequencer if that is due.
+    pub async fn collect(&self) -> Result<Cleaned, Error> {
+        let collected = self.for_each_store(Duty::Collect).await;
+        let mut reported = Ok(());
+        if self.claim_report() {
+            reported = self.db.collector.report_clean_bound(self.db, self.io).await;
+        }
+        let cleaned = collected?;
+        reported?;
+        Ok(cleaned)
+    }
+
+    /// Whether this turn should report the progress of cleaning to the sequencer. If so, background threads make no
+    /// such report for a while.
+    fn claim_report(&self) -> bool {
+        let mut schedule = lock(&self.maintenance.schedule);
+        let now = self.io.now();
+        if self.cause == Cause::Clock && now < schedule.report_due {
+            return false;
+        }
+        schedule.report_due = now + COLLECTIONS_PER_REPORT * self.db.settings.collect_every;
+        true
+    }
+
+    /// Does a duty for each store whose schedule allows it. Returns what was removed, which is nothing unless the duty
+    /// is [`Duty::Collect`].
+    async fn for_each_store(&self, duty: Duty) -> Result<Cleaned, Error> {
+        let Turn { db, io, maintenance, cause } = *self;
+        let mut cleaned = Cleaned::default();
+        let mut first_failure = None;
+        if cause == Cause::Request {
+            db.learn_map(io).await?;
+        }
+        for store in db.members() {
             let began = io.now();
-            // A repair can take minutes, and a commit must not wait for it.
-            let is_committer = matches!(cause, Cause::Backlog | Cause::Urgency);
-            if (is_committer && self.is_in_repair(store)) || !self.maintenance.claim(store, duty, cause, began) {
+            // The repair of a store that has lost data can take minutes, and a commit must not wait for it.
+            if cause.is_awaited() && db.repairs.is_under_way(store) {
                 continue;
             }
-            let (result, period) = match (duty, end) {
-                (_, Some(end)) => (self.apply_turn(io, store, end, cause).await, Duration::ZERO),
-                (Duty::Release, _) => {
-                    self.maintenance.unreleased.store(0, Ordering::Relaxed);
-                    let terms = self.maintenance.release_terms(store, cause, began);
-                    (self.release_store(io, store, terms).await, self.settings.release_every)
-                }
-                _ => (self.collect_turn(io, store, &mut cleaned).await, self.settings.collect_every),
+            if !maintenance.claim(store, duty, cause, began) {
+                continue;
+            }
+            let result = match duty {
+                Duty::Apply { end } => self.apply_store(store, end).await,
+                Duty::Release => self.release_store(store, began).await,
+                Duty::Collect => self.collect_store(store, &mut cleaned).await,
             };
-            let now = io.now();
-            let rest = result.as_ref().err().map(|_| (4 * now.saturating_sub(began)).clamp(REST_MIN, REST_MAX));
-            if duty == Duty::Apply && rest.is_some() {
-                self.mirror().forget(&self.partitions_in(store));
+            let times = Times::after(&result, self.period_of(duty), began, io.now());
+            if matches!(duty, Duty::Apply { .. }) && result.is_err() {
+                // The in-memory mirror of the feed stops keeping entries for a store that does not take them.
+                db.mirror().forget(&db.partitions_in(store));
             }
-            let (rest, lacks_replica) =
-                (rest.unwrap_or_default(), matches!(result, Err(Error::Feed(FeedError::ReplicasAbsent { .. }))));
-            let due = now + period.max(if lacks_replica { REST_MIN } else { rest });
-            let times = Times { due, rests_until: now + rest, was_slow: rest > REST_MIN };
-            match &mut lock(&self.maintenance.schedule).stores[store].duties {
-                // A store that was slow to fail would be so for its other duties. A full one fails at once, and needs them.
-                duties if duty == Duty::Apply && times.was_slow => duties.fill(times),
-                duties => duties[duty as usize] = times,
-            }
+            maintenance.reschedule(store, duty, times);
             if let Err(error) = result {
                 io.note_failure(store, &error);
-                failure.get_or_insert(error);
+                first_failure.get_or_insert(error);
             }
         }
-        failure.map_or(Ok(cleaned), Err)
+        match first_failure {
+            Some(error) => Err(error),
+            None => Ok(cleaned),
+        }
     }
 
-    async fn apply_turn(&self, io: &impl Io, store: usize, end: FeedPosition, cause: Cause) -> Result<(), Error> {
-        let mut seen = None;
+    /// The time after which a background thread repeats a duty that has succeeded.
+    fn period_of(&self, duty: Duty) -> Duration {
+        match duty {
+            Duty::Apply { .. } => Duration::ZERO,
+            Duty::Release => self.db.settings.release_every,
+            Duty::Collect => self.db.settings.collect_every,
+        }
+    }
+
+    async fn apply_store(&self, store: usize, end: FeedPosition) -> Result<(), Error> {
+        let Turn { db, io, maintenance, cause } = *self;
+        let mut last_seen = None;
         if cause == Cause::Clock {
-            let (is_applied, now) = (self.mirror().is_applied(&self.partitions_in(store)), io.now());
-            let schedule = &mut lock(&self.maintenance.schedule).stores[store];
-            if is_applied && now < schedule.look_due {
+            let is_applied = db.mirror().is_applied(&db.partitions_in(store));
+            let now = io.now();
+            let schedule = &mut lock(&maintenance.schedule).stores[store];
+            if is_applied && now < schedule.recheck_due {
                 return Ok(());
             }
-            // Another applier that has advanced the store since the last check will go on, so one process does nearly all the work.
-            (seen, schedule.look_due) = (schedule.seen, now + self.settings.release_every);
+            schedule.recheck_due = now + db.settings.release_every;
+            // If another process has advanced the store since this thread's last visit, this thread leaves the store to
+            // that process, which will go on. So one process does nearly all the work.
+            last_seen = schedule.last_seen;
         }
-        let applied = self.apply_store(io, store, end, seen).await;
-        let schedule = &mut lock(&self.maintenance.schedule).stores[store];
-        schedule.is_stuck = matches!(applied, Err(Error::Store(_)));
-        schedule.seen = Some(applied?.lowest);
+        let applied = Applier::new(db, io).apply_store(store, end, last_seen).await;
+        db.collector.note_applied(store, &applied);
+        let lowest = applied?.lowest;
+        lock(&maintenance.schedule).stores[store].last_seen = Some(lowest);
         Ok(())
     }
 
-    async fn collect_turn(&self, io: &impl Io, store: usize, sum: &mut Cleaned) -> Result<(), Error> {
-        let basis = self.basis(io).await?;
-        let (is_stuck, last, is_any_stuck) = {
-            let stores = &mut lock(&self.maintenance.schedule).stores;
-            (stores[store].is_stuck, stores[store].pass.take(), stores.iter().any(|store| store.is_stuck))
-        };
-        if is_stuck {
-            let pass = self.make_room(io, store, &basis, last).await?;
-            lock(&self.maintenance.schedule).stores[store].pass = Some(pass);
-        } else if !is_any_stuck {
-            *lock(&self.summaries) = Summaries::default();
-        }
-        let one = self.collect_store(io, store, &basis, false).await?;
-        *sum = Cleaned { rows: sum.rows + one.rows, outdated: sum.outdated + one.outdated, ..one };
-        Ok(())
+    async fn release_store(&self, store: usize, now: Duration) -> Result<(), Error> {
+        self.maintenance.unreleased.store(0, Ordering::Relaxed);
+        let terms = self.maintenance.release_terms(store, self.cause, now);
+        Releaser::new(self.db, self.io).release_store(store, terms).await
     }
 
-    /// Reports the clean bound if the sequencer may be waiting for that. Otherwise an idle database would write to the log.
-    /// No partition that serves reads has a version of an invalid transaction.
-    async fn report_for(&self, io: &impl Io, cause: Cause) -> Result<(), Error> {
-        let reported = {
-            let (mut schedule, now) = (lock(&self.maintenance.schedule), io.now());
-            if cause == Cause::Clock && now < schedule.report_due {
-                return Ok(());
-            }
-            schedule.report_due = now + COLLECTIONS_PER_REPORT * self.settings.collect_every;
-            schedule.reported
-        };
-        if io.snapshot().await?.invalid.is_empty() {
-            return Ok(());
-        }
-        let clean = io.clean_bound().await?.clean;
-        if clean != reported {
-            io.report_cleaned(&self.manifest.identity.registration, clean).await?;
-            lock(&self.maintenance.schedule).reported = clean;
-        }
+    /// Collects garbage in one store, and adds the numbers of examined and removed versions to `sum`.
+    async fn collect_store(&self, store: usize, sum: &mut Cleaned) -> Result<(), Error> {
+        let cleaned = self.db.collector.collect(self.db, self.io, store).await?;
+        *sum = Cleaned { rows: sum.rows + cleaned.rows, outdated: sum.outdated + cleaned.outdated, ..cleaned };
         Ok(())
     }
 }

@@ -1,76 +1,104 @@
-//! Partitions that look wrong, and their way onto a new timeline.
+//! Examines a partition that looks wrong, and takes it onto the new timeline after a restore of the sequencer.
 //!
-//! Store and sequencer are never read at the same moment, so a healthy partition often looks behind the tail or ahead of the feed. It
-//! is refused only if it is behind a start that was read before it, or ahead of an end that was read after it, several times.
+//! Store and sequencer are never read at the same moment, so a healthy partition often seems to be behind the oldest
+//! entry that the sequencer has, or ahead of the newest. A partition is therefore refused only if it is behind a start
+//! of the feed that was read before the partition, or ahead of an end that was read after it, and only if that happens
+//! several times.
 //!
-//! After a restore, a partition goes on at the lower of its position and the fork. First it removes the versions that were undone,
-//! which its garbage records list with later commit numbers, and takes them out of those records. It serves no read before that, so
-//! nothing depends on the invalid set, which the sequencer may forget at any time.
+//! A restore of the sequencer undoes the commits after some entry, the *fork*, and begins a new *timeline* that uses
+//! their commit numbers again. A partition then goes on at the lower of its position and the fork. First it removes the
+//! undone versions, which its garbage records list with later commit numbers, and takes them out of those records. The
+//! partition serves no read before that, so nothing depends on the sequencer's set of invalid transactions, which the
+//! sequencer may forget at any time.
 //!
-//! Meanwhile its header has a random number in place of a timeline, which refuses all other steps, and its position counts the records
-//! that are done, in their order. One primary gets that number, so all nodes that have it began with the same records, and those with
-//! the same count are equal. So any client can go on with the work, whichever of these nodes each of its calls reaches.
+//! During this removal the partition's header has a random number in place of a timeline, so the store refuses all
+//! other writes, and the header's position counts the garbage records that are done, in their order. Only one primary
+//! gets that number. So all nodes of the store that have the number began with the same records, and nodes with the
+//! same count are equal. Any client can therefore go on with the work, whichever of these nodes each call reaches.
 
 use std::time::Duration;
 
 use seriatim_core::feed::{FeedError, FeedPosition, Follow, Timeline};
 use seriatim_core::{CommitNumber, StoreName, WritePointer};
 
+use super::PartitionCopy;
 use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::logged::garbage::dependency;
-use crate::logged::garbage::{self, Encoded, Listed};
+use crate::logged::garbage::{self, Encoded, Listed, Record, RecordPage};
 use crate::logged::io::{self, Io};
 use crate::logged::{ATTEMPTS_MAX, Logged, unsteady};
 use crate::store::PageLimits;
-use crate::store::partitions::{Answer, Header, Partition, Position, Query, Reach, Read, Removal, Step};
+use crate::store::partitions::{Answer, Header, Position, Query, Reach, Read, Removal, Step};
 
-/// The looks at a partition before it is refused, and the pause between them.
-const LOOKS: usize = 3;
-const PAUSE: Duration = Duration::from_millis(10);
+/// How many times a partition must be found to disagree with the feed before it is refused.
+const MISMATCHES_TO_REFUSE: usize = 3;
+/// The pause before a partition that has disagreed with the feed is checked again.
+const RECHECK_PAUSE: Duration = Duration::from_millis(10);
 
-/// Where a restore of the sequencer has ended a timeline.
+/// The result of checking a partition against the feed. The two headers differ only if the sequencer was restored and
+/// the partition has not yet removed the writes that the restore has undone.
+pub(crate) struct Standing {
+    /// The header that the partition has in its store.
+    pub stored: Header,
+    /// The header with which the partition can continue on the feed's current timeline.
+    pub current: Header,
+}
+
+/// The point at which a restore of the sequencer has cut off the feed, undoing all later commits.
 struct Fork {
     /// The last entry that the restore has kept.
     last: CommitNumber,
-    /// The settled pointer at the restore point.
+    /// All transactions up to this write pointer had ended at the point to which the sequencer was restored.
     settled: WritePointer,
 }
 
 impl Fork {
-    /// The error for a partition that has removed versions which the restored sequencer needs.
+    /// The error for a partition that has already removed old versions which the restored sequencer's snapshots need.
     fn refusal(&self, store: StoreName, stored: &Header) -> Error {
         Mismatch::CleanedBeyondRestore { store, collected: stored.bound, restored: self.settled }.into()
     }
 }
 
-async fn read_in(io: &impl Io, store: usize, partition: Partition, query: Query) -> Result<Answer, Error> {
-    let mut answers = io.read(store, &[Read { partition, query }]).await?;
-    Ok(answers.pop().expect("an answer for each read"))
+/// Checks one store's copy of a partition against the feed, and mends the copy after a restore of the sequencer.
+pub(crate) struct Examiner<'a, I> {
+    db: &'a Logged,
+    io: &'a I,
+    copy: PartitionCopy,
 }
 
-impl Logged {
-    pub(crate) async fn read_one(&self, io: &impl Io, partition: Partition, query: Query) -> Result<Answer, Error> {
-        read_in(io, self.store_of(partition), partition, query).await
+impl<'a, I: Io> Examiner<'a, I> {
+    pub fn new(db: &'a Logged, io: &'a I, copy: PartitionCopy) -> Examiner<'a, I> {
+        Examiner { db, io, copy }
     }
 
-    /// The header of a store's copy of a partition, and the one with which it goes on. Changes nothing.
-    pub(crate) async fn standing(
-        &self,
-        io: &impl Io,
-        store: usize,
-        partition: Partition,
-    ) -> Result<(Header, Header), Error> {
-        let mut refusals = 0;
+    /// Checks the partition against the feed, makes it fit for use, and returns its header. After a restore of the
+    /// sequencer this removes the versions of the undone commits, and adds their number to `undone`.
+    pub async fn examine(&self, undone: &mut u64) -> Result<Header, Error> {
         for _ in 0..ATTEMPTS_MAX {
-            match self.look(io, store, partition).await {
-                Ok(Some(headers)) => return Ok(headers),
+            let Standing { stored, current } = self.check().await?;
+            if stored == current || self.undo(stored, current, undone).await? == Some(current) {
+                self.db.mirror().vouch(self.copy.partition, &current);
+                return Ok(current);
+            }
+        }
+        Err(unsteady())
+    }
+
+    /// Checks that the feed can continue from the partition's position, and changes nothing in the store. Fails with
+    /// [`Error::Mismatch`] if the partition is missing, too far behind, or holds commits that the sequencer lacks.
+    pub async fn check(&self) -> Result<Standing, Error> {
+        let mut mismatches = 0;
+        for _ in 0..ATTEMPTS_MAX {
+            match self.check_once().await {
+                Ok(Some(standing)) => return Ok(standing),
                 Ok(None) => {}
-                // The caller looks for a newer map, and readers should not wait for that.
-                Err(error) if self.has_moved(io, store, partition, &error).await => return Err(error),
-                Err(Error::Mismatch(_)) if refusals + 1 < LOOKS => {
-                    refusals += 1;
-                    io.pause(PAUSE).await;
+                // The partition is in another store now. The caller will retry there, and a reader should not have to
+                // wait for further checks of the old copy first.
+                Err(error) if self.has_moved(&error).await => return Err(error),
+                Err(Error::Mismatch(_)) if mismatches + 1 < MISMATCHES_TO_REFUSE => {
+                    mismatches += 1;
+                    self.io.pause(RECHECK_PAUSE).await;
                 }
                 Err(error) => return Err(error),
             }
@@ -78,80 +106,84 @@ impl Logged {
         Err(unsteady())
     }
 
-    /// As [`Logged::standing`], after reading all entries that the partition lacks: a history notices damage only when it is read.
-    /// The entries after `checked_from` have been read already.
-    pub(crate) async fn standing_with_history(
-        &self,
-        io: &impl Io,
-        store: usize,
-        partition: Partition,
-        checked_from: &mut Option<CommitNumber>,
-    ) -> Result<(Header, Header), Error> {
-        let (stored, header) = self.standing(io, store, partition).await?;
-        let mut after = FeedPosition { timeline: header.timeline, csn: header.position.csn };
-        let until = checked_from.unwrap_or(self.end(io).await?.last);
+    /// Runs [`Examiner::check`], and also reads all entries that the partition lacks, because the sequencer notices
+    /// damage to its history on disk only when the history is read.
+    ///
+    /// The entries after `checked_from` were read for an earlier partition, and are skipped. The call lowers
+    /// `checked_from` to this partition's position.
+    pub async fn check_with_history(&self, checked_from: &mut Option<CommitNumber>) -> Result<Standing, Error> {
+        let standing = self.check().await?;
+        let position = standing.current.position.csn;
+        let end = self.db.end(self.io).await?;
+        let until = checked_from.unwrap_or(end.last);
+        let mut after = FeedPosition { timeline: standing.current.timeline, csn: position };
         while after.csn < until {
-            match self.fetch(io, after, None).await? {
+            match self.db.fetch(self.io, after, None).await? {
                 Some((_, page)) if page.complete_to > after.csn => after.csn = page.complete_to,
-                _ => return self.standing(io, store, partition).await,
+                _ => return self.check().await,
             }
         }
-        *checked_from = Some(until.min(header.position.csn));
-        Ok((stored, header))
+        *checked_from = Some(until.min(position));
+        Ok(standing)
     }
 
-    async fn has_moved(&self, io: &impl Io, store: usize, partition: Partition, error: &Error) -> bool {
-        error.mismatch().is_some() && self.learn_map(io).await.is_ok() && self.store_of(partition) != store
+    /// Whether `error` is a mismatch between store and feed, and the newest map has the partition in another store.
+    async fn has_moved(&self, error: &Error) -> bool {
+        error.mismatch().is_some()
+            && self.db.learn_map(self.io).await.is_ok()
+            && self.db.store_of(self.copy.partition) != self.copy.store
     }
 
-    /// One attempt at [`Logged::standing`]. `None` if the timeline changed meanwhile.
-    async fn look(&self, io: &impl Io, number: usize, partition: Partition) -> Result<Option<(Header, Header)>, Error> {
-        let (store, before) = (self.name_of(number), self.end(io).await?);
-        // A query for the header alone also makes a store check that it still talks to the primary.
+    /// One attempt at [`Examiner::check`]. Returns `None` if the sequencer was restored during the attempt.
+    async fn check_once(&self) -> Result<Option<Standing>, Error> {
+        let partition = self.copy.partition;
+        let store = self.db.name_of(self.copy.store);
+        let feed_before = self.db.end(self.io).await?;
+        // The answer to the second query has the header too. The first query is sent because a query for the header
+        // alone makes the store's driver check that it still talks to the primary.
         let reads = [Query::Header, dependency::query()].map(|query| Read { partition, query });
-        let answer = io.read(number, &reads).await?.pop().expect("an answer for each read");
+        let answer = self.io.read(self.copy.store, &reads).await?.pop().expect("an answer for each read");
         let Some(stored) = answer.header.filter(|header| !header.is_draft()) else {
             return Err(Mismatch::PartitionMissing { store, partition }.into());
         };
         let dependency = dependency::in_page(&answer.page);
-        let mut header = stored;
-        if stored.timeline != before.timeline {
-            self.check_dependency(io, (number, partition), &stored, dependency).await?;
-            let csn = match self.fork_before(io, (number, partition), &stored, stored.position.csn).await? {
+        let mut current = stored;
+        if stored.timeline != feed_before.timeline {
+            self.check_dependency(&stored, dependency).await?;
+            let csn = match self.fork_before(&stored, stored.position.csn).await? {
                 None => stored.position.csn,
-                Some(fork) if self.hooks().bound(&stored) <= fork.settled => fork.last,
+                Some(fork) if self.db.hooks().bound(&stored) <= fork.settled => fork.last,
                 Some(fork) => return Err(fork.refusal(store, &stored)),
             };
-            header =
-                Header { timeline: before.timeline, position: Position { csn, writes: 0 }, undoing: None, ..stored };
+            let position = Position { csn, writes: 0 };
+            current = Header { timeline: feed_before.timeline, position, undoing: None, ..stored };
         }
-        let (after, position) = (self.end(io).await?, header.position.csn);
+        let feed_after = self.db.end(self.io).await?;
+        let position = current.position.csn;
         let relied_on = position.max(dependency.unwrap_or_default());
-        if after.timeline != before.timeline {
+        if feed_after.timeline != feed_before.timeline {
             Ok(None)
-        } else if position < before.start {
-            Err(Mismatch::PartitionBehind { store, partition, position, start: before.start }.into())
-        } else if relied_on > after.last {
-            Err(Mismatch::PartitionAhead { store, partition, position: relied_on, last: after.last }.into())
+        } else if position < feed_before.start {
+            Err(Mismatch::PartitionBehind { store, partition, position, start: feed_before.start }.into())
+        } else if relied_on > feed_after.last {
+            Err(Mismatch::PartitionAhead { store, partition, position: relied_on, last: feed_after.last }.into())
         } else {
-            Ok(Some((stored, header)))
+            Ok(Some(Standing { stored, current }))
         }
     }
 
-    /// The restore that has undone an entry of a partition's timeline. `None` if the feed still has that entry.
-    async fn fork_before(
-        &self,
-        io: &impl Io,
-        (number, partition): (usize, Partition),
-        stored: &Header,
-        entry: CommitNumber,
-    ) -> Result<Option<Fork>, Error> {
-        let (store, timeline) = (self.name_of(number), stored.undoing.unwrap_or(stored.timeline));
+    /// Asks the sequencer whether a restore has undone `entry`, a commit number on the timeline of the header `stored`.
+    /// Returns the point of that restore, or `None` if the entry is still a part of the feed.
+    async fn fork_before(&self, stored: &Header, entry: CommitNumber) -> Result<Option<Fork>, Error> {
+        let partition = self.copy.partition;
+        let store = self.db.name_of(self.copy.store);
+        let timeline = stored.undoing.unwrap_or(stored.timeline);
         let after = Some(FeedPosition { timeline, csn: entry });
-        match io::follow(io, Follow { after, bytes_max: 1, ..self.follow_request() }).await {
+        match io::follow(self.io, Follow { after, bytes_max: 1, ..self.db.follow_request() }).await {
             Ok(_) | Err(Error::Feed(FeedError::BeforeTail { .. })) => Ok(None),
             Err(Error::Feed(FeedError::Forked { at, settled })) => Ok(Some(Fork { last: at.csn, settled })),
-            // The sequencer runs on an older copy of its directory, whose own commits may have these numbers by now.
+            // The sequencer runs on an older copy of its data directory. It may have given the partition's commit
+            // numbers to other commits by now, so the partition is refused.
             Err(Error::Feed(FeedError::Ahead { end })) => {
                 Err(Mismatch::PartitionAhead { store, partition, position: entry, last: end.csn }.into())
             }
@@ -162,109 +194,104 @@ impl Logged {
         }
     }
 
-    /// Refuses a partition of an earlier timeline that has removed rows for an entry which the feed no longer has.
-    async fn check_dependency(
-        &self,
-        io: &impl Io,
-        copy: (usize, Partition),
-        stored: &Header,
-        dependency: Option<CommitNumber>,
-    ) -> Result<(), Error> {
+    /// Refuses a partition that has removed rows because of an entry which a restore of the sequencer has since undone.
+    /// `dependency` is the newest entry for which the partition has removed rows without having applied that entry.
+    async fn check_dependency(&self, stored: &Header, dependency: Option<CommitNumber>) -> Result<(), Error> {
         let Some(entry) = dependency else { return Ok(()) };
-        match self.fork_before(io, copy, stored, entry).await? {
-            Some(fork) => Err(fork.refusal(self.name_of(copy.0), stored)),
+        match self.fork_before(stored, entry).await? {
+            Some(fork) => Err(fork.refusal(self.db.name_of(self.copy.store), stored)),
             None => Ok(()),
         }
     }
 
-    /// Asks store and sequencer about a partition, and moves it to the current timeline. Counts the undone versions that it removes.
-    pub(crate) async fn examine(&self, io: &impl Io, partition: Partition, undone: &mut u64) -> Result<Header, Error> {
-        for _ in 0..ATTEMPTS_MAX {
-            let (routing, store) = (self.routing(), self.store_of(partition));
-            match self.examine_in(io, store, partition, undone).await {
-                Err(error) => self.reroute(io, routing, error).await?,
-                header => return header,
-            }
-        }
-        Err(unsteady())
-    }
-
-    /// The same for one store's copy.
-    pub(crate) async fn examine_in(
-        &self,
-        io: &impl Io,
-        store: usize,
-        partition: Partition,
-        undone: &mut u64,
-    ) -> Result<Header, Error> {
-        for _ in 0..ATTEMPTS_MAX {
-            let (stored, header) = self.standing(io, store, partition).await?;
-            if stored == header || self.undo(io, (store, partition), stored, header, undone).await? == Some(header) {
-                self.mirror().vouch(partition, &header);
-                return Ok(header);
-            }
-        }
-        Err(unsteady())
-    }
-
-    /// Takes a partition from an earlier timeline to `goal`. Returns its last header, which is another if it has changed otherwise.
-    async fn undo(
-        &self,
-        io: &impl Io,
-        (store, partition): (usize, Partition),
-        mut header: Header,
-        goal: Header,
-        undone: &mut u64,
-    ) -> Result<Option<Header>, Error> {
-        let csn = goal.position.csn;
-        if header.undoing.is_none() || header.position.csn != csn {
-            let undoing = header.undoing.or(Some(header.timeline));
-            let begun = self.hooks().forked(header, Header { timeline: Timeline(io.random()), undoing, ..goal }, goal);
-            let after = io.replace_header(store, partition, header, begun).await?;
-            if after != Some(begun) || begun.undoing.is_none() {
+    /// Removes the versions that a restore of the sequencer has undone, and then gives the partition the header `goal`.
+    /// Returns the last header that the store has sent. That header differs from `goal` if another client or a failover
+    /// has changed the partition meanwhile.
+    async fn undo(&self, stored: Header, goal: Header, undone: &mut u64) -> Result<Option<Header>, Error> {
+        let PartitionCopy { store, partition } = self.copy;
+        let mut header = stored;
+        let has_begun = stored.undoing.is_some() && stored.position.csn == goal.position.csn;
+        if !has_begun {
+            let undoing = stored.undoing.or(Some(stored.timeline));
+            let fenced = Header { timeline: Timeline(self.io.random()), undoing, ..goal };
+            header = self.db.hooks().forked(stored, fenced, goal);
+            let after = self.io.replace_header(store, partition, stored, header).await?;
+            if after != Some(header) || header.undoing.is_none() {
                 return Ok(after);
             }
-            header = begun;
         }
+        // A delayed write from before the restore may have removed rows and recorded a dependency for them, which does
+        // not change the header. The header's random timeline now keeps such writes out, so this second check is final.
+        let answer = self.read(dependency::query()).await?;
+        if !answer.header.is_some_and(|found| has_reached(&found, header.timeline, header.position)) {
+            return Ok(answer.header);
+        }
+        self.check_dependency(&header, dependency::in_page(&answer.page)).await?;
+        self.remove_undone(header, goal, undone).await
+    }
+
+    /// The second half of [`Examiner::undo`]: goes through all garbage records of the partition, a page at a time, and
+    /// removes the versions that they list for entries after the position of `goal`.
+    async fn remove_undone(&self, mut header: Header, goal: Header, undone: &mut u64) -> Result<Option<Header>, Error> {
+        let PartitionCopy { store, partition } = self.copy;
         let timeline = header.timeline;
-        let has_reached = |done: Position| move |now: &Header| now.timeline == timeline && now.position >= done;
-        // A late step of the old timeline may have recorded a dependency without changing the header. No further one is admitted now.
-        let fenced = read_in(io, store, partition, dependency::query()).await?;
-        if !fenced.header.as_ref().is_some_and(has_reached(header.position)) {
-            return Ok(fenced.header);
-        }
-        self.check_dependency(io, (store, partition), &header, dependency::in_page(&fenced.page)).await?;
-        let (start, end) = garbage::range(None, WritePointer::MAX);
-        let (mut next, limits) = (Some(start), PageLimits { versions: 1, ..PageLimits::default() });
-        while let Some(start) = next {
-            let query = Query::Range { start, end: end.clone(), at_most: WritePointer::MAX, limits, share: None };
-            let answer = read_in(io, store, partition, query).await?;
-            let Some(read) = answer.header.filter(has_reached(header.position)) else { return Ok(answer.header) };
-            let (mut records, rest) = garbage::decode(answer.page, self.settings.step_rows)?;
-            records.retain(|record| !record.is_up_to(csn));
-            (header, next) = (read, rest);
+        let last_kept = goal.position.csn;
+        let all_records = garbage::range(None, WritePointer::MAX);
+        let limits = PageLimits { versions: 1, ..PageLimits::default() };
+        let mut next_start = Some(all_records.start);
+        while let Some(start) = next_start {
+            let end = all_records.end.clone();
+            let answer =
+                self.read(Query::Range { start, end, at_most: WritePointer::MAX, limits, share: None }).await?;
+            header = match answer.header {
+                Some(found) if has_reached(&found, timeline, header.position) => found,
+                other => return Ok(other),
+            };
+            let RecordPage { mut records, next } = garbage::decode(answer.page, self.db.settings.step_rows)?;
+            next_start = next;
+            records.retain(|record| !record.is_up_to(last_kept));
             if records.is_empty() {
                 continue;
             }
-            // An undone fold stays. The header's bound vouches for its value, and a fold that stands may have written it too.
-            let items = records.iter().flat_map(|record| &record.items);
-            let items = items.filter(|item| item.csn > csn && item.kind != Listed::Fold);
-            let mut removals: Vec<_> =
-                items.map(|item| Removal { row: &item.row, version: item.version, reach: Reach::Only }).collect();
-            let (count, mut kept) = (removals.len() as u64, Vec::new());
+            let mut removals = undone_versions(&records, last_kept);
+            let undone_count = removals.len() as u64;
+            let mut shortened_records = Vec::new();
             for record in &records {
-                match record.cut_after(csn) {
-                    Some(rest) => kept.push(rest),
+                match record.cut_after(last_kept) {
+                    Some(shortened) => shortened_records.push(shortened),
                     None => removals.push(record.removal()),
                 }
             }
-            let (from, puts) = (header.position, kept.iter().map(Encoded::put).collect());
+            let puts = shortened_records.iter().map(Encoded::put).collect();
+            let from = header.position;
             let to = Position { writes: from.writes + records.len() as u32, ..from };
             let step = Step { partition, timeline, from, to, puts, removals, bound: WritePointer(0) };
-            let after = io.apply(store, &[step]).await?.pop().flatten();
-            let Some(after) = after.filter(has_reached(to)) else { return Ok(after) };
-            (header, *undone) = (after, *undone + count);
+            header = match self.io.apply(store, &[step]).await?.pop().flatten() {
+                Some(found) if has_reached(&found, timeline, to) => found,
+                other => return Ok(other),
+            };
+            *undone += undone_count;
         }
-        Ok(io.replace_header(store, partition, header, goal).await?)
+        Ok(self.io.replace_header(store, partition, header, goal).await?)
     }
+
+    async fn read(&self, query: Query) -> Result<Answer, Error> {
+        let mut answers = self.io.read(self.copy.store, &[Read { partition: self.copy.partition, query }]).await?;
+        Ok(answers.pop().expect("an answer for each read"))
+    }
+}
+
+fn has_reached(header: &Header, timeline: Timeline, position: Position) -> bool {
+    header.timeline == timeline && header.position >= position
+}
+
+/// The removals of all versions that these garbage records list for entries after `last_kept`.
+///
+/// A fold, which stores the sum of a counter's adds, is kept even if its entry was undone. Its value is still right,
+/// because the bound in the partition's header was checked against the restore. And a fold that was not undone may have
+/// written the same version.
+fn undone_versions(records: &[Record], last_kept: CommitNumber) -> Vec<Removal<'_>> {
+    let items = records.iter().flat_map(|record| &record.items);
+    let undone = items.filter(|item| item.csn > last_kept && item.kind != Listed::Fold);
+    undone.map(|item| Removal { row: &item.row, version: item.version, reach: Reach::Only }).collect()
 }

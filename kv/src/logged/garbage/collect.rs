@@ -1,105 +1,133 @@
-//! Collects garbage: takes the records that are due, and deletes each in the step that removes what it made obsolete.
+//! Collects garbage in one store: reads the garbage records that are due, and deletes each record in the atomic write
+//! that removes the versions which the record has made obsolete.
 //!
-//! A removal relies only on entries that the partition had when the record was read, and its step is refused below that position.
+//! A removal relies only on entries that the partition had when the record was read. Its write names that position, so
+//! a partition that a failover has taken further back refuses the removal.
 //!
-//! Adds go in two rounds. When they are due, a transaction folds them, and its entry carries the plain version. When that transaction
-//! is due in turn, every snapshot has the fold, in the store or in the mirror, and the adds are removed. A put of a
-//! counter needs only the second round.
+//! The adds to a counter are not removed when their own record is due. They are folded then, as `fold.rs` explains, and
+//! removed when the record of the fold is due.
 
 use std::cmp;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
 
-use seriatim_core::feed::{PIECE_BYTES_MAX, Timeline};
-use seriatim_core::{CleanBound, CommitNumber, Snapshot, WritePointer};
+use seriatim_core::{CommitNumber, WritePointer};
 
+use super::basis::Basis;
 use super::dependency;
-use super::{Item, Listed, Record};
+use super::fold::fold_counters;
+use super::{Item, Listed, Record, RecordPage};
 use crate::counter::rows::{self, Kind, all_of, key_row};
 use crate::db::cleaned::Cleaned;
 use crate::error::Error;
 use crate::identity::shards::kinds;
-use crate::logged::feed::entry::encode_folds;
 use crate::logged::io::Io;
-use crate::logged::reads::merged::{StoredKind, stored_kinds};
-use crate::logged::{Logged, unsteady};
-use crate::read::Reader;
-use crate::store::partitions::{Header, Partition, Position, Query, Reach, Read, Removal, Step};
+use crate::logged::{Logged, Settings, unsteady};
+use crate::store::partitions::{Partition, Position, Query, Reach, Read, Removal, Step};
 use crate::store::{PAGE_BYTES_MAX, PageLimits, is_reserved};
 
-/// The calls for records that a routine collection makes to one store.
+/// The most rounds of a routine collection in one store. Each round reads garbage records with one call to the store,
+/// and then makes their removals.
 const ROUNDS_MAX: usize = 16;
-/// One such call takes the rows of this many full steps from each partition.
+/// One round of a collection takes garbage records from each partition until they list this many times
+/// `Settings::step_rows` versions.
 const STEPS_PER_ROUND: usize = 8;
-/// And this many bytes from all together, besides one record of each.
+/// The most bytes of garbage records that one round reads from all partitions together, besides one record of each.
 const ROUND_BYTES_MAX: usize = 16 << 20;
-/// The full steps in one call of a collection that is behind.
+/// A collection that has further garbage records waiting sends this many times `Settings::step_rows` removals in one
+/// call to the store.
 const STEPS_PER_CALL: usize = 16;
-/// Nothing waits for removals, so their steps are this many times smaller: readers wait for a store's current step.
+/// An atomic write of removals is this many times smaller than an atomic write of new entries. Readers have to wait for
+/// the store's current write, whereas nothing waits for removals.
 const STEP_DIVISOR: usize = 4;
-/// The counters that one transaction folds, and those whose adds one call reads.
-const COUNTERS_MAX: usize = 64;
-/// The size of a fold, besides its row.
-const FOLD_BYTES_MAX: usize = 64;
+/// The most counters whose adds are read with one call to the store.
+const COUNTERS_PER_READ: usize = 64;
 
-/// What a collection relies on.
-pub(crate) struct Basis {
-    pub bounds: CleanBound,
-    pub timeline: Timeline,
-    pub kinds: Vec<StoredKind>,
+/// The number of removals at which one atomic write to a partition is full.
+pub(crate) fn removals_max(settings: &Settings) -> usize {
+    settings.step_rows.div_ceil(STEP_DIVISOR)
 }
 
-/// What the records of a range call for.
+/// How much of a store's garbage one collection takes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Extent {
+    /// A limited amount, so that other work need not wait long. The collection folds the counters that it comes across.
+    Routine,
+    /// All garbage that is due. This is for the end of a pass over all rows, which has already folded all counters.
+    Sweep,
+}
+
+/// The action that a range of garbage records calls for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
+    /// Remove the older versions that the listed versions hide from every snapshot.
     Hidden,
-    /// With the place of their table in [`Basis::kinds`].
-    Expired(usize),
-    /// Their table has no time to live any more.
-    Nothing,
+    /// Remove the listed versions themselves, which have expired. `table` is their table's index in [`Basis::kinds`].
+    Expired { table: usize },
+    /// Remove only the records. They list versions for expiry, but their table has no time to live any more.
+    OnlyRecords,
 }
 
-/// The records of one partition that are due and not yet read.
+/// A range of garbage records in one partition that are due, and have not been read yet.
 struct Cursor {
     partition: Partition,
     purpose: Purpose,
-    start: Vec<u8>,
-    end: Vec<u8>,
+    rows: Range<Vec<u8>>,
 }
 
-/// Records that were read.
+/// Garbage records of one partition that have been read, and whose removals will be made in one atomic write.
 struct Job {
     partition: Partition,
     purpose: Purpose,
+    /// The position that the partition must have for the removals to be safe. The store refuses them below it.
     from: Position,
     records: Vec<Record>,
-    /// An entry that the removals rely on, and that the partition lacks.
+    /// An entry of the feed that the removals rely on although the partition has not applied it, if there is any.
     dependency: Option<CommitNumber>,
 }
 
-/// The counter that an item asks to fold.
-fn unfolded(item: &Item) -> Option<Vec<u8>> {
+impl Job {
+    fn items(&self) -> impl Iterator<Item = &Item> {
+        self.records.iter().flat_map(|record| &record.items)
+    }
+}
+
+/// A counter whose adds can be removed, because every snapshot sees a plain version that includes or replaces them.
+struct FoldedCounter<'a> {
+    /// The job whose records list the plain version.
+    job: &'a Job,
+    plain: &'a Item,
+    /// The row at which the search for the counter's adds starts or continues.
+    start: Vec<u8>,
+}
+
+/// If a listed version is an add to a counter, returns the row of that counter, which needs to be folded.
+fn counter_to_fold(item: &Item) -> Option<Vec<u8>> {
     key_row(&item.row).filter(|_| item.kind == Listed::Add)
 }
 
-/// For each row, the newest value whose older versions are due.
-type Newest<'a> = HashMap<&'a [u8], WritePointer>;
+/// For each row, the newest value that the garbage records of one round list. All older versions of the row can go.
+type NewestValues<'a> = HashMap<&'a [u8], WritePointer>;
 
-fn newest_values(jobs: &[Job]) -> Newest<'_> {
+fn newest_values(jobs: &[Job]) -> NewestValues<'_> {
     let records = jobs.iter().filter(|job| job.purpose == Purpose::Hidden).flat_map(|job| &job.records);
-    let mut newest = Newest::with_capacity(records.clone().map(|record| record.items.len()).sum());
+    let mut newest = NewestValues::with_capacity(records.clone().map(|record| record.items.len()).sum());
     for item in records.flat_map(|record| &record.items).filter(|item| item.kind == Listed::Value) {
-        // Each partition has its own copy of a reserved row, so none can rely on another's record.
+        // Each partition has its own copy of a reserved row, so no partition can leave the removal to a newer record,
+        // which may be another partition's. With version 0 here, no listed version of such a row counts as superseded.
         let version = if is_reserved(&item.row) { WritePointer(0) } else { item.version };
-        newest.entry(&item.row).and_modify(|known| *known = version.max(*known)).or_insert(version);
+        let known = newest.entry(&item.row).or_insert(version);
+        *known = version.max(*known);
     }
     newest
 }
 
-/// Groups items in their order. A batch ends once it has this size.
+/// Splits `items` into batches, keeping their order. A batch ends once the sizes of its items add up to `size_max`.
 fn batches<T>(items: Vec<T>, size_max: usize, size_of: impl Fn(&T) -> usize) -> impl Iterator<Item = Vec<T>> {
     let mut items = items.into_iter();
     std::iter::from_fn(move || {
-        let (mut batch, mut size) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut size = 0;
         while size < size_max.max(1)
             && let Some(item) = items.next()
         {
@@ -110,297 +138,277 @@ fn batches<T>(items: Vec<T>, size_max: usize, size_of: impl Fn(&T) -> usize) -> 
     })
 }
 
-impl Basis {
-    /// A step that only removes.
-    pub fn step<'a>(
-        &self,
-        partition: Partition,
-        from: Position,
-        removals: Vec<Removal<'a>>,
-        bound: WritePointer,
-    ) -> Step<'a> {
-        Step { partition, timeline: self.timeline, from, to: from, puts: Vec::new(), removals, bound }
-    }
-
-    /// Whether values may be removed by this kind's time to live. A restore may undo a recent change of the kind, so the removal waits
-    /// until the bound of its step covers that change.
-    pub fn may_expire_by(&self, kind: &StoredKind) -> bool {
-        kind.version <= self.bounds.visible
-    }
-
-    /// Whether a partition with this header accepts such a step.
-    pub fn accepts(&self, header: Option<Header>, from: Position) -> bool {
-        header.is_some_and(|header| header.timeline == self.timeline && header.position >= from)
-    }
-
-    fn cursors(&self, partitions: &[Partition], is_sweep: bool) -> Vec<Cursor> {
-        let (visible, mut cursors) = (self.bounds.visible, Vec::new());
-        let all = WritePointer(visible.0 + 1);
-        let of_tables = self.kinds.iter().enumerate().filter_map(|(at, kind)| {
-            let up_to = |end| super::range(Some(kind.table.prefix()), end);
-            match kind.table.expires() {
-                true if !self.may_expire_by(kind) => None,
-                true => Some((Purpose::Expired(at), up_to(kind.table.oldest_unexpired(visible)))),
-                false => is_sweep.then(|| (Purpose::Nothing, up_to(all))),
-            }
-        });
-        for (purpose, (start, end)) in of_tables.chain([(Purpose::Hidden, super::range(None, all))]) {
-            let cursor = |&partition| Cursor { partition, purpose, start: start.clone(), end: end.clone() };
-            cursors.extend(partitions.iter().map(cursor));
-        }
-        cursors
-    }
+/// One collection of garbage in one store.
+pub(crate) struct Collection<'a, I> {
+    db: &'a Logged,
+    io: &'a I,
+    basis: &'a Basis,
+    store: usize,
 }
 
-impl Logged {
-    pub(crate) async fn basis(&self, io: &impl Io) -> Result<Basis, Error> {
-        let (mut bounds, snapshot) = (io.clean_bound().await?, io.snapshot().await?);
-        // It is higher only if the sequencer was restored between the two.
-        bounds.visible = bounds.visible.min(snapshot.settled());
-        let timeline = self.cover(io, &snapshot).await?;
-        let kinds = stored_kinds(self.reader(io, &snapshot)).await?;
-        Ok(Basis { bounds, timeline, kinds })
+impl<'a, I: Io> Collection<'a, I> {
+    pub fn new(db: &'a Logged, io: &'a I, basis: &'a Basis, store: usize) -> Collection<'a, I> {
+        Collection { db, io, basis, store }
     }
 
-    /// Takes the due records of a store. A sweep has folded all counters already, and takes any number of rounds.
-    pub(crate) async fn collect_store(
-        &self,
-        io: &impl Io,
-        store: usize,
-        basis: &Basis,
-        is_sweep: bool,
-    ) -> Result<Cleaned, Error> {
-        let mut cursors = basis.cursors(&self.partitions_in(store), is_sweep);
-        let (mut cleaned, mut folded) = (Cleaned { bounds: basis.bounds, ..Cleaned::default() }, Ok(()));
-        for _ in 0..if is_sweep { usize::MAX } else { ROUNDS_MAX } {
+    /// Works through the store's garbage records that are due. In the result, `rows` counts the versions that these
+    /// records list, and `outdated` counts the removed adds to counters.
+    pub async fn run(&self, extent: Extent) -> Result<Cleaned, Error> {
+        let mut cursors = self.due_ranges(extent);
+        let mut cleaned = Cleaned { bounds: self.basis.bounds, ..Cleaned::default() };
+        let mut folded = Ok(());
+        let rounds_max = match extent {
+            Extent::Routine => ROUNDS_MAX,
+            Extent::Sweep => usize::MAX,
+        };
+        for _ in 0..rounds_max {
             if cursors.is_empty() {
                 break;
             }
-            let mut jobs = self.read_records(io, store, basis, &mut cursors).await?;
-            let items = jobs.iter().flat_map(|job| &job.records).flat_map(|record| &record.items);
-            if !is_sweep && folded.is_ok() {
-                let counters = items.filter_map(unfolded).collect();
-                folded = self.fold(io, &counters, basis.bounds.visible).await;
+            let mut jobs = self.read_records(&mut cursors).await?;
+            if extent == Extent::Routine && folded.is_ok() {
+                let counters = jobs.iter().flat_map(Job::items).filter_map(counter_to_fold).collect();
+                folded = fold_counters(self.db, self.io, &counters, self.basis.bounds.visible).await;
             }
-            // A full store fills the tail, which refuses folds. The other removals must go on, to make room.
+            // Folding a counter needs a commit, and the sequencer refuses commits once a full store has held up the
+            // feed for long. The other removals must go on then, to make room. Only the records with adds are left.
             if folded.is_err() {
-                let needs_fold = |record: &Record| record.items.iter().any(|item| unfolded(item).is_some());
-                jobs.iter_mut().for_each(|job| job.records.retain(|record| !needs_fold(record)));
+                let needs_fold = |record: &Record| record.items.iter().any(|item| counter_to_fold(item).is_some());
+                for job in &mut jobs {
+                    job.records.retain(|record| !needs_fold(record));
+                }
             }
             jobs.retain(|job| !job.records.is_empty());
-            self.note_dependencies(io, store, basis, &mut jobs).await?;
-            cleaned.outdated += self.remove_adds(io, store, basis, &jobs).await?;
-            let newest = newest_values(&jobs);
-            let steps: Vec<_> = jobs.iter().map(|job| self.removals(basis, job, &newest)).collect();
-            // The store pauses between them, unless the collection is behind and cannot afford the round trips.
-            let rows_max = if cursors.is_empty() {
-                self.removals_max()
+            self.note_dependencies(&mut jobs).await?;
+            cleaned.outdated += self.remove_adds(&jobs).await?;
+            // Small calls give the store a pause for readers between them. A collection that has further records
+            // waiting cannot afford so many round trips.
+            let removals_per_call = if cursors.is_empty() {
+                removals_max(&self.db.settings)
             } else {
-                self.settings.step_rows.saturating_mul(STEPS_PER_CALL)
+                self.db.settings.step_rows.saturating_mul(STEPS_PER_CALL)
             };
-            for some in batches(steps, rows_max, |step| step.removals.len()) {
-                io.apply(store, &some).await?;
-            }
-            cleaned.rows +=
-                jobs.iter().flat_map(|job| &job.records).map(|record| record.items.len() as u64).sum::<u64>();
+            self.remove_versions(&jobs, removals_per_call).await?;
+            let records = jobs.iter().flat_map(|job| &job.records);
+            cleaned.rows += records.map(|record| record.items.len() as u64).sum::<u64>();
         }
-        folded.map(|()| cleaned)
+        folded?;
+        Ok(cleaned)
     }
 
-    /// Reads the next records of each cursor, and drops the cursors that have ended.
-    async fn read_records(
-        &self,
-        io: &impl Io,
-        store: usize,
-        basis: &Basis,
-        cursors: &mut Vec<Cursor>,
-    ) -> Result<Vec<Job>, Error> {
-        let (at_most, limits) = (WritePointer::MAX, PageLimits { versions: 1, ..PageLimits::default() });
-        let share = Some(ROUND_BYTES_MAX / cursors.len()).filter(|share| *share < PAGE_BYTES_MAX);
-        let read = |Cursor { partition, start, end, .. }: &Cursor| Read {
-            partition: *partition,
-            query: Query::Range { start: start.clone(), end: end.clone(), at_most, limits, share },
+    /// The ranges of garbage records that are due in the store's partitions: first the records of expired versions,
+    /// table by table, and then the ordinary records.
+    fn due_ranges(&self, extent: Extent) -> Vec<Cursor> {
+        let partitions = self.db.partitions_in(self.store);
+        let visible = self.basis.bounds.visible;
+        let after_visible = WritePointer(visible.0 + 1);
+        let mut cursors = Vec::new();
+        let mut add_range = |purpose, rows: Range<Vec<u8>>| {
+            cursors.extend(partitions.iter().map(|&partition| Cursor { partition, purpose, rows: rows.clone() }));
         };
-        let (answers, mut jobs) = (io.read(store, &cursors.iter().map(read).collect::<Vec<_>>()).await?, Vec::new());
-        for (cursor, answer) in std::mem::take(cursors).into_iter().zip(answers) {
-            // An applier sees to a partition that is not ready.
-            let Some(header) = answer.header.filter(|header| header.timeline == basis.timeline) else { continue };
+        for (index, kind) in self.basis.kinds.iter().enumerate() {
+            let prefix = Some(kind.table.prefix());
+            if kind.table.expires() {
+                if self.basis.may_expire_by(kind) {
+                    let expired = super::range(prefix, kind.table.oldest_unexpired(visible));
+                    add_range(Purpose::Expired { table: index }, expired);
+                }
+            } else if extent == Extent::Sweep {
+                add_range(Purpose::OnlyRecords, super::range(prefix, after_visible));
+            }
+        }
+        add_range(Purpose::Hidden, super::range(None, after_visible));
+        cursors
+    }
+
+    /// Reads the next garbage records of all cursors with one call to the store. Advances each cursor, and drops the
+    /// cursors that have reached the end of their range.
+    async fn read_records(&self, cursors: &mut Vec<Cursor>) -> Result<Vec<Job>, Error> {
+        let settings = &self.db.settings;
+        let limits = PageLimits { versions: 1, ..PageLimits::default() };
+        let share = Some(ROUND_BYTES_MAX / cursors.len()).filter(|share| *share < PAGE_BYTES_MAX);
+        let read_of = |cursor: &Cursor| {
+            let Range { start, end } = cursor.rows.clone();
+            let query = Query::Range { start, end, at_most: WritePointer::MAX, limits, share };
+            Read { partition: cursor.partition, query }
+        };
+        let reads: Vec<_> = cursors.iter().map(read_of).collect();
+        let answers = self.io.read(self.store, &reads).await?;
+        let mut jobs = Vec::new();
+        for (Cursor { partition, purpose, rows }, answer) in std::mem::take(cursors).into_iter().zip(answers) {
+            // A partition that is missing or on another timeline is skipped. An applier will mend or refuse it.
+            let Some(header) = answer.header.filter(|header| header.timeline == self.basis.timeline) else { continue };
             let from = Position { writes: 0, ..header.position };
-            let (mut records, next) = super::decode(answer.page, STEPS_PER_ROUND * self.settings.step_rows)?;
-            // A restore may undo an entry that is partly applied, without taking the partition back.
+            let RecordPage { mut records, next } = super::decode(answer.page, STEPS_PER_ROUND * settings.step_rows)?;
+            // The records of a large entry that is only partly applied must wait. A restore of the sequencer may undo
+            // that entry without lowering the commit number in the partition's position.
             records.retain(|record| record.is_up_to(from.csn));
-            let job =
-                |records| Job { partition: cursor.partition, purpose: cursor.purpose, from, records, dependency: None };
-            jobs.extend(batches(records, self.removals_max(), |record| record.items.len()).map(job));
-            cursors.extend(next.map(|start| Cursor { start, ..cursor }));
+            for records in batches(records, removals_max(settings), |record| record.items.len()) {
+                jobs.push(Job { partition, purpose, from, records, dependency: None });
+            }
+            if let Some(start) = next {
+                cursors.push(Cursor { partition, purpose, rows: start..rows.end });
+            }
         }
         Ok(jobs)
     }
 
-    /// Values expire by the newest time to live of their table. If a full store has not applied that yet, the job gets a
-    /// dependency.
-    async fn note_dependencies(
-        &self,
-        io: &impl Io,
-        store: usize,
-        basis: &Basis,
-        jobs: &mut [Job],
-    ) -> Result<(), Error> {
-        let (mut expiring, mut reads) = (Vec::new(), Vec::new());
+    /// Ties each removal of expired values to the entry of the feed that has set their table's time to live.
+    ///
+    /// Values expire by the newest time to live, which a full store may not have applied yet. If a job's partition has
+    /// that time to live, the job requires the partition's current position. Otherwise the job gets the feed's last
+    /// entry as its dependency, which the partition will record (see `dependency.rs`).
+    async fn note_dependencies(&self, jobs: &mut [Job]) -> Result<(), Error> {
+        let mut expiring = Vec::new();
+        let mut reads = Vec::new();
         for job in jobs {
-            let Purpose::Expired(at) = job.purpose else { continue };
-            let kind = &basis.kinds[at];
-            let query = Query::Row { row: kinds::row_of(&kind.table), at_most: WritePointer::MAX, limit: 1 };
+            let Purpose::Expired { table } = job.purpose else { continue };
+            let table = &self.basis.kinds[table].table;
+            let query = Query::Row { row: kinds::row_of(table), at_most: WritePointer::MAX, limit: 1 };
             reads.push(Read { partition: job.partition, query });
-            expiring.push((job, kind));
+            expiring.push((job, table));
         }
         if reads.is_empty() {
             return Ok(());
         }
+        let answers = self.io.read(self.store, &reads).await?;
         let mut last_entry = None;
-        for ((job, kind), answer) in expiring.into_iter().zip(io.read(store, &reads).await?) {
-            let stored = answer.page.rows.first().and_then(|found| found.versions.newest.first());
-            let stored = stored.and_then(|stored| kind.table.with_stored_kind(stored.value.as_ref()?).ok());
-            match answer.header.filter(|header| header.timeline == basis.timeline) {
-                // An applier sees to a partition that is not ready.
-                None => job.records.clear(),
-                // The step is refused if a failover has taken the kind away again.
-                Some(header) if stored.as_ref() == Some(&kind.table) => {
-                    job.from.csn = job.from.csn.max(header.position.csn)
-                }
-                Some(_) if last_entry.is_some() => job.dependency = last_entry,
-                Some(_) => {
-                    let end = self.end(io).await?;
-                    if end.timeline != basis.timeline {
-                        return Err(unsteady());
-                    }
-                    last_entry = Some(end.last);
-                    job.dependency = last_entry;
-                }
+        for ((job, table), answer) in expiring.into_iter().zip(answers) {
+            let Some(header) = answer.header.filter(|header| header.timeline == self.basis.timeline) else {
+                // A partition that is missing or on another timeline is skipped. An applier will mend or refuse it.
+                job.records.clear();
+                continue;
+            };
+            let stored_kind = answer.page.rows.first().and_then(|found| found.versions.newest.first());
+            let stored_table = stored_kind.and_then(|kind| table.with_stored_kind(kind.value.as_ref()?).ok());
+            if stored_table.as_ref() == Some(table) {
+                // The partition has the newest time to live. If a failover takes that away again, the partition falls
+                // below this position and refuses the removals.
+                job.from.csn = job.from.csn.max(header.position.csn);
+                continue;
             }
+            if last_entry.is_none() {
+                let end = self.db.end(self.io).await?;
+                if end.timeline != self.basis.timeline {
+                    return Err(unsteady());
+                }
+                last_entry = Some(end.last);
+            }
+            job.dependency = last_entry;
         }
         Ok(())
     }
 
-    pub(crate) fn removals_max(&self) -> usize {
-        self.settings.step_rows.div_ceil(STEP_DIVISOR)
+    /// Removes the garbage records of these jobs, together with the versions that the records make obsolete.
+    async fn remove_versions(&self, jobs: &[Job], removals_per_call: usize) -> Result<(), Error> {
+        let newest = newest_values(jobs);
+        let steps: Vec<_> = jobs.iter().map(|job| self.step_of(job, &newest)).collect();
+        for batch in batches(steps, removals_per_call, |step| step.removals.len()) {
+            self.io.apply(self.store, &batch).await?;
+        }
+        Ok(())
     }
 
-    fn removals<'a>(&self, basis: &Basis, job: &'a Job, newest: &Newest<'_>) -> Step<'a> {
-        let (mut removals, mut bound) = (Vec::new(), WritePointer(0));
+    /// Builds the atomic write that removes a job's garbage records and the versions that they make obsolete.
+    fn step_of<'j>(&self, job: &'j Job, newest: &NewestValues<'_>) -> Step<'j> {
+        let mut removals = Vec::new();
+        let mut bound = WritePointer(0);
         for record in &job.records {
             for item in record.items.iter().filter(|item| item.kind != Listed::Add) {
                 let reach = match job.purpose {
-                    Purpose::Hidden if item.kind == Listed::Value => match newest[&item.row[..]] {
-                        // That one's record does the work. The bound keeps a restore from undoing it.
-                        newer if newer > item.version => {
-                            bound = bound.max(newer);
+                    Purpose::Hidden if item.kind == Listed::Value => {
+                        let newest_version = newest[&item.row[..]];
+                        if newest_version > item.version {
+                            // The record of the row's newer value removes this version and all below it. The raised
+                            // bound makes the partition refuse a restore that would undo the newer value.
+                            bound = bound.max(newest_version);
                             continue;
                         }
-                        // A value goes only together with all below it.
-                        _ => Reach::Below,
-                    },
-                    Purpose::Hidden => self.hooks().reach(item, Reach::Hidden),
-                    Purpose::Expired(_) => Reach::UpTo,
-                    Purpose::Nothing => break,
+                        // The store need not look up whether the row still has this value, because a value is only
+                        // ever removed together with all versions below it.
+                        Reach::Below
+                    }
+                    Purpose::Hidden => self.db.hooks().reach(item, Reach::Hidden),
+                    Purpose::Expired { .. } => Reach::UpTo,
+                    Purpose::OnlyRecords => break,
                 };
                 removals.push(Removal { row: &item.row, version: item.version, reach });
             }
             removals.push(record.removal());
             bound = bound.max(match job.purpose {
-                Purpose::Expired(_) => basis.bounds.visible,
-                Purpose::Hidden | Purpose::Nothing => record.due,
+                Purpose::Expired { .. } => self.basis.bounds.visible,
+                Purpose::Hidden | Purpose::OnlyRecords => record.due,
             });
         }
-        // The newest value of a row does the work of its older versions, and a store finds rows faster in their order.
+        // A store finds rows faster in their order. And the removal of everything below a row's newest value makes the
+        // removals for the row's older versions unnecessary.
         removals.sort_unstable_by_key(|removal| (removal.row, cmp::Reverse(removal.version)));
         removals.dedup_by(|older, newer| older.row == newer.row && newer.reach == Reach::Below);
-        let mut step = basis.step(job.partition, job.from, removals, bound);
+        let mut step = self.basis.removal_step(job.partition, job.from, removals, bound);
         if let Some(entry) = job.dependency {
             dependency::record(&mut step, entry);
         }
         step
     }
 
-    /// Removes the adds below the counters' plain versions in these records, and counts them.
-    async fn remove_adds(&self, io: &impl Io, store: usize, basis: &Basis, jobs: &[Job]) -> Result<u64, Error> {
-        let (mut highest, mut removed) = (BTreeMap::<&[u8], (&Job, &Item)>::new(), 0);
-        for job in jobs {
-            let items = job.records.iter().flat_map(|record| &record.items);
-            for item in items.filter(|item| matches!(item.kind, Listed::Fold | Listed::Counter)) {
-                let plain = highest.entry(&item.row).or_insert((job, item));
-                *plain = cmp::max_by_key(*plain, (job, item), |(_, item)| item.version);
-            }
-        }
-        let start = |plain: &Item| rows::of(&plain.row, plain.version, Kind::Total);
-        let mut counters: Vec<_> = highest.into_values().map(|(job, plain)| (job, plain, start(plain))).collect();
-        let limits = PageLimits { rows: self.settings.step_rows.max(1), versions: 1 };
+    /// For each counter of which these jobs list a plain version, from a fold or a put, removes the adds up to that
+    /// version. Returns the number of removed adds.
+    async fn remove_adds(&self, jobs: &[Job]) -> Result<u64, Error> {
+        let limits = PageLimits { rows: self.db.settings.step_rows.max(1), versions: 1 };
+        let read_of = |counter: &FoldedCounter<'_>| {
+            let start = counter.start.clone();
+            let end = all_of(&counter.plain.row).end;
+            let query = Query::Range { start, end, at_most: counter.plain.version, limits, share: None };
+            Read { partition: counter.job.partition, query }
+        };
+        let mut counters = folded_counters(jobs);
+        let mut removed = 0;
         while !counters.is_empty() {
-            let some = counters.split_off(counters.len().saturating_sub(COUNTERS_MAX));
-            let reads = some.iter().map(|(job, plain, start)| {
-                let (start, end, at_most) = (start.clone(), all_of(&plain.row).end, plain.version);
-                Read { partition: job.partition, query: Query::Range { start, end, at_most, limits, share: None } }
-            });
-            let (answers, mut steps) = (io.read(store, &reads.collect::<Vec<_>>()).await?, Vec::new());
-            for ((job, plain, _), below) in some.into_iter().zip(&answers) {
-                if !basis.accepts(below.header, job.from) {
+            let batch = counters.split_off(counters.len().saturating_sub(COUNTERS_PER_READ));
+            let reads: Vec<_> = batch.iter().map(read_of).collect();
+            let answers = self.io.read(self.store, &reads).await?;
+            let mut steps = Vec::new();
+            for (FoldedCounter { job, plain, .. }, answer) in batch.into_iter().zip(&answers) {
+                if !self.basis.accepts(answer.header, job.from) {
                     continue;
                 }
-                let adds = below.page.rows.iter().filter_map(|add| Some((&add.row, add.versions.newest.first()?)));
-                let adds = adds.map(|(row, add)| Removal { row, version: add.pointer, reach: Reach::Only });
-                steps.push(basis.step(job.partition, job.from, adds.collect(), plain.writer));
-                counters.extend(below.page.next.clone().map(|next| (job, plain, next)));
+                let mut removals = Vec::new();
+                for add in &answer.page.rows {
+                    if let Some(version) = add.versions.newest.first() {
+                        removals.push(Removal { row: &add.row, version: version.pointer, reach: Reach::Only });
+                    }
+                }
+                if !removals.is_empty() {
+                    steps.push(self.basis.removal_step(job.partition, job.from, removals, plain.writer));
+                }
+                if let Some(start) = answer.page.next.clone() {
+                    counters.push(FoldedCounter { job, plain, start });
+                }
             }
-            steps.retain(|step| !step.removals.is_empty());
-            if !steps.is_empty() {
-                let done = steps.iter().zip(io.apply(store, &steps).await?);
-                let done = done.filter(|(step, header)| basis.accepts(*header, step.from));
-                removed += done.map(|(step, _)| step.removals.len() as u64).sum::<u64>();
+            if steps.is_empty() {
+                continue;
+            }
+            let headers = self.io.apply(self.store, &steps).await?;
+            for (step, header) in steps.iter().zip(headers) {
+                if self.basis.accepts(header, step.from) {
+                    removed += step.removals.len() as u64;
+                }
             }
         }
         Ok(removed)
     }
+}
 
-    /// Folds the adds of counters up to the visibility bound. Folds conflict with nothing: each only restates a value.
-    pub(crate) async fn fold(
-        &self,
-        io: &impl Io,
-        counters: &BTreeSet<Vec<u8>>,
-        visible: WritePointer,
-    ) -> Result<(), Error> {
-        // An entry of folds fits one piece.
-        let fitting = PIECE_BYTES_MAX / (counters.iter().map(Vec::len).max().unwrap_or(0) + FOLD_BYTES_MAX);
-        for some in Vec::from_iter(counters).chunks(fitting.clamp(1, COUNTERS_MAX)) {
-            let begun = io.begin().await?;
-            let committed = self.commit_folds(io, begun.tx, &begun.snapshot, some, visible).await;
-            if !matches!(committed, Ok(true)) {
-                committed.and(io.abort(begun.tx).await)?;
-            }
+/// The counters of which these jobs list a plain version, each with its newest such version, in the order of their
+/// rows.
+fn folded_counters(jobs: &[Job]) -> Vec<FoldedCounter<'_>> {
+    let mut newest = BTreeMap::<&[u8], (&Job, &Item)>::new();
+    for job in jobs {
+        for item in job.items().filter(|item| matches!(item.kind, Listed::Fold | Listed::Counter)) {
+            let known = newest.entry(&item.row).or_insert((job, item));
+            *known = cmp::max_by_key(*known, (job, item), |(_, item)| item.version);
         }
-        Ok(())
     }
-
-    /// Returns false if there was nothing to fold.
-    async fn commit_folds(
-        &self,
-        io: &impl Io,
-        tx: WritePointer,
-        snapshot: &Snapshot,
-        counters: &[&Vec<u8>],
-        visible: WritePointer,
-    ) -> Result<bool, Error> {
-        let (mut source, mut folds) = (self.view(io, snapshot), Vec::new());
-        source.uses_mirror = self.hooks().fold_uses_mirror();
-        let (reader, visible) = (Reader { source, snapshot }, visible.min(snapshot.settled()));
-        for row in counters {
-            folds.extend(reader.restate(row, visible).await?.map(|version| (&row[..], version)));
-        }
-        if folds.is_empty() {
-            return Ok(false);
-        }
-        let bytes = encode_folds(&folds);
-        let csn = io.commit(tx, self.stage(io, tx, &bytes).await?).await?;
-        self.note_commit(snapshot, tx, csn, &bytes);
-        Ok(true)
-    }
+    let start_of = |plain: &Item| rows::of(&plain.row, plain.version, Kind::Total);
+    newest.into_values().map(|(job, plain)| FoldedCounter { job, plain, start: start_of(plain) }).collect()
 }

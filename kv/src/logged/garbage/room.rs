@@ -1,11 +1,13 @@
 //! Makes room in a store that is full.
 //!
-//! A store takes entries in their order, so a delete waits behind the puts that the store has refused. But once every snapshot sees
-//! the delete, nobody reads the versions below it: a reader gets the tombstone from the feed, as it gets all that a partition lacks.
-//! So those versions can go before the store has the delete. The step records the delete's entry as the partition's dependency
-//! (`dependency.rs`), so a sequencer that has lost the delete refuses the partition.
+//! A store takes entries in their order, so a delete waits behind the puts that the full store has refused. But once
+//! every snapshot sees the delete, no reader needs the versions below it: a reader gets the tombstone from the feed,
+//! like everything else that a partition lacks. So these versions can be removed before the store has the delete. The
+//! same atomic write records the delete's entry as the partition's dependency (`dependency.rs`), so that the partition
+//! is refused if the sequencer ever loses the delete.
 //!
-//! A refused put may be of a row that is deleted later. It takes room again when it is applied, and goes in the next pass.
+//! A refused put may be of a row that a later entry deletes. That row takes room again when the put is applied, and is
+//! removed in the next pass.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,63 +15,92 @@ use std::time::Duration;
 use seriatim_core::CommitNumber;
 use seriatim_core::feed::{FeedPosition, Timeline};
 
-use super::collect::Basis;
+use super::basis::Basis;
+use super::collect::{Collection, Extent, removals_max};
 use super::dependency;
 use crate::error::Error;
 use crate::logged::Logged;
-use crate::logged::applier::Applied;
+use crate::logged::applier::{Applied, Applier};
 use crate::logged::feed::entry::Decoded;
 use crate::logged::io::Io;
 use crate::store::partitions::{Partition, Position, Query, Reach, Read, Removal};
 
-/// A routine turn ends after this time, because the other duties and the end of the process wait for it.
+/// A background thread stops making room after this time and continues in its next turn, because its other work and the
+/// end of the process wait for it.
 const TURN_MAX: Duration = Duration::from_secs(1);
-/// A complete pass is repeated after this time although no position has changed, because a failover may have undone its removals.
+/// A complete search for deleted rows is repeated after this time even if no partition's position has changed, because
+/// a failover of the store may have undone the removals.
 const REPEAT_AFTER: Duration = Duration::from_secs(60);
 
-/// One walk through the entries that a store lacks.
+/// The progress of one search for deletes through the entries of the feed that a full store has not applied.
 #[derive(Clone)]
 pub(crate) struct Pass {
     timeline: Timeline,
-    /// Where the partitions were when it began.
-    positions: Vec<(Partition, Position)>,
+    /// The positions of the store's partitions when the search began.
+    positions: Vec<PartitionAt>,
     began: Duration,
-    /// The last entry that it has dealt with.
+    /// The last entry whose deletes the search has dealt with.
     reached: CommitNumber,
-    /// No further entry was due.
+    /// Whether the search has reached the end of the feed, or an entry that some snapshot may not see yet.
     is_complete: bool,
 }
 
-/// A delete that a store has not applied yet.
+#[derive(Clone, Copy, PartialEq)]
+struct PartitionAt {
+    partition: Partition,
+    position: Position,
+}
+
+impl Pass {
+    /// Whether to go on with this earlier search instead of starting over with `new`. An unfinished search goes on. A
+    /// complete search goes on, with newer entries only, until a partition's position changes or [`REPEAT_AFTER`] has
+    /// passed. No search goes on after a restore of the sequencer.
+    fn can_continue(&self, new: &Pass) -> bool {
+        let is_current = self.positions == new.positions && new.began < self.began + REPEAT_AFTER;
+        self.timeline == new.timeline && (is_current || !self.is_complete)
+    }
+}
+
+/// A delete in the feed that a store has not applied yet.
 struct Delete<'a> {
+    /// The commit number of the entry that has the delete.
     entry: CommitNumber,
-    /// Takes the versions that the delete hides.
+    /// The removal of all versions of the row that the delete hides.
     removal: Removal<'a>,
 }
 
-impl Logged {
-    /// Applies to a store, and makes room for as long as that lets it take more entries.
-    pub(crate) async fn apply_with_room(
-        &self,
-        io: &impl Io,
-        store: usize,
-        end: FeedPosition,
-        basis: &Basis,
-    ) -> Result<Applied, Error> {
+/// Frees space in one store that refuses new entries, by removing the rows that these entries delete.
+pub(crate) struct RoomMaker<'a, I> {
+    db: &'a Logged,
+    io: &'a I,
+    basis: &'a Basis,
+    store: usize,
+}
+
+impl<'a, I: Io> RoomMaker<'a, I> {
+    pub fn new(db: &'a Logged, io: &'a I, basis: &'a Basis, store: usize) -> RoomMaker<'a, I> {
+        RoomMaker { db, io, basis, store }
+    }
+
+    /// Writes the entries up to `end` to the store. Whenever the store fails, makes room and tries again, for as long
+    /// as that lets the store take more entries.
+    pub async fn apply_with_room(&self, end: FeedPosition) -> Result<Applied, Error> {
+        let RoomMaker { db, io, basis, store } = *self;
         let mut stuck_at = None;
         loop {
-            let error = match self.apply_store(io, store, end, None).await {
+            let error = match Applier::new(db, io).apply_store(store, end, None).await {
+                Ok(applied) => return Ok(applied),
                 Err(error) => error,
-                applied => return applied,
             };
-            // The store may be full, and take removals only. If these fail too, the first error says why.
-            drop(self.collect_store(io, store, basis, false).await);
-            let Ok(mut pass) = self.begin_pass(io, store, basis).await else { return Err(error) };
+            // The store may be full, and accept only removals. If the removals fail too, their errors are dropped,
+            // because the error of applying says best what is wrong.
+            drop(Collection::new(db, io, basis, store).run(Extent::Routine).await);
+            let Ok(mut pass) = self.begin_pass().await else { return Err(error) };
             if stuck_at.as_ref() == Some(&pass.positions) {
                 return Err(error);
             }
             while !pass.is_complete {
-                if self.remove_deleted(io, store, basis, &mut pass).await.is_err() {
+                if self.remove_deleted(&mut pass).await.is_err() {
                     return Err(error);
                 }
             }
@@ -77,70 +108,74 @@ impl Logged {
         }
     }
 
-    /// One routine turn for a store that has refused a step. It goes on with the `last` pass, or begins the next.
-    pub(crate) async fn make_room(
-        &self,
-        io: &impl Io,
-        store: usize,
-        basis: &Basis,
-        last: Option<Pass>,
-    ) -> Result<Pass, Error> {
-        let new = self.begin_pass(io, store, basis).await?;
+    /// Removes deleted rows for about [`TURN_MAX`] at most. Continues the search `previous` from the caller's last turn
+    /// if that makes sense, or else begins a new search. Returns the search, which the caller keeps for its next turn.
+    pub async fn take_turn(&self, previous: Option<Pass>) -> Result<Pass, Error> {
+        let new = self.begin_pass().await?;
         let turn_ends = new.began + TURN_MAX;
-        let lowest = new.reached;
-        let goes_on = |last: &Pass| {
-            let is_current = last.positions == new.positions && new.began < last.began + REPEAT_AFTER;
-            last.timeline == new.timeline && (is_current || !last.is_complete)
+        let mut pass = match previous {
+            Some(previous) if previous.can_continue(&new) => {
+                Pass { reached: previous.reached.max(new.reached), ..previous }
+            }
+            _ => new,
         };
-        let mut pass = last.filter(goes_on).unwrap_or(new);
-        pass.reached = pass.reached.max(lowest);
         loop {
-            self.remove_deleted(io, store, basis, &mut pass).await?;
-            if pass.is_complete || io.now() >= turn_ends {
+            self.remove_deleted(&mut pass).await?;
+            if pass.is_complete || self.io.now() >= turn_ends {
                 return Ok(pass);
             }
         }
     }
 
-    async fn begin_pass(&self, io: &impl Io, store: usize, basis: &Basis) -> Result<Pass, Error> {
+    /// Reads the positions of the store's partitions, and begins a search for deletes at the lowest of them.
+    async fn begin_pass(&self) -> Result<Pass, Error> {
+        let timeline = self.basis.timeline;
         let header_of = |partition| Read { partition, query: Query::Header };
-        let reads = Vec::from_iter(self.partitions_in(store).into_iter().map(header_of));
+        let reads = Vec::from_iter(self.db.partitions_in(self.store).into_iter().map(header_of));
+        let answers = self.io.read(self.store, &reads).await?;
         let mut positions = Vec::new();
-        for (read, answer) in reads.iter().zip(io.read(store, &reads).await?) {
-            // An applier sees to a partition that is not ready.
-            let header = answer.header.filter(|header| header.timeline == basis.timeline);
-            positions.extend(header.map(|header| (read.partition, header.position)));
-        }
-        let reached = positions.iter().map(|(_, position)| position.csn).min().unwrap_or_default();
-        Ok(Pass { timeline: basis.timeline, positions, began: io.now(), reached, is_complete: false })
-    }
-
-    /// Takes the next entries of a pass, and removes the versions that their deletes hide from every snapshot.
-    async fn remove_deleted(&self, io: &impl Io, store: usize, basis: &Basis, pass: &mut Pass) -> Result<(), Error> {
-        let entries = match pass.positions.is_empty() {
-            true => Vec::new(),
-            false => self.entries_after(io, FeedPosition { timeline: pass.timeline, csn: pass.reached }).await?,
-        };
-        let due = &entries[..entries.iter().take_while(|entry| entry.tx <= basis.bounds.visible).count()];
-        for &(partition, Position { csn, .. }) in &pass.positions {
-            for some in deletes(due, partition, csn).chunks(self.removals_max()) {
-                let bound = some.iter().map(|delete| delete.removal.version).max().expect("a chunk is not empty");
-                let last_entry = some.last().expect("a chunk is not empty").entry;
-                let removals = some.iter().map(|delete| delete.removal).collect();
-                let mut step = basis.step(partition, Position { csn, writes: 0 }, removals, bound);
-                if self.hooks().records_dependency() {
-                    dependency::record(&mut step, last_entry);
-                }
-                io.apply(store, &[step]).await?;
+        for (read, answer) in reads.iter().zip(answers) {
+            // A partition that is missing or on another timeline is skipped. An applier will mend or refuse it.
+            if let Some(header) = answer.header.filter(|header| header.timeline == timeline) {
+                positions.push(PartitionAt { partition: read.partition, position: header.position });
             }
         }
-        pass.reached = due.last().map_or(pass.reached, |entry| entry.csn);
-        pass.is_complete = entries.is_empty() || due.len() < entries.len();
+        let reached = positions.iter().map(|at| at.position.csn).min().unwrap_or_default();
+        Ok(Pass { timeline, positions, began: self.io.now(), reached, is_complete: false })
+    }
+
+    /// Advances a search by one batch of the feed's entries. For each delete in the batch that every snapshot sees,
+    /// removes the versions that the delete hides.
+    async fn remove_deleted(&self, pass: &mut Pass) -> Result<(), Error> {
+        let entries = if pass.positions.is_empty() {
+            Vec::new()
+        } else {
+            let after = FeedPosition { timeline: pass.timeline, csn: pass.reached };
+            Applier::new(self.db, self.io).entries_after(after).await?
+        };
+        let visible_count = entries.iter().take_while(|entry| entry.tx <= self.basis.bounds.visible).count();
+        let visible = &entries[..visible_count];
+        for &PartitionAt { partition, position } in &pass.positions {
+            for batch in deletes(visible, partition, position.csn).chunks(removals_max(&self.db.settings)) {
+                let bound = batch.iter().map(|delete| delete.removal.version).max().expect("a chunk is not empty");
+                let last_entry = batch.last().expect("a chunk is not empty").entry;
+                let removals = batch.iter().map(|delete| delete.removal).collect();
+                let mut step = self.basis.removal_step(partition, Position { writes: 0, ..position }, removals, bound);
+                if self.db.hooks().records_dependency() {
+                    dependency::record(&mut step, last_entry);
+                }
+                self.io.apply(self.store, &[step]).await?;
+            }
+        }
+        if let Some(last) = visible.last() {
+            pass.reached = last.csn;
+        }
+        pass.is_complete = entries.is_empty() || visible.len() < entries.len();
         Ok(())
     }
 }
 
-/// The deletes of a partition's rows in the entries after `position`, in commit order.
+/// The deletes of a partition's rows in the entries after the commit number `position`, in commit order.
 fn deletes(entries: &[Arc<Decoded>], partition: Partition, position: CommitNumber) -> Vec<Delete<'_>> {
     let mut deletes = Vec::new();
     for entry in entries.iter().filter(|entry| entry.csn > position) {

@@ -1,123 +1,183 @@
-//! A sweep: a pass over all rows, which counts what it removes. It also finds what no garbage record lists, such as values that were
-//! written before their table had a time to live.
+//! A sweep: a pass over all rows of all stores that removes every obsolete version, and counts what it removes.
+//!
+//! Routine collection follows the garbage records and reads nothing else. A sweep runs only on request, and also finds
+//! what no garbage record lists, such as values that were written before their table had a time to live.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use seriatim_core::{CleanBound, WritePointer};
 
-use super::collect::Basis;
+use super::basis::Basis;
+use super::collect::{Collection, Extent};
+use super::fold::fold_counters;
+use super::room::RoomMaker;
 use crate::counter::rows::key_row;
 use crate::db::cleaned::Cleaned;
 use crate::error::Error;
+use crate::logged::applier::Applier;
 use crate::logged::io::Io;
 use crate::logged::{Logged, unsteady};
-use crate::store::partitions::{Partition, Position, Query, Reach, Removal};
-use crate::store::{PageLimits, Row};
+use crate::store::partitions::{Partition, Position, Query, Reach, Read, Removal};
+use crate::store::{Page, PageLimits, Row, Versions};
 
-/// Rows read at once, and versions of each.
+/// The most rows that a sweep reads with one call to a store, and the most versions of each row.
 const PAGE: PageLimits = PageLimits { rows: 256, versions: 16 };
-/// Versions of one row that a further call reads.
+/// If a row has more versions than a page holds, each further call reads at most this many versions of that row.
 const VERSIONS_MORE: usize = 1024;
 
-impl Logged {
-    /// Removes all that is obsolete, and reports the clean bound. `progress` is called after each page of rows, and can stop it.
-    pub async fn sweep(
-        &self,
-        io: &impl Io,
-        progress: &mut dyn FnMut(&Cleaned) -> ControlFlow<()>,
-    ) -> Result<Cleaned, Error> {
-        // The bounds stop at the newest ended transaction. Ending a new one moves them past the latest invalid ones.
-        io.abort(io.begin().await?.tx).await?;
-        let (basis, end) = (self.basis(io).await?, self.refresh(io).await?);
-        self.learn_map(io).await?;
-        let (stores, from) = (self.members().into_iter(), Position { csn: end.csn, writes: 0 });
-        let mut cleaned = Cleaned { bounds: basis.bounds, ..Cleaned::default() };
-        for store in stores.clone() {
-            cleaned.invalid += self.apply_with_room(io, store, end, &basis).await?.undone;
-        }
-        let last = self.manifest.places.len() as Partition - 1;
-        for partition in 0..=last {
-            let mut next = Some(Vec::new());
-            while let Some(start) = next {
-                next = self.sweep_page(io, &basis, (partition, from), start, &mut cleaned).await?;
-                if progress(&cleaned).is_break() && (next.is_some() || partition < last) {
-                    return Ok(Cleaned { bounds: CleanBound::default(), ..cleaned });
-                }
+/// Removes every obsolete version from all stores, and tells the sequencer how far the database is clean. `progress` is
+/// called after each page of rows. If `progress` stops the sweep, nothing is reported, and the result's bounds are 0.
+pub(crate) async fn run(
+    db: &Logged,
+    io: &impl Io,
+    progress: &mut dyn FnMut(&Cleaned) -> ControlFlow<()>,
+) -> Result<Cleaned, Error> {
+    // The sequencer's bounds for cleaning stop at the newest transaction that has ended. Beginning and aborting an
+    // empty transaction moves the bounds past the latest invalid transactions.
+    let empty = io.begin().await?.tx;
+    io.abort(empty).await?;
+    let basis = Basis::read(db, io).await?;
+    let end = db.refresh(io).await?;
+    db.learn_map(io).await?;
+    let stores = db.members();
+
+    let mut cleaned = Cleaned { bounds: basis.bounds, ..Cleaned::default() };
+    for &store in &stores {
+        cleaned.invalid += RoomMaker::new(db, io, &basis, store).apply_with_room(end).await?.undone;
+    }
+    let last_partition = db.manifest.places.len() as Partition - 1;
+    for partition in 0..=last_partition {
+        let sweep = PartitionSweep { db, io, basis: &basis, partition, from: Position { csn: end.csn, writes: 0 } };
+        let mut next = Some(Vec::new());
+        while let Some(start) = next {
+            next = sweep.clean_page(start, &mut cleaned).await?;
+            let has_more_rows = next.is_some() || partition < last_partition;
+            if progress(&cleaned).is_break() && has_more_rows {
+                return Ok(Cleaned { bounds: CleanBound::default(), ..cleaned });
             }
         }
-        for store in stores.clone() {
-            cleaned.outdated += self.collect_store(io, store, &basis, true).await?.outdated;
-        }
-        // The folds of this pass may be due already.
-        let (later, folded) = (self.basis(io).await?, self.refresh(io).await?);
-        for store in stores.filter(|_| folded != end) {
-            self.apply_store(io, store, folded, None).await?;
-            cleaned.outdated += self.collect_store(io, store, &later, false).await?.outdated;
-        }
-        io.report_cleaned(&self.manifest.identity.registration, basis.bounds.clean).await.map(|()| cleaned)
+    }
+    for &store in &stores {
+        cleaned.outdated += Collection::new(db, io, &basis, store).run(Extent::Sweep).await?.outdated;
     }
 
-    /// Cleans one page of a partition that has reached `from`. Returns the start of the next page.
-    async fn sweep_page(
-        &self,
-        io: &impl Io,
-        basis: &Basis,
-        (partition, from): (Partition, Position),
-        start: Vec<u8>,
-        cleaned: &mut Cleaned,
-    ) -> Result<Option<Vec<u8>>, Error> {
-        let visible = basis.bounds.visible;
-        // Rows of tables start with UTF-8.
-        let query = Query::Range {
-            start,
-            end: vec![0xff],
-            at_most: basis.bounds.clean.max(visible),
-            limits: PAGE,
-            share: None,
-        };
-        let answer = self.read_one(io, partition, query).await?;
-        if !basis.accepts(answer.header, from) {
-            return Err(unsteady());
+    // The sweep may have committed folds of counters. If every snapshot sees these folds already, the adds that they
+    // sum up can be removed now.
+    let later_basis = Basis::read(db, io).await?;
+    let later_end = db.refresh(io).await?;
+    if later_end != end {
+        for &store in &stores {
+            Applier::new(db, io).apply_store(store, later_end, None).await?;
+            cleaned.outdated += Collection::new(db, io, &later_basis, store).run(Extent::Routine).await?.outdated;
         }
-        let (mut removals, mut counters, mut bound) = (Vec::new(), BTreeSet::new(), WritePointer(0));
-        for Row { row, versions } in &answer.page.rows {
+    }
+    io.report_cleaned(&db.manifest.identity.registration, basis.bounds.clean).await?;
+    Ok(cleaned)
+}
+
+/// The newest version of a row that every snapshot sees. No reader needs the versions below it.
+struct NewestVisible {
+    version: WritePointer,
+    is_tombstone: bool,
+    /// The number of older versions of the row.
+    hidden: u64,
+}
+
+/// The part of a sweep that goes through the rows of one partition.
+struct PartitionSweep<'a, I> {
+    db: &'a Logged,
+    io: &'a I,
+    basis: &'a Basis,
+    partition: Partition,
+    /// The position to which the sweep has brought the partition. The sweep fails if a read finds the partition below.
+    from: Position,
+}
+
+impl<I: Io> PartitionSweep<'_, I> {
+    /// Removes the obsolete versions in the page of rows that begins at `start`, and folds the counters that have adds
+    /// in that page. Returns the start of the next page, or `None` at the end of the partition.
+    async fn clean_page(&self, start: Vec<u8>, cleaned: &mut Cleaned) -> Result<Option<Vec<u8>>, Error> {
+        let PartitionSweep { db, io, basis, partition, from } = *self;
+        let visible = basis.bounds.visible;
+        // The rows of tables start with the table's name in UTF-8, so they all sort before the byte 0xff.
+        let end = vec![0xff];
+        let at_most = basis.bounds.clean.max(visible);
+        let page = self.read(Query::Range { start, end, at_most, limits: PAGE, share: None }).await?;
+        let mut removals = Vec::new();
+        let mut counters = BTreeSet::new();
+        let mut bound = WritePointer(0);
+        for Row { row, versions } in &page.rows {
             cleaned.rows += 1;
             if let Some(counter) = key_row(row) {
-                counters.extend(versions.newest.iter().any(|add| add.pointer <= visible).then_some(counter));
+                if versions.newest.iter().any(|add| add.pointer <= visible) {
+                    counters.insert(counter);
+                }
                 continue;
             }
-            // The newest version behind the bound, whether it is a tombstone, and the number of those below it.
-            let (mut newest, mut hidden, mut older) = (None, 0, None);
-            loop {
-                let page = older.as_ref().unwrap_or(versions);
-                for version in page.newest.iter().filter(|version| version.pointer <= visible) {
-                    hidden += u64::from(newest.is_some());
-                    newest.get_or_insert((version.pointer, version.value.is_none()));
-                }
-                let Some(oldest) = page.newest.last().filter(|oldest| page.more && oldest.pointer.0 > 0) else { break };
-                let at_most = visible.min(WritePointer(oldest.pointer.0 - 1));
-                let query = Query::Row { row: row.clone(), at_most, limit: VERSIONS_MORE };
-                let mut answer = self.read_one(io, partition, query).await?;
-                if !basis.accepts(answer.header, from) {
-                    return Err(unsteady());
-                }
-                older = Some(answer.page.rows.pop().map(|found| found.versions).unwrap_or_default());
-            }
-            let Some((version, is_tombstone)) = newest else { continue };
-            let kind = basis.kinds.iter().find(|kind| kind.table.holds(row));
-            let has_expired =
-                kind.is_some_and(|kind| basis.may_expire_by(kind) && version < kind.table.oldest_unexpired(visible));
-            if hidden > 0 || is_tombstone || has_expired {
-                removals.push(Removal { row, version, reach: if has_expired { Reach::UpTo } else { Reach::Hidden } });
-                bound = bound.max(if has_expired { visible } else { version });
-                cleaned.outdated += hidden + u64::from(is_tombstone || has_expired);
+            let Some(NewestVisible { version, is_tombstone, hidden }) = self.newest_visible(row, versions).await?
+            else {
+                continue;
+            };
+            if self.has_expired(row, version) {
+                removals.push(Removal { row, version, reach: Reach::UpTo });
+                bound = bound.max(visible);
+                cleaned.outdated += hidden + 1;
+            } else if hidden > 0 || is_tombstone {
+                removals.push(Removal { row, version, reach: Reach::Hidden });
+                bound = bound.max(version);
+                cleaned.outdated += hidden + u64::from(is_tombstone);
             }
         }
         if !removals.is_empty() {
-            io.apply(self.store_of(partition), &[basis.step(partition, from, removals, bound)]).await?;
+            io.apply(db.store_of(partition), &[basis.removal_step(partition, from, removals, bound)]).await?;
         }
-        self.fold(io, &counters, visible).await?;
-        Ok(answer.page.next)
+        fold_counters(db, io, &counters, visible).await?;
+        Ok(page.next)
+    }
+
+    /// Finds the newest version of a row that every snapshot sees, and counts the versions below it. `first_versions`
+    /// are the row's versions from the page of rows. If the row has more, they are read from the store.
+    async fn newest_visible(&self, row: &[u8], first_versions: &Versions) -> Result<Option<NewestVisible>, Error> {
+        let visible = self.basis.bounds.visible;
+        let mut newest: Option<NewestVisible> = None;
+        let mut older_versions = None;
+        loop {
+            let versions = older_versions.as_ref().unwrap_or(first_versions);
+            for version in versions.newest.iter().filter(|version| version.pointer <= visible) {
+                match &mut newest {
+                    Some(newest) => newest.hidden += 1,
+                    None => {
+                        let is_tombstone = version.value.is_none();
+                        newest = Some(NewestVisible { version: version.pointer, is_tombstone, hidden: 0 });
+                    }
+                }
+            }
+            let at_most = match versions.newest.last() {
+                Some(oldest) if versions.more && oldest.pointer.0 > 0 => {
+                    visible.min(WritePointer(oldest.pointer.0 - 1))
+                }
+                _ => return Ok(newest),
+            };
+            let mut page = self.read(Query::Row { row: row.to_vec(), at_most, limit: VERSIONS_MORE }).await?;
+            older_versions = Some(page.rows.pop().map(|found| found.versions).unwrap_or_default());
+        }
+    }
+
+    /// Whether this version of a row is older than its table's time to live, and may be removed for that reason.
+    fn has_expired(&self, row: &[u8], version: WritePointer) -> bool {
+        let Some(kind) = self.basis.kinds.iter().find(|kind| kind.table.holds(row)) else { return false };
+        self.basis.may_expire_by(kind) && version < kind.table.oldest_unexpired(self.basis.bounds.visible)
+    }
+
+    /// Reads from the partition. Fails if a failover or a restore has taken the partition back since the sweep began.
+    async fn read(&self, query: Query) -> Result<Page, Error> {
+        let store = self.db.store_of(self.partition);
+        let mut answers = self.io.read(store, &[Read { partition: self.partition, query }]).await?;
+        let answer = answers.pop().expect("an answer for each read");
+        if !self.basis.accepts(answer.header, self.from) {
+            return Err(unsteady());
+        }
+        Ok(answer.page)
     }
 }

@@ -1,40 +1,47 @@
-//! The comparison of two whole copies of a partition.
+//! Compares the new copy of a partition with the original, before the new copy is put into service.
 //!
-//! They keep different old versions, so it compares what a snapshot reads from each: every key with its value and its version, every
-//! counter, and the kinds of the tables. A new snapshot goes on each second, so collection need not wait for it.
+//! The two copies keep different old versions, so their rows cannot be compared directly. The comparison checks what a
+//! snapshot reads from each copy: every key with its value and its version, every counter, and the table kinds. It
+//! continues with a new snapshot each second, so that garbage collection need not wait for its end.
 //!
-//! A full source cannot take the newest entries. It has nothing to compare for the keys that these write, which are left out.
+//! A source whose store is full cannot take the newest entries. It has nothing to compare for the keys that these
+//! entries write, so these keys are left out.
 
 use std::collections::HashSet;
+use std::time::Duration;
 
 use seriatim_core::feed::FeedPosition;
 use seriatim_core::{Snapshot, WritePointer};
 
+use super::copy::WholeCopy;
 use super::mover::{Halt, Mover};
 use crate::admin::catalog::all_tables;
 use crate::counter::rows::key_row;
 use crate::error::Error;
 use crate::identity::shards::kinds;
+use crate::logged::ATTEMPTS_MAX;
+use crate::logged::applier::{Applier, PartitionCopy};
 use crate::logged::io::Io;
 use crate::logged::moves::change::{MoveError, PartitionMove};
 use crate::logged::reads::merged::stored_tables;
-use crate::logged::{ATTEMPTS_MAX, Logged};
+use crate::read::range::Entries;
+use crate::read::row::Table;
 use crate::read::{Entry, NO_WRITES, Reader, Source};
 use crate::store::partitions::{Partition, Query};
 use crate::store::{Page, PageLimits, Versions};
 
-/// One copy alone, once it has reached `end`.
+/// One of the two copies that are compared. Unlike an ordinary read, a read from a side takes nothing from the feed's
+/// entries in memory: it sees only the rows in the store, after the copy has reached the position `end`.
 struct Side<'a, I> {
-    db: &'a Logged,
-    io: &'a I,
-    copy: (usize, Partition),
+    copy: WholeCopy<'a, I>,
     end: FeedPosition,
     snapshot: &'a Snapshot,
 }
 
 impl<I: Io> Side<'_, I> {
+    /// Reads from the copy. Fails if garbage collection may have removed versions there that the snapshot needs.
     async fn read(&self, query: Query) -> Result<Page, Error> {
-        let (header, page) = self.db.read_reached(self.io, self.copy, self.end, &query).await?;
+        let (header, page) = self.copy.read_reached(self.end, &query).await?;
         if header.bound > self.snapshot.settled() {
             Err(Error::SnapshotTooOld { age_ms: 0, max_ms: 0 })
         } else {
@@ -64,43 +71,152 @@ impl<I: Io> Source for &Side<'_, I> {
     }
 }
 
-/// The next key to compare, with the prefix of its table.
-type Cursor = (Vec<u8>, Vec<u8>);
+/// The next key to compare. The comparison continues there when it has taken a new snapshot.
+#[derive(Default)]
+struct Cursor {
+    /// The bytes with which all rows of the key's table begin.
+    table_prefix: Vec<u8>,
+    key: Vec<u8>,
+}
 
+/// The result of comparing a part of two copies of a partition.
 enum Found {
+    /// The copies are equal up to the end of that part.
     Equal,
+    /// The copies are equal up to the cursor, and the comparison must continue there with a new snapshot.
     Unfinished,
-    /// At the cursor, in this table.
-    Different(String),
+    /// The copies differ at the cursor's key, in the table with this name.
+    Different { table: String },
+}
+
+/// The part of a comparison that reads both copies at one snapshot.
+struct Round<'a, S> {
+    original: Reader<'a, S>,
+    copied: Reader<'a, S>,
+    /// The rows that are not compared, because entries which the original has not applied write them.
+    left_out: HashSet<Vec<u8>>,
+    /// The mover's count of compared keys when this round began.
+    compared_before: u64,
+    /// The time at which the round ends, so that its snapshot does not hold up garbage collection for long.
+    until: Duration,
 }
 
 impl<I: Io> Mover<'_, I> {
-    /// Returns the first difference.
+    /// Compares what snapshots read from the two copies of a moving partition. Returns the first difference as an
+    /// error for the user, or `None` if the copies are equal.
     pub async fn compare(
         &mut self,
         of: &PartitionMove,
-        source: usize,
-        store: usize,
+        source: PartitionCopy,
+        destination: PartitionCopy,
     ) -> Result<Option<MoveError>, Halt> {
-        let (mut cursor, mut idle) = (Cursor::default(), 0);
-        while idle < ATTEMPTS_MAX {
-            let before = self.moved.compared;
-            match self.compare_some([source, store].map(|store| (store, of.partition)), &mut cursor).await {
+        let mut cursor = Cursor::default();
+        let mut rounds_without_progress = 0;
+        while rounds_without_progress < ATTEMPTS_MAX {
+            let compared_before = self.moved.compared;
+            match self.compare_round(source, destination, &mut cursor).await {
                 Ok(Found::Equal) => return Ok(None),
-                Ok(Found::Different(table)) => {
-                    return Ok(Some(MoveError::Differs { of: of.clone(), table, key: cursor.1 }));
+                Ok(Found::Different { table }) => {
+                    return Ok(Some(MoveError::Differs { of: of.clone(), table, key: cursor.key }));
                 }
                 Ok(Found::Unfinished) | Err(Halt::Failed(Error::SnapshotTooOld { .. } | Error::SnapshotUndone)) => {}
                 Err(Halt::Failed(error)) => return Err(Halt::of_copy(error)),
                 Err(halt) => return Err(halt),
             }
-            idle = if self.moved.compared == before { idle + 1 } else { 0 };
+            if self.moved.compared == compared_before {
+                rounds_without_progress += 1;
+            } else {
+                rounds_without_progress = 0;
+            }
         }
         Err(Halt::Setback)
     }
 
-    /// The rows of a partition's keys that the entries after a position write, at least up to `end`.
-    async fn written(
+    /// Takes a new snapshot, brings both copies up to it, and compares them from the cursor on for a limited time.
+    async fn compare_round(
+        &mut self,
+        source: PartitionCopy,
+        destination: PartitionCopy,
+        cursor: &mut Cursor,
+    ) -> Result<Found, Halt> {
+        let Mover { db, io, .. } = *self;
+        let compared_before = self.moved.compared;
+        let snapshot = &*io.snapshot().await?;
+        let timeline = db.cover(io, snapshot).await?;
+        let end = db.refresh(io).await?;
+        if timeline != end.timeline {
+            return Ok(Found::Unfinished);
+        }
+        let source_end = self.whole_copy(source).reach(end).await?;
+        let left_out = self.rows_written(source.partition, source_end, end).await?;
+        let original = Reader { source: &Side { copy: self.whole_copy(source), end: source_end, snapshot }, snapshot };
+        let copied = Reader { source: &Side { copy: self.whole_copy(destination), end, snapshot }, snapshot };
+        // This read brings the new copy up to `end`, so the sequencer need not keep earlier entries for it any more.
+        copied.source.read(Query::Header).await?;
+        self.advance_hold(end).await?;
+        let tables = tables_of(original, copied).await?;
+        let round = Round { original, copied, left_out, compared_before, until: io.now() + db.settings.release_every };
+        for table in tables {
+            if table.prefix() < &cursor.table_prefix[..] {
+                continue;
+            }
+            if table.prefix() != cursor.table_prefix {
+                *cursor = Cursor { table_prefix: table.prefix().to_vec(), key: Vec::new() };
+            }
+            match self.compare_table(&round, &table, cursor).await? {
+                Found::Equal => {}
+                found => return Ok(found),
+            }
+        }
+        Ok(Found::Equal)
+    }
+
+    /// Compares one table in the two copies: first its stored table kind, and then its keys from the cursor on.
+    async fn compare_table<S: Source>(
+        &mut self,
+        round: &Round<'_, S>,
+        table: &Table,
+        cursor: &mut Cursor,
+    ) -> Result<Found, Halt> {
+        let Round { original, copied, .. } = *round;
+        let kind_row = kinds::row_of(table);
+        if !round.left_out.contains(&kind_row) {
+            let at_most = original.snapshot.read_pointer;
+            let original_kind = original.newest_version(&kind_row, at_most).await?;
+            let copied_kind = copied.newest_version(&kind_row, at_most).await?;
+            if original_kind != copied_kind {
+                return Ok(Found::Different { table: table.name().to_owned() });
+            }
+        }
+        let mut original_keys = original.range(table, cursor.key.clone().., &NO_WRITES)?;
+        let mut copied_keys = copied.range(table, cursor.key.clone().., &NO_WRITES)?;
+        // The versions of counters are not compared. Garbage collection may have summed up a counter's adds in only one
+        // of the copies, which gives the counter another version there.
+        let has_adds = table.has_adds()?;
+        let comparable = |entry: Entry| Entry { version: entry.version.filter(|_| !has_adds), ..entry };
+        loop {
+            let in_original = round.next_key(table, &mut original_keys).await?.map(comparable);
+            let in_copy = round.next_key(table, &mut copied_keys).await?.map(comparable);
+            let lowest_key = in_original.iter().chain(&in_copy).map(|entry| &entry.key).min();
+            let Some(key) = lowest_key else { return Ok(Found::Equal) };
+            cursor.key.clone_from(key);
+            if in_original != in_copy {
+                return Ok(Found::Different { table: table.name().to_owned() });
+            }
+            // A round compares at least two keys however long that takes, so that the comparison always advances.
+            if self.moved.compared > round.compared_before + 1 && self.io.now() >= round.until {
+                return Ok(Found::Unfinished);
+            }
+            self.moved.compared += 1;
+            if self.moved.compared.is_multiple_of(self.db.settings.step_rows as u64) {
+                self.report()?;
+            }
+        }
+    }
+
+    /// The rows of a partition that the feed's entries after the position `after` write, at least up to `end`. An add
+    /// to a counter counts as a write of the counter's own row.
+    async fn rows_written(
         &self,
         partition: Partition,
         mut after: FeedPosition,
@@ -108,77 +224,41 @@ impl<I: Io> Mover<'_, I> {
     ) -> Result<HashSet<Vec<u8>>, Halt> {
         let mut rows = HashSet::new();
         while after.csn < end.csn {
-            let entries = self.db.entries_after(self.io, after).await?;
+            let entries = Applier::new(self.db, self.io).entries_after(after).await?;
             after.csn = entries.last().ok_or(Halt::Setback)?.csn;
             let writes = entries.iter().flat_map(|entry| &entry.writes);
-            let own = writes.filter(|write| write.partition.is_none_or(|of| of == partition));
-            rows.extend(own.map(|write| key_row(&write.row).unwrap_or_else(|| write.row.to_vec())));
+            let own_writes = writes.filter(|write| write.partition.is_none_or(|own| own == partition));
+            rows.extend(own_writes.map(|write| key_row(&write.row).unwrap_or_else(|| write.row.to_vec())));
         }
         Ok(rows)
     }
+}
 
-    async fn compare_some(&mut self, copies: [(usize, Partition); 2], cursor: &mut Cursor) -> Result<Found, Halt> {
-        let (db, io, before) = (self.db, self.io, self.moved.compared);
-        let snapshot = &*io.snapshot().await?;
-        let (timeline, end) = (db.cover(io, snapshot).await?, db.refresh(io).await?);
-        if timeline != end.timeline {
-            return Ok(Found::Unfinished);
-        }
-        let reached = db.reach(io, copies[0], end).await?;
-        let lacking = self.written(copies[0].1, reached, end).await?;
-        let sides = [(copies[0], reached), (copies[1], end)].map(|(copy, end)| Side { db, io, copy, end, snapshot });
-        let [original, copied] = sides.each_ref().map(|source| Reader { source, snapshot });
-        copied.source.read(Query::Header).await?;
-        self.advance_hold(end).await?;
-        let mut tables = stored_tables(copied).await?;
-        for table in stored_tables(original).await? {
-            if tables.iter().all(|known| known.prefix() != table.prefix()) {
-                tables.push(table);
+impl<S: Source> Round<'_, S> {
+    /// The next key, with its value, from one copy's scan of a table. Keys that this round leaves out are skipped.
+    async fn next_key(&self, table: &Table, scan: &mut Entries<'_, S>) -> Result<Option<Entry>, Error> {
+        while let Some(entry) = scan.advance().await? {
+            if !self.left_out.contains(&table.row(&entry.key)?) {
+                return Ok(Some(entry));
             }
         }
-        // A converted database may have tables without a stored kind.
-        let mut tables = Vec::from_iter(all_tables(original, tables).await?.0.into_iter().map(|found| found.table));
-        tables.sort_by(|one, other| one.prefix().cmp(other.prefix()));
-        let until = io.now() + db.settings.release_every;
-        for table in tables {
-            if table.prefix() < &cursor.0[..] {
-                continue;
-            } else if table.prefix() != cursor.0 {
-                *cursor = (table.prefix().to_vec(), Vec::new());
-            }
-            let (kind, top) = (kinds::row_of(&table), snapshot.read_pointer);
-            if !lacking.contains(&kind)
-                && original.newest_version(&kind, top).await? != copied.newest_version(&kind, top).await?
-            {
-                return Ok(Found::Different(table.name().to_owned()));
-            }
-            let mut one = original.range(&table, cursor.1.clone().., &NO_WRITES)?;
-            let mut other = copied.range(&table, cursor.1.clone().., &NO_WRITES)?;
-            // A fold may have reached one copy only, and gives a counter another version.
-            let has_adds = table.has_adds()?;
-            let comparable = |entry: Entry| Entry { version: entry.version.filter(|_| !has_adds), ..entry };
-            loop {
-                let mut pair = [None, None];
-                for (side, next) in [&mut one, &mut other].into_iter().zip(&mut pair) {
-                    while next.is_none()
-                        && let Some(entry) = side.advance().await?
-                    {
-                        *next = (!lacking.contains(&table.row(&entry.key)?)).then(|| comparable(entry));
-                    }
-                }
-                let Some(key) = pair.iter().flatten().map(|entry| &entry.key).min() else { break };
-                cursor.1.clone_from(key);
-                if pair[0] != pair[1] {
-                    return Ok(Found::Different(table.name().to_owned()));
-                } else if self.moved.compared > before + 1 && io.now() >= until {
-                    return Ok(Found::Unfinished);
-                }
-                self.moved.compared += 1;
-                if self.moved.compared.is_multiple_of(db.settings.step_rows as u64) {
-                    self.report()?;
-                }
-            }
-        }
-        Ok(Found::Equal)
+        Ok(None)
     }
+}
+
+/// The tables to compare, in the order of their rows: those whose table kind is stored in either copy, and any further
+/// tables that have rows in the original.
+async fn tables_of<S: Source>(original: Reader<'_, S>, copied: Reader<'_, S>) -> Result<Vec<Table>, Error> {
+    let mut stored = stored_tables(copied).await?;
+    for table in stored_tables(original).await? {
+        if stored.iter().all(|known| known.prefix() != table.prefix()) {
+            stored.push(table);
+        }
+    }
+    // A database that was converted from a direct database may have tables whose table kind is not stored. Only a
+    // search through the rows finds these tables.
+    let (all, _) = all_tables(original, stored).await?;
+    let mut tables = Vec::from_iter(all.into_iter().map(|found| found.table));
+    tables.sort_by(|left, right| left.prefix().cmp(right.prefix()));
+    Ok(tables)
 }

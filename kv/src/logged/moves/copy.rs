@@ -1,12 +1,15 @@
-//! Drafts: copies of a partition that are being filled or emptied.
+//! Fills and empties a copy of a partition. While that goes on, the copy is a *draft*, which no client uses.
 //!
-//! A draft's header has a random number in place of a timeline, so clients refuse it, and so does every step but those of the mover
-//! that drew the number. Its position counts those steps: if a failover loses one, the next is refused. Only the last change of the
-//! header makes it whole. Removals are made again when a step is repeated, so a draft gets a new number once it is empty.
+//! A draft's header has a random number in place of a timeline. So clients refuse the draft, and the store refuses all
+//! writes to it but those of the mover that drew the number. The header's position counts those writes: if a failover
+//! loses one of them, the next is refused. Only the last change of the header makes the copy *whole*, that is, usable.
+//! A store makes the removals of a write again when the write is repeated, so a draft gets a new number once it is
+//! empty. A delayed repetition then cannot remove rows that were copied since.
 //!
-//! The source is read page by page while it changes. The draft also gets every entry after a position that all pages have reached,
-//! up to one that no page has passed. So it has each version, unless the source has removed it, and then it has the version that made
-//! it obsolete, and the source's bound. Garbage records are copied before the rows that they list, so that none is missed.
+//! The source is read page by page while it changes. The draft therefore also gets every entry of the feed, from a
+//! position that all pages have reached up to a position that no page has passed. So the draft has each version, unless
+//! the source has removed that version. In that case the draft has the version that made it obsolete, and the source's
+//! visibility bound. Garbage records are copied before the rows that they list, so that no record is missed.
 
 use seriatim_core::feed::{FeedPosition, Timeline};
 use seriatim_core::{CommitNumber, WritePointer};
@@ -14,32 +17,39 @@ use seriatim_core::{CommitNumber, WritePointer};
 use super::mover::{Halt, Mover};
 use crate::error::Error;
 use crate::identity::Mismatch;
+use crate::logged::applier::release::Releaser;
+use crate::logged::applier::{Applier, NextStep, PartitionCopy};
 use crate::logged::garbage::Encoded;
 use crate::logged::io::Io;
 use crate::logged::{ATTEMPTS_MAX, Logged, unsteady};
 use crate::store::partitions::{Answer, Header, Partition, Position, Put, Query, Reach, Read, Removal, Step};
 use crate::store::{Page, PageLimits, Row, StoreError};
 
-/// Sorts after the rows of tables, and before the reserved ones.
+/// A bound for ranges of rows. It sorts after all rows of tables, and before the rows that this crate reserves for
+/// itself, such as garbage records.
 const RESERVED: [u8; 1] = [0xff];
-/// Sorts after every row.
+/// A bound for ranges of rows that sorts after every row of a partition, reserved rows included.
 const END: [u8; 9] = [0xff; 9];
-/// The versions of each row in a page. The others take further calls.
+/// The most versions of each row in a page that is copied. A row's older versions are read with further calls.
 const VERSIONS_FIRST: usize = 8;
-/// The attempts at a call whose failure would waste the draft.
+/// How often a mover tries a call to a store whose outcome is in doubt. Giving up at once would waste all that was
+/// copied of the partition so far.
 const CALLS_MAX: usize = 3;
 
-/// A draft that this mover has numbered.
+/// A copy of a partition that this mover has reserved for filling or emptying, by giving its header a random number.
 pub(crate) struct Draft {
-    store: usize,
-    partition: Partition,
+    copy: PartitionCopy,
+    /// The header that the copy has after this mover's last write. Any other header means that a failover or another
+    /// mover has interfered.
     header: Header,
 }
 
+/// A query for the rows from `start` to before `end`, with their newest versions.
 fn range(start: &[u8], end: &[u8], limits: PageLimits) -> Query {
     Query::Range { start: start.to_vec(), end: end.to_vec(), at_most: WritePointer::MAX, limits, share: None }
 }
 
+/// Makes a call to a store, and repeats it while its outcome is in doubt, up to [`CALLS_MAX`] calls in all.
 async fn retried<T>(call: impl AsyncFn() -> Result<T, StoreError>) -> Result<T, StoreError> {
     for _ in 1..CALLS_MAX {
         match call().await {
@@ -50,111 +60,136 @@ async fn retried<T>(call: impl AsyncFn() -> Result<T, StoreError>) -> Result<T, 
     call().await
 }
 
-async fn read(io: &impl Io, store: usize, partition: Partition, query: Query) -> Result<Answer, StoreError> {
-    let reads = [Read { partition, query }];
-    Ok(retried(async || io.read(store, &reads).await).await?.remove(0))
+async fn read(io: &impl Io, copy: PartitionCopy, query: Query) -> Result<Answer, StoreError> {
+    let reads = [Read { partition: copy.partition, query }];
+    Ok(retried(async || io.read(copy.store, &reads).await).await?.remove(0))
 }
 
-impl Logged {
-    /// Reads from a whole copy that has reached a position, and applies entries to it if it has not.
-    pub(crate) async fn read_reached(
-        &self,
-        io: &impl Io,
-        (store, partition): (usize, Partition),
-        reached: FeedPosition,
-        query: &Query,
-    ) -> Result<(Header, Page), Error> {
+/// A mover's access to a complete copy of a partition, whether or not that copy is in service. Before a read, the copy
+/// is given the entries of the feed that the read needs.
+pub(crate) struct WholeCopy<'a, I> {
+    db: &'a Logged,
+    io: &'a I,
+    copy: PartitionCopy,
+}
+
+impl<I: Io> WholeCopy<'_, I> {
+    /// Reads from the copy at the position `reached` or later. If the copy is behind, the missing entries are written
+    /// to it first.
+    pub async fn read_reached(&self, reached: FeedPosition, query: &Query) -> Result<(Header, Page), Error> {
+        let WholeCopy { db, io, copy } = *self;
         for _ in 0..ATTEMPTS_MAX {
-            let Answer { header, page } = read(io, store, partition, query.clone()).await?;
-            match header.filter(|it| it.timeline == reached.timeline && it.position.csn >= reached.csn) {
-                Some(header) => return Ok((header, page)),
-                None => self.apply_to(io, store, &[partition], reached, None).await?,
-            };
+            let Answer { header, page } = read(io, copy, query.clone()).await?;
+            if let Some(header) = header
+                && header.timeline == reached.timeline
+                && header.position.csn >= reached.csn
+            {
+                return Ok((header, page));
+            }
+            Applier::new(db, io).apply_to(copy.store, &[copy.partition], reached, None).await?;
         }
         Err(unsteady())
     }
 
-    /// Brings a whole copy to `end`, and returns that. If its store refuses, as a full one does, it returns where the copy has stopped.
-    pub(crate) async fn reach(
-        &self,
-        io: &impl Io,
-        (store, partition): (usize, Partition),
-        end: FeedPosition,
-    ) -> Result<FeedPosition, Error> {
-        match self.read_reached(io, (store, partition), self.hooks().copied(end), &Query::Header).await {
+    /// Brings the copy up to the position `end`, and returns `end`. If the store refuses entries, as a full store does,
+    /// the call returns the position at which the copy has stopped.
+    pub async fn reach(&self, end: FeedPosition) -> Result<FeedPosition, Error> {
+        match self.read_reached(self.db.hooks().copied(end), &Query::Header).await {
+            Ok(_) => Ok(end),
             Err(refusal @ Error::Store(StoreError::Refused { .. })) => {
-                let header = read(io, store, partition, Query::Header).await?.header;
-                let stopped = header.filter(|it| it.timeline == end.timeline).ok_or(refusal)?.position.csn;
-                Ok(FeedPosition { csn: stopped.min(end.csn), ..end })
+                let header = read(self.io, self.copy, Query::Header).await?.header;
+                let stopped = header.filter(|header| header.timeline == end.timeline).ok_or(refusal)?;
+                Ok(FeedPosition { csn: stopped.position.csn.min(end.csn), ..end })
             }
-            reached => reached.map(|_| end),
+            Err(error) => Err(error),
         }
     }
 }
 
-impl<I: Io> Mover<'_, I> {
-    pub async fn header(&self, store: usize, partition: Partition) -> Result<Option<Header>, Halt> {
-        Ok(read(self.io, store, partition, Query::Header).await?.header)
+impl<'a, I: Io> Mover<'a, I> {
+    pub fn whole_copy(&self, copy: PartitionCopy) -> WholeCopy<'a, I> {
+        WholeCopy { db: self.db, io: self.io, copy }
     }
 
-    /// The header of a store's copy. A store without one gets an empty draft.
-    pub async fn header_or_draft(&self, store: usize, partition: Partition) -> Result<Header, Halt> {
-        let header = self.io.add(store, partition, Header::draft(Timeline(self.io.random()))).await?;
-        Ok(header
-            .ok_or_else(|| Error::from(Mismatch::PartitionMissing { store: self.db.name_of(store), partition }))?)
+    /// Reads the header of a copy. `None` if the store does not have that partition.
+    pub async fn header(&self, copy: PartitionCopy) -> Result<Option<Header>, Halt> {
+        Ok(read(self.io, copy, Query::Header).await?.header)
     }
 
-    /// Those of these partitions of which a store has a whole copy, or rows. It first makes earlier drops durable.
+    /// Returns the header of a copy. If the store does not have the partition yet, it first gets an empty copy that no
+    /// client accepts, a draft.
+    pub async fn header_or_draft(&self, copy: PartitionCopy) -> Result<Header, Halt> {
+        let PartitionCopy { store, partition } = copy;
+        match self.io.add(store, partition, Header::draft(Timeline(self.io.random()))).await? {
+            Some(header) => Ok(header),
+            None => Err(Error::from(Mismatch::PartitionMissing { store: self.db.name_of(store), partition }).into()),
+        }
+    }
+
+    /// Returns those of `partitions` for which a store has something to drop: a complete copy, or an unfinished copy
+    /// that has rows. The store is synced first, so that a copy which is found empty stays empty after a crash.
     pub async fn copies_among(&self, store: usize, partitions: Vec<Partition>) -> Result<Vec<Partition>, Error> {
         if partitions.is_empty() {
             return Ok(partitions);
         }
-        self.db.confirm(self.io, store, &partitions, 0).await?;
+        Releaser::new(self.db, self.io).confirm(store, &partitions, 0).await?;
         let query = range(&[], &END, PageLimits { rows: 1, versions: 1 });
         let reads: Vec<_> = partitions.iter().map(|&partition| Read { partition, query: query.clone() }).collect();
         let answers = retried(async || self.io.read(store, &reads).await).await?;
-        let is_copy =
-            |answer: &Answer| answer.header.is_some_and(|it| !it.is_draft() || answer.page != Page::default());
-        Ok(partitions.into_iter().zip(answers).filter(|(_, answer)| is_copy(answer)).map(|(it, _)| it).collect())
+        let mut copies = Vec::new();
+        for (partition, answer) in partitions.into_iter().zip(answers) {
+            if answer.header.is_some_and(|header| !header.is_draft() || answer.page != Page::default()) {
+                copies.push(partition);
+            }
+        }
+        Ok(copies)
     }
 
-    /// Whether another mover changes a draft within a while. Two that took it from each other would never end.
-    pub async fn is_changing(&mut self, store: usize, partition: Partition, found: Header) -> Result<bool, Halt> {
+    /// Watches an unfinished copy whose header was `found`, and returns whether another mover changes the header. Such
+    /// a copy must be left alone, because two movers that kept taking it from each other would never finish.
+    ///
+    /// The watch lasts two periods of `Settings::release_every`, and up to ten if this mover has had to start over.
+    pub async fn is_changing(&mut self, copy: PartitionCopy, found: Header) -> Result<bool, Halt> {
         for _ in 0..16 * (1 + self.setbacks.min(4)) {
             self.io.pause(self.db.settings.release_every / 8).await;
             self.report()?;
-            if self.header(store, partition).await? != Some(found) {
+            if self.header(copy).await? != Some(found) {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    /// Makes a copy this mover's draft, if it still has this header.
-    pub async fn seize(&mut self, store: usize, partition: Partition, found: Header) -> Result<Option<Draft>, Halt> {
+    /// Reserves a copy for this mover, by replacing its header with a header that has a new random number. From then on
+    /// clients and other movers cannot use the copy. Returns `None` if the copy's header is no longer `found`.
+    pub async fn seize(&mut self, copy: PartitionCopy, found: Header) -> Result<Option<Draft>, Halt> {
         if self.db.hooks().empties_whole_copy() && !found.is_draft() {
-            self.empty(&mut Draft { store, partition, header: found }).await?;
+            self.empty(&mut Draft { copy, header: found }).await?;
         }
         let header = Header::draft(Timeline(self.io.random()));
-        let after = self.io.replace_header(store, partition, found, header).await?;
-        Ok((after == Some(header)).then_some(Draft { store, partition, header }))
+        let after = self.io.replace_header(copy.store, copy.partition, found, header).await?;
+        Ok((after == Some(header)).then_some(Draft { copy, header }))
     }
 
+    /// Makes one atomic write to a reserved copy, and counts the write in the position of the copy's header. Fails with
+    /// [`Halt::Setback`] if the header shows that a failover or another mover has interfered.
     async fn write(&self, draft: &mut Draft, puts: Vec<Put<'_>>, removals: Vec<Removal<'_>>) -> Result<(), Halt> {
-        let (partition, Header { timeline, position: from, bound, .. }) = (draft.partition, draft.header);
+        let PartitionCopy { store, partition } = draft.copy;
+        let Header { timeline, position: from, bound, .. } = draft.header;
         let to = Position { csn: CommitNumber(from.csn.0 + u64::from(draft.header.is_draft())), ..from };
         let steps = [Step { partition, timeline, from, to, puts, removals, bound }];
-        let after = retried(async || self.io.apply(draft.store, &steps).await).await?;
+        let after = retried(async || self.io.apply(store, &steps).await).await?;
         draft.header.position = to;
         if after == [Some(draft.header)] { Ok(()) } else { Err(Halt::Setback) }
     }
 
-    /// Removes all rows, a page at a time, so that the store goes on serving.
+    /// Removes all rows of a reserved copy. It removes a page at a time, so that the store goes on serving its other
+    /// partitions.
     pub async fn empty(&mut self, draft: &mut Draft) -> Result<(), Halt> {
-        let (mut next, limits) = (Some(Vec::new()), PageLimits { rows: self.db.settings.step_rows, versions: 1 });
+        let limits = PageLimits { rows: self.db.settings.step_rows, versions: 1 };
+        let mut next = Some(Vec::new());
         while let Some(start) = next {
-            let Answer { header, page } =
-                read(self.io, draft.store, draft.partition, range(&start, &END, limits)).await?;
+            let Answer { header, page } = read(self.io, draft.copy, range(&start, &END, limits)).await?;
             if header != Some(draft.header) {
                 return Err(Halt::Setback);
             }
@@ -162,73 +197,84 @@ impl<I: Io> Mover<'_, I> {
                 Some(Removal { row: &found.row, version: found.versions.newest.first()?.pointer, reach: Reach::UpTo })
             });
             self.write(draft, Vec::new(), removals.collect()).await?;
-            (self.moved.dropped, next) = (self.moved.dropped + page.rows.len() as u64, page.next);
+            self.moved.dropped += page.rows.len() as u64;
+            next = page.next;
             self.report()?;
         }
         Ok(())
     }
 
-    /// Makes the destination's draft, which has the header `found`, a whole copy.
-    pub async fn copy(&mut self, source: usize, store: usize, partition: Partition, found: Header) -> Result<(), Halt> {
-        let mut draft = self.seize(store, partition, found).await?.ok_or(Halt::Setback)?;
+    /// Makes `destination` a complete copy of `source`. The destination must be an unfinished copy with the header
+    /// `found`. Any rows that an earlier mover has left there are removed first.
+    pub async fn copy(&mut self, source: PartitionCopy, destination: PartitionCopy, found: Header) -> Result<(), Halt> {
+        let mut draft = self.seize(destination, found).await?.ok_or(Halt::Setback)?;
         self.empty(&mut draft).await?;
-        draft = self.seize(store, partition, draft.header).await?.ok_or(Halt::Setback)?;
+        draft = self.seize(destination, draft.header).await?.ok_or(Halt::Setback)?;
         let filled = self.fill(source, &mut draft).await;
-        // The draft may have filled a store that also has partitions in service. If it cannot go now, the next mover removes it.
+        // The copy may have filled up a store that also has partitions in service, so its rows are removed again. If
+        // that fails too, the next mover removes them.
         if matches!(filled, Err(Halt::Failed(Error::Store(StoreError::Refused { .. })))) {
             drop(self.empty(&mut draft).await);
         }
         filled
     }
 
-    async fn fill(&mut self, source: usize, draft: &mut Draft) -> Result<(), Halt> {
-        let Draft { store, partition, .. } = *draft;
-        let (db, held) = (self.db, self.begin_hold().await?);
-        // The source's own holder keeps the entries that it lacks.
-        let first = db.reach(self.io, (source, partition), held).await?;
+    /// Copies all rows of `source` into an empty reserved copy, writes the entries that are committed meanwhile to the
+    /// copy too, and finally gives the copy a header that clients accept.
+    async fn fill(&mut self, source: PartitionCopy, draft: &mut Draft) -> Result<(), Halt> {
+        let source = self.whole_copy(source);
+        let held = self.begin_hold().await?;
+        // A full source may stop before `held`. The entries in between are still there for the new copy, because the
+        // sequencer keeps them for the source's store, which has not released them.
+        let first = source.reach(held).await?;
         let position = Position { csn: first.csn, writes: 0 };
         let mut whole = Header { timeline: first.timeline, position, bound: WritePointer(0), undoing: None };
-        let limits = PageLimits { rows: db.settings.step_rows, versions: VERSIONS_FIRST };
+        let limits = PageLimits { rows: self.db.settings.step_rows, versions: VERSIONS_FIRST };
+        // The queries are taken from the end, so the reserved rows, which include the garbage records, are copied
+        // first.
         let mut queries = vec![range(&[], &RESERVED, limits), range(&RESERVED, &END, limits)];
         while let Some(query) = queries.pop() {
-            let (header, page) =
-                db.read_reached(self.io, (source, partition), db.hooks().copied(first), &query).await?;
+            let (header, page) = source.read_reached(self.db.hooks().copied(first), &query).await?;
             whole.bound = whole.bound.max(header.bound);
-            if let (Query::Range { end, .. }, Some(next)) = (&query, &page.next) {
+            if let Query::Range { end, .. } = &query
+                && let Some(next) = &page.next
+            {
                 queries.push(range(next, end, limits));
             }
             let mut puts = Vec::new();
-            for Row { row, versions } in &page.rows {
-                puts.extend(versions.newest.iter().map(|it| Put {
-                    row,
-                    version: it.pointer,
-                    value: it.value.as_deref(),
+            for found in &page.rows {
+                let versions = found.versions.newest.iter();
+                puts.extend(versions.map(|version| Put {
+                    row: &found.row,
+                    version: version.pointer,
+                    value: version.value.as_deref(),
                 }));
-                let below = versions.newest.last().filter(|_| versions.more).and_then(|it| it.pointer.0.checked_sub(1));
-                let older = |below| Query::Row { row: row.clone(), at_most: WritePointer(below), limit: limits.rows };
-                queries.extend(below.map(older));
+                queries.extend(older_versions(found, limits.rows));
             }
             self.moved.copied += puts.len() as u64;
             self.write(draft, puts, Vec::new()).await?;
             self.catch_up(draft, &mut whole).await?;
             self.report()?;
         }
-        let after = self.io.replace_header(store, partition, draft.header, whole).await?;
+        let after = self.io.replace_header(draft.copy.store, draft.copy.partition, draft.header, whole).await?;
         if after == Some(whole) { Ok(()) } else { Err(Halt::Setback) }
     }
 
-    /// Writes the entries up to the end of the feed. `whole` is the header that the draft would have as a whole copy.
+    /// Writes the entries up to the end of the feed to a copy that is being filled. `whole` is the header that the copy
+    /// will get when it is complete. Its position says which entries the copy has, and this call advances it.
     async fn catch_up(&mut self, draft: &mut Draft, whole: &mut Header) -> Result<(), Halt> {
-        let (db, end) = (self.db, self.db.refresh(self.io).await?);
+        let end = self.db.refresh(self.io).await?;
         if end.timeline != whole.timeline {
             return Err(Halt::Setback);
         }
+        let applier = Applier::new(self.db, self.io);
         while whole.position.csn < end.csn {
-            let entries = db.entries_after(self.io, FeedPosition { csn: whole.position.csn, ..end }).await?;
+            let entries = applier.entries_after(FeedPosition { csn: whole.position.csn, ..end }).await?;
             let last = entries.last().ok_or(Halt::Setback)?.csn;
             while whole.position.csn < last {
-                let (mut step, garbage) = db.step(draft.partition, whole, &entries);
-                (whole.position, whole.bound) = (step.to, whole.bound.max(step.bound));
+                let NextStep { mut step, garbage } = applier.next_step(draft.copy.partition, whole, &entries);
+                whole.position = step.to;
+                whole.bound = whole.bound.max(step.bound);
                 step.puts.extend(garbage.iter().map(Encoded::put));
                 if !step.puts.is_empty() {
                     self.write(draft, step.puts, Vec::new()).await?;
@@ -237,4 +283,14 @@ impl<I: Io> Mover<'_, I> {
         }
         self.advance_hold(end).await
     }
+}
+
+/// If a row has older versions than a read has returned, the query for the next `limit` of these older versions.
+fn older_versions(found: &Row, limit: usize) -> Option<Query> {
+    if !found.versions.more {
+        return None;
+    }
+    let oldest = found.versions.newest.last()?.pointer;
+    let at_most = WritePointer(oldest.0.checked_sub(1)?);
+    Some(Query::Row { row: found.row.clone(), at_most, limit })
 }

@@ -1,7 +1,8 @@
-//! The map: the stores of a database, and which of them has each partition.
+//! The map: the stores of a database, and which store has each partition.
 //!
-//! The sequencer keeps it with the feed, and replaces it by compare-and-swap. Until the first change it is empty there, and the
-//! manifest has the map. Its bytes are named fields, as those of the manifest.
+//! The sequencer keeps the map with the feed, as bytes that it does not interpret, and replaces them by
+//! compare-and-swap. Until the stores are first changed, the sequencer's bytes are empty, and the map is the assignment
+//! in the database's manifest. The bytes are a list of named fields, encoded like the fields of the manifest.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,23 +17,26 @@ use crate::logged::setup::manifest::Manifest;
 use crate::store::StoreError;
 use crate::store::partitions::Partition;
 
-/// One version of the map.
+/// The assignment of a database's partitions to its stores at one time, with any change of the stores that is under
+/// way.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Map {
-    /// As [`FeedMap::id`].
+    /// The ID under which the sequencer keeps this version of the map ([`FeedMap::id`]). It is 0 until the stores are
+    /// first changed, and each later version has a new random ID.
     pub id: u64,
-    /// The members. One that is joining or leaving may have no partition.
+    /// The stores that belong to the database. A store that is joining or leaving may have no partition.
     pub stores: BTreeSet<StoreName>,
-    /// The store of each partition.
+    /// The store that serves each partition, indexed by the number of the partition.
     pub places: Vec<StoreName>,
-    /// The change that has begun and not ended.
+    /// The addition or removal of a store that has begun and not yet ended, if there is any.
     pub change: Option<StoreChange>,
-    /// The partition that is being copied, and the store that gets it.
+    /// The partition that is being copied to another store, if there is any, and the store that gets the new copy.
     pub moving: Option<(Partition, StoreName)>,
 }
 
 impl Map {
-    /// The map of a database with this manifest, whose feed has `stored`.
+    /// Decodes the map that the sequencer keeps for a database. If the stores have never been changed, the sequencer
+    /// has no map yet, and the result is the assignment in the manifest.
     pub fn of(manifest: &Manifest, stored: &FeedMap) -> Result<Map, Error> {
         if stored.id == 0 {
             return Ok(Map::first(manifest));
@@ -41,6 +45,7 @@ impl Map {
         Ok(map.ok_or_else(|| StoreError::Corrupt { what: "map of the stores", bytes: stored.bytes.clone() })?)
     }
 
+    /// The map with which the database was created, which its manifest records.
     pub(crate) fn first(manifest: &Manifest) -> Map {
         let places = manifest.places.iter().map(|place| manifest.stores()[*place].clone()).collect();
         Map { id: 0, stores: manifest.stores().iter().cloned().collect(), places, change: None, moving: None }
@@ -51,7 +56,9 @@ impl Map {
         let mut map = Map { id: stored.id, stores: BTreeSet::new(), places: Vec::new(), change: None, moving: None };
         for (field, value) in Writes::new(&stored.bytes).ok()? {
             match (field, value?) {
-                (b"store", store) => drop(map.stores.insert(name(store)?)),
+                (b"store", store) => {
+                    map.stores.insert(name(store)?);
+                }
                 (b"places", places) => {
                     let stores = Vec::from_iter(&map.stores);
                     let store = |at: &u8| stores.get(usize::from(*at)).copied().cloned();
@@ -68,15 +75,16 @@ impl Map {
         Some(map)
     }
 
-    /// A feed has at most 256 holders, so a place fits a byte.
+    /// Encodes the map for the sequencer. The store of each partition is written as its index among the sorted stores.
+    /// The sequencer allows a feed at most 256 stores and consumers, so that index fits into one byte.
     pub(crate) fn encode(&self) -> FeedMap {
         let mut bytes = Vec::new();
         let mut put = |field: &[u8], value: &[u8]| put_write(&mut bytes, field, Some(value));
-        self.stores.iter().for_each(|store| put(b"store", store.as_str().as_bytes()));
-        put(
-            b"places",
-            &Vec::from_iter(self.places.iter().map(|store| self.stores.range::<StoreName, _>(..store).count() as u8)),
-        );
+        for store in &self.stores {
+            put(b"store", store.as_str().as_bytes());
+        }
+        let index_of = |store: &StoreName| self.stores.range::<StoreName, _>(..store).count() as u8;
+        put(b"places", &Vec::from_iter(self.places.iter().map(index_of)));
         match &self.change {
             Some(StoreChange::Add(store)) => put(b"add", store.as_str().as_bytes()),
             Some(StoreChange::Remove(store)) => put(b"remove", store.as_str().as_bytes()),
@@ -88,49 +96,67 @@ impl Map {
         FeedMap { id: self.id, bytes }
     }
 
-    /// The partitions of a store, ascending.
+    /// The partitions that a store serves, in ascending order.
     pub fn partitions_in(&self, store: &StoreName) -> Vec<Partition> {
         (0..).zip(&self.places).filter(|(_, place)| *place == store).map(|(partition, _)| partition).collect()
     }
 
+    /// Whether the database has no store besides `store`.
     pub(crate) fn is_only_store(&self, store: &StoreName) -> bool {
         self.stores.iter().all(|member| member == store)
     }
 
-    /// Whether a store's copy of a partition is in service, or on its way there.
+    /// Whether a store's copy of a partition must be kept, because the store serves the partition or is receiving it.
     pub(crate) fn needs(&self, partition: Partition, store: &StoreName) -> bool {
         self.places[usize::from(partition)] == *store || self.is_moving(partition, store)
     }
 
     pub(crate) fn is_moving(&self, partition: Partition, to: &StoreName) -> bool {
-        self.moving.as_ref().is_some_and(|(moving, store)| (*moving, store) == (partition, to))
+        self.moving.as_ref().is_some_and(|(moving, store)| *moving == partition && store == to)
     }
 
-    /// The moves that a change still needs. After the first of them, the plan is the rest.
+    /// The moves of partitions that are still needed to add or remove a store. An added store takes partitions from the
+    /// fullest stores until no store has two more than the added store. A removed store gives each of its partitions to
+    /// the emptiest store.
+    ///
+    /// After the first move of a plan has been made, the new map's plan is the rest of that plan. So the plan need not
+    /// be stored: a mover that continues an interrupted change computes the same moves.
     pub(crate) fn plan(&self, change: &StoreChange) -> Vec<PartitionMove> {
-        let (store, mut plan) = (change.store(), Vec::new());
-        let others = self.stores.iter().filter(|other| *other != store);
-        let mut others: BTreeMap<_, _> = others.map(|other| (other, self.partitions_in(other))).collect();
+        let store = change.store();
         let mut own = self.partitions_in(store);
-        loop {
-            let step = match change {
-                StoreChange::Add(_) => (others.iter_mut().min_by_key(|(_, theirs)| Reverse(theirs.len())))
-                    .filter(|(_, theirs)| theirs.len() > own.len() + 1)
-                    .map(|(other, theirs)| ((*other, theirs), (store, &mut own))),
-                StoreChange::Remove(_) => (others.iter_mut().min_by_key(|(_, theirs)| theirs.len()))
-                    .map(|(other, theirs)| ((store, &mut own), (*other, theirs))),
-            };
-            let Some(((from, giving), (to, taking))) = step else { return plan };
-            let Some(partition) = giving.pop() else { return plan };
-            taking.push(partition);
-            plan.push(PartitionMove { partition, from: from.clone(), to: to.clone() });
+        let other_stores = self.stores.iter().filter(|other| *other != store);
+        let mut others: BTreeMap<_, _> = other_stores.map(|other| (other, self.partitions_in(other))).collect();
+        let mut plan = Vec::new();
+        match change {
+            StoreChange::Add(_) => {
+                while let Some((&fullest, theirs)) = others.iter_mut().min_by_key(|(_, theirs)| Reverse(theirs.len()))
+                    && theirs.len() > own.len() + 1
+                    && let Some(partition) = theirs.pop()
+                {
+                    own.push(partition);
+                    plan.push(PartitionMove { partition, from: fullest.clone(), to: store.clone() });
+                }
+            }
+            StoreChange::Remove(_) => {
+                while let Some((&emptiest, theirs)) = others.iter_mut().min_by_key(|(_, theirs)| theirs.len())
+                    && let Some(partition) = own.pop()
+                {
+                    theirs.push(partition);
+                    plan.push(PartitionMove { partition, from: store.clone(), to: emptiest.clone() });
+                }
+            }
         }
+        plan
     }
 
-    /// Whether the stores are as a change would leave them.
+    /// Whether this map already shows the result of a change: an added store is a member and has its share of the
+    /// partitions, and a removed store is no member any more.
     pub(crate) fn has_made(&self, change: &StoreChange) -> bool {
         let is_member = self.stores.contains(change.store());
-        if matches!(change, StoreChange::Add(_)) { is_member && self.plan(change).is_empty() } else { !is_member }
+        match change {
+            StoreChange::Add(_) => is_member && self.plan(change).is_empty(),
+            StoreChange::Remove(_) => !is_member,
+        }
     }
 }
 
@@ -151,11 +177,13 @@ mod tests {
             let plan = map.plan(&change);
             for (made, PartitionMove { partition, to, .. }) in plan.iter().enumerate() {
                 assert_eq!(map.plan(&change), plan[made..]);
-                (map.change, map.moving) = (Some(change.clone()), Some((*partition, to.clone())));
+                map.change = Some(change.clone());
+                map.moving = Some((*partition, to.clone()));
                 assert_eq!(Map::of(&manifest, &map.encode()).unwrap(), map);
                 map.places[usize::from(*partition)] = to.clone();
             }
-            assert_eq!((plan.len(), [&a, &b, &c].map(|store| map.partitions_in(store).len())), (5, counts));
+            assert_eq!(plan.len(), 5);
+            assert_eq!([&a, &b, &c].map(|store| map.partitions_in(store).len()), counts);
         }
         assert!(Map::of(&manifest, &FeedMap { id: 1, bytes: Vec::new() }).is_err());
     }

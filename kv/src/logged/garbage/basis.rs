@@ -1,0 +1,61 @@
+//! The facts from the sequencer and the database that decide which versions a collection of garbage may remove.
+
+use seriatim_core::feed::Timeline;
+use seriatim_core::{CleanBound, WritePointer};
+
+use crate::error::Error;
+use crate::logged::Logged;
+use crate::logged::io::Io;
+use crate::logged::reads::merged::{StoredKind, stored_kinds};
+use crate::store::partitions::{Header, Partition, Position, Removal, Step};
+
+/// The facts that decide which versions may be removed. They are read once, at the start of a collection of garbage.
+pub(crate) struct Basis {
+    /// The sequencer's bounds. Of a row's versions up to `bounds.visible`, readers need only the newest.
+    pub bounds: CleanBound,
+    /// The feed's timeline when the bounds were read. A restore of the sequencer begins another timeline, on which the
+    /// bounds do not hold, so every removal names this timeline and a partition on another refuses it.
+    pub timeline: Timeline,
+    /// The tables whose table kind is stored in the database. A table kind includes the table's time to live.
+    pub kinds: Vec<StoredKind>,
+}
+
+impl Basis {
+    pub async fn read(db: &Logged, io: &impl Io) -> Result<Basis, Error> {
+        let mut bounds = io.clean_bound().await?;
+        let snapshot = io.snapshot().await?;
+        // The visibility bound is above the later snapshot's settled pointer only if the sequencer was restored between
+        // the two requests. The bound then belongs to the old timeline, and must be lowered.
+        bounds.visible = bounds.visible.min(snapshot.settled());
+        let timeline = db.cover(io, &snapshot).await?;
+        let kinds = stored_kinds(db.reader(io, &snapshot)).await?;
+        Ok(Basis { bounds, timeline, kinds })
+    }
+
+    /// An atomic write that only removes versions, and leaves the partition's position as it is. The store refuses the
+    /// write if the partition is below the position `from`. `bound` is the visibility bound that the removals rely on.
+    pub fn removal_step<'a>(
+        &self,
+        partition: Partition,
+        from: Position,
+        removals: Vec<Removal<'a>>,
+        bound: WritePointer,
+    ) -> Step<'a> {
+        Step { partition, timeline: self.timeline, from, to: from, puts: Vec::new(), removals, bound }
+    }
+
+    /// Whether a partition with this header accepts a write from [`Basis::removal_step`] that names the position
+    /// `from`.
+    pub fn accepts(&self, header: Option<Header>, from: Position) -> bool {
+        header.is_some_and(|header| header.timeline == self.timeline && header.position >= from)
+    }
+
+    /// Whether values may be removed because they are older than this table's time to live.
+    ///
+    /// A restore of the sequencer may undo a recent change of the time to live. So the removal waits until the
+    /// visibility bound has passed that change. The partition records the bound with the removal, and is refused if
+    /// the sequencer is later restored to an earlier point.
+    pub fn may_expire_by(&self, kind: &StoredKind) -> bool {
+        kind.version <= self.bounds.visible
+    }
+}

@@ -1,0 +1,75 @@
+//! Folds counters: replaces the many rows of a counter's adds by one version that holds their sum.
+//!
+//! Adds are removed in two rounds. Once every snapshot sees the adds, a transaction of this file sums them up, and
+//! commits the sum as a plain version of the counter, the *fold*. Once every snapshot sees that transaction too, each
+//! reader finds the fold, in the store or in its mirror of the feed, and `collect.rs` removes the adds. The adds below
+//! a counter that a transaction has set with a put need only the second round.
+
+use std::collections::BTreeSet;
+
+use seriatim_core::feed::PIECE_BYTES_MAX;
+use seriatim_core::{Snapshot, WritePointer};
+
+use crate::error::Error;
+use crate::logged::Logged;
+use crate::logged::feed::entry::encode_folds;
+use crate::logged::io::Io;
+use crate::read::Reader;
+
+/// The most counters that one transaction folds.
+const COUNTERS_PER_FOLD: usize = 64;
+/// The most bytes that the folded value of one counter takes in an entry of the feed, not counting the counter's row.
+const FOLD_BYTES_MAX: usize = 64;
+
+/// Commits, for each counter whose row is in `counters`, the sum of its adds up to the pointer `visible`. These
+/// transactions conflict with no other, because each only restates a value that the counter already has.
+pub(crate) async fn fold_counters(
+    db: &Logged,
+    io: &impl Io,
+    counters: &BTreeSet<Vec<u8>>,
+    visible: WritePointer,
+) -> Result<(), Error> {
+    // Each transaction takes so few counters that its writes fit into the one request that commits it.
+    let longest_row = counters.iter().map(Vec::len).max().unwrap_or(0);
+    let fitting = PIECE_BYTES_MAX / (longest_row + FOLD_BYTES_MAX);
+    for batch in Vec::from_iter(counters).chunks(fitting.clamp(1, COUNTERS_PER_FOLD)) {
+        let begun = io.begin().await?;
+        let committed = commit_folds(db, io, begun.tx, &begun.snapshot, batch, visible).await;
+        if !matches!(committed, Ok(true)) {
+            let aborted = io.abort(begun.tx).await;
+            committed?;
+            aborted?;
+        }
+    }
+    Ok(())
+}
+
+/// Sums up the adds of these counters, and commits the sums in the open transaction `tx`. Returns false, and leaves the
+/// transaction open, if no counter had anything to fold.
+async fn commit_folds(
+    db: &Logged,
+    io: &impl Io,
+    tx: WritePointer,
+    snapshot: &Snapshot,
+    counters: &[&Vec<u8>],
+    visible: WritePointer,
+) -> Result<bool, Error> {
+    let mut source = db.view(io, snapshot);
+    source.uses_mirror = db.hooks().fold_uses_mirror();
+    let reader = Reader { source, snapshot };
+    let visible = visible.min(snapshot.settled());
+    let mut folds = Vec::new();
+    for row in counters {
+        if let Some(version) = reader.restate(row, visible).await? {
+            folds.push((&row[..], version));
+        }
+    }
+    if folds.is_empty() {
+        return Ok(false);
+    }
+    let bytes = encode_folds(&folds);
+    let writes = db.stage(io, tx, &bytes).await?;
+    let csn = io.commit(tx, writes).await?;
+    db.note_commit(snapshot, tx, csn, &bytes);
+    Ok(true)
+}
