@@ -1,9 +1,11 @@
 #!/usr/bin/env python3
-"""Draws the charts of `benchmarks.md` from that page's tables, into `docs/images`. `check.py` fails if one is stale.
+"""Draws the charts of `RESULTS.md` and `docs/benchmarks.md` from the tables of `RESULTS.md`, into `docs/images`.
+
+`docs/check.py` fails if a chart is stale.
 
 With `--tables` it first copies the tables of a benchmark's output into the page, each over the one with the same header:
 
-    seriatim bench workloads | docs/charts.py --tables
+    seriatim bench workloads | perf/charts.py --tables
 
 `measure.py` does that for every section.
 """
@@ -17,8 +19,8 @@ from html import escape
 from pathlib import Path
 from typing import Iterator, NamedTuple, Optional
 
-DOCS = Path(__file__).resolve().parent
-PAGE = DOCS / "benchmarks.md"
+ROOT = Path(__file__).resolve().parents[1]
+PAGE, IMAGES = ROOT / "perf/RESULTS.md", ROOT / "docs/images"
 # In pixels: the picture's width, the ends of the axis, the top of the first row, and the height of each.
 WIDTH, LEFT, RIGHT, TOP, ROW = 900, 400, 860, 64, 19
 BLUE, ORANGE, GREY = "#1f6fb5", "#c8500a", "#555"
@@ -114,13 +116,13 @@ def drawn() -> Iterator[tuple[Path, str]]:
     """Each chart's file, and what it should contain."""
     title = "Each benchmark divided by its baseline"
     legend = "Dot: median. Line: range of the rounds. Black mark: target. Blue: met. Orange: missed."
-    yield DOCS / "images/targets.svg", chart(title, legend, [0.1, 0.2, 0.5, 1, 2, 5], list(targets()))
+    yield IMAGES / "targets.svg", chart(title, legend, [0.1, 0.2, 0.5, 1, 2, 5], list(targets()))
     title = "Seriatim's rate divided by that of other systems"
     legend = "Rows: other system / Seriatim's operation, connections x depth. Blue: Seriatim is faster. Orange: slower."
-    yield DOCS / "images/other-systems.svg", chart(title, legend, [0.5, 1, 2, 5, 10, 20, 50, 100], list(other_systems()))
+    yield IMAGES / "other-systems.svg", chart(title, legend, [0.5, 1, 2, 5, 10, 20, 50, 100], list(other_systems()))
     title = "Transactions a second on one Redis"
     legend = "Dot: median. Line: quartiles. Orange: a direct database. Blue: a logged one."
-    yield DOCS / "images/workloads.svg", chart(title, legend, [300, 1_000, 3_000, 10_000, 30_000], list(workloads()))
+    yield IMAGES / "workloads.svg", chart(title, legend, [300, 1_000, 3_000, 10_000, 30_000], list(workloads()))
 
 
 def write(page: str) -> None:

@@ -9,32 +9,25 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import functools
 import json
 import subprocess
 import sys
 import tempfile
-import time
 from pathlib import Path
 from statistics import median
-from typing import NamedTuple
 
 sys.path.extend(str(Path(__file__).resolve().parents[1] / folder) for folder in ("", "verify/kit"))
 import kit
-from perf.handbook import disturbance, header, rounded, row, steal_since
+from perf.rounds import Figures, alternate, cpu_seconds, header, median_of, medians, ratios, row, steal, steal_since
 
 ROOT = Path(__file__).resolve().parents[1]
 LEADER_MAX, FOLLOWER_MAX, FULL_LOAD = 1.2, 0.5, "16x64"
 
-
-class Turn(NamedTuple):
-    rate: float
-    p99_us: float
-    leader_us: float
-    follower_us: float
-    steal: float
+Servers = tuple[kit.Server, ...]
 
 
-def start(stack: contextlib.ExitStack, binary: Path, parent: Path, members: int, *options: str) -> list[kit.Server]:
+def start(stack: contextlib.ExitStack, binary: Path, parent: Path, members: int, *options: str) -> Servers:
     """The first one leads."""
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="seriatim-bench-", dir=parent)))
     servers = [
@@ -44,12 +37,7 @@ def start(stack: contextlib.ExitStack, binary: Path, parent: Path, members: int,
     servers[0].start(*(["--peers", kit.reserved_address(), "--cluster-init"] if members > 1 else []))
     for server in servers[1:]:
         server.start("--peers", kit.reserved_address(), "--join", servers[0].address).says("as a voter")
-    return servers
-
-
-def cpu_seconds(server: kit.Server) -> float:
-    """To the nanosecond, where /proc has steps of 10 ms. The clock's ID is the one that `clock_getcpuclockid` returns."""
-    return time.clock_gettime(~server.process.pid << 3 | 2)
+    return tuple(servers)
 
 
 def output(leader: kit.Server, command: list[str | Path]) -> str:
@@ -59,27 +47,30 @@ def output(leader: kit.Server, command: list[str | Path]) -> str:
     return ran.stdout
 
 
-def turn(servers: list[kit.Server], shape: str, seconds: float) -> Turn:
+def turn(servers: Servers, shape: str, seconds: float) -> Figures:
     leader, (connections, depth) = servers[0], shape.split("x")
     load = f"bench tx --addr {leader.address} --connections {connections} --depth {depth} --secs {seconds} --warmup-secs 0.2 -o json"
     before, ticks = list(map(cpu_seconds, servers)), kit.machine_ticks()
     report = json.loads(output(leader, [Path(leader.binary).resolve(), *load.split()]))
     each = [(cpu_seconds(server) - used) / report["whole"]["commits"] * 1e6 for server, used in zip(servers, before)]
-    return Turn(report["tx_per_s"], report["commit_us"]["p99"], each[0], median(each[1:] or [0]), steal_since(ticks))
+    return {
+        "per_second": report["tx_per_s"],
+        "p99_us": report["commit_us"]["p99"],
+        "leader_us": each[0],
+        "follower_us": median(each[1:] or [0]),
+        "steal": steal_since(ticks),
+    }
 
 
-def report(title: str, rounds: list[tuple[Turn, Turn]]) -> bool:
+def report(title: str, alone: list[Figures], cluster: list[Figures]) -> bool:
     """Returns True if the cluster takes more CPU time than its targets."""
-    alone, cluster = (Turn(*map(median, zip(*side))) for side in zip(*rounds))
-    ratios = (
-        (three.rate / one.rate, three.leader_us / one.leader_us, three.follower_us / one.leader_us) for one, three in rounds
-    )
-    rate, leader, follower = map(median, zip(*ratios))
-    rates = rounded(cluster.rate), rounded(alone.rate), f"{rate:.2f}", f"{cluster.p99_us:.0f}, {alone.p99_us:.0f}"
+    leader = median(ratios(cluster, alone, "leader_us"))
+    follower = median(three["follower_us"] / one["leader_us"] for one, three in zip(alone, cluster))
+    rates = medians(cluster, "per_second"), medians(alone, "per_second"), f"{median(ratios(cluster, alone)):.2f}"
+    p99 = f"{median_of(cluster, 'p99_us'):.0f}, {median_of(alone, 'p99_us'):.0f}"
     targets = (leader, LEADER_MAX), (follower, FOLLOWER_MAX)
     cpu = (f"{ratio:.2f} (≤ {most}: {'missed' if ratio > most else 'met'})" for ratio, most in targets)
-    steal = disturbance(max(one.steal, three.steal) for one, three in rounds)
-    print(row(title, *rates, rounded(alone.leader_us), *cpu, steal), flush=True)
+    print(row(title, *rates, p99, medians(alone, "leader_us"), *cpu, steal(alone, cluster)), flush=True)
     return any(ratio > most for ratio, most in targets)
 
 
@@ -104,22 +95,19 @@ def main() -> int:
     arguments, missed = parser.parse_args(), False
     with contextlib.ExitStack() as stack:
         pairs = [[start(stack, binary, arguments.dir, members) for members in (1, 3)] for binary in arguments.seriatim]
-        for pair in pairs:
-            for servers in pair:
-                # A young log fills each new segment with zeros. Later it reuses them.
-                turn(servers, FULL_LOAD, 30 * arguments.secs)
+        sides = [servers for pair in pairs for servers in pair]
+        for servers in sides:
+            # A young log fills each new segment with zeros. Later it reuses them.
+            turn(servers, FULL_LOAD, 30 * arguments.secs)
         print(
             header(
                 "load | cluster, per second | standalone | ratio | p99 of a commit in both, µs | standalone's CPU, µs | leader | follower"
             )
         )
         for shape in arguments.shapes:
-            rounds = [
-                [(turn(one, shape, arguments.secs), turn(three, shape, arguments.secs)) for one, three in pairs]
-                for _ in range(arguments.rounds)
-            ]
-            for binary, own in zip(arguments.seriatim, zip(*rounds)):
-                missed |= report(shape.replace("x", " x ") + f", {binary}" * (len(pairs) > 1), list(own))
+            found = alternate(arguments.rounds, sides, functools.partial(turn, shape=shape, seconds=arguments.secs))
+            for binary, (one, three) in zip(arguments.seriatim, pairs):
+                missed |= report(shape.replace("x", " x ") + f", {binary}" * (len(pairs) > 1), found[one], found[three])
         for _, three in pairs if arguments.etcd else []:
             missed |= against_etcd(three[0], arguments)
     return 3 if missed else 0

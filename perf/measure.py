@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures the sections of `benchmarks.md`, and writes the tables, date and charts of each as soon as it has ended.
+"""Measures the sections of `RESULTS.md`, and writes the tables, date and charts of each as soon as it has ended.
 
 A section that fails keeps its tables, the others still run, and the exit code is 1. A missed target is no failure. The page's text is
 never changed: compare it with the output, which has the tools' remarks.
@@ -25,14 +25,24 @@ from pathlib import Path
 from statistics import median
 from typing import Any, Callable, TypeVar
 
-import charts
-
 sys.path.extend(str(Path(__file__).resolve().parents[1] / folder) for folder in ("", "verify/kit"))
 import kit
-from perf import cluster
-from perf.handbook import disturbance, header, rounded, row, steal_since
+from perf import charts, cluster
+from perf.rounds import (
+    alternate,
+    cpu_seconds,
+    disturbance,
+    header,
+    median_of,
+    medians,
+    ratios,
+    rounded,
+    row,
+    steal,
+    steal_since,
+)
 
-ROOT = charts.DOCS.parent
+ROOT = charts.ROOT
 BINARIES = {
     "seriatim": ("-p seriatim-cli", "seriatim"),
     "perf": ("-p seriatim-perf", "seriatim-perf"),
@@ -101,9 +111,9 @@ def use_recent_redis() -> None:
     os.environ["SERIATIM_REDIS_SERVER"] = subprocess.check_output([ROOT / ".ci/redis-server"], text=True).strip()
 
 
-def steal(*sides: list[Report]) -> str:
+def steal_and_validity(*sides: list[Report]) -> str:
     invalid = sum(not all(each.get("valid", True) for each in turns) for turns in zip(*sides))
-    return disturbance(*([each["steal"] for each in side] for side in sides)) + f"; {invalid} not valid" * bool(invalid)
+    return steal(*sides) + f"; {invalid} not valid" * bool(invalid)
 
 
 def milliseconds(rounds: list[Report], latency: str, quantile: str) -> str:
@@ -181,7 +191,7 @@ def imports(run: Run) -> Iterator[str]:
             if status:
                 raise RuntimeError(f"the import has failed:\n{command.log.read_text()}")
             title = f"{millions} million" + f", with `serve {flags}`" * bool(flags)
-            cpu = f"{used.ru_utime + used.ru_stime:.0f}, {store.cpu_seconds():.0f}"
+            cpu = f"{used.ru_utime + used.ru_stime:.0f}, {cpu_seconds(store):.0f}"
             yield row(title, round(time.monotonic() - started), used.ru_maxrss >> 10, cpu, disturbance([steal_since(before)]))
 
 
@@ -215,16 +225,16 @@ def hot_keys(run: Run) -> Iterator[str]:
         command = f"bench hot {address} --secs {run.size(2, 1)}"
         for group in counters, updates:
             loads = [f"{command} --op {op} --callers {callers} --keys {keys}" for op, callers, keys in group]
-            rounds = [list(map(run.report, loads)) for _ in range(run.size(3, 1))]
-            for (op, callers, keys), own in zip(group, zip(*rounds)):
-                ratio = median(each["per_s"] / first["per_s"] for each, (first, *_) in zip(own, rounds))
+            found = list(alternate(run.size(3, 1), loads, run.report).values())
+            for (op, callers, keys), own in zip(group, found):
+                ratio = median(ratios(own, found[0], "per_s"))
                 yield row(
                     f"`{op}` | {callers} | {keys}",
-                    rounded(median(each["per_s"] for each in own)),
+                    medians(own, "per_s"),
                     f"{ratio:.2f} | {median(each['attempts'] / each['commits'] for each in own):.2f}",
-                    rounded(median(each["p99_us"] for each in own) / 1e3),
+                    rounded(median_of(own, "p99_us") / 1e3),
                     f"{median(each['slowest_caller_wait_us'] / each['median_caller_wait_us'] for each in own):.2f}",
-                    steal(list(own)),
+                    steal(own),
                 )
 
 
@@ -244,7 +254,7 @@ def sliced_requests(run: Run) -> Iterator[str]:
                     time.sleep(max(0, due - time.monotonic()))
                 beside.append(load.result())
         cells = (alone, "tx_us", "p99"), (beside, "tx_us", "p50"), (beside, "tx_us", "p99"), (sliced, "commit_us", "p50")
-        yield row(title, *(milliseconds(*cell) for cell in cells), steal(alone, beside))
+        yield row(title, *(milliseconds(*cell) for cell in cells), steal_and_validity(alone, beside))
 
 
 def background_work(run: Run) -> Iterator[str]:
@@ -257,14 +267,14 @@ def background_work(run: Run) -> Iterator[str]:
         "`invalid truncate --before`, all of them": ["invalid truncate --before now-1s --yes"],
     }
 
-    def beside(commands: list[str]) -> Report:
+    def beside(event: str) -> Report:
         with run.server() as address, ThreadPoolExecutor() as pool:
             load = pool.submit(
                 run.open_loop, f"bench tx {address} --invalidated {invalid} --rate 10000 --warmup-secs 1 --secs 2"
             )
             kit.wait_until("the load starts", lambda: load.done() or run.report(f"status {address}")["invalid"] >= invalid)
             time.sleep(1.2)  # Past the warm-up.
-            for command in commands:
+            for command in events[event]:
                 if command.startswith("dd "):
                     run.output(command)
                 else:
@@ -272,10 +282,10 @@ def background_work(run: Run) -> Iterator[str]:
             return load.result()
 
     yield header("meanwhile | p50 | p99.9")
-    rounds = [list(map(beside, events.values())) for _ in range(run.size(3, 1))]
-    for place, title in enumerate(events):
-        own = [each[place] for each in rounds]
-        yield row(title, milliseconds(own, "commit_us", "p50"), milliseconds(own, "commit_us", "p999"), steal(own))
+    for title, own in alternate(run.size(3, 1), list(events), beside).items():
+        yield row(
+            title, milliseconds(own, "commit_us", "p50"), milliseconds(own, "commit_us", "p999"), steal_and_validity(own)
+        )
 
 
 def startup(run: Run) -> Iterator[str]:

@@ -15,8 +15,9 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
-sys.path[:0] = [str(ROOT / "verify/kit"), str(ROOT / "clients/python")]
+sys.path[:0] = [str(ROOT), str(ROOT / "verify/kit"), str(ROOT / "clients/python")]
 import kit  # noqa: E402
+from perf.rounds import cpu_seconds  # noqa: E402
 
 import seriatim  # noqa: E402
 
@@ -52,7 +53,7 @@ class Accounts(ABC):
     _processes: dict[str, list[kit.Process]]
 
     def cpu_seconds(self) -> dict[str, float]:
-        return {name: sum(map(kit.Process.cpu_seconds, processes)) for name, processes in self._processes.items()}
+        return {name: cpu_seconds(*processes) for name, processes in self._processes.items()}
 
     def has_right_sum(self) -> bool:
         """Reads every account."""

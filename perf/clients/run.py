@@ -13,13 +13,14 @@ With --transfer, each caller moves 1 between two random accounts of 100 000. SER
   transfer  `run` with `get_many` and two puts: a table server, a sequencer, and three Redis servers with `appendfsync everysec`
   watch     WATCH and MGET, then MULTI, MSET and EXEC: one Redis with `appendfsync always`
 
-Deferred work counts as time, as in "Method" of docs/benchmarks.md; "load only" is the ratio without it. A wrong sum gives exit code 1.
+Deferred work counts as time, as in "Method" of perf/RESULTS.md; "load only" is the ratio without it. A wrong sum gives exit code 1.
 """
 
 from __future__ import annotations
 
 import argparse
 import contextlib
+import itertools
 import json
 import os
 import subprocess
@@ -34,7 +35,7 @@ from statistics import median
 sys.path.extend(str(Path(__file__).resolve().parents[2] / folder) for folder in ("", "verify/kit"))
 import kit
 from accounts import ROOT, Accounts, InRedis, InTables
-from perf.handbook import disturbance, header, rounded, row, steal_since, with_range
+from perf.rounds import Figures, alternate, header, median_of, medians, ratios, rounded, row, steal, steal_since, with_range
 
 CLIENTS = {
     "rust": "Rust",
@@ -50,8 +51,6 @@ WARMUP_SECONDS = defaultdict(lambda: 0.3, java=10.0, node=5.0)
 GOAL = 0.5
 TRANSFER_GOALS = {1: 0.7, 64: 1.0}
 """By the number of callers."""
-
-Figures = dict[str, float]
 
 
 @contextlib.contextmanager
@@ -77,18 +76,6 @@ def bench(client: str, side: str, address: str, callers: int, seconds: float) ->
 def measure(client: str, side: str, callers: int, arguments: argparse.Namespace) -> Figures:
     with server(side, arguments.seriatim, arguments.dir) as address:
         return bench(client, side, address, callers, arguments.secs)
-
-
-def ratios(rounds: list[Figures], baseline: list[Figures], rate: str = "per_second") -> list[float]:
-    return [ours[rate] / theirs[rate] for ours, theirs in zip(rounds, baseline)]
-
-
-def medians(rounds: list[Figures], *names: str) -> str:
-    return ", ".join(rounded(median(each[name] for each in rounds)) for name in names)
-
-
-def steal(*sides: list[Figures]) -> str:
-    return disturbance(*([each["steal"] for each in side] for side in sides))
 
 
 def clocks(accounts: Accounts) -> Figures:
@@ -153,13 +140,15 @@ def compare_transfers(arguments: argparse.Namespace) -> int:
             turn(arguments.clients[0], side, accounts, idle[side], max(arguments.callers), arguments.secs)
         rates = "callers | client | tables, per second | Redis | ratio (range) | target"
         print(header(f"{rates} | p99 of both, µs | CPU, µs: table server, sequencer, stores; Redis | ratio, load only"))
-        for callers in arguments.callers:
-            for client in arguments.clients:
-                found: dict[str, list[Figures]] = defaultdict(list)
-                for side in list(sides) * arguments.rounds:
-                    found[side].append(turn(client, side, sides[side], idle[side], callers, arguments.secs))
-                check_sums()
-                missed |= report_transfers(callers, client, found["transfer"], found["watch"])
+
+        def transfers(case: tuple[int, str, str]) -> Figures:
+            callers, client, side = case
+            return turn(client, side, sides[side], idle[side], callers, arguments.secs)
+
+        for callers, client in itertools.product(arguments.callers, arguments.clients):
+            ours, theirs = alternate(arguments.rounds, [(callers, client, side) for side in sides], transfers).values()
+            check_sums()
+            missed |= report_transfers(callers, client, ours, theirs)
     print("\nthe sums of both sides are right")
     return 3 if missed else 0
 
@@ -170,15 +159,12 @@ def compare_commits(arguments: argparse.Namespace) -> int:
         header("callers | client | `run` a second | p50, ms | ratio to Rust | ratio to Redis (range) | in a chain, to Redis")
     )
     for callers in arguments.callers:
-        found: dict[tuple[str, str], list[Figures]] = defaultdict(list)
-        for _ in range(arguments.rounds):
-            for client in arguments.clients:
-                for side in SIDES:
-                    found[client, side].append(measure(client, side, callers, arguments))
+        cases = list(itertools.product(arguments.clients, SIDES, [callers]))
+        found = alternate(arguments.rounds, cases, lambda case: measure(*case, arguments))
         for client in arguments.clients:
-            run, chain, redis = (found[client, side] for side in ("run", "chain", "redis"))
-            to_rust, to_redis = ratios(run, found["rust", "run"]), ratios(run, redis)
-            cells = [medians(run, "per_second"), rounded(median(each["p50_us"] for each in run) / 1e3)]
+            run, chain, redis = (found[client, side, callers] for side in ("run", "chain", "redis"))
+            to_rust, to_redis = ratios(run, found.get(("rust", "run", callers), [])), ratios(run, redis)
+            cells = [medians(run, "per_second"), rounded(median_of(run, "p50_us") / 1e3)]
             cells += [
                 f"{median(to_rust):.2f}" if to_rust else "-",
                 with_range(to_redis) + ": missed" * (median(to_redis) < GOAL),

@@ -1,4 +1,4 @@
-//! Tables in the form of `docs/benchmarks.md`, and their column for the host's steal.
+//! Tables in the form of `perf/RESULTS.md`, and their column for the host's steal.
 
 use std::fmt;
 use std::io::{self, Write};

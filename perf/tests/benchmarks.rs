@@ -34,7 +34,7 @@ fn markdown_has_the_handbooks_header_and_the_steal() {
         let table: Vec<_> = text.lines().filter(|line| line.starts_with('|')).collect();
         assert!(code == 0 && table.len() == 3 && table[2].ends_with(" of 2) |"), "{text}");
         assert!(table.iter().all(|line| line.matches('|').count() == table[0].matches('|').count()), "{text}");
-        assert!(std::fs::read_to_string("../docs/benchmarks.md").expect("the page").contains(table[0]), "{text}");
+        assert!(std::fs::read_to_string("RESULTS.md").expect("the page").contains(table[0]), "{text}");
     }
 }
 

@@ -13,12 +13,12 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import functools
 import re
 import subprocess
 import sys
 import tempfile
 import time
-from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -26,7 +26,7 @@ from statistics import median
 
 sys.path.extend(str(Path(__file__).resolve().parents[2] / folder) for folder in ("", "verify/kit"))
 import kit
-from perf import handbook
+from perf.rounds import Figures, alternate, header, medians, ratios, row, steal, steal_since, with_range
 
 ROOT = Path(__file__).resolve().parents[2]
 WORKLOADS = {
@@ -46,13 +46,11 @@ COMMON = {
     "updateproportion": 0,
 }
 
-Figures = dict[tuple[str, str], float]
-"""YCSB's report, by operation and metric."""
-RATE = ("overall", "Throughput(ops/sec)")
-STEAL = ("host", "steal")
+RATE = "overall Throughput(ops/sec)"
+"""A figure of YCSB's report is named by its operation and its metric."""
 
 
-@dataclass
+@dataclass(eq=False)
 class Side:
     name: str
     address: str
@@ -68,22 +66,22 @@ class Side:
             command += ["-p", f"{name}={value}"]
         before = kit.machine_ticks()
         done = subprocess.run(command, capture_output=True, text=True, check=False)
-        steal = handbook.steal_since(before)
+        stolen = steal_since(before)
         lines = re.findall(r"^\[(.+)\], (.+), (.+)$", done.stdout, re.MULTILINE)
-        figures = {(operation.lower(), metric): float(value) for operation, metric, value in lines}
+        figures = {f"{operation.lower()} {metric}": float(value) for operation, metric, value in lines}
         # YCSB exits with 0 after most failures.
         if (
             done.returncode
             or not figures.get(RATE)
             or re.search(r"Return=(?!OK)|-FAILED|Exception", done.stdout + done.stderr)
-            or figures.get(("verify", "Return=OK")) != figures.get(("read", "Return=OK"))
+            or figures.get("verify Return=OK") != figures.get("read Return=OK")
         ):
             log = re.sub(r"DBWrapper: .*\n", "", done.stderr)
             sys.exit(f"YCSB failed, or finished no operation: {' '.join(command)}\n{log[:4000]}\n{done.stdout[-6000:]}")
-        self.records += int(figures.get(("insert", "Return=OK"), 0))
-        if any(operation in ("insert", "update") for operation, _ in figures):
+        self.records += int(figures.get("insert Return=OK", 0))
+        if any(name.startswith(("insert ", "update ")) for name in figures):
             time.sleep(self.pause)
-        return {**figures, STEAL: steal}
+        return {**figures, "steal": stolen}
 
     def measure(self, workload: str, seconds: int) -> Figures:
         keys, mix = WORKLOADS[workload]
@@ -116,16 +114,14 @@ def sides(arguments: argparse.Namespace) -> Iterator[list[Side]]:
         yield [Side("Tables", tables.address, arguments.threads, pause=3), Side("Redis", redis("always"), arguments.threads)]
 
 
-def row(workload: str, ours: list[Figures], theirs: list[Figures]) -> str:
+def report(workload: str, ours: list[Figures], theirs: list[Figures]) -> str:
     mix = WORKLOADS[workload][1]
-    ratios = [a[RATE] / b[RATE] for a, b in zip(ours, theirs)]
     cells = [f"{workload}: " + ", ".join(f"{100 * share:.0f} % {operation}" for operation, share in mix.items())]
-    cells += [handbook.rounded(median(each[RATE] for each in side)) for side in (ours, theirs)]
-    cells.append(handbook.with_range(ratios))
+    cells += [medians(ours, RATE), medians(theirs, RATE), with_range(ratios(ours, theirs, RATE))]
     for side in (ours, theirs):
-        p99 = (median(each.get((name, "99thPercentileLatency(us)"), float("nan")) for each in side) for name in mix)
+        p99 = (median(each.get(f"{name} 99thPercentileLatency(us)", float("nan")) for each in side) for name in mix)
         cells.append(", ".join(f"{micros / 1000:.1f}" for micros in p99))
-    return handbook.row(*cells, handbook.disturbance(*([each[STEAL] for each in side] for side in (ours, theirs))))
+    return row(*cells, steal(ours, theirs))
 
 
 def positive(text: str) -> int:
@@ -152,13 +148,12 @@ def main() -> None:
         for side in both:
             rate = side.ycsb("-load", recordcount=arguments.records)[RATE]
             print(f"{side.name}: loaded {side.records} records, {rate:.0f} a second", file=sys.stderr)
-        print(handbook.header("workload | tables, ops/s | Redis, ops/s | ratio (range) | tables, p99 ms | Redis, p99 ms"))
+        print(header("workload | tables, ops/s | Redis, ops/s | ratio (range) | tables, p99 ms | Redis, p99 ms"))
         for workload in arguments.workloads:
-            found: dict[str, list[Figures]] = defaultdict(list)
-            for side in both * arguments.rounds:
-                found[side.name].append(side.measure(workload, arguments.secs))
-            verified += sum(each.get(("verify", "Return=OK"), 0) for each in found["Tables"])
-            print(row(workload, found["Tables"], found["Redis"]), flush=True)
+            turn = functools.partial(Side.measure, workload=workload, seconds=arguments.secs)
+            ours, theirs = alternate(arguments.rounds, both, turn).values()
+            verified += sum(each.get("verify Return=OK", 0) for each in ours)
+            print(report(workload, ours, theirs), flush=True)
     print(f"\n{arguments.records} records, {arguments.threads} threads, {arguments.rounds} x {arguments.secs} s.", end=" ")
     print(f"No operation failed, and YCSB verified {verified:.0f} reads of the tables.")
 

@@ -1,0 +1,113 @@
+"""Alternating rounds, their medians, CPU time and the host's steal, and tables in the form of `RESULTS.md`.
+
+All Python benchmarks share this module. `src/markdown.rs` writes the same tables in Rust.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import time
+from collections import defaultdict
+from collections.abc import Hashable, Iterable, Sequence
+from pathlib import Path
+from statistics import median
+from typing import Callable, TypeVar
+
+import kit
+
+STEAL_MAX = 5
+STEAL = f"steal, % (rounds over {STEAL_MAX})"
+
+Side = TypeVar("Side", bound=Hashable)
+Result = TypeVar("Result")
+Figures = dict[str, float]
+"""The results of one turn, which is one side's part of a round."""
+
+
+def alternate(rounds: int, sides: Sequence[Side], turn: Callable[[Side], Result]) -> dict[Side, list[Result]]:
+    """Gives each side one turn in every round, so that a change in the machine's speed affects all sides alike.
+
+    >>> alternate(2, "AB", lambda _, clock=iter(range(4)): next(clock))
+    {'A': [0, 2], 'B': [1, 3]}
+    """
+    results: dict[Side, list[Result]] = {side: [] for side in sides}
+    for _ in range(rounds):
+        for side in sides:
+            results[side].append(turn(side))
+    return results
+
+
+def median_of(turns: Iterable[Figures], name: str) -> float:
+    return median(each[name] for each in turns)
+
+
+def medians(turns: list[Figures], *names: str) -> str:
+    """A cell with the median of each named figure."""
+    return ", ".join(rounded(median_of(turns, name)) for name in names)
+
+
+def ratios(turns: list[Figures], baseline: list[Figures], name: str = "per_second") -> list[float]:
+    """The ratio of a figure in each round."""
+    return [ours[name] / theirs[name] for ours, theirs in zip(turns, baseline)]
+
+
+def cpu_seconds(*processes: kit.Process) -> float:
+    """The CPU time of these processes and of their children, such as PostgreSQL's backends or a rewrite of Redis' file."""
+    children, ended_children_ticks = defaultdict(list), {}
+    for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
+        with contextlib.suppress(OSError):  # The process has just ended.
+            fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+            children[int(fields[1])].append(pid)
+            ended_children_ticks[pid] = int(fields[13]) + int(fields[14])
+    seconds = 0.0
+    for parent in (each.process.pid for each in processes):
+        seconds += ended_children_ticks[parent] / os.sysconf("SC_CLK_TCK")
+        for pid in parent, *children[parent]:
+            with contextlib.suppress(OSError):
+                # This is the ID that `clock_getcpuclockid` returns. That clock has nanoseconds, where /proc has steps of 10 ms.
+                seconds += time.clock_gettime(~pid << 3 | 2)
+    return seconds
+
+
+def steal_since(before: tuple[int, int]) -> float:
+    """The percentage of the processors that the host has taken since this result of `kit.machine_ticks`."""
+    ticks, stolen = kit.machine_ticks()
+    return 100 * (stolen - before[1]) / max(1, ticks - before[0])
+
+
+def disturbance(*sides: Iterable[float]) -> str:
+    """The cell under `STEAL`. A round counts with the steal of its worst side.
+
+    >>> disturbance([0, 9, 5], [1, 0, 2])
+    '5.0 (1 of 3)'
+    """
+    rounds = [max(each) for each in zip(*sides)]
+    return f"{median(rounds):.1f} ({sum(each > STEAL_MAX for each in rounds)} of {len(rounds)})"
+
+
+def steal(*sides: Iterable[Figures]) -> str:
+    """`disturbance` for turns with the figure "steal"."""
+    return disturbance(*([each["steal"] for each in side] for side in sides))
+
+
+def rounded(value: float) -> str:
+    """Three significant digits.
+
+    >>> rounded(2_036_000), rounded(0.5812)
+    ('2 040 000', '0.581')
+    """
+    return f"{float(f'{value:.3g}'):,.12g}".replace(",", " ")
+
+
+def with_range(ratios: list[float]) -> str:
+    return f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+
+
+def row(*cells: object) -> str:
+    return f"| {' | '.join(map(str, cells))} |"
+
+
+def header(columns: str) -> str:
+    """The start of a table with these columns, and then `STEAL`."""
+    return f"{row(columns, STEAL)}\n{'|---' * (columns.count('|') + 2)}|"
