@@ -14,16 +14,19 @@ import argparse
 import math
 import re
 import sys
+from collections import defaultdict
 from datetime import date
 from html import escape
 from pathlib import Path
-from typing import Iterator, NamedTuple, Optional
+from typing import Iterable, Iterator, NamedTuple, Optional
 
 ROOT = Path(__file__).resolve().parents[1]
 PAGE, IMAGES = ROOT / "perf/RESULTS.md", ROOT / "docs/images"
 # In pixels: the picture's width, the ends of the axis, the top of the first row, and the height of each.
 WIDTH, LEFT, RIGHT, TOP, ROW = 900, 400, 860, 64, 19
 BLUE, ORANGE, GREY = "#1f6fb5", "#c8500a", "#555"
+# In pixels, for the charts with bars: the picture's width, the space for a bar's label and for its figure, and a bar's height.
+BARS_WIDTH, LABEL, FIGURE, BAR = 760, 190, 70, 18
 
 
 class Point(NamedTuple):
@@ -34,6 +37,14 @@ class Point(NamedTuple):
     line: tuple[float, float]
     is_blue: bool
     target: Optional[float] = None
+
+
+class Bar(NamedTuple):
+    """A bar of a chart. The bars of Seriatim are blue."""
+
+    label: str
+    rates: list[int]
+    """One for each column of the chart."""
 
 
 def table(header: str) -> list[list[str]]:
@@ -84,6 +95,71 @@ def workloads() -> Iterator[Point]:
             yield Point(f"{name}, {kind}", median, (low, high), kind == "logged")
 
 
+def rate(cell: str) -> int:
+    """
+    >>> rate("20 400"), rate("62.4")
+    (20400, 62)
+    """
+    return round(float(cell.replace(" ", "")))
+
+
+def tables(callers: int) -> Iterator[tuple[str, list[Bar]]]:
+    """A group of bars for each operation, with the columns "cached" and "uncached"."""
+    rows = [row for row in table("| callers | rows | operation |") if row[0] == str(callers)]
+    for operation in "get", "put", "transfer", "scan":
+        ours: dict[str, list[int]] = defaultdict(list)
+        alone: dict[str, list[int]] = defaultdict(list)
+        for _, _, name, setup, seriatim, store, *_ in rows:
+            if name == operation:
+                ours[setup].append(rate(seriatim))
+                alone[setup].append(rate(store))
+        bars = [Bar("Seriatim, embedded", ours["embedded"])]
+        for store in "PostgreSQL", "Valkey":
+            bars += [Bar(f"Seriatim on {store}", ours[f"on {store}"]), Bar(f"{store} alone", alone[f"on {store}"])]
+        yield "scan of 50 rows" if operation == "scan" else operation, bars
+
+
+def sequencer() -> Iterator[tuple[str, list[Bar]]]:
+    """A group of bars for each load. Seriatim was measured beside each system, and its bar has the lowest of those rates."""
+    systems = "Redis Lua, synced", "etcd put, synced", "Tephra, not synced", "Omid, low latency"
+    for load, title in ("1 x 1", "1 in flight"), ("64 x 1", "64 in flight"), ("16 x 64", "1 024 in flight"):
+        rows = [row for row in table("| other system | Seriatim |") if row[0] in systems and row[2] == load]
+        ours = Bar("Seriatim, synced", [min(rate(row[4]) for row in rows)])
+        yield title, [ours, *(Bar(row[0], [rate(row[3])]) for row in rows)]
+
+
+def picture(width: int, height: int, font_size: int, title: str, legend: str, parts: list[str]) -> str:
+    head = [
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" font-family="sans-serif" font-size="{font_size}">',
+        '<rect width="100%" height="100%" fill="#fff"/>',
+        f'<text x="12" y="20" font-size="{font_size + 3}" font-weight="bold">{title}</text>',
+        f'<text x="12" y="{25 + font_size}" fill="{GREY}">{legend}</text>',
+    ]
+    return "\n".join([*head, *parts, "</svg>\n"])
+
+
+def bar_chart(title: str, columns: list[str], groups: Iterable[tuple[str, list[Bar]]]) -> str:
+    """An SVG with a linear scale for each group, and the rate beside each bar."""
+    parts, y, width = [], 46, (BARS_WIDTH - LABEL) // len(columns)
+    for name, bars in groups:
+        parts.append(f'<path d="M12 {y}H{BARS_WIDTH - 12}" stroke="#ddd"/>')
+        parts.append(f'<text x="12" y="{y + BAR}" font-weight="bold">{name}</text>')
+        for column, heading in enumerate(columns):
+            parts.append(f'<text x="{LABEL + column * width}" y="{y + BAR}" fill="{GREY}">{heading}</text>')
+        y += BAR + 6
+        longest = max(max(bar.rates) for bar in bars)
+        for bar in bars:
+            colour = BLUE if bar.label.startswith("Seriatim") else "#aaa"
+            parts.append(f'<text x="{LABEL - 10}" y="{y + 12}" text-anchor="end">{escape(bar.label)}</text>')
+            for column, value in enumerate(bar.rates):
+                x, length = LABEL + column * width, max(1, round((width - FIGURE) * value / longest))
+                parts.append(f'<rect x="{x}" y="{y}" width="{length}" height="{BAR - 4}" fill="{colour}"/>')
+                parts.append(f'<text x="{x + length + 5}" y="{y + 12}">{f"{value:,}".replace(",", " ")}</text>')
+            y += BAR
+        y += 6
+    return picture(BARS_WIDTH, y, 13, title, "Longer is faster. Each group has its own scale.", parts)
+
+
 def chart(title: str, legend: str, ticks: list[float], points: list[Point]) -> str:
     """An SVG with a row for each point. The axis spans the ticks and all lines."""
     # A figure that was rounded to zero has no logarithm, and is drawn at the left end.
@@ -93,12 +169,7 @@ def chart(title: str, legend: str, ticks: list[float], points: list[Point]) -> s
     def x(value: float) -> int:
         return round(LEFT + (RIGHT - LEFT) * math.log(max(value, low) / low) / math.log(high / low))
 
-    parts = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {bottom}" font-family="sans-serif" font-size="11">',
-        '<rect width="100%" height="100%" fill="#fff"/>',
-        f'<text x="12" y="20" font-size="14" font-weight="bold">{title}</text>',
-        f'<text x="12" y="36" fill="{GREY}">{legend}</text>',
-    ]
+    parts = []
     for tick in ticks:
         parts.append(f'<path d="M{x(tick)} {TOP - 6}V{bottom}" stroke="{GREY if tick == 1 else "#ddd"}"/>')
         parts.append(f'<text x="{x(tick)}" y="{TOP - 11}" text-anchor="middle">{tick:g}</text>')
@@ -109,11 +180,15 @@ def chart(title: str, legend: str, ticks: list[float], points: list[Point]) -> s
         parts.append(f'<circle cx="{x(point.value)}" cy="{y}" r="4" fill="{colour}"/>')
         if point.target:
             parts.append(f'<path d="M{x(point.target)} {y - 7}v14" stroke="#000" stroke-width="2"/>')
-    return "\n".join([*parts, "</svg>\n"])
+    return picture(WIDTH, bottom, 11, title, legend, parts)
 
 
 def drawn() -> Iterator[tuple[Path, str]]:
     """Each chart's file, and what it should contain."""
+    columns = ["10 000 rows, cached", "500 000 rows, mostly not cached"]
+    yield IMAGES / "tables-1.svg", bar_chart("Operations a second, one caller", columns, tables(1))
+    yield IMAGES / "tables-64.svg", bar_chart("Operations a second, 64 callers", columns, tables(64))
+    yield IMAGES / "sequencer.svg", bar_chart("Commits a second", [""], sequencer())
     title = "Each benchmark divided by its baseline"
     legend = "Dot: median. Line: range of the rounds. Black mark: target. Blue: met. Orange: missed."
     yield IMAGES / "targets.svg", chart(title, legend, [0.1, 0.2, 0.5, 1, 2, 5], list(targets()))

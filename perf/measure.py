@@ -200,6 +200,11 @@ def clients(run: Run, *options: str) -> Iterator[str]:
     yield run.script("clients/run.py", sizes, *options, "--no-build" * run.arguments.no_client_build)
 
 
+def tables(run: Run) -> Iterator[str]:
+    sizes = run.size("--rounds 3 --secs 0.5", "--rounds 1 --secs 0.2 --rows 1000 5000")
+    yield run.script("clients/run.py", "--tables", sizes, "--no-build" * run.arguments.no_client_build)
+
+
 def ycsb(run: Run) -> Iterator[str]:
     yield run.script("ycsb/run.py", run.size("--rounds 3 --secs 5", "--rounds 1 --secs 3 --records 1000 --workloads C"))
 
@@ -301,6 +306,7 @@ def startup(run: Run) -> Iterator[str]:
 
 
 SECTIONS: dict[str, Callable[[Run], Iterator[str]]] = {
+    "tables": tables,
     "results": results,
     "other-systems": other_systems,
     "clusters": clusters,

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import contextlib
 import os
+import subprocess
 import time
-from collections import defaultdict
 from collections.abc import Hashable, Iterable, Sequence
 from pathlib import Path
 from statistics import median
-from typing import Callable, TypeVar
+from typing import Any, Callable, Protocol, TypeVar
 
 import kit
 
@@ -23,6 +23,10 @@ Side = TypeVar("Side", bound=Hashable)
 Result = TypeVar("Result")
 Figures = dict[str, float]
 """The results of one turn, which is one side's part of a round."""
+
+
+class HasProcess(Protocol):
+    process: subprocess.Popen[Any]
 
 
 def alternate(rounds: int, sides: Sequence[Side], turn: Callable[[Side], Result]) -> dict[Side, list[Result]]:
@@ -52,18 +56,32 @@ def ratios(turns: list[Figures], baseline: list[Figures], name: str = "per_secon
     return [ours[name] / theirs[name] for ours, theirs in zip(turns, baseline)]
 
 
-def cpu_seconds(*processes: kit.Process) -> float:
-    """The CPU time of these processes and of their children, such as PostgreSQL's backends or a rewrite of Redis' file."""
-    children, ended_children_ticks = defaultdict(list), {}
-    for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
+def _status(pid: int) -> list[str]:
+    """The fields of /proc/PID/stat after the name."""
+    return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+
+
+_parents: dict[int, int] = {}
+"""By process ID. Reading the status of all processes for each clock would take a part of a short turn."""
+
+
+def _children(parent: int) -> list[int]:
+    running = set(map(int, filter(str.isdigit, os.listdir("/proc"))))
+    for pid in _parents.keys() - running:
+        _parents.pop(pid, None)
+    for pid in running - _parents.keys():
         with contextlib.suppress(OSError):  # The process has just ended.
-            fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-            children[int(fields[1])].append(pid)
-            ended_children_ticks[pid] = int(fields[13]) + int(fields[14])
+            _parents[pid] = int(_status(pid)[1])
+    return [pid for pid in running if _parents.get(pid) == parent]
+
+
+def cpu_seconds(*processes: HasProcess) -> float:
+    """The CPU time of these processes and of their children, such as PostgreSQL's backends or a rewrite of Redis' file."""
     seconds = 0.0
     for parent in (each.process.pid for each in processes):
-        seconds += ended_children_ticks[parent] / os.sysconf("SC_CLK_TCK")
-        for pid in parent, *children[parent]:
+        ended_children_ticks = sum(map(int, _status(parent)[13:15]))
+        seconds += ended_children_ticks / os.sysconf("SC_CLK_TCK")
+        for pid in parent, *_children(parent):
             with contextlib.suppress(OSError):
                 # This is the ID that `clock_getcpuclockid` returns. That clock has nanoseconds, where /proc has steps of 10 ms.
                 seconds += time.clock_gettime(~pid << 3 | 2)

@@ -1,18 +1,22 @@
-"""The accounts of the transfer benchmarks: behind a table server, or in one synced Redis."""
+"""The servers of the benchmarks on tables, with their rows: behind a table server, or in a Redis or a PostgreSQL alone."""
 
 from __future__ import annotations
 
+import base64
 import contextlib
-import functools
 import json
+import os
+import random
 import re
+import signal
 import socket
 import subprocess
 import sys
 import time
 from abc import ABC, abstractmethod
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple, TypeVar
 
 ROOT = Path(__file__).resolve().parents[2]
 sys.path[:0] = [str(ROOT), str(ROOT / "verify/kit"), str(ROOT / "clients/python")]
@@ -21,110 +25,270 @@ from perf.rounds import cpu_seconds  # noqa: E402
 
 import seriatim  # noqa: E402
 
-TABLE, BALANCE = "accounts", 1000
-KEYS = [f"account:{number}" for number in range(100_000)]
-CHUNKS = [KEYS[start : start + 1000] for start in range(0, len(KEYS), 1000)]
-QUIET_SECONDS = 4
-"""Longer than the snapshot age of 1 s and the pause between two collections of old versions."""
+BALANCE = 1000
+CHUNK_ROWS = 1000
+COLLECTED_SECONDS = 4
+"""With a snapshot age of 1 s, a table server has begun to remove the old versions of a commit within this time."""
+EMBEDDED_AGE_SECONDS = 60
+"""The snapshot age of an embedded sequencer, which no flag changes."""
+UNPRIVILEGED: dict[str, Any] = {"user": 65534, "group": 65534} if os.geteuid() == 0 else {}
+"""PostgreSQL refuses to run as root."""
+
+Rows = list[tuple[str, str]]
+Store = TypeVar("Store", "Redis", "Postgres")
 
 
-def _ask(store: kit.Store, *command: object) -> Any:
-    """One command to Redis. No argument may have a space."""
-    with socket.create_connection((store.host, store.port)) as connection, connection.makefile("rb") as replies:
+class Table(NamedTuple):
+    """Each value is a balance. With `value_bytes`, a space and random text follow the balance, as in go/tables.go."""
 
-        def reply() -> Any:
-            kind, line = replies.read(1), replies.readline().decode()
-            if kind == b"*":
-                return [reply() for _ in range(int(line))]
-            if kind not in (b"$", b"+"):
-                raise RuntimeError(f"Redis answers {command[0]} with {line!r}")
-            return replies.read(int(line) + 2).decode() if kind == b"$" and int(line) >= 0 else None
+    name: str
+    key_prefix: str
+    rows: int
+    value_bytes: int = 0
 
-        connection.sendall(" ".join(map(str, command)).encode() + b"\r\n")
-        return reply()
+    def key(self, number: int) -> str:
+        return f"{self.key_prefix}{number}"
+
+    def chunks(self) -> Iterator[list[str]]:
+        """All keys."""
+        for start in range(0, self.rows, CHUNK_ROWS):
+            yield [self.key(number) for number in range(start, min(start + CHUNK_ROWS, self.rows))]
+
+    def opening_value(self) -> str:
+        if not self.value_bytes:
+            return str(BALANCE)
+        return f"{BALANCE} {base64.b64encode(random.randbytes(self.value_bytes)).decode()}"[: self.value_bytes]
 
 
-def _info(store: kit.Store, name: str) -> int:
-    return int(re.findall(rf"\n{name}[:=](\d+)", _ask(store, "INFO", "persistence", "commandstats"))[0])
+ACCOUNTS = Table("accounts", "account:", 100_000)
+"""The table of the transfers that every language's program makes."""
+
+
+class Redis(kit.Store):
+    def ask(self, *command: object) -> Any:
+        words = [str(word) for word in command]
+        request = f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
+        with socket.create_connection((self.host, self.port)) as connection, connection.makefile("rb") as replies:
+
+            def reply() -> Any:
+                kind, line = replies.read(1), replies.readline().decode()
+                if kind == b"*":
+                    return [reply() for _ in range(int(line))]
+                if kind not in (b"$", b"+", b":"):
+                    raise RuntimeError(f"Redis answers {command[0]} with {line!r}")
+                return replies.read(int(line) + 2).decode() if kind == b"$" and int(line) >= 0 else None
+
+            connection.sendall(request.encode())
+            return reply()
+
+    def info(self, name: str) -> int:
+        """A count that is not listed yet is 0."""
+        found = re.search(rf"\n{name}[:=](\d+)", self.ask("INFO", "persistence", "commandstats"))
+        return int(found[1]) if found else 0
+
+    def url(self) -> str:
+        return f"redis://{self.address}"
+
+    def finish(self) -> None:
+        kit.wait_until("Redis has rewritten its file", lambda: not self.info("aof_rewrite_in_progress"))
+
+
+class Postgres(kit.Process, kit.Listener):
+    """A new server with the default settings, except that `finish` vacuums, since autovacuum would run in another side's turn."""
+
+    def __init__(self, directory: Path) -> None:
+        directory.mkdir()
+        os.chown(directory, UNPRIVILEGED.get("user", -1), -1)
+        super().__init__(directory / "postgres.log")
+        self.address = kit.reserved_address()
+        self._programs = max(Path("/usr/lib/postgresql").glob("*/bin"), default=Path())  # Otherwise those on the PATH.
+
+    def start(self) -> None:
+        options = {"cwd": self.log.parent, **UNPRIVILEGED}
+        initdb = "-D data -U bench -A trust -E UTF8 --no-locale --no-sync".split()
+        subprocess.run([self._programs / "initdb", *initdb], check=True, stdout=subprocess.DEVNULL, **options)
+        settings = f"-D data -h {self.host} -p {self.port} -c unix_socket_directories= -c autovacuum=off".split()
+        self.spawn(self._programs / "postgres", *settings, **options).says("ready to accept")
+
+    def __exit__(self, *_: object) -> None:
+        if hasattr(self, "process"):
+            self.stop(signal.SIGQUIT)  # SIGKILL would leave its children running.
+
+    def ask(self, statement: str, text: str = "") -> str:
+        """The statement gets `text` as its standard input."""
+        return subprocess.check_output([self._programs / "psql", "-XAtqc", statement, self.url()], input=text, text=True)
+
+    def url(self) -> str:
+        return f"postgres://bench@{self.address}/postgres?sslmode=disable"
+
+    def finish(self) -> None:
+        tables = self.ask("SELECT string_agg(relid::regclass::text, ', ') FROM pg_stat_user_tables")
+        self.ask(f"VACUUM {tables}")
+
+
+def started(stack: contextlib.ExitStack, store: Store) -> Store:
+    stack.enter_context(store).start()
+    return store
 
 
 class Accounts(ABC):
+    """One side of a comparison."""
+
+    kind: str
+    """The first argument of the Go program."""
     address: str
     _processes: dict[str, list[kit.Process]]
 
     def cpu_seconds(self) -> dict[str, float]:
         return {name: cpu_seconds(*processes) for name, processes in self._processes.items()}
 
-    def has_right_sum(self) -> bool:
-        """Reads every account."""
-        return sum(int(value or 0) for keys in CHUNKS for value in self._read(keys)) == len(KEYS) * BALANCE
+    def wait_until_idle(self, seconds: float) -> None:
+        """Waits until the servers have used less than a tenth of a processor for this long."""
+        processes = [process for group in self._processes.values() for process in group]
+
+        def is_idle() -> bool:
+            before = cpu_seconds(*processes)
+            time.sleep(seconds)
+            return cpu_seconds(*processes) - before < seconds / 10
+
+        kit.wait_until("the servers are idle", is_idle, 600)
+
+    def load(self, table: Table) -> None:
+        for keys in table.chunks():
+            self._write(table, [(key, table.opening_value()) for key in keys])
+
+    def has_right_sum(self, table: Table) -> bool:
+        """Reads every row."""
+        values = (value for keys in table.chunks() for value in self._read(table, keys))
+        return sum(int(value.split()[0]) for value in values if value) == table.rows * BALANCE
 
     @abstractmethod
-    def _read(self, keys: list[str]) -> Any: ...
+    def _write(self, table: Table, rows: Rows) -> None: ...
 
     @abstractmethod
-    def commits(self) -> int:
-        """A number that grows by one with each transfer."""
+    def _read(self, table: Table, keys: list[str]) -> Any: ...
 
     @abstractmethod
     def finish(self) -> None:
-        """Waits for the end of the work that the servers have deferred."""
+        """Waits for the end of the work that the servers have deferred after writes."""
 
 
 class InRedis(Accounts):
-    def __init__(self, stack: contextlib.ExitStack, directory: Path) -> None:
-        self._store = stack.enter_context(kit.Store(directory / "baseline", "always").start())
-        self.address, self._processes = self._store.address, {"stores": [self._store]}
-        for keys in CHUNKS:
-            _ask(self._store, "MSET", *(word for key in keys for word in (key, BALANCE)))
+    kind = "redis"
 
-    def _read(self, keys: list[str]) -> Any:
-        return _ask(self._store, "MGET", *keys)
+    def __init__(self, stack: contextlib.ExitStack, directory: Path) -> None:
+        self._store = started(stack, Redis(directory / "redis-alone", "always"))
+        self.address, self._processes = self._store.address, {"stores": [self._store]}
+
+    def _write(self, table: Table, rows: Rows) -> None:
+        self._store.ask("MSET", *(word for row in rows for word in row))
+        self._store.ask("ZADD", table.name, *(word for key, _ in rows for word in (0, key)))
+
+    def _read(self, table: Table, keys: list[str]) -> Any:
+        return self._store.ask("MGET", *keys)
 
     def commits(self) -> int:
-        return _info(self._store, "cmdstat_mset:calls")
+        """A number that grows by one with each transfer."""
+        return self._store.info("cmdstat_mset:calls")
 
     def finish(self) -> None:
-        kit.wait_until("Redis has rewritten its file", lambda: not _info(self._store, "aof_rewrite_in_progress"))
+        self._store.finish()
+
+
+class InPostgres(Accounts):
+    kind = "postgres"
+
+    def __init__(self, stack: contextlib.ExitStack, directory: Path) -> None:
+        self._store = started(stack, Postgres(directory / "postgres-alone"))
+        self.address, self._processes = self._store.url(), {"stores": [self._store]}
+
+    def load(self, table: Table) -> None:
+        self._store.ask(f"CREATE TABLE {table.name} (key text PRIMARY KEY, value text NOT NULL) WITH (fillfactor = 90)")
+        self._write(table, [(key, table.opening_value()) for keys in table.chunks() for key in keys])
+        self._store.ask(f"ANALYZE {table.name}")
+
+    def _write(self, table: Table, rows: Rows) -> None:
+        self._store.ask(f"COPY {table.name} FROM STDIN", "".join(f"{key}\t{value}\n" for key, value in rows))
+
+    def _read(self, table: Table, keys: list[str]) -> Any:
+        return self._store.ask(f"SELECT value FROM {table.name} WHERE key = ANY('{{{','.join(keys)}}}')").splitlines()
+
+    def finish(self) -> None:
+        self._store.finish()
 
 
 class InTables(Accounts):
-    def __init__(self, stack: contextlib.ExitStack, directory: Path, binary: Path, snapshot_age_secs: int = 1) -> None:
-        self._stores = [stack.enter_context(kit.Store(directory / f"store-{number}").start()) for number in range(3)]
+    """A table server with these options. With none, it is the default server, whose sequencer and store are embedded."""
+
+    kind = "tables"
+
+    def __init__(self, stack: contextlib.ExitStack, directory: Path, binary: Path, *options: str) -> None:
+        self.server = stack.enter_context(kit.TableServer(binary, directory / "tables", *options).start())
+        self.address, self._processes = self.server.address, {"tables": [self.server]}
+        self._db = stack.enter_context(seriatim.open_tables(self.address, timeout=60))
+
+    def _write(self, table: Table, rows: Rows) -> None:
+        def put_all(tx: Any) -> None:
+            for key, value in rows:
+                tx.put(table.name, key, value)
+
+        self._db.run(put_all)
+
+    def _read(self, table: Table, keys: list[str]) -> Any:
+        return self._db.get_many(table.name, keys)
+
+    def fill_cache(self, table: Table, rows_max: int) -> None:
+        for keys in table._replace(rows=min(table.rows, rows_max)).chunks():
+            self._read(table, keys)
+
+    def finish(self) -> None:
+        """An embedded server removes its old versions only after `EMBEDDED_AGE_SECONDS`, which this does not wait for."""
+        time.sleep(0.5)  # The longest pause before it writes commits to its store.
+        self.wait_until_idle(0.1)
+
+    def remove_due_versions(self) -> None:
+        """Waits until the server has removed all old versions that are beyond the snapshot age."""
+        wake = Table("wake", "", 1)
+        self.load(wake)  # After a commit the server looks for them at once. An idle server looks only every 10 s.
+        self.wait_until_idle(COLLECTED_SECONDS)
+
+
+class OnStores(InTables):
+    """A table server with a sequencer and these stores."""
+
+    def __init__(
+        self,
+        stack: contextlib.ExitStack,
+        directory: Path,
+        binary: Path,
+        stores: Sequence[Redis | Postgres],
+        snapshot_age_secs: int = 1,
+    ) -> None:
+        self._stores = stores
+        directory.mkdir(exist_ok=True)
         options = "--admin", "off", "--snapshot-age-secs", str(snapshot_age_secs)
         self._sequencer = stack.enter_context(kit.Server(binary, directory / "sequencer", *options).start())
-        options = "--stores", kit.stores_file(directory, self._stores), "--addr", self._sequencer.address
-        self.server = stack.enter_context(kit.TableServer(binary, directory / "tables", *options).start())
-        self.address = self.server.address
-        self._processes = {"tables": [self.server], "sequencer": [self._sequencer], "stores": [*self._stores]}
-        self._db = stack.enter_context(seriatim.open_tables(self.address))
-
-        def load(keys: list[str], tx: Any) -> None:
-            for key in keys:
-                tx.put(TABLE, key, str(BALANCE))
-
-        for keys in CHUNKS:
-            self._db.run(functools.partial(load, keys))
-
-    def _read(self, keys: list[str]) -> Any:
-        return self._db.get_many(TABLE, keys)
+        file = directory / "stores.toml"
+        file.write_text("".join(f'store-{number} = "{store.url()}"\n' for number, store in enumerate(stores)))
+        super().__init__(stack, directory, binary, "--stores", str(file), "--addr", self._sequencer.address)
+        self._processes |= {"sequencer": [self._sequencer], "stores": [*stores]}
 
     def _feed(self) -> Any:
         command = [self._sequencer.binary, "feed", "ls", "--addr", self._sequencer.address, "-o", "json"]
         return json.loads(subprocess.check_output(command))["feeds"][0]
 
     def commits(self) -> int:
+        """A number that grows by one with each transfer."""
         return int(self._feed()["end"].split(":")[1])
 
     def finish(self) -> None:
-        def writes() -> int:
-            return sum(_info(store, "rdb_changes_since_last_save") for store in self._stores)
+        time.sleep(COLLECTED_SECONDS)
+        kit.wait_until("the stores have all commits", lambda: not self._feed()["bytes"], 120)
+        self.wait_until_idle(0.1)
+        for store in self._stores:
+            store.finish()
 
-        deadline, before, since = time.monotonic() + 120, writes(), time.monotonic()
-        while time.monotonic() < since + QUIET_SECONDS or self._feed()["bytes"]:
-            if time.monotonic() > deadline:
-                raise TimeoutError("the table server does not stop writing to its stores")
-            time.sleep(0.5)
-            if (now := writes()) != before:
-                before, since = now, time.monotonic()
-        kit.wait_until("the rewrites end", lambda: not any(_info(each, "aof_rewrite_in_progress") for each in self._stores))
+
+def on_three_redis(stack: contextlib.ExitStack, directory: Path, binary: Path, snapshot_age_secs: int = 1) -> OnStores:
+    stores = [started(stack, Redis(directory / f"store-{number}")) for number in range(3)]
+    return OnStores(stack, directory, binary, stores, snapshot_age_secs)

@@ -20,7 +20,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from accounts import KEYS, ROOT, TABLE, InTables
+from accounts import ACCOUNTS, ROOT, OnStores, on_three_redis
 
 from seriatim import aio
 
@@ -28,12 +28,12 @@ GOAL_MIB = 500
 
 
 async def transfer(tx: Any) -> None:
-    keys = random.sample(KEYS, 2)
-    for key, value, change in zip(keys, await tx.get_many(TABLE, keys), (-1, 1)):
-        tx.put(TABLE, key, str(int(value) + change))
+    keys = [ACCOUNTS.key(number) for number in random.sample(range(ACCOUNTS.rows), 2)]
+    for key, value, change in zip(keys, await tx.get_many(ACCOUNTS.name, keys), (-1, 1)):
+        tx.put(ACCOUNTS.name, key, str(int(value) + change))
 
 
-async def measure(accounts: InTables, arguments: argparse.Namespace) -> float:
+async def measure(accounts: OnStores, arguments: argparse.Namespace) -> float:
     """The peak in MiB."""
     process = Path(f"/proc/{accounts.server.process.pid}")
 
@@ -80,10 +80,11 @@ def main() -> int:
         parser.error(f"the limit of {files_max} open files is too low: raise `ulimit -Hn`")
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     with tempfile.TemporaryDirectory(prefix="seriatim-bench-", dir=arguments.dir) as data, contextlib.ExitStack() as stack:
-        accounts = InTables(stack, Path(data), arguments.seriatim, snapshot_age_secs=60)
-        was_right = accounts.has_right_sum()
+        accounts = on_three_redis(stack, Path(data), arguments.seriatim, snapshot_age_secs=60)
+        accounts.load(ACCOUNTS)
+        was_right = accounts.has_right_sum(ACCOUNTS)
         peak = asyncio.run(measure(accounts, arguments))
-        if not (was_right and accounts.has_right_sum()):
+        if not (was_right and accounts.has_right_sum(ACCOUNTS)):
             sys.exit("the sum of the accounts is wrong")
     print(f"peak resident memory: {peak:.0f} MiB; the goal is below {GOAL_MIB}" + "  MISSED" * (peak >= GOAL_MIB))
     return 3 if peak >= GOAL_MIB else 0

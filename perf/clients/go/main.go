@@ -1,9 +1,11 @@
-// Command bench measures the Go client, or Redis' official client on the same loop.
+// Command bench measures the Go client, or the usual client of Redis or PostgreSQL on the same loop. See usage, and ../run.py.
 //
-//	bench run|chain|redis|transfer|watch ADDRESS CALLERS WARMUP_SECS SECS
+// CI checks only main.go and tables.go, because the other clients take long to compile. So redis.go and postgres.go register
+// themselves in the maps sides and stores.
 package main
 
 import (
+	"bufio"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -13,50 +15,89 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"seriatim.example/seriatim"
 )
 
-// A caller does one durable write at a time. A transfer chooses its own keys.
+const usage = `usage: bench run|chain|redis|transfer|watch ADDRESS CALLERS WARMUP_SECS SECS
+       bench tables|redis|postgres ADDRESS CALLERS WARMUP_SECS SECS get|put|transfer|scan TABLE ROWS VALUE_BYTES
+       bench -    (takes the arguments of one load after another from the lines of standard input)`
+
+// A caller does one operation at a time. An operation on a table chooses its own keys.
 type caller struct {
-	write func(key string) error
-	close func()
+	operate func(key string) error
+	close   func()
 }
 
 // shared is the client of all callers.
 type shared struct {
-	newCaller func() (caller, error)
+	newCaller func(number int) (caller, error)
 	close     func() error
 }
 
-// sides gets further entries from redis.go, so that this file can be checked without compiling Redis' client.
+// sides are the loads that use no table.
 var sides = map[string]func(ctx context.Context, address string, callers int) (shared, error){
-	"run": connectRun, "chain": connectChain, "transfer": connectTransfer,
+	"run": connectRun, "chain": connectChain,
 }
 
 func main() {
 	log.SetFlags(0)
-	if len(os.Args) != 6 {
-		log.Fatal("usage: bench run|chain|redis|transfer|watch ADDRESS CALLERS WARMUP_SECS SECS")
-	}
-	if err := bench(context.Background(), os.Args[1], os.Args[2], os.Args[3], os.Args[4], os.Args[5]); err != nil {
+	if err := benchAll(context.Background(), os.Args[1:]); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func bench(ctx context.Context, side, address, callersText, warmUpText, secsText string) error {
-	count, countErr := strconv.Atoi(callersText)
-	warmUp, warmUpErr := time.ParseDuration(warmUpText + "s")
-	length, lengthErr := time.ParseDuration(secsText + "s")
+func benchAll(ctx context.Context, arguments []string) error {
+	if !slices.Equal(arguments, []string{"-"}) {
+		return bench(ctx, arguments)
+	}
+	lines := bufio.NewScanner(os.Stdin)
+	for lines.Scan() {
+		if err := bench(ctx, strings.Fields(lines.Text())); err != nil {
+			return err
+		}
+	}
+	return lines.Err()
+}
+
+// connect gets the arguments after SECS as more.
+func connect(ctx context.Context, side, address string, callers int, more []string) (shared, error) {
+	switch {
+	case len(more) == 4:
+		rows, rowsErr := strconv.Atoi(more[2])
+		valueBytes, bytesErr := strconv.Atoi(more[3])
+		if err := errors.Join(rowsErr, bytesErr); err != nil {
+			return shared{}, err
+		}
+		return connectStores(ctx, side, more[0], address, callers, table{more[1], more[1] + ":", rows, valueBytes})
+	case side == "transfer":
+		return connectStores(ctx, "tables", "transfer", address, callers, accounts)
+	case side == "watch":
+		return connectStores(ctx, "redis", "transfer", address, callers, accounts)
+	case sides[side] != nil:
+		return sides[side](ctx, address, callers)
+	}
+	return shared{}, errors.New(usage)
+}
+
+func bench(ctx context.Context, arguments []string) error {
+	if len(arguments) != 5 && len(arguments) != 9 {
+		return errors.New(usage)
+	}
+	count, countErr := strconv.Atoi(arguments[2])
+	warmUp, warmUpErr := time.ParseDuration(arguments[3] + "s")
+	length, lengthErr := time.ParseDuration(arguments[4] + "s")
 	if err := errors.Join(countErr, warmUpErr, lengthErr); err != nil {
 		return err
 	}
-	if sides[side] == nil || count < 1 {
-		return errors.New("the side must be run, chain, redis, transfer or watch, and CALLERS at least 1")
+	if count < 1 {
+		return errors.New("CALLERS must be at least 1")
 	}
-	client, err := sides[side](ctx, address, count)
+	client, err := connect(ctx, arguments[0], arguments[1], count, arguments[5:])
 	if err != nil {
 		return err
 	}
@@ -64,9 +105,10 @@ func bench(ctx context.Context, side, address, callersText, warmUpText, secsText
 
 	start := time.Now().Add(warmUp)
 	latencies, failures := make([][]time.Duration, count), make([]error, count)
+	var done atomic.Uint64
 	var callers sync.WaitGroup
 	for i := range count {
-		callers.Go(func() { latencies[i], failures[i] = loop(client.newCaller, start, start.Add(length)) })
+		callers.Go(func() { latencies[i], failures[i] = loop(client, i, start, start.Add(length), &done) })
 	}
 	callers.Wait()
 	if err := errors.Join(failures...); err != nil {
@@ -74,11 +116,12 @@ func bench(ctx context.Context, side, address, callersText, warmUpText, secsText
 	}
 	all := slices.Concat(latencies...)
 	if len(all) == 0 {
-		return errors.New("no write finished in time")
+		return errors.New("no operation finished in time")
 	}
 	slices.Sort(all)
 	micros := func(percent int) float64 { return float64(all[len(all)*percent/100]) / float64(time.Microsecond) }
-	fmt.Printf(`{"per_second":%.0f,"p50_us":%.1f,"p99_us":%.1f}`+"\n", float64(len(all))/length.Seconds(), micros(50), micros(99))
+	report := `{"per_second":%.0f,"p50_us":%.1f,"p99_us":%.1f,"operations":%d}` + "\n"
+	fmt.Printf(report, float64(len(all))/length.Seconds(), micros(50), micros(99), done.Load())
 	return nil
 }
 
@@ -87,7 +130,7 @@ func connectSeriatim(ctx context.Context, address string, newCaller func(*seriat
 	if err != nil {
 		return shared{}, err
 	}
-	return shared{func() (caller, error) { return newCaller(client) }, client.Close}, nil
+	return shared{func(int) (caller, error) { return newCaller(client) }, client.Close}, nil
 }
 
 func connectRun(ctx context.Context, address string, _ int) (shared, error) {
@@ -105,41 +148,9 @@ func connectChain(ctx context.Context, address string, _ int) (shared, error) {
 	})
 }
 
-func connectTransfer(ctx context.Context, address string, _ int) (shared, error) {
-	db, err := seriatim.OpenTables(ctx, address)
-	if err != nil {
-		return shared{}, err
-	}
-	transfer := func(string) error {
-		payer, payee := twoAccounts()
-		return db.Run(ctx, func(tx *seriatim.TableTx) error {
-			values, err := tx.GetMany(ctx, "accounts", payer, payee)
-			if err != nil {
-				return err
-			}
-			has, gets, err := moveOne(string(values[0]), string(values[1]))
-			return errors.Join(err, tx.PutString("accounts", payer, has), tx.PutString("accounts", payee, gets))
-		})
-	}
-	return shared{func() (caller, error) { return caller{transfer, func() {}}, nil }, db.Close}, nil
-}
-
-func twoAccounts() (payer, payee string) {
-	const accounts = 100_000
-	first := rand.IntN(accounts)
-	return "account:" + strconv.Itoa(first), "account:" + strconv.Itoa((first+1+rand.IntN(accounts-1))%accounts)
-}
-
-// moveOne returns the new balances.
-func moveOne(from, to string) (string, string, error) {
-	has, fromErr := strconv.Atoi(from)
-	gets, toErr := strconv.Atoi(to)
-	return strconv.Itoa(has - 1), strconv.Itoa(gets + 1), errors.Join(fromErr, toErr)
-}
-
-// loop returns the latencies of the writes that finish between start and end.
-func loop(newCaller func() (caller, error), start, end time.Time) (latencies []time.Duration, err error) {
-	c, err := newCaller()
+// loop returns the latencies of the operations that finish between start and end. It adds the number of all its operations to done.
+func loop(client shared, number int, start, end time.Time, done *atomic.Uint64) (latencies []time.Duration, err error) {
+	c, err := client.newCaller(number)
 	if err != nil {
 		return nil, err
 	}
@@ -148,11 +159,12 @@ func loop(newCaller func() (caller, error), start, end time.Time) (latencies []t
 	binary.LittleEndian.PutUint64(key[:], rand.Uint64())
 	for n, before := uint64(0), time.Now(); ; n++ {
 		binary.LittleEndian.PutUint64(key[8:], n)
-		if err := c.write(string(key[:])); err != nil {
+		if err := c.operate(string(key[:])); err != nil {
 			return nil, err
 		}
 		now := time.Now()
 		if now.After(end) {
+			done.Add(n + 1)
 			return latencies, nil
 		}
 		if now.After(start) {

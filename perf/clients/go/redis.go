@@ -8,7 +8,7 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-func init() { sides["redis"], sides["watch"] = connectRedis, connectWatch }
+func init() { sides["redis"], stores["redis"] = connectRedis, connectRedisStore }
 
 // connectRedis follows the manual of go-redis: a plain client at low concurrency, and automatic pipelining under load.
 // REDIS_POOL=1 uses a connection for each caller instead.
@@ -23,21 +23,39 @@ func connectRedis(ctx context.Context, address string, callers int) (shared, err
 		set = pipeline.Set
 	}
 	write := func(key string) error { return set(ctx, key, "1", 0).Err() }
-	return shared{func() (caller, error) { return caller{write, func() {}}, nil }, client.Close}, nil
+	return shared{func(int) (caller, error) { return caller{write, func() {}}, nil }, client.Close}, nil
 }
 
-func connectWatch(ctx context.Context, address string, callers int) (shared, error) {
-	client := redis.NewClient(&redis.Options{Addr: address, PoolSize: callers})
-	return shared{func() (caller, error) {
-		conn := client.Conn()
-		return caller{func(string) error { return watchedTransfer(ctx, conn) }, func() { conn.Close() }}, nil
-	}, client.Close}, nil
+// redisStore is one connection. For scans, a sorted set with the name of a table has that table's keys.
+type redisStore struct{ conn *redis.Conn }
+
+func connectRedisStore(ctx context.Context, address string, _ store) (store, error) {
+	conn := redis.NewClient(&redis.Options{Addr: address, PoolSize: 1}).Conn()
+	return redisStore{conn}, conn.Ping(ctx).Err()
 }
 
-// watchedTransfer takes two round trips. Client.Watch would send WATCH in one of its own.
-func watchedTransfer(ctx context.Context, conn *redis.Conn) error {
-	for payer, payee := twoAccounts(); ; {
-		read := conn.Pipeline()
+func (s redisStore) get(ctx context.Context, _, key string) (string, error) {
+	return s.conn.Get(ctx, key).Result()
+}
+
+// put overwrites a key that the sorted set already has.
+func (s redisStore) put(ctx context.Context, _, key, value string) error {
+	return s.conn.Set(ctx, key, value, 0).Err()
+}
+
+func (s redisStore) scan(ctx context.Context, table, start string) (int, error) {
+	keys, err := s.conn.ZRangeArgs(ctx, redis.ZRangeArgs{Key: table, Start: "[" + start, Stop: "+", ByLex: true, Count: scanRows}).Result()
+	if err != nil {
+		return 0, err
+	}
+	values, err := s.conn.MGet(ctx, keys...).Result()
+	return len(values), err
+}
+
+// transfer takes two round trips. Client.Watch would send WATCH in one of its own.
+func (s redisStore) transfer(ctx context.Context, _, payer, payee string) error {
+	for {
+		read := s.conn.Pipeline()
 		read.Do(ctx, "watch", payer, payee)
 		values := read.MGet(ctx, payer, payee)
 		if _, err := read.Exec(ctx); err != nil {
@@ -49,7 +67,7 @@ func watchedTransfer(ctx context.Context, conn *redis.Conn) error {
 		if err != nil {
 			return err
 		}
-		write := conn.TxPipeline()
+		write := s.conn.TxPipeline()
 		write.MSet(ctx, payer, has, payee, gets)
 		if _, err := write.Exec(ctx); !errors.Is(err, redis.TxFailedErr) {
 			return err

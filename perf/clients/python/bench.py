@@ -154,12 +154,29 @@ async def transfer_with_tasks(side: str, address: str, callers: int, load: Load)
     await db.close()
 
 
+def readme_example(address: str, load: Load) -> None:
+    """The example of the README, in a loop."""
+    db = seriatim.open_tables(address)
+
+    @db.transactional()
+    def pay(tx: seriatim.TableTransaction, payer: str, payee: str, amount: int) -> None:
+        has, gets = (int(value or 0) for value in tx.get_many("accounts", [payer, payee]))
+        tx.put("accounts", payer, str(has - amount))
+        tx.put("accounts", payee, str(gets + amount))
+
+    with db:
+        for _ in load.keys(0):
+            pay("alice", "bob", 3)
+
+
 def main(api: str, side: str, address: str, callers: str, warmup: str, seconds: str) -> None:
     if side == "watch":
         importlib.import_module("redis.asyncio")  # Before the clock starts.
     transfers = side in ("transfer", "watch")
     load = Load(float(warmup), float(seconds))
-    if api == "asyncio":
+    if side == "readme":
+        readme_example(address, load)
+    elif api == "asyncio":
         asyncio.run((transfer_with_tasks if transfers else with_tasks)(side, address, int(callers), load))
     else:
         (transfer_with_threads if transfers else with_threads)(side, address, int(callers), load)
