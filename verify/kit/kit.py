@@ -100,11 +100,6 @@ class Process:
             self.kill()
             raise
 
-    def cpu_seconds(self) -> float:
-        """With its children that have ended, such as a rewrite of Redis' file."""
-        fields = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
-        return sum(map(int, fields[11:15])) / os.sysconf("SC_CLK_TCK")
-
     def stop(self, number: signal.Signals = signal.SIGTERM) -> int:
         """Returns the exit code. A process that ignores the signal for 30 s is killed."""
         self.process.send_signal(number)
