@@ -1,13 +1,21 @@
-"""Servers and commands of an earlier release and of this tree."""
+"""The release under test, and the servers, stores and commands that the tests start.
+
+In every module of this folder, `seriatim` is the Python client of that release. `releases.sh` puts it on the path.
+"""
 
 from __future__ import annotations
 
+import atexit
+import contextlib
+import functools
 import json
 import os
+import re
 import shutil
 import subprocess
 import tempfile
 import unittest
+import uuid
 from pathlib import Path
 from typing import Any, Callable
 
@@ -15,13 +23,14 @@ import kit
 
 import seriatim
 
-ROOT = Path(__file__).resolve().parents[2]
-# The release under test is the one whose Python client is on the path.
-RELEASE = Path(seriatim.__file__).resolve().parents[3]
-IS_FIRST = RELEASE.name == "8ad96bf"
-OLD = RELEASE / "target/debug/seriatim"
-NEW = Path(os.environ.get("SERIATIM_BIN", ROOT / "target/debug/seriatim"))
-STORED = ROOT / f"verify/compat/stored-{RELEASE.name}.tar.gz"
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parents[1]
+RELEASE = os.environ["COMPAT_RELEASE"]
+# The release's own binary. Only that of the newest release is built.
+OLD = Path(os.environ["COMPAT_OLD_BIN"])
+NEW = Path(os.environ.get("SERIATIM_BIN", ROOT / "target/debug/seriatim")).resolve()
+# Logged databases came with the table server, in d59a2388.
+HAS_TABLE_SERVER = hasattr(seriatim, "open_tables")
 # PostgreSQL refuses to run as root.
 UNPRIVILEGED: dict[str, Any] = {"user": 65534, "group": 65534} if os.geteuid() == 0 else {}
 
@@ -36,6 +45,10 @@ def run(*command: object) -> str:
 
 def run_json(*command: object) -> Any:
     return json.loads(run(*command, "-o", "json"))
+
+
+def read_json(file: Path) -> Any:
+    return json.loads(file.read_text())
 
 
 def wait_until(what: str, condition: Callable[[], bool]) -> None:
@@ -55,11 +68,30 @@ def wait_until(what: str, condition: Callable[[], bool]) -> None:
         raise timeout from failures[-1] if failures else None
 
 
-class Server(kit.Server):
-    """A running server on free ports. A restart keeps them all, and may use another binary."""
+def commit(client: seriatim.Client, key: bytes = b"alice") -> int:
+    """Commits a transaction that writes one key, and returns its write pointer."""
 
-    def __init__(self, binary: Path, data: Path, *options: str) -> None:
-        super().__init__(binary, data, "--conflict-index-mb", "4", address=kit.reserved_address())
+    def write(tx: seriatim.Transaction) -> int:
+        tx.write(key)
+        return tx.write_pointer
+
+    return client.run(write)
+
+
+def fixture(release: str) -> Path:
+    return HERE / f"stored-{release[:7]}.tar.gz"
+
+
+class Server(kit.Server):
+    """A running sequencer. A restart keeps all its addresses, and may use another binary.
+
+    `ports` may give the addresses named "client" and "peers". All others get free ports.
+    """
+
+    def __init__(self, binary: Path, data: Path, *options: str, ports: dict[str, str] | None = None) -> None:
+        ports = ports or {}
+        super().__init__(binary, data, "--conflict-index-mb", "4", address=ports.get("client") or kit.reserved_address())
+        self.ports = ports
         self.start_as(binary, *options)
 
     def start_as(self, binary: Path, *options: str) -> None:
@@ -67,34 +99,103 @@ class Server(kit.Server):
         self.start(*(f"--{name}={self.ports.get(name) or kit.reserved_address()}" for name in ("admin", "peers")), *options)
 
 
-class Case(unittest.TestCase):
-    """A test with a directory and servers of its own."""
+class Sandbox(contextlib.ExitStack):
+    """A temporary directory with servers and stores. The end of a `with` block kills them, and removes the directory."""
 
-    def setUp(self) -> None:
-        self.assertEqual(RELEASE.parent, (ROOT / "target/compat").resolve(), "run verify/compat/run.sh")
-        scratch = tempfile.TemporaryDirectory()
-        self.addCleanup(scratch.cleanup)
-        self.directory = Path(scratch.name)
+    def __init__(self) -> None:
+        super().__init__()
+        self.directory = Path(self.enter_context(tempfile.TemporaryDirectory()))
 
-    def serve(self, binary: Path, name: str, *options: str) -> Server:
-        server = Server(binary, self.directory / name, *options)
-        self.addCleanup(server.kill)
+    def new_path(self) -> Path:
+        """A path that does not exist yet, in a directory of its own."""
+        return Path(tempfile.mkdtemp(dir=self.directory)) / "new"
+
+    def unpack(self, *parts: str) -> Path:
+        """Unpacks these parts of the release's fixture into the directory, and returns the path of the first."""
+        run("tar", "-xzf", fixture(RELEASE), "--no-same-owner", "-C", self.directory, *parts)
+        return self.directory / parts[0]
+
+    def serve(self, binary: Path, data: Path | str, *options: str, ports: dict[str, str] | None = None) -> Server:
+        server = Server(binary, self.directory / data, *options, ports=ports)
+        self.callback(server.kill)
         return server
 
-    def start_redis(self, name: str) -> Path:
-        socket = self.directory / name
-        self.addCleanup(kit.redis(socket.with_suffix(".log"), "--port", 0, "--unixsocket", socket).kill)
-        return socket
+    def serve_tables(self, binary: Path, data: Path, *options: str) -> kit.Server:
+        """Starts a table server for the embedded database in `data`."""
+        return self.enter_context(kit.TableServer(binary, data, *options)).start()
 
-    def start_postgres(self) -> str:
-        programs = max(Path("/usr/lib/postgresql").glob("*/bin/postgres")).parent
-        home = Path(tempfile.mkdtemp())
-        self.addCleanup(shutil.rmtree, home)
-        os.chown(home, UNPRIVILEGED.get("user", -1), -1)
-        options = {"cwd": home, **UNPRIVILEGED}
-        initdb = [str(programs / "initdb"), "-D", "data", "-U", "tester", "-A", "trust", "--no-sync"]
-        subprocess.run(initdb, check=True, capture_output=True, **options)
-        postgres = kit.Process(home / "log").spawn(programs / "postgres", "-D", "data", "-k", home, "-h", "", "-F", **options)
-        self.addCleanup(postgres.stop)
-        wait_until("PostgreSQL answers", lambda: bool(run(programs / "pg_isready", "-h", home)))
-        return f"postgres://tester@{str(home).replace('/', '%2F')}/postgres"
+    def serve_stores(self, binary: Path, stores: dict[str, str], sequencer: str) -> kit.Server:
+        """Starts a table server for these stores, which are given as names with their addresses."""
+        options = ("--stores", self.stores_file(stores), "--addr", sequencer, "--accept-volatile", "--timeout-secs", "60")
+        return self.serve_tables(binary, self.new_path(), *options)
+
+    def stores_file(self, stores: dict[str, str]) -> str:
+        file = self.new_path().with_name("shop.toml")
+        file.write_text("".join(f'{name} = "{url}"\n' for name, url in stores.items()))
+        return str(file)
+
+    def start_redis(self, dump: Path | None = None) -> str:
+        """Starts a Redis that is empty or holds a dump, and returns its address."""
+        socket = self.new_path()
+        if dump:
+            shutil.copy(dump, socket.with_name("dump.rdb"))
+        self.enter_context(kit.redis(socket.with_suffix(".log"), "--port", 0, "--unixsocket", socket))
+        return f"redis+unix://{socket}"
+
+    def start_postgres(self, dump: Path | None = None) -> str:
+        """Creates a PostgreSQL database that is empty or holds a dump, and returns its address."""
+        server, database = postgres_server(), f"test_{uuid.uuid4().hex}"
+        psql = (postgres_program("psql"), "--no-psqlrc", "--set=ON_ERROR_STOP=1")
+        run(*psql, "--command", f"CREATE DATABASE {database}", f"{server}/postgres")
+        if dump:
+            run(*psql, "--file", dump, f"{server}/{database}")
+        return f"{server}/{database}"
+
+    def load_stores(self, directory: Path) -> dict[str, str]:
+        """Starts a store for each dump that `dump_stores` has left in a directory."""
+        stores = {dump.stem: self.start_redis(dump) for dump in sorted(directory.glob("*.rdb"))}
+        return stores | {dump.stem: self.start_postgres(dump) for dump in sorted(directory.glob("*.sql"))}
+
+
+def dump_stores(stores: dict[str, str], directory: Path) -> None:
+    """Writes NAME.rdb for each Redis, and NAME.sql for each PostgreSQL database."""
+    for name, url in stores.items():
+        if url.startswith("redis"):
+            run("redis-cli", "-e", "-s", redis_socket(url), "SAVE")
+            shutil.copy(redis_socket(url).with_name("dump.rdb"), directory / f"{name}.rdb")
+        else:
+            script = run(postgres_program("pg_dump"), "--no-owner", url)
+            # A recent pg_dump adds two commands that an older psql does not know.
+            (directory / f"{name}.sql").write_text(re.sub(r"(?m)^\\(un)?restrict .*\n", "", script))
+
+
+def redis_socket(url: str) -> Path:
+    return Path(url.removeprefix("redis+unix://"))
+
+
+def postgres_program(name: str) -> Path:
+    return max(Path("/usr/lib/postgresql").glob("*/bin/postgres")).with_name(name)
+
+
+@functools.cache
+def postgres_server() -> str:
+    """The address of a PostgreSQL that runs until this process ends. The tests share it, because creating one takes seconds."""
+    home = Path(tempfile.mkdtemp())
+    atexit.register(shutil.rmtree, home)
+    os.chown(home, UNPRIVILEGED.get("user", -1), -1)
+    options = {"cwd": home, **UNPRIVILEGED}
+    initdb = [str(postgres_program("initdb")), "-D", "data", "-U", "tester", "-A", "trust", "--no-sync"]
+    subprocess.run(initdb, check=True, capture_output=True, **options)
+    server = kit.Process(home / "log").spawn(postgres_program("postgres"), "-D", "data", "-k", home, "-h", "", "-F", **options)
+    atexit.register(server.stop)
+    wait_until("PostgreSQL answers", lambda: bool(run(postgres_program("pg_isready"), "-h", home)))
+    return f"postgres://tester@{str(home).replace('/', '%2F')}"
+
+
+class Case(unittest.TestCase):
+    """A test with a sandbox of its own."""
+
+    def setUp(self) -> None:
+        self.assertIn(RELEASE, seriatim.__file__, "run verify/compat/run.sh")
+        self.box = Sandbox()
+        self.addCleanup(self.box.close)

@@ -1,43 +1,217 @@
-"""Writes stored-RELEASE.tar.gz with that release. It documents the contents; an archive that is committed must not change.
+"""Lets a release write its fixture, stored-RELEASE.tar.gz. `add-release.sh` runs this, and README.md lists the parts.
 
-Run it as `PYTHONPATH=verify/kit:target/compat/RELEASE/clients/python python3 verify/compat/write_stored.py`, after verify/compat/build.sh.
+A part that the fixture has already is kept as it is, so a new part can be added later without touching the old ones.
 """
 
-import json
-import tempfile
-from pathlib import Path
+from __future__ import annotations
 
-from processes import OLD, STORED, Server, run
+import contextlib
+import json
+import time
+from pathlib import Path
+from typing import Callable
+
+import direct
+import kit
+import names
+import proxy
+from cluster import Cluster, claim_stored_ports
+from logged import Shop
+from processes import (
+    HAS_TABLE_SERVER,
+    OLD,
+    RELEASE,
+    Sandbox,
+    Server,
+    dump_stores,
+    fixture,
+    run,
+    run_json,
+    wait_until,
+)
 
 import seriatim
 
+BYTES_MAX = 200_000
+COMMIT_OPCODE = 3
 
-def write(directory: Path) -> None:
-    for _ in range(3):
-        run(OLD.with_name("old-program"), directory / "embedded")
-    server = Server(OLD, directory / "data")
-    try:
-        with seriatim.connect(server.address) as client:
-            client.register_store("bern")
-            pointers = {}
-            for outcome in ("COMMITTED", "ABORTED", "INVALID") * 10:
-                with client.transaction() as tx:
-                    tx.write(b"alice")
-                    pointers[tx.write_pointer] = outcome
-                    {"COMMITTED": tx.commit, "ABORTED": tx.abort, "INVALID": tx.invalidate}[outcome]()
+
+def write_json(file: Path, value: object) -> None:
+    file.write_text(json.dumps(value, indent=1))
+
+
+def copy_from_second_release(part: str, out: Path) -> Path:
+    """The `seriatim` binary cannot create a direct database. So each later release adopts and continues one of fbb9ef8.
+
+    The first two releases had no table server. They wrote theirs with `src/main.rs` and `src/tables.rs`, built against them.
+    """
+    run("tar", "-xzf", fixture("fbb9ef8"), "-C", out, part)
+    return out / part
+
+
+def write_sequencer(box: Sandbox, out: Path) -> None:
+    """The directory of a killed server, its backup and an image. They hold 30 outcomes, a store and a pending batch."""
+    server = box.serve(OLD, out / "data")
+    with seriatim.connect(server.address) as client:
+        client.register_store("bern")
+        pointers = {}
+        for outcome in ("COMMITTED", "ABORTED", "INVALID") * 10:
             with client.transaction() as tx:
-                tx.write(b"bob")
-                tx.record({"bern": b"bob=3"})
-            (directory / "expected.json").write_text(json.dumps({"outcomes": pointers, "batch": tx.write_pointer}))
-        run(OLD, "image", "dump", directory / "state.img", "--addr", server.address)
-        run(OLD, "backup", "create", "--data", server.data, "--to", directory / "backup")
-    finally:
-        server.kill()
+                tx.write(b"alice")
+                pointers[tx.write_pointer] = outcome
+                {"COMMITTED": tx.commit, "ABORTED": tx.abort, "INVALID": tx.invalidate}[outcome]()
+        with client.transaction() as tx:
+            tx.write(b"bob")
+            tx.record({"bern": b"bob=3"})
+        write_json(out / "expected.json", {"outcomes": pointers, "batch": tx.write_pointer})
+    copy_sequencer(server, out)
+
+
+def copy_sequencer(server: Server, out: Path) -> None:
+    run(OLD, "image", "dump", out / "state.img", "--addr", server.address)
+    run(OLD, "backup", "create", "--data", server.data, "--to", out / "backup")
+
+
+def describe_image(box: Sandbox, out: Path) -> None:
+    write_json(out / "image.json", run_json(OLD, "image", "show", out / "state.img"))
+
+
+def write_names(box: Sandbox, out: Path) -> None:
+    write_json(out / "names.json", {"flags": names.flags_by_command(OLD), "outputs": sorted(names.output_names(OLD))})
+
+
+def write_cluster(box: Sandbox, out: Path) -> None:
+    """The directories of three members, each of which has led once. They are killed together."""
+    (out / "cluster").mkdir()
+    cluster = Cluster(box, OLD)
+    for number, ports in enumerate(claim_stored_ports(box)):
+        cluster.add(OLD, out / "cluster" / str(number), ports)
+    for member in cluster.members:
+        cluster.make_leader(member)
+        cluster.commit_and_verify()
+    write_json(out / "cluster/expected.json", {"committed": cluster.committed})
+
+
+def write_coins(box: Sandbox, out: Path) -> None:
+    """The embedded database of `src/main.rs`, in which Alice has three coins."""
+    server = box.serve_tables(OLD, copy_from_second_release("embedded", out))
+    run(OLD, "tables", "put", "accounts", "--hex", b"alice".hex(), "03", "--addr", server.address)
+    server.stop()
+
+
+def write_direct(box: Sandbox, out: Path) -> None:
+    """Databases with old versions, tombstones, adds, and the versions of a transaction that never committed."""
+    for directory in sorted(copy_from_second_release("direct", out).iterdir()):
+        if directory.name == "embedded":
+            db = direct.open_embedded(directory)
+            write_two_rounds(box, db)
+        else:
+            db, server = direct.open_stores(box, directory, OLD)
+            write_two_rounds(box, db)
+            # This needs a proxy before the sequencer, which an embedded database cannot have.
+            leave_uncommitted_round(box, db)
+            # After a kill, the sequencer would count its unused pointers as invalid, and no test could wait until it forgets them.
+            server.stop()
+        store_direct(db, directory)
+
+
+def write_two_rounds(box: Sandbox, db: direct.Database) -> None:
+    record_time_to_live(box, db)
+    for number in (3, 4):
+        db.write(direct.OLD_PROGRAM, number)
+        direct.OLD_PROGRAM.clean(db)
+    db.assert_whole(direct.OLD_PROGRAM)
+
+
+def store_direct(db: direct.Database, directory: Path) -> None:
+    dump_stores(db.stores, directory)
+    rows = [[row.table, row.key, value] for row, value in db.rows.items()]
+    write_json(directory / "expected.json", {"rows": rows, "written_at": time.time()})
+
+
+def record_time_to_live(box: Sandbox, db: direct.Database) -> None:
+    """A table server's client cannot give a table a time to live, but an import can. The next rounds replace its row."""
+    file = box.new_path().with_suffix(".csv")
+    file.write_text("key_hex,value_hex\n00,0000000000000000\n")
+    table = ("--table", "expiring", "--kind", f"ttl={direct.TIME_TO_LIVE_SECS}s", "--existing", "overwrite")
+    run(OLD, "tables", "import", file, "--key", "key", "--value", "value", *table, *db.options())
+
+
+def leave_uncommitted_round(box: Sandbox, db: direct.Database) -> None:
+    """Kills a table server after it has written a round to the stores, while a proxy holds back its commit."""
+    sequencer = kit.Listener()
+    sequencer.address = db.address
+    with contextlib.closing(proxy.ProxyThread(sequencer)) as between:
+        server = box.serve_stores(OLD, db.stores, between.address)
+        with seriatim.open_tables(server.address, timeout=2) as tables:
+            trap = between.trap(COMMIT_OPCODE, proxy.hold, proxy.ALWAYS)
+            with contextlib.suppress(seriatim.UnknownOutcome):
+                tables.run(direct.OLD_PROGRAM.round(99), timeout=3)
+            server.kill()
+    assert trap.caught, "the table server did not get as far as its commit"
+    wait_until("the transaction has ended", lambda: bool(run_json(OLD, "status", "--addr", db.address)["open"] == 0))
+
+
+def write_logged(box: Sandbox, out: Path) -> None:
+    """An embedded database with its exports, and one on Redis and PostgreSQL with its backups. All servers are killed."""
+    embedded, servers = out / "logged/embedded", out / "logged/servers"
+    embedded.mkdir(parents=True)
+    server = box.serve_tables(OLD, embedded / "data")
+    write_json(embedded / "expected.json", {"rounds": Shop().fill(server).rounds})
+    server.kill()
+    # An export would recover the directory, so it reads a copy.
+    copy = box.new_path()
+    run("cp", "-a", server.data, copy)
+    for name in ("export.jsonl", "export.csv"):
+        run(OLD, "tables", "export", "--data", copy, "--to", embedded / name)
+
+    servers.mkdir()
+    stores, sequencer = {"bern": box.start_redis(), "oslo": box.start_postgres()}, box.serve(OLD, servers / "data")
+    server = box.serve_stores(OLD, stores, sequencer.address)
+    write_json(servers / "expected.json", {"rounds": Shop().fill(server).rounds})
+    where = ("--stores", box.stores_file(stores), "--addr", sequencer.address, "--timeout-secs", 60)
+    run(OLD, "tables", "backup", *where, "--to", servers / "tables-backup")
+    server.kill()
+    copy_sequencer(sequencer, servers)
+    describe_image(box, servers)
+    sequencer.kill()
+    dump_stores(stores, servers)
+
+
+# Each part, by the first file or folder that its function writes.
+PARTS: dict[str, Callable[[Sandbox, Path], None]] = {
+    "data": write_sequencer,
+    "image.json": describe_image,
+    "names.json": write_names,
+    "cluster": write_cluster,
+    "embedded": write_coins,
+    "direct": write_direct,
+}
+if HAS_TABLE_SERVER:
+    PARTS["logged"] = write_logged
+
+
+def write_fixture(out: Path) -> None:
+    archive = fixture(RELEASE)
+    if archive.exists():
+        run("tar", "-xzf", archive, "-C", out)
+    missing = [write for name, write in PARTS.items() if not (out / name).exists()]
+    if not missing:
+        return
+    for write in missing:
+        with Sandbox() as box:
+            write(box, out)
+    # The test kit leaves each server's output and its addresses beside the data directory.
+    for leftover in [*out.rglob("*.ports")]:
+        leftover.with_suffix(".log").unlink()
+        leftover.unlink()
     # Segments are mostly zeros, which a sparse archive leaves out.
-    run("find", directory, "-type", "f", "-size", "+1M", "-exec", "fallocate", "--dig-holes", "{}", ";")
-    run("tar", "-czSf", STORED, "-C", directory, "embedded", "data", "backup", "state.img", "expected.json")
+    run("find", out, "-type", "f", "-size", "+1M", "-exec", "fallocate", "--dig-holes", "{}", ";")
+    run("tar", "-czSf", archive, "--sort=name", "-C", out, *sorted(path.name for path in out.iterdir()))
+    if archive.stat().st_size > BYTES_MAX:
+        raise SystemExit(f"{archive} is larger than {BYTES_MAX} bytes, and would stay in the history for good: write less")
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as scratch:
-        write(Path(scratch))
+    with Sandbox() as scratch:
+        write_fixture(scratch.directory)

@@ -1,11 +1,10 @@
-//! A program written against the first release. Never adapt it to a change: `compat/build.sh` compiles it against that release too.
+//! A program written against the first release. Never adapt it to a change: it stands for the programs of users.
 //!
 //! `old-program DIR` deposits a coin in the embedded database in DIR, and provokes a conflict on a server that requires tokens.
 #![forbid(unsafe_code)]
 #![allow(deprecated)]
 
 mod names;
-#[cfg(feature = "second-release")]
 mod second_api;
 
 use std::error::Error;

@@ -1,7 +1,7 @@
-//! A user of `seriatim-kv`, written against the earlier releases. Never adapt it to a change: `compat/build.sh` compiles it against
-//! them too.
+//! A user of `seriatim-kv`, written against the earlier releases. Never adapt it to a change: it stands for the
+//! programs of users.
 //!
-//! `old-tables STEP DIR` or `old-tables STEP ADDRESS NAME=URL...`. `compat/test_tables.py` has the values that the steps leave.
+//! `old-tables STEP DIR` or `old-tables STEP ADDRESS NAME=URL...`. `verify/compat/direct.py` has the values that the steps leave.
 #![forbid(unsafe_code)]
 
 use std::error::Error;
@@ -57,7 +57,6 @@ fn tables() -> Vec<Table> {
     vec![
         Table::new("plain"),
         Table::new("expiring").with_time_to_live(Duration::from_secs(86_400)),
-        #[cfg(feature = "second-release")]
         Table::new("counters").with_adds(),
     ]
 }
@@ -73,7 +72,6 @@ fn write(tx: &mut Tx<'_>, round: u8) -> Result<(), seriatim_kv::Error> {
                 _ => {}
             }
         }
-        #[cfg(feature = "second-release")]
         tx.add(&tables[2], &[key], i64::from(round) * i64::from(key))?;
     }
     Ok(())

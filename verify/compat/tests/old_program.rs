@@ -4,7 +4,9 @@ use std::process::Command;
 
 #[test]
 fn old_program_continues_an_old_database() {
-    ["8ad96bf", "fbb9ef8"].into_iter().for_each(continue_database);
+    for commit in include_str!("../releases.txt").lines() {
+        continue_database(&commit[..7]);
+    }
 }
 
 fn continue_database(release: &str) {
@@ -13,7 +15,7 @@ fn continue_database(release: &str) {
     assert!(
         Command::new("tar").args(["-xzf", archive, "embedded"]).current_dir(&directory).status().unwrap().success()
     );
-    // The release deposited three coins.
+    // In the fixture, Alice has three coins.
     for coins in [4, 5] {
         let output =
             Command::new(env!("CARGO_BIN_EXE_old-program")).arg(directory.path().join("embedded")).output().unwrap();

@@ -1,0 +1,13 @@
+#!/usr/bin/env bash
+# `add-release.sh COMMIT` builds a release, lets it write its fixture, and appends it to releases.txt.
+# For a release that is listed already, it only adds the parts that its fixture lacks.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+# shellcheck source=verify/compat/releases.sh
+source verify/compat/releases.sh
+
+release=$(git rev-parse --verify "${1:?usage: add-release.sh COMMIT}^{commit}")
+verify/compat/build.sh "$release"
+extract_client "$release"
+python_of "$release" verify/compat/write_stored.py
+grep -qxF "$release" verify/compat/releases.txt || echo "$release" >>verify/compat/releases.txt

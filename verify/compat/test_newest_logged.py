@@ -1,0 +1,62 @@
+"""The running binary of the newest earlier release shares logged databases with this tree."""
+
+from __future__ import annotations
+
+from cluster import Cluster
+from direct import NEW_PROGRAM, OLD_PROGRAM, Database, Program
+from logged import Shop
+from processes import NEW, OLD, RELEASE, Case, run, run_json, wait_until
+
+
+class TableServers(Case):
+    def test_table_servers_and_sequencer_upgrade_in_any_order(self) -> None:
+        stores, sequencer = {"bern": self.box.start_redis(), "oslo": self.box.start_postgres()}, self.box.serve(OLD, "data")
+        old_server = self.box.serve_stores(OLD, stores, sequencer.address)
+        shop = Shop().fill(old_server)
+        new_server = self.box.serve_stores(NEW, stores, sequencer.address)
+        shop.assert_continues(new_server)
+        sequencer.kill()
+        sequencer.start_as(NEW)
+        for server in (old_server, new_server):
+            shop.assert_continues(server)
+            shop.assert_consumer_gets_every_round(server)
+
+    def test_old_program_uses_a_database_that_this_tree_created(self) -> None:
+        sequencer = self.box.serve(NEW, "data")
+        writers: list[Program] = [NEW_PROGRAM, OLD_PROGRAM, NEW_PROGRAM]
+        for url in (self.box.start_redis(), self.box.start_postgres()):
+            db = Database(sequencer.data, {"store": url}, sequencer.address)
+            run(NEW, "tables", "init", *db.options())
+            for number, program in enumerate(writers):
+                db.write(program, number)
+                db.assert_whole(OLD_PROGRAM, NEW_PROGRAM)
+
+
+class RollingUpgrade(Case):
+    def test_history_begins_when_the_last_member_is_upgraded(self) -> None:
+        cluster = Cluster(self.box).form(OLD, OLD, OLD)
+
+        def history_is_on() -> bool:
+            (feed,) = run_json(NEW, "feed", "ls", "--addr", cluster.addresses())["feeds"]
+            return (feed.get("history") or {}).get("mode") == "on"
+
+        stores = {"store": self.box.start_redis()}
+        server = self.box.serve_stores(OLD, stores, cluster.addresses())
+        shop = Shop().fill(server)
+        for member in cluster.members:
+            shop.write(server)
+            # Later releases keep a history themselves.
+            if RELEASE.startswith("d59a2388"):
+                self.assertFalse(history_is_on(), "an old member cannot replay the history's records")
+            member.kill()
+            shop.write(server)
+            member.start_as(NEW, "--join", cluster.addresses())
+            cluster.make_leader(member, console=OLD)
+            shop.write(server)
+            shop.assert_whole(server)
+        wait_until("the history is on", history_is_on)
+        cluster.members[-1].kill()
+        shop.write(server)
+        for reader in (server, self.box.serve_stores(NEW, stores, cluster.addresses())):
+            shop.assert_whole(reader)
+            shop.assert_consumer_gets_every_round(reader)
