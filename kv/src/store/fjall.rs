@@ -1,12 +1,50 @@
-//! The default embedded store: row versions in a fjall keyspace.
+//! The default embedded store, which keeps row versions in a local directory with fjall, an LSM tree.
+//!
+//! fjall appends each write as a *record* to a *journal* file, inserts it into a memtable, and later flushes the
+//! memtable to sorted *table* files. This store uses one fjall keyspace, with one key for each version of a row:
 //!
 //! ```text
 //! key   = row, !pointer as 8 bytes big-endian     newest first within a row
 //! value = 00                                      a tombstone
 //!       = 01, bytes                               a value
 //! ```
-//! fjall trusts the page cache, and takes damage for the end of its journal. So this store verifies fjall's files before it
-//! opens them, and records how much of them is synced. `fjall/partitions.rs` has the rows of a logged database.
+//!
+//! A *direct* database calls [`Store`], and uses these keys as they are. A *logged* database puts the number of a
+//! partition before each row.
+//!
+//! # The problem
+//!
+//! fjall trusts the page cache, and takes a damaged record for the end of its journal, so it could drop acknowledged
+//! writes without an error. This store therefore records how much is synced, in a file called the *sync mark*, and
+//! verifies all of fjall's files against that mark before fjall opens them.
+//!
+//! # The path of a call
+//!
+//! Opening verifies the directory without changing it, cuts off a write that a crash has torn, and only then starts
+//! fjall. A write goes to the journal without a sync. [`Store::flush`] then joins the other callers in one shared sync
+//! of the journal, which advances the mark. A read is a range scan of the keyspace.
+//!
+//! # Which changes belong here
+//!
+//! The layout of keys in fjall, syncing, recovery from a crash, the detection of damaged files, and whatever a new
+//! release of fjall requires. The rules that all stores follow for partitions are in `store/partitions/`. The decision
+//! what to write or remove is made in `logged/` and `direct/`.
+//!
+//! | file | job |
+//! |---|---|
+//! | `fjall.rs` | opening the store; keys and values; reads and scans; the calls of a direct database |
+//! | `fjall/writes.rs` | writing within fjall's limits on keys, values and memtables |
+//! | `fjall/partitions.rs` | the keys, locks and calls of a logged database |
+//! | `fjall/convert.rs` | turning a direct store into a logged store |
+//! | `fjall/fence.rs` | keeping earlier releases from opening a logged store |
+//! | `fjall/shared_sync.rs` | letting concurrent callers share one sync |
+//! | `fjall/durable.rs` | syncing the journal and advancing the sync mark |
+//! | `fjall/mark.rs` | the format of the sync mark |
+//! | `fjall/recovery.rs` | verifying and repairing a directory before fjall opens it |
+//! | `fjall/journal.rs`, `fjall/keyspace.rs` | read-only parsers of fjall's journals, manifests and tables |
+//! | `fjall/database.rs` | opening a store with the log of an embedded sequencer, and checking that they match |
+//! | `fjall/preview.rs` | reading a store's identity and partition headers before it is open |
+//! | `fjall/files.rs`, `fjall/error.rs` | file operations, and the errors of opening |
 
 mod convert;
 #[cfg(feature = "embedded")]
@@ -25,7 +63,7 @@ mod recovery;
 mod shared_sync;
 mod writes;
 
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError, RwLock};
 use std::time::Duration;
@@ -37,7 +75,7 @@ use seriatim_core::WritePointer;
 pub(crate) use self::database::open_database;
 use self::durable::Durable;
 pub use self::error::OpenError;
-use self::partitions::{Cleared, Kind, LOCKS};
+use self::partitions::{DatabaseKind, Floors, LOCKS};
 use self::recovery::Verified;
 use self::shared_sync::{SharedSync, SyncError};
 use self::writes::KEY_BYTES_MAX;
@@ -45,19 +83,26 @@ use super::partitions::{Partitions, StoreIsLogged};
 use super::{Budget, Durability, Location, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions};
 use crate::db::fork::process_id;
 use crate::error::boxed::BoxError;
+use crate::lock;
 
 const KEYSPACE: &str = "seriatim_rows";
 const POINTER_BYTES: usize = 8;
+/// The first and only byte of a stored value that marks its row as deleted.
 const TOMBSTONE: u8 = 0;
+/// The first byte of a stored value that is no tombstone. The caller's bytes follow.
 const VALUE: u8 = 1;
-/// A key that is written with every removal, and that scans skip. Compaction drops removals, so without it the highest
-/// sequence number in the tables could fall, which would look like lost data. It also carries the witnesses of syncs.
+/// A dummy key that is written together with every removal, and that scans skip.
+///
+/// Compaction drops removals. If a removal were the newest record, the highest sequence number in fjall's tables would
+/// then fall, and the next opening would take that for lost data. The anchor is an insert, so it keeps that number up.
+/// A sync also writes the last synced position into the anchor's value: see the witnesses in [`mark`].
 const ANCHOR: [u8; 32] = [0xff; 32];
 
-/// Maximum removals in one record of the journal.
+/// The maximum number of removals that are written as one record of fjall's journal.
 const REMOVALS_PER_RECORD: usize = 256;
-/// Maximum versions of a row that a scan skips one by one before it seeks.
-const STEPS_BEFORE_SEEK: usize = 16;
+/// The number of unwanted versions of one row that a scan skips one by one. At that number the scan seeks past the
+/// rest, so that a row with many versions does not slow it down.
+const SKIPS_BEFORE_SEEK: usize = 16;
 
 /// A store in a fjall database.
 pub struct FjallStore {
@@ -65,48 +110,56 @@ pub struct FjallStore {
     rows: Keyspace,
     durability: Durability,
     syncs: SharedSync,
-    /// Only the caller that runs a sync locks it.
+    /// The state for syncing the journal. `syncs` lets only one caller sync at a time, and only that caller locks this
+    /// mutex.
     durable: Mutex<Durable>,
-    /// The process that opened the store.
+    /// The ID of the process that opened the store. A forked child has another ID, and its calls are refused.
     pid: u32,
     location: Location,
     directory: PathBuf,
-    kind: Kind,
-    /// The locks of the partitions.
-    locks: [RwLock<Cleared>; LOCKS],
-    /// Held throughout a change of a partition that exists, and taken before its lock.
+    kind: DatabaseKind,
+    /// The locks that keep readers out of a partition while a change is written to it. Partition `n` uses the lock at
+    /// `n % LOCKS`. Each lock also guards the [`Floors`] of its partitions.
+    locks: [RwLock<Floors>; LOCKS],
+    /// The mutexes that let only one thread at a time change an existing partition, indexed like `locks`. A writer
+    /// holds its mutex while it prepares and writes the change, and takes it before the partition's entry in `locks`.
     writers: [Mutex<()>; LOCKS],
-    /// Held by the writer that seals a full memtable.
+    /// Held by a writer while it seals a full memtable, so that a second writer does not seal the new, empty memtable
+    /// too.
     sealing: Mutex<()>,
 }
 
 impl FjallStore {
-    /// Opens the store in a directory, which is made with mode 0700 if it is not there. Reads and verifies all its files,
-    /// drops a write that a crash has torn, and makes the rest durable.
+    /// Opens the store in a directory. A missing directory is created with mode 0700. Opening reads and verifies all
+    /// files of the store, drops a write that a crash has torn, and makes the remaining writes durable.
     ///
     /// # Errors
-    /// If another process has locked it, or synced data is damaged or missing; nothing is changed then. See [`OpenError`].
+    /// If another process has locked the store, or synced data is damaged or missing. Nothing is changed in these
+    /// cases. See [`OpenError`].
     pub fn open(directory: impl AsRef<Path>, durability: Durability) -> Result<FjallStore, StoreError> {
         let directory = directory.as_ref();
         let open = || FjallStore::open_verified(directory, Verified::new(directory)?, durability);
         open().map_err(|source| StoreError::Refused { action: "open", source })
     }
 
+    /// Repairs what a crash has left in a verified directory, and lets fjall open it.
     fn open_verified(directory: &Path, verified: Verified, durability: Durability) -> Result<FjallStore, BoxError> {
-        let is_adopted = verified.mark.is_none() && verified.has_data();
+        // Data without a sync mark was written by an earlier release.
+        let is_from_earlier_release = verified.mark.is_none() && verified.has_data();
         let (mark, fence) = verified.repair()?;
         let was_fenced = fence.is_some();
         let database = fence::open(directory, fence)?;
         files::sync_parents(directory).map_err(error::failed_to("sync the parents of", directory))?;
         let rows = database.keyspace(KEYSPACE, KeyspaceCreateOptions::default)?;
-        let kind = Kind::of(&rows)?;
-        // The file was changed by hand, or a crash has interrupted the creation.
-        match (kind.is_logged(), was_fenced) {
-            (true, false) => fence::raise(directory)?,
-            (false, true) => fence::lower(directory)?,
-            _ => {}
+        let kind = DatabaseKind::of(&rows)?;
+        // A store must have the fence against earlier releases exactly if it is logged. The two disagree if the fence's
+        // file was changed by hand, or if a crash has interrupted the creation of a logged database.
+        if kind.is_logged() && !was_fenced {
+            fence::raise(directory)?;
+        } else if !kind.is_logged() && was_fenced {
+            fence::lower(directory)?;
         }
-        if is_adopted {
+        if is_from_earlier_release {
             anchor_in_tables(&database, &rows)?;
         }
         let durable = Mutex::new(Durable::new(directory, &rows, mark)?);
@@ -128,13 +181,15 @@ impl FjallStore {
     }
 
     fn sync(&self) -> Result<(), SyncError> {
-        self.syncs.run(|| self.durable.lock().unwrap_or_else(PoisonError::into_inner).sync(&self.database, &self.rows))
+        self.syncs.run(|| lock(&self.durable).sync(&self.database, &self.rows))
     }
 
+    /// Reads the versions of a row whose write pointers are in `pointers`, newest first. The read ends after `limit`
+    /// versions, or when `budget` has no bytes left.
     fn read_row(
         &self,
         row: &[u8],
-        [at_least, at_most]: [WritePointer; 2],
+        pointers: RangeInclusive<WritePointer>,
         limit: usize,
         mut budget: Budget,
     ) -> Result<Versions, StoreError> {
@@ -142,7 +197,8 @@ impl FjallStore {
         if row.len() > Self::ROW_BYTES_MAX {
             return Ok(versions);
         }
-        for entry in self.rows.range(key(row, at_most)..=key(row, at_least)) {
+        // Keys hold the inverted pointer, so the newest version has the lowest key.
+        for entry in self.rows.range(key(row, *pointers.end())..=key(row, *pointers.start())) {
             let (key, value) = entry.into_inner().map_err(doubtful("read the versions of a row"))?;
             if versions.newest.len() == limit || !budget.take(row, value.len()) {
                 versions.more = true;
@@ -154,6 +210,7 @@ impl FjallStore {
         Ok(versions)
     }
 
+    /// Reads one page of the rows in `start..end`, each with its newest versions at or below `at_most`.
     fn scan_rows(
         &self,
         start: &[u8],
@@ -164,36 +221,40 @@ impl FjallStore {
     ) -> Result<Page, StoreError> {
         let mut page = Page::default();
         let mut from = start.to_vec();
-        // One iteration per seek. It ends when the page is full or too many versions of a row have been skipped.
+        // Each iteration of the outer loop seeks to `from`. The inner loop then reads on until the range ends, the page
+        // is full, or it has skipped so many versions of one row that another seek is cheaper.
         'seek: while from.as_slice() < end {
-            let mut current: Vec<u8> = Vec::new();
+            let mut current_row: Vec<u8> = Vec::new();
+            // The numbers of versions of `current_row` that were added to the page, and that were passed over.
             let mut taken = 0;
-            let mut steps = 0;
+            let mut skipped = 0;
             for entry in self.rows.range::<&[u8], _>(key_bounds(&from, end)) {
                 let (key, value) = entry.into_inner().map_err(doubtful("scan rows"))?;
                 if *key == ANCHOR {
                     continue;
                 }
                 let (row, pointer) = split(&key)?;
-                if row != current {
-                    current = row.to_vec();
-                    (taken, steps) = (0, 0);
+                if row != current_row {
+                    current_row = row.to_vec();
+                    taken = 0;
+                    skipped = 0;
                 }
-                if pointer > at_most || taken == limits.versions.max(1) {
-                    steps += 1;
-                    if pointer <= at_most
-                        && let Some(last) = page.rows.last_mut()
-                    {
+                let is_too_new = pointer > at_most;
+                if is_too_new || taken == limits.versions.max(1) {
+                    skipped += 1;
+                    if !is_too_new && let Some(last) = page.rows.last_mut() {
                         last.versions.more = true;
                     }
-                    if steps == STEPS_BEFORE_SEEK {
-                        from = if pointer > at_most {
-                            self::key(&current, at_most)
+                    if skipped == SKIPS_BEFORE_SEEK {
+                        from = if is_too_new {
+                            // The seek stays within the row, and the loop then treats the row as new. That is right,
+                            // because the page has no version of the row yet.
+                            self::key(&current_row, at_most)
                         } else {
-                            // Just past the row's last possible version.
-                            [current.as_slice(), &[0xff; POINTER_BYTES], &[0]].concat()
+                            // The page has enough versions of this row. Go to the first key after its oldest possible
+                            // version.
+                            [current_row.as_slice(), &[0xff; POINTER_BYTES], &[0]].concat()
                         };
-                        // A seek within a row restarts that row, which has no entry in the page yet.
                         continue 'seek;
                     }
                     continue;
@@ -204,17 +265,19 @@ impl FjallStore {
                 let fits = budget.take(row, value.len());
                 if taken == 0 {
                     if !fits || page.rows.len() >= limits.rows.max(1) {
-                        page.next = Some(current);
+                        page.next = Some(current_row);
                         return Ok(page);
                     }
-                    page.rows.push(Row { row: current.clone(), versions: Versions::default() });
+                    page.rows.push(Row { row: current_row.clone(), versions: Versions::default() });
                 }
                 let last = page.rows.last_mut().expect("pushed with its first version");
                 if fits {
                     last.versions.newest.push(Version { pointer, value: decode(&value)? });
                     taken += 1;
                 } else {
-                    (last.versions.more, taken) = (true, limits.versions);
+                    last.versions.more = true;
+                    // The page has no bytes left. Count the row as complete, so that its older versions are skipped.
+                    taken = limits.versions;
                 }
             }
             break;
@@ -222,12 +285,14 @@ impl FjallStore {
         Ok(page)
     }
 
+    /// Refuses a call of [`Store`] in a forked child, and in a store that belongs to a logged database.
     fn check_direct(&self, action: &'static str) -> Result<(), StoreError> {
         self.check_process(action)?;
         if self.kind.is_logged() { Err(StoreIsLogged::refusal(action)) } else { Ok(()) }
     }
 
-    /// A forked child would read a stale copy of the memtable and write into its parent's journal.
+    /// Refuses a call from a process that was forked after the store was opened. Such a child would read a stale copy
+    /// of the memtable and write into its parent's journal.
     fn check_process(&self, action: &'static str) -> Result<(), StoreError> {
         if self.pid == process_id() {
             return Ok(());
@@ -238,7 +303,8 @@ impl FjallStore {
 }
 
 impl Drop for FjallStore {
-    /// Leaves an exact mark on the disk. After an error the older one is still right.
+    /// Syncs the journal and then the sync mark, so that the mark on disk covers every write. Errors are ignored: the
+    /// mark then keeps an earlier position, which is still a valid lower bound of what is durable.
     fn drop(&mut self) {
         if self.pid == process_id() && self.sync().is_ok() {
             self.durable.get_mut().unwrap_or_else(PoisonError::into_inner).sync_mark().ok();
@@ -262,23 +328,28 @@ impl Store for FjallStore {
 
     fn remove_all(&self, versions: &[RowVersion<'_>]) -> Result<(), StoreError> {
         self.check_direct("remove a version")?;
-        versions.chunks(REMOVALS_PER_RECORD).try_for_each(|versions| {
+        for versions in versions.chunks(REMOVALS_PER_RECORD) {
             let mut batch = self.database.batch();
-            let storable = versions.iter().filter(|(row, _)| row.len() <= Self::ROW_BYTES_MAX);
-            storable.for_each(|(row, version)| batch.remove(&self.rows, key(row, *version)));
+            for (row, version) in versions {
+                // A longer row cannot have been stored, and its key would make fjall panic.
+                if row.len() <= Self::ROW_BYTES_MAX {
+                    batch.remove(&self.rows, key(row, *version));
+                }
+            }
             batch.insert(&self.rows, ANCHOR, encode(None));
-            self.write_batch("remove a version", batch)
-        })
+            self.write_batch("remove a version", batch)?;
+        }
+        Ok(())
     }
 
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
         self.check_direct("read the versions of a row")?;
-        self.read_row(row, [WritePointer(0), at_most], limit, Budget::unlimited())
+        self.read_row(row, WritePointer(0)..=at_most, limit, Budget::unlimited())
     }
 
     fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
         self.check_direct("read the versions of a row")?;
-        self.read_row(row, [WritePointer(0), at_most], limit, Budget::page())
+        self.read_row(row, WritePointer(0)..=at_most, limit, Budget::page())
     }
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
@@ -290,7 +361,8 @@ impl Store for FjallStore {
         self.location.clone()
     }
 
-    /// The open files stay the same, whatever happens to their names.
+    /// Returns true without checking anything, because this store cannot lose rows while it is open. It keeps using the
+    /// files that it has opened, even if they are deleted or replaced in the directory.
     fn require_version(&self, _: &[u8], _: WritePointer) -> bool {
         true
     }
@@ -309,32 +381,44 @@ impl Store for FjallStore {
     }
 }
 
-/// Flushes an anchor behind all records. An earlier release wrote none, so its last records may be removals that compaction drops.
+/// Writes the [`ANCHOR`] key after all existing records, and waits until fjall has flushed it to a table.
+///
+/// This is needed when a store of an earlier release is first opened. Such a release wrote no anchors, so its last
+/// records may be removals. When compaction dropped those, the store would seem to have lost its newest data.
 fn anchor_in_tables(database: &Database, rows: &Keyspace) -> fjall::Result<()> {
     rows.insert(ANCHOR, encode(None))?;
     rows.rotate_memtable()?;
     while rows.tree.sealed_memtable_count() > 0 {
-        // Fails if the flush has, where fjall's own wait would never end.
+        // This call fails if the flush of the memtable has failed. fjall's own function to wait for a flush would never
+        // return in that case.
         database.persist(PersistMode::Buffer)?;
         std::thread::sleep(Duration::from_millis(1));
     }
     Ok(())
 }
 
+/// Returns a function that turns a cause into the error for a request that may have taken effect.
 fn doubtful<E: Into<BoxError>>(action: &'static str) -> impl FnOnce(E) -> StoreError {
     move |source| StoreError::Doubtful { action, source: source.into() }
 }
 
+/// The fjall key of one version of a row. The pointer is inverted, so that newer versions sort first.
 fn key(row: &[u8], pointer: WritePointer) -> Vec<u8> {
     [row, &(!pointer.0).to_be_bytes()].concat()
 }
 
-/// The keys in `start..end`. A bound that is too long for fjall is cut, and no key lies between it and what remains.
+/// The bounds for the keys in `start..end`, in a form that fjall accepts.
+///
+/// A bound that is longer than fjall's longest key is cut to that length. No stored key lies between the cut bound and
+/// the original, so the range keeps its keys if a cut start is excluded and a cut end is included.
 fn key_bounds<'k>(start: &'k [u8], end: &'k [u8]) -> (Bound<&'k [u8]>, Bound<&'k [u8]>) {
     let cut = |bound: &'k [u8]| (bound.len() > KEY_BYTES_MAX).then(|| &bound[..KEY_BYTES_MAX]);
-    (cut(start).map_or(Bound::Included(start), Bound::Excluded), cut(end).map_or(Bound::Excluded(end), Bound::Included))
+    let lower = cut(start).map_or(Bound::Included(start), Bound::Excluded);
+    let upper = cut(end).map_or(Bound::Excluded(end), Bound::Included);
+    (lower, upper)
 }
 
+/// Splits a fjall key into the row and the write pointer of the version.
 fn split(key: &[u8]) -> Result<(&[u8], WritePointer), StoreError> {
     let (row, pointer) =
         key.split_last_chunk().ok_or_else(|| StoreError::Corrupt { what: "versioned key", bytes: key.to_vec() })?;
@@ -384,7 +468,7 @@ mod tests {
         std::fs::hard_link(directory.path().join("0.jnl"), &kept).unwrap();
         let mut value = vec![0; 1 << 20];
         fastrand::fill(&mut value);
-        // Enough to fill a journal and a memtable.
+        // 70 MiB are enough to fill both a journal and a memtable.
         for version in 1..=70 {
             store.put(b"row", WritePointer(version), Some(&value)).and_then(|()| store.flush()).unwrap();
         }
@@ -400,7 +484,7 @@ mod tests {
         let sealed = journal::Journal::read(0, kept, None).unwrap();
         assert_eq!(journal::sealed_position(&std::fs::File::open(&sealed.path).unwrap()).unwrap(), sealed.position());
         assert!(
-            mark.journal == 1 && (sealed.position()..=next.numbers.unwrap().0).contains(&mark.sealed[0]),
+            mark.journal == 1 && (sealed.position()..=next.numbers.unwrap().first).contains(&mark.sealed[0]),
             "{mark:?}"
         );
         assert!(store.rows.tree.get_highest_persisted_seqno() >= Some(sealed.position() - 1));
@@ -414,7 +498,9 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let store = FjallStore::open(&directory, Durability::Sync).unwrap();
         let mut batch = store.database.batch();
-        (0..1 << 16).for_each(|version| batch.remove(&store.rows, key(b"row", WritePointer(version))));
+        for version in 0..1 << 16 {
+            batch.remove(&store.rows, key(b"row", WritePointer(version)));
+        }
         batch.commit().unwrap();
         let journal = journal::Journal::read(0, directory.path().join("0.jnl"), None).unwrap();
         let sealed = tempfile::NamedTempFile::new().unwrap();
@@ -430,7 +516,8 @@ mod tests {
         store.put(b"row", WritePointer(2), None).unwrap();
         let written = store.rows.tree.get_highest_seqno().unwrap();
         store.rows.tree.rotate_memtable().unwrap();
-        // As another thread leaves the memtable between inserting a record and noting its number.
+        // Imitate another thread that has inserted the first record into the new memtable, but has not yet noted its
+        // sequence number. The memtable then reports 0 as its highest number.
         store.rows.tree.insert(key(b"other", WritePointer(3)), encode(None), 0);
         store.flush().unwrap();
         assert!(store.durable.lock().unwrap().mark.position > written);

@@ -1,16 +1,56 @@
-//! Versions in a PostgreSQL database, as rows of a table.
+//! A store that keeps row versions in one table of a PostgreSQL database.
 //!
 //! ```text
-//!  seriatim_versions   key bytea · version bigint · value bytea, or NULL for a tombstone      primary key (key, version)
+//! seriatim_versions   key bytea · version bigint · value bytea, or NULL for a tombstone
+//!                     primary key (key, version)
 //! ```
-//! A missing table is created in the first schema of the search path. Other programs may read it, but only the
-//! sequencer knows which versions are committed. `postgres/partitions.rs` has the rows of a logged database.
 //!
-//! An abandoned write must not take effect much later, so the server's timeouts match the client's. They do not cover a
-//! commit that waits for a synchronous standby: keep such a standby available.
+//! A missing table is created in the first schema of the search path. Other programs may read the table, but only the
+//! sequencer knows which versions are committed. A *direct* database calls [`Store`], and uses the table as shown. A
+//! *logged* database puts the number of a partition before each key.
 //!
-//! A commit waits for the standby only if its transaction wrote to the server's log. A write that finds its work done may
-//! repeat one that no standby has, so every write logs something. Its confirmation covers all that the server logged before.
+//! In this folder a *row* is a row of Seriatim, which has many versions. A row of the SQL table or of a query's result
+//! is called a *line*.
+//!
+//! # The problem
+//!
+//! A store must keep every write that it has acknowledged, and must know whether a failed write can still take effect.
+//! That has to hold behind a connection pooler, and while a standby takes over from the primary.
+//!
+//! A write that the client has abandoned must not take effect much later, so the server's timeouts match the client's.
+//! The timeouts do not cover a commit that waits for a synchronous standby: keep such a standby available.
+//!
+//! A commit waits for the standby only if its transaction wrote to the server's write-ahead log. A write may find its
+//! work already done by an earlier attempt that no standby has received. So every write logs something, even if it
+//! changes nothing. When the standby confirms that, it also has all that the server logged before.
+//!
+//! # The path of a call
+//!
+//! Connecting parses the address, logs in to its hosts in turn, and keeps a session with the primary. Each call takes a
+//! session from a pool, and sends its statements together with checks of the server in one round trip. The session
+//! classifies a failure as refused or in doubt, and the pool repeats the call if that is safe.
+//!
+//! # Which changes belong here
+//!
+//! SQL, the table's layout, the options of an address, logging in, and finding the primary and its standbys. Pooling
+//! and the rules for repeating a request are shared with Redis, in `store/pool.rs` and `store/connections.rs`.
+//! Certificates are verified in `store/tls/`. The rules that all stores follow for partitions are in
+//! `store/partitions/`.
+//!
+//! | file | job |
+//! |---|---|
+//! | `postgres.rs` | connecting; the statements and calls of a direct database |
+//! | `postgres/partitions.rs` | the layout, statements and calls of a logged database |
+//! | `postgres/confirm.rs` | waiting until the primary and its standbys have synced |
+//! | `postgres/convert.rs` | turning a direct store into a logged store |
+//! | `postgres/table.rs` | creating the table, and the advice for a role that lacks a right |
+//! | `postgres/session.rs` | one connection: transactions, prepared statements, checks of the server |
+//! | `postgres/hosts.rs` | choosing the primary among the hosts of an address |
+//! | `postgres/login.rs` | connecting and logging in to one server |
+//! | `postgres/ssl.rs` | `sslmode`, its files, and the TLS handshake |
+//! | `postgres/syntax.rs`, `postgres/address.rs` | splitting an address into options, and their meaning |
+//! | `postgres/query.rs` | streaming the result of a user's query, for imports |
+//! | `postgres/plain.rs` | bare connections for benchmarks |
 
 mod address;
 mod confirm;
@@ -38,7 +78,7 @@ use tokio_postgres::types::{ToSql, Type};
 use self::address::Address;
 #[doc(hidden)]
 pub use self::query::{QueryColumn, QueryRows, query_rows};
-use self::session::{Parameters, Session};
+use self::session::{Parameters, RequiredVersion, Session};
 #[doc(hidden)]
 pub use self::syntax::is_address;
 use self::table::Need;
@@ -51,30 +91,44 @@ use super::{
 };
 use crate::store::is_reserved;
 
-/// Versions that one statement puts or removes.
+/// The maximum number of versions that one statement puts or removes.
 const CHUNK_LEN: usize = 1024;
-/// The idle connections that a store keeps for good.
+/// The number of idle connections that a store keeps open indefinitely. Further idle connections are closed after a
+/// while.
 const SPARE_MAX: usize = 8;
 
-/// An identical row is not updated, so applying a batch again leaves nothing to vacuum. The row is locked, which is logged.
+/// Writes the version `$1` of the rows in `$2`, with the values in `$3`.
+///
+/// A version that is already stored with the same value is not updated, so applying a batch again leaves nothing to
+/// vacuum. PostgreSQL still locks that version and logs the lock, so the commit waits for a synchronous standby as any
+/// other write does.
 const PUT: &str = "INSERT INTO seriatim_versions AS there (key, version, value)
     SELECT key, $1, value FROM unnest($2::bytea[], $3::bytea[]) AS written (key, value)
     ON CONFLICT (key, version) DO UPDATE SET value = excluded.value WHERE there.value IS DISTINCT FROM excluded.value";
-/// If there is nothing to remove, it logs an empty message.
+/// Removes one version of each row in `$1`. The versions are in `$2`.
+///
+/// If there is nothing to remove, the statement writes an empty message to the write-ahead log. The commit then still
+/// waits for a synchronous standby, which may lack an earlier attempt of the same removal.
 const REMOVE: &str = "WITH removed AS (
         DELETE FROM seriatim_versions AS there USING unnest($1::bytea[], $2::bigint[]) AS gone (key, version)
         WHERE there.key = gone.key AND there.version = gone.version RETURNING 1
     )
     SELECT pg_logical_emit_message(true, 'seriatim', ''::text) IS NULL WHERE NOT EXISTS (SELECT FROM removed)";
-/// Withholds the values that are longer than `$4`. `octet_length` does not fetch a value that is stored out of line.
+/// Reads the newest `$3` versions of the row `$1` that are at or below `$2`.
+///
+/// A value of more than `$4` bytes is *withheld*: the result has NULL in its place, and sets `is_withheld`. The test is
+/// cheap, because `octet_length` does not fetch a value that is stored out of line.
 const READ: &str = "SELECT version, CASE WHEN octet_length(value) <= $4 THEN value END AS value,
         octet_length(value) > $4 AS is_withheld
     FROM seriatim_versions WHERE key = $1 AND version <= $2 ORDER BY version DESC LIMIT $3";
-/// A loose index scan: each step takes the keys of 8 index entries and skips the last key's further versions. The lateral join
-/// keeps that order.
+/// Reads at most `$3` rows from `$1` up to `$2`, each with its newest `$5` versions at or below `$4`.
 ///
-/// It ends with the first line that exceeds `$6` bytes in total, and withholds that line's value. No line counts for more than
-/// `$7`, nor one of the key `$1` for more than `$6`. So if the two are equal, the first line always fits.
+/// The keys are found by a loose index scan: each round of the recursion takes the keys of 8 index entries, and skips
+/// the further versions of the last key. The lateral join then adds the versions, and keeps the keys in order.
+///
+/// The result ends with the first line that takes its total size above `$6` bytes. That line has no value, and sets
+/// `is_withheld`. A line counts for at most `$7` bytes, or at most `$6` bytes if its key is `$1`. So if `$6` and `$7`
+/// are equal, the first line always fits, however large it is.
 const SCAN: &str = "WITH RECURSIVE steps (keys) AS (
         SELECT ARRAY(SELECT DISTINCT key FROM (SELECT key FROM seriatim_versions
             WHERE key >= $1 AND key < $2 ORDER BY key LIMIT 8) AS entries ORDER BY key)
@@ -97,17 +151,21 @@ pub struct PostgresStore {
     connections: Connections<Session>,
     logins: Arc<Logins<Address>>,
     location: Location,
-    /// The row and the version of [`Store::require_version`].
-    required: ArcSwapOption<(Vec<u8>, i64)>,
-    /// The statement that scans a partition.
+    /// The version that the table must still have, or else calls fail. It is set by [`Store::require_version`].
+    required: ArcSwapOption<RequiredVersion>,
+    /// The text of the statement that scans a partition of a logged database. It is built once, from [`SCAN`].
     logged_scan: String,
-    /// The table was missing at the connection, and nothing was written since. Relaxed: creating it again does no harm.
+    /// True if the table was missing when the store connected, and this store has not created it since. Relaxed
+    /// ordering is enough, because a second attempt to create the table does no harm.
     lacks_table: AtomicBool,
+    /// The reason why some standby did not confirm during the last call of [`Partitions::confirm`], as advice for the
+    /// operator.
     why_unconfirmed: ArcSwapOption<String>,
 }
 
 impl PostgresStore {
-    /// Connects to `postgres://USER:PASSWORD@HOST:PORT/DATABASE?sslmode=verify-full`. The address may have libpq's options and its
+    /// Connects to `postgres://USER:PASSWORD@HOST:PORT/DATABASE?sslmode=verify-full`. The address may have libpq's
+    /// options and its
     /// `key=value` form, or a form of JDBC, SQLAlchemy, Prisma or pgx. It may name several hosts, or a
     /// pooler in transaction mode. Writes use `synchronous_commit = on`, whatever the server's default. With
     /// [`Durability::Sync`], every connection and every write checks that `fsync` is on.
@@ -117,14 +175,16 @@ impl PostgresStore {
     /// requested.
     pub fn connect(address: &str, durability: Durability) -> Result<PostgresStore, StoreError> {
         let store = PostgresStore::connect_lazily(address, durability)?;
-        store.create_table("connect").map(|()| store)
+        store.create_table("connect")?;
+        Ok(store)
     }
 
-    /// Leaves the creation of a missing table to the first write.
+    /// Connects like [`PostgresStore::connect`], but does not create a missing table. The first write creates it.
     pub(super) fn connect_lazily(address: &str, durability: Durability) -> Result<PostgresStore, StoreError> {
         let refused = |Failure { source, .. }| StoreError::Refused { action: "connect", source };
         let address = Address::parse(address).map_err(refused)?;
-        let (hosts, limit) = (address.place.clone(), address.connections_max);
+        let hosts = address.place.clone();
+        let limit = address.connections_max;
         let logins = Arc::new(Logins::new(Arc::new(address)));
         let open = {
             let logins = Arc::clone(&logins);
@@ -144,21 +204,28 @@ impl PostgresStore {
         })
     }
 
-    /// Creates the table only if the first connection missed it: one that disappears later is an error, not an empty store.
+    /// Creates the table if it was missing when the store connected. A table that disappears later is not created
+    /// again, so that lost data causes an error and does not look like an empty store.
     fn create_table(&self, action: &'static str) -> Result<(), StoreError> {
-        // Only the owner can make the table logged.
+        // Creating a logged database alters the table, which only its owner may do. A role that is refused here is then
+        // told to ask for ownership, and not only for access.
         let need = if action == super::partitions::CREATE { Need::Own } else { Need::Use };
         if self.lacks_table.load(Ordering::Relaxed) {
-            // Like a read, it can be repeated and leaves no row in doubt.
-            let create =
-                |session: &mut Session| session.create_table(need).map_err(|it| Failure::unavailable(it.source));
+            // Creating the table is sent as a read request: like a read, it can be repeated, and its failure leaves no
+            // row in doubt.
+            let create = |session: &mut Session| {
+                session.create_table(need).map_err(|failure| Failure::unavailable(failure.source))
+            };
             self.connections.ask(action, Request::Read, create)?;
             self.lacks_table.store(false, Ordering::Relaxed);
         }
         Ok(())
     }
 
-    /// Runs a statement for `row` and the rows after it.
+    /// Runs a statement of a direct database on a pooled connection, and returns the lines of its result.
+    ///
+    /// `row` is the first row that the statement concerns. If that is a reserved row, which holds the store's identity,
+    /// the statement runs without the check of [`Store::require_version`].
     fn ask(
         &self,
         action: &'static str,
@@ -175,12 +242,14 @@ impl PostgresStore {
         let may_lack_table = required.is_none() && self.lacks_table.load(Ordering::Relaxed);
         match self.connections.ask(action, request, |session| session.query(request, statement, with, required)) {
             Err(error) if may_lack_table && has_code(&error, &SqlState::UNDEFINED_TABLE) => Ok(Vec::new()),
+            // A logged database has renamed the column `key`.
             Err(error) if has_code(&error, &SqlState::UNDEFINED_COLUMN) => Err(StoreIsLogged::refusal(action)),
             lines => lines,
         }
     }
 
-    /// The newest versions of a row, down to the first value that is longer than `value_bytes_max`.
+    /// Reads the newest `limit` versions of a row at or below `at_most`. The result ends before the first version whose
+    /// value is longer than `value_bytes_max`.
     fn read(
         &self,
         row: &[u8],
@@ -198,15 +267,18 @@ impl PostgresStore {
     }
 }
 
+/// Converts a write pointer to the `bigint` in the column `version`.
 fn number(pointer: WritePointer) -> i64 {
     pointer.0.min(WritePointer::MAX.0) as i64
 }
 
-/// One more than the limit, to detect further results.
+/// The SQL `LIMIT` for a caller that wants `limit` results. It is one higher, so that an extra result shows that there
+/// are more.
 fn one_more(limit: usize) -> i64 {
     i64::try_from(limit).unwrap_or(i64::MAX).saturating_add(1)
 }
 
+/// Decodes a version from a result line that has the write pointer in column `at`, and the value in the next column.
 fn version(line: &SqlRow, at: usize) -> Result<Version, StoreError> {
     let wrong = |error: tokio_postgres::Error| StoreError::Refused { action: "read a row", source: error.into() };
     let number: i64 = line.try_get(at).map_err(wrong)?;
@@ -215,11 +287,14 @@ fn version(line: &SqlRow, at: usize) -> Result<Version, StoreError> {
     Ok(Version { pointer, value: line.try_get(at + 1).map_err(wrong)? })
 }
 
+/// Whether the server has left the value out of a result line because it is too large. The line has its write pointer
+/// in column `at`, followed by the value and this flag.
 fn is_withheld(line: &SqlRow, at: usize) -> bool {
     matches!(line.try_get(at + 2), Ok(Some(true)))
 }
 
-/// The versions in the lines of one row. Their columns start at `at`.
+/// Decodes at most `limit` versions from the result lines of one row, and stops at a value that the server has left
+/// out. Each line has its write pointer in column `at`.
 fn versions(lines: &[SqlRow], at: usize, limit: usize) -> Result<Versions, StoreError> {
     let newest = lines.iter().take(limit).take_while(|line| !is_withheld(line, at));
     let newest = newest.map(|line| version(line, at)).collect::<Result<Vec<_>, _>>()?;
@@ -230,54 +305,69 @@ fn has_code(error: &StoreError, code: &SqlState) -> bool {
     error.cause_as::<DbError>().is_some_and(|reply| reply.code() == code)
 }
 
-/// One run of [`SCAN`].
+/// The parameters for one execution of the statement [`SCAN`], and the limits for turning its result into a page.
 struct Scan<'a> {
-    range: [&'a [u8]; 2],
-    numbers: [i64; 3],
+    start: &'a [u8],
+    end: &'a [u8],
+    /// The number of rows to ask for, which is one more than the page may hold.
+    rows_asked: i64,
+    at_most: i64,
+    /// The number of versions to ask for in each row, which is one more than the page may hold.
+    versions_asked: i64,
     limits: PageLimits,
-    /// The size of the page, and the most that a line counts for.
-    bytes: [i32; 2],
+    /// The maximum size of the page.
+    page_bytes: i32,
+    /// The most bytes that one version counts towards `page_bytes`, however large its value is.
+    charge_max: i32,
 }
 
 impl<'a> Scan<'a> {
     fn new(start: &'a [u8], end: &'a [u8], at_most: WritePointer, limits: PageLimits, budget: Budget) -> Scan<'a> {
         let limits = PageLimits { rows: limits.rows.max(1), versions: limits.versions.max(1) };
         Scan {
-            range: [start, end],
-            numbers: [one_more(limits.rows), number(at_most), one_more(limits.versions)],
+            start,
+            end,
+            rows_asked: one_more(limits.rows),
+            at_most: number(at_most),
+            versions_asked: one_more(limits.versions),
             limits,
-            bytes: [budget.left as i32, budget.charge_max as i32],
+            page_bytes: budget.left as i32,
+            charge_max: budget.charge_max as i32,
         }
     }
 
     fn parameters(&self) -> [(&(dyn ToSql + Sync), Type); 7] {
-        let Scan { range: [start, end], numbers: [rows, at_most, versions], .. } = self;
         [
-            (start, Type::BYTEA),
-            (end, Type::BYTEA),
-            (rows, Type::INT8),
-            (at_most, Type::INT8),
-            (versions, Type::INT8),
-            (&self.bytes[0], Type::INT4),
-            (&self.bytes[1], Type::INT4),
+            (&self.start, Type::BYTEA),
+            (&self.end, Type::BYTEA),
+            (&self.rows_asked, Type::INT8),
+            (&self.at_most, Type::INT8),
+            (&self.versions_asked, Type::INT8),
+            (&self.page_bytes, Type::INT4),
+            (&self.charge_max, Type::INT4),
         ]
     }
 
+    /// Groups the result lines of [`SCAN`] by row, and works out where the next page starts.
     fn page(&self, lines: &[SqlRow]) -> Result<Page, StoreError> {
-        let (mut page, mut seen) = (Page::default(), 0);
-        for of_row in lines.chunk_by(|one, other| one.get::<_, &[u8]>(0) == other.get::<_, &[u8]>(0)) {
-            let row = of_row[0].get::<_, &[u8]>(0).to_vec();
-            if seen == self.limits.rows || is_withheld(&of_row[0], 1) {
+        const KEY: usize = 0;
+        const VERSION: usize = 1;
+        let mut page = Page::default();
+        let by_row = lines.chunk_by(|line, next| line.get::<_, &[u8]>(KEY) == next.get::<_, &[u8]>(KEY));
+        for (rows_seen, row_lines) in by_row.enumerate() {
+            let row = row_lines[0].get::<_, &[u8]>(KEY).to_vec();
+            if rows_seen == self.limits.rows || is_withheld(&row_lines[0], VERSION) {
                 page.next = Some(row);
                 break;
             }
-            seen += 1;
-            if is_withheld(&of_row[of_row.len() - 1], 1) {
+            // If the page's bytes ran out within this row, the next page starts just after the row.
+            if is_withheld(&row_lines[row_lines.len() - 1], VERSION) {
                 page.next = Some([&row[..], &[0]].concat());
             }
-            // A key without a version within the bound still yields one result row, with NULLs.
-            if of_row[0].get::<_, Option<i64>>(1).is_some() {
-                page.rows.push(Row { row, versions: versions(of_row, 1, self.limits.versions)? });
+            // A row whose versions are all newer than `at_most` still yields one line, whose version is NULL. Such a
+            // row is left out of the page.
+            if row_lines[0].get::<_, Option<i64>>(VERSION).is_some() {
+                page.rows.push(Row { row, versions: versions(row_lines, VERSION, self.limits.versions)? });
             }
         }
         Ok(page)
@@ -286,20 +376,22 @@ impl<'a> Scan<'a> {
 
 impl Store for PostgresStore {
     const VERSIONED: bool = true;
-    /// An index entry holds at most 2704 bytes, including the version and a header.
+    /// The row is a part of the primary key. An entry of a PostgreSQL index holds at most 2704 bytes, which include the
+    /// version and a header.
     const ROW_BYTES_MAX: usize = 2_600;
 
     fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
         self.put_all(version, &[(row, value)])
     }
 
-    /// Batches rows into statements, because round trips and syncs dominate the cost.
+    /// Writes many rows with each statement, because round trips and syncs dominate the cost.
     fn put_all(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
         put_in_chunks(writes, CHUNK_LEN, |request, writes| {
             let (rows, values): (Vec<&[u8]>, Vec<Option<&[u8]>>) = writes.iter().copied().unzip();
             let with: &Parameters<'_> =
                 &[(&number(version), Type::INT8), (&rows, Type::BYTEA_ARRAY), (&values, Type::BYTEA_ARRAY)];
-            self.ask("put a version", request, rows[0], PUT, with).map(drop)
+            self.ask("put a version", request, rows[0], PUT, with)?;
+            Ok(())
         })
     }
 
@@ -311,7 +403,8 @@ impl Store for PostgresStore {
         remove_in_chunks(versions, CHUNK_LEN, |versions| {
             let (rows, versions): (Vec<&[u8]>, Vec<i64>) = versions.iter().map(|(row, at)| (*row, number(*at))).unzip();
             let with: &Parameters<'_> = &[(&rows, Type::BYTEA_ARRAY), (&versions, Type::INT8_ARRAY)];
-            self.ask("remove a version", Request::Remove, rows[0], REMOVE, with).map(drop)
+            self.ask("remove a version", Request::Remove, rows[0], REMOVE, with)?;
+            Ok(())
         })
     }
 
@@ -319,7 +412,9 @@ impl Store for PostgresStore {
         self.read(row, at_most, limit, i32::MAX)
     }
 
-    /// A running total would slow every read down. So each version gets an equal share of the page, and a larger one a second call.
+    /// Limits the size of the page by giving each version an equal share of it, because a running total in SQL would
+    /// slow every read down. If the newest version is larger than its share, a second request reads the row with a
+    /// scan, which does keep a running total.
     fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
         let share = (PAGE_BYTES_MAX / limit.saturating_add(1)).saturating_sub(row.len());
         match self.read(row, at_most, limit, share as i32)? {
@@ -333,7 +428,7 @@ impl Store for PostgresStore {
         scan.page(&self.ask("scan rows", Request::Read, start, SCAN, &scan.parameters())?)
     }
 
-    /// Nothing is left to do: each statement is synced before it is answered.
+    /// Does nothing, because the server syncs each write before it answers.
     fn flush(&self) -> Result<(), StoreError> {
         Ok(())
     }
@@ -343,7 +438,8 @@ impl Store for PostgresStore {
     }
 
     fn require_version(&self, row: &[u8], at_least: WritePointer) -> bool {
-        self.required.store(Some(Arc::new((row.to_vec(), number(at_least)))));
+        let required = RequiredVersion { row: row.to_vec(), at_least: number(at_least) };
+        self.required.store(Some(Arc::new(required)));
         true
     }
 

@@ -1,7 +1,35 @@
-//! TLS to a store's server: which certificates a client accepts, and which one it presents.
+//! TLS to a Redis or PostgreSQL server: which certificates a client accepts, and which certificate it presents.
 //!
-//! A configuration names its own cryptography, so it does not matter which provider the program has enabled or installed. It resumes
-//! no sessions: their cache has a lock, which a `fork()` could leave held.
+//! # The problem
+//!
+//! Operators expect that certificates which work with `psql` or `redis-cli` work here too. Those programs use OpenSSL.
+//! rustls verifies certificates with webpki, by the rules of the public web, and refuses much that private authorities
+//! issue: X.509 version 1, a host in the common name, or keys on the curve P-521. This folder accepts those too, and
+//! adds some checks that OpenSSL makes and webpki omits.
+//!
+//! # The path of a call
+//!
+//! A driver parses its address into a [`Tls`], and calls [`Tls::config`], which reads the files and returns a rustls
+//! configuration. During the handshake, rustls calls the [`Verifier`] in that configuration. The verifier asks webpki
+//! first. If the address names a CA file and webpki refuses for one of the reasons above, the verifier checks the chain
+//! and the host itself. Revocation is checked last. [`explain`] turns a failed handshake into advice.
+//!
+//! A configuration names its own cryptography, so it does not matter which rustls provider the program has enabled or
+//! installed. It resumes no sessions, because the session cache has a lock, which a `fork()` could leave held.
+//!
+//! # Which changes belong here
+//!
+//! Rules about certificates, revocation lists and algorithms that hold for all stores, and the messages about them. The
+//! TLS options of an address and the start of the handshake belong to the drivers, in `postgres/` and `redis/`. TLS to
+//! the sequencer is not in this crate.
+//!
+//! | file | job |
+//! |---|---|
+//! | `tls.rs` | the settings, reading their files, the verifier, and the explanation of errors |
+//! | `tls/chain.rs` | finding and checking a chain of certificates without webpki |
+//! | `tls/host.rs` | matching a certificate's names with the host, as libpq does |
+//! | `tls/revocation.rs` | parsing and checking certificate revocation lists |
+//! | `tls/p521.rs` | signatures and the key exchange on the curve P-521 |
 
 mod chain;
 mod host;
@@ -28,35 +56,39 @@ use self::chain::Chain;
 use self::revocation::RevocationList;
 use crate::error::boxed::BoxError;
 
-/// What a client checks in the server's certificate.
+/// How thoroughly a client checks the server's certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verify {
-    /// Any certificate will do: the connection is encrypted, but anybody can pose as the server.
+    /// Any certificate is accepted. The connection is encrypted, but an attacker can pose as the server.
     Nothing,
-    /// A trusted authority has signed it.
+    /// The certificate must be signed by a trusted authority, but may be for any host.
     Authority,
-    /// It also names the host.
+    /// The certificate must be signed by a trusted authority, and must name the host that the client connects to.
     Host,
 }
 
-/// The TLS settings of an address.
+/// The TLS settings in the address of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Tls {
     pub verify: Verify,
-    /// The file of trusted certificates. `None` for those of the system.
+    /// The CA file, which holds the trusted certificates. `None` means that the operating system's certificates are
+    /// trusted.
     pub roots: Option<PathBuf>,
     /// The files of revocation lists. `None` if revocation is not checked.
     pub revocations: Option<Vec<PathBuf>>,
-    /// The files of the client's certificate and of its key.
+    /// The file of the client's certificate, and then the file of its private key. `None` if the client presents no
+    /// certificate.
     pub identity: Option<(PathBuf, PathBuf)>,
 }
 
 impl Tls {
-    /// Reads the files. A store calls it for each new connection, and so uses renewed certificates.
+    /// Reads the files that the settings name, and builds a rustls configuration. A store calls this for each new
+    /// connection, so that it picks up renewed certificates without a restart.
     pub fn config(&self) -> Result<ClientConfig, BoxError> {
         let provider = p521::provider();
+        let trust = if self.verify == Verify::Nothing { None } else { Some(self.trust(&provider)?) };
         let verifier = Verifier {
-            trust: (self.verify != Verify::Nothing).then(|| self.trust(&provider)).transpose()?,
+            trust,
             checks_host: self.verify == Verify::Host,
             algorithms: provider.signature_verification_algorithms,
         };
@@ -71,12 +103,14 @@ impl Tls {
         Ok(config)
     }
 
+    /// Loads the trusted certificates and the revocation lists.
     fn trust(&self, provider: &Arc<CryptoProvider>) -> Result<Trust, BoxError> {
         let trusted = match &self.roots {
             Some(file) => read("CA file", file, files::certificates)?,
             None => {
                 let mut trusted = rustls_native_certs::load_native_certs().certs;
-                // One odd certificate of the system must not stop all connections.
+                // Skip the system's certificates that rustls cannot parse, so that one odd certificate does not prevent
+                // all connections.
                 trusted.retain(|certificate| RootCertStore::empty().add(certificate.clone()).is_ok());
                 trusted
             }
@@ -109,12 +143,15 @@ fn unusable(what: &str, file: &Path, why: &str) -> BoxError {
     format!("cannot use the TLS {what} {}: {why}", printable(file).display()).into()
 }
 
+/// Reads and parses a PEM file. `what` names the file's purpose in an error message, for example "CA file".
 fn read<T>(what: &str, file: &Path, parse: fn(&[u8]) -> Result<T, pem::Error>) -> Result<T, BoxError> {
     let parsed = seriatim_files::read(file).map_err(pem::Error::Io).and_then(|content| parse(&content));
     parsed.map_err(|error| unusable(what, file, &files::explain_pem(&error)))
 }
 
-/// Compares the keys itself, because rustls reads no certificate of X.509 version 1, which servers accept.
+/// Loads the client's certificate chain and private key, and checks that the key belongs to the first certificate.
+///
+/// rustls has such a check too, but it cannot read certificates of X.509 version 1, which servers accept.
 fn identity(certificate: &Path, key: &Path, provider: &CryptoProvider) -> Result<CertifiedKey, BoxError> {
     let chain = read("client certificate", certificate, files::certificates)?;
     let signer = provider.key_provider.load_private_key(read("client key", key, files::private_key)?);
@@ -128,21 +165,25 @@ fn identity(certificate: &Path, key: &Path, provider: &CryptoProvider) -> Result
 }
 
 fn public_key(certificate: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'static>, rustls::Error> {
-    let key = Certificate::from_der(certificate).and_then(|it| it.tbs_certificate().subject_public_key_info().to_der());
+    let parsed = Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
+    let key = parsed.tbs_certificate().subject_public_key_info().to_der();
     Ok(key.map_err(|_| CertificateError::BadEncoding)?.into())
 }
 
-/// The name that a host's certificate has to have, which the handshake also tells the server.
+/// Converts the host of an address into the name that the server's certificate must have. The handshake also sends this
+/// name to the server (SNI). The brackets of an IPv6 address and a final dot are removed.
 pub(super) fn server_name(host: &str) -> Result<ServerName<'static>, BoxError> {
     let host = host.trim_matches(['[', ']']);
     let name = ServerName::try_from(host.strip_suffix('.').unwrap_or(host).to_owned());
     name.map_err(|_| "TLS failed: the host must be a DNS name or an IP address".into())
 }
 
-/// Explains an error, if TLS caused it.
+/// Returns a message for the operator if the error, or any of its causes, is a TLS error. Returns `None` for other
+/// errors.
 pub(super) fn explain(error: &(dyn Error + 'static)) -> Option<String> {
     use AlertDescription::*;
-    // The source of an I/O error is that of its content.
+    // `io::Error::source` skips the error that the I/O error wraps, and that may be the TLS error. So use `get_ref` to
+    // step into an I/O error.
     let mut causes = std::iter::successors(Some(error), |&error| match error.downcast_ref::<io::Error>() {
         Some(error) => error.get_ref().map(|inner| inner as _),
         None => error.source(),
@@ -163,10 +204,14 @@ pub(super) fn explain(error: &(dyn Error + 'static)) -> Option<String> {
     })
 }
 
-/// Checks as much as [`Verify`] asks for. The server always has to prove that it has the certificate's key, which channel binding
-/// relies on; that works with X.509 version 1 too.
+/// Checks a server's certificate as thoroughly as [`Verify`] asks for.
+///
+/// Even if any certificate is accepted, the server has to prove that it has the certificate's private key, because
+/// PostgreSQL's channel binding relies on that. The proof is checked against the bare public key, so that it also works
+/// with certificates of X.509 version 1.
 #[derive(Debug)]
 struct Verifier {
+    /// The trusted authorities. `None` if any certificate is accepted.
     trust: Option<Trust>,
     checks_host: bool,
     algorithms: WebPkiSupportedAlgorithms,
@@ -177,7 +222,9 @@ struct Verifier {
 struct Trust {
     web_pki: Arc<dyn ServerCertVerifier>,
     trusted: Vec<CertificateDer<'static>>,
-    /// With a CA file, what libpq and `redis-cli` accept is accepted too. Public authorities keep to the rules of the web PKI.
+    /// Whether the trusted certificates come from a CA file in the address, and not from the system. With a CA file,
+    /// the verifier also accepts what libpq and `redis-cli` accept and webpki refuses. The system's public authorities
+    /// keep to webpki's rules, and need no such exceptions.
     has_ca_file: bool,
     revocations: Option<Vec<RevocationList>>,
 }
@@ -195,13 +242,17 @@ impl ServerCertVerifier for Verifier {
         let find_chain = || Chain::find(certificate, intermediates, &trust.trusted, &self.algorithms, now);
         if let Err(error) = trust.web_pki.verify_server_cert(certificate, intermediates, host, ocsp, now) {
             let rustls::Error::InvalidCertificate(fault) = &error else { return Err(error) };
-            let of_webpki = if let CertificateError::Other(other) = fault { other.0.downcast_ref() } else { None };
-            match (fault, of_webpki) {
-                // The name is checked last, so all else is right.
+            let webpki_error = if let CertificateError::Other(other) = fault { other.0.downcast_ref() } else { None };
+            match (fault, webpki_error) {
+                // webpki checks the host's name last, so this error means that the rest of the certificate is valid. If
+                // the name matters, it is checked again below, by libpq's more lenient rules.
                 (CertificateError::NotValidForNameContext { .. }, _) if trust.has_ca_file || !self.checks_host => {}
+                // webpki cannot read a certificate of X.509 version 1, so check the chain without webpki.
                 (_, Some(webpki::Error::UnsupportedCertVersion)) if trust.has_ca_file => {
                     find_chain().ok_or(CertificateError::UnknownIssuer)?.verify(now)?;
                 }
+                // The server's certificate is marked as an authority's, as `openssl req` does by default. Check this
+                // chain without webpki too.
                 (_, Some(webpki::Error::CaUsedAsEndEntity)) if trust.has_ca_file => {
                     find_chain().ok_or_else(|| error.clone())?.verify(now)?
                 }
@@ -209,13 +260,15 @@ impl ServerCertVerifier for Verifier {
             }
             if self.checks_host {
                 host::verify(certificate, host)?;
-                // webpki has compared only the alternative names with the constraints, and not the common name.
+                // The host may have matched the certificate's common name. webpki compares only the alternative names
+                // with the issuers' name constraints, so compare the host with those constraints here.
                 if !find_chain().is_some_and(|chain| chain.permits(host)) {
                     return Err(error);
                 }
             }
         }
-        // webpki lets a trusted certificate issue anything, so the limits of such an issuer are checked here.
+        // webpki lets every trusted certificate issue others, even if that certificate is no authority or limits the
+        // length of chains. `Chain::find` respects such limits, so it has to find a chain too.
         if trust.has_ca_file && chain::has_limited_anchor(certificate, intermediates, &trust.trusted) {
             find_chain().ok_or(CertificateError::UnknownIssuer)?;
         }
@@ -235,13 +288,12 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         let key = public_key(certificate)?;
         let key = webpki::RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
-        // In TLS 1.2 a scheme does not name the curve.
+        // In TLS 1.2 a signature scheme does not name the elliptic curve, so try every algorithm of the scheme.
         let schemes = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signature.scheme);
         let mut algorithms = schemes.flat_map(|(_, algorithms)| *algorithms);
-        match algorithms.any(|algorithm| key.verify_signature(*algorithm, message, signature.signature()).is_ok()) {
-            true => Ok(HandshakeSignatureValid::assertion()),
-            false => Err(CertificateError::BadSignature.into()),
-        }
+        let is_valid =
+            algorithms.any(|algorithm| key.verify_signature(*algorithm, message, signature.signature()).is_ok());
+        if is_valid { Ok(HandshakeSignatureValid::assertion()) } else { Err(CertificateError::BadSignature.into()) }
     }
 
     fn verify_tls13_signature(

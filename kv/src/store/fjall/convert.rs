@@ -1,7 +1,10 @@
-//! The conversion of a direct fjall store. Its rows stay where they are, since no key of a logged store is one of theirs.
+//! The calls that convert the fjall store of a direct database into the store of a logged database. The direct rows
+//! need not be moved aside, because no key of a logged store collides with their keys.
 //!
-//! The fence is durable before the manifest is written, and goes only after the manifest's removal is. A crash keeps a prefix of the
-//! journal, so it leaves the manifest as long as any row of a partition.
+//! The [`fence`] against earlier releases is durable before the manifest is written. When a conversion is undone, the
+//! fence is lowered only after the removal of the manifest is durable. The manifest is written before any row of a
+//! partition, and removed after all of them. A crash keeps the journal up to some record, so it never leaves rows of a
+//! partition without the manifest.
 
 use std::ops::Range;
 use std::sync::PoisonError;
@@ -10,15 +13,18 @@ use seriatim_core::WritePointer;
 
 use super::partitions::{PARTITION_ROWS, header_key, manifest_key};
 use super::{ANCHOR, FjallStore, REMOVALS_PER_RECORD, doubtful, encode, fence};
+use crate::lock;
 use crate::store::partitions::convertible::action::{DROP_ASIDE, PUT_ASIDE, PUT_BACK, SCAN_ASIDE, SET_ASIDE};
 use crate::store::partitions::convertible::{Convertible, Room, Size};
 use crate::store::partitions::{Header, Partition};
 use crate::store::{Budget, Page, PageLimits, RESERVED, Store, StoreError, Write};
 
-/// What a version takes in a table, besides its row and its value.
+/// An estimate of the bytes that one version takes in fjall's table files, in addition to its row and its value.
 const VERSION_BYTES: u64 = 24;
 
 impl FjallStore {
+    /// Removes all keys in a range, in batches. After each batch, `progress` gets the number of keys that the batch has
+    /// removed.
     fn remove_range(
         &self,
         action: &'static str,
@@ -27,7 +33,8 @@ impl FjallStore {
     ) -> Result<(), StoreError> {
         let Range { mut start, end } = keys;
         loop {
-            let (mut batch, mut count) = (self.database.batch(), 0);
+            let mut batch = self.database.batch();
+            let mut count = 0;
             for entry in self.rows.range(start.clone()..end.clone()).take(REMOVALS_PER_RECORD) {
                 start = entry.key().map_err(doubtful(action))?.to_vec();
                 batch.remove(&self.rows, &start[..]);
@@ -44,7 +51,8 @@ impl FjallStore {
 }
 
 impl Convertible for FjallStore {
-    /// The copy goes into the journal and into tables, and a compaction writes its output before it deletes its input.
+    /// Estimates that the conversion needs twice the size of the copied rows on disk. The rows are written both to the
+    /// journal and to tables, and a compaction writes its output before it deletes its input.
     fn inspect(&self, Size { rows, key_bytes, value_bytes }: Size) -> Result<Room, StoreError> {
         let free_bytes = rustix::fs::statvfs(&self.directory).ok().map(|disk| disk.f_bavail * disk.f_frsize);
         Ok(Room { needed_bytes: 2 * (rows * VERSION_BYTES + key_bytes + value_bytes), free_bytes })
@@ -55,25 +63,29 @@ impl Convertible for FjallStore {
         let _all = self.locks.each_ref().map(|lock| lock.write().unwrap_or_else(PoisonError::into_inner));
         if !self.rows.contains_key(manifest_key()).map_err(doubtful(SET_ASIDE))? {
             self.write_manifest(SET_ASIDE, manifest, partitions, header)?;
-            self.kind.set(true);
+            self.kind.set_logged();
         }
         self.flush()
     }
 
     fn put_back(&self, partitions: &[Partition], header: Header) -> Result<(), StoreError> {
-        let _writers = self.writers.each_ref().map(|writer| writer.lock().unwrap_or_else(PoisonError::into_inner));
+        let _writers = self.writers.each_ref().map(lock);
         let mut all = self.locks.each_ref().map(|lock| lock.write().unwrap_or_else(PoisonError::into_inner));
         if self.header(PUT_BACK, partitions[0])? != Some(header) {
             return Ok(());
         }
-        all.iter_mut().for_each(|cleared| cleared.clear());
+        for floors in &mut all {
+            floors.clear();
+        }
         self.remove_range(PUT_BACK, vec![PARTITION_ROWS]..vec![PARTITION_ROWS + 1], &mut drop)?;
         let mut batch = self.database.batch();
-        let keys = partitions.iter().map(|partition| header_key(*partition)).chain([manifest_key()]);
-        keys.for_each(|key| batch.remove(&self.rows, key));
+        for partition in partitions {
+            batch.remove(&self.rows, header_key(*partition));
+        }
+        batch.remove(&self.rows, manifest_key());
         batch.insert(&self.rows, ANCHOR, encode(None));
         self.write_batch(PUT_BACK, batch)?;
-        self.kind.set(false);
+        self.kind.set_direct();
         self.sync().map_err(doubtful(PUT_BACK))?;
         fence::lower(&self.directory).map_err(doubtful(PUT_BACK))
     }
@@ -86,25 +98,37 @@ impl Convertible for FjallStore {
         limits: PageLimits,
     ) -> Result<Page, StoreError> {
         self.check_process(SCAN_ASIDE)?;
-        let (first, after) = (&[PARTITION_ROWS][..], &[PARTITION_ROWS + 1][..]);
-        let rest = (start < after && after < end).then(|| after.to_vec());
-        let page =
-            self.scan_rows(start, if start < after { end.min(first) } else { end }, at_most, limits, Budget::page())?;
+        // Direct rows sort both before and after the rows of the partitions. A page that starts before the partitions
+        // ends at them, and the next page starts after them.
+        let partitions_start = &[PARTITION_ROWS][..];
+        let partitions_end = &[PARTITION_ROWS + 1][..];
+        let rest = (start < partitions_end && partitions_end < end).then(|| partitions_end.to_vec());
+        let page_end = if start < partitions_end { end.min(partitions_start) } else { end };
+        let page = self.scan_rows(start, page_end, at_most, limits, Budget::page())?;
         Ok(Page { next: page.next.or(rest), ..page })
     }
 
     fn put_aside(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
         self.check_process(PUT_ASIDE)?;
-        writes.iter().try_for_each(|(row, value)| self.write_version(PUT_ASIDE, row, version, *value))
+        for (row, value) in writes {
+            self.write_version(PUT_ASIDE, row, version, *value)?;
+        }
+        Ok(())
     }
 
     fn drop_aside(&self, progress: &mut dyn FnMut(u64)) -> Result<(), StoreError> {
         self.check_process(DROP_ASIDE)?;
         let reserved = |tag: u8| [&RESERVED[..], &[tag]].concat();
-        // The identity record goes before its progress, without which it would be refused.
+        // The reserved rows of the direct database: `i` is its identity, `p` its progress, and `t` its table kinds. The
+        // identity is removed before the progress, because a store that has an identity and no progress would be
+        // refused.
         let records = b"ipt".map(|tag| reserved(tag)..reserved(tag + 1));
         let ranges = [Vec::new()..vec![PARTITION_ROWS], vec![PARTITION_ROWS + 1]..RESERVED.to_vec()];
-        let mut ranges = ranges.into_iter().chain(records).filter(|_| self.kind.is_logged());
-        ranges.try_for_each(|keys| self.remove_range(DROP_ASIDE, keys, progress))
+        for keys in ranges.into_iter().chain(records) {
+            if self.kind.is_logged() {
+                self.remove_range(DROP_ASIDE, keys, progress)?;
+            }
+        }
+        Ok(())
     }
 }

@@ -1,11 +1,14 @@
-//! Opens the two halves of an embedded database, `store` and `log`, and checks that they belong together.
+//! Opens the two halves of an embedded database, the folders `store` and `log`, and checks that they belong together.
 //!
-//! The log keeps the store's synced position in a bookmark, which is written in the same group as each commit. So the log
-//! shows whether the store has lost its end, also after a power cut. Both halves are verified before either is changed.
-//! Nothing is written until both exist, so a half without data is an interrupted creation.
+//! The sequencer's log keeps the store's synced position in a *bookmark*, a named number that is written together with
+//! each commit. So the log shows whether the store has lost its newest records, even after a power cut. Both halves are
+//! verified before either is changed. No data is written until both halves exist, so a lone half without data is the
+//! remainder of an interrupted creation.
 //!
-//! The store of a logged database is synced only before a release, and the feed repairs what it loses beyond its bookmark. The feed's
-//! history also repairs an older copy of such a store. The copy gets a new ID, because it will use the bookmarked positions again.
+//! The store of a logged database is synced only before the sequencer is told that it may release entries of its feed
+//! of commits. What such a store loses beyond its bookmark is therefore applied again from the feed. The feed's history
+//! on disk can also repair an older copy of such a store. The copy gets a new ID, because it will reuse positions that
+//! the bookmark of the old ID has already passed.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -37,15 +40,19 @@ const STORE_HAS_DATA: &str = "the store beside it has data";
 /// Opens or creates the store and the sequencer below `directory`.
 pub(crate) fn open_database(directory: &Path, options: &Options) -> Result<(FjallStore, Embedded), BoxError> {
     create_private(directory)?;
-    // Without this lock, two racing processes could get one half each and both fail. Errors are ignored: log and store
-    // have their own locks for safety.
+    // Without this lock on the directory, two processes that open the database at once could lock one half each, and
+    // both would fail. A failure to lock is ignored, because the log and the store each have a lock of their own that
+    // keeps them safe.
     let _opening = File::open(directory).ok().filter(|directory| directory.lock().is_ok()).map(Lock);
-    let (store_path, log_path) = (directory.join("store"), directory.join("log"));
+    let store_path = directory.join("store");
+    let log_path = directory.join("log");
     let open_store = |verified| FjallStore::open_verified(&store_path, verified, Durability::Sync);
     let identity = log_path.join("identity");
     let has_log = if_found(identity.metadata()).map_err(failed_to("read", &identity))?.is_some();
     let (mut store, sequencer) = if has_log {
         let opened = Cell::new(None);
+        // The sequencer calls this check after it has read its log, and before it changes the log. The check opens the
+        // store if the two match.
         let check = |state: &Published, report: &RecoveryReport| {
             let mut store = Verified::new(&store_path)?;
             if let Err(refusal) = check_halves(&store, &store_path, state, report, &log_path) {
@@ -58,13 +65,15 @@ pub(crate) fn open_database(directory: &Path, options: &Options) -> Result<(Fjal
                 );
                 store.renew_id();
             }
-            // Only the store's rows show that the log has lost its end, as with a missing last segment.
+            // The log may have lost its newest commits, for example if its last segment is missing. Only the store's
+            // rows can show that, so read them before opening the store changes its files.
             if let Some(rows) = reserved_rows(&store, &store_path) {
                 check_before_start(&rows, state)?;
                 check_positions(&previewed_headers(&rows)?, state, &log_path)?;
             }
             let store = open_store(store)?;
-            // Without a preview, as on a full disk, at least the log is still unchanged.
+            // Repeat the check on the open store, because the rows cannot always be read beforehand, for example on a
+            // full disk. A refusal here still leaves the log unchanged.
             if store.kind.is_logged() {
                 let headers = headers_in(|start, end, limits| {
                     store.scan_rows(start, end, WritePointer::MAX, limits, Budget::page())
@@ -86,12 +95,13 @@ pub(crate) fn open_database(directory: &Path, options: &Options) -> Result<(Fjal
         if verified.has_data() {
             return Err(missing(if log_path.exists() { &identity } else { &log_path }, STORE_HAS_DATA).into());
         }
-        // In parallel, because fjall alone takes about 30 syncs to create its files.
+        // Create the store and the log in parallel, because fjall alone takes about 30 syncs to create its files.
         thread::scope(|scope| {
             let store = thread::Builder::new().spawn_scoped(scope, || open_store(verified))?;
             let sequencer = Embedded::open(&log_path, options);
             let store = store.join().unwrap_or_else(|panic| panic::resume_unwind(panic));
-            sequencer.map_err(BoxError::from).and_then(|sequencer| Ok((store?, sequencer)))
+            let sequencer = sequencer?;
+            Ok::<_, BoxError>((store?, sequencer))
         })?
     };
     let durable = store.durable.get_mut().unwrap_or_else(PoisonError::into_inner);
@@ -100,7 +110,8 @@ pub(crate) fn open_database(directory: &Path, options: &Options) -> Result<(Fjal
     Ok((store, sequencer))
 }
 
-/// A store that was rebuilt has another ID, and starts its positions again.
+/// The name under which the sequencer's log keeps the store's synced position. The name contains the store's ID,
+/// because a store that was rebuilt has another ID and counts its positions from the start again.
 fn bookmark(mark: &Mark) -> StoreName {
     StoreName::bookmark(&format!("{BOOKMARK_PREFIX}{:016x}", mark.id)).expect("a short name")
 }
@@ -109,8 +120,11 @@ fn previewed_headers(rows: &MemoryStore) -> Result<Vec<Header>, StoreError> {
     headers_in(|start, end, limits| rows.scan(start, end, WritePointer::MAX, limits))
 }
 
-/// Whether a store that lacks its bookmarked position is an undamaged copy of this log's logged store, whose feed has a history.
-/// The first read finds out whether that history reaches back far enough.
+/// Whether a store that lacks records which the log knows to be synced can be repaired instead of refused. It must be
+/// an undamaged older copy of this log's own store, the database must be logged, and the feed must keep a history of
+/// commits to repair it from.
+///
+/// This does not check that the history reaches back far enough. The first read of the database finds that out.
 fn is_repairable_copy(store: &Verified, store_path: &Path, state: &Published) -> Result<bool, BoxError> {
     let is_of_this_log = store.mark.is_some_and(|mark| state.stores().get(bookmark(&mark).as_str()).is_some());
     let has_history = |feed| state.feeds().history_mode(feed).is_some_and(|mode| mode != HistoryMode::Off);
@@ -123,9 +137,14 @@ fn is_repairable_copy(store: &Verified, store_path: &Path, state: &Published) ->
     }
 }
 
-/// Refuses a log that a partition is ahead of: its next commits would reuse numbers. Only a position from before a restore may be.
+/// Fails if a partition has applied a commit that the log does not have, because the log's next commits would reuse
+/// commit numbers.
+///
+/// After the log was restored from a backup, a partition may rightly be ahead if its position is from before the
+/// restore. Its header then names a timeline that no feed is on, and is not compared.
 fn check_positions(headers: &[Header], state: &Published, log_path: &Path) -> Result<(), OpenError> {
-    let (feeds, log) = (state.feeds().list(None, 0), state.csn().0);
+    let feeds = state.feeds().list(None, 0);
+    let log = state.csn().0;
     let was_restored =
         Entries::in_state(state).restores().next().is_some() || feeds.iter().any(|feed| feed.timeline.0 != feed.feed.0);
     let is_comparable = |header: &&Header| !was_restored || feeds.iter().any(|feed| feed.timeline == header.timeline);
@@ -135,6 +154,7 @@ fn check_positions(headers: &[Header], state: &Published, log_path: &Path) -> Re
     }
 }
 
+/// Fails if the log shows that the store has lost data, or the store shows that the log was lost.
 fn check_halves(
     store: &Verified,
     store_path: &Path,
@@ -146,14 +166,17 @@ fn check_halves(
         return Err(missing(log_path, STORE_HAS_DATA));
     }
     if let Some(synced) = store.mark.and_then(|mark| state.stores().get(bookmark(&mark).as_str())) {
-        return store.require(synced.bound.0, "the log has commits whose records are invalid or missing from here on, as in an older copy that no history repairs");
+        let reason = "the log has commits whose records are invalid or missing from here on, \
+            as in an older copy that no history repairs";
+        return store.require(synced.bound.0, reason);
     }
-    // The bookmark is created after the store's mark.
+    // A store's bookmark enters the log only after the store has written its sync mark. So a bookmark in the log,
+    // beside a store without a mark, shows that an earlier store was lost.
     let is_of_store = |name: &StoreName| name.bookmark_text().is_some_and(|text| text.starts_with(BOOKMARK_PREFIX));
     let had_store = state.stores().bookmarks().any(|(name, _)| is_of_store(name));
     let was_used = state.csn().0 > 0 || (store.mark.is_none() && had_store);
-    match was_used && !store.has_data() {
-        true => Err(missing(store_path, "the log beside it was used with it")),
-        false => Ok(()),
+    if was_used && !store.has_data() {
+        return Err(missing(store_path, "the log beside it was used with it"));
     }
+    Ok(())
 }

@@ -3,35 +3,45 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The remedy that loses nothing.
-const ONLY_THE_STORE: &str = "if the database is logged and its folder `log` is intact, first try a copy of the folder `store` alone, which the history repairs";
+/// Advice at the end of the messages about a damaged or incomplete store. Restoring only the store, and keeping the
+/// log, loses no commit, whereas restoring the whole database does.
+const ONLY_THE_STORE: &str = "if the database is logged and its folder `log` is intact, \
+    first try a copy of the folder `store` alone, which the history repairs";
 
-/// Why a directory was not opened: the source of [`Error::Open`](crate::Error::Open) or
+/// The reason why a store's directory was not opened. It is the source of an [`Error::Open`](crate::Error::Open) or a
 /// [`StoreError::Refused`](crate::StoreError::Refused).
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
     /// Data that was durable is damaged or cut off. Nothing was changed.
-    #[error("{} is damaged at byte {offset}: {reason}: restore the database from a copy; {ONLY_THE_STORE}", file.display())]
+    #[error(
+        "{} is damaged at byte {offset}: {reason}: restore the database from a copy; {ONLY_THE_STORE}",
+        file.display()
+    )]
     Damaged {
-        /// The file.
+        /// The damaged file.
         file: PathBuf,
-        /// The start of the damaged record or block.
+        /// The offset in the file at which the damaged record or block starts.
         offset: u64,
-        /// What is wrong there.
+        /// A description of the damage at that offset.
         reason: &'static str,
     },
     /// A part of the database is gone. Nothing was changed.
-    #[error("{} is missing or empty, although {evidence}: put it back, or restore the database from a copy; {ONLY_THE_STORE}", file.display())]
+    #[error(
+        "{} is missing or empty, although {evidence}: put it back, or restore the database from a copy; \
+         {ONLY_THE_STORE}",
+        file.display()
+    )]
     Missing {
-        /// The file or directory.
+        /// The file or directory that is missing or empty.
         file: PathBuf,
-        /// What shows that it existed.
+        /// The fact which shows that the file or directory once existed.
         evidence: &'static str,
     },
     /// The store of a logged database has a commit that the log beside it lacks. Nothing was changed.
     #[error(
-        "the log {} ends at commit {log}, although the store beside it has commit {store}: put its last segments back, or restore the database from a copy",
+        "the log {} ends at commit {log}, although the store beside it has commit {store}: \
+         put its last segments back, or restore the database from a copy",
         directory.display()
     )]
     LogBehind {
@@ -39,10 +49,10 @@ pub enum OpenError {
         directory: PathBuf,
         /// The number of the log's last commit.
         log: u64,
-        /// The number of the store's.
+        /// The number of the newest commit that the store has.
         store: u64,
     },
-    /// The store is open elsewhere.
+    /// Another process has the store open, and holds the lock on its directory.
     #[error("another process has locked the store {}: stop it, or name another directory", directory.display())]
     Locked {
         /// The store's directory.
@@ -51,11 +61,11 @@ pub enum OpenError {
     /// An I/O operation failed.
     #[error("cannot {action} {}: {source}", file.display())]
     Io {
-        /// The operation.
+        /// The operation that failed, as a verb such as "read".
         action: &'static str,
-        /// The file or directory.
+        /// The file or directory on which the operation failed.
         file: PathBuf,
-        /// The cause.
+        /// The error that the operating system reported.
         source: io::Error,
     },
 }

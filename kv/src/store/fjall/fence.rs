@@ -1,15 +1,21 @@
-//! Keeps earlier releases out of a logged store, which they would take for an empty one.
+//! Keeps earlier releases of Seriatim from opening a logged store, which they would take for an empty store.
 //!
-//! They open whatever fjall opens, so a logged store always has one of two fences at which fjall fails:
+//! Those releases open every directory that fjall opens. So a logged store always has a *fence*: a deliberate defect
+//! that makes fjall fail. This release has to get past the fence without ever leaving the store unprotected, so there
+//! are two fences:
 //!
-//! | fence | fjall meets it | it is up |
+//! | fence | fjall meets the fence | the fence is up |
 //! |---|---|---|
-//! | outer: other bytes in the file `version` | first of all | except while this release opens the store |
-//! | inner: an empty file among a keyspace's tables | when it opens the keyspace | during that time |
+//! | outer: wrong bytes in the file `version` | before anything else | except while this release opens the store |
+//! | inner: an empty file among a keyspace's tables | when it opens the keyspace | while this release opens the store |
 //!
-//! Between the two, fjall takes its lock and asks for the keyspace's compaction filter. That call raises the outer fence and removes
-//! the inner one. Each is durable before the other goes, and changes only under the lock, so no crash leaves both down. The bytes of
-//! `version` are overwritten in place, which cannot tear. Neither fence needs a block of the disk.
+//! After fjall has read `version`, and before it opens the keyspace, it takes its lock and asks a callback for the
+//! keyspace's compaction filter. This release uses that callback to raise the outer fence and remove the inner fence.
+//! Each fence is durable before the other is taken down, and fences change only under the lock, so no crash leaves both
+//! down.
+//!
+//! The bytes of `version` are overwritten in place, and such a small write cannot tear. Neither fence needs a new block
+//! of the disk, so the store also opens on a full disk.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -23,61 +29,76 @@ use super::files::{self, if_found};
 use crate::error::boxed::BoxError;
 
 pub(super) const VERSION_FILE: &str = "version";
-/// fjall refuses a table whose name is no number.
+/// The name of the empty file that is the inner fence. It lies among a keyspace's tables, and fjall refuses to open a
+/// keyspace with a table whose name is not a number.
 pub(super) const INNER_FILE: &str = "logged";
+/// The bytes with which fjall's format 3 starts the file `version`.
 const FJALL: &[u8] = b"FJL\x03";
+/// The bytes that replace fjall's own in the file `version` of a logged store. They are the outer fence.
 const LOGGED: &[u8] = b"SRTL";
 
-/// The inner fence, while it is up.
+/// The path of the inner fence's file. A value of this type exists while that file keeps earlier releases out.
 pub(super) struct Inner(PathBuf);
 
-/// Whether this content of the file names fjall's format 3, fenced or not.
+/// Whether this content of the file `version` belongs to a store in fjall's format 3. It has either fjall's own bytes,
+/// or the bytes that replace them in a logged store.
 pub(super) fn is_known(version: &[u8]) -> bool {
     version.starts_with(FJALL) || version.starts_with(LOGGED)
 }
 
-/// Raises the outer fence durably.
+/// Raises the outer fence: durably overwrites the file `version` with bytes that fjall refuses.
 pub(super) fn raise(directory: &Path) -> Result<(), OpenError> {
     let file = directory.join(VERSION_FILE);
     overwrite(&file, LOGGED)?.sync_data().map_err(failed_to("sync", &file))
 }
 
-/// Lowers the outer fence.
+/// Lowers the outer fence: puts fjall's own bytes back into the file `version`, without a sync.
 pub(super) fn lower(directory: &Path) -> Result<(), OpenError> {
-    overwrite(&directory.join(VERSION_FILE), FJALL).map(drop)
+    overwrite(&directory.join(VERSION_FILE), FJALL)?;
+    Ok(())
 }
 
-/// Leaves only the inner fence up, if the store has any. The caller holds the lock.
+/// Prepares a fenced store for opening: creates the inner fence durably, and then lowers the outer fence. Returns
+/// `None`, and changes nothing, if the store has neither fence. The caller must hold the directory's lock.
 pub(super) fn move_inside(directory: &Path, keyspace: &Path) -> Result<Option<Inner>, OpenError> {
-    let (tables, version) = (keyspace.join("tables"), files::read(&directory.join(VERSION_FILE))?);
+    let tables = keyspace.join("tables");
     let file = tables.join(INNER_FILE);
-    if !version.is_some_and(|version| version.starts_with(LOGGED)) && files::read(&file)?.is_none() {
+    let version = files::read(&directory.join(VERSION_FILE))?;
+    let has_outer_fence = version.is_some_and(|version| version.starts_with(LOGGED));
+    if !has_outer_fence && files::read(&file)?.is_none() {
         return Ok(None);
     }
-    // A copy may lack the directory, if it was empty.
     let create = || {
-        fs::create_dir_all(&tables).and_then(|()| File::create(&file))?;
-        files::sync_directory_of(&file).and_then(|()| files::sync_directory_of(&tables))
+        // A store that was copied may lack the directory `tables`, if that directory was empty.
+        fs::create_dir_all(&tables)?;
+        File::create(&file)?;
+        files::sync_directory_of(&file)?;
+        files::sync_directory_of(&tables)
     };
     create().map_err(failed_to("create", &file))?;
-    lower(directory).map(|()| Some(Inner(file)))
+    lower(directory)?;
+    Ok(Some(Inner(file)))
 }
 
-/// Lets fjall open the store, and moves its fence back outside.
+/// Lets fjall open the store. If the inner fence is up, a callback from fjall raises the outer fence and removes the
+/// inner fence, just before fjall would fail at the inner fence.
 pub(super) fn open(directory: &Path, inner: Option<Inner>) -> Result<Database, BoxError> {
     let builder = Database::builder(directory);
     let Some(Inner(file)) = inner else { return Ok(builder.open()?) };
-    let (directory, moved) = (directory.to_owned(), Arc::new(OnceLock::new()));
+    let directory = directory.to_owned();
+    let moved = Arc::new(OnceLock::new());
     let move_outside = move || {
         raise(&directory)?;
-        if_found(fs::remove_file(&file)).map(drop).map_err(failed_to("remove", &file))
+        if_found(fs::remove_file(&file)).map_err(failed_to("remove", &file))?;
+        Ok::<_, OpenError>(())
     };
     let result = Arc::clone(&moved);
     let builder = builder.with_compaction_filter_factories(Arc::new(move |_| {
         result.get_or_init(&move_outside);
         None
     }));
-    // If that call failed, so has fjall, which has then dropped it.
+    // If the callback has failed, the inner fence is still up, so fjall fails too. fjall has then dropped the callback
+    // and its reference to `moved`. Report the callback's error, which is the real cause.
     builder.open().map_err(|error| match Arc::into_inner(moved).and_then(OnceLock::into_inner) {
         Some(Err(cause)) => cause.into(),
         _ => error.into(),
@@ -85,6 +106,7 @@ pub(super) fn open(directory: &Path, inner: Option<Inner>) -> Result<Database, B
 }
 
 fn overwrite(path: &Path, bytes: &[u8]) -> Result<File, OpenError> {
-    let file = File::options().write(true).open(path);
-    file.and_then(|file| file.write_all_at(bytes, 0).map(|()| file)).map_err(failed_to("write", path))
+    let file = File::options().write(true).open(path).map_err(failed_to("write", path))?;
+    file.write_all_at(bytes, 0).map_err(failed_to("write", path))?;
+    Ok(file)
 }

@@ -1,4 +1,4 @@
-//! File operations of opening a store.
+//! The file operations that are needed to open a store: locking, listing, atomic replacement, and syncing directories.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 
 use super::error::{OpenError, failed_to};
 
-/// An exclusive `flock`.
+/// A file on which this process holds an exclusive `flock`. Dropping the value releases the lock.
 pub(super) struct Lock(pub File);
 
 impl Drop for Lock {
-    /// Unlocks explicitly, since a child that was forked meanwhile shares the lock.
+    /// Unlocks the file explicitly. Closing the file would not be enough, because a child process that was forked
+    /// meanwhile shares the lock and would keep it.
     fn drop(&mut self) {
         self.0.unlock().ok();
     }
@@ -22,7 +23,7 @@ pub(super) fn create_private(directory: &Path) -> Result<(), OpenError> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed_to("create", directory))
 }
 
-/// Turns "not found" into `None`.
+/// Turns the error "not found" into `Ok(None)`, and a success into `Ok(Some(_))`.
 pub(super) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -30,12 +31,13 @@ pub(super) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// The content of a file; `None` if it is missing.
+/// Reads a whole file. Returns `None` if the file does not exist.
 pub(super) fn read(file: &Path) -> Result<Option<Vec<u8>>, OpenError> {
     if_found(fs::read(file)).map_err(failed_to("read", file))
 }
 
-/// The entries of a directory whose names are a number and `suffix`, in ascending order. A missing directory has none.
+/// Lists the entries of a directory whose names are a number followed by `suffix`, such as `7.jnl`. Returns each number
+/// with its path, in ascending order. A missing directory gives an empty list.
 pub(super) fn numbered(directory: &Path, suffix: &str) -> Result<Vec<(u64, PathBuf)>, OpenError> {
     let number = |path: &Path| path.file_name()?.to_str()?.strip_suffix(suffix)?.parse().ok();
     let list = || if_found(directory.read_dir())?.into_iter().flatten().map(|entry| Ok(entry?.path())).collect();
@@ -46,19 +48,24 @@ pub(super) fn numbered(directory: &Path, suffix: &str) -> Result<Vec<(u64, PathB
     Ok(entries)
 }
 
-/// Replaces a file, atomically and durably, with a new one that has this content.
+/// Replaces a file, atomically and durably, with a new file that has this content.
 pub(super) fn replace(file: &Path, mut content: impl Read) -> io::Result<()> {
     let temporary = file.with_file_name("replacement.tmp");
     let mut write = || {
-        // A leftover may have pages whose write failed.
+        // Do not reuse a temporary file from an earlier attempt. It may have pages whose write has failed, and which no
+        // later sync writes.
         if_found(fs::remove_file(&temporary))?;
         let mut out = io::BufWriter::with_capacity(1 << 20, File::create_new(&temporary)?);
-        // Through `dyn`, `copy` cannot ask the kernel to share the original's blocks.
+        // Between two files, `io::copy` may ask the kernel to share the original's disk blocks, but the bytes have to
+        // be written anew. Passing the reader as `dyn Read` hides that it is a file.
         io::copy(&mut content as &mut dyn Read, &mut out)?;
         out.into_inner()?.sync_all()?;
         fs::rename(&temporary, file)
     };
-    write().inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+    if let Err(error) = write() {
+        fs::remove_file(&temporary).ok();
+        return Err(error);
+    }
     sync_directory_of(file)
 }
 
@@ -66,14 +73,16 @@ pub(super) fn sync_directory_of(file: &Path) -> io::Result<()> {
     File::open(file.with_file_name("."))?.sync_all()
 }
 
-/// Makes the names of a directory and its parents durable; fjall syncs only what is inside it.
+/// Syncs every directory above `directory`, so that the path to a new store survives a power cut. fjall syncs only what
+/// is inside the store's directory.
 pub(super) fn sync_parents(directory: &Path) -> io::Result<()> {
     use ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
-    directory.canonicalize()?.ancestors().skip(1).try_for_each(|parent| {
+    for parent in directory.canonicalize()?.ancestors().skip(1) {
         match File::open(parent).and_then(|parent| parent.sync_all()) {
-            // This process may not open the parent, or it is read-only.
-            Err(error) if matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | InvalidInput) => Ok(()),
-            synced => synced,
+            // Skip a parent directory that this process may not open, or that is on a read-only file system.
+            Err(error) if matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | InvalidInput) => {}
+            synced => synced?,
         }
-    })
+    }
+    Ok(())
 }

@@ -1,11 +1,15 @@
-//! Reads a journal of fjall 3 without changing it. fjall's own reader cuts the file at the first byte that it cannot parse.
+//! Reads a journal of fjall 3 without changing it. fjall's own reader cannot be used to verify a journal, because it
+//! cuts the file at the first byte that it cannot parse.
 //!
 //! ```text
-//! record = 01 · items u32 · sequence number u64 · item … · 03 · xxh3 of the items u64 · "FJL" 03          little-endian
-//! item   = 02 · kind u8 · compression u8 · keyspace u64 · key length u16 · length u32 · stored length u32 · key · value
+//! record = 01 · items u32 · sequence number u64 · item … · 03 · xxh3 of the items u64 · "FJL" 03     little-endian
+//! item   = 02 · kind u8 · compression u8 · keyspace u64 · key length u16 · length u32 · stored length u32
+//!             · key · value
 //!        = 04 · keyspace u64
 //! ```
-//! Zeros may follow the last record.
+//!
+//! Zeros may follow the last record. A journal is *sealed* once fjall has gone on to the next journal. A *position* is
+//! one more than the sequence number of a record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -23,53 +27,78 @@ const START: u8 = 1;
 const ITEM: u8 = 2;
 const END: u8 = 3;
 const CLEAR: u8 = 4;
-/// The kind and compression of an item that inserts a short value.
+/// The bytes for kind and compression in an item that inserts an uncompressed value. fjall compresses only long values.
 const PLAIN_VALUE: [u8; 2] = [0, 0];
 const TRAILER: &[u8] = b"FJL\x03";
 const START_BYTES: usize = 13;
-/// More sequence numbers than flushes, compactions and a dropped tail take between two records.
+/// The largest plausible difference between the sequence numbers of two consecutive records. Flushes, compactions and
+/// records that were dropped after a crash also use up numbers, but far fewer. A larger gap counts as damage.
 const GAP_MAX: u64 = 1 << 26;
 const CHUNK_BYTES: usize = 64 << 10;
-/// More than the zeros at the end of a sealed journal.
+/// The number of bytes that are read at first from the end of a finished journal, to find its last record. It exceeds
+/// the length of the zeros that follow that record.
 const TAIL_BYTES: u64 = 4 << 20;
 
 pub(super) fn journal_path(directory: &Path, id: u64) -> PathBuf {
     directory.join(format!("{id}{JOURNAL_SUFFIX}"))
 }
 
-/// The valid records at the start of a journal.
+/// A summary of the valid records at the start of a journal file.
 pub(super) struct Journal {
     pub id: u64,
     pub path: PathBuf,
-    /// Their length in bytes.
+    /// The offset in the file at which the valid records end.
     pub end: u64,
-    /// The sequence numbers of the first and the last.
-    pub numbers: Option<(u64, u64)>,
-    /// The keyspaces that they change.
+    /// The sequence numbers of the first and the last valid record. `None` if the journal has no valid record.
+    pub numbers: Option<SequenceNumbers>,
+    /// The IDs of the keyspaces that the valid records change.
     pub keyspaces: BTreeSet<u64>,
-    /// The last change of each key of a reserved row: its sequence number, and its value unless it is removed or long.
+    /// The journal's last change to each key of a reserved row. Reserved rows hold the store's identity and the headers
+    /// of its partitions, which are checked before the store is opened.
     #[cfg_attr(not(feature = "embedded"), expect(dead_code))]
-    pub reserved: BTreeMap<Vec<u8>, (u64, Option<Vec<u8>>)>,
+    pub reserved: BTreeMap<Vec<u8>, ReservedChange>,
+}
+
+/// The sequence numbers of the first and the last valid record of a journal.
+#[derive(Clone, Copy)]
+pub(super) struct SequenceNumbers {
+    pub first: u64,
+    pub last: u64,
+}
+
+/// An insert or a removal of one key of a reserved row, as found in a journal.
+#[cfg_attr(not(feature = "embedded"), expect(dead_code))]
+pub(super) struct ReservedChange {
+    pub sequence_number: u64,
+    /// The inserted value. `None` if the key was removed, or if the value is so long that fjall has compressed it.
+    pub value: Option<Vec<u8>>,
 }
 
 impl Journal {
-    /// Reads up to the first invalid record. `previous` is the last sequence number of the journals before.
+    /// Reads a journal file up to its first invalid record. `previous` is the last sequence number in the older
+    /// journals, which this journal's numbers have to follow.
     pub fn read(id: u64, path: PathBuf, mut previous: Option<u64>) -> Result<Journal, OpenError> {
         let mut input = BufReader::with_capacity(CHUNK_BYTES, File::open(&path).map_err(failed_to("open", &path))?);
-        let (mut end, mut numbers, mut keyspaces, mut reserved) = (0, None, BTreeSet::new(), BTreeMap::new());
+        let mut end = 0;
+        let mut numbers: Option<SequenceNumbers> = None;
+        let mut keyspaces = BTreeSet::new();
+        let mut reserved = BTreeMap::new();
         let mut record = Record::default();
         while let Some(number) = record.read(&mut input).map_err(failed_to("read", &path))? {
-            // The checksum does not cover the number, and a torn write cannot change only that.
+            // A record's checksum does not cover its sequence number, so check that the number is plausible. A torn
+            // write cannot change the number and leave the rest valid, so a wrong number is damage.
             if previous.is_some_and(|previous| number <= previous || number - previous > GAP_MAX) {
                 return Err(damaged(&path, end, "this record and the one before are out of sequence"));
             }
             previous = Some(number);
-            numbers = Some((numbers.map_or(number, |(first, _)| first), number));
+            let first = numbers.map_or(number, |numbers| numbers.first);
+            numbers = Some(SequenceNumbers { first, last: number });
             for item in &record.items {
                 keyspaces.insert(item.keyspace);
                 let (key, value) = record.bytes[item.bytes.clone()].split_at(item.key_bytes);
                 if is_reserved(key) {
-                    reserved.insert(key.to_vec(), (number, item.is_plain_value.then(|| value.to_vec())));
+                    let value = item.is_plain_value.then(|| value.to_vec());
+                    reserved.insert(key.to_vec(), ReservedChange { sequence_number: number, value });
                 }
             }
             end += record.bytes.len() as u64;
@@ -77,17 +106,21 @@ impl Journal {
         Ok(Journal { id, path, end, numbers, keyspaces, reserved })
     }
 
-    /// The position after its last valid record; 0 if it has none.
+    /// One more than the sequence number of the journal's last valid record, or 0 if the journal has no valid record.
     pub fn position(&self) -> u64 {
-        self.numbers.map_or(0, |(_, last)| last + 1)
+        self.numbers.map_or(0, |numbers| numbers.last + 1)
     }
 
-    /// What follows the valid records, without chunks of zeros at its end. Empty if there are only zeros.
+    /// Reads the bytes that follow the valid records in the file. Chunks at the end that hold only zeros are left out,
+    /// so the result is empty if only zeros follow.
     pub fn rest(&self) -> Result<Vec<u8>, OpenError> {
         let read = || {
             let mut file = File::open(&self.path)?;
             file.seek(SeekFrom::Start(self.end))?;
-            let (mut rest, mut chunk, zeros, mut offset) = (Vec::new(), vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES], 0);
+            let mut rest = Vec::new();
+            let mut chunk = vec![0; CHUNK_BYTES];
+            let zeros = vec![0; CHUNK_BYTES];
+            let mut offset = 0;
             while let length @ 1.. = file.read(&mut chunk)? {
                 if chunk[..length] != zeros[..length] {
                     rest.resize(offset, 0);
@@ -106,55 +139,70 @@ pub(super) fn holds_record(bytes: &[u8]) -> bool {
     records_in(bytes).next().is_some()
 }
 
-/// The sequence number and the end of each valid record that starts anywhere in these bytes, also within a value.
-fn records_in(bytes: &[u8]) -> impl DoubleEndedIterator<Item = (u64, usize)> {
+/// A valid record that [`records_in`] has found in a slice of bytes.
+struct FoundRecord {
+    sequence_number: u64,
+    /// The offset in the slice at which the record ends.
+    end: usize,
+}
+
+/// Finds the valid records that start at any offset in these bytes. Bytes within a stored value that look like a record
+/// are found too.
+fn records_in(bytes: &[u8]) -> impl DoubleEndedIterator<Item = FoundRecord> {
     let mut record = Record::default();
-    // A record may have any number of items, and its sequence number is below 2^48.
+    // A cheap test before parsing. The count of items can be any number, but a sequence number is below 2^48, so its
+    // two highest bytes are zero.
     let may_start = |at: &usize| matches!(bytes[*at..], [START, _, _, _, _, _, _, _, _, _, _, 0, 0, ITEM, ..]);
-    let read = move |at| Some((record.read(&mut &bytes[at..]).ok()??, at + record.bytes.len()));
+    let read = move |at| {
+        let sequence_number = record.read(&mut &bytes[at..]).ok()??;
+        Some(FoundRecord { sequence_number, end: at + record.bytes.len() })
+    };
     (0..bytes.len()).filter(may_start).filter_map(read)
 }
 
-/// The sequence number of a journal's first record, if that is complete.
+/// The sequence number of a journal's first record. Returns `None` if that record is missing, incomplete or invalid.
 pub(super) fn first_number(mut file: &File) -> io::Result<Option<u64>> {
     file.rewind()?;
     Record::default().read(&mut file)
 }
 
-/// The position at which a sealed journal ends. It reads only the end of the file, since commits wait meanwhile.
+/// One more than the last sequence number in a journal that fjall has finished writing. This runs during a sync, while
+/// commits wait, so it reads only as much of the file's end as the last record needs.
 pub(super) fn sealed_position(mut file: &File) -> io::Result<u64> {
-    let (length, mut tail_bytes) = (file.metadata()?.len(), TAIL_BYTES);
+    let length = file.metadata()?.len();
+    let mut tail_bytes = TAIL_BYTES;
     loop {
         let mut tail = Vec::new();
         file.seek(SeekFrom::Start(length.saturating_sub(tail_bytes)))?;
         file.read_to_end(&mut tail)?;
         let end = tail.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-        match records_in(&tail[..end]).rfind(|record| record.1 == end) {
-            Some((number, _)) => return Ok(number + 1),
+        match records_in(&tail[..end]).rfind(|record| record.end == end) {
+            Some(record) => return Ok(record.sequence_number + 1),
             None if tail_bytes < length => tail_bytes *= 4,
             None => return Err(io::Error::new(ErrorKind::InvalidData, "its last record is invalid")),
         }
     }
 }
 
-/// Buffers for one record.
+/// The bytes and the items of the journal record that was read last. The buffers are reused for the next record.
 #[derive(Default)]
 struct Record {
     bytes: Vec<u8>,
     items: Vec<Item>,
 }
 
+/// One change within a journal record: an insert, a removal, or the clearing of a keyspace.
 #[derive(Default)]
 struct Item {
     keyspace: u64,
     is_plain_value: bool,
-    /// The place of key and value in the record.
+    /// The range of [`Record::bytes`] that holds the item's key, followed by its value.
     bytes: Range<usize>,
     key_bytes: usize,
 }
 
 impl Record {
-    /// Reads a record and returns its sequence number; `None` if it is invalid or incomplete.
+    /// Reads the next record and returns its sequence number. Returns `None` if the record is invalid or incomplete.
     fn read(&mut self, input: &mut impl Read) -> io::Result<Option<u64>> {
         match self.parse(input) {
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(None),
@@ -166,7 +214,8 @@ impl Record {
         self.bytes.clear();
         self.items.clear();
         let start = self.take(input, START_BYTES as u64)?;
-        let (items, sequence_number) = (number(&start[1..5]), number(&start[5..]));
+        let items = number(&start[1..5]);
+        let sequence_number = number(&start[5..]);
         if start[0] != START || items == 0 {
             return Ok(None);
         }
@@ -174,8 +223,10 @@ impl Record {
             let item = match self.take(input, 1)?[0] {
                 ITEM => {
                     let header = self.take(input, 20)?;
-                    let (keyspace, is_plain_value) = (number(&header[2..10]), header[..2] == PLAIN_VALUE);
-                    let (key_bytes, value_bytes) = (number(&header[10..12]), number(&header[16..]));
+                    let is_plain_value = header[..2] == PLAIN_VALUE;
+                    let keyspace = number(&header[2..10]);
+                    let key_bytes = number(&header[10..12]);
+                    let value_bytes = number(&header[16..]);
                     let from = self.bytes.len();
                     self.take(input, key_bytes + value_bytes)?;
                     Item { keyspace, is_plain_value, bytes: from..self.bytes.len(), key_bytes: key_bytes as usize }
@@ -187,10 +238,12 @@ impl Record {
         }
         let checksum = xxh3_64(&self.bytes[START_BYTES..]);
         let end = self.take(input, 13)?;
-        Ok((end[0] == END && number(&end[1..9]) == checksum && end[9..] == *TRAILER).then_some(sequence_number))
+        let is_valid = end[0] == END && number(&end[1..9]) == checksum && end[9..] == *TRAILER;
+        Ok(is_valid.then_some(sequence_number))
     }
 
-    /// Appends the next bytes and returns them. A damaged length allocates little more than the input has.
+    /// Appends the next `length` bytes of the input to the record, and returns them. The buffer grows chunk by chunk,
+    /// so a huge length in a damaged record allocates little more memory than the input has bytes.
     fn take(&mut self, input: &mut impl Read, length: u64) -> io::Result<&[u8]> {
         let from = self.bytes.len();
         while let rest @ 1.. = length as usize - (self.bytes.len() - from) {
@@ -202,7 +255,7 @@ impl Record {
     }
 }
 
-/// A little-endian number of up to 8 bytes.
+/// Decodes a little-endian number of up to 8 bytes.
 pub(super) fn number(bytes: &[u8]) -> u64 {
     let mut word = [0; 8];
     word[..bytes.len()].copy_from_slice(bytes);

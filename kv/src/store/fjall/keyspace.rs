@@ -1,11 +1,16 @@
-//! Verifies the files of a keyspace of fjall 3 without changing them. fjall writes these checksums, but checks only those
-//! of blocks, at their first use, and deletes what a damaged manifest does not list.
+//! Verifies the files of a keyspace of fjall 3 without changing them.
+//!
+//! fjall writes all the checksums below, but checks only those of blocks, and only when it first uses a block. It also
+//! deletes every table that the manifest does not list, even if the manifest is damaged. So the files have to be
+//! verified before fjall opens them.
 //!
 //! ```text
-//! current     N u64 · xxh3 of the manifest u128 · 00                                                  little-endian
-//! vN          the manifest, an `sfa` archive. Its section "tables": levels u8 · (runs u8 · (tables u32 · table …) …) …
+//! current     N u64 · xxh3 of the manifest u128 · 00                                              little-endian
+//! vN          the manifest, an `sfa` archive
+//!             its section "tables" = levels u8 · (runs u8 · (tables u32 · table …) …) …
 //!             table = ID u64 · 00 · xxh3 of the file u128 · offset of its sequence numbers u64
-//! tables/ID   blocks: "LSM" 03 · kind u8 · xxh3 of the data u128 · length u32 · 8 bytes · data. The last has properties.
+//! tables/ID   blocks, of which the last has the table's properties
+//!             block = "LSM" 03 · kind u8 · xxh3 of the data u128 · length u32 · 8 bytes · data
 //! ```
 
 use std::fs::File;
@@ -21,10 +26,12 @@ use super::journal::number;
 pub(super) const CURRENT_FILE: &str = "current";
 const TABLE_ENTRY_BYTES: usize = 33;
 const BLOCK_HEADER_BYTES: usize = 33;
-/// The key of a table's highest sequence number among its properties, and the length of the value.
+/// The bytes that precede a table's highest sequence number in its block of properties: the name of that property, and
+/// the length of its value, which is 8.
 const HIGHEST_NUMBER: &[u8] = b"seqno#max\x08";
 
-/// Reads all files of the keyspace in `directory`. Returns the position after the last record in its tables; 0 without tables.
+/// Reads and verifies all files of the keyspace in `directory`. Returns one more than the highest sequence number in
+/// its tables, or 0 if it has no tables.
 pub(super) fn verify_keyspace(directory: &Path) -> Result<u64, OpenError> {
     let file = directory.join(CURRENT_FILE);
     let current = files::read(&file)?.ok_or_else(|| missing(&file, "the store has data"))?;
@@ -35,16 +42,21 @@ pub(super) fn verify_keyspace(directory: &Path) -> Result<u64, OpenError> {
     let file = directory.join(format!("v{version}"));
     let manifest = files::read(&file)?.ok_or_else(|| missing(&file, "the file `current` beside it names it"))?;
     let is_intact = xxh3_128(&manifest).to_le_bytes() == current[8..24];
-    let tables = is_intact.then(|| tables_in(&manifest)).flatten();
+    let tables = if is_intact { tables_in(&manifest) } else { None };
     let tables = tables.ok_or_else(|| damaged(&file, 0, "it does not match the checksum in the file `current`"))?;
     let mut flushed_to = 0;
     for entry in tables {
-        let file = directory.join("tables").join(number(&entry[..8]).to_string());
-        flushed_to = flushed_to.max(verify_table(&file, &entry[9..25])? + number(&entry[25..]) + 1);
+        let id = number(&entry[..8]);
+        let checksum = &entry[9..25];
+        let number_offset = number(&entry[25..]);
+        let file = directory.join("tables").join(id.to_string());
+        let highest_number = verify_table(&file, checksum)? + number_offset;
+        flushed_to = flushed_to.max(highest_number + 1);
     }
     Ok(flushed_to)
 }
 
+/// The encoded entry of each table that a manifest lists. Returns `None` if the manifest cannot be parsed.
 fn tables_in(manifest: &[u8]) -> Option<Vec<&[u8]>> {
     let archive = sfa::Reader::from_reader(&mut io::Cursor::new(manifest)).ok()?;
     let mut rest = manifest.get(archive.toc().section(b"tables")?.pos() as usize..)?;
@@ -59,11 +71,12 @@ fn tables_in(manifest: &[u8]) -> Option<Vec<&[u8]>> {
     Some(tables)
 }
 
-/// Returns the table's highest sequence number.
+/// Compares a table file with its checksum from the manifest, and returns the highest sequence number in the table.
 fn verify_table(path: &Path, checksum: &[u8]) -> Result<u64, OpenError> {
     let file = files::if_found(File::open(path)).map_err(failed_to("open", path))?;
     let mut file = file.ok_or_else(|| missing(path, "the keyspace's manifest lists it"))?;
-    let (mut hasher, mut chunk) = (Xxh3Default::new(), vec![0; 256 << 10]);
+    let mut hasher = Xxh3Default::new();
+    let mut chunk = vec![0; 256 << 10];
     while let length @ 1.. = file.read(&mut chunk).map_err(failed_to("read", path))? {
         hasher.update(&chunk[..length]);
     }
@@ -76,14 +89,16 @@ fn verify_table(path: &Path, checksum: &[u8]) -> Result<u64, OpenError> {
         archive.toc().section(b"meta")?.reader(path).ok()?.read_to_end(&mut bytes).ok()?;
         Some(bytes)
     });
-    // The last match, since the properties before it include keys.
+    // Search from the end. Earlier properties contain keys of the table, and a key could contain the same bytes as the
+    // property's name.
     let highest = properties.as_ref().and_then(|bytes| {
         bytes.windows(HIGHEST_NUMBER.len() + 8).rev().find_map(|window| window.strip_prefix(HIGHEST_NUMBER))
     });
     highest.map(number).ok_or_else(|| damaged(path, 0, "the table's properties cannot be read"))
 }
 
-/// The length of the intact blocks at the start of a table.
+/// The total length of the blocks at the start of a table that match their checksums. An error message reports it as
+/// the offset of the damage.
 fn intact_bytes(table: &[u8]) -> usize {
     let block_bytes = |block: &[u8]| {
         let (header, rest) = block.split_at_checked(BLOCK_HEADER_BYTES)?;

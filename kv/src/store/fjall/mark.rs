@@ -1,14 +1,20 @@
-//! The sync mark: how much of the store is known to be durable. fjall does not record that.
+//! The *sync mark*: a file that records how much of the store is known to be durable. fjall does not record that.
+//!
+//! The mark holds *positions*. A position is one more than the sequence number of a record in fjall's journal.
 //!
 //! ```text
 //! the file `synced`:   "SRTMSYN1" · ID · position · journal · 16 ends of sealed journals · xxh3 of these
-//! a witness:           ID · position · xxh3 of these                                             each a little-endian u64
+//! a witness:           ID · position · xxh3 of these                                  each a little-endian u64
 //! ```
-//! The file is overwritten after each sync, within one sector. It is synced itself only when the store opens, closes or goes on
-//! to another journal. So its position is exact after a crash of the process, and a lower bound after a power cut.
 //!
-//! For that case each sync carries a *witness* into the journal, with the position of the sync before. An invalid record
-//! before that position is damage. An embedded database has the position in its log instead.
+//! The file fits in one sector, and is overwritten after each sync of the journal. The file itself is synced only when
+//! the store opens, closes or goes on to another journal. So its position is exact after a crash of the process, but
+//! only a lower bound after a power cut.
+//!
+//! To cover a power cut, each sync first writes a *witness* into the journal: a small value with the position that the
+//! previous sync has reached. If recovery finds an invalid record before a witnessed position, that record is damaged,
+//! and not merely torn by the crash. An embedded database needs no witnesses, because its sequencer's log has the
+//! position.
 
 use std::fs::File;
 use std::io;
@@ -23,35 +29,45 @@ use super::journal::number;
 
 const MARK_FILE: &str = "synced";
 const MAGIC: u64 = u64::from_le_bytes(*b"SRTMSYN1");
-/// More than there can be: fjall stops writes at four memtables that wait for their flush.
+/// The number of sealed journals, which fjall has finished writing, whose ends a mark can record. There are never that
+/// many: fjall stops writes once four memtables wait for their flush.
 pub(super) const SEALED_MAX: usize = 16;
+/// The length of the mark's file in 64-bit words: the ends of the sealed journals, and five other fields.
 const WORDS: usize = SEALED_MAX + 5;
 const WITNESS_BYTES: usize = 24;
 
+/// The content of the file `synced`, which tells how much of the store is durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Mark {
-    /// Random. Positions of stores with different IDs are unrelated.
+    /// A random number that identifies the store. Positions can be compared only if they belong to the same ID.
     pub id: u64,
-    /// Every record with a lower sequence number is durable.
+    /// The synced position: every journal record with a lower sequence number is durable.
     pub position: u64,
-    /// The ID of the active journal.
+    /// The ID of the active journal, to which fjall appends new records.
     pub journal: u64,
-    /// The positions at which the journals before it end, newest first. For the first that fjall has deleted, a position
-    /// that the tables have reached and at which the next journal has not begun. Then zeros.
+    /// The positions at which the journals before the active journal end, newest first.
+    ///
+    /// The end of a journal that fjall has deleted is unknown. The newest such journal gets a substitute: a position
+    /// that fjall's tables have reached, and that is not beyond the first record of the next journal. All further
+    /// entries are zero.
     pub sealed: [u64; SEALED_MAX],
 }
 
 impl Mark {
-    /// `None` if the store has no mark: it is unfinished, or an earlier release wrote it.
+    /// Reads the mark of the store in `directory`. Returns `None` if the store has no mark, because its creation has
+    /// not finished or an earlier release wrote it.
     pub fn read(directory: &Path) -> Result<Option<Mark>, OpenError> {
         let file = directory.join(MARK_FILE);
         let Some(bytes) = files::read(&file)? else { return Ok(None) };
-        let mark = match bytes.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word)).collect::<Vec<_>>()[..] {
-            [_, id, position, journal, ref sealed @ .., _] => {
+        let (words, _) = bytes.as_chunks();
+        let words: Vec<u64> = words.iter().map(|word| u64::from_le_bytes(*word)).collect();
+        let mark = match words[..] {
+            [_magic, id, position, journal, ref sealed @ .., _checksum] => {
                 sealed.try_into().ok().map(|sealed| Mark { id, position, journal, sealed })
             }
             _ => None,
         };
+        // Encoding the mark again checks the magic number, the length and the checksum at once.
         match mark.filter(|mark| mark.encode().as_flattened() == bytes) {
             None => Err(damaged(&file, 0, "the sync mark fails its checksum")),
             mark => Ok(mark),
@@ -66,22 +82,27 @@ impl Mark {
                 files::replace(&path, self.encode().as_flattened())?;
             }
             let file = File::options().write(true).open(&path)?;
-            self.update(&file).and_then(|()| file.sync_data()).map(|()| file)
+            self.update(&file)?;
+            file.sync_data()?;
+            Ok(file)
         };
         write().map_err(failed_to("write", &path))
     }
 
-    /// Writes the mark to the page cache.
+    /// Overwrites the mark's file without syncing it.
     pub fn update(&self, file: &File) -> io::Result<()> {
         file.write_all_at(self.encode().as_flattened(), 0)
     }
 
+    /// Encodes the ID and the synced position with a checksum. This *witness* is written into the journal, where
+    /// recovery can find it even behind a damaged record.
     pub fn witness(&self) -> Vec<u8> {
         let words = [self.id, self.position].map(u64::to_le_bytes);
         [words.as_flattened(), &xxh3_64(words.as_flattened()).to_le_bytes()].concat()
     }
 
-    /// The highest position of this store's witnesses in these bytes; 0 if they have none.
+    /// Searches raw journal bytes for values that [`Mark::witness`] made for this store. Returns the highest synced
+    /// position among them, or 0 if there are none.
     pub fn witnessed_in(&self, bytes: &[u8]) -> u64 {
         let id = self.id.to_le_bytes();
         let is_witness = |bytes: &&[u8]| bytes[..8] == id && number(&bytes[16..]) == xxh3_64(&bytes[..16]);
@@ -91,7 +112,9 @@ impl Mark {
     fn encode(&self) -> [[u8; 8]; WORDS] {
         let mut words = [[0; 8]; WORDS];
         let numbers = [MAGIC, self.id, self.position, self.journal].into_iter().chain(self.sealed);
-        words.iter_mut().zip(numbers).for_each(|(word, number)| *word = number.to_le_bytes());
+        for (word, number) in words.iter_mut().zip(numbers) {
+            *word = number.to_le_bytes();
+        }
         words[WORDS - 1] = xxh3_64(words[..WORDS - 1].as_flattened()).to_le_bytes();
         words
     }

@@ -1,16 +1,21 @@
-//! The partitions of a logged database, in the keyspace that a direct one would use.
+//! The partitions of a logged database. They are stored in the same fjall keyspace that a direct database would use.
 //!
 //! ```text
 //! FD · partition u16 · row       the rows of a partition
-//! FF×8 'h' · partition u16       its header, as version 0
+//! FF×8 "h2" · partition u16      the partition's header, as version 0
 //! FF×8 'm'                       the manifest, as version 0
 //! ```
-//! A step is one record of the journal, so a crash keeps a prefix of the steps. fjall's readers can see a part of a record, so a
-//! step holds its partition's lock exclusively while it writes, and a read shares it. The search for versions to remove takes much
-//! longer, and keeps only other writers out.
 //!
-//! A store becomes direct or logged by one compare-and-swap of its [`Kind`], before the first write. So `create` and a first put
-//! cannot both succeed.
+//! A partition's header records how far the partition has applied the feed of commits. A [`Step`] is one atomic change
+//! of a partition's rows and header. It is written as one record of fjall's journal, so a crash keeps all steps up to
+//! some point and loses the later ones.
+//!
+//! fjall's readers can see a part of a record. So a step holds its partition's lock exclusively while it writes, and a
+//! read shares that lock. Before the write, the step searches for the versions to remove. That takes much longer, so it
+//! keeps only other writers out.
+//!
+//! An empty store becomes direct or logged by one compare-and-swap of its [`DatabaseKind`], before the first write. So
+//! the creation of a logged database and the first direct put cannot both succeed.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::RangeInclusive;
@@ -21,6 +26,7 @@ use fjall::Keyspace;
 use seriatim_core::WritePointer;
 
 use super::{ANCHOR, FjallStore, TOMBSTONE, decode, doubtful, encode, fence, key};
+use crate::lock;
 use crate::store::partitions::convertible::Convertible;
 use crate::store::partitions::{
     ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Put, Query, READ, REPLACE, Read,
@@ -28,49 +34,69 @@ use crate::store::partitions::{
 };
 use crate::store::{Budget, Page, RESERVED, Store, StoreError};
 
-/// The number of locks that the partitions share.
+/// The number of locks for all partitions of a store. Partition `n` uses lock `n % LOCKS`.
 pub(super) const LOCKS: usize = 16;
-/// The first byte of their rows. No row of a direct store has it, so the two can lie side by side.
+/// The first byte of every stored row of a partition. No row of a direct database starts with this byte, so the
+/// keyspace can hold both kinds of rows during a conversion.
 pub(super) const PARTITION_ROWS: u8 = 0xfd;
+/// The length of the prefix before each row of a partition: [`PARTITION_ROWS`] and the partition's number.
 const PREFIX_BYTES: usize = 3;
 const ROW_BYTES_MAX: usize = FjallStore::ROW_BYTES_MAX - PREFIX_BYTES;
 
-/// The maximum number of rows in a [`Cleared`], which then starts again.
-const HOT_ROWS_MAX: usize = 256;
+/// The maximum number of rows in one [`Floors`] map. A full map is emptied before the next row is added.
+const FLOORS_MAX: usize = 256;
 
-/// For the rows that lost several versions in one removal, the version below which they have none. fjall passes each removed key until
-/// a compaction drops it, so without this a hot row would get slower with every removal.
-pub(super) type Cleared = HashMap<Arc<[u8]>, WritePointer>;
+/// A cache that maps a stored row to its *floor*: a write pointer below which the row has no version. A row is added
+/// when one removal takes several of its versions.
+///
+/// fjall's iterators step over each removed key until a compaction drops it. Reads and removals stop at the floor
+/// instead. Without that, a row that is written often would get slower with every removal.
+pub(super) type Floors = HashMap<Arc<[u8]>, WritePointer>;
 
-/// What the store is used for, since it was opened. Relaxed: it guards no other memory.
-pub(super) struct Kind(AtomicU8);
+/// Whether the store serves a direct or a logged database. A store that was opened without the manifest of a logged
+/// database stays undecided until its first write. Relaxed ordering is enough, because the value guards no other
+/// memory.
+pub(super) struct DatabaseKind(AtomicU8);
 
-impl Kind {
+impl DatabaseKind {
     const UNWRITTEN: u8 = 0;
     const DIRECT: u8 = 1;
     const LOGGED: u8 = 2;
 
-    pub fn of(rows: &Keyspace) -> fjall::Result<Kind> {
-        Ok(Kind(if rows.contains_key(manifest_key())? { Kind::LOGGED } else { Kind::UNWRITTEN }.into()))
+    pub fn of(rows: &Keyspace) -> fjall::Result<DatabaseKind> {
+        let kind = if rows.contains_key(manifest_key())? { DatabaseKind::LOGGED } else { DatabaseKind::UNWRITTEN };
+        Ok(DatabaseKind(AtomicU8::new(kind)))
     }
 
     pub fn is_logged(&self) -> bool {
-        self.0.load(Ordering::Relaxed) == Kind::LOGGED
+        self.0.load(Ordering::Relaxed) == DatabaseKind::LOGGED
     }
 
-    /// Called before each direct write.
+    /// Marks an undecided store as direct, and fails if the store is logged. Every direct put calls this first.
     pub fn claim_direct(&self, action: &'static str) -> Result<(), StoreError> {
-        if self.claim(Kind::DIRECT) { Ok(()) } else { Err(StoreIsLogged::refusal(action)) }
+        if self.claim(DatabaseKind::DIRECT) { Ok(()) } else { Err(StoreIsLogged::refusal(action)) }
     }
 
-    /// For a conversion, whose later steps wait for the writes that are under way.
-    pub fn set(&self, is_logged: bool) {
-        self.0.store(if is_logged { Kind::LOGGED } else { Kind::DIRECT }, Ordering::Relaxed);
+    /// Marks the store as logged even if it was direct, when a conversion begins. A direct write may still be under way
+    /// then; the later phases of the conversion wait for such writes.
+    pub fn set_logged(&self) {
+        self.0.store(DatabaseKind::LOGGED, Ordering::Relaxed);
     }
 
+    /// Marks a logged store as direct again, when a conversion is undone.
+    pub fn set_direct(&self) {
+        self.0.store(DatabaseKind::DIRECT, Ordering::Relaxed);
+    }
+
+    /// Gives an undecided store this kind. Returns whether the store has this kind afterwards.
     fn claim(&self, kind: u8) -> bool {
-        let swap = || self.0.compare_exchange(Kind::UNWRITTEN, kind, Ordering::Relaxed, Ordering::Relaxed);
-        self.0.load(Ordering::Relaxed) == kind || swap().err().is_none_or(|found| found == kind)
+        if self.0.load(Ordering::Relaxed) == kind {
+            return true;
+        }
+        match self.0.compare_exchange(DatabaseKind::UNWRITTEN, kind, Ordering::Relaxed, Ordering::Relaxed) {
+            Ok(_) => true,
+            Err(found) => found == kind,
+        }
     }
 }
 
@@ -86,12 +112,14 @@ fn stored_row(partition: Partition, row: &[u8]) -> Vec<u8> {
     [&[PARTITION_ROWS], &partition.to_be_bytes()[..], row].concat()
 }
 
-/// The headers among the reserved rows of a store.
+/// Reads the headers of all partitions in a store. `scan` returns a page of the store's rows between a start and an
+/// end, so that this works both for an open store and for the preview of a closed store.
 #[cfg(feature = "embedded")]
 pub(super) fn headers_in(
     scan: impl Fn(&[u8], &[u8], crate::store::PageLimits) -> Result<Page, StoreError>,
 ) -> Result<Vec<Header>, StoreError> {
-    let (mut headers, mut next) = (Vec::new(), Some([&RESERVED[..], b"h"].concat()));
+    let mut headers = Vec::new();
+    let mut next = Some([&RESERVED[..], b"h"].concat());
     while let Some(start) = next {
         let page = scan(&start, &[&RESERVED[..], b"i"].concat(), Default::default())?;
         for version in page.rows.iter().flat_map(|found| &found.versions.newest) {
@@ -103,7 +131,7 @@ pub(super) fn headers_in(
 }
 
 impl FjallStore {
-    fn lock(&self, partition: Partition) -> &RwLock<Cleared> {
+    fn partition_lock(&self, partition: Partition) -> &RwLock<Floors> {
         &self.locks[usize::from(partition) % LOCKS]
     }
 
@@ -116,7 +144,8 @@ impl FjallStore {
         self.value(action, &header_key(partition))?.as_deref().map(Header::decode).transpose()
     }
 
-    /// Raises the fence, and then writes the manifest and the headers as one record.
+    /// Makes the store logged. It first raises the [`fence`] that keeps earlier releases from opening the store, and
+    /// then writes the manifest and the partitions' first headers as one atomic record.
     pub(super) fn write_manifest(
         &self,
         action: &'static str,
@@ -133,17 +162,19 @@ impl FjallStore {
         self.write_batch(action, batch)
     }
 
+    /// Reads a partition's header and the rows that `query` asks for. The partition's lock is held for both, so the
+    /// rows match the header.
     fn answer(&self, action: &'static str, partition: Partition, query: &Query) -> Result<Answer, StoreError> {
         self.check_process(action)?;
-        let hot = self.lock(partition).read().unwrap_or_else(PoisonError::into_inner);
+        let floors = self.partition_lock(partition).read().unwrap_or_else(PoisonError::into_inner);
         let Some(header) = self.header(action, partition)? else { return Ok(Answer::default()) };
         let stored = |row| stored_row(partition, row);
         let page = match query {
             Query::Header => Page::default(),
             Query::Row { row, at_most, limit } => {
                 let stored = stored(row);
-                let at_least = hot.get(&stored[..]).map_or(WritePointer(0), |floor| *floor.min(at_most));
-                row_page(row, self.read_row(&stored, [at_least, *at_most], (*limit).max(1), Budget::page())?)
+                let at_least = floors.get(&stored[..]).map_or(WritePointer(0), |floor| *floor.min(at_most));
+                row_page(row, self.read_row(&stored, at_least..=*at_most, (*limit).max(1), Budget::page())?)
             }
             Query::Range { start, end, at_most, limits, share } => {
                 let page = self.scan_rows(&stored(start), &stored(end), *at_most, *limits, Budget::of_share(*share))?;
@@ -153,7 +184,10 @@ impl FjallStore {
         Ok(Answer { header: Some(header), page })
     }
 
-    /// Writes the changes that `change` notes and the header that it returns, as one record.
+    /// Changes a partition atomically. The closure `change` gets the current header, collects puts and removals in
+    /// [`Changes`], and returns the new header. All of that is then written as one record of the journal.
+    ///
+    /// Returns the new header, or `None` if the store does not have the partition.
     fn change(
         &self,
         action: &'static str,
@@ -161,14 +195,15 @@ impl FjallStore {
         change: impl FnOnce(Header, &mut Changes<'_>) -> Result<Header, StoreError>,
     ) -> Result<Option<Header>, StoreError> {
         self.check_process(action)?;
-        let _writer = self.writers[usize::from(partition) % LOCKS].lock().unwrap_or_else(PoisonError::into_inner);
+        let _writer = lock(&self.writers[usize::from(partition) % LOCKS]);
         let Some(old) = self.header(action, partition)? else { return Ok(None) };
-        let hot = self.lock(partition).read().unwrap_or_else(PoisonError::into_inner).clone();
-        let mut changes = Changes { rows: &self.rows, partition, values: BTreeMap::new(), hot };
+        let floors = self.partition_lock(partition).read().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut changes = Changes { rows: &self.rows, partition, values: BTreeMap::new(), floors };
         let new = change(old, &mut changes)?;
-        let mut hot = self.lock(partition).write().unwrap_or_else(PoisonError::into_inner);
-        // After a failed write, neither the old floors nor the new ones are known to be right.
-        hot.clear();
+        let mut floors = self.partition_lock(partition).write().unwrap_or_else(PoisonError::into_inner);
+        // If the write below fails, it may or may not have taken effect, so neither the old floors nor the new floors
+        // are known to be right. The cache therefore stays empty until the write has succeeded.
+        floors.clear();
         if new != old || !changes.values.is_empty() {
             let mut batch = self.database.batch();
             for (key, value) in changes.values {
@@ -177,22 +212,24 @@ impl FjallStore {
                     None => batch.remove(&self.rows, key),
                 }
             }
-            // Also if it is the same: it does the work of the anchor.
+            // The header is written even if it is unchanged. Like the `ANCHOR` key, this insert keeps the record's
+            // sequence number in fjall's tables after compaction has dropped the removals.
             batch.insert(&self.rows, header_key(partition), encode(Some(&new.encode())));
             self.write_batch(action, batch)?;
         }
-        *hot = changes.hot;
+        *floors = changes.floors;
         Ok(Some(new))
     }
 }
 
-/// The changes of a step, on top of the stored rows.
+/// The puts and removals of one [`Step`] that are not yet written. Lookups see them on top of the stored rows.
 struct Changes<'a> {
     rows: &'a Keyspace,
     partition: Partition,
-    /// The new value of each key; `None` removes it.
+    /// The new encoded value of each changed key. `None` means that the key is removed.
     values: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
-    hot: Cleared,
+    /// A copy of the cached floors, kept up to date with these changes. It replaces the cache after the write.
+    floors: Floors,
 }
 
 impl StepRows for Changes<'_> {
@@ -200,7 +237,7 @@ impl StepRows for Changes<'_> {
 
     fn put(&mut self, put: &Put<'_>) {
         let row = stored_row(self.partition, put.row);
-        if let Some(floor) = self.hot.get_mut(&row[..]) {
+        if let Some(floor) = self.floors.get_mut(&row[..]) {
             *floor = put.version.min(*floor);
         }
         self.values.insert(key(&row, put.version), Some(encode(put.value)));
@@ -215,29 +252,33 @@ impl StepRows for Changes<'_> {
     }
 
     fn remove(&mut self, row: &[u8], versions: RangeInclusive<WritePointer>) -> Result<(), StoreError> {
-        let (row, (oldest, newest)) = (stored_row(self.partition, row), versions.into_inner());
-        let floor = self.hot.get_mut(&row[..]);
+        let row = stored_row(self.partition, row);
+        let (oldest, newest) = versions.into_inner();
+        let floor = self.floors.get_mut(&row[..]);
         let from = floor.as_deref().map_or(oldest, |floor| oldest.max(*floor));
         if from > newest {
             return Ok(());
         }
         let keys = key(&row, newest)..=key(&row, from);
-        self.values.range_mut(keys.clone()).for_each(|(_, value)| *value = None);
+        for (_, value) in self.values.range_mut(keys.clone()) {
+            *value = None;
+        }
         let mut taken = 0;
         for entry in self.rows.range(keys) {
             self.values.insert(entry.key().map_err(doubtful(APPLY))?.to_vec(), None);
             taken += 1;
         }
-        match floor {
-            _ if oldest.0 > 0 => {}
-            Some(floor) => *floor = WritePointer(newest.0 + 1),
-            None if taken > 1 => {
-                if self.hot.len() == HOT_ROWS_MAX {
-                    self.hot.clear();
-                }
-                self.hot.insert(row.into(), WritePointer(newest.0 + 1));
+        // Only a removal that reaches down to version 0 proves that the row has no version up to `newest`.
+        if oldest > WritePointer(0) {
+            return Ok(());
+        }
+        if let Some(floor) = floor {
+            *floor = WritePointer(newest.0 + 1);
+        } else if taken > 1 {
+            if self.floors.len() == FLOORS_MAX {
+                self.floors.clear();
             }
-            None => {}
+            self.floors.insert(row.into(), WritePointer(newest.0 + 1));
         }
         Ok(())
     }
@@ -248,6 +289,8 @@ impl Partitions for FjallStore {
         self.value(READ, &manifest_key())
     }
 
+    /// Returns the store's memory address as its unique name. A directory can be open only once, so no two values of
+    /// this type are the same store.
     fn check_creation(&self) -> Result<String, StoreError> {
         Ok(format!("{self:p}"))
     }
@@ -257,17 +300,19 @@ impl Partitions for FjallStore {
         let _all = self.locks.each_ref().map(|lock| lock.write().unwrap_or_else(PoisonError::into_inner));
         let earlier = self.manifest()?;
         if earlier.is_none() {
-            if self.rows.range(..ANCHOR.to_vec()).next().is_some() || !self.kind.claim(Kind::LOGGED) {
+            let has_rows = self.rows.range(..ANCHOR.to_vec()).next().is_some();
+            if has_rows || !self.kind.claim(DatabaseKind::LOGGED) {
                 return Err(StoreIsDirect::refusal());
             }
             self.write_manifest(CREATE, manifest, partitions, header)?;
         }
-        self.flush().map(|()| earlier.unwrap_or_else(|| manifest.to_vec()))
+        self.flush()?;
+        Ok(earlier.unwrap_or_else(|| manifest.to_vec()))
     }
 
     fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
         self.check_process(ADD)?;
-        let _alone = self.lock(partition).write().unwrap_or_else(PoisonError::into_inner);
+        let _alone = self.partition_lock(partition).write().unwrap_or_else(PoisonError::into_inner);
         if self.kind.is_logged() && self.header(ADD, partition)?.is_none() {
             self.rows.insert(header_key(partition), encode(Some(&header.encode()))).map_err(doubtful(ADD))?;
         }
@@ -281,7 +326,8 @@ impl Partitions for FjallStore {
     fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
         check_steps(steps, ROW_BYTES_MAX)?;
         let apply = |step: &Step<'_>| {
-            // Threads that wait for this processor would otherwise wait for whole time slices.
+            // Applying many steps never blocks. Yield before each step, or other threads that are ready to run on this
+            // processor would wait for whole time slices.
             std::thread::yield_now();
             self.change(APPLY, step.partition, |header, rows| step.run(header, rows))
         };
@@ -295,7 +341,8 @@ impl Partitions for FjallStore {
     fn confirm(&self, partitions: &[Partition], _: u32, _: Wait<'_>) -> Result<Confirmation, StoreError> {
         let headers = partitions.iter().map(|partition| Ok(self.answer(CONFIRM, *partition, &Query::Header)?.header));
         let headers = headers.collect::<Result<_, StoreError>>()?;
-        self.flush().map(|()| Confirmation { headers, replicas: 0, confirmed: 0 })
+        self.flush()?;
+        Ok(Confirmation { headers, replicas: 0, confirmed: 0 })
     }
 
     fn convertible(&self) -> Option<&dyn Convertible> {
@@ -316,7 +363,7 @@ mod tests {
         let store = FjallStore::open(&directory, Durability::Process).unwrap();
         let [old, new] = [1, 2].map(|number| Header::draft(Timeline(number)));
         store.create(b"manifest", &[0], old).unwrap();
-        let prepare = |_, _: &mut Changes<'_>| Ok(if store.lock(0).try_read().is_ok() { new } else { old });
+        let prepare = |_, _: &mut Changes<'_>| Ok(if store.partition_lock(0).try_read().is_ok() { new } else { old });
         assert_eq!(store.change(APPLY, 0, prepare).unwrap(), Some(new));
     }
 }

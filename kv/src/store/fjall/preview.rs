@@ -1,4 +1,8 @@
-//! Reads the reserved rows of a store that is not open. fjall has no read-only mode: it cuts journals and deletes files.
+//! Reads the reserved rows of a store without opening the store. These rows hold the store's identity and the headers
+//! of its partitions.
+//!
+//! An embedded database checks them first, so that it can refuse a store and leave it unchanged. fjall itself cannot be
+//! used for that, because it has no read-only mode: opening cuts journals and deletes files.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,37 +20,50 @@ use crate::identity::records;
 use crate::store::Store;
 use crate::store::memory::MemoryStore;
 
-/// A directory of symbolic links to a keyspace's files. Opening its tree deletes only links.
+/// The name of a temporary directory with symbolic links to the files of a keyspace. Opening an LSM tree deletes the
+/// files that it does not need. The tree is opened in this directory, so that only links are deleted.
 const LINKS: &str = "preview.tmp";
 
+/// The newest encoded value of each key. `None` means that a journal has removed the key, or holds its value in
+/// compressed form.
 type Entries = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
-/// The reserved rows that the store in `directory` will have once it is open. `None` if they cannot be read.
+/// Returns a copy of the reserved rows that the store in `directory` will have once it is open. Returns `None` if the
+/// store has no content yet, or if the rows cannot be read.
 pub(super) fn reserved_rows(store: &Verified, directory: &Path) -> Option<MemoryStore> {
     let links = directory.join(LINKS);
     let rows = read(store.content.as_ref()?, &links);
     fs::remove_dir_all(links).ok();
-    rows.inspect_err(|error| tracing::debug!("cannot preview {}: {error}", directory.display())).ok()
+    if let Err(error) = &rows {
+        tracing::debug!("cannot preview {}: {error}", directory.display());
+    }
+    rows.ok()
 }
 
+/// Reads the reserved rows from fjall's tables, and applies the newer changes from the journals on top.
 fn read(content: &Content, links: &Path) -> Result<MemoryStore, BoxError> {
     let mut entries = Entries::new();
     if content.flushed_to > 0 {
-        content.keyspaces.iter().try_for_each(|keyspace| read_tables(keyspace, links, &mut entries))?;
+        for keyspace in &content.keyspaces {
+            read_tables(keyspace, links, &mut entries)?;
+        }
     }
-    for (key, (number, value)) in content.journals.iter().flat_map(|journal| &journal.reserved) {
-        if *number >= content.flushed_to && *key != ANCHOR {
-            entries.insert(key.clone(), value.clone());
+    for (key, change) in content.journals.iter().flat_map(|journal| &journal.reserved) {
+        if change.sequence_number >= content.flushed_to && *key != ANCHOR {
+            entries.insert(key.clone(), change.value.clone());
         }
     }
     let rows = MemoryStore::new();
-    for (key, value) in entries.into_iter().filter_map(|(key, value)| Some((key, value?))) {
+    for (key, value) in entries {
+        let Some(value) = value else { continue };
         let (row, version) = split(&key)?;
         rows.put(row, version, decode(&value)?.as_deref())?;
     }
     Ok(rows)
 }
 
+/// Adds the reserved rows in the tables of one keyspace to `entries`. The tables are opened through symbolic links,
+/// which this function creates in the directory `links`.
 fn read_tables(keyspace: &Path, links: &Path, entries: &mut Entries) -> Result<(), BoxError> {
     if_found(fs::remove_dir_all(links))?;
     let keyspace = std::path::absolute(keyspace)?;

@@ -1,12 +1,14 @@
-//! What happens before fjall opens a directory: a verification that changes nothing, and then the repair of a crash.
+//! Prepares a directory before fjall opens it: first a verification that changes nothing, then the repair of what a
+//! crash has left.
 //!
-//! A *position* is one more than a record's sequence number. The [mark](super::mark), and the log of an embedded
-//! database, name positions that were synced. A store that lacks one is damaged. Beyond them a crash may have torn any
-//! record, and the journal is cut there.
+//! A *position* is one more than the sequence number of a journal record. The [sync mark](super::mark), and the log of
+//! an embedded database, name positions that were synced. A store that lacks the records before such a position is
+//! damaged. Beyond these positions a crash may have torn any record, so the journal is cut at its first invalid record.
 //!
-//! After a failed sync Linux marks the pages clean: they read as written, and no later sync writes them. So a journal with
-//! records beyond the mark is copied to a new file. Writing it in place is not enough, because ext4 may go on taking the
-//! blocks for unwritten. A crash during the repair leaves the old file or the new one, and the old mark.
+//! After a failed sync, Linux marks the pages clean: they read as if they were written, and no later sync writes them.
+//! So a journal with records beyond the mark is copied to a new file. Writing the journal again in place is not enough,
+//! because ext4 may go on treating its blocks as unwritten. A crash during the repair leaves either the old file or the
+//! new file, and the old mark.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read};
@@ -22,27 +24,32 @@ use super::mark::Mark;
 
 const KEYSPACES: &str = "keyspaces";
 const LOCK_FILE: &str = "lock";
-/// The keyspace in which fjall keeps the names and options of the others.
+/// The ID of the keyspace in which fjall keeps the names and options of all other keyspaces.
 const META_KEYSPACE: u64 = 0;
-/// How often the lock is tried, as fjall does: a process that was killed holds it for a moment.
+/// The number of attempts to lock the directory. A process that was just killed may hold the lock for another moment,
+/// so fjall makes several attempts too.
 const LOCK_ATTEMPTS: u32 = 3;
 const LOCK_PAUSE: Duration = Duration::from_millis(100);
 
-/// A store's directory, locked and verified.
+/// A store's directory whose files have been verified, and which fjall has not opened yet.
 pub(super) struct Verified {
     directory: PathBuf,
     pub mark: Option<Mark>,
-    /// `None` if the store's creation has not finished, so that nothing was ever written.
+    /// The journals and keyspaces that were found. `None` if the store's creation has not finished, in which case no
+    /// data was ever written.
     pub content: Option<Content>,
+    /// fjall's lock on the directory. `None` if the lock file does not exist yet.
     lock: Option<Lock>,
 }
 
+/// A summary of the verified files of a store.
 pub(super) struct Content {
-    /// Oldest first; at least one.
+    /// The store's journals, oldest first. There is at least one journal.
     pub journals: Vec<Journal>,
-    /// The position after the last record in a table.
+    /// One more than the highest sequence number in fjall's table files. All earlier records are in the tables, and
+    /// need no journal.
     pub flushed_to: u64,
-    /// The directories of the keyspaces with rows; at least one.
+    /// The directories of all keyspaces except fjall's own meta keyspace. There is at least one such directory.
     pub keyspaces: Vec<PathBuf>,
 }
 
@@ -51,7 +58,7 @@ impl Content {
         self.journals.last().expect("a store has a journal")
     }
 
-    /// The position after the last valid record, in a journal or a table.
+    /// One more than the highest sequence number of any valid record, in a journal or in a table.
     fn end(&self) -> u64 {
         self.journals.iter().map(Journal::position).fold(self.flushed_to, u64::max)
     }
@@ -60,11 +67,13 @@ impl Content {
         self.journals.iter().find(|journal| journal.id == id)
     }
 
-    /// Fails unless a table or a journal has the record before `position`, which was written to the journal `id`.
+    /// Fails unless the record with the sequence number `position - 1` is still in a table or a journal. That record
+    /// was written to the journal `id`, so the error names that journal as damaged or missing.
     fn require(&self, id: u64, position: u64, reason: &'static str) -> Result<(), OpenError> {
-        let has =
-            |journal: &Journal| journal.numbers.is_some_and(|(first, last)| (first..=last).contains(&(position - 1)));
-        if position <= self.flushed_to || self.journals.iter().any(has) {
+        let has_record = |journal: &Journal| {
+            journal.numbers.is_some_and(|numbers| (numbers.first..=numbers.last).contains(&(position - 1)))
+        };
+        if position <= self.flushed_to || self.journals.iter().any(has_record) {
             return Ok(());
         }
         Err(match self.journal(id) {
@@ -75,58 +84,68 @@ impl Content {
         })
     }
 
-    /// Fails unless everything is there that the mark and its witnesses know to be synced.
+    /// Fails if the store lacks a record that is known to be synced. The mark gives the end of each earlier journal,
+    /// and a position in the active journal. A later position may be in a witness, a copy of the synced position that
+    /// was written into the journal and lies behind the first invalid record.
     fn require_marked(&self, mark: &Mark) -> Result<(), OpenError> {
         const REASON: &str = "synced records are invalid or missing from here on";
         for (id, end) in (0..mark.journal).rev().zip(mark.sealed) {
             self.require(id, end, REASON)?;
-            // No checksum covers the number, and fjall would skip a record whose number is in the tables.
-            if let Some(next) = self.journal(id + 1).filter(|next| next.numbers.is_some_and(|(first, _)| first < end)) {
+            // The next journal must not begin before this journal ends. No checksum covers a sequence number, and fjall
+            // would silently skip a record whose damaged number is so low that the tables seem to have it.
+            if let Some(next) = self.journal(id + 1)
+                && next.numbers.is_some_and(|numbers| numbers.first < end)
+            {
                 return Err(damaged(&next.path, 0, "this record and the one before are out of sequence"));
             }
         }
         self.require(mark.journal, mark.position, REASON)?;
-        self.require(self.active().id, mark.witnessed_in(&self.active().rest()?), REASON)
+        let witnessed = mark.witnessed_in(&self.active().rest()?);
+        self.require(self.active().id, witnessed, REASON)
     }
 }
 
 impl Verified {
-    /// Reads every file of the store in `directory`, which may be missing.
+    /// Locks the store in `directory`, and reads and verifies all its files. A missing directory counts as a store that
+    /// has yet to be created.
     pub fn new(directory: &Path) -> Result<Verified, OpenError> {
         let lock = lock(directory)?;
         let mark = Mark::read(directory)?;
         let mut journals: Vec<Journal> = Vec::new();
         for (id, path) in numbered(directory, JOURNAL_SUFFIX)? {
             let previous = journals.iter().rev().find_map(|journal| journal.numbers);
-            journals.push(Journal::read(id, path, previous.map(|(_, last)| last))?);
+            journals.push(Journal::read(id, path, previous.map(|numbers| numbers.last))?);
         }
         let is_unfinished = mark.is_none() && is_blank(directory, &journals)?;
         let content = if is_unfinished { None } else { Some(verify(directory, journals, mark)?) };
         Ok(Verified { directory: directory.into(), mark, content, lock })
     }
 
-    /// Whether anything was ever written.
+    /// Whether any record was ever written to the store.
     pub fn has_data(&self) -> bool {
         self.content.as_ref().is_some_and(|content| content.end() > 0)
     }
 
-    /// Fails if the store lacks a position that was synced.
+    /// Fails if the store lacks the records before `position`, which the caller knows to be synced. A store without
+    /// content or without a sync mark passes.
     #[cfg(feature = "embedded")]
     pub fn require(&self, position: u64, reason: &'static str) -> Result<(), OpenError> {
-        self.content
-            .as_ref()
-            .zip(self.mark)
-            .map_or(Ok(()), |(content, mark)| content.require(mark.journal, position, reason))
+        match (&self.content, self.mark) {
+            (Some(content), Some(mark)) => content.require(mark.journal, position, reason),
+            _ => Ok(()),
+        }
     }
 
-    /// Whether valid records follow an invalid one in the active journal. [`Verified::repair`] would drop them.
+    /// Whether valid records follow an invalid record in the active journal. [`Verified::repair`] would drop those
+    /// valid records, because it cuts the journal at the invalid record.
     #[cfg(feature = "embedded")]
     pub fn has_records_after_damage(&self) -> Result<bool, OpenError> {
         let Some(content) = &self.content else { return Ok(false) };
         Ok(holds_record(&content.active().rest()?))
     }
 
-    /// Makes the store's positions unrelated to those that a log has of it, from its next mark on.
+    /// Gives the store a new random ID, which is saved when the sync mark is next written. A sequencer's log keeps
+    /// synced positions by ID, so the positions that it has for the old ID no longer apply to this store.
     #[cfg(feature = "embedded")]
     pub fn renew_id(&mut self) {
         if let Some(mark) = &mut self.mark {
@@ -134,15 +153,19 @@ impl Verified {
         }
     }
 
-    /// Drops a torn tail or an unfinished creation, makes the rest durable, and unlocks the directory for fjall.
-    /// Returns the mark to write once fjall has opened it, and the fence of a logged store.
+    /// Drops the torn end of a journal or the files of an unfinished creation, makes the remaining data durable, and
+    /// unlocks the directory for fjall.
+    ///
+    /// Returns the sync mark to write once fjall has opened the directory. For a logged store it also returns the inner
+    /// [`fence`], which keeps earlier releases out until then.
     pub fn repair(self) -> Result<(Mark, Option<fence::Inner>), OpenError> {
         let directory = &self.directory;
         if self.lock.is_none() {
             files::create_private(directory)?;
             let file = directory.join(LOCK_FILE);
             File::options().create(true).append(true).open(&file).map_err(failed_to("create", &file))?;
-            // Another process may have been at work meanwhile.
+            // The directory was verified without a lock, because the lock file was missing. Another process may have
+            // changed the directory meanwhile, so verify it again under the lock.
             return Verified::new(directory)?.repair();
         }
         let mark = self.mark.unwrap_or_else(|| Mark { id: fastrand::u64(..), ..Mark::default() });
@@ -151,27 +174,37 @@ impl Verified {
             return Ok((mark, None));
         };
         for journal in &content.journals {
-            let file = File::options().read(true).write(true).open(&journal.path);
-            file.and_then(|file| match journal.position() > mark.position {
-                true => files::replace(&journal.path, file.take(journal.end)),
-                false => file.set_len(journal.end).and_then(|()| file.sync_all()),
-            })
-            .map_err(failed_to("rewrite", &journal.path))?;
+            cut_journal(journal, &mark).map_err(failed_to("rewrite", &journal.path))?;
         }
-        // fjall is about to delete what only an older manifest lists, and the switch to this one may have failed to sync.
+        // The file `current` names a keyspace's newest manifest, and fjall is about to delete the tables that only
+        // older manifests list. The last sync of `current` may have failed, so write the file again first.
         for file in content.keyspaces.iter().map(|keyspace| keyspace.join(CURRENT_FILE)) {
             match File::open(&file).and_then(|current| files::replace(&file, current)) {
-                // A store on a full disk can still be read.
+                // A full disk has no space for the new file. The store must still open for reading, so only sync the
+                // directory.
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => files::sync_directory_of(&file),
                 replaced => replaced,
             }
             .map_err(failed_to("rewrite", &file))?;
         }
-        Ok((Mark { position: content.end(), ..mark }, fence::move_inside(directory, &content.keyspaces[0])?))
+        let mark = Mark { position: content.end(), ..mark };
+        let inner_fence = fence::move_inside(directory, &content.keyspaces[0])?;
+        Ok((mark, inner_fence))
     }
 }
 
-/// Takes fjall's lock; `None` if its file is missing.
+/// Cuts a journal after its last valid record, and makes it durable. A journal with records beyond the sync mark is
+/// copied to a new file, because a sync of those records may have failed, and Linux would not write them again.
+fn cut_journal(journal: &Journal, mark: &Mark) -> io::Result<()> {
+    let file = File::options().read(true).write(true).open(&journal.path)?;
+    if journal.position() > mark.position {
+        return files::replace(&journal.path, file.take(journal.end));
+    }
+    file.set_len(journal.end)?;
+    file.sync_all()
+}
+
+/// Locks the file that fjall itself locks when it opens the directory. Returns `None` if that file is missing.
 fn lock(directory: &Path) -> Result<Option<Lock>, OpenError> {
     let path = directory.join(LOCK_FILE);
     let file = if_found(File::options().read(true).write(true).open(&path)).map_err(failed_to("open", &path))?;
@@ -187,7 +220,8 @@ fn lock(directory: &Path) -> Result<Option<Lock>, OpenError> {
     Err(OpenError::Locked { directory: directory.into() })
 }
 
-/// Whether the directory holds no more than a creation writes. That makes the first journal before any keyspace.
+/// Whether the directory holds only files that fjall writes while it creates a store, and so no data. fjall creates the
+/// first journal before any keyspace, so keyspaces without a journal do not count as blank.
 fn is_blank(directory: &Path, journals: &[Journal]) -> Result<bool, OpenError> {
     let keyspaces = numbered(&directory.join(KEYSPACES), "")?;
     for (id, keyspace) in &keyspaces {
@@ -206,17 +240,24 @@ fn has_tables(keyspace: &Path) -> Result<bool, OpenError> {
     Ok(!numbered(&keyspace.join("tables"), "")?.is_empty())
 }
 
-/// Removes the files of an unfinished creation, which fjall would refuse for ever. The directory stays blank at each step.
+/// Removes the files of an unfinished creation, which fjall would refuse to open for ever. The keyspaces are removed
+/// durably before the journal, so that [`is_blank`] still holds after a crash in between.
 fn discard(directory: &Path) -> io::Result<()> {
     if if_found(fs::remove_dir_all(directory.join(KEYSPACES)))?.is_some() {
         File::open(directory)?.sync_all()?;
     }
-    [VERSION_FILE, "0.jnl"].iter().try_for_each(|name| if_found(fs::remove_file(directory.join(name))).map(drop))
+    for name in [VERSION_FILE, "0.jnl"] {
+        if_found(fs::remove_file(directory.join(name)))?;
+    }
+    Ok(())
 }
 
+/// Verifies a store whose creation has finished: its format, its keyspaces, the sequence of its journals, and that it
+/// has every record that `mark` knows to be synced.
 fn verify(directory: &Path, journals: Vec<Journal>, mark: Option<Mark>) -> Result<Content, OpenError> {
     let file = directory.join(VERSION_FILE);
-    if !fence::is_known(&files::read(&file)?.ok_or_else(|| missing(&file, "the store has data"))?) {
+    let version = files::read(&file)?.ok_or_else(|| missing(&file, "the store has data"))?;
+    if !fence::is_known(&version) {
         return Err(damaged(&file, 0, "it does not name format 3 of fjall"));
     }
     let (keyspaces, flushed_to) = verify_keyspaces(&directory.join(KEYSPACES), &journals)?;
@@ -224,7 +265,8 @@ fn verify(directory: &Path, journals: Vec<Journal>, mark: Option<Mark>) -> Resul
         if next.id != sealed.id + 1 {
             return Err(missing(&journal_path(directory, sealed.id + 1), "there are journals before and after it"));
         }
-        // fjall syncs a journal before it starts the next.
+        // fjall syncs a journal before it starts the next journal. So a crash cannot have torn this journal, and an
+        // invalid record in it is damage.
         if !sealed.rest()?.is_empty() {
             return Err(damaged(&sealed.path, sealed.end, "a record of a sealed journal is invalid"));
         }
@@ -242,7 +284,8 @@ fn verify(directory: &Path, journals: Vec<Journal>, mark: Option<Mark>) -> Resul
     let active = content.active();
     match mark {
         Some(mark) => content.require_marked(&mark)?,
-        // Without a mark it is unknown what was synced, and a valid record may be a later commit.
+        // Without a sync mark it is unknown how much was synced. A valid record behind an invalid record may then be an
+        // acknowledged commit, so the journal must not be cut.
         None if holds_record(&active.rest()?) => {
             return Err(damaged(&active.path, active.end, "a record is invalid, yet valid ones follow it"));
         }
@@ -251,7 +294,8 @@ fn verify(directory: &Path, journals: Vec<Journal>, mark: Option<Mark>) -> Resul
     Ok(content)
 }
 
-/// Returns the directories of the keyspaces with rows, and the position that their tables have reached.
+/// Verifies all keyspaces in `directory`. Returns the directories of the keyspaces that hold rows, and one more than
+/// the highest sequence number in their tables.
 fn verify_keyspaces(directory: &Path, journals: &[Journal]) -> Result<(Vec<PathBuf>, u64), OpenError> {
     let meta = directory.join(META_KEYSPACE.to_string());
     if verify_keyspace(&meta)? == 0 {
@@ -259,7 +303,8 @@ fn verify_keyspaces(directory: &Path, journals: &[Journal]) -> Result<(Vec<PathB
     }
     let mut ids: Vec<u64> = journals.iter().flat_map(|journal| &journal.keyspaces).copied().collect();
     for (id, keyspace) in numbered(directory, "")? {
-        // Otherwise its creation was interrupted, and fjall removes it.
+        // A keyspace with neither the file `current` nor tables is left from an interrupted creation. It is not
+        // verified, and fjall removes it.
         if id != META_KEYSPACE && (keyspace.join(CURRENT_FILE).exists() || has_tables(&keyspace)?) {
             ids.push(id);
         }
@@ -270,6 +315,9 @@ fn verify_keyspaces(directory: &Path, journals: &[Journal]) -> Result<(Vec<PathB
         return Err(missing(&directory.join("1"), "the store was created with it"));
     }
     let paths: Vec<PathBuf> = ids.iter().map(|id| directory.join(id.to_string())).collect();
-    let flushed_to = paths.iter().try_fold(0, |highest, path| verify_keyspace(path).map(|to| to.max(highest)))?;
+    let mut flushed_to = 0;
+    for path in &paths {
+        flushed_to = flushed_to.max(verify_keyspace(path)?);
+    }
     Ok((paths, flushed_to))
 }

@@ -3,6 +3,7 @@
 use std::sync::{Condvar, Mutex, PoisonError};
 
 use crate::error::boxed::BoxError;
+use crate::lock;
 
 /// Group commit for journal syncs: each caller waits for the first sync that starts after its request.
 #[derive(Default)]
@@ -11,18 +12,21 @@ pub(super) struct SharedSync {
     ended: Condvar,
 }
 
+/// The progress of the syncs. Each sync is one *round*, and rounds are numbered from 1.
 #[derive(Default)]
 struct Rounds {
+    /// The number of the last round that has started.
     started: u64,
+    /// The number of the last round that has ended.
     ended: u64,
     running: bool,
-    /// Callers that wait for a round to end.
+    /// The number of callers that wait for a round to end.
     waiting: usize,
-    /// After a failed sync the durable state is unknown, so all later calls fail.
+    /// Whether any sync has failed. It is then unknown which writes are durable, so all later calls fail.
     failed: bool,
 }
 
-/// A sync failed, now or before.
+/// The error of a caller whose own sync has failed, or who came after a failed sync.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SyncError {
     #[error("the sync failed")]
@@ -32,10 +36,12 @@ pub(super) enum SyncError {
 }
 
 impl SharedSync {
+    /// Returns once a sync that started after this call has ended. If no other caller runs such a sync, this caller
+    /// runs `sync`, for itself and for all callers that wait.
     pub fn run(&self, sync: impl FnOnce() -> Result<(), BoxError>) -> Result<(), SyncError> {
-        let mut rounds = self.rounds.lock().unwrap_or_else(PoisonError::into_inner);
-        let mine = rounds.started + 1;
-        while rounds.running && rounds.ended < mine {
+        let mut rounds = lock(&self.rounds);
+        let needed_round = rounds.started + 1;
+        while rounds.running && rounds.ended < needed_round {
             rounds.waiting += 1;
             rounds = self.ended.wait(rounds).unwrap_or_else(PoisonError::into_inner);
             rounds.waiting -= 1;
@@ -43,7 +49,7 @@ impl SharedSync {
         if rounds.failed {
             return Err(SyncError::FailedBefore);
         }
-        if rounds.ended >= mine {
+        if rounds.ended >= needed_round {
             return Ok(());
         }
         rounds.running = true;
@@ -51,7 +57,7 @@ impl SharedSync {
         let round = rounds.started;
         drop(rounds);
         let result = sync();
-        let mut rounds = self.rounds.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rounds = lock(&self.rounds);
         rounds.running = false;
         rounds.ended = round;
         rounds.failed |= result.is_err();
@@ -91,7 +97,8 @@ mod tests {
                 shared.run(stand_still)
             });
             first_runs.recv().unwrap();
-            // The running sync may have started before their writes, so it does not count for them.
+            // These callers arrive while the first sync runs. That sync may have started before their writes, so they
+            // have to wait for the next sync.
             let callers: Vec<_> = (0..CALLERS).map(|_| scope.spawn(|| shared.run(count))).collect();
             while shared.rounds.lock().unwrap().waiting < CALLERS {
                 thread::yield_now();
@@ -99,7 +106,9 @@ mod tests {
             assert_eq!(syncs.load(Ordering::SeqCst), 0);
             release.send(()).unwrap();
             first.join().unwrap().unwrap();
-            callers.into_iter().for_each(|caller| caller.join().unwrap().unwrap());
+            for caller in callers {
+                caller.join().unwrap().unwrap();
+            }
         });
         assert_eq!(syncs.load(Ordering::SeqCst), 1);
     }

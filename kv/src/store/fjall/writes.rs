@@ -1,29 +1,34 @@
-//! Writes to fjall, within the limits that it does not enforce safely.
+//! Writes to fjall, and enforces the limits that fjall does not enforce safely itself.
 //!
-//! fjall panics at a key or a value that is too long, while it holds the journal's lock. Every later write would then fail.
+//! fjall panics if a key or a value is too long, while it holds the journal's lock. Every later write would then fail.
+//! So lengths are checked here first.
 //!
-//! fjall also leaves a full memtable to its workers, and each write to that memtable adds a request to their bounded queue. The worker
-//! that seals the memtable then waits for room in the same queue. With one processor there is no other worker to make room, so
-//! nothing is flushed again (fjall-rs/fjall#323). Therefore the writers seal a memtable themselves, shortly before fjall would ask.
-//! A second worker would end that wait too, but it spins while the first one compacts.
-
-use std::sync::PoisonError;
+//! fjall also leaves it to its worker threads to *seal* a full memtable, which means to replace it with an empty
+//! memtable and queue it for a flush. Until then, each write adds a request to the workers' bounded queue. The worker
+//! that seals the memtable then waits for space in that same queue. With one processor there is no other worker to make
+//! space, so nothing is ever flushed again (fjall-rs/fjall#323). Therefore the writers seal a memtable themselves,
+//! shortly before fjall would ask a worker. A second worker would also prevent the deadlock, but it spins while the
+//! first worker compacts.
 
 use fjall::{AbstractTree, OwnedWriteBatch};
 use seriatim_core::WritePointer;
 
 use super::{FjallStore, doubtful, encode, key};
+use crate::lock;
 use crate::store::{Store, StoreError};
 
 /// The longest key that fjall can hold or search for.
 pub(super) const KEY_BYTES_MAX: usize = u16::MAX as usize;
-/// The longest value: fjall's limit, less the byte that tells it from a tombstone.
+/// The longest value that a caller can store. It is fjall's limit, less the first byte, which tells a value from a
+/// tombstone.
 const VALUE_BYTES_MAX: usize = u32::MAX as usize - 1;
-/// The size beyond which a writer seals the memtable: 1 MiB below fjall's limit.
+/// The size above which a writer replaces the memtable with an empty memtable. It is 1 MiB below the size at which
+/// fjall would ask its worker threads to do that, which can deadlock.
 const MEMTABLE_BYTES_MAX: u64 = 63 << 20;
 
 impl FjallStore {
-    /// Writes one version as a record of the journal.
+    /// Writes one version of a row as one record of the journal, without a sync. A row or a value that is too long for
+    /// fjall is refused.
     pub(super) fn write_version(
         &self,
         action: &'static str,
@@ -31,14 +36,14 @@ impl FjallStore {
         version: WritePointer,
         value: Option<&[u8]>,
     ) -> Result<(), StoreError> {
-        check_length("row", row, FjallStore::ROW_BYTES_MAX)
-            .and_then(|()| check_length("value", value.unwrap_or_default(), VALUE_BYTES_MAX))
-            .map_err(|why| StoreError::Refused { action, source: why.into() })?;
+        let refused = |why: String| StoreError::Refused { action, source: why.into() };
+        check_length("row", row, FjallStore::ROW_BYTES_MAX).map_err(refused)?;
+        check_length("value", value.unwrap_or_default(), VALUE_BYTES_MAX).map_err(refused)?;
         self.rows.insert(key(row, version), encode(value)).map_err(doubtful(action))?;
         self.seal_full_memtable().map_err(doubtful(action))
     }
 
-    /// Writes a batch as one record of the journal.
+    /// Writes a batch of changes as one atomic record of the journal, without a sync.
     pub(super) fn write_batch(&self, action: &'static str, batch: OwnedWriteBatch) -> Result<(), StoreError> {
         batch.commit().map_err(doubtful(action))?;
         self.seal_full_memtable().map_err(doubtful(action))
@@ -47,7 +52,8 @@ impl FjallStore {
     fn seal_full_memtable(&self) -> fjall::Result<()> {
         let is_full = || self.rows.tree.active_memtable().size() > MEMTABLE_BYTES_MAX;
         if is_full() {
-            let _sealing = self.sealing.lock().unwrap_or_else(PoisonError::into_inner);
+            let _sealing = lock(&self.sealing);
+            // Another writer may have sealed the memtable while this writer waited for the mutex.
             if is_full() {
                 self.rows.rotate_memtable()?;
             }
@@ -91,12 +97,14 @@ mod tests {
     fn step_that_fills_the_memtable_seals_it() {
         let directory = tempfile::tempdir().unwrap();
         let store = FjallStore::open(&directory, Durability::Process).unwrap();
-        let (timeline, bound) = (Timeline(1), WritePointer(0));
+        let timeline = Timeline(1);
+        let bound = WritePointer(0);
         let at = |writes| Position { writes, ..Position::default() };
         store.create(b"manifest", &[0], Header { timeline, position: at(0), bound, undoing: None }).unwrap();
         fill(&store, |number, value| {
             let puts = vec![Put { row: b"row", version: WritePointer(number.into()), value: Some(value) }];
-            let (from, to) = (at(number - 1), at(number));
+            let from = at(number - 1);
+            let to = at(number);
             let step = Step { partition: 0, timeline, from, to, puts, removals: Vec::new(), bound };
             assert_eq!(store.apply(&[step]).unwrap()[0].unwrap().position, to);
         });
@@ -106,14 +114,18 @@ mod tests {
     fn row_over_the_limit_is_refused_and_reads_as_absent() {
         let directory = tempfile::tempdir().unwrap();
         let store = FjallStore::open(&directory, Durability::Process).unwrap();
-        let (longest, version) = (vec![7; 65_527], WritePointer(1));
+        let longest = vec![7; 65_527];
+        let version = WritePointer(1);
         for row in [vec![7; 65_528], vec![7; 70_000]] {
             assert!(store.put(&row, version, None).unwrap_err().is_definite());
             store.remove(&row, version).unwrap();
             assert_eq!(store.versions(&row, WritePointer::MAX, 1).unwrap(), Versions::default());
         }
-        // This number of versions makes a scan seek past the row.
-        (1..=40).for_each(|version| store.put(&longest, WritePointer(version), None).unwrap());
+        // With 40 versions of the longest row, a scan seeks past that row. The key that it seeks is longer than fjall
+        // allows.
+        for version in 1..=40 {
+            store.put(&longest, WritePointer(version), None).unwrap();
+        }
         store.put(&[8], version, None).unwrap();
         let lengths = |start: &[u8], end: &[u8]| {
             let limits = PageLimits { versions: 1, ..PageLimits::default() };

@@ -1,6 +1,7 @@
-//! The meaning of an address: libpq's options, and those that frameworks and hosting providers add.
+//! Interprets the options of a PostgreSQL address: those of libpq, PostgreSQL's own client, and those that frameworks
+//! and hosting providers add.
 //!
-//! An option is ignored only if that takes away no protection that it asks for.
+//! An option is ignored only if the connection is no less secure without it. Other unsupported options are refused.
 
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -17,30 +18,35 @@ use super::syntax::{self, Given, Parts};
 use crate::store::connections::Failure;
 
 const PORT_DEFAULT: u16 = 5432;
-/// By default a server accepts 100 connections in total.
+/// The default limit on a store's connections. It is low because a PostgreSQL server by default accepts only 100
+/// connections from all its clients together.
 const CONNECTIONS_DEFAULT: usize = 16;
-/// A wait for standbys occupies one for seconds, and must not hold up reads.
+/// The lowest limit on a store's connections. Waiting for standbys can occupy one connection for seconds, and reads
+/// need another connection meanwhile.
 const CONNECTIONS_MIN: usize = 2;
-/// The server would cut a longer name, so that two schemas could become one.
+/// The maximum length of a schema's name. The server would cut a longer name short, so two different names could lead
+/// to the same schema.
 const NAME_BYTES_MAX: usize = 63;
 
-/// The options with an effect. The names after `=` mean the same.
+/// The names of the options that have an effect, separated by white space. In `dbname=database`, the name after the `=`
+/// is an alias of the first name.
 const USED: &str = "host hostaddr port dbname=database user=username password options application_name
     fallback_application_name connect_timeout keepalives keepalives_idle keepalives_interval load_balance_hosts
     target_session_attrs unix_sock schema search_path=currentSchema pgbouncer connection_limit=pool_max_conns
-    sslmode ssl requiressl sslaccept sslfactory sslrootcert sslcert sslkey sslcertmode sslsni sslnegotiation channel_binding
-    sslcrl sslcrldir ssl_min_protocol_version ssl_max_protocol_version gssencmode";
+    sslmode ssl requiressl sslaccept sslfactory sslrootcert sslcert sslkey sslcertmode sslsni sslnegotiation
+    channel_binding sslcrl sslcrldir ssl_min_protocol_version ssl_max_protocol_version gssencmode";
 /// `docs/addresses.md` lists them.
-const IGNORED: &str = "client_encoding gssdelegation gsslib keepalives_count keepalives_retries krbsrvname sslcompression
-    sslpassword tcp_user_timeout
-    assumeMinServerVersion binaryTransfer defaultRowFetchSize loginTimeout preparedStatementCacheQueries prepareThreshold
-    reWriteBatchedInserts socketTimeout stringtype targetServerType tcpKeepAlive
+const IGNORED: &str = "client_encoding gssdelegation gsslib keepalives_count keepalives_retries krbsrvname
+    sslcompression sslpassword tcp_user_timeout
+    assumeMinServerVersion binaryTransfer defaultRowFetchSize loginTimeout preparedStatementCacheQueries
+    prepareThreshold reWriteBatchedInserts socketTimeout stringtype targetServerType tcpKeepAlive
     max_connection_lifetime max_idle_connection_lifetime pool_timeout statement_cache_size
-    default_query_exec_mode description_cache_capacity pool_health_check_period pool_max_conn_idle_time pool_max_conn_lifetime
-    pool_max_conn_lifetime_jitter pool_min_conns pool_min_idle_conns statement_cache_capacity
+    default_query_exec_mode description_cache_capacity pool_health_check_period pool_max_conn_idle_time
+    pool_max_conn_lifetime pool_max_conn_lifetime_jitter pool_min_conns pool_min_idle_conns statement_cache_capacity
     charset encoding idle_in_transaction_session_timeout pool pool_mode pool_size prepared_statement_cache_size
     prepared_statements serverVersion statement_timeout supa TimeZone uselibpqcompat workaround";
-/// Options that cannot be ignored, and what to do without them.
+/// The options that are refused, because they are not implemented and cannot be ignored. Each entry has the names of
+/// some options, and the advice that the error message gives for them.
 const UNSUPPORTED: [(&str, &str); 4] = [
     ("passfile service", "put its settings into the address"),
     ("sslidentity", "use sslcert and sslkey, with PEM files"),
@@ -48,25 +54,29 @@ const UNSUPPORTED: [(&str, &str); 4] = [
     ("cloudSqlInstance socketFactory", "use the Cloud SQL Auth Proxy, and its socket or port"),
 ];
 
-/// One of the places where the primary may be.
+/// One of the servers that an address lists. Any of them may be the primary.
 #[derive(Debug, PartialEq)]
 pub(super) struct Server {
     pub host: Host,
-    /// It replaces the lookup of the host.
+    /// The IP address from the option `hostaddr`. If it is given, the client connects there and does not look `host`
+    /// up.
     pub ip: Option<IpAddr>,
     pub port: u16,
 }
 
+/// The parsed address of a PostgreSQL store.
 pub(super) struct Address {
-    /// All but hosts and TLS.
+    /// The settings for `tokio_postgres`, such as user, password and database. The hosts and TLS are not among them,
+    /// because this crate opens the connection itself.
     pub config: Config,
     pub servers: Vec<Server>,
-    /// The hosts and the port. Databases have recorded its hash, so it must not change.
+    /// The address's hosts and its first port, as text. It is a part of the store's location, by which a database
+    /// recognises the store. Existing databases have recorded a hash of this text, so its format must not change.
     pub place: String,
     pub ssl: Ssl,
-    /// The search path. If it is empty, that of the role applies.
+    /// The schemas of the search path. If the list is empty, the role's own search path applies.
     pub schemas: Vec<String>,
-    /// The address says that it leads to a pooler.
+    /// Whether the address has `pgbouncer=true`, which declares that it leads to a connection pooler.
     pub is_pooler: bool,
     pub connections_max: usize,
 }
@@ -100,17 +110,20 @@ impl Address {
     }
 }
 
-/// Names are compared without case, `_` and `-`, so JDBC's `ApplicationName` is `application_name`.
-fn is_same(one: &str, other: &str) -> bool {
+/// Whether two names of options, or two keywords, are equal apart from case, `_` and `-`. So JDBC's `ApplicationName`
+/// equals libpq's `application_name`.
+fn is_same(left: &str, right: &str) -> bool {
     let letters = |name: &str| name.to_ascii_lowercase().replace(['_', '-'], "");
-    letters(one) == letters(other)
+    letters(left) == letters(right)
 }
 
-/// The first name of a known option.
+/// The canonical name of an option that is used, ignored or unsupported. For an alias such as `database`, that is
+/// `dbname`. Returns `None` for an unknown option.
 fn known(name: &str) -> Option<&'static str> {
     let mut all =
         [USED, IGNORED].into_iter().chain(UNSUPPORTED.map(|(names, _)| names)).flat_map(str::split_whitespace);
-    all.find(|names| names.split('=').any(|it| is_same(it, name)))?.split('=').next()
+    let aliases = all.find(|aliases| aliases.split('=').any(|alias| is_same(alias, name)))?;
+    aliases.split('=').next()
 }
 
 fn port(text: &str) -> Result<u16, String> {
@@ -126,12 +139,30 @@ fn host(name: &[u8]) -> Result<Host, String> {
     Ok(Host::Tcp(name.ok_or("a host must be a name, an IP address or a directory, and `;` separates nothing")?.into()))
 }
 
-/// Where libpq looks for a socket, as distributions build it.
+/// The directory of the server's Unix socket, for an address that names no host. It is where libpq looks:
+/// `/var/run/postgresql` as Linux distributions build it, and otherwise `/tmp`.
 fn default_host() -> Host {
-    Host::Unix(Some("/var/run/postgresql").filter(|directory| Path::new(directory).is_dir()).unwrap_or("/tmp").into())
+    let packaged = "/var/run/postgresql";
+    let directory = if Path::new(packaged).is_dir() { packaged } else { "/tmp" };
+    Host::Unix(directory.into())
 }
 
-/// The values of each option, by its first name. An empty value is none, except for a password.
+/// A value of the option `sslmode` or `ssl`.
+#[derive(Clone, Copy)]
+struct GivenMode {
+    mode: Mode,
+    /// True for `no-verify`, which asks not to verify the server's certificate even if there is a CA file.
+    skips_verification: bool,
+}
+
+impl GivenMode {
+    fn of(mode: Mode) -> GivenMode {
+        GivenMode { mode, skips_verification: false }
+    }
+}
+
+/// The values that an address gives for each option, in their order, by the option's canonical name. An option with an
+/// empty value counts as absent, except for the password.
 struct Options<'a>(HashMap<&'static str, Vec<&'a [u8]>>);
 
 impl<'a> Options<'a> {
@@ -139,22 +170,28 @@ impl<'a> Options<'a> {
         let mut values = HashMap::<_, Vec<_>>::new();
         for (at, Given { name, value, is_quotable }) in given.iter().enumerate() {
             let Some(name) = known(name) else {
-                return Err(match (is_quotable, at.checked_sub(1).and_then(|before| known(&given[before].name))) {
-                    (true, _) => format!("the option `{name}` is unknown: correct or remove it"),
-                    (false, before) => format!(
-                        "the option after `{}` is unknown, or a part of the password: remove it, or percent-encode or quote the password",
-                        before.unwrap_or("?")
-                    ),
-                });
+                if *is_quotable {
+                    return Err(format!("the option `{name}` is unknown: correct or remove it"));
+                }
+                // The unknown name may be a part of the password, so the message names the option before it.
+                let previous = at.checked_sub(1).and_then(|previous| known(&given[previous].name));
+                return Err(format!(
+                    "the option after `{}` is unknown, or a part of the password: \
+                     remove it, or percent-encode or quote the password",
+                    previous.unwrap_or("?")
+                ));
             };
-            // An unset variable in a template must not lower the protection.
+            // An empty value often comes from an unset variable in a template. For a security option, treating it as
+            // absent would silently lower the protection, so it is an error.
             if value.is_empty() && ["sslmode", "ssl", "requiressl", "sslaccept", "channel_binding"].contains(&name) {
                 return Err(format!("the option `{name}` is empty: give it a value, or remove it"));
             }
             if value.is_empty() && name != "password" {
                 continue;
             }
-            if let Some((_, advice)) = UNSUPPORTED.iter().find(|(names, _)| names.split(' ').any(|it| it == name)) {
+            if let Some((_, advice)) =
+                UNSUPPORTED.iter().find(|(names, _)| names.split(' ').any(|listed| listed == name))
+            {
                 return Err(format!("the option `{name}` is not supported: {advice}"));
             }
             values.entry(name).or_default().push(&value[..]);
@@ -166,6 +203,7 @@ impl<'a> Options<'a> {
         self.0.get(name).map_or(&[], |values| values)
     }
 
+    /// The last value of an option, as text.
     fn text(&self, name: &str) -> Result<Option<&'a str>, String> {
         let text = self.all(name).last().map(|value| str::from_utf8(value));
         text.transpose().map_err(|_| format!("the option `{name}` must be UTF-8"))
@@ -175,39 +213,43 @@ impl<'a> Options<'a> {
         self.all(name).last().map(|value| OsString::from_vec(value.to_vec()).into())
     }
 
+    /// All values of an option that may be repeated, and whose values may be lists separated by commas.
     fn list(&self, name: &str) -> impl Iterator<Item = String> {
         self.all(name)
             .iter()
             .flat_map(|list| list.split(|byte| *byte == b','))
-            .map(|it| String::from_utf8_lossy(it).into())
+            .map(|item| String::from_utf8_lossy(item).into())
     }
 
     fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>, String> {
         self.text(name)?.map(str::parse).transpose().map_err(|_| format!("the option `{name}` must be a whole number"))
     }
 
-    /// Each choice has its words, separated by spaces.
+    /// Reads an option whose value must be one of some keywords. Each entry of `choices` has its keywords, separated by
+    /// spaces, and the result that they stand for. Returns `None` if the option is absent.
     fn choice<T: Copy>(&self, name: &str, choices: &[(&str, T)]) -> Result<Option<T>, String> {
         let Some(value) = self.text(name)? else { return Ok(None) };
         let found = choices.iter().find(|(words, _)| words.split(' ').any(|word| is_same(word, value)));
         let words = || choices.iter().flat_map(|(words, _)| words.split(' ')).collect::<Vec<_>>().join(", ");
-        Ok(Some(found.ok_or_else(|| format!("the option `{name}` must be one of: {}", words()))?.1))
+        let (_, choice) = found.ok_or_else(|| format!("the option `{name}` must be one of: {}", words()))?;
+        Ok(Some(*choice))
     }
 
     fn flag(&self, name: &str) -> Result<Option<bool>, String> {
         self.choice(name, &[("true 1", true), ("false 0", false)])
     }
 
-    /// The hosts and ports of options come after those before the path.
+    /// Returns the servers to try, and the text for [`Address::place`]. The hosts and ports before the path of a URL
+    /// come first, followed by those from options such as `host` and `port`.
     fn servers(&self, parts: &Parts) -> Result<(Vec<Server>, String), String> {
-        let mut hosts = parts.authority.iter().map(|(name, _)| host(name)).collect::<Result<Vec<_>, _>>()?;
-        let mut ports = self.list("port").map(|it| port(&it)).collect::<Result<Vec<_>, _>>()?;
+        let mut hosts = parts.authority.iter().map(|given| host(&given.host)).collect::<Result<Vec<_>, _>>()?;
+        let mut ports = self.list("port").map(|number| port(&number)).collect::<Result<Vec<_>, _>>()?;
         let mut has_own_port = false;
         for list in self.all("host") {
             let is_path = parts.is_url && list.starts_with(b"/");
             for name in list.split(|byte| *byte == b',' && !is_path) {
                 hosts.push(match host(name)? {
-                    // SQLAlchemy's form.
+                    // SQLAlchemy puts the port into the host's option, as in `host=name:5432`.
                     Host::Tcp(name) if name.matches(':').count() == 1 => {
                         let (name, number) = name.split_once(':').unwrap_or_default();
                         ports.push(port(number)?);
@@ -232,9 +274,9 @@ impl<'a> Options<'a> {
             hosts.push(default_host());
         }
         let count = hosts.len().max(ips.len());
-        let first = parts.authority.iter().map(|(_, number)| port(number)).collect::<Result<Vec<_>, _>>()?;
-        if ports.is_empty() || first.len() + ports.len() == count {
-            ports.splice(..0, first);
+        let authority_ports = parts.authority.iter().map(|given| port(&given.port)).collect::<Result<Vec<_>, _>>()?;
+        if ports.is_empty() || authority_ports.len() + ports.len() == count {
+            ports.splice(..0, authority_ports);
         }
         if (ports.len() > 1 || has_own_port) && ports.len() != count {
             return Err("it must have one port, or one for each host".into());
@@ -244,13 +286,14 @@ impl<'a> Options<'a> {
             Host::Tcp(name) => name.clone(),
             Host::Unix(directory) => directory.display().to_string(),
         });
-        let place =
-            format!("{}:{}", names.chain(ips.iter().map(IpAddr::to_string)).collect::<Vec<_>>().join(","), port(0));
-        // Prisma needs a host before the path even if an option names a socket. Earlier releases tried that host first, so only
-        // the sockets of Cloud SQL replace it.
+        let names: Vec<_> = names.chain(ips.iter().map(IpAddr::to_string)).collect();
+        let place = format!("{}:{}", names.join(","), port(0));
+        // The host before the URL's path may be a mere placeholder, which is not tried. Prisma needs a host there even
+        // if an option names a Unix socket, so its users write `localhost`. Earlier releases tried that host first, so
+        // `localhost` counts as a placeholder only before a socket of Cloud SQL.
         let has_placeholder = match (&parts.authority[..], hosts.get(1)) {
-            ([(name, _)], Some(Host::Unix(at))) if name == b"localhost" => at.starts_with("/cloudsql"),
-            ([(name, _)], Some(_)) => name.is_empty(),
+            ([only], Some(Host::Unix(directory))) if only.host == b"localhost" => directory.starts_with("/cloudsql"),
+            ([only], Some(_)) => only.host.is_empty(),
             _ => false,
         };
         let server = |at: usize| {
@@ -258,12 +301,15 @@ impl<'a> Options<'a> {
             let host = named.or_else(|| ips.get(at).map(|ip| Host::Tcp(ip.to_string()))).unwrap_or_else(default_host);
             Server { host, ip: ips.get(at).copied(), port: port(at) }
         };
-        Ok(((usize::from(has_placeholder && ips.is_empty())..count).map(server).collect(), place))
+        let first_tried = usize::from(has_placeholder && ips.is_empty());
+        let servers = (first_tried..count).map(server).collect();
+        Ok((servers, place))
     }
 
     fn config(&self) -> Result<Config, String> {
         let mut config = Config::new();
-        // The client is handed a stream that is ready, and must not ask for TLS again.
+        // `tokio_postgres` gets a stream on which this crate has already negotiated TLS, or no TLS. These two settings
+        // keep it from sending a request for TLS of its own.
         config.ssl_mode(SslMode::Require).ssl_negotiation(SslNegotiation::Direct);
         let seconds = |name| {
             let seconds = self.number::<i64>(name)?.filter(|seconds| *seconds > 0);
@@ -280,36 +326,63 @@ impl<'a> Options<'a> {
             ("any primary read-only standby prefer-standby", TargetSessionAttrs::Any),
             ("read-write", TargetSessionAttrs::ReadWrite),
         ];
-        self.text("user")?.map(|it| config.user(it));
-        self.all("password").last().map(|it| config.password(it));
-        self.text("dbname")?.map(|it| config.dbname(it));
-        self.text("options")?.map(|it| config.options(it));
-        application.map(|it| config.application_name(it));
-        seconds("connect_timeout")?.map(|it| config.connect_timeout(it));
-        self.number::<u64>("keepalives")?.map(|it| config.keepalives(it != 0));
-        seconds("keepalives_idle")?.map(|it| config.keepalives_idle(it));
-        seconds("keepalives_interval")?.map(|it| config.keepalives_interval(it));
-        self.choice("channel_binding", &bindings)?.map(|it| config.channel_binding(it));
-        self.choice("load_balance_hosts", &orders)?.map(|it| config.load_balance_hosts(it));
-        self.choice("target_session_attrs", &targets)?.map(|it| config.target_session_attrs(it));
+        if let Some(user) = self.text("user")? {
+            config.user(user);
+        }
+        if let Some(password) = self.all("password").last() {
+            config.password(password);
+        }
+        if let Some(database) = self.text("dbname")? {
+            config.dbname(database);
+        }
+        if let Some(options) = self.text("options")? {
+            config.options(options);
+        }
+        if let Some(application) = application {
+            config.application_name(application);
+        }
+        if let Some(timeout) = seconds("connect_timeout")? {
+            config.connect_timeout(timeout);
+        }
+        if let Some(keepalives) = self.number::<u64>("keepalives")? {
+            config.keepalives(keepalives != 0);
+        }
+        if let Some(idle) = seconds("keepalives_idle")? {
+            config.keepalives_idle(idle);
+        }
+        if let Some(interval) = seconds("keepalives_interval")? {
+            config.keepalives_interval(interval);
+        }
+        if let Some(binding) = self.choice("channel_binding", &bindings)? {
+            config.channel_binding(binding);
+        }
+        if let Some(order) = self.choice("load_balance_hosts", &orders)? {
+            config.load_balance_hosts(order);
+        }
+        if let Some(target) = self.choice("target_session_attrs", &targets)? {
+            config.target_session_attrs(target);
+        }
         Ok(config)
     }
 
+    /// Combines the TLS options of libpq, JDBC, Prisma and other clients into one set of settings.
     fn ssl(&self, is_jdbc: bool) -> Result<Ssl, String> {
+        // These two options change nothing. They are read only to refuse the values that cannot be honoured.
         self.choice("gssencmode", &[("disable prefer", ())])?;
         self.choice("ssl_max_protocol_version", &[("TLSv1.3", ())])?;
-        // A mode, and whether it refuses to verify.
         let modes = [
-            ("disable", (Mode::Disable, false)),
-            ("allow", (Mode::Allow, false)),
-            ("prefer", (Mode::Prefer, false)),
-            ("require", (Mode::Require, false)),
-            ("no-verify", (Mode::Require, true)),
-            ("verify-ca", (Mode::VerifyCa, false)),
-            ("verify-full", (Mode::VerifyFull, false)),
+            ("disable", GivenMode::of(Mode::Disable)),
+            ("allow", GivenMode::of(Mode::Allow)),
+            ("prefer", GivenMode::of(Mode::Prefer)),
+            ("require", GivenMode::of(Mode::Require)),
+            ("no-verify", GivenMode { mode: Mode::Require, skips_verification: true }),
+            ("verify-ca", GivenMode::of(Mode::VerifyCa)),
+            ("verify-full", GivenMode::of(Mode::VerifyFull)),
         ];
-        let (on, off) = if is_jdbc { (Mode::VerifyFull, Mode::Prefer) } else { (Mode::Require, Mode::Disable) };
-        let switch = [&[("true 1", (on, false)), ("false 0", (off, false))], &modes[..]].concat();
+        // The option `ssl` takes a mode or a boolean. JDBC gives the booleans other meanings than other clients do.
+        let on = if is_jdbc { Mode::VerifyFull } else { Mode::Require };
+        let off = if is_jdbc { Mode::Prefer } else { Mode::Disable };
+        let switch = [&[("true 1", GivenMode::of(on)), ("false 0", GivenMode::of(off))], &modes[..]].concat();
         let given = self.choice("sslmode", &modes)?.or(self.choice("ssl", &switch)?);
         let factories = [
             ("org.postgresql.ssl.LibPQFactory", None),
@@ -318,19 +391,22 @@ impl<'a> Options<'a> {
         ];
         let factory = self.choice("sslfactory", &factories.each_ref().map(|(name, roots)| (*name, roots)))?;
         let is_strict = self.choice("sslaccept", &[("strict", true), ("accept_invalid_certs", false)])?;
-        let (mut file, mut certificate, key) = (self.path("sslrootcert"), self.path("sslcert"), self.path("sslkey"));
+        let mut file = self.path("sslrootcert");
+        let mut certificate = self.path("sslcert");
+        let key = self.path("sslkey");
         if is_strict.is_some() && file.is_none() && key.is_none() {
-            // That is Prisma's meaning.
+            // The option `sslaccept` shows that the address is Prisma's. There `sslcert` names the CA file, and not the
+            // client's certificate.
             file = certificate.take();
         }
         let roots = match (file, factory.cloned().flatten()) {
-            _ if given.is_some_and(|(_, is_blind)| is_blind) || is_strict == Some(false) => Roots::Unused,
+            _ if given.is_some_and(|given| given.skips_verification) || is_strict == Some(false) => Roots::Unused,
             (_, Some(Roots::Unused)) => Roots::Unused,
             (Some(file), _) if file == Path::new("system") => Roots::System,
             (Some(file), _) => Roots::File(file),
             (None, roots) => roots.unwrap_or(Roots::Default),
         };
-        let mode = match given.map(|(mode, _)| mode) {
+        let mode = match given.map(|given| given.mode) {
             Some(Mode::Disable) => Mode::Disable,
             _ if is_strict == Some(true) => Mode::VerifyFull,
             Some(Mode::VerifyCa | Mode::VerifyFull) if roots == Roots::Unused && self.all("sslmode").is_empty() => {

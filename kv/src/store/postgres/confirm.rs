@@ -1,20 +1,27 @@
-//! Makes what a statement has read durable, on the primary and on all its standbys.
+//! Waits until everything that a statement has read is durable, on the primary and on all its standbys. A logged
+//! database writes to its partitions without waiting for syncs, and confirms their headers in this way afterwards.
 //!
-//! A message that is logged after the read lies behind every commit that the read saw. Its own commit syncs the primary, and each
-//! standby reports how far it has synced. Positions of different servers are unrelated, and a pooler may switch servers between two
-//! transactions, so every look at the standbys also checks the server's start time.
+//! After the read, the same transaction writes an empty message to the write-ahead log. That message lies behind every
+//! commit that the read saw. Its own commit syncs the primary, and each standby reports how far it has synced, so the
+//! standbys are polled until they have passed the message. Log positions of different servers are unrelated, and a
+//! connection pooler may switch servers between two transactions, so every poll also checks the server's start time.
 //!
-//! | a client of the log | is known by | counts |
+//! Not every client that streams the log is a standby:
+//!
+//! | client | is recognised by | counts |
 //! |---|---|---|
-//! | a standby | a position of replay | as a replica |
+//! | a standby | a replay position | as a replica |
 //! | an archiver that claims to replay, as WAL-G does | positions that stay at the start of a segment | not at all |
-//! | a backup, `pg_receivewal`, a logical subscriber | no position of replay, or a connection to a database | not at all |
-//! | those of the last two rows that are synchronous | `sync_state` | together as one replica |
+//! | a backup or `pg_receivewal` | no replay position | not at all |
+//! | a logical subscriber | a connection to a database | not at all |
+//! | the synchronous clients among those that are no standbys | `sync_state` | together as one replica |
 //!
-//! With `synchronous_standby_names`, the server's own commits are durable only on that many clients, and its disk may be disposable.
-//! So the write is confirmed only once they have it too.
+//! If `synchronous_standby_names` is set, the server's own commits count as durable only once the number of clients in
+//! that setting have them, and the server's disk may be disposable. So the message is confirmed only once that many
+//! synchronous clients have it too.
 //!
-//! A standby never makes the wait fail. One that the role cannot see counts as one that has not confirmed.
+//! A standby never makes the wait fail. If the role may not see a standby's state, that standby counts as one that has
+//! not confirmed.
 
 use std::collections::HashSet;
 use std::thread;
@@ -28,11 +35,16 @@ use crate::store::connections::{Failure, Fault, Request};
 use crate::store::partitions::replicas::{Counts, Links, PAUSE_MAX, Tally, lagging};
 use crate::store::partitions::{Unconfirmable, Wait};
 
-/// After a switch of segments, an idle standby looks like an archiver until it reports the write. It has this long for that.
+/// The time for which a confirmation waits to learn whether a client at the start of a log segment is a standby. After
+/// the log has switched segments, an idle standby looks like an archiver until it reports the next write. A client that
+/// is still at the start of the segment after this time is taken for an archiver.
 const START_OF_SEGMENT_WAIT: Duration = Duration::from_millis(250);
 
-/// The commit does not wait for a synchronous standby, since an absent one would make it time out. The count is an upper bound
-/// of the replicas' connections.
+/// Writes an empty message to the write-ahead log. The columns are the message's position in the log, the server's
+/// start time, whether the database is read-only, and an upper bound of the number of replicas' connections.
+///
+/// The statement also lets its commit wait only for the local sync, because an absent synchronous standby would make
+/// the commit time out.
 const MARK: &str = "SELECT pg_logical_emit_message(true, 'seriatim', ''::text)::text, pg_postmaster_start_time(),
         current_setting('transaction_read_only') = 'on',
         count(*) FILTER (WHERE replay_lsn IS NOT NULL AND datid IS NULL OR sync_state IN ('sync', 'quorum')),
@@ -40,62 +52,71 @@ const MARK: &str = "SELECT pg_logical_emit_message(true, 'seriatim', ''::text)::
     FROM pg_stat_replication JOIN pg_stat_activity USING (pid)";
 const SERVER: &str =
     "SELECT pg_postmaster_start_time(), quote_ident(current_user), current_setting('synchronous_standby_names')";
-/// A role without the right sees the name of every sender's client, but none of its state.
+/// Selects one line for each client that streams the write-ahead log, and whether that client has synced up to the
+/// position `$1`. A role without `pg_read_all_stats` sees each client's name, but not its state; `is_hidden` is true
+/// then.
 const SENDERS: &str = "SELECT coalesce(sender.application_name, '') AS name, host(sender.client_addr) AS address,
         datid IS NULL AS is_physical, sender.state IS NULL AS is_hidden, replay_lsn IS NOT NULL AS replays,
-        (write_lsn = replay_lsn AND (replay_lsn - '0/0') % pg_size_bytes(current_setting('wal_segment_size')) = 0) IS TRUE
+        (write_lsn = replay_lsn AND (replay_lsn - '0/0') % pg_size_bytes(current_setting('wal_segment_size')) = 0) \
+            IS TRUE
             AS is_at_start_of_segment,
-        (sync_state IN ('sync', 'quorum')) IS TRUE AS is_synchronous, (flush_lsn >= $1::text::pg_lsn) IS TRUE AS has_synced
+        (sync_state IN ('sync', 'quorum')) IS TRUE AS is_synchronous, (flush_lsn >= $1::text::pg_lsn) \
+            IS TRUE AS has_synced
     FROM pg_stat_replication AS sender JOIN pg_stat_activity USING (pid)";
 
-/// What a client of the log is.
+/// The kind of a client that streams the write-ahead log.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum ClientKind {
     Standby,
-    /// An archiver, or a standby that has received nothing since a switch of segments.
+    /// The client reports a position at the start of a log segment. It is either an archiver, or a standby that has
+    /// received nothing since the log switched segments.
     AtStartOfSegment,
-    /// It may be a standby, but the role cannot see that.
+    /// The client may be a standby, but the store's role lacks the right to see its state.
     Hidden,
+    /// The client is no standby. It is a backup, `pg_receivewal` or a logical subscriber.
     Other,
 }
 
-/// A connection that streams the log.
+/// A connection on which the primary streams its write-ahead log to a client.
 struct Sender {
-    /// The client's name and address.
+    /// The client's application name, followed by its network address if that is known.
     name: String,
-    kind: Kind,
+    kind: ClientKind,
     is_synchronous: bool,
+    /// Whether the client has synced the log up to the write that is being confirmed.
     has_synced: bool,
 }
 
 impl Sender {
     fn of(line: &Row) -> Result<Sender, Failure> {
-        let (name, address): (&str, Option<&str>) = (line.try_get("name")?, line.try_get("address")?);
+        let name: &str = line.try_get("name")?;
+        let address: Option<&str> = line.try_get("address")?;
         let is = |column: &str| line.try_get::<_, bool>(column);
         let kind = if !is("is_physical")? {
-            Kind::Other
+            ClientKind::Other
         } else if is("is_hidden")? {
-            if matches!(name, "pg_basebackup" | "pg_receivewal") { Kind::Other } else { Kind::Hidden }
+            if matches!(name, "pg_basebackup" | "pg_receivewal") { ClientKind::Other } else { ClientKind::Hidden }
         } else if !is("replays")? {
-            Kind::Other
+            ClientKind::Other
         } else if is("is_at_start_of_segment")? && name != "walreceiver" {
-            Kind::AtStartOfSegment
+            ClientKind::AtStartOfSegment
         } else {
-            Kind::Standby
+            ClientKind::Standby
         };
         let name = address.map_or_else(|| name.to_owned(), |address| format!("{name} at {address}"));
         Ok(Sender { name, kind, is_synchronous: is("is_synchronous")?, has_synced: is("has_synced")? })
     }
 }
 
-/// The primary at one moment after the write.
-struct Look {
+/// The state of the primary and of the clients that stream its log, as one poll has found it.
+struct PrimaryState {
+    /// The time at which the server started. A change shows that another server, or a restarted server, has answered.
     started: SystemTime,
     role: String,
-    /// The number of clients that a commit waits for.
+    /// The number of synchronous clients that an ordinary commit waits for, by the setting `synchronous_standby_names`.
     quorum: usize,
     senders: Vec<Sender>,
-    /// Whether the role is denied the state of some sender.
+    /// Whether the store's role lacks the right to see the state of at least one client.
     lacks_right: bool,
 }
 
@@ -105,11 +126,20 @@ fn quorum_of(names: &str) -> usize {
     number.unwrap_or(usize::from(!names.trim().is_empty()))
 }
 
-impl Look {
-    fn of(session: &mut Session, position: &str) -> Result<Look, Failure> {
+/// The replicas' connections to the primary at one poll, and their progress.
+struct Replicas {
+    links: Links,
+    /// The number of these connections that have synced the write that is being confirmed.
+    synced: u32,
+}
+
+impl PrimaryState {
+    /// Polls the primary. `position` is the place in the write-ahead log that the clients have to reach.
+    fn of(session: &mut Session, position: &str) -> Result<PrimaryState, Failure> {
         let results = session.query_all(Request::Read, &[(SERVER, &[]), (SENDERS, &[(&position, Type::TEXT)])])?;
-        let (server, senders) = (first(&results[0])?, &results[1]);
-        Ok(Look {
+        let server = first(&results[0])?;
+        let senders = &results[1];
+        Ok(PrimaryState {
             started: server.try_get(0)?,
             role: server.try_get(1)?,
             quorum: quorum_of(server.try_get(2)?),
@@ -118,13 +148,14 @@ impl Look {
         })
     }
 
-    fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &Sender> {
+    fn of_kind(&self, kind: ClientKind) -> impl Iterator<Item = &Sender> {
         self.senders.iter().filter(move |sender| sender.kind == kind)
     }
 
-    /// Why no wait can prove that all standbys have a write.
+    /// Returns advice for the operator if the role cannot see the progress of clients that matter. No wait could then
+    /// prove that all standbys have a write.
     fn obstacle(&self) -> Option<String> {
-        let matters = self.quorum > 0 || self.of_kind(Kind::Hidden).next().is_some();
+        let matters = self.quorum > 0 || self.of_kind(ClientKind::Hidden).next().is_some();
         (self.lacks_right && matters).then(|| {
             format!("the role cannot see how far the standbys are: run GRANT pg_read_all_stats TO {}", self.role)
         })
@@ -134,36 +165,47 @@ impl Look {
         self.senders.iter().filter(|sender| sender.is_synchronous && sender.has_synced).count() >= self.quorum
     }
 
-    /// The replicas' connections, and the number that have synced the write.
-    fn replicas(&self) -> (Links, u32) {
-        let names: HashSet<_> = self.of_kind(Kind::Standby).map(|standby| &standby.name).collect();
-        let has_receiver = self.senders.iter().any(|it| it.is_synchronous && it.kind != Kind::Standby);
+    /// Counts the replicas' connections, and those that have synced the write. All synchronous clients that are no
+    /// standbys, such as `pg_receivewal`, count together as one replica, which has synced once the server's quorum has.
+    fn replicas(&self) -> Replicas {
+        let names: HashSet<_> = self.of_kind(ClientKind::Standby).map(|standby| &standby.name).collect();
+        let has_receiver =
+            self.senders.iter().any(|sender| sender.is_synchronous && sender.kind != ClientKind::Standby);
         let receivers = u32::from(has_receiver);
         let links = Links {
-            open: self.of_kind(Kind::Standby).count() as u32 + receivers,
+            open: self.of_kind(ClientKind::Standby).count() as u32 + receivers,
             names: names.len() as u32 + receivers,
         };
-        let synced = self.of_kind(Kind::Standby).filter(|standby| standby.has_synced).count() as u32;
-        (links, synced + u32::from(has_receiver && self.has_quorum()))
+        let synced = self.of_kind(ClientKind::Standby).filter(|standby| standby.has_synced).count() as u32;
+        Replicas { links, synced: synced + u32::from(has_receiver && self.has_quorum()) }
     }
 
+    /// The final numbers of replicas and of confirmations, with the reason if a replica has not confirmed.
     fn counts(&self, tally: &Tally) -> Counts {
-        let behind = self.of_kind(Kind::Standby).filter(|standby| !standby.has_synced);
+        let behind = self.of_kind(ClientKind::Standby).filter(|standby| !standby.has_synced);
         let counts = tally.counts().explained_by(|| lagging(&Vec::from_iter(behind.map(|standby| &*standby.name))));
         if self.has_quorum() {
             return counts;
         }
-        let why = "too few of the servers in synchronous_standby_names have synced the write: start them, or change that setting";
+        let why = "too few of the servers in synchronous_standby_names have synced the write: start them, \
+            or change that setting";
         counts.lacking(Some(why.into()))
     }
 }
 
-/// Fails unless the role can see the standbys.
+/// Fails if the store's role lacks the right to see how far the standbys are, so that confirmations could never
+/// succeed.
 pub(super) fn check(session: &mut Session) -> Result<(), Failure> {
-    Look::of(session, "0/0")?.obstacle().map_or(Ok(()), |why| Err(Failure::new(Fault::Refused, Unconfirmable(why))))
+    match PrimaryState::of(session, "0/0")?.obstacle() {
+        Some(why) => Err(Failure::new(Fault::Refused, Unconfirmable(why))),
+        None => Ok(()),
+    }
 }
 
-/// Runs `read`, and waits for at most `wait` for all standbys, which are at least `expected`. Returns its result, and their counts.
+/// Runs the statement `read`, and makes what it has read durable on the primary. Then it waits, for at most the time
+/// that `wait` returns, until all standbys have synced that too, and at least `expected` of them.
+///
+/// Returns the statement's result, and the numbers of replicas and of those that have confirmed.
 pub(super) fn run(
     session: &mut Session,
     read: (&str, &Parameters<'_>),
@@ -171,27 +213,36 @@ pub(super) fn run(
     wait: Wait<'_>,
 ) -> Result<(Vec<Row>, Counts), Failure> {
     let mut results = session.query_all(Request::Remove, &[read, (MARK, &[])])?;
-    let (lines, mark) = (results.remove(0), first(&results[0])?);
-    // The server logs a message even then.
-    if mark.try_get(2)? {
+    let lines = results.remove(0);
+    let mark = first(&results[0])?;
+    let position: &str = mark.try_get(0)?;
+    let server_started: SystemTime = mark.try_get(1)?;
+    let is_read_only: bool = mark.try_get(2)?;
+    let connections_before: i64 = mark.try_get(3)?;
+    // The server writes the message to its log even in a read-only transaction, so the success of the statement does
+    // not show that the database is writable.
+    if is_read_only {
         return Err(Failure::unavailable("the database is read-only"));
     }
-    let mut tally = Tally::new(mark.try_get::<_, i64>(3)? as u32);
-    let (began, mut pause) = (Instant::now(), Duration::from_millis(1));
+    let mut tally = Tally::new(connections_before as u32);
+    let began = Instant::now();
+    let mut pause = Duration::from_millis(1);
     loop {
-        let now = Look::of(session, mark.try_get(0)?)?;
-        if now.started != mark.try_get::<_, SystemTime>(1)? {
+        let now = PrimaryState::of(session, position)?;
+        if now.started != server_started {
             return Err(Failure::new(Fault::Lost, "another server has taken over since the write"));
-        } else if let why @ Some(_) = now.obstacle() {
+        }
+        if let why @ Some(_) = now.obstacle() {
             return Ok((lines, Counts::default().lacking(why)));
         }
         let is_undecided =
-            now.of_kind(Kind::AtStartOfSegment).next().is_some() && began.elapsed() < START_OF_SEGMENT_WAIT;
+            now.of_kind(ClientKind::AtStartOfSegment).next().is_some() && began.elapsed() < START_OF_SEGMENT_WAIT;
         let is_over = began.elapsed() >= wait();
         if !is_undecided || is_over {
-            let (links, acknowledged) = now.replicas();
-            tally.note(links, acknowledged);
-            if is_over || tally.awaited(expected).is_none() && now.has_quorum() {
+            let replicas = now.replicas();
+            tally.note(replicas.links, replicas.synced);
+            let is_confirmed = tally.awaited(expected).is_none() && now.has_quorum();
+            if is_over || is_confirmed {
                 return Ok((lines, now.counts(&tally)));
             }
         }

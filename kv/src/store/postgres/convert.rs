@@ -1,5 +1,8 @@
-//! The conversion of a direct PostgreSQL store. One transaction renames its table to `seriatim_direct`, and puts a logged one with the
-//! same owner and rights in its place. That takes the table's exclusive lock, so a direct statement comes wholly before it or fails.
+//! The calls that convert the PostgreSQL store of a direct database into the store of a logged database.
+//!
+//! One transaction sets the direct rows *aside*: it renames their table to `seriatim_direct`, and puts a table for the
+//! logged database in its place, with the same owner and rights. The transaction holds the table's exclusive lock, so a
+//! statement of a direct store either ends before it or fails.
 
 use std::time::Instant;
 
@@ -17,28 +20,38 @@ use crate::store::partitions::convertible::{Convertible, INSPECT, Room, Size};
 use crate::store::partitions::{Header, Partition};
 use crate::store::{Budget, Page, PageLimits, StoreError, Write};
 
-/// What a line takes in the table and in its index, besides its key and its value.
+/// An estimate of the bytes that one version takes in the table and its index, in addition to its key and its value.
 const LINE_BYTES: u64 = 80;
 
-/// What would stop a conversion, or NULL.
+/// Selects a message for the operator if something would make the conversion fail, such as a missing right or a view on
+/// the table. Selects NULL if nothing would.
 const OBSTACLE: &str = "SELECT CASE
-        WHEN to_regclass('seriatim_direct') IS NOT NULL THEN 'there is a table seriatim_direct already: rename or drop it'
+        WHEN to_regclass('seriatim_direct') IS NOT NULL \
+            THEN 'there is a table seriatim_direct already: rename or drop it'
         WHEN NOT pg_has_role(relowner, 'USAGE') THEN
             format('only the owner of seriatim_versions can convert it: connect as %s', relowner::regrole)
         WHEN NOT has_schema_privilege(relowner, relnamespace, 'CREATE') THEN
-            format('the role may not create a table: run GRANT CREATE ON SCHEMA %s TO %s', relnamespace::regnamespace, relowner::regrole)
+            format('the role may not create a table: run GRANT CREATE ON SCHEMA %s TO %s', \
+                relnamespace::regnamespace, relowner::regrole)
         WHEN EXISTS (SELECT FROM pg_policy WHERE polrelid = pg_class.oid) THEN
             'seriatim_versions has a row security policy, and is replaced: protect it with GRANT and REVOKE instead'
-        ELSE (SELECT format('%s depends on seriatim_versions, which is replaced: drop it first', pg_describe_object(classid, objid, 0))
+        ELSE (SELECT format('%s depends on seriatim_versions, which is replaced: drop it first', \
+            pg_describe_object(classid, objid, 0))
             FROM pg_depend WHERE refclassid = 'pg_class'::regclass AND refobjid = pg_class.oid AND deptype = 'n'
-                AND classid IN ('pg_rewrite'::regclass, 'pg_constraint'::regclass, 'pg_policy'::regclass, 'pg_proc'::regclass)
+                AND classid IN ('pg_rewrite'::regclass, 'pg_constraint'::regclass, 'pg_policy'::regclass, \
+                    'pg_proc'::regclass)
             LIMIT 1)
     END FROM pg_class WHERE oid = 'seriatim_versions'::regclass";
 
-/// Statements of a block, whose variables are `direct` and `granted`. The new table gets the default privileges, which the old one may lack.
+/// The PL/pgSQL that renames the direct table, and creates the logged table in its image. The enclosing block has to
+/// declare the record variables `direct` and `granted`.
+///
+/// A new table gets the database's default privileges, which the old table may lack. So all grants to others are
+/// revoked first, and then the old table's grants are copied.
 const REPLACE_TABLE: &str = "SELECT * INTO direct FROM pg_class WHERE oid = 'seriatim_versions'::regclass;
     ALTER TABLE seriatim_versions RENAME TO seriatim_direct;
-    EXECUTE format('CREATE TABLE %s.seriatim_versions (LIKE seriatim_direct INCLUDING ALL) %s', direct.relnamespace::regnamespace,
+    EXECUTE format('CREATE TABLE %s.seriatim_versions (LIKE seriatim_direct INCLUDING ALL) %s', \
+        direct.relnamespace::regnamespace,
         (SELECT 'TABLESPACE ' || quote_ident(spcname) FROM pg_tablespace WHERE oid = direct.reltablespace));
     ALTER TABLE seriatim_versions RENAME key TO logged_key;
     EXECUTE format('ALTER TABLE seriatim_versions OWNER TO %s', direct.relowner::regrole);
@@ -56,6 +69,7 @@ const REPLACE_TABLE: &str = "SELECT * INTO direct FROM pg_class WHERE oid = 'ser
     END LOOP";
 
 impl PostgresStore {
+    /// Runs one statement of a conversion on a pooled connection, and returns its result.
     fn ask_aside(
         &self,
         action: &'static str,
@@ -67,6 +81,8 @@ impl PostgresStore {
     }
 }
 
+/// Rewrites a statement of a direct store for the table `seriatim_direct`, which has the direct rows during a
+/// conversion.
 fn aside(statement: &str) -> String {
     statement.replace("seriatim_versions", "seriatim_direct")
 }
@@ -74,11 +90,14 @@ fn aside(statement: &str) -> String {
 impl Convertible for PostgresStore {
     fn inspect(&self, Size { rows, key_bytes, value_bytes }: Size) -> Result<Room, StoreError> {
         let obstacle: Option<String> = self.connections.ask(INSPECT, Request::Read, |session| {
-            match session.query(Request::Read, IS_LOGGED, &[], None)?.is_empty() {
-                true => Ok(first(&session.query(Request::Read, OBSTACLE, &[], None)?)?.try_get(0)?),
-                false => Ok(None),
+            let is_logged = !session.query(Request::Read, IS_LOGGED, &[], None)?.is_empty();
+            if is_logged {
+                return Ok(None);
             }
+            let lines = session.query(Request::Read, OBSTACLE, &[], None)?;
+            Ok(first(&lines)?.try_get(0)?)
         })?;
+        // Each key is stored twice: in the table and in its index.
         let room = Room { needed_bytes: rows * LINE_BYTES + 2 * key_bytes + value_bytes, free_bytes: None };
         obstacle.map_or(Ok(room), |why| Err(StoreError::Refused { action: INSPECT, source: why.into() }))
     }
@@ -94,7 +113,8 @@ impl Convertible for PostgresStore {
             END $$",
             first_lines(Some(manifest), partitions, header)
         );
-        self.ask_aside(SET_ASIDE, Request::Put(Instant::now()), &block, &[]).map(drop)
+        self.ask_aside(SET_ASIDE, Request::Put(Instant::now()), &block, &[])?;
+        Ok(())
     }
 
     fn put_back(&self, partitions: &[Partition], header: Header) -> Result<(), StoreError> {
@@ -102,13 +122,15 @@ impl Convertible for PostgresStore {
             "DO $$ BEGIN
                 LOCK TABLE seriatim_versions;
                 IF NOT EXISTS ({IS_LOGGED}) THEN RETURN; END IF;
-                IF NOT EXISTS (SELECT FROM seriatim_versions WHERE (logged_key, version, value) = {}) THEN RETURN; END IF;
+                IF NOT EXISTS (SELECT FROM seriatim_versions WHERE (logged_key, version, value) = {}) \
+                    THEN RETURN; END IF;
                 DROP TABLE seriatim_versions;
                 ALTER TABLE seriatim_direct RENAME TO seriatim_versions;
             END $$",
             first_lines(None, &partitions[..1], header)
         );
-        self.ask_aside(PUT_BACK, Request::Remove, &block, &[]).map(drop)
+        self.ask_aside(PUT_BACK, Request::Remove, &block, &[])?;
+        Ok(())
     }
 
     fn scan_aside(
@@ -127,11 +149,13 @@ impl Convertible for PostgresStore {
             let (rows, values): (Vec<&[u8]>, Vec<Option<&[u8]>>) = writes.iter().copied().unzip();
             let with: &Parameters<'_> =
                 &[(&number(version), Type::INT8), (&rows, Type::BYTEA_ARRAY), (&values, Type::BYTEA_ARRAY)];
-            self.ask_aside(PUT_ASIDE, request, &aside(PUT), with).map(drop)
+            self.ask_aside(PUT_ASIDE, request, &aside(PUT), with)?;
+            Ok(())
         })
     }
 
-    /// Only the table beside the logged one: another schema of the search path may have one of that name.
+    /// Drops the table `seriatim_direct`, but only in the schema of the logged table. Another schema of the search path
+    /// may have a table of the same name, which belongs to another store.
     fn drop_aside(&self, _: &mut dyn FnMut(u64)) -> Result<(), StoreError> {
         let block = format!(
             "DO $$ BEGIN IF EXISTS ({IS_LOGGED}) THEN
@@ -139,6 +163,7 @@ impl Convertible for PostgresStore {
                     FROM pg_class WHERE oid = 'seriatim_versions'::regclass);
             END IF; END $$"
         );
-        self.ask_aside(DROP_ASIDE, Request::Remove, &block, &[]).map(drop)
+        self.ask_aside(DROP_ASIDE, Request::Remove, &block, &[])?;
+        Ok(())
     }
 }

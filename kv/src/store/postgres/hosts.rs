@@ -1,6 +1,7 @@
 //! Connects to the primary among the hosts of an address.
 //!
-//! `tokio_postgres` can connect by itself, but then hides the socket and accepts a standby.
+//! `tokio_postgres` can try several hosts by itself. That is not used, because it gives no access to the socket, and
+//! would accept a standby.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -15,7 +16,8 @@ use crate::store::connections::{Failure, Fault};
 use crate::store::logins::HasLogin;
 use crate::store::{Durability, socket};
 
-/// How long a connection to a single read-only host is used before the host is looked up again.
+/// The time for which a connection to a read-only server is reused, if the address has only that one host. Afterwards
+/// the host's name is looked up again, because it may lead to a new primary by then.
 const READ_ONLY_REUSE: Duration = Duration::from_secs(1);
 
 impl HasLogin for Address {
@@ -33,12 +35,14 @@ impl HasLogin for Address {
     }
 }
 
-/// Without a database in the address, the server takes the database with the user's name.
+/// The name of the database that an address leads to. If the address names no database, the server takes the database
+/// that is named like the user.
 fn database(address: &Address) -> Option<&str> {
     address.config.get_dbname().or(address.config.get_user())
 }
 
-/// Logs in to one server after the other, as far as the iterator is advanced.
+/// Returns an iterator that logs in at each socket address of each server in turn. It is lazy: a host is looked up and
+/// contacted only when the caller advances the iterator that far.
 pub(super) fn logins(address: &Address) -> impl Iterator<Item = Result<Login, Failure>> {
     let mut order: Vec<_> = address.servers.iter().collect();
     if address.config.get_load_balance_hosts() == LoadBalanceHosts::Random {
@@ -51,9 +55,15 @@ pub(super) fn logins(address: &Address) -> impl Iterator<Item = Result<Login, Fa
     found.map(|found| found.map_err(Failure::from).and_then(|(server, at)| log_in(address, server, &at)))
 }
 
-/// Connects to the first writable primary. If there is none, a read-only primary serves reads.
+/// Connects to the first writable primary of the address. If there is no writable primary, it returns a session with a
+/// read-only primary, which can still serve reads.
 pub(super) fn open(address: &Address, durability: Durability) -> Result<Session, Failure> {
-    let (mut read_only, mut crowded, mut unsuitable, mut unreachable) = (None, None, None, None);
+    let mut read_only = None;
+    // The last failure of each kind. A server may have no free connection, be unfit for the store, fail in another way,
+    // or not answer in time.
+    let mut crowded = None;
+    let mut unsuitable = None;
+    let mut unreachable = None;
     let mut silent = None;
     for login in logins(address) {
         match login.and_then(|login| Session::open(login, address, durability)) {
@@ -62,7 +72,8 @@ pub(super) fn open(address: &Address, durability: Durability) -> Result<Session,
                 unsuitable = Some(Failure::unavailable("the database is read-only"));
             }
             Ok(session) => read_only = read_only.or(Some(session)),
-            // The pool has to learn of a full primary, whatever the other hosts say.
+            // A server without a free connection is reported in preference to the failures of other hosts. The pool
+            // reacts to that failure by making do with the connections that it has.
             Err(failure) if is_crowded(&failure) => crowded = Some(failure),
             Err(failure) if failure.fault == Fault::Unavailable => unsuitable = Some(failure),
             Err(failure) if failure.fault == Fault::TimedOut => silent = Some(failure),
@@ -70,19 +81,22 @@ pub(super) fn open(address: &Address, durability: Durability) -> Result<Session,
         }
     }
     if silent.is_some() {
-        // Another host may have refused the password.
-        // A timeout must not hide that, or the previous password is not tried.
-        (unsuitable, unreachable) = (unsuitable.or(unreachable), silent);
+        // One host has timed out, and another host may have refused the password. Report both failures. After a mere
+        // timeout, the caller would not try the password from before a rotation.
+        unsuitable = unsuitable.or(unreachable);
+        unreachable = silent;
     }
     let mut session =
         read_only.ok_or_else(|| crowded.unwrap_or_else(|| Failure::of_addresses(unsuitable, unreachable)))?;
-    // A role that may not read `pg_settings` is treated like a read-only server.
+    // Only a read-only session was found. Ask whether the role or the server is the cause. If the role may not read
+    // `pg_settings` to find that out, assume that it is the server.
     let is_read_only_login = match session.is_read_only_login() {
         Err(failure) if matches!(failure.fault, Fault::Refused | Fault::Unavailable) => false,
         answer => answer?,
     };
     if !is_read_only_login {
-        // Another host may be promoted at any moment, or the name may move, and then this server is stale.
+        // The server itself is read-only. Another host may be promoted at any moment, or the host's name may move to a
+        // new primary, and this server's rows are stale from then on. So let the session expire soon.
         let reuse = if address.servers.len() == 1 { READ_ONLY_REUSE } else { Duration::ZERO };
         session.expires = Some(Instant::now() + reuse);
     }

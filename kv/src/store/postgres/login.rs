@@ -1,4 +1,5 @@
-//! Connects and logs in to one server, with TLS or without, in the order that `sslmode` gives.
+//! Connects and logs in to one PostgreSQL server. The option `sslmode` decides whether to use TLS, and whether to try
+//! the other kind of connection after a failure.
 
 use std::future::poll_fn;
 use std::io;
@@ -22,17 +23,20 @@ use crate::store::connections::{Failure, Fault};
 use crate::store::socket::{self, TIMEOUT};
 use crate::store::tls;
 
+/// A connection on which the login has succeeded. The server has not been checked yet, and may be a standby.
 pub(super) struct Login {
     pub driver: Driver,
     pub client: Client,
-    /// A second handle of the client's socket.
+    /// A second handle of the socket that `client` uses, because `tokio_postgres` gives no access to its own.
     pub socket: Socket,
-    /// Set when the server warns that it has stopped waiting for a standby. Relaxed: the connection's task runs on the thread
-    /// that waits for the reply.
+    /// Set when the server warns that a commit has stopped waiting for a synchronous standby, so that the standby may
+    /// lack the commit. Relaxed ordering is enough, because the task that sets the flag runs on the same thread that
+    /// waits for the reply and reads the flag.
     pub unconfirmed: Arc<AtomicBool>,
 }
 
-/// Logs in at one of the server's socket addresses. As in libpq, a Unix socket never has TLS.
+/// Logs in at one socket address of a server. With `sslmode=prefer` a failed attempt with TLS is followed by an attempt
+/// without TLS, and with `allow` it is the other way round. As in libpq, a Unix socket never uses TLS.
 pub(super) fn log_in(address: &Address, server: &Server, at: &SockAddr) -> Result<Login, Failure> {
     let ssl = &address.ssl;
     let host = match &server.host {
@@ -40,22 +44,40 @@ pub(super) fn log_in(address: &Address, server: &Server, at: &SockAddr) -> Resul
         Host::Unix(_) => server.ip.map(|ip| ip.to_string()).unwrap_or_default(),
     };
     let mode = if at.is_unix() { Mode::Disable } else { ssl.mode };
-    // Whether the other kind of connection could fare better.
-    let mut has_choice = matches!(mode, Mode::Allow | Mode::Prefer);
-    let attempt = |asks_for_tls: bool, has_choice: &mut bool| {
-        let socket = connect(&address.config, at).inspect_err(|_| *has_choice = false)?;
-        let tls = asks_for_tls.then(|| ssl.config()).transpose().map_err(Failure::unavailable);
-        let tls = tls.inspect_err(|_| *has_choice &= !ssl.names_files())?;
-        open(socket, address, tls.map(|config| (config, &*host)), has_choice)
+    // Whether a failure of the first attempt is followed by a second attempt, with TLS if the first had none and vice
+    // versa. The first attempt clears this flag if a second attempt is pointless or unwanted.
+    let mut may_fall_back = matches!(mode, Mode::Allow | Mode::Prefer);
+    let attempt = |asks_for_tls: bool, may_fall_back: &mut bool| {
+        let socket = match connect(&address.config, at) {
+            Ok(socket) => socket,
+            Err(error) => {
+                *may_fall_back = false;
+                return Err(Failure::from(error));
+            }
+        };
+        if !asks_for_tls {
+            return open(socket, address, None, may_fall_back);
+        }
+        match ssl.config() {
+            Ok(config) => open(socket, address, Some((config, &*host)), may_fall_back),
+            Err(error) => {
+                // If the address names TLS files and TLS cannot be set up, report that instead of connecting without
+                // TLS.
+                *may_fall_back &= !ssl.names_files();
+                Err(Failure::unavailable(error))
+            }
+        }
     };
     let tls_first = mode >= Mode::Prefer;
-    let first = match attempt(tls_first, &mut has_choice) {
-        Err(failure) if has_choice && failure.fault != Fault::TimedOut && !is_crowded(&failure) => failure,
+    let first = match attempt(tls_first, &mut may_fall_back) {
+        Err(failure) if may_fall_back && failure.fault != Fault::TimedOut && !is_crowded(&failure) => failure,
         done => return done,
     };
-    let (second, why) = (attempt(!tls_first, &mut false), with_causes(first.source.as_ref()));
+    let second = attempt(!tls_first, &mut false);
+    let why = with_causes(first.source.as_ref());
     match second {
-        // A server that refuses logins with TLS has chosen that. Any other failure of TLS is news to the operator.
+        // TLS has failed, and the connection without TLS works. Warn the operator, unless the server itself refused the
+        // login with TLS, which is a deliberate setting, and the address names no TLS files.
         Ok(_) if tls_first && (ssl.names_files() || !first.source.is::<DbError>()) => {
             tracing::warn!(
                 "the connection to PostgreSQL is not encrypted: use sslmode=verify-full to forbid that ({why})"
@@ -70,7 +92,7 @@ pub(super) fn log_in(address: &Address, server: &Server, at: &SockAddr) -> Resul
     }
 }
 
-/// True if the server or its pooler has no connection to spare.
+/// Whether a login has failed because the server, or its connection pooler, has reached its limit of connections.
 pub(super) fn is_crowded(failure: &Failure) -> bool {
     let is_full = |reply: &DbError| {
         *reply.code() == SqlState::TOO_MANY_CONNECTIONS || reply.message().starts_with("no more connections allowed")
@@ -81,7 +103,8 @@ pub(super) fn is_crowded(failure: &Failure) -> bool {
 fn connect(config: &Config, address: &SockAddr) -> io::Result<Socket> {
     let socket = socket::connect(address, config.get_connect_timeout().map_or(TIMEOUT, |given| TIMEOUT.min(*given)))?;
     if config.get_keepalives() && !address.is_unix() {
-        // The client's own default is two hours, long after a load balancer has dropped the connection.
+        // If the address sets no idle time for keepalives, `tokio_postgres` reports its default of two hours. A load
+        // balancer drops an idle connection long before that, so use this crate's shorter default instead.
         let given = Some(config.get_keepalives_idle()).filter(|idle| *idle != Config::new().get_keepalives_idle());
         let mut keepalive = TcpKeepalive::new().with_time(given.unwrap_or(socket::KEEPALIVE_AFTER));
         if let Some(interval) = config.get_keepalives_interval() {
@@ -95,30 +118,38 @@ fn connect(config: &Config, address: &SockAddr) -> io::Result<Socket> {
     Ok(socket)
 }
 
+/// Logs in on a connected socket. If `tls` has a configuration and the host's name, TLS is started first.
+///
+/// If the server turns out to have no TLS, the login goes on without it and `may_fall_back` is cleared, because a
+/// second attempt without TLS would be the same.
 fn open(
     socket: Socket,
     address: &Address,
     tls: Option<(ClientConfig, &str)>,
-    has_choice: &mut bool,
+    may_fall_back: &mut bool,
 ) -> Result<Login, Failure> {
     let driver = Driver(Some(Builder::new_current_thread().enable_all().build()?));
     let unconfirmed = Arc::<AtomicBool>::default();
     let warned = Arc::clone(&unconfirmed);
     let client = driver.run(async {
-        let mut stream: Stream = match socket.local_addr()?.is_unix() {
-            true => Box::new(UnixStream::from_std(socket.try_clone()?.into())?),
-            false => Box::new(TcpStream::from_std(socket.try_clone()?.into())?),
+        let mut stream: Stream = if socket.local_addr()?.is_unix() {
+            Box::new(UnixStream::from_std(socket.try_clone()?.into())?)
+        } else {
+            Box::new(TcpStream::from_std(socket.try_clone()?.into())?)
         };
         let mut secured = Secured::default();
         if let Some((config, host)) = tls {
             (stream, secured) = address.ssl.start(stream, config, host).await.map_err(failed_handshake)?;
-            *has_choice &= secured.is_tls;
+            *may_fall_back &= secured.is_tls;
         }
         let (client, mut connection) = address.config.connect_raw(stream, secured).await?;
         tokio::spawn(async move {
-            // The request that fails reports a lost connection.
+            // This task does the connection's I/O. It ends silently at an error, because the request that is under way
+            // fails too, and reports the lost connection.
             while let Some(Ok(message)) = poll_fn(|context| connection.poll_message(context)).await {
-                // The warning has no code of its own, and its text is translated.
+                // Look for the warning that a commit has stopped waiting for a synchronous standby. It has no error
+                // code of its own, and its text may be translated, so it is recognised by the server's source file that
+                // raised it.
                 if let AsyncMessage::Notice(notice) = message
                     && notice.parsed_severity() == Some(Severity::Warning)
                     && notice.file().is_none_or(|file| file.ends_with("syncrep.c"))
@@ -140,7 +171,9 @@ fn failed_handshake(error: BoxError) -> Failure {
     }
 }
 
-/// The process ID that the server announced at login. The client reveals it only in a cancel request, which goes to a buffer here.
+/// The process ID that the server, or a connection pooler, announced at login. `tokio_postgres` reveals this ID only
+/// inside a cancel request. So this function lets it write a cancel request into a buffer, and reads the ID from there.
+/// Nothing is sent to the server.
 pub(super) async fn announced_pid(client: &Client) -> Option<i32> {
     let mut request = Vec::new();
     let buffer = tokio::io::join(tokio::io::empty(), &mut request);
@@ -150,7 +183,8 @@ pub(super) async fn announced_pid(client: &Client) -> Option<i32> {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
-        // The outer error displays only "db error".
+        // For an error reply of the server, `tokio_postgres::Error` displays only "db error". So keep the reply itself
+        // as the cause, which has the server's message.
         match (error.as_db_error(), tls::explain(&error)) {
             (Some(reply), _) => Failure::new(Fault::Lost, reply.clone()),
             (None, Some(why)) => Failure::new(Fault::Lost, why),
@@ -159,10 +193,12 @@ impl From<Error> for Failure {
     }
 }
 
-/// Drives a connection while a caller waits for a reply. `None` only during the drop.
+/// The single-threaded Tokio runtime of one connection. It runs on the caller's thread, and only while a caller waits
+/// for a reply. The option is `None` only while the value is being dropped.
 pub(super) struct Driver(Option<Runtime>);
 
 impl Driver {
+    /// Blocks until `work` ends, and fails if that takes longer than the time limit of a request.
     pub fn run<T>(&self, work: impl Future<Output = T>) -> Result<T, Failure> {
         self.run_unlimited(async { timeout(TIMEOUT, work).await }).map_err(|_| Failure::timed_out())
     }
@@ -173,7 +209,8 @@ impl Driver {
 }
 
 impl Drop for Driver {
-    /// A runtime that waited for its tasks would panic inside a task of another runtime.
+    /// Shuts the runtime down without waiting for its tasks. A plain drop would wait, and Tokio panics at that if the
+    /// store is dropped inside a task of another runtime.
     fn drop(&mut self) {
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();

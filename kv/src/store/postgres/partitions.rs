@@ -1,4 +1,4 @@
-//! The partitions of a logged database, in the table that a direct one would use.
+//! The partitions of a logged database. They are stored in the same table that a direct database would use.
 //!
 //! ```text
 //!  logged_key                version   value
@@ -6,15 +6,22 @@
 //!  partition u16             0         the header
 //!  empty                     0         the manifest
 //! ```
-//! `create` renames the column `key`, so every statement of a direct store fails, in any release. It holds the table's exclusive
-//! lock, so a first put comes wholly before it or fails. With one table, headers cannot outlive their rows.
 //!
-//! A request with steps is one transaction, which does not wait for its sync: a crash or a failover keeps a prefix of such transactions.
-//! It first locks its headers in the order of their keys, and touches only rows of those partitions, so appliers cannot deadlock. A
-//! read takes no lock. It gets header and rows from one statement, and so from one snapshot.
+//! A partition's header records how far the partition has applied the feed of commits. Headers and rows are in one
+//! table, so a header cannot outlive its rows.
 //!
-//! A plan that was cached while the table was small must still be fast when it is large. So no statement leaves the planner a join
-//! with the table: each reaches it through a lateral subquery with a limit or an offset.
+//! `create` renames the column `key` to `logged_key`, so that every statement of a direct store fails, in any release.
+//! It holds the table's exclusive lock, so a first direct put either ends before the creation or fails.
+//!
+//! A [`Step`] is one atomic change of a partition's rows and header. A request with steps is one transaction, which
+//! does not wait for its sync. A crash or a failover keeps all such transactions up to some point, and loses the later
+//! ones. The transaction first locks the headers of its partitions in the order of their keys, and touches only rows of
+//! those partitions, so concurrent requests cannot deadlock. A read takes no lock. It gets the header and the rows from
+//! one statement, and so from one snapshot.
+//!
+//! A query plan that was cached while the table was small must still be fast when the table is large. So no statement
+//! lets the planner choose how to join with the table: each statement reaches the table through a lateral subquery with
+//! a limit or an offset.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Instant;
@@ -33,32 +40,48 @@ use crate::store::partitions::{
     ADD, APPLY, AddressSource, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Query, READ,
     REPLACE, Reach, Read, Step, StoreIsDirect, Wait, check_steps, confirm_creation, row_page, without_prefix,
 };
-use crate::store::{Budget, PAGE_BYTES_MAX, Store, StoreError, Versions};
+use crate::store::{Budget, PAGE_BYTES_MAX, PageLimits, Store, StoreError, Versions};
 
-/// The maximum number of versions in the answer for one row.
+/// The maximum number of versions that a read of one row returns.
 const VERSIONS_MAX: usize = 1024;
 
-/// What a put or a removal counts towards the size of a request, besides its bytes. That limits their number.
+/// The bytes that each put or removal counts towards the size of a request, in addition to its row and value. This
+/// keeps a request from holding a huge number of tiny changes.
 const CHANGE_OVERHEAD_BYTES: usize = 64;
 
+/// The length of the partition's number at the start of each key. A header's key has nothing else.
+const PREFIX_BYTES: usize = size_of::<Partition>();
+
+/// Returns a line if the table belongs to a logged database, which is known by the column `logged_key`.
 pub(super) const IS_LOGGED: &str =
     "SELECT FROM pg_attribute WHERE attrelid = to_regclass('seriatim_versions') AND attname = 'logged_key'";
-/// The table in this run of the server, whose copies have another start time; and whether it is a plain table.
+/// Selects a text that identifies the table, and whether it is a plain table and not, for example, a view. The text
+/// includes the server's start time, which tells the table from its copy on a cloned server.
 const TABLE: &str = "SELECT concat_ws('/', extract(epoch FROM pg_postmaster_start_time()), current_database(), oid),
         relkind = 'r'
     FROM pg_class WHERE oid = 'seriatim_versions'::regclass";
 const ANY_ROW: &str = "SELECT version FROM seriatim_versions LIMIT 1";
+/// Selects the keys and values of the headers whose keys are in `$1`. The empty key selects the manifest.
 const HEADERS: &str = "SELECT logged_key, value FROM seriatim_versions WHERE logged_key = ANY($1) AND version = 0";
+/// Lets the current transaction commit without waiting for a sync or for a standby.
 const UNSYNCED: &str = "SELECT set_config('synchronous_commit', 'off', true)";
 const ADD_HEADER: &str =
     "INSERT INTO seriatim_versions (logged_key, version, value) VALUES ($1, 0, $2) ON CONFLICT DO NOTHING";
-/// It also does what [`UNSYNCED`] does, unless it finds no header, and then nothing is written.
+/// Locks the headers whose keys are in `$1`, in the order of their keys.
+///
+/// Like [`UNSYNCED`], it also lets the transaction commit without a sync. That setting is not made if no header is
+/// found, but then the transaction writes nothing.
 const LOCK: &str = "SELECT set_config('synchronous_commit', 'off', true) FROM seriatim_versions
     WHERE logged_key = ANY($1) AND version = 0 ORDER BY logged_key FOR UPDATE";
+/// Replaces the header with the key `$1` by `$3`, if its value is `$2`.
 const SWAP: &str = "UPDATE seriatim_versions SET value = $3 WHERE logged_key = $1 AND version = 0 AND value = $2";
 
-/// The versions of many rows and headers, newest first: the row's number in the arrays, the version, its value, and whether it has one.
-/// A value is withheld if it exceeds its share of `$4` bytes, unless the given condition holds.
+/// Builds a statement that reads the newest versions of many rows and headers. The arrays `$1`, `$2` and `$3` give each
+/// lookup's key, its newest acceptable version, and its maximum number of result lines.
+///
+/// Each result line has the number of its lookup, counted from 1, the version, the value, and whether the version has a
+/// value. A value that is larger than an equal share of `$4` bytes among the lookup's lines is *withheld*, that is
+/// replaced by NULL, unless the SQL `$condition` holds.
 macro_rules! rows_unless {
     ($condition:literal) => {
         concat!(
@@ -73,25 +96,44 @@ macro_rules! rows_unless {
     };
 }
 
+/// Reads many rows and headers, and leaves out every value that is larger than its share of a page.
 const ROWS: &str = rows_unless!("false");
-/// Always sends a row's first value. Its subquery costs a fifth of a small read even if it never runs, so it is the second attempt.
+/// Like [`ROWS`], but always returns the newest value of each row, however large. The subquery for that adds a fifth to
+/// the cost of a small read even if it never runs. So this statement is used only as a second attempt, after `ROWS` has
+/// left out such a value.
 const LARGE_ROWS: &str = rows_unless!(
-    "version = (SELECT version FROM seriatim_versions WHERE logged_key = key AND version <= at_most ORDER BY version DESC LIMIT 1)"
+    "version = (SELECT version FROM seriatim_versions WHERE logged_key = key AND version <= at_most \
+     ORDER BY version DESC LIMIT 1)"
 );
-/// [`ROWS`] for one row after its header, without arrays and a join.
+/// A cheaper form of [`ROWS`] for the read of a single row, which needs neither arrays nor a join. It returns the
+/// partition's header as lookup 1, and the row's versions as lookup 2.
 const ROW: &str = "SELECT 1 AS number, version, value, true AS has_value FROM seriatim_versions
     WHERE logged_key = substr($1::bytea, 1, 2) AND version = 0
-    UNION ALL (SELECT 2, version, CASE WHEN octet_length(value) <= $4::integer / $3::bigint THEN value END, value IS NOT NULL
+    UNION ALL (SELECT 2, version, CASE WHEN octet_length(value) <= $4::integer / $3::bigint THEN value END, \
+            value IS NOT NULL
         FROM seriatim_versions WHERE logged_key = $1 AND version <= $2::bigint ORDER BY version DESC LIMIT $3)";
 
-/// The steps that are not refused, with their terms (`partitions/encoding.rs`). The puts do not change that set.
+/// Starts a statement with the subquery `admitted`, which has the [`Step`]s that their partitions accept. A partition
+/// accepts a step if it is on the step's timeline, and has reached the step's `from` position. `is_new` tells that the
+/// partition has not reached the step's `to` position yet.
+///
+/// `$1` has the keys of the headers, and `$2` the encoded terms of the steps. `store/partitions/encoding.rs` defines
+/// the bytes that `substr` picks:
+///
+/// ```text
+/// header   timeline 1-8 · position 9-20 · bound 21-28
+/// terms    timeline 1-8 · from 9-20 · to 21-32 · bound 33-40
+/// ```
+///
+/// Running [`PUT`] does not change which steps are accepted, so [`REMOVE`] can make the same test afterwards.
 macro_rules! with_admitted {
     ($rest:literal) => {
         concat!(
             "WITH admitted AS (
                 SELECT head, terms, header, substr(header, 9, 12) < substr(terms, 21, 12) AS is_new
                 FROM unnest((SELECT $1::bytea[]), (SELECT $2::bytea[])) AS step (head, terms),
-                LATERAL (SELECT value FROM seriatim_versions WHERE logged_key = head AND version = 0 LIMIT 1) AS found (header)
+                LATERAL (SELECT value FROM seriatim_versions \
+                    WHERE logged_key = head AND version = 0 LIMIT 1) AS found (header)
                 WHERE substr(header, 1, 8) = substr(terms, 1, 8) AND substr(header, 9, 12) >= substr(terms, 9, 12)
             ), ",
             $rest
@@ -99,7 +141,9 @@ macro_rules! with_admitted {
     };
 }
 
-/// Writes the puts and the headers.
+/// Writes the puts of the accepted steps, and advances the position and the bound in their partitions' headers. `$3`,
+/// `$4` and `$5` are the arrays of [`Puts`]. The puts of a step are skipped if its partition has applied the step
+/// before.
 const PUT: &str = with_admitted!(
     "put (key, version, value) AS (
         SELECT * FROM unnest((SELECT $3::bytea[]), (SELECT $4::bigint[]), (SELECT $5::bytea[]))
@@ -115,11 +159,15 @@ const PUT: &str = with_admitted!(
     ON CONFLICT (logged_key, version) DO UPDATE SET value = excluded.value"
 );
 
-/// Each removal takes the versions from `oldest` to `newest`. With `is_hidden`, the version `newest` decides.
+/// Makes the removals of the accepted steps. `$3` to `$6` are the arrays of [`Removals`].
+///
+/// Each removal deletes the versions of a row from `oldest` to `newest`. With `is_hidden`, it deletes nothing unless
+/// the version `newest` exists, and deletes that version itself only if it is a tombstone.
 const REMOVE: &str = with_admitted!(
     "gone AS (
         SELECT key, oldest, max(CASE WHEN NOT is_hidden THEN newest ELSE (
-            SELECT version - (value IS NOT NULL)::integer FROM seriatim_versions WHERE logged_key = key AND version = newest
+            SELECT version - (value IS NOT NULL)::integer FROM seriatim_versions \
+                WHERE logged_key = key AND version = newest
         ) END) AS newest
         FROM unnest((SELECT $3::bytea[]), (SELECT $4::bigint[]), (SELECT $5::bigint[]), (SELECT $6::boolean[]))
             AS removal (key, oldest, newest, is_hidden)
@@ -130,7 +178,8 @@ const REMOVE: &str = with_admitted!(
     ) AS found))"
 );
 
-/// The scan of a direct store, after a line with the header of the partition in which it starts.
+/// Builds the statement that scans a partition. Its first result line is the header of the partition in which the scan
+/// starts. The other lines are those of [`SCAN`], the scan of a direct store.
 pub(super) fn scan_statement() -> String {
     format!(
         "SELECT logged_key, version, value, false AS is_withheld FROM seriatim_versions
@@ -143,12 +192,15 @@ fn key(partition: Partition, row: &[u8]) -> Vec<u8> {
     [&partition.to_be_bytes()[..], row].concat()
 }
 
+/// The keys under which the headers of these partitions are stored.
 fn heads(partitions: impl IntoIterator<Item = Partition>) -> Vec<Vec<u8>> {
     partitions.into_iter().map(|partition| key(partition, &[])).collect()
 }
 
-/// The lines of headers and of a manifest, as SQL. A block takes no parameters, but only a block can plan a statement after it has renamed
-/// the column.
+/// The SQL `VALUES` for the first header of each partition, and for the manifest if it is given.
+///
+/// The bytes are written out as literals, because they are used in a `DO` block, which takes no parameters. A block is
+/// needed because only there can a statement be planned after the column `key` was renamed.
 pub(super) fn first_lines(manifest: Option<&[u8]>, partitions: &[Partition], header: Header) -> String {
     let text = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let line =
@@ -161,24 +213,30 @@ fn header_in(line: &SqlRow, at: usize) -> Result<Header, StoreError> {
     Header::decode(line.try_get(at).unwrap_or_default())
 }
 
-/// The header of each key, from the result of [`HEADERS`].
+/// Decodes the result of [`HEADERS`] into one header for each key in `heads`. A missing partition gives `None`.
 fn headers(heads: &[Vec<u8>], lines: &[SqlRow]) -> Result<Vec<Option<Header>>, StoreError> {
     let lines: HashMap<&[u8], _> = lines.iter().map(|line| (line.get(0), line)).collect();
     heads.iter().map(|head| lines.get(&head[..]).map(|line| header_in(line, 1)).transpose()).collect()
 }
 
-/// The lines of each row in a result of [`ROWS`].
+/// Splits the result of [`ROWS`] into groups of lines, one group for each row or header that was found.
 fn by_row(lines: &[SqlRow]) -> impl Iterator<Item = &[SqlRow]> {
-    lines.chunk_by(|one, other| one.get::<_, i32>(0) == other.get::<_, i32>(0))
+    lines.chunk_by(|line, next| line.get::<_, i32>(0) == next.get::<_, i32>(0))
 }
 
+/// Whether a result line of [`ROWS`] lacks its value because the value is too large, and not because the version is a
+/// tombstone.
 fn is_withheld(line: &SqlRow) -> bool {
-    line.get::<_, Option<&[u8]>>(2).is_none() && line.get(3)
+    let value: Option<&[u8]> = line.get(2);
+    let has_value = || line.get::<_, bool>(3);
+    value.is_none() && has_value()
 }
 
-/// The versions in the lines of one row of [`ROWS`], as far as they fit a page.
+/// Decodes at most `limit` versions from the lines that [`ROWS`] has returned for one row. It stops at a value that the
+/// server has left out, or that does not fit in a page.
 fn versions_within(row: &[u8], lines: &[SqlRow], limit: usize) -> Result<Versions, StoreError> {
-    let (mut newest, mut budget) = (Vec::new(), Budget::page());
+    let mut newest = Vec::new();
+    let mut budget = Budget::page();
     for line in lines.iter().take(limit) {
         let version = version(line, 1)?;
         if is_withheld(line) || !budget.take(row, version.value.as_ref().map_or(0, Vec::len)) {
@@ -189,24 +247,59 @@ fn versions_within(row: &[u8], lines: &[SqlRow], limit: usize) -> Result<Version
     Ok(Versions { more: lines.len() > newest.len(), newest })
 }
 
-/// Keys, versions and values.
-type Puts<'a> = (Vec<Vec<u8>>, Vec<i64>, Vec<Option<&'a [u8]>>);
+/// Decodes the result of [`scan_statement`]. If the first line is not a header, the partition is missing, and the
+/// answer is empty.
+fn range_answer(scan: &Scan<'_>, lines: &[SqlRow]) -> Result<Answer, StoreError> {
+    let Some((first, row_lines)) = lines.split_first() else { return Ok(Answer::default()) };
+    let is_header = first.get::<_, &[u8]>(0).len() == PREFIX_BYTES;
+    if !is_header {
+        return Ok(Answer::default());
+    }
+    let header = header_in(first, 2)?;
+    let page = without_prefix(scan.page(row_lines)?, PREFIX_BYTES);
+    Ok(Answer { header: Some(header), page })
+}
 
-/// Steps of different partitions, as the arrays of [`PUT`] and [`REMOVE`].
+/// The versions to write, as the parallel arrays that [`PUT`] takes.
+#[derive(Default)]
+struct Puts<'a> {
+    keys: Vec<Vec<u8>>,
+    versions: Vec<i64>,
+    values: Vec<Option<&'a [u8]>>,
+}
+
+/// The ranges of versions to remove, as the parallel arrays that [`REMOVE`] takes.
+#[derive(Default)]
+struct Removals {
+    keys: Vec<Vec<u8>>,
+    oldest: Vec<i64>,
+    newest: Vec<i64>,
+    /// Whether the removal has [`Reach::Hidden`], and so depends on the stored version `newest`.
+    is_hidden: Vec<bool>,
+}
+
+/// A group of [`Step`]s that one [`PUT`] and one [`REMOVE`] statement apply together. It has at most one step for each
+/// partition, because a statement does not see its own changes to a header.
 #[derive(Default)]
 struct Round<'a> {
+    /// The key of the header of each step's partition.
     heads: Vec<Vec<u8>>,
+    /// The encoded timeline, positions and bound of each step.
     terms: Vec<Vec<u8>>,
     puts: Puts<'a>,
-    removals: (Vec<Vec<u8>>, Vec<i64>, Vec<i64>, Vec<bool>),
+    removals: Removals,
 }
 
 impl<'a> Round<'a> {
+    /// Splits steps into rounds, in order. A new round starts at each step whose partition is already in the current
+    /// round.
     fn all(steps: &[Step<'a>]) -> Vec<Round<'a>> {
-        let (mut rounds, mut partitions) = (Vec::<Round<'a>>::new(), HashSet::new());
+        let mut rounds: Vec<Round<'a>> = Vec::new();
+        let mut partitions_in_round = HashSet::new();
         for step in steps {
-            if !partitions.insert(step.partition) || rounds.is_empty() {
-                partitions.retain(|partition| *partition == step.partition);
+            let is_repeated = !partitions_in_round.insert(step.partition);
+            if is_repeated || rounds.is_empty() {
+                partitions_in_round.retain(|partition| *partition == step.partition);
                 rounds.push(Round::default());
             }
             rounds.last_mut().expect("pushed for the first step").add(step);
@@ -217,46 +310,99 @@ impl<'a> Round<'a> {
     fn add(&mut self, step: &Step<'a>) {
         self.heads.push(key(step.partition, &[]));
         self.terms.push(step.terms());
-        // A statement can change a version only once.
+        // One SQL statement may write each version only once. If the step puts a version several times, the map keeps
+        // the last value.
         let mut puts = BTreeMap::new();
-        puts.extend(step.puts.iter().map(|put| ((put.row, put.version), put.value)));
-        self.puts.extend(puts.into_iter().map(|((row, at), value)| (key(step.partition, row), number(at), value)));
-        // A statement does not see its own removals. That matters only where one takes the version that a later one looks for.
-        let mut taken = HashSet::new();
+        for put in &step.puts {
+            puts.insert((put.row, put.version), put.value);
+        }
+        for ((row, version), value) in puts {
+            self.puts.keys.push(key(step.partition, row));
+            self.puts.versions.push(number(version));
+            self.puts.values.push(value);
+        }
+        // A step's removals must act in order, but one SQL statement does not see its own deletions. That matters only
+        // if a `Reach::Only` removal deletes the version that a later `Reach::Hidden` removal looks for. The later
+        // removal would find nothing, so it is left out here.
+        let mut removed = HashSet::new();
         for removal in &step.removals {
-            let (version, reach) = (number(removal.version) - i64::from(removal.reach == Reach::Below), removal.reach);
+            let reach = removal.reach;
+            let newest = number(removal.version) - i64::from(reach == Reach::Below);
             if reach == Reach::Only {
-                taken.insert((removal.row, version));
+                removed.insert((removal.row, newest));
             }
-            if reach != Reach::Hidden || !taken.contains(&(removal.row, version)) {
-                let oldest = if reach == Reach::Only { version } else { 0 };
-                self.removals.extend([(key(step.partition, removal.row), oldest, version, reach == Reach::Hidden)]);
+            if reach != Reach::Hidden || !removed.contains(&(removal.row, newest)) {
+                self.removals.keys.push(key(step.partition, removal.row));
+                self.removals.oldest.push(if reach == Reach::Only { newest } else { 0 });
+                self.removals.newest.push(newest);
+                self.removals.is_hidden.push(reach == Reach::Hidden);
             }
         }
     }
 }
 
+/// The single rows and headers that a read looks up, as the parallel arrays that [`ROWS`] takes.
+#[derive(Default)]
+struct Lookups {
+    keys: Vec<Vec<u8>>,
+    at_most: Vec<i64>,
+    line_limits: Vec<i64>,
+}
+
+impl Lookups {
+    /// Adds a lookup, and returns the number that its result lines will have. Numbers start at 1.
+    fn add(&mut self, key: Vec<u8>, at_most: WritePointer, line_limit: i64) -> usize {
+        self.keys.push(key);
+        self.at_most.push(number(at_most));
+        self.line_limits.push(line_limit);
+        self.keys.len()
+    }
+}
+
+/// A [`Query::Range`] whose bounds are keys of the table, which start with the partition's number.
+struct RangeRead {
+    start: Vec<u8>,
+    end: Vec<u8>,
+    at_most: WritePointer,
+    limits: PageLimits,
+    share: Option<usize>,
+}
+
+impl RangeRead {
+    fn scan(&self) -> Scan<'_> {
+        Scan::new(&self.start, &self.end, self.at_most, self.limits, Budget::of_share(self.share))
+    }
+}
+
+/// The bytes that a step counts towards the size of a request.
 fn size(step: &Step<'_>) -> usize {
     let puts = step.puts.iter().map(|put| put.row.len() + put.value.map_or(0, <[u8]>::len));
     puts.chain(step.removals.iter().map(|removal| removal.row.len())).map(|len| len + CHANGE_OVERHEAD_BYTES).sum()
 }
 
 impl PostgresStore {
+    /// Applies steps in one transaction and one round trip. Returns the header of each step's partition after that
+    /// step.
     fn apply_at_once(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
-        let (all, rounds) = (heads(steps.iter().map(|step| step.partition)), Round::all(steps));
-        let mut statements: Vec<(&str, Vec<_>)> = vec![(LOCK, vec![(&all as _, Type::BYTEA_ARRAY)])];
+        let all_heads = heads(steps.iter().map(|step| step.partition));
+        let rounds = Round::all(steps);
+        let mut statements: Vec<(&str, Vec<_>)> = vec![(LOCK, vec![(&all_heads as _, Type::BYTEA_ARRAY)])];
+        // For each round, the index of the statement that reads the headers after that round.
         let mut headers_at = Vec::new();
         for Round { heads, terms, puts, removals } in &rounds {
             let steps: &Parameters<'_> = &[(heads, Type::BYTEA_ARRAY), (terms, Type::BYTEA_ARRAY)];
-            let puts: &Parameters<'_> =
-                &[(&puts.0, Type::BYTEA_ARRAY), (&puts.1, Type::INT8_ARRAY), (&puts.2, Type::BYTEA_ARRAY)];
+            let puts: &Parameters<'_> = &[
+                (&puts.keys, Type::BYTEA_ARRAY),
+                (&puts.versions, Type::INT8_ARRAY),
+                (&puts.values, Type::BYTEA_ARRAY),
+            ];
             statements.push((PUT, [steps, puts].concat()));
-            if !removals.0.is_empty() {
+            if !removals.keys.is_empty() {
                 let removals: &Parameters<'_> = &[
-                    (&removals.0, Type::BYTEA_ARRAY),
-                    (&removals.1, Type::INT8_ARRAY),
-                    (&removals.2, Type::INT8_ARRAY),
-                    (&removals.3, Type::BOOL_ARRAY),
+                    (&removals.keys, Type::BYTEA_ARRAY),
+                    (&removals.oldest, Type::INT8_ARRAY),
+                    (&removals.newest, Type::INT8_ARRAY),
+                    (&removals.is_hidden, Type::BOOL_ARRAY),
                 ];
                 statements.push((REMOVE, [steps, removals].concat()));
             }
@@ -271,21 +417,21 @@ impl PostgresStore {
         Ok(after.collect::<Result<Vec<_>, _>>()?.concat())
     }
 
-    /// `None` if the table is missing or not logged: it has no partitions then.
+    /// Runs `ask` on a pooled connection, with the planner settings for a logged database. Returns `None` if the table
+    /// is missing or belongs to a direct database, in which case the store has no partitions.
     fn ask_logged<T>(
         &self,
         action: &'static str,
         request: Request,
         ask: impl Fn(&mut Session) -> Result<T, Failure>,
     ) -> Result<Option<T>, StoreError> {
-        match self.connections.ask(action, request, |session| session.avoid_table_scans().and_then(|()| ask(session))) {
-            Err(error)
-                if [SqlState::UNDEFINED_COLUMN, SqlState::UNDEFINED_TABLE]
-                    .iter()
-                    .any(|code| has_code(&error, code)) =>
-            {
-                Ok(None)
-            }
+        let answer = self.connections.ask(action, request, |session| {
+            session.avoid_table_scans()?;
+            ask(session)
+        });
+        match answer {
+            Err(error) if has_code(&error, &SqlState::UNDEFINED_COLUMN) => Ok(None),
+            Err(error) if has_code(&error, &SqlState::UNDEFINED_TABLE) => Ok(None),
             answer => answer.map(Some),
         }
     }
@@ -309,7 +455,8 @@ impl Partitions for PostgresStore {
             let lines = session.query(Request::Read, TABLE, &[], None)?;
             let table = first(&lines)?;
             if session.query(Request::Read, IS_LOGGED, &[], None)?.is_empty() {
-                if !table.try_get::<_, bool>(1)? {
+                let is_plain_table: bool = table.try_get(1)?;
+                if !is_plain_table {
                     let why = "seriatim_versions is not a plain table: drop it, and connect again";
                     return Err(Failure::new(Fault::Refused, why));
                 }
@@ -321,7 +468,8 @@ impl Partitions for PostgresStore {
 
     fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError> {
         self.create_table(CREATE)?;
-        // The lock would stall a database that is in use.
+        // The creation takes the table's exclusive lock, which would stall a database that is in use. So first check
+        // without the lock that the table is empty.
         let any_row = |session: &mut Session| session.query(Request::Read, ANY_ROW, &[], None);
         if self.connections.ask(CREATE, Request::Read, any_row)?.is_empty() {
             let make = format!(
@@ -341,11 +489,13 @@ impl Partitions for PostgresStore {
                 .ask(CREATE, Request::Remove, |session| session.query(Request::Remove, &make, &[], None))?;
         }
         let stored = self.manifest()?.ok_or_else(StoreIsDirect::refusal)?;
-        confirm_creation(self, partitions).map(|()| stored)
+        confirm_creation(self, partitions)?;
+        Ok(stored)
     }
 
     fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
-        let (heads, header) = (heads([partition]), header.encode());
+        let heads = heads([partition]);
+        let header = header.encode();
         let statements: [(&str, &Parameters<'_>); 3] = [
             (UNSYNCED, &[]),
             (ADD_HEADER, &[(&heads[0], Type::BYTEA), (&header, Type::BYTEA)]),
@@ -353,82 +503,103 @@ impl Partitions for PostgresStore {
         ];
         let results =
             self.ask_logged(ADD, Request::Remove, |session| session.query_all(Request::Remove, &statements))?;
-        results.map_or(Ok(None), |results| Ok(headers(&heads, &results[2])?[0]))
+        let Some(results) = results else { return Ok(None) };
+        Ok(headers(&heads, &results[2])?[0])
     }
 
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
-        // The first statement has the rows, and the headers as rows. Each range has a statement of its own.
-        let (mut rows, mut header_at, mut ranges) = (<(Vec<_>, Vec<_>, Vec<_>)>::default(), HashMap::new(), Vec::new());
-        let mut ask_for = |partition, row: &[u8], at_most, lines| {
-            rows.extend([(key(partition, row), number(at_most), lines)]);
-            rows.0.len()
-        };
-        let mut row_at = vec![0; reads.len()];
-        for (Read { partition, query }, at) in reads.iter().zip(&mut row_at) {
+        // Each range gets a statement of its own. One further statement looks up all single rows, and the headers of
+        // their partitions.
+        let mut ranges = Vec::new();
+        let mut lookups = Lookups::default();
+        // The number of the lookup for each partition's header, and for each read's row. A read without a row keeps the
+        // number 0, which has no result lines.
+        let mut header_numbers = HashMap::new();
+        let mut row_numbers = vec![0; reads.len()];
+        for (Read { partition, query }, row_number) in reads.iter().zip(&mut row_numbers) {
             if let Query::Range { start, end, at_most, limits, share } = query {
-                // The empty row is the header.
+                // The key of the empty row holds the partition's header, so a scan from the very start begins just
+                // after that key.
                 let start = key(*partition, if start.is_empty() { &[0] } else { start });
-                ranges.push((start, key(*partition, end), *at_most, *limits, *share));
+                let end = key(*partition, end);
+                ranges.push(RangeRead { start, end, at_most: *at_most, limits: *limits, share: *share });
                 continue;
             }
-            header_at.entry(*partition).or_insert_with(|| ask_for(*partition, &[], WritePointer(0), 1));
+            header_numbers.entry(*partition).or_insert_with(|| lookups.add(key(*partition, &[]), WritePointer(0), 1));
             if let Query::Row { row, at_most, limit } = query
                 && !row.is_empty()
             {
-                *at = ask_for(*partition, row, *at_most, one_more((*limit).clamp(1, VERSIONS_MAX)));
+                let line_limit = one_more((*limit).clamp(1, VERSIONS_MAX));
+                *row_number = lookups.add(key(*partition, row), *at_most, line_limit);
             }
         }
-        let scans = ranges.iter().map(|(start, end, at_most, limits, share)| {
-            Scan::new(start, end, *at_most, *limits, Budget::of_share(*share))
-        });
-        let scans: Vec<_> = scans.collect();
-        let of_scans: Vec<_> = scans.iter().map(Scan::parameters).collect();
-        let bytes = (&(PAGE_BYTES_MAX as i32) as _, Type::INT4);
-        let all: &Parameters<'_> =
-            &[(&rows.0, Type::BYTEA_ARRAY), (&rows.1, Type::INT8_ARRAY), (&rows.2, Type::INT8_ARRAY), bytes.clone()];
-        let of_rows: (&str, &Parameters<'_>) = match (header_at.len(), rows.0.len()) {
-            (1, 2) => (ROW, &[(&rows.0[1], Type::BYTEA), (&rows.1[1], Type::INT8), (&rows.2[1], Type::INT8), bytes]),
-            _ => (ROWS, all),
+
+        let scans: Vec<_> = ranges.iter().map(RangeRead::scan).collect();
+        let scan_parameters: Vec<_> = scans.iter().map(Scan::parameters).collect();
+        let page_bytes = (&(PAGE_BYTES_MAX as i32) as _, Type::INT4);
+        let Lookups { keys, at_most, line_limits } = &lookups;
+        let lookup_parameters: &Parameters<'_> = &[
+            (keys, Type::BYTEA_ARRAY),
+            (at_most, Type::INT8_ARRAY),
+            (line_limits, Type::INT8_ARRAY),
+            page_bytes.clone(),
+        ];
+        // With one header and one row, the header is the first lookup and the row is the second.
+        let is_single_row = header_numbers.len() == 1 && keys.len() == 2;
+        let lookup_statement: (&str, &Parameters<'_>) = if is_single_row {
+            (ROW, &[(&keys[1], Type::BYTEA), (&at_most[1], Type::INT8), (&line_limits[1], Type::INT8), page_bytes])
+        } else {
+            (ROWS, lookup_parameters)
         };
-        let mut statements: Vec<_> = of_scans.iter().map(|with| (&*self.logged_scan, &with[..])).collect();
-        statements.extend((!header_at.is_empty()).then_some(of_rows));
+        let mut statements: Vec<_> = scan_parameters.iter().map(|with| (&*self.logged_scan, &with[..])).collect();
+        if !header_numbers.is_empty() {
+            statements.push(lookup_statement);
+        }
+
         let ask = |session: &mut Session| {
             let mut results = session.read_partitions(&statements)?;
+            // If the newest value of some row was too large for its share of a page, repeat the lookups with the
+            // statement that always returns that value.
             if let Some(lines) = results.get_mut(scans.len())
                 && by_row(lines).any(|lines| is_withheld(&lines[0]))
             {
-                *lines = session.query(Request::Read, LARGE_ROWS, all, None)?;
+                *lines = session.query(Request::Read, LARGE_ROWS, lookup_parameters, None)?;
             }
             Ok(results)
         };
         let Some(results) = self.ask_logged(READ, Request::Read, ask)? else {
             return Ok(vec![Answer::default(); reads.len()]);
         };
-        let mut found = vec![&[][..]; rows.0.len() + 1];
-        for lines in by_row(results.get(scans.len()).map_or(&[], |lines| lines)) {
-            found[lines[0].get::<_, i32>(0) as usize] = lines;
+
+        let mut lines_by_number = vec![&[][..]; keys.len() + 1];
+        if let Some(lookup_lines) = results.get(scans.len()) {
+            for lines in by_row(lookup_lines) {
+                let lookup_number: i32 = lines[0].get(0);
+                lines_by_number[lookup_number as usize] = lines;
+            }
         }
         let mut scanned = scans.iter().zip(&results);
-        let answer = |(read, at): (&Read, usize)| {
+        let answer = |(read, row_number): (&Read, usize)| {
             if matches!(read.query, Query::Range { .. }) {
                 let (scan, lines) = scanned.next().expect("each range has a result");
-                let header = lines.split_first().filter(|(first, _)| first.get::<_, &[u8]>(0).len() == 2);
-                let Some((header, lines)) = header else { return Ok(Answer::default()) };
-                return Ok(Answer { header: Some(header_in(header, 2)?), page: without_prefix(scan.page(lines)?, 2) });
+                return range_answer(scan, lines);
             }
-            let Some(header) = found[header_at[&read.partition]].first() else { return Ok(Answer::default()) };
+            let header_lines = lines_by_number[header_numbers[&read.partition]];
+            let Some(header) = header_lines.first() else { return Ok(Answer::default()) };
             let mut answer = Answer { header: Some(header_in(header, 2)?), ..Answer::default() };
             if let Query::Row { row, limit, .. } = &read.query {
-                answer.page = row_page(row, versions_within(row, found[at], (*limit).clamp(1, VERSIONS_MAX))?);
+                let versions = versions_within(row, lines_by_number[row_number], (*limit).clamp(1, VERSIONS_MAX))?;
+                answer.page = row_page(row, versions);
             }
             Ok(answer)
         };
-        reads.iter().zip(row_at).map(answer).collect()
+        reads.iter().zip(row_numbers).map(answer).collect()
     }
 
     fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
         check_steps(steps, Self::ROW_BYTES_MAX)?;
-        // A request that cannot end within its time limit would fail at every attempt, and hold up the feed for good.
+        // Split the steps into requests of about one page. A request that is too large to end within its time limit
+        // would fail at every attempt, and no later commit would ever be applied.
         let requests = chunks(steps, usize::MAX, |budget, step| budget.take(&[], size(step)));
         Ok(requests.map(|steps| self.apply_at_once(steps)).collect::<Result<Vec<_>, _>>()?.concat())
     }
@@ -446,16 +617,21 @@ impl Partitions for PostgresStore {
     }
 
     fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError> {
-        let (heads, old, new) = (heads([partition]), old.encode(), new.encode());
+        let heads = heads([partition]);
+        let old = old.encode();
+        let new = new.encode();
         let statements: [(&str, &Parameters<'_>); 3] = [
             (UNSYNCED, &[]),
             (SWAP, &[(&heads[0], Type::BYTEA), (&old, Type::BYTEA), (&new, Type::BYTEA)]),
             (HEADERS, &[(&heads, Type::BYTEA_ARRAY)]),
         ];
+        // The pool never repeats a `Request::Put` that may have taken effect. So one call changes at most one primary,
+        // even during a failover.
         let results = self.ask_logged(REPLACE, Request::Put(Instant::now()), |session| {
             session.query_all(Request::Remove, &statements)
         })?;
-        results.map_or(Ok(None), |results| Ok(headers(&heads, &results[2])?[0]))
+        let Some(results) = results else { return Ok(None) };
+        Ok(headers(&heads, &results[2])?[0])
     }
 
     fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Wait<'_>) -> Result<Confirmation, StoreError> {

@@ -1,4 +1,5 @@
-//! Connections for a benchmark's own statements, so that it takes the same addresses as a store. Not a stable API.
+//! Bare PostgreSQL connections, on which a benchmark runs its own statements. They accept the same addresses as a
+//! store. Not a stable API.
 
 use tokio_postgres::Client;
 
@@ -8,28 +9,43 @@ use super::login::{Login, announced_pid};
 use crate::error::boxed::BoxError;
 use crate::store::connections::Failure;
 
-/// A connection that its caller's thread drives, and that checks and repeats nothing.
+/// A connection that runs on its caller's thread. Unlike a store's connection, it makes no checks with each statement,
+/// and never repeats a statement.
 pub struct PlainConnection(Login);
 
 impl PlainConnection {
-    /// Connects to the first writable server. It refuses a pooler, where the settings of a session would reach other clients.
+    /// Connects to the first writable server of the address. A connection pooler is refused, because settings that the
+    /// benchmark makes for its session would reach the pooler's other clients.
     pub fn open(address: &str) -> Result<PlainConnection, BoxError> {
-        let check = |login: Login| {
-            let state = "SELECT pg_backend_pid(), current_setting('transaction_read_only') = 'on'";
-            let (announced, state) = (announced_pid(&login.client), login.client.query_typed_one(state, &[]));
-            let (announced, state) = (login.driver.run(announced)?, login.driver.run(state)??);
-            match (announced == Some(state.try_get(0)?), state.try_get(1)?) {
-                (false, _) => Err(Failure::unavailable("the address leads to a pooler: use that of the server")),
-                (true, true) => Err(Failure::unavailable("the database is read-only: use its primary")),
-                (true, false) => Ok(PlainConnection(login)),
+        let address = Address::parse(address).map_err(|failure| failure.source)?;
+        let mut last_failure = None;
+        for login in hosts::logins(&address) {
+            match login.and_then(PlainConnection::checked) {
+                Ok(connection) => return Ok(connection),
+                Err(failure) => last_failure = Some(failure),
             }
-        };
-        let (address, mut last) = (Address::parse(address).map_err(|failure| failure.source)?, None);
-        let found = hosts::logins(&address).find_map(|login| login.and_then(check).map_err(|it| last = Some(it)).ok());
-        found.ok_or_else(|| Failure::of_addresses(None, last).source)
+        }
+        Err(Failure::of_addresses(None, last_failure).source)
     }
 
-    /// Waits for what `work` does with the client.
+    /// Accepts a login unless it leads to a connection pooler or to a read-only database.
+    fn checked(login: Login) -> Result<PlainConnection, Failure> {
+        let announced = login.driver.run(announced_pid(&login.client))?;
+        let statement = "SELECT pg_backend_pid(), current_setting('transaction_read_only') = 'on'";
+        let state = login.driver.run(login.client.query_typed_one(statement, &[]))??;
+        let backend_pid: i32 = state.try_get(0)?;
+        let is_read_only: bool = state.try_get(1)?;
+        // At login, a pooler announces a process ID that it has made up.
+        if announced != Some(backend_pid) {
+            return Err(Failure::unavailable("the address leads to a pooler: use that of the server"));
+        }
+        if is_read_only {
+            return Err(Failure::unavailable("the database is read-only: use its primary"));
+        }
+        Ok(PlainConnection(login))
+    }
+
+    /// Runs the async function `work` with the connection's client, and blocks until it ends. There is no time limit.
     pub fn run<T>(&self, work: impl AsyncFnOnce(&Client) -> T) -> T {
         self.0.driver.run_unlimited(work(&self.0.client))
     }

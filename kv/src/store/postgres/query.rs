@@ -1,4 +1,4 @@
-//! Streams the result of a user's query, for imports.
+//! Streams the result of a user's SQL query, so that its rows can be imported into a table.
 
 use std::pin::Pin;
 
@@ -13,25 +13,32 @@ use super::table::search_path;
 use crate::store::StoreError;
 use crate::store::connections::Failure;
 
-/// A slow reader must not be cut off, and the text of a value must not depend on the server's defaults. Old servers lack some settings.
+/// Starts the read-only transaction of an import. It turns the server's timeouts off, so that a slow reader is not cut
+/// off. It also fixes the output formats, so that the text of a value does not depend on the server's defaults. The
+/// join with `pg_settings` skips the settings that an old server lacks.
 const BEGIN: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY;
-    SELECT set_config(name, wanted, true) FROM pg_settings JOIN (VALUES ('statement_timeout', '0'), ('transaction_timeout', '0'),
-        ('idle_in_transaction_session_timeout', '0'), ('bytea_output', 'hex'), ('DateStyle', 'ISO'), ('extra_float_digits', '3')
+    SELECT set_config(name, wanted, true) FROM pg_settings \
+        JOIN (VALUES ('statement_timeout', '0'), ('transaction_timeout', '0'),
+        ('idle_in_transaction_session_timeout', '0'), ('bytea_output', 'hex'), ('DateStyle', 'ISO'), \
+            ('extra_float_digits', '3')
     ) AS own (name, wanted) USING (name)";
 
-/// A column of a result.
+/// A column in the result of [`query_rows`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueryColumn {
-    /// Its name, which need not be unique.
+    /// The column's name. Several columns of a result may have the same name.
     pub name: String,
-    /// The name of its type in the catalog, such as `int4`.
+    /// The name of the column's type in PostgreSQL's catalog, such as `int4`.
     pub type_name: String,
 }
 
-/// The rows of a query. A `bytea` is its bytes, any other value its text, and NULL is `None`. It ends after an error.
+/// An iterator over the rows of a query's result. A `bytea` value is returned as its bytes, any other value as its
+/// text, and NULL as `None`. The iterator ends after the first error.
 pub struct QueryRows {
     columns: Vec<QueryColumn>,
+    /// For each column, whether its type is `bytea`, whose values arrive in hex and have to be decoded.
     is_binary: Vec<bool>,
+    /// The server's replies. `None` after the last row or an error.
     stream: Option<Pin<Box<SimpleQueryStream>>>,
     login: Login,
 }
@@ -40,39 +47,53 @@ fn failed(Failure { source, .. }: Failure) -> StoreError {
     StoreError::Refused { action: "run the query", source }
 }
 
-/// Runs one statement in a read-only transaction without a time limit, on the first server that accepts the login. The server sends
-/// rows only as fast as they are taken.
+/// Runs one statement in a read-only transaction without a time limit, on the first server that accepts the login. The
+/// server sends rows only as fast as the caller takes them from the iterator.
 ///
 /// # Errors
 /// If no server can be reached, or the statement is invalid or has no result.
 pub fn query_rows(address: &str, query: &str) -> Result<QueryRows, StoreError> {
     let refused = |Failure { source, .. }| StoreError::Refused { action: "connect", source };
     let address = Address::parse(address).map_err(refused)?;
-    let mut last = None;
-    let login = hosts::logins(&address).find_map(|login| login.map_err(|failure| last = Some(failure)).ok());
-    let login = login.ok_or_else(|| refused(Failure::of_addresses(None, last)))?;
+    let login = first_login(&address).map_err(refused)?;
     let start = login.driver.run_unlimited(async {
         login.client.batch_execute(&format!("{BEGIN}{}", search_path("LOCAL", &address.schemas))).await?;
-        // That also refuses several statements, one of which could end the transaction.
+        // Preparing the query yields its columns. It also refuses a text with several statements, one of which could
+        // end the read-only transaction.
         let statement = login.client.prepare(query).await?;
         if statement.columns().is_empty() {
             return Err(Failure::unavailable("the statement returns no columns: use a SELECT"));
         }
-        let columns = statement.columns().iter().map(|column| {
-            let (name, type_name) = (column.name().into(), column.type_().name().into());
-            (QueryColumn { name, type_name }, *column.type_() == Type::BYTEA)
-        });
-        let columns: (Vec<_>, Vec<_>) = columns.unzip();
-        // Behind a pooler, it has to be closed within the transaction.
+        let mut columns = Vec::new();
+        let mut is_binary = Vec::new();
+        for column in statement.columns() {
+            columns.push(QueryColumn { name: column.name().into(), type_name: column.type_().name().into() });
+            is_binary.push(*column.type_() == Type::BYTEA);
+        }
+        // Close the prepared statement now. A connection pooler keeps this client on the same server connection only
+        // until the transaction ends.
         drop(statement);
-        Ok((columns, Box::pin(login.client.simple_query_raw(query).await?)))
+        let stream = Box::pin(login.client.simple_query_raw(query).await?);
+        Ok((columns, is_binary, stream))
     });
-    let ((columns, is_binary), stream) = start.map_err(failed)?;
+    let (columns, is_binary, stream) = start.map_err(failed)?;
     Ok(QueryRows { columns, is_binary, stream: Some(stream), login })
 }
 
+/// Logs in to the first server of the address that accepts the login, even if that server is a standby.
+fn first_login(address: &Address) -> Result<Login, Failure> {
+    let mut last_failure = None;
+    for login in hosts::logins(address) {
+        match login {
+            Ok(login) => return Ok(login),
+            Err(failure) => last_failure = Some(failure),
+        }
+    }
+    Err(Failure::of_addresses(None, last_failure))
+}
+
 impl QueryRows {
-    /// The columns.
+    /// The columns of the result, in the order of the values in each row.
     pub fn columns(&self) -> &[QueryColumn] {
         &self.columns
     }
@@ -105,7 +126,8 @@ impl Iterator for QueryRows {
                     return self.values(&row).map(Some);
                 }
             }
-            // The rows are complete. An orderly end only keeps the server's log clean.
+            // All rows have arrived, so a failure from here on does not matter. Ending the transaction, and letting the
+            // socket close without a reset, only keeps errors out of the server's log.
             if self.login.client.batch_execute("ROLLBACK").await.is_ok() {
                 self.login.socket.set_linger(None).ok();
             }

@@ -1,10 +1,12 @@
-//! A connection to a PostgreSQL primary.
+//! A connection to a PostgreSQL primary, which checks with each request that the server is still fit to serve it.
 //!
-//! A pooler may run each transaction on another backend, or another server. So every request is one transaction with its own
-//! settings, checks and unnamed statement, pipelined into one round trip.
+//! A connection pooler may run each transaction on another *backend*, that is another server process, or even on
+//! another server. So every request is one transaction that brings its own settings and checks, and uses unnamed
+//! statements. All of it is pipelined into one round trip.
 //!
-//! Planning a read costs more than running it. So a connection that is known to own its backend prepares its statements, has
-//! session settings, and makes the checks of a read within its statement.
+//! Planning a read costs more than running it. So a connection that is known to have a backend to itself takes
+//! shortcuts: it prepares its statements, makes its settings once for the session, and puts the checks of a read into
+//! the read's own statement.
 
 use std::collections::HashMap;
 use std::future::poll_fn;
@@ -26,18 +28,25 @@ use crate::store::Durability;
 use crate::store::connections::{Connection, Failure, Fault, Request};
 use crate::store::socket::{self, TIMEOUT};
 
-/// For how long reads of partitions may stay on a primary that a switchover has made read-only.
+/// The time for which reads of partitions may skip the checks of the server. After a switchover has made the old
+/// primary read-only, such reads may go on using it for this long.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
-/// Under READ COMMITTED the server refuses no statement because of concurrent ones.
+/// Starts the transaction of a request. The isolation level is READ COMMITTED, because at that level the server refuses
+/// no statement on account of concurrent transactions.
 const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
 const IS_READ_ONLY: &str = "current_setting('transaction_read_only') = 'on'";
+/// Returns a line if `default_transaction_read_only` was set for the role or by the client, and not for the whole
+/// server or database.
 const READ_ONLY_LOGIN: &str = "SELECT FROM pg_settings
     WHERE name = 'default_transaction_read_only' AND source IN ('user', 'database user', 'client')";
+/// Selects three facts for a new connection: whether the table is crash-safe and not UNLOGGED (NULL if the table is
+/// missing), the backend's process ID, and whether `full_page_writes` is on.
 const FIND: &str = "SELECT (SELECT relpersistence = 'p' FROM pg_class WHERE oid = to_regclass('seriatim_versions')),
     pg_backend_pid(), current_setting('full_page_writes') = 'on'";
 const UNCONFIRMED: &str = "no synchronous standby has confirmed the write, because the wait was cancelled: \
     check that the standbys are connected";
-/// Also whether the role is denied the table, and whether the search path has no schema.
+/// Selects the table's location as `database/schema`, whether the role is forbidden to read the table, and whether no
+/// schema of the search path exists. For a missing table, the schema is the current schema, or else `$1`.
 const PLACE: &str = "SELECT concat(current_database(), '/', coalesce(coalesce(
         (SELECT relnamespace FROM pg_class WHERE oid = to_regclass('seriatim_versions')),
         (SELECT oid FROM pg_namespace WHERE nspname = current_schema()))::regnamespace::text, quote_ident($1))),
@@ -45,35 +54,59 @@ const PLACE: &str = "SELECT concat(current_database(), '/', coalesce(coalesce(
 const IS_OWNER: &str =
     "SELECT FROM pg_class WHERE oid = to_regclass('seriatim_versions') AND pg_has_role(relowner, 'USAGE')";
 
+/// The parameters of an SQL statement, each with its type.
 pub(super) type Parameters<'p> = [(&'p (dyn ToSql + Sync), Type)];
 
+/// A version that the table must have, or else the store has lost rows and its calls have to fail.
+pub(super) struct RequiredVersion {
+    pub row: Vec<u8>,
+    /// Any version of `row` at or above this write pointer meets the requirement.
+    pub at_least: i64,
+}
+
+/// Whether a transaction may write, and so needs the settings that make a commit durable.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Access {
+    Read,
+    Write,
+}
+
+/// One connection to a PostgreSQL primary, or to a connection pooler in front of it.
 pub(super) struct Session {
     driver: Driver,
     client: Client,
-    /// A second handle of the client's socket.
+    /// A second handle of the socket that `client` uses. It serves to detect a closed connection, and to choose how the
+    /// socket closes.
     socket: Socket,
     durability: Durability,
-    /// Whether the first transaction was read-only.
+    /// Whether the server was read-only during this connection's first transaction. `None` before that transaction. A
+    /// server that turns read-only later is refused.
     read_only: Option<bool>,
+    /// Whether the table existed when the connection was opened or last pinged.
     pub has_table: bool,
     has_full_page_writes: bool,
-    /// The search path of the address.
+    /// The search path that the store's address gives. It is empty if the role's own search path applies.
     schemas: Vec<String>,
-    /// See [`Login::unconfirmed`].
+    /// Set when the server warns that a commit has stopped waiting for a synchronous standby. It is cleared before each
+    /// transaction. See [`Login::unconfirmed`].
     unconfirmed: Arc<AtomicBool>,
-    /// Prepared statements by their text; `None` behind a pooler.
+    /// The statements that this connection has prepared, by their text. `None` behind a connection pooler, where the
+    /// next transaction may run on a backend that lacks them.
     prepared: Option<HashMap<String, Statement>>,
-    /// From this time on, the next request has to look for the primary again.
+    /// The time from which the pool no longer uses this connection, so that the next request looks for the primary
+    /// again. It is set only for a connection to a read-only server.
     pub expires: Option<Instant>,
     /// True from sending a request until the server has ended its transaction.
     in_flight: bool,
+    /// Whether [`Session::avoid_table_scans`] has already made its settings on this connection.
     avoids_table_scans: bool,
-    /// When [`Session::read_partitions`] last checked the server.
+    /// The time at which [`Session::read_partitions`] last checked that the server is still a usable primary.
     checked: Option<Instant>,
 }
 
 impl Session {
-    /// Checks the server.
+    /// Turns a login into a session. It checks that the server is a primary and is as durable as requested, and finds
+    /// out whether a connection pooler is in between.
     pub fn open(login: Login, address: &Address, durability: Durability) -> Result<Session, Failure> {
         let Login { driver, client, socket, unconfirmed } = login;
         let mut session = Session {
@@ -92,10 +125,15 @@ impl Session {
             avoids_table_scans: false,
             checked: None,
         };
-        // A pooler announces a process ID of its own making.
-        if Some(session.check()?) == session.driver.run(announced_pid(&session.client))? && !address.is_pooler {
-            let settings =
-                format!("SET default_transaction_isolation = 'read committed'{}", session.settings("SESSION", true));
+        let backend_pid = session.check()?;
+        let announced = session.driver.run(announced_pid(&session.client))?;
+        // At login, a pooler announces a process ID that it has made up. So if the announced ID is the backend's real
+        // ID, this connection has the backend to itself.
+        if announced == Some(backend_pid) && !address.is_pooler {
+            let settings = format!(
+                "SET default_transaction_isolation = 'read committed'{}",
+                session.settings("SESSION", Access::Write)
+            );
             session.driver.run(session.client.batch_execute(&settings))??;
             session.prepared = Some(HashMap::new());
         }
@@ -106,7 +144,7 @@ impl Session {
         self.read_only == Some(true)
     }
 
-    /// Logs the risks that are no reason to refuse the server.
+    /// Logs a warning about server settings that put data at risk, but are no reason to refuse the server.
     pub fn warn(&self) {
         if !self.has_full_page_writes {
             tracing::warn!(
@@ -116,20 +154,25 @@ impl Session {
         }
     }
 
-    /// True if the role or the address makes this session read-only, as it would on any other server.
+    /// Whether the role or the address, and not the server, makes this read-only session read-only. The session would
+    /// then be read-only on any other server too.
     pub fn is_read_only_login(&mut self) -> Result<bool, Failure> {
         Ok(!self.query(Request::Read, READ_ONLY_LOGIN, &[], None)?.is_empty())
     }
 
-    /// Creates the table only if it is missing: a role that may use it need not be allowed to create it. One that may not is told
-    /// what to ask for, in order to do what it has to.
+    /// Creates the table if it is missing. Nothing is sent if the table exists, because a role that may use the table
+    /// need not be allowed to create tables.
+    ///
+    /// If the role may not create the table, the error lists the statements with which an administrator gives it the
+    /// access in `need`.
     pub fn create_table(&mut self, need: Need) -> Result<(), Failure> {
         if self.has_table {
             return Ok(());
         }
         let lacks_schema: bool = self.look_around()?.try_get(2)?;
         let make = table::make(table::first_named(&self.schemas).filter(|_| lacks_schema));
-        match self.driver.run(self.client.batch_execute(&format!("{}; {make}; COMMIT", self.begin(true))))? {
+        let transaction = format!("{}; {make}; COMMIT", self.begin(Access::Write));
+        match self.driver.run(self.client.batch_execute(&transaction))? {
             Err(error)
                 if matches!(error.code(), Some(&SqlState::INSUFFICIENT_PRIVILEGE | &SqlState::INVALID_SCHEMA_NAME)) =>
             {
@@ -140,53 +183,67 @@ impl Session {
         }
     }
 
-    /// Fails unless the role may alter the table.
+    /// Fails unless the role owns the table, or has the rights of its owner, and so may alter the table.
     pub fn require_owner(&mut self) -> Result<(), Failure> {
         if self.query(Request::Read, IS_OWNER, &[], None)?.is_empty() { Err(self.refusal(Need::Own)?) } else { Ok(()) }
     }
 
-    /// The database and the schema in which the table is, or would be created. Fails if the role may not read the table.
+    /// Returns `database/schema` for the place where the table is, or would be created. Fails if the role may not read
+    /// the table.
     pub fn place(&mut self) -> Result<String, Failure> {
         let found = self.look_around()?;
-        if found.try_get(1)? { Err(self.refusal(Need::Use)?) } else { Ok(found.try_get(0)?) }
+        let is_denied: bool = found.try_get(1)?;
+        if is_denied { Err(self.refusal(Need::Use)?) } else { Ok(found.try_get(0)?) }
     }
 
+    /// Runs [`PLACE`], and returns the single line of its result.
     fn look_around(&mut self) -> Result<Row, Failure> {
         let schema = table::first_named(&self.schemas).map(String::from);
         first(&self.query(Request::Read, PLACE, &[(&schema, Type::TEXT)], None)?).cloned()
     }
 
+    /// Asks the server which rights the role lacks, and returns a failure that tells how to grant them. `Err` means
+    /// that asking has failed.
     fn refusal(&mut self, need: Need) -> Result<Failure, Failure> {
         let who = self.query(Request::Read, table::WHO, &[], None)?;
         let rights = self.query(Request::Read, table::RIGHTS, &[(&table::schema(first(&who)?)?, Type::TEXT)], None)?;
         table::refusal(need, first(&who)?, first(&rights)?)
     }
 
-    /// Keeps the plans of prepared statements on the index, however small the table is when they are made. The penalty that this
-    /// adds to a plan's cost must not start the compiler. No call is planned for its own parameters, and no probe is cached.
+    /// Sets the planner up so that prepared statements use the table's index, even if the table is tiny when they are
+    /// planned. It does nothing behind a connection pooler, where no statement is prepared.
+    ///
+    /// Disabling the other kinds of scans adds a large penalty to a plan's cost, which must not start the JIT compiler,
+    /// so that is turned off too. Generic plans are forced, so that no execution is planned again for its own
+    /// parameters. Memoization, which caches the results of index lookups, is turned off if the server has it.
     pub fn avoid_table_scans(&mut self) -> Result<(), Failure> {
         if self.prepared.is_some() && !self.avoids_table_scans {
             let settings = "SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off;
                 SET plan_cache_mode = force_generic_plan;
-                SELECT set_config('enable_memoize', 'off', false) WHERE current_setting('enable_memoize', true) IS NOT NULL";
+                SELECT set_config('enable_memoize', 'off', false) \
+                    WHERE current_setting('enable_memoize', true) IS NOT NULL";
             self.driver.run(self.client.batch_execute(settings))??;
             self.avoids_table_scans = true;
         }
         Ok(())
     }
 
-    /// Runs a statement. The store must have the `required` version, which is looked up in the same round trip.
+    /// Runs one statement with the checks of the server, and returns its result. If `required` is given, the call fails
+    /// unless the table has that version, which is looked up in the same round trip.
     pub fn query(
         &mut self,
         request: Request,
         statement: &str,
         with: &Parameters<'_>,
-        required: Option<&(Vec<u8>, i64)>,
+        required: Option<&RequiredVersion>,
     ) -> Result<Vec<Row>, Failure> {
         let writes = request != Request::Read;
-        let required = required.map(|(row, at_least)| [(row as _, Type::BYTEA), (at_least as _, Type::INT8)]);
-        let (required, prepared) = (required.as_ref().map_or(&[][..], |with| with), self.prepare(statement)?);
-        if let Some(prepared) = prepared.as_ref().filter(|_| !writes)
+        let required =
+            required.map(|RequiredVersion { row, at_least }| [(row as _, Type::BYTEA), (at_least as _, Type::INT8)]);
+        let required = required.as_ref().map_or(&[][..], |with| with);
+        let prepared = self.prepare(statement)?;
+        if !writes
+            && let Some(prepared) = &prepared
             && let Some(rows) = self.read_if_all_is_well(statement, prepared.columns().len(), with, required)?
         {
             return Ok(rows);
@@ -205,22 +262,30 @@ impl Session {
         }
         let prepared = statements.iter().map(|(text, _)| self.prepare(text)).collect::<Result<Vec<_>, _>>()?;
         self.transact(request, &[], async |client| {
-            let all = statements.iter().zip(&prepared);
-            let mut all: Vec<_> = all
+            let mut queries: Vec<_> = statements
+                .iter()
+                .zip(&prepared)
                 .map(|((text, with), prepared)| Box::pin(maybe_done(run(client, prepared.as_ref(), text, with))))
                 .collect();
-            // `join_all` promises no order for the first polls, which send the requests.
+            // Each query is sent when its future is first polled, and the statements must reach the server in order.
+            // `join_all` promises no order for the first polls, so the futures are polled here.
             poll_fn(|context| {
-                let pending = all.iter_mut().map(|one| one.as_mut().poll(context)).filter(Poll::is_pending).count();
-                if pending == 0 { Poll::Ready(()) } else { Poll::Pending }
+                let mut is_pending = false;
+                for query in &mut queries {
+                    is_pending |= query.as_mut().poll(context).is_pending();
+                }
+                if is_pending { Poll::Pending } else { Poll::Ready(()) }
             })
             .await;
-            all.iter_mut().filter_map(|one| one.as_mut().take_output()).collect()
+            queries.iter_mut().filter_map(|query| query.as_mut().take_output()).collect()
         })
     }
 
-    /// As [`Session::query_all`]. A partition tells its position, so a server that has just turned read-only gives no wrong answer.
-    /// That is checked only now and then, and in between a lone statement goes out as it is.
+    /// Runs reads of partitions like [`Session::query_all`], but checks the server only every [`CHECK_EVERY`]. In
+    /// between, a single prepared statement is sent alone, without a transaction block.
+    ///
+    /// That is safe because each answer includes the partition's header, which tells how current the rows are. So an
+    /// old primary that a switchover has just made read-only cannot pass stale rows off as current.
     pub fn read_partitions(&mut self, statements: &[(&str, &Parameters<'_>)]) -> Result<Vec<Vec<Row>>, Failure> {
         if let [(statement, with)] = statements
             && self.checked.is_some_and(|at| at.elapsed() < CHECK_EVERY)
@@ -233,7 +298,10 @@ impl Session {
         Ok(results)
     }
 
-    /// Runs `work` in a transaction with the checks of the server. It must send all its statements when it is first polled.
+    /// Runs `work` in a transaction, together with the checks of the server, in one round trip. `required` has the
+    /// parameters of a [`RequiredVersion`], or is empty.
+    ///
+    /// `work` must send all its statements when it is first polled, because the COMMIT is sent right after that poll.
     fn transact<T>(
         &mut self,
         request: Request,
@@ -241,25 +309,38 @@ impl Session {
         work: impl AsyncFnOnce(&Client) -> Result<T, Error>,
     ) -> Result<T, Failure> {
         let writes = request != Request::Read;
-        // A write is checked before it changes anything. A read is checked afterwards, as the rows may vanish in between.
-        let (before, after) = if writes { (required, &[][..]) } else { (&[][..], required) };
-        let state = state(writes && self.durability == Durability::Sync, !before.is_empty());
-        let (prepared_state, begin, client) = (self.prepare(&state)?, self.begin(writes), &self.client);
-        let state = join(client.batch_execute(&begin), run(client, prepared_state.as_ref(), &state, before));
+        // A write checks for the required version first, so that it changes nothing in a store that has lost rows. A
+        // read checks afterwards, because the rows could vanish between an earlier check and the read.
+        let required_before = if writes { required } else { &[] };
+        let required_after = if writes { &[] } else { required };
+        let needs_sync = writes && self.durability == Durability::Sync;
+        let needs_version = !required_before.is_empty();
+        let state_text = state(needs_sync, needs_version);
+        let prepared_state = self.prepare(&state_text)?;
+        let begin = self.begin(if writes { Access::Write } else { Access::Read });
+        let client = &self.client;
+        let state =
+            join(client.batch_execute(&begin), run(client, prepared_state.as_ref(), &state_text, required_before));
         let rows = work(client);
         let has_required = async {
             let check = format!("SELECT {}", has_version(1));
-            Ok::<_, Failure>(after.is_empty() || first(&client.query_typed(&check, after).await?)?.try_get(0)?)
+            Ok::<_, Failure>(
+                required_after.is_empty() || first(&client.query_typed(&check, required_after).await?)?.try_get(0)?,
+            )
         };
         self.in_flight = true;
         self.unconfirmed.store(false, Ordering::Relaxed);
-        // The client sends requests in the order in which they are first polled.
+        // The client sends requests in the order in which their futures are first polled. Here that is: BEGIN, the
+        // checks of the server, the caller's statements, a read's check for the required version, and COMMIT.
         let all = join3(state, join(rows, has_required), client.batch_execute("COMMIT"));
         let ((begun, state), (rows, has_required), commit) = self.driver.run(all)?;
         let state = begun.and(state);
         self.in_flight = commit.is_err();
-        let (is_rejected, is_begun) = (rows.as_ref().is_err_and(is_rejection), state.is_ok());
+        let is_rejected = rows.as_ref().is_err_and(is_rejection);
+        let is_begun = state.is_ok();
         let checked = state.map_err(Failure::from).and_then(|state| self.verify(first(&state)?, request));
+        // If the request has failed, `fault` tells the pool what became of it. A statement that the server rejected had
+        // no effect, and neither has a read. In all other cases the transaction may have committed.
         let fault = match &rows {
             Err(error) if is_rejected && checked.is_ok() && !self.in_flight && !is_server_fault(error) => {
                 Fault::Refused
@@ -273,15 +354,18 @@ impl Session {
         if !has_required? {
             return Err(Failure::lacks_required_version(request));
         }
-        match self.unconfirmed.load(Ordering::Relaxed) {
-            true => Err(Failure::new(Fault::Lost, UNCONFIRMED)),
-            false => Ok(rows),
+        if self.unconfirmed.load(Ordering::Relaxed) {
+            return Err(Failure::new(Fault::Lost, UNCONFIRMED));
         }
+        Ok(rows)
     }
 
-    /// Reads with one statement and no transaction block. `None` if a check fails, and the caller has to find out why.
+    /// The fast path of a read: one statement that includes the checks of the server, without a transaction block. If
+    /// the server has turned read-only or lacks the required version, the statement adds a marker line. This function
+    /// then returns `None`, and the caller repeats the read in a transaction to learn the reason.
     ///
-    /// A backend cannot become a standby's, so that check is left out.
+    /// There is no check for a standby. The connection has its backend to itself, and the backend of a primary cannot
+    /// become that of a standby.
     fn read_if_all_is_well(
         &mut self,
         statement: &str,
@@ -292,49 +376,63 @@ impl Session {
         let is_fenced = if self.is_read_only() { "false" } else { IS_READ_ONLY };
         let has_required = if required.is_empty() { "true".into() } else { has_version(with.len() + 1) };
         let text = format!(
-            "SELECT *, false FROM ({statement}) AS found UNION ALL SELECT {}true WHERE {is_fenced} OR NOT {has_required}",
+            "SELECT *, false FROM ({statement}) AS found UNION ALL SELECT {}true \
+             WHERE {is_fenced} OR NOT {has_required}",
             "NULL, ".repeat(columns)
         );
         let prepared = self.prepare(&text)?;
         let rows = self.read(prepared.as_ref(), &text, &[with, required].concat())?;
-        Ok(Some(rows).filter(|rows| rows.iter().all(|row| matches!(row.try_get(columns), Ok(false)))))
+        let has_passed = rows.iter().all(|row| matches!(row.try_get(columns), Ok(false)));
+        Ok(has_passed.then_some(rows))
     }
 
+    /// Runs one reading statement as it is, without a transaction block and without checks of the server.
     fn read(&self, prepared: Option<&Statement>, text: &str, with: &Parameters<'_>) -> Result<Vec<Row>, Failure> {
-        self.driver.run(run(&self.client, prepared, text, with))?.map_err(|error| match is_rejection(&error) {
-            true => Failure { fault: Fault::Unavailable, ..error.into() },
-            false => error.into(),
+        let rows = self.driver.run(run(&self.client, prepared, text, with))?;
+        rows.map_err(|error| {
+            if is_rejection(&error) { Failure { fault: Fault::Unavailable, ..error.into() } } else { error.into() }
         })
     }
 
-    fn begin(&self, writes: bool) -> String {
-        if self.prepared.is_some() { BEGIN.into() } else { format!("{BEGIN}{}", self.settings("LOCAL", writes)) }
+    /// The SQL that starts a transaction. Behind a connection pooler it includes the settings, because settings of the
+    /// session would not follow the client to another backend.
+    fn begin(&self, access: Access) -> String {
+        if self.prepared.is_some() { BEGIN.into() } else { format!("{BEGIN}{}", self.settings("LOCAL", access)) }
     }
 
-    /// The server gives up when the client does. A commit waits for synchronous standbys, and the server reports an interrupted wait
-    /// only as a warning.
-    fn settings(&self, scope: &str, writes: bool) -> String {
+    /// The `SET` statements for a transaction or a session, each with a leading `;`. `scope` is `LOCAL` or `SESSION`.
+    ///
+    /// The timeouts make the server give a request up when the client does. For writes, a commit has to wait for the
+    /// synchronous standbys. Warnings have to reach the client too, because the server reports an interrupted wait for
+    /// a standby only as a warning.
+    fn settings(&self, scope: &str, access: Access) -> String {
         let timeouts = ["statement_timeout", "idle_in_transaction_session_timeout"];
         let timeouts = timeouts.map(|name| format!("; SET {scope} {name} = {}", TIMEOUT.as_millis())).concat();
         let always = timeouts + &table::search_path(scope, &self.schemas);
-        match writes {
-            true => format!("{always}; SET {scope} synchronous_commit = on; SET {scope} client_min_messages = warning"),
-            false => always,
+        match access {
+            Access::Write => {
+                format!("{always}; SET {scope} synchronous_commit = on; SET {scope} client_min_messages = warning")
+            }
+            Access::Read => always,
         }
     }
 
-    /// Checks the result of [`state`].
+    /// Fails if the result of the statement from [`state`] shows that the server must not serve the request.
     fn verify(&mut self, state: &Row, request: Request) -> Result<(), Failure> {
         let is_read_only = state.try_get(1)?;
-        let why = if state.try_get(0)? {
+        let is_standby: bool = state.try_get(0)?;
+        let is_volatile: bool = state.try_get(2)?;
+        let lacks_version: bool = state.try_get(3)?;
+        let why = if is_standby {
             "the server is a standby, whose rows may be stale: use the address of the primary"
-        } else if state.try_get(2)? {
-            "the server's fsync is off, so it may lose acknowledged writes: set it to on, or accept that with --accept-volatile \
-             (in a program, Durability::Process)"
+        } else if is_volatile {
+            "the server's fsync is off, so it may lose acknowledged writes: set it to on, or accept that with \
+             --accept-volatile (in a program, Durability::Process)"
         } else if !*self.read_only.get_or_insert(is_read_only) && is_read_only {
-            // A switchover may fence the old primary that way.
+            // The server was writable when this connection began. A switchover may make the old primary read-only, so
+            // the pool has to look for the new primary.
             "the server has become read-only"
-        } else if state.try_get(3)? {
+        } else if lacks_version {
             return Err(Failure::lacks_required_version(request));
         } else {
             return Ok(());
@@ -342,26 +440,28 @@ impl Session {
         Err(Failure::unavailable(why))
     }
 
-    /// Prepares a statement at its first use; `None` behind a pooler.
+    /// Returns the prepared statement for this text, and prepares it at its first use. Returns `None` behind a
+    /// connection pooler, where statements are not prepared.
     fn prepare(&mut self, text: &str) -> Result<Option<Statement>, Failure> {
         let Some(prepared) = &mut self.prepared else { return Ok(None) };
         if !prepared.contains_key(text) {
             let statement = self.driver.run(self.client.prepare(text))?;
-            prepared
-                .insert(text.into(), statement.map_err(|error| Failure { fault: Fault::Unavailable, ..error.into() })?);
+            let statement = statement.map_err(|error| Failure { fault: Fault::Unavailable, ..error.into() })?;
+            prepared.insert(text.into(), statement);
         }
         Ok(prepared.get(text).cloned())
     }
 
-    /// Makes the checks of a write and looks for the table. Returns the backend's process ID.
+    /// Checks the server as for a write, notes whether the table exists, and refuses a table that a crash would empty.
+    /// Returns the process ID of the backend that has answered.
     fn check(&mut self) -> Result<i32, Failure> {
         let found =
             self.query(Request::Remove, FIND, &[], None).map_err(|failure| Failure::unavailable(failure.source))?;
         let found = first(&found)?;
-        let is_logged: Option<bool> = found.try_get(0)?;
-        self.has_table = is_logged.is_some();
+        let is_crash_safe: Option<bool> = found.try_get(0)?;
+        self.has_table = is_crash_safe.is_some();
         self.has_full_page_writes = found.try_get(2)?;
-        if is_logged == Some(false) && self.durability == Durability::Sync {
+        if is_crash_safe == Some(false) && self.durability == Durability::Sync {
             return Err(Failure::unavailable(
                 "the table seriatim_versions is UNLOGGED, so a crash empties it: set it to LOGGED, or accept that with \
                  --accept-volatile (in a program, Durability::Process)",
@@ -377,7 +477,8 @@ impl Connection for Session {
     }
 
     fn ping(&mut self) -> Result<(), Failure> {
-        self.check().map(drop)
+        self.check()?;
+        Ok(())
     }
 
     fn is_crowded(failure: &Failure) -> bool {
@@ -388,12 +489,14 @@ impl Connection for Session {
 impl Drop for Session {
     fn drop(&mut self) {
         if !self.in_flight {
-            // There is nothing to discard, and the server would log the reset.
+            // By default the socket closes with a reset, which discards the unsent part of an abandoned request. No
+            // request is under way here, so close normally, or the server would log the reset.
             self.socket.set_linger(None).ok();
         }
     }
 }
 
+/// Runs a statement: as the `prepared` statement if there is one, and otherwise as an unnamed statement from `text`.
 async fn run(
     client: &Client,
     prepared: Option<&Statement>,
@@ -410,33 +513,45 @@ pub(super) fn first(rows: &[Row]) -> Result<&Row, Failure> {
     rows.first().ok_or_else(|| Failure::unavailable("the server returned no row for a SELECT"))
 }
 
-/// Whether the server is a standby, is read-only, does not sync, and lacks the required version. The write is already on its way, so
-/// in the last two cases the server itself has to reject it.
+/// Builds the statement that checks the server at the start of a transaction. Its four columns tell whether the server
+/// is a standby, is read-only, has `fsync` off, and lacks the required version. The last two are checked only if
+/// `needs_sync` and `needs_version` ask for it.
+///
+/// A write is sent behind this statement without waiting for the result. So if one of the last two checks fails, the
+/// statement makes the transaction read-only, and the server itself rejects the write.
 fn state(needs_sync: bool, needs_version: bool) -> String {
-    let reject_if = |is_checked: bool, condition: &str| match is_checked {
-        true => format!("CASE WHEN {condition} THEN set_config('transaction_read_only', 'on', true) END IS NOT NULL"),
-        false => "false".into(),
+    let reject_if = |is_checked: bool, condition: &str| {
+        if is_checked {
+            format!("CASE WHEN {condition} THEN set_config('transaction_read_only', 'on', true) END IS NOT NULL")
+        } else {
+            "false".into()
+        }
     };
     let is_volatile = reject_if(needs_sync, "current_setting('fsync') = 'off'");
     let lacks_version = reject_if(needs_version, &format!("NOT {}", has_version(1)));
     format!("SELECT pg_is_in_recovery(), {IS_READ_ONLY}, {is_volatile}, {lacks_version}")
 }
 
-/// The condition that a row, in parameter `at`, has a version at or above the next parameter.
+/// The SQL condition that the table has a [`RequiredVersion`]. The statement's parameter number `at` is the row, and
+/// the next parameter is the lowest acceptable version.
 fn has_version(at: usize) -> String {
     format!("EXISTS (SELECT FROM seriatim_versions WHERE key = ${at} AND version >= ${})", at + 1)
 }
 
-/// True if the error proves that the statement failed, which turns the COMMIT behind it into a rollback. Poolers report a
-/// lost server with the classes 08, 57P and XX; 40003 is "completion unknown".
+/// Whether the error proves that the statement has failed, in which case the COMMIT behind it rolls back.
+///
+/// Some error codes prove nothing. Connection poolers report a lost server with the classes 08, 57P and XX, and 40003
+/// means "statement completion unknown".
 fn is_rejection(error: &Error) -> bool {
     error.as_db_error().is_some_and(|error| {
-        let is_open = ["08", "57P", "XX", "40003"].iter().any(|class| error.code().code().starts_with(class));
-        error.parsed_severity() == Some(Severity::Error) && !is_open
+        let is_inconclusive = ["08", "57P", "XX", "40003"].iter().any(|class| error.code().code().starts_with(class));
+        error.parsed_severity() == Some(Severity::Error) && !is_inconclusive
     })
 }
 
-/// True if another server may have taken over: this one is read-only, out of resources, or has I/O errors.
+/// Whether the error is the fault of the server and not of the request: the server is read-only, is out of resources
+/// (class 53), or has I/O errors (class 58). Another server may have taken over then, so a new connection is worth a
+/// try.
 fn is_server_fault(error: &Error) -> bool {
     error.code().is_some_and(|code| {
         *code == SqlState::READ_ONLY_SQL_TRANSACTION || code.code().starts_with("53") || code.code().starts_with("58")

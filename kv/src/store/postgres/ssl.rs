@@ -1,6 +1,7 @@
-//! libpq's `sslmode` and its files, and the handshake.
+//! TLS to PostgreSQL: libpq's option `sslmode`, the certificate files that go with it, and the handshake.
 //!
-//! The client library gets a stream that is ready, with or without TLS, because it knows only three of the six modes.
+//! `tokio_postgres` knows only three of libpq's six modes. So this module negotiates TLS itself, and gives
+//! `tokio_postgres` a stream that is ready for the login, with or without TLS.
 
 use std::future::{Ready, ready};
 use std::io;
@@ -23,10 +24,12 @@ use x509_cert::spki::AlgorithmIdentifierRef;
 use crate::error::boxed::BoxError;
 use crate::store::tls::{self, Tls, Verify};
 
-/// The protocol's `SSLRequest`.
+/// The message `SSLRequest` of PostgreSQL's protocol, with which a client asks the server to start TLS.
 const REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
+/// The name of PostgreSQL's protocol in the TLS handshake (ALPN).
 const PROTOCOL: &[u8] = b"postgresql";
 
+/// The values of libpq's option `sslmode`, ordered from the least to the most protection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Mode {
     Disable,
@@ -37,17 +40,18 @@ pub(super) enum Mode {
     VerifyFull,
 }
 
-/// The trusted certificates.
+/// The source of the trusted certificates, against which a server's certificate is verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Roots {
-    /// Those of `~/.postgresql/root.crt`, if it exists.
+    /// The address names no CA file. As in libpq, the file `~/.postgresql/root.crt` is used if it exists.
     Default,
     File(PathBuf),
     System,
-    /// The address asks for no verification.
+    /// No certificates are needed, because the address asks not to verify the server.
     Unused,
 }
 
+/// The TLS settings in a PostgreSQL address.
 #[derive(Debug)]
 pub(super) struct Ssl {
     pub mode: Mode,
@@ -57,8 +61,9 @@ pub(super) struct Ssl {
     pub certificate: Option<PathBuf>,
     pub key: Option<PathBuf>,
     pub sends_certificate: bool,
+    /// Whether the handshake tells the server the host's name (SNI).
     pub sends_name: bool,
-    /// The handshake starts without a request.
+    /// Whether the TLS handshake starts at once, without asking the server first, as `sslnegotiation=direct` demands.
     pub is_direct: bool,
     pub needs_tls_1_3: bool,
 }
@@ -68,6 +73,7 @@ fn default_file(name: &str) -> Option<PathBuf> {
 }
 
 impl Ssl {
+    /// Returns an error message if the TLS options of the address contradict each other.
     pub fn contradiction(&self) -> Option<&'static str> {
         match (self.mode, &self.roots) {
             (Mode::Disable, _) => None,
@@ -84,11 +90,13 @@ impl Ssl {
         }
     }
 
+    /// Whether the address names a CA file, a client certificate or a key, which shows that the operator expects TLS.
     pub fn names_files(&self) -> bool {
         matches!(self.roots, Roots::File(_)) || self.certificate.is_some() || self.key.is_some()
     }
 
-    /// Reads the files.
+    /// Builds the rustls configuration for one connection. It reads the files that the address names, or else libpq's
+    /// default files in `~/.postgresql`.
     pub fn config(&self) -> Result<ClientConfig, BoxError> {
         let roots = match &self.roots {
             Roots::Default => default_file("root.crt"),
@@ -116,14 +124,16 @@ impl Ssl {
         };
         let revocations = if verify == Verify::Nothing { None } else { self.revocations(roots.is_some())? };
         let mut config = Tls { verify, roots, revocations, identity }.config()?;
-        (config.enable_sni, config.alpn_protocols) = (self.sends_name, vec![PROTOCOL.into()]);
+        config.enable_sni = self.sends_name;
+        config.alpn_protocols = vec![PROTOCOL.into()];
         Ok(config)
     }
 
     /// The files of revocation lists. `None` if the address names none, and there is no default file.
     fn revocations(&self, has_ca_file: bool) -> Result<Option<Vec<PathBuf>>, BoxError> {
         let Some(directory) = &self.revocation_directory else {
-            // The default file belongs to a CA file, and has no lists of the system's authorities.
+            // The default file `root.crl` is used only together with a CA file. It has no lists of the system's
+            // authorities, so with those every check would fail.
             let default = || default_file("root.crl").filter(|_| has_ca_file);
             return Ok(self.revocation_file.clone().or_else(default).map(|file| vec![file]));
         };
@@ -131,7 +141,8 @@ impl Ssl {
         let mut files = Vec::from_iter(self.revocation_file.clone());
         for entry in directory.read_dir().map_err(unreadable)? {
             let file = entry.map_err(unreadable)?.path();
-            // `openssl rehash` names them HASH.r0, HASH.r1 and so on.
+            // `openssl rehash` names the revocation lists in a directory HASH.r0, HASH.r1 and so on. Other files are
+            // skipped.
             let number = file.extension().and_then(|extension| extension.to_str()?.strip_prefix('r'));
             if number.is_some_and(|number| number.parse::<u32>().is_ok()) {
                 files.push(file);
@@ -140,7 +151,8 @@ impl Ssl {
         Ok(Some(files))
     }
 
-    /// Starts TLS. The stream stays plain if the server has no TLS and the mode permits that.
+    /// Starts TLS on a new connection. If the server has no TLS and `sslmode` permits that, the stream is returned
+    /// unencrypted.
     pub async fn start(
         &self,
         mut stream: Stream,
@@ -149,7 +161,8 @@ impl Ssl {
     ) -> Result<(Stream, Secured), BoxError> {
         if !self.is_direct {
             stream.write_all(&REQUEST).await?;
-            // One byte, so that nothing which came before the handshake passes for a part of the session.
+            // Read exactly the one byte of the server's answer. Further bytes from before the handshake are not
+            // protected, and must not be buffered and taken for a part of the encrypted session.
             match stream.read_u8().await? {
                 b'S' => {}
                 b'N' if self.mode < Mode::Require => return Ok((stream, Secured::default())),
@@ -164,7 +177,7 @@ impl Ssl {
             Err(error) if self.is_direct && tls::explain(&error).is_none() => return Err(indirect.into()),
             stream => stream?,
         };
-        let session = stream.get_ref().1;
+        let (_, session) = stream.get_ref();
         if self.is_direct && session.alpn_protocol() != Some(PROTOCOL) {
             return Err(indirect.into());
         }
@@ -176,7 +189,9 @@ impl Ssl {
     }
 }
 
-/// The hash that binds a login to the server's certificate, by RFC 5929.
+/// The hash of the server's certificate for channel binding, which ties a login to this TLS connection
+/// (`tls-server-end-point` in RFC 5929). The hash function is that of the certificate's signature. Returns `None` if
+/// the signature's algorithm is not supported.
 fn end_point(certificate: &[u8]) -> Option<Vec<u8>> {
     let parsed = Certificate::from_der(certificate).ok()?;
     let signature = parsed.signature_algorithm();
@@ -185,7 +200,7 @@ fn end_point(certificate: &[u8]) -> Option<Vec<u8>> {
         other => other,
     };
     let hash = match algorithm {
-        // The RFC replaces the weak hashes.
+        // RFC 5929 prescribes SHA-256 if the certificate is signed with MD5 or SHA-1.
         oid::ID_SHA_1 | oid::SHA_1_WITH_RSA_ENCRYPTION | oid::MD_5_WITH_RSA_ENCRYPTION => &digest::SHA256,
         oid::ID_SHA_256 | oid::SHA_256_WITH_RSA_ENCRYPTION | oid::ECDSA_WITH_SHA_256 => &digest::SHA256,
         oid::ID_SHA_384 | oid::SHA_384_WITH_RSA_ENCRYPTION | oid::ECDSA_WITH_SHA_384 => &digest::SHA384,
@@ -195,7 +210,8 @@ fn end_point(certificate: &[u8]) -> Option<Vec<u8>> {
     Some(digest::digest(hash, certificate).as_ref().to_vec())
 }
 
-/// The hash of an RSASSA-PSS signature. It is the parameter with the tag 0, which is left out for SHA-1 (RFC 4055).
+/// The hash function of an RSASSA-PSS signature. The signature's parameters name it in the field with the tag 0. If
+/// that field is missing, the function is SHA-1 (RFC 4055).
 fn pss_hash(parameters: &Any) -> Option<ObjectIdentifier> {
     let fields = parameters.decode_as::<Vec<AnyRef<'_>>>().ok()?;
     match fields.first().filter(|field| field.tag().number() == TagNumber(0)) {
@@ -210,10 +226,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> Duplex for S {}
 
 pub(super) type Stream = Box<dyn Duplex>;
 
-/// The result of a handshake. It replaces the handshake of the client library.
+/// The outcome of negotiating TLS. `tokio_postgres` gets this value as its TLS connector, and the connector only wraps
+/// the stream, because the handshake has already taken place.
 #[derive(Default)]
 pub(super) struct Secured {
     pub is_tls: bool,
+    /// The hash of the server's certificate, for a login with channel binding.
     binding: Option<Vec<u8>>,
 }
 
@@ -227,9 +245,11 @@ impl<S: Duplex> TlsConnect<S> for Secured {
     }
 }
 
+/// The stream that `tokio_postgres` uses, with or without TLS.
 pub(super) struct Channel<S: Duplex> {
     stream: S,
     secured: Secured,
+    /// Whether all bytes that were written to the stream have also been flushed to the socket.
     is_flushed: bool,
 }
 
@@ -261,7 +281,8 @@ impl<S: Duplex> AsyncWrite for Channel<S> {
 }
 
 impl<S: Duplex> Drop for Channel<S> {
-    /// Ends TLS in order, or the server would log an error. The rest of an abandoned request must not be sent with that.
+    /// Sends TLS's closing message, without which the server would log an error. This is skipped if unflushed bytes
+    /// remain, because closing would also send them, and they are the rest of an abandoned request.
     fn drop(&mut self) {
         if self.secured.is_tls && self.is_flushed {
             let _ = Pin::new(&mut self.stream).poll_shutdown(&mut Context::from_waker(Waker::noop()));

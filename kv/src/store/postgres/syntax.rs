@@ -1,29 +1,40 @@
-//! Splits an address into its options: a URL, or libpq's `key=value` form.
+//! Splits a PostgreSQL address into its options. The address is a URL, or has libpq's `key=value` form.
 //!
-//! A badly escaped password can end up in any part, so errors quote no value, and no name that may be the rest of a password.
+//! If a password is badly escaped, pieces of it can end up in any part of the address. So error messages never quote a
+//! value, nor an option's name that may be the rest of a password.
 
 use percent_encoding::percent_decode_str;
 
 use crate::store::unquoted;
 
-/// An option, decoded.
+/// One option as the address gives it, with its escapes decoded.
 pub(super) struct Given {
     pub name: String,
     pub value: Vec<u8>,
-    /// False if the name may be a part of the password.
+    /// Whether an error message may show the option's name. False if the name may be a part of a badly escaped
+    /// password.
     pub is_quotable: bool,
 }
 
+/// An address that is split into hosts and options, but not yet interpreted.
 #[derive(Default)]
 pub(super) struct Parts {
-    /// The hosts before the path of a URL, each with its port or an empty text.
-    pub authority: Vec<(Vec<u8>, String)>,
+    /// The hosts that a URL lists before its path.
+    pub authority: Vec<HostAndPort>,
     pub options: Vec<Given>,
     pub is_url: bool,
     pub is_jdbc: bool,
 }
 
-/// What follows the scheme, and whether that is JDBC's. SQLAlchemy adds its driver to the scheme.
+/// One of the hosts before the path of a URL.
+pub(super) struct HostAndPort {
+    pub host: Vec<u8>,
+    /// The text after the colon, which is not yet checked. It is empty if the host has no port.
+    pub port: String,
+}
+
+/// If the text starts with a PostgreSQL scheme, returns the text after the scheme's colon, and whether the scheme has
+/// JDBC's prefix `jdbc:`. The scheme may also name a driver, as SQLAlchemy's `postgresql+psycopg2:` does.
 fn after_scheme(text: &str) -> Option<(&str, bool)> {
     let (text, is_jdbc) = text.strip_prefix("jdbc:").map_or((text, false), |rest| (rest, true));
     let (scheme, rest) = text.split_once(':')?;
@@ -36,7 +47,8 @@ fn is_in_name(c: char) -> bool {
     c.is_ascii_alphanumeric() || "_-.".contains(c)
 }
 
-/// True if the text is meant for PostgreSQL, whether or not it is valid.
+/// Whether the text looks like a PostgreSQL address: a URL with a PostgreSQL scheme, or a text that starts with `key=`.
+/// The address need not be valid.
 #[doc(hidden)]
 pub fn is_address(text: &str) -> bool {
     let text = unquoted(text);
@@ -44,11 +56,19 @@ pub fn is_address(text: &str) -> bool {
     after_scheme(text).is_some() || text.split_once('=').is_some_and(|(name, _)| is_name(name.trim_end()))
 }
 
-/// `is_option` tells an `@` in an option from the one after a password, which may have a `?`.
+/// Splits an address into its hosts and options.
+///
+/// `is_option` tells whether a name is that of a known option. It is needed because an unescaped password may contain a
+/// `?`, and an option's value may contain an `@`: see [`Parts::add_login`].
 pub(super) fn split(text: &str, is_option: fn(&str) -> bool) -> Result<Parts, &'static str> {
-    let (text, mut parts) = (unquoted(text), Parts::default());
-    let Some((rest, is_jdbc)) = after_scheme(text) else { return parts.add_pairs(text).map(|()| parts) };
-    (parts.is_url, parts.is_jdbc) = (true, is_jdbc);
+    let text = unquoted(text);
+    let mut parts = Parts::default();
+    let Some((rest, is_jdbc)) = after_scheme(text) else {
+        parts.add_pairs(text)?;
+        return Ok(parts);
+    };
+    parts.is_url = true;
+    parts.is_jdbc = is_jdbc;
     let rest = match rest.strip_prefix("//") {
         Some(rest) => parts.add_login(rest, is_option),
         None if is_jdbc => &format!("localhost/{}", rest.trim_start_matches('/')),
@@ -62,17 +82,19 @@ pub(super) fn split(text: &str, is_option: fn(&str) -> bool) -> Result<Parts, &'
             Some(Some((ip, port))) => (ip, port.strip_prefix(':').unwrap_or(port)),
             Some(None) => return Err("an IPv6 address must be in brackets"),
         };
-        parts.authority.push((decode(host), percent_decode_str(port).decode_utf8_lossy().into()));
+        let port = percent_decode_str(port).decode_utf8_lossy().into();
+        parts.authority.push(HostAndPort { host: decode(host), port });
     }
-    parts.add("dbname", decode(database), true);
+    parts.add("dbname", decode(database));
     let mut is_quotable = !query.contains('@');
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        // JDBC encodes as a form does. Its drivers take a name alone for a flag.
+        // JDBC encodes options like an HTML form, where `+` stands for a space. Its drivers also take `ssl` without a
+        // value for `ssl=true`.
         let pair = if is_jdbc { pair.replace('+', " ") } else { pair.into() };
         let flag = (is_jdbc && matches!(&*pair, "ssl" | "ssl=")).then_some(("ssl", "true"));
         let (name, value) = flag.or(pair.split_once('=')).ok_or("each option must have the form NAME=VALUE")?;
         let name = percent_decode_str(name).decode_utf8_lossy();
-        parts.add(&name, decode(value), is_quotable);
+        parts.add_written(&name, decode(value), is_quotable);
         is_quotable = !is_password(&name) && !query.contains('@');
     }
     Ok(parts)
@@ -87,12 +109,24 @@ fn is_password(name: &str) -> bool {
 }
 
 impl Parts {
-    fn add(&mut self, name: &str, value: Vec<u8>, is_quotable: bool) {
+    /// Adds an option that a URL gives by its position, such as the user. The name does not come from the address, so
+    /// an error message may show it.
+    fn add(&mut self, name: &'static str, value: Vec<u8>) {
+        self.options.push(Given { name: name.into(), value, is_quotable: true });
+    }
+
+    /// Adds an option whose name is written in the address. An error message may show the name only if `is_quotable` is
+    /// true, and the name looks like that of an option.
+    fn add_written(&mut self, name: &str, value: Vec<u8>, is_quotable: bool) {
         let is_quotable = is_quotable && name.len() <= 64 && name.chars().all(is_in_name);
         self.options.push(Given { name: name.into(), value, is_quotable });
     }
 
-    /// Takes `USER:PASSWORD@`, and returns the rest. Azure's user names have an `@`, and so do passwords that were not escaped.
+    /// Takes `USER:PASSWORD@` from the start of `text`, if it is there, and returns the rest.
+    ///
+    /// The login ends at the last `@` before the hosts, because Azure's user names contain an `@`, and so may a
+    /// password that was not escaped. If the first `@` comes after a `?` and a known option, it belongs to an option's
+    /// value, and the URL has no login.
     fn add_login<'a>(&mut self, text: &'a str, is_option: fn(&str) -> bool) -> &'a str {
         let Some((before, after)) = text.split_once('@') else { return text };
         let mut pairs = before.split_once('?').into_iter().flat_map(|(_, query)| query.split('&'));
@@ -101,40 +135,51 @@ impl Parts {
         }
         let hosts = after.split(['/', '?']).next().filter(|_| !decode(after).starts_with(b"/"));
         let end = before.len() + hosts.and_then(|hosts| hosts.rfind('@')).map_or(0, |at| at + 1);
-        let (user, password) = text[..end].split_once(':').map_or((&text[..end], None), |(user, it)| (user, Some(it)));
-        self.add("user", decode(user), true);
+        let login = &text[..end];
+        let (user, password) = match login.split_once(':') {
+            Some((user, password)) => (user, Some(password)),
+            None => (login, None),
+        };
+        self.add("user", decode(user));
         if let Some(password) = password {
-            self.add("password", decode(password), true);
+            self.add("password", decode(password));
         }
         &text[end + 1..]
     }
 
+    /// Parses libpq's form `key=value key='quoted value'`, in which a backslash escapes the next character.
     fn add_pairs(&mut self, mut text: &str) -> Result<(), &'static str> {
         let mut is_quotable = true;
         while !text.is_empty() {
             let pair = text.split_once('=').map(|(name, rest)| (name.trim_end(), rest.trim_start()));
             let (name, rest) = pair.filter(|(name, _)| name.chars().all(is_in_name)).ok_or(
-                "it must have the form postgres://USER:PASSWORD@HOST:PORT/DATABASE, or host=HOST user=USER password='PASSWORD'",
+                "it must have the form postgres://USER:PASSWORD@HOST:PORT/DATABASE, \
+                 or host=HOST user=USER password='PASSWORD'",
             )?;
             let is_quoted = rest.starts_with('\'');
-            let (mut chars, mut value) = (rest[is_quoted.into()..].chars(), String::new());
+            let mut chars = rest[is_quoted.into()..].chars();
+            let mut value = String::new();
             loop {
                 match chars.next() {
                     None if is_quoted => return Err("a quote must be closed"),
                     None => break,
                     Some('\\') => value.extend(chars.next()),
-                    Some(c) if if is_quoted { c == '\'' } else { c.is_whitespace() } => break,
+                    Some('\'') if is_quoted => break,
+                    Some(c) if !is_quoted && c.is_whitespace() => break,
                     Some(c) => value.push(c),
                 }
             }
-            self.add(name, value.into(), is_quotable);
-            (text, is_quotable) = (chars.as_str().trim_start(), is_quoted || !is_password(name));
+            self.add_written(name, value.into(), is_quotable);
+            text = chars.as_str().trim_start();
+            // After a password without quotes, the next name may be the rest of a password that contains a space.
+            is_quotable = is_quoted || !is_password(name);
         }
         Ok(())
     }
 }
 
-/// The schemas of a search path. Names without quotes are folded, as the server does.
+/// Splits a search path into the names of its schemas. Names without double quotes are turned into lower case, as the
+/// server does.
 pub(super) fn schemas(path: &str) -> Vec<String> {
     let mut is_quoted = false;
     let names = path.split(|c| {

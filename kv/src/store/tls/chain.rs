@@ -1,7 +1,9 @@
-//! The chain from a server's certificate to a trusted one, for what OpenSSL accepts and the web PKI does not.
+//! Finds and checks the chain from a server's certificate to a trusted certificate, for the cases that OpenSSL accepts
+//! and webpki refuses.
 //!
-//! The recipes in the manuals of PostgreSQL and Redis issue certificates of X.509 version 1, and `openssl req` marks a server's
-//! certificate as an authority's. webpki reads neither, so their chains are checked here. It still verifies the signatures.
+//! The recipes in the manuals of PostgreSQL and Redis issue certificates of X.509 version 1, and `openssl req` marks a
+//! server's certificate as an authority's. webpki accepts neither, so such chains are checked here. webpki is still
+//! used to verify each signature.
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
@@ -15,24 +17,26 @@ use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, KeyUsage, NameConstraints, SubjectAltName};
 use x509_cert::{Certificate, TbsCertificate};
 
-/// The most certificates in a chain, as in webpki.
+/// The maximum number of certificates in a chain. webpki has the same limit.
 const LENGTH_MAX: usize = 8;
 
-/// A certificate of a chain.
+/// One parsed certificate of a chain.
 #[derive(Clone)]
 pub(super) struct Link<'a> {
     der: &'a [u8],
     pub fields: TbsCertificate,
+    /// Whether the certificate is itself among the trusted certificates.
     is_trusted: bool,
 }
 
 impl<'a> Link<'a> {
     fn new(der: &'a CertificateDer<'_>, trusted: &[CertificateDer<'_>]) -> Option<Link<'a>> {
         let fields = Certificate::from_der(der).ok()?.tbs_certificate().clone();
-        Some(Link { der, fields, is_trusted: trusted.iter().any(|it| it[..] == der[..]) })
+        let is_trusted = trusted.iter().any(|anchor| anchor[..] == der[..]);
+        Some(Link { der, fields, is_trusted })
     }
 
-    /// Whether its key has signed a certificate or a revocation list.
+    /// Whether the key of this certificate has signed `signed`, which is a certificate or a revocation list in DER.
     pub fn has_signed(&self, signed: &[u8], algorithms: &WebPkiSupportedAlgorithms) -> bool {
         let verify = || {
             let [content, algorithm, signature] = Vec::<AnyRef<'_>>::from_der(signed).ok()?.try_into().ok()?;
@@ -40,8 +44,8 @@ impl<'a> Link<'a> {
             let signature = signature.decode_as::<BitStringRef<'_>>().ok()?.as_bytes()?;
             let key = SubjectPublicKeyInfoDer::from(self.fields.subject_public_key_info().to_der().ok()?);
             let key = webpki::RawPublicKeyEntity::try_from(&key).ok()?;
-            let mut named = algorithms.all.iter().filter(|it| *it.signature_alg_id() == *algorithm.value());
-            Some(named.any(|it| key.verify_signature(*it, &content, signature).is_ok()))
+            let mut candidates = algorithms.all.iter().filter(|known| *known.signature_alg_id() == *algorithm.value());
+            Some(candidates.any(|candidate| key.verify_signature(*candidate, &content, signature).is_ok()))
         };
         verify() == Some(true)
     }
@@ -50,18 +54,20 @@ impl<'a> Link<'a> {
         self.fields.subject() == self.fields.issuer()
     }
 
-    /// Whether it may issue a certificate, with this many authorities between itself and the server.
+    /// Whether this certificate may issue other certificates. `authorities_below` is the number of intermediate
+    /// authorities between this certificate and the server's, which this certificate may limit.
     fn is_authority(&self, authorities_below: usize) -> bool {
         let Ok(constraints) = self.fields.get_extension::<BasicConstraints>() else { return false };
         let Ok(usage) = self.fields.get_extension::<KeyUsage>() else { return false };
         let may_sign = usage.as_ref().is_none_or(|(_, usage)| usage.key_cert_sign());
         let Some((_, constraints)) = constraints else {
-            // OpenSSL accepts a root without basic constraints if the root is version 1, or states its key usage.
+            // The certificate has no basic constraints, which would say whether it is an authority. OpenSSL still
+            // accepts it as a trusted, self-issued root if it is of X.509 version 1, or states its key usage.
             let is_old_style = self.fields.extensions().is_none() || usage.is_some();
             return self.is_trusted && self.is_self_issued() && is_old_style && may_sign;
         };
-        let is_near = constraints.path_len_constraint.is_none_or(|most| authorities_below <= most.into());
-        constraints.ca && may_sign && is_near
+        let allows_length = constraints.path_len_constraint.is_none_or(|most| authorities_below <= most.into());
+        constraints.ca && may_sign && allows_length
     }
 
     fn check_time(&self, time: UnixTime) -> Result<(), CertificateError> {
@@ -76,7 +82,9 @@ impl<'a> Link<'a> {
         Ok(())
     }
 
-    /// Name constraints are not evaluated here, so they refuse the chain whether or not they are critical.
+    /// Refuses a certificate with a critical extension that this module does not understand, or whose extended key
+    /// usage excludes TLS servers. This function does not evaluate name constraints, so it refuses a certificate that
+    /// has them, even if they are not marked as critical.
     fn check_extensions(&self) -> Result<(), CertificateError> {
         let understood = [BasicConstraints::OID, ExtendedKeyUsage::OID, KeyUsage::OID, SubjectAltName::OID];
         for extension in self.fields.extensions().into_iter().flatten() {
@@ -92,11 +100,18 @@ impl<'a> Link<'a> {
     }
 }
 
-/// The server's certificate, and then the issuer of each. At least one of them is trusted.
-pub(super) struct Chain<'a>(pub Vec<Link<'a>>);
+/// A chain of certificates, of which at least one is trusted.
+pub(super) struct Chain<'a> {
+    /// The server's certificate comes first. Each further certificate has issued the certificate before it.
+    pub links: Vec<Link<'a>>,
+}
 
 impl<'a> Chain<'a> {
-    /// Follows the signatures as far as they lead, also past a trusted intermediate authority, which may have been revoked.
+    /// Builds the chain from the server's certificate upwards, as far as issuers with valid signatures are found.
+    /// Returns `None` if the chain has no trusted certificate.
+    ///
+    /// The search goes on past a trusted intermediate authority, because the revocation list of its issuer may name
+    /// that authority.
     pub fn find(
         certificate: &'a CertificateDer<'_>,
         intermediates: &'a [CertificateDer<'_>],
@@ -106,7 +121,8 @@ impl<'a> Chain<'a> {
     ) -> Option<Chain<'a>> {
         let mut issuers: Vec<_> = trusted.iter().filter_map(|der| Link::new(der, trusted)).collect();
         issuers.extend(intermediates.iter().filter_map(|der| Link::new(der, trusted)));
-        // A bundle may still have the expired certificate of an authority that was renewed.
+        // Try the issuers that are valid now first. After an authority was renewed, a CA file may still have its
+        // expired certificate too.
         issuers.sort_by_key(|issuer| issuer.check_time(now).is_err());
         let mut links = vec![Link::new(certificate, trusted)?];
         while links.len() < LENGTH_MAX {
@@ -114,7 +130,8 @@ impl<'a> Chain<'a> {
             if last.is_trusted && last.is_self_issued() {
                 break;
             }
-            // An authority that has signed its own new key does not lengthen the path.
+            // When an authority changes its key, it issues a certificate to itself. Such a certificate does not count
+            // towards the limit on the chain's length.
             let authorities_below = links[1..].iter().filter(|link| !link.is_self_issued()).count();
             let is_issuer = |issuer: &Link<'_>| {
                 issuer.fields.subject() == last.fields.issuer()
@@ -124,27 +141,35 @@ impl<'a> Chain<'a> {
             let Some(at) = issuers.iter().position(is_issuer) else { break };
             links.push(issuers.remove(at));
         }
-        links.iter().any(|link| link.is_trusted).then_some(Chain(links))
+        let has_trusted = links.iter().any(|link| link.is_trusted);
+        has_trusted.then_some(Chain { links })
     }
 
-    /// Whether the name constraints of all issuers allow a common name to stand for this host.
+    /// Whether the name constraints of every issuer in the chain allow a certificate for this host. It is needed when
+    /// the host is in the certificate's common name, which webpki does not compare with the constraints. An IP address
+    /// is refused if any issuer has name constraints.
     pub fn permits(&self, host: &ServerName<'_>) -> bool {
-        self.0[1..].iter().all(|issuer| match (issuer.fields.get_extension::<NameConstraints>(), host) {
+        self.links[1..].iter().all(|issuer| match (issuer.fields.get_extension::<NameConstraints>(), host) {
             (Ok(None), _) => true,
             (Ok(Some((_, constraints))), ServerName::DnsName(name)) => is_permitted(name.as_ref(), &constraints),
             _ => false,
         })
     }
 
-    /// Checks the dates and the purposes of all its certificates. The host's name is left to the caller.
+    /// Checks the dates and the extensions of all certificates in the chain. The caller has to check the host's name.
     pub fn verify(&self, now: UnixTime) -> Result<(), Error> {
-        Ok(self.0.iter().try_for_each(|link| link.check_time(now).and_then(|()| link.check_extensions()))?)
+        for link in &self.links {
+            link.check_time(now)?;
+            link.check_extensions()?;
+        }
+        Ok(())
     }
 }
 
 fn is_permitted(host: &str, constraints: &NameConstraints) -> bool {
     let host = host.trim_end_matches('.').to_ascii_lowercase();
-    // A domain with a leading dot stands only for the names below it.
+    // A constraint `example.com` covers that name and all names below it. With a leading dot, `.example.com`, it covers
+    // only the names below.
     let has_host = |domain: &String| {
         domain.is_empty() || host == *domain || host.ends_with(&format!(".{}", domain.trim_start_matches('.')))
     };
@@ -153,7 +178,7 @@ fn is_permitted(host: &str, constraints: &NameConstraints) -> bool {
     (permitted.is_empty() || permitted.iter().any(has_host)) && !excluded.iter().any(has_host)
 }
 
-/// The DNS names among the subtrees of a constraint, in lower case.
+/// The DNS names, in lower case, among the permitted or the excluded subtrees of a name constraint.
 fn domains(subtrees: Option<&[GeneralSubtree]>) -> Vec<String> {
     let domain = |subtree: &GeneralSubtree| match &subtree.base {
         GeneralName::DnsName(domain) => Some(domain.as_str().to_ascii_lowercase()),
@@ -162,7 +187,8 @@ fn domains(subtrees: Option<&[GeneralSubtree]>) -> Vec<String> {
     subtrees.unwrap_or_default().iter().filter_map(domain).collect()
 }
 
-/// Whether the server's certificates name a trusted issuer that is no authority, or that limits the length of a chain.
+/// Whether any certificate that the server has sent names a trusted issuer with limits: an issuer that is no authority,
+/// or that restricts the length of chains. webpki ignores these limits on a trusted certificate.
 ///
 /// A CA file may hold hundreds of certificates, so only the named issuers are parsed in full.
 pub(super) fn has_limited_anchor(
@@ -179,14 +205,16 @@ pub(super) fn has_limited_anchor(
     })
 }
 
-/// `None` for a certificate that webpki does not read.
+/// The encoded name of a certificate's issuer. Returns `None` if webpki cannot parse the certificate.
 fn issuer_name(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
     Some(webpki::EndEntityCert::try_from(certificate).ok()?.issuer().to_vec())
 }
 
-/// A server's certificate that states its key usage has to allow a handshake. OpenSSL checks that, and webpki does not.
+/// Refuses a server's certificate that states a key usage which allows no TLS handshake. OpenSSL makes this check, and
+/// webpki does not.
 pub(super) fn check_key_usage(certificate: &CertificateDer<'_>) -> Result<(), CertificateError> {
-    // This parser is stricter than webpki's, which has accepted the certificate: it refuses a long serial number, for example.
+    // The certificate has been accepted so far, but this parser is stricter than webpki's: it refuses a long serial
+    // number, for example. Skip the check for such a certificate instead of refusing the server.
     let Ok(certificate) = Certificate::from_der(certificate) else { return Ok(()) };
     let usage = certificate.tbs_certificate().get_extension::<KeyUsage>().map_err(|_| CertificateError::BadEncoding)?;
     let is_for_servers =

@@ -1,8 +1,11 @@
-//! The curve P-521, for a server's signatures and for the key exchange. OpenSSL's clients have it, and ring does not.
+//! Adds the elliptic curve P-521, for a server's signatures and for the key exchange. Clients that use OpenSSL support
+//! this curve, but ring, the cryptography library behind rustls here, does not.
 //!
-//! In TLS 1.2 a server uses a certificate only if the client offers its curve for the key exchange too.
-//! The signature scheme of P-521 there means SHA-512 with any curve.
-//! ring lacks that hash for P-256 and P-384, so this file verifies those signatures too.
+//! The key exchange is needed because a TLS 1.2 server uses a certificate only if the client offers the certificate's
+//! curve for the key exchange too.
+//!
+//! In TLS 1.2, offering the signature scheme of P-521 means accepting SHA-512 with any curve. ring lacks that hash for
+//! P-256 and P-384, so this file verifies those signatures too.
 
 use std::sync::{Arc, LazyLock};
 
@@ -15,7 +18,7 @@ use rustls::{Error, NamedGroup, PeerMisbehaved, SignatureScheme};
 use seriatim_files::tls as files;
 use sha2::{Digest, Sha256, Sha384, Sha512};
 
-/// The length of a private key. Its first byte has one bit.
+/// The length of a P-521 private key. The key has 521 bits, so only the lowest bit of its first byte is used.
 const SECRET_BYTES: usize = 66;
 
 static WITH_SHA256: &dyn SignatureVerificationAlgorithm = &Ecdsa::Sha256;
@@ -24,14 +27,15 @@ static WITH_SHA512: &dyn SignatureVerificationAlgorithm = &Ecdsa::Sha512;
 static P256_WITH_SHA512: &dyn SignatureVerificationAlgorithm = &SmallerCurve::P256;
 static P384_WITH_SHA512: &dyn SignatureVerificationAlgorithm = &SmallerCurve::P384;
 
-/// The algorithms of ring, followed by those of this file.
+/// All signature algorithms that a client accepts: first those of the ring library, then those that this file adds.
 static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
     let of_ring = files::provider().signature_verification_algorithms;
     let mut mapping = of_ring.mapping.to_vec();
-    // TLS 1.3 uses only the first algorithm of a scheme.
+    // In TLS 1.3, rustls uses only the first algorithm of a scheme. So the algorithm for P-521 has to come first.
     let with_sha512: &[_] = vec![WITH_SHA512, P256_WITH_SHA512, P384_WITH_SHA512].leak();
     mapping.push((SignatureScheme::ECDSA_NISTP521_SHA512, with_sha512));
-    // In TLS 1.2 a scheme names only the hash.
+    // In TLS 1.2 a scheme names only the hash, and not the curve. So the schemes with SHA-256 and SHA-384 have to
+    // accept keys on P-521 too.
     for (scheme, algorithms) in &mut mapping {
         let further = match scheme {
             SignatureScheme::ECDSA_NISTP256_SHA256 => WITH_SHA256,
@@ -44,7 +48,8 @@ static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
     WebPkiSupportedAlgorithms { all: all.leak(), mapping: mapping.leak() }
 });
 
-/// The cryptography of other clients, with this curve as the last choice.
+/// The rustls provider that Seriatim's other TLS clients use, extended by P-521. That curve is the last choice for the
+/// key exchange.
 pub(super) fn provider() -> Arc<CryptoProvider> {
     let mut provider = Arc::unwrap_or_clone(files::provider());
     provider.signature_verification_algorithms = *ALGORITHMS;
@@ -52,7 +57,7 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
-/// Signatures by such a key, with one of these hashes.
+/// Verifies ECDSA signatures by a key on the curve P-521. The variant names the hash of the signed message.
 #[derive(Debug)]
 enum Ecdsa {
     Sha256,
@@ -67,7 +72,8 @@ impl SignatureVerificationAlgorithm for Ecdsa {
             Ecdsa::Sha384 => Sha384::digest(message).to_vec(),
             Ecdsa::Sha512 => Sha512::digest(message).to_vec(),
         };
-        // The library may refuse a hash that is much shorter than the key. Leading zeros keep its value as a number.
+        // The `p521` crate may refuse a hash that is much shorter than the key. ECDSA treats the hash as a big-endian
+        // number, so padding it with leading zeros does not change the result.
         let mut padded = [0; SECRET_BYTES - 1];
         padded[SECRET_BYTES - 1 - hash.len()..].copy_from_slice(&hash);
         let key = VerifyingKey::from_sec1_bytes(public_key).map_err(|_| InvalidSignature)?;
@@ -88,7 +94,8 @@ impl SignatureVerificationAlgorithm for Ecdsa {
     }
 }
 
-/// Signatures with SHA-512 by a key on one of these curves.
+/// Verifies ECDSA signatures over a SHA-512 hash, which the ring library cannot do. The variant names the curve of the
+/// key.
 #[derive(Debug)]
 enum SmallerCurve {
     P256,
@@ -125,6 +132,7 @@ impl SignatureVerificationAlgorithm for SmallerCurve {
     }
 }
 
+/// The Diffie-Hellman key exchange on the curve P-521.
 #[derive(Debug)]
 struct Group;
 
@@ -133,7 +141,7 @@ impl SupportedKxGroup for Group {
         let mut random = [0; SECRET_BYTES];
         files::provider().secure_random.fill(&mut random)?;
         random[0] &= 1;
-        // Only one number in 2^260 is no key.
+        // A random number of 521 bits is not a valid key only about once in 2^260 draws, so there is no retry.
         let secret = SecretKey::from_slice(&random).map_err(|_| Error::FailedToGetRandomBytes)?;
         let public = VerifyingKey::from(secret.public_key()).to_sec1_point(false).as_bytes().to_vec();
         Ok(Box::new(Exchange { secret, public }))
@@ -147,7 +155,7 @@ impl SupportedKxGroup for Group {
 /// The client's half of one key exchange.
 struct Exchange {
     secret: SecretKey,
-    /// The point without compression, as TLS sends it.
+    /// The client's public key as an uncompressed point, which is the form that TLS sends.
     public: Vec<u8>,
 }
 

@@ -1,6 +1,8 @@
-//! Certificate revocation lists, by libpq's rule: once there is a list, every issuer of a chain needs a current one.
+//! Checks a chain of certificates against certificate revocation lists. The rule is that of libpq, PostgreSQL's own
+//! client: once any list is configured, every issuer in the chain needs a list that has not expired.
 //!
-//! `openssl ca -gencrl` writes version 1 unless it is told to number its lists. Neither webpki nor x509-cert reads that version.
+//! The lists are parsed here, because `openssl ca -gencrl` writes version 1 of the format unless it is told to number
+//! its lists. Neither webpki nor x509-cert reads that version.
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateRevocationListDer, UnixTime};
@@ -22,17 +24,20 @@ use super::chain::Chain;
 pub(super) struct RevocationList {
     der: CertificateRevocationListDer<'static>,
     issuer: Name,
+    /// The time at which the list expires. `None` if the list states no such time.
     next_update: Option<UnixTime>,
     /// The serial numbers of the revoked certificates, each as DER.
     serials: Vec<Vec<u8>>,
-    /// The certificates that the list is about. `None` for all certificates of the issuer.
+    /// The part of the issuer's certificates that the list covers. `None` if the list covers all of them.
     scope: Option<IssuingDistributionPoint>,
-    /// Set for a list of changes since another list, and for a list with an unknown critical extension.
+    /// Whether the list may omit revoked certificates, and so cannot prove that a certificate is valid. That holds for
+    /// a delta list, which has only the changes since another list, and for a list with an unknown critical extension.
     is_incomplete: bool,
 }
 
 impl RevocationList {
-    /// Reads the fields of RFC 5280, section 5.1. `None` if they are damaged.
+    /// Parses a revocation list as defined in RFC 5280, section 5.1. Returns `None` if the list is malformed. The
+    /// signature is not verified here.
     pub fn parse(der: CertificateRevocationListDer<'static>) -> Option<RevocationList> {
         let content = *Vec::<AnyRef<'_>>::from_der(&der).ok()?.first()?;
         let mut fields = content.decode_as::<Vec<AnyRef<'_>>>().ok()?.into_iter().peekable();
@@ -56,7 +61,8 @@ impl RevocationList {
             Some(tagged) => Vec::<Extension>::from_der(tagged.value()).ok()?,
             None => Vec::new(),
         };
-        let (mut scope, mut is_incomplete) = (None, false);
+        let mut scope = None;
+        let mut is_incomplete = false;
         for Extension { extn_id, critical, extn_value } in extensions {
             if extn_id == IssuingDistributionPoint::OID {
                 scope = Some(IssuingDistributionPoint::from_der(extn_value.as_bytes()).ok()?);
@@ -67,13 +73,16 @@ impl RevocationList {
         Some(RevocationList { der, issuer, next_update, serials, scope, is_incomplete })
     }
 
-    /// Whether the list would name this certificate of its issuer after a revocation for any reason.
+    /// Whether this list would name the certificate if it had been revoked, for whatever reason. Only then does its
+    /// absence from the list prove anything. The certificate must come from the list's issuer.
     fn covers(&self, certificate: &TbsCertificate) -> bool {
         !self.is_incomplete && self.scope.as_ref().is_none_or(|scope| is_in_scope(certificate, scope))
     }
 }
 
-/// The rules of RFC 5280, section 6.3.3. As in libpq, an indirect list or a list for some reasons covers nothing.
+/// Whether a revocation list with this scope is responsible for the certificate, by RFC 5280, section 6.3.3. As in
+/// libpq, a list covers no certificate if it is indirect, which means that it also speaks for other issuers, or if it
+/// has only the revocations for some reasons.
 fn is_in_scope(certificate: &TbsCertificate, scope: &IssuingDistributionPoint) -> bool {
     let constraints = certificate.get_extension::<BasicConstraints>().ok().flatten();
     let is_authority = constraints.is_some_and(|(_, constraints)| constraints.ca);
@@ -81,13 +90,14 @@ fn is_in_scope(certificate: &TbsCertificate, scope: &IssuingDistributionPoint) -
     if is_for_others || scope.only_contains_attribute_certs || scope.indirect_crl || scope.only_some_reasons.is_some() {
         return false;
     }
-    let Some(partition) = &scope.distribution_point else { return true };
+    let Some(list_point) = &scope.distribution_point else { return true };
     let Ok(Some((_, points))) = certificate.get_extension::<CrlDistributionPoints>() else { return false };
     let complete = points.0.iter().filter(|point| point.reasons.is_none() && point.crl_issuer.is_none());
-    complete.filter_map(|point| point.distribution_point.as_ref()).any(|point| is_same_point(point, partition))
+    complete.filter_map(|point| point.distribution_point.as_ref()).any(|point| is_same_point(point, list_point))
 }
 
-/// A distribution point may have several names, and any shared name identifies the point.
+/// Whether two distribution points of revocation lists are the same. A point may have several names, and one name in
+/// common is enough.
 fn is_same_point(point: &DistributionPointName, other: &DistributionPointName) -> bool {
     match (point, other) {
         (DistributionPointName::FullName(names), DistributionPointName::FullName(others)) => {
@@ -97,24 +107,25 @@ fn is_same_point(point: &DistributionPointName, other: &DistributionPointName) -
     }
 }
 
-/// Checks each certificate of the chain against the lists that its issuer has signed.
+/// Checks each certificate of the chain against the revocation lists that its issuer has signed. Fails if a certificate
+/// is revoked, if no list covers it, or if all lists that cover it have expired.
 pub(super) fn check(
     chain: &Chain<'_>,
     lists: &[RevocationList],
     algorithms: &WebPkiSupportedAlgorithms,
     time: UnixTime,
 ) -> Result<(), Error> {
-    for (certificate, issuer) in chain.0.iter().zip(&chain.0[1..]) {
-        let is_own = |list: &&RevocationList| {
+    for (certificate, issuer) in chain.links.iter().zip(&chain.links[1..]) {
+        let is_from_issuer = |list: &&RevocationList| {
             list.issuer == *issuer.fields.subject() && issuer.has_signed(&list.der, algorithms)
         };
-        let own: Vec<_> = lists.iter().filter(is_own).collect();
+        let issuer_lists: Vec<_> = lists.iter().filter(is_from_issuer).collect();
         let serial = certificate.fields.serial_number().to_der().map_err(|_| CertificateError::BadEncoding)?;
-        if own.iter().any(|list| list.serials.contains(&serial)) {
+        if issuer_lists.iter().any(|list| list.serials.contains(&serial)) {
             return Err(CertificateError::Revoked.into());
         }
-        let covering = own.iter().filter(|list| list.covers(&certificate.fields));
-        let newest = covering.max_by_key(|list| list.next_update.map_or(u64::MAX, |it| it.as_secs()));
+        let covering = issuer_lists.iter().filter(|list| list.covers(&certificate.fields));
+        let newest = covering.max_by_key(|list| list.next_update.map_or(u64::MAX, |expiry| expiry.as_secs()));
         let newest = newest.ok_or(CertificateError::UnknownRevocationStatus)?;
         if let Some(next_update) = newest.next_update.filter(|next_update| *next_update < time) {
             return Err(CertificateError::ExpiredRevocationListContext { time, next_update }.into());
