@@ -247,7 +247,8 @@ pub enum Error {
     /// The sequencer refused a request about the feed of a logged database.
     #[error("{0}")]
     Feed(#[source] FeedError),
-    /// The snapshot of a logged database is from before a restore of the sequencer. Take a new one.
+    /// The snapshot of a logged database is from before a restore of the sequencer. Or it still has the time of the
+    /// restore point, and values that it would see have expired and been removed since. Take a new snapshot.
     #[error("the snapshot is from before a restore of the sequencer: take a new one")]
     SnapshotUndone,
     /// A logged database was to be created with no partitions, or with too many.

@@ -184,6 +184,18 @@ pub trait Source: Copy {
         self.scan(start, end, at_most, PageLimits::default()).await
     }
 
+    /// Reads the next page of a scan as [`Source::read_ahead`] does, for a table with a time to live. A source may have
+    /// to check that no value has been removed as expired although the snapshot takes the value for alive.
+    async fn read_ahead_expiring(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        at_most: WritePointer,
+        had: Had,
+    ) -> Result<Page, Error> {
+        self.read_ahead(start, end, at_most, had).await
+    }
+
     /// Offers the source a counter's running total: a partial sum that spares later reads from adding up the same adds
     /// again. The source may keep the total, and return it in later scans as a version of `row`.
     async fn keep_total(&self, row: &[u8], pointer: WritePointer, value: &[u8]);
@@ -381,7 +393,11 @@ impl<'a, S: Source> RowScan<'a, S> {
                 && let Some(start) = self.next.take()
             {
                 let at_most = self.reader.snapshot.read_pointer;
-                let page = self.reader.source.read_ahead(&start, &self.end, at_most, self.had).await?;
+                let page = if self.table.expires() {
+                    self.reader.source.read_ahead_expiring(&start, &self.end, at_most, self.had).await?
+                } else {
+                    self.reader.source.read_ahead(&start, &self.end, at_most, self.had).await?
+                };
                 self.reader.source.check()?;
                 for Row { row, versions } in &page.rows {
                     let values = versions.newest.iter().flat_map(|version| &version.value);

@@ -154,3 +154,13 @@ pub(crate) async fn history_info(io: &impl Io, feed: FeedId) -> Result<Option<Hi
         Err(error) => Err(error),
     }
 }
+
+/// Ends an empty transaction, so that later snapshots judge the expiry of values by the present time.
+///
+/// After a restore of the sequencer, its snapshots have the time of the restore point until a transaction ends. Errors are
+/// ignored, so that a program that cannot begin transactions can still read.
+pub(crate) async fn advance_expiry_time(io: &impl Io) {
+    if let Ok(begun) = io.begin().await {
+        let _ = io.abort(begun.tx).await;
+    }
+}

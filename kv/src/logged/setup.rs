@@ -419,13 +419,9 @@ impl Logged {
         }
         logged.inherit(&info);
         if info.timeline != logged.manifest.first_timeline() {
-            // The sequencer has been restored. Until a transaction ends, its snapshots judge the expiry of values by
-            // the time of the restore point, although the stores may have removed some of the values that have expired
-            // since. Ending an empty transaction moves that time to the present. Errors are ignored, so that a program
-            // that cannot begin transactions can still read.
-            if let Ok(begun) = io.begin().await {
-                let _ = io.abort(begun.tx).await;
-            }
+            // The sequencer has been restored. Without this, the first read of a table with a time to live could be
+            // refused, and would have to be repeated.
+            super::io::advance_expiry_time(io).await;
         }
         Ok(Some(logged))
     }

@@ -72,6 +72,21 @@ impl Source for Stores<'_> {
         }
     }
 
+    async fn read_ahead_expiring(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        at_most: WritePointer,
+        had: Had,
+    ) -> Result<Page, Error> {
+        match self.rows {
+            Rows::Direct(_) => self.read_ahead(start, end, at_most, had).await,
+            Rows::Logged(driver, snapshot) => {
+                ready(driver.view(snapshot).read_ahead_expiring(start, end, at_most, had))
+            }
+        }
+    }
+
     async fn keep_total(&self, row: &[u8], pointer: WritePointer, value: &[u8]) {
         match self.rows {
             // A failure is ignored. A running total is only a cache, and a reader need not have the right to write to

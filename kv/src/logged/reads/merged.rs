@@ -19,7 +19,7 @@ use crate::identity::shards::kinds;
 use crate::lock;
 use crate::logged::feed::follow::Extension;
 use crate::logged::feed::mirror::Mirror;
-use crate::logged::io::Io;
+use crate::logged::io::{Io, advance_expiry_time};
 use crate::logged::{ATTEMPTS_MAX, Logged, unsteady};
 use crate::read::row::Table;
 use crate::read::{Had, Reader, Source};
@@ -42,6 +42,8 @@ pub struct Merged<'a, I> {
     snapshot: &'a Snapshot,
     /// Whether reads merge the mirror's versions into the stores' answers. It is false only if a test injects a bug.
     pub(crate) uses_mirror: bool,
+    /// Whether the rows that are read belong to a table with a time to live.
+    reads_expiring_rows: bool,
 }
 
 impl<I> Clone for Merged<'_, I> {
@@ -61,12 +63,14 @@ enum Obstacle {
     Doubtful(Vec<Partition>),
     /// The partition has applied the feed only up to this position, and the mirror does not reach back that far.
     Lagging(Partition, FeedPosition),
+    /// A partition may have removed values as expired that the snapshot takes for alive.
+    ExpiredLater,
 }
 
 impl Logged {
     /// The source of versions for reads at `snapshot`.
     pub fn view<'a, I: Io>(&'a self, io: &'a I, snapshot: &'a Snapshot) -> Merged<'a, I> {
-        Merged { logged: self, io, snapshot, uses_mirror: true }
+        Merged { logged: self, io, snapshot, uses_mirror: true, reads_expiring_rows: false }
     }
 
     /// A reader that returns the keys and values that `snapshot` sees.
@@ -158,7 +162,8 @@ impl<I: Io> Merged<'_, I> {
     async fn read_visible(&self, table: &Table, rows: &[&[u8]]) -> Result<Vec<Option<Version>>, Error> {
         let Merged { logged, snapshot, .. } = *self;
         let mut found = vec![None; rows.len()];
-        let reader = Reader { source: *self, snapshot };
+        let source = Merged { reads_expiring_rows: table.expires(), ..*self };
+        let reader = Reader { source, snapshot };
         // Tables with a time to live bypass the cache. Their values expire without any entry in the feed, so the cache
         // would not notice.
         let uses_cache = !table.expires();
@@ -169,7 +174,7 @@ impl<I: Io> Merged<'_, I> {
         };
         for batch in missing.chunks(ROWS_PER_CALL) {
             let reads: Vec<_> = batch.iter().map(read).collect();
-            let pages = self.fetch(&reads).await?;
+            let pages = source.fetch(&reads).await?;
             for (&at, page) in batch.iter().zip(pages) {
                 found[at] = reader.choose(rows[at], only_row(Some(page)), reader.oldest_unexpired(table)).await?;
             }
@@ -220,6 +225,10 @@ impl<I: Io> Merged<'_, I> {
             };
             match obstacle {
                 Obstacle::Uncovered => {}
+                Obstacle::ExpiredLater => {
+                    advance_expiry_time(io).await;
+                    return Err(Error::SnapshotUndone);
+                }
                 Obstacle::Doubtful(partitions) => {
                     for partition in partitions {
                         logged.examine(io, partition, &mut 0).await?;
@@ -303,6 +312,15 @@ impl<I: Io> Merged<'_, I> {
         }
         if !doubtful.is_empty() {
             return Some(Obstacle::Doubtful(doubtful));
+        }
+        // A snapshot judges expiry by the time of its settled pointer. After a restore that time has gone back, but the
+        // values that have expired meanwhile are already gone from some partitions. Reading on would show a transaction's
+        // values in one partition and not in another.
+        if self.reads_expiring_rows && timeline != self.logged.manifest.first_timeline() {
+            let mut headers = answers.iter().filter_map(|answer| answer.header);
+            if headers.any(|header| header.bound > self.snapshot.settled()) {
+                return Some(Obstacle::ExpiredLater);
+            }
         }
         match most_lagging {
             Some(partition) if self.uses_mirror => {
@@ -462,6 +480,16 @@ impl<I: Io> Source for Merged<'_, I> {
         let limits = PageLimits { rows: whole.rows.min(rows), ..whole };
         let bytes = SCAN_BYTES_MAX.min(SCAN_FIRST.bytes + 2 * had.bytes);
         self.page(start, end, at_most, limits, bytes).await
+    }
+
+    async fn read_ahead_expiring(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        at_most: WritePointer,
+        had: Had,
+    ) -> Result<Page, Error> {
+        Merged { reads_expiring_rows: true, ..*self }.read_ahead(start, end, at_most, had).await
     }
 
     async fn keep_total(&self, row: &[u8], pointer: WritePointer, value: &[u8]) {

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use seriatim_core::{BeginOptions, ChangeSet};
+use seriatim_core::BeginOptions;
 use seriatim_kit::wait_until;
 use seriatim_kv::{Db, Error, Mismatch, Table};
 use seriatim_net::{Embedded, SavedState};
@@ -14,7 +14,8 @@ use super::failures::image_of;
 use super::programs::forgetful;
 use super::restores::restore;
 use super::{Bank, Node, accounts, assert_mismatch, set, sum};
-use crate::support::version_count;
+use crate::support::serving::Serving;
+use crate::support::{name, version_count};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -55,7 +56,7 @@ impl Saved {
         wait_until("the rows are removed", || {
             // The visibility bound moves only while transactions end. A full store makes room once it has refused a step.
             let tx = self.bank.sequencer.begin(&BeginOptions::default()).unwrap().first;
-            self.bank.sequencer.commit(tx, &ChangeSet::default()).unwrap();
+            self.bank.sequencer.abort(tx).unwrap();
             drop(db.catch_up());
             drop(db.collect_due());
             stores.iter().all(|store| version_count(*store) == 0)
@@ -125,6 +126,35 @@ fn mere_expiry_lets_a_store_go_on_with_an_earlier_sequencer() {
         let db = bank.open();
         assert_eq!(count_sessions(&db).unwrap(), 0);
         assert_eq!(set(&db, 1).and_then(|()| sum(&db)).unwrap(), 60);
+    }
+}
+
+/// The same for a program that stays open while the copy is put back. Its first snapshot of the copy is from before the expiry.
+#[test]
+fn running_program_never_sees_half_of_an_expired_commit() {
+    for scans in [true, false] {
+        let table = sessions(Duration::from_millis(1));
+        let saved = Saved::after(|db| add_sessions(db, &table));
+        saved.bank.b.0.refuses_steps.store(true, Ordering::SeqCst);
+        saved.await_removal_in(&[&saved.bank.a]);
+        let Saved { bank: Bank { sequencer, a, b }, home, .. } = saved;
+        drop(sequencer);
+        let mut serving = Serving::start();
+        serving.replace(&home.path().join("data"));
+        let db = Db::sharded([(name("a"), a), (name("b"), b.clone())], serving.client());
+        let count = || match scans {
+            true => count_sessions(&db),
+            false => {
+                let keys: Vec<_> = (0..60).map(|key| [key]).collect();
+                Ok(db.snapshot()?.get_many(&table, &keys)?.iter().flatten().count() as u32)
+            }
+        };
+        assert_eq!(count().unwrap(), 0);
+        serving.replace(&home.path().join("copy"));
+        b.0.refuses_steps.store(false, Ordering::SeqCst);
+        let first = count();
+        assert!(matches!(first, Err(Error::SnapshotUndone)), "{first:?}");
+        assert_eq!(count().unwrap(), 0);
     }
 }
 
