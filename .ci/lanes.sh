@@ -29,28 +29,32 @@ start_lane() { # start_lane FUNCTION
     (
         set +m
         lane=$1 is_blocked=false
-        trap '(($? == 0)) || : >"$scratch/broken"' EXIT
         "$1"
     ) </dev/null &
     lanes+=($!)
+    echo $! >"$scratch/process-$1"
     set +m
 }
 
 # From here on, the lane gets only the processor time that no other lane wants.
 lower_priority() { chrt --idle --pid 0 "$BASHPID" || renice -n 19 -p "$BASHPID" || true; }
 
-# Waits until a part of another lane has ended, with any result.
-after() { # after PART
-    until [ -s "$scratch/results/$1" ]; do
-        if [ -e "$scratch/broken" ]; then exit 1; fi
+# Waits until a part of a lane has ended, with any result.
+after() { # after LANE PART
+    local process=$scratch/process-$1 result=$scratch/results/$2
+    until [ -s "$result" ]; do
+        if [ -s "$process" ] && ! kill -0 "$(<"$process")" 2>/dev/null && [ ! -s "$result" ]; then
+            echo "$1 has ended without the part $2" >&2
+            exit 1
+        fi
         sleep 0.5
     done
 }
 
 # Waits for a part whose products the rest of this lane uses. If that part has failed, the rest does not run.
-needs() { # needs PART
-    after "$1"
-    if grep -q FAILED "$scratch/results/$1"; then is_blocked=true; fi
+needs() { # needs LANE PART
+    after "$1" "$2"
+    if grep -q FAILED "$scratch/results/$2"; then is_blocked=true; fi
 }
 
 is_wanted() { ((${#wanted[@]} == 0)) || [[ " ${wanted[*]} " == *" $1 "* ]]; }
@@ -84,13 +88,17 @@ part() { # part NAME [COMMAND...]; the default command is NAME
     end_part "$name" "$result" $((SECONDS - from)) $(($(processor_seconds "$shell") - before))
 }
 
-# A part whose result follows from its input files alone. It is skipped if exactly these inputs have passed before, unless it was named.
+# A part whose result follows from its input files alone. It is skipped if exactly these inputs have passed before.
 deterministic_part() { # deterministic_part NAME 'PATHSPEC...' [COMMAND...]
     local name=$1 inputs record
-    if ! is_wanted "$name"; then end_part "$name" unwanted && return; fi
+    # A run of named parts may use binaries that are older than the inputs, so it neither reads nor writes records.
+    if ((${#wanted[@]} > 0)); then
+        part "$name" "${@:3}"
+        return
+    fi
     read -r -d '' -a inputs <<<"$2" || true
     record=$(record_of "$name" "${inputs[@]}")
-    if ((${#wanted[@]} == 0)) && [ -e "$record" ]; then
+    if [ -e "$record" ]; then
         echo "== $name is skipped: the same inputs passed on $(date -r "$record" '+%F at %R'); --cold runs it"
         end_part "$name" skipped
         return

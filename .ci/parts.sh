@@ -166,8 +166,8 @@ workers() {
 # A short run of each fuzz target, with a fixed seed.
 fuzz() {
     for target in segment image events requests replies tables tephra; do
-        # For so few runs, build time matters more than speed.
-        CARGO_PROFILE_RELEASE_OPT_LEVEL=1 verify/fuzz/run.sh "$target" 5000 -seed=1 2>&1 | tail -n 6
+        # For so few runs, build time matters more than speed. Inputs that earlier runs have saved would change the course.
+        CARGO_PROFILE_RELEASE_OPT_LEVEL=1 CORPUS=$scratch/corpus verify/fuzz/run.sh "$target" 5000 -seed=1 2>&1 | tail -n 6
     done
 }
 

@@ -199,5 +199,7 @@ async def main(directory: Path) -> int:
 
 
 if __name__ == "__main__":
+    # The pods have sessions of their own, so a signal to this process group does not reach them. They are killed on the way out.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     with tempfile.TemporaryDirectory(prefix="seriatim-pods-") as name:
         sys.exit(asyncio.run(main(Path(name))))

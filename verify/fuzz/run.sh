@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Fuzzes one target: verify/fuzz/run.sh TARGET [RUNS] [OPTION OF LIBFUZZER...]
-# Inputs that add coverage are saved beside it in corpus/TARGET, and a failing input as crash-*.
+# Inputs that add coverage are saved beside it in corpus/TARGET, and a failing input as crash-*. CORPUS names another directory than corpus.
 set -euo pipefail
 cd "$(dirname "$0")"
 target=${1:?"segment, image, events, requests, replies, tables or tephra"} runs=${2:-1000000}
@@ -12,6 +12,7 @@ export RUSTFLAGS="--cfg fuzzing -Cpasses=sancov-module -Cllvm-args=-sanitizer-co
 -Cllvm-args=-sanitizer-coverage-trace-compares -Ccodegen-units=1"
 host=$(rustc -vV | sed -n 's/^host: //p')
 cargo build --release --quiet --target "$host" --target-dir ../../target/fuzz --bin "$target"
-mkdir -p "corpus/$target"
+corpus=${CORPUS:-corpus}/$target
+mkdir -p "$corpus"
 exec "../../target/fuzz/$host/release/$target" -runs="$runs" -max_len=4096 -timeout=10 -rss_limit_mb=2048 -print_final_stats=1 \
-    "$@" "corpus/$target"
+    "$@" "$corpus"
