@@ -6,6 +6,7 @@
 
 mod names;
 mod second_api;
+mod third_api;
 
 use std::error::Error;
 

@@ -22,7 +22,7 @@ pub fn assert_found(case: &str, campaign: Campaign, symptom: &str, run: impl Fn(
         panic!("{case}: the first violation within {} seeds is missing, or lacks \"{symptom}\"", campaign.seeds)
     };
     // Unlike `eprintln!`, this shows although the test passes.
-    writeln!(io::stderr(), "to save this search, put into verify/sim/tests/known_seeds.txt: {case} {seed}").unwrap();
+    let _ = writeln!(io::stderr(), "to save this search, put into verify/sim/tests/known_seeds.txt: {case} {seed}");
 }
 
 fn known_seed(case: &str) -> Option<u64> {

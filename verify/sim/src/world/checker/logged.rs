@@ -107,6 +107,12 @@ impl World {
         Ok(Some(observed))
     }
 
+    /// Whether a restore has taken the sequencer back, and a store has removed versions by a later bound than `settled`. A
+    /// snapshot with that settled pointer may then miss expired values that it takes for alive, so a `Db` may refuse to read them.
+    pub fn has_expired_beyond(&mut self, settled: WritePointer) -> bool {
+        !self.reference.feed.forks.is_empty() && self.logged().bounds.values().any(|bound| *bound > settled)
+    }
+
     /// A `Db` may refuse a store that has fallen back to before the history. Otherwise only a restore may make it refuse its stores
     /// or a snapshot, and only one that went behind a removal does so for good.
     /// `forks` is the number of restores before the first snapshot of the work that failed, if it has one.

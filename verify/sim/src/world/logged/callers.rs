@@ -57,6 +57,12 @@ impl<'a> View<'a> {
     /// Checks what was read of some keys. Returns their numbers, or `None` if the read failed or its snapshot had expired.
     async fn check(&mut self, keys: Vec<Key>, read: Result<Vec<Entry>, Error>) -> Result<Option<Vec<i64>>, Violation> {
         let expected = self.expected.clone();
+        if matches!(read, Err(Error::SnapshotUndone)) && keys.iter().any(|key| EXPIRING.contains(key)) {
+            let settled = self.snapshot.settled();
+            if self.io.world.with(move |world| world.has_expired_beyond(settled)).await {
+                return Ok(None);
+            }
+        }
         let Some(entries) = self.io.judge_since(Some(expected.forks), read).await? else { return Ok(None) };
         let checked = self.io.world.with(move |world| world.check_entries(&expected, &keys, &entries)).await?;
         Ok(checked.map(|Observed { reads, sums, .. }| {
