@@ -57,8 +57,8 @@ const ROWS_MORE: usize = 1024;
 /// transactions were still open when the total was computed.
 const ROWS_PER_GAP: usize = 4;
 
-/// A plain version of a counter: a value in the key's own row, which a put, a delete or a fold of adds has written. The
-/// default, with the pointer 0, stands for a counter without a plain version.
+/// A plain version of a counter: a value in the key's own row, which a put, a delete or a cleaner that sums up old adds
+/// has written. The default, with the pointer 0, stands for a counter without a plain version.
 #[derive(Default)]
 struct Plain {
     pointer: WritePointer,
@@ -87,8 +87,8 @@ struct Adds {
     visible: Vec<Add>,
     /// The running total at which the read stopped, if it found a usable total.
     total: Option<Total>,
-    /// The gaps of `total` that were searched for adds, in ascending order. In these ranges of pointers, a transaction
-    /// may have committed after the total was computed.
+    /// The ranges of pointers in which a transaction may have committed after `total` was computed, in ascending order.
+    /// They were searched for adds that the total lacks.
     changed_gaps: Vec<Gap>,
     /// The pointers of the adds that were read, but that the snapshot does not see.
     invisible: Vec<WritePointer>,
@@ -161,7 +161,8 @@ impl<S: Source> Reader<'_, S> {
         loop {
             let base = self.refresh_plain(row, &mut plain).await?;
             if adds.total.as_ref().is_some_and(|total| total.pointer < base) {
-                // The plain version is newer than the running total, and so replaces the total.
+                // The plain version (the value in the key's own row) is newer than the running total, and so replaces
+                // the total.
                 adds.total = None;
                 adds.changed_gaps.clear();
             }
@@ -170,8 +171,8 @@ impl<S: Source> Reader<'_, S> {
                     Some(Sum { value: total.value, version: total.pointer })
                 }
                 // A transaction at or below the plain version was open when the total was computed, and may have
-                // committed since. That transaction may have written the plain version, or a fold may have moved its
-                // add there. So the total is unusable, and all adds above the plain version are read.
+                // committed since. That transaction may have written the plain version, or a cleaner may have summed
+                // its add into that version. So the total is unusable, and all adds above the plain version are read.
                 Some(_) => {
                     adds = self.adds(row, Some(base), &mut plain).await?;
                     continue;
@@ -200,9 +201,9 @@ impl<S: Source> Reader<'_, S> {
         Ok(newest.map(|Version { pointer, value }| Plain { pointer, value }).unwrap_or_default())
     }
 
-    /// Reads the counter's plain version again, and stores it in `highest` unless `highest` is newer. Returns the
-    /// pointer of `highest`. A second read can find an older version, because a failover of a store can take back a
-    /// fold.
+    /// Reads the counter's plain version (the value in the key's own row) again, and stores it in `highest` unless
+    /// `highest` is newer. Returns the pointer of `highest`. A second read can find an older version, because a
+    /// failover of a store can lose the version into which a cleaner has summed old adds.
     async fn refresh_plain(&self, row: &[u8], highest: &mut Plain) -> Result<WritePointer, Error> {
         let plain = self.plain(row, self.snapshot.read_pointer).await?;
         if plain.pointer >= highest.pointer {
@@ -215,7 +216,7 @@ impl<S: Source> Reader<'_, S> {
     ///
     /// With a `floor`, it reads all adds above that pointer and uses no running total. Without a floor, it stops at the
     /// first running total that the snapshot can use. If the first page has no such total, it reads the plain version
-    /// into `plain`, and goes no lower than that version.
+    /// (the value in the key's own row) into `plain`, and goes no lower than that version.
     async fn adds(&self, row: &[u8], mut floor: Option<WritePointer>, plain: &mut Plain) -> Result<Adds, Error> {
         let uses_totals = floor.is_none();
         let mut adds = Adds::default();
@@ -248,8 +249,8 @@ impl<S: Source> Reader<'_, S> {
             start = next;
             limit = ROWS_MORE;
             if floor.is_none() {
-                // Adds below the plain version no longer count, but many may be stored until a cleaner removes them.
-                // Stopping at the plain version avoids reading them.
+                // Adds below the plain version (the value in the key's own row) no longer count, but many may be stored
+                // until a cleaner removes them. Stopping at the plain version avoids reading them.
                 floor = Some(self.refresh_plain(row, plain).await?);
             }
         }

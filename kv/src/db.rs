@@ -179,8 +179,9 @@ impl Db {
         Ok(Db::new(crate::store::memory::MemoryStore::new(), sequencer))
     }
 
-    /// Sets the limits of the feed, for a database whose sequencer runs in this process. The limits of the feed's
-    /// history on disk are stored with the history.
+    /// Sets all limits of the feed, for a database whose sequencer runs in this process. The limits in
+    /// `settings.history` are also saved on disk, and still apply after a restart. The other limits are not saved, so
+    /// set them at every start.
     ///
     /// # Errors
     /// [`Error::Transport`] if the sequencer is a server, which has flags for these settings, or if a size is out of
@@ -200,8 +201,8 @@ impl Db {
     ///
     /// A commit then carries its writes to the sequencer, and takes one sync. The stores get them afterwards, from
     /// threads that the first commit starts. A store that loses its newest writes is repaired, old versions go by
-    /// themselves, and consumers can [follow](Db::follow) the commits. The sequencer's log, images and backups hold the
-    /// keys and values.
+    /// themselves, and consumers can [follow](Db::follow) the commits. The sequencer's log, saved states and backups
+    /// then hold the keys and values, so protect them as you do the stores.
     ///
     /// # Errors
     /// [`Mismatch::Direct`](crate::Mismatch::Direct) if a store has been written before,
@@ -286,8 +287,8 @@ impl Db {
         let mut attempts = Attempts::new(None);
         loop {
             let contender = &mut attempts.contender;
-            // The change set of this attempt, if the attempt waited in a queue. After repeated conflicts, the next
-            // attempt reserves these keys at the sequencer.
+            // The hashed keys of this attempt's commit, if the attempt waited in the queue of a contended key. After
+            // repeated conflicts, the next attempt reserves these keys at the sequencer.
             let mut changes = None;
             let result = backend.mode().and_then(|mode| {
                 // A deferred transaction promises that no write reaches a store before its commit is decided.
@@ -352,14 +353,14 @@ impl Db {
         }
     }
 
-    /// Writes everything committed so far to the stores of a logged database, and releases those commits from the feed
-    /// once they are durable in the stores. A program need not call this method, because background threads do the same
-    /// work.
+    /// Writes everything committed so far to the stores of a logged database, and tells the sequencer, once those
+    /// commits are durable in the stores, that it need not keep them for the stores any longer. A program need not call
+    /// this method, because background threads do the same work.
     ///
     /// # Errors
     /// [`Error::NotLogged`], or the first failure of a store. If a store fails, the other stores have still caught up.
-    /// A store's replica that lacks commits is a failure only if the feed keeps no history, or has the strict rule for
-    /// replicas.
+    /// A store's replica that lacks commits is a failure only if the sequencer keeps no history of the feed on disk, or
+    /// is set to keep each commit until all replicas have confirmed it (`strict_replicas`).
     pub fn catch_up(&self) -> Result<(), Error> {
         let driver = self.backend.logged("apply the feed")?;
         self.snapshot()?;
@@ -399,17 +400,19 @@ impl Db {
         Err(Error::NotLogged { action: "verify the feed" })
     }
 
-    /// Collects garbage in one pass: versions of invalid transactions that can no longer write, and old versions and
-    /// tombstones that no reader needs. It also folds the [adds](Tx::add) that all readers see into one version. The
-    /// pass reads every version once, while transactions and views continue. The sequencer forgets an invalid
-    /// transaction only when every database has reported that it has removed the transaction's versions.
+    /// Collects garbage in one pass: versions of invalid transactions (ended without a commit or a clean rollback) that
+    /// can no longer write, and old versions and tombstones that no reader needs. It also folds the [adds](Tx::add)
+    /// that all readers see into one version. The pass reads every version once, while transactions and views continue.
+    /// The sequencer forgets an invalid transaction only when every database has reported that it has removed the
+    /// transaction's versions.
     ///
     /// A logged database collects its garbage by itself, a row at a time. There a pass also applies the feed to the
     /// stores, and at once removes everything that is due.
     ///
     /// A database registers itself with the sequencer, and the pass reports under that registration. The pass also
-    /// registers `name` and reports under that name, as earlier releases did. The report relies on
-    /// [`Store::flush`](crate::Store::flush) making the removals durable.
+    /// registers `name` and reports under that name, as earlier releases of Seriatim did. The report tells the
+    /// sequencer that the versions are gone for good, so [`Store::flush`](crate::Store::flush) must make the removals
+    /// durable.
     ///
     /// # Errors
     /// If the store fails, or the sequencer does not answer or has too many registered stores. Completed removals stay;
@@ -455,13 +458,14 @@ impl Db {
     }
 
     /// Applies pending [atomic batches](RunOptions::recorded) of any client to these stores, as many batches as the
-    /// sequencer hands out in one lease. Call it periodically; several clients may do so at once. A store that times
-    /// out is skipped for a while, so that it does not delay the other stores. A logged database has pending batches
-    /// only from programs that still treated it as direct after its conversion.
+    /// sequencer hands out at a time. Call it periodically; several clients may do so at once. A store that times out
+    /// is skipped for a while, so that it does not delay the other stores. A logged database has pending batches only
+    /// from programs that still treated it as direct after its conversion.
     ///
     /// # Errors
     /// If the sequencer does not answer, or a store does not [belong](Error::Mismatch) to it. A store's failure is no
-    /// error: the batch is offered again later. A batch whose keys are no rows of tables is quarantined.
+    /// error: the batch is offered again later. A batch whose keys are no rows of tables is quarantined: the sequencer
+    /// keeps it, but no longer offers it.
     pub fn replay(&self) -> Result<Replayed, Error> {
         match self.backend.mode()? {
             Mode::Direct(shards) => {
@@ -472,8 +476,8 @@ impl Db {
     }
 
     /// Checks now that all stores and the sequencer belong together. Empty stores become a direct database. Stores that
-    /// an earlier release wrote, which have no identity yet, are given one. Every transaction makes this check too, but
-    /// a program can call this method at its start to fail early.
+    /// an earlier release of Seriatim wrote, which have no identity record yet, are given one. Every transaction makes
+    /// this check too, but a program can call this method at its start to fail early.
     ///
     /// # Errors
     /// [`Error::Mismatch`], or if a store or the sequencer does not answer.
@@ -526,8 +530,8 @@ impl Db {
     ///
     /// # Errors
     /// If a store or the sequencer fails; repeat the call then. The call reads all rows, and waits up to 150 s for the
-    /// sequencer's write pointers to pass the newest stored version. If that would take longer, it fails with
-    /// [`Error::VersionsAhead`]. It fails with [`Error::NotDirect`] if a store is logged.
+    /// sequencer's transaction IDs, which follow its clock, to pass the newest stored version. If that would take
+    /// longer, it fails with [`Error::VersionsAhead`]. It fails with [`Error::NotDirect`] if a store is logged.
     pub fn attach(&self) -> Result<Identity, Error> {
         self.direct("attach the stores")?.attach().cloned()
     }
@@ -541,7 +545,7 @@ impl Db {
     }
 
     /// Lists the tables of the database, each with its stored table kind: plain, with adds, or with a time to live. A
-    /// table is missing if only earlier releases, which stored no table kinds, have written to it.
+    /// table is missing if it was written only by earlier releases of Seriatim, which stored no table kinds.
     ///
     /// # Errors
     /// If the first store does not answer, or as for [`Db::snapshot`].

@@ -164,7 +164,7 @@ pub enum Error {
         /// The name of the table.
         table: String,
     },
-    /// The checkpoint belongs to another transaction, or a rollback to an earlier checkpoint discarded it.
+    /// The checkpoint (savepoint) belongs to another transaction, or a rollback to an earlier checkpoint discarded it.
     #[error("the transaction has no such checkpoint")]
     NoCheckpoint,
     /// An atomic batch with the option [`if_available`](crate::RunOptions::if_available) found that some of its stores
@@ -220,8 +220,8 @@ pub enum Error {
         /// The name of the table.
         table: String,
     },
-    /// [`Db::attach`](crate::Db::attach) did not attach the stores, because they hold a version far above the write
-    /// pointers that the sequencer issues now.
+    /// [`Db::attach`](crate::Db::attach) did not attach the stores, because they hold a version far above the
+    /// transaction IDs (write pointers) that the sequencer issues now.
     #[error(
         "the stores hold version {version}, which is {ahead:.0?} ahead of the sequencer: correct its clock, or wait \
          that long"
@@ -232,8 +232,8 @@ pub enum Error {
         /// The time until the sequencer's write pointers, which follow its clock, reach the newest stored version.
         ahead: Duration,
     },
-    /// [`Db::alter_table`](crate::Db::alter_table) did not change a table's kind, because a transaction that may use
-    /// the old table kind has not ended.
+    /// [`Db::alter_table`](crate::Db::alter_table) did not change a table's kind (its adds or its time to live),
+    /// because a transaction that may use the old table kind has not ended.
     #[error("cannot change table {} while transaction {tx} is open: end it, or wait for it", quote(table))]
     TableInUse {
         /// The name of the table.
@@ -241,14 +241,16 @@ pub enum Error {
         /// The oldest open transaction.
         tx: WritePointer,
     },
-    /// The sequencer refused the store's registration or cleaning report. Completed removals stay; clean again.
+    /// The sequencer refused the store's registration, or its report of a cleaning pass. Versions that the pass has
+    /// removed stay removed; run the pass again.
     #[error("the sequencer refused the store's request: {0}")]
     StoreRefused(#[from] StoreRefusal),
     /// The sequencer refused a request about the feed of a logged database.
     #[error("{0}")]
     Feed(#[source] FeedError),
-    /// The snapshot of a logged database is from before a restore of the sequencer. Or it still has the time of the
-    /// restore point, and values that it would see have expired and been removed since. Take a new snapshot.
+    /// The snapshot of a logged database is from before a restore of the sequencer. Or it is from just after the
+    /// restore, when the database's clock still stood at the restore point, and would see values that a store may
+    /// already have removed as expired. Take a new snapshot.
     #[error("the snapshot is from before a restore of the sequencer: take a new one")]
     SnapshotUndone,
     /// A logged database was to be created with no partitions, or with too many.

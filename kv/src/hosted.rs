@@ -84,8 +84,8 @@ pub struct Run {
     /// The change ID (hash) of the contended key in whose queue the next attempt begins. `None` if the attempt begins
     /// at once.
     queue: Option<ChangeId>,
-    /// The change set of the last commit, if that attempt waited in a queue. After repeated conflicts, the run reserves
-    /// these keys.
+    /// The hashed keys of the last attempt's commit, if that attempt waited in a queue. After repeated conflicts, the
+    /// next attempt reserves these keys at the sequencer, so that no other transaction can change them first.
     changes: Option<Box<ChangeSet>>,
 }
 
@@ -115,8 +115,8 @@ impl Run {
         self.queue
     }
 
-    /// Takes the run's current attempt apart for its commit. If the attempt has waited in a queue, the run keeps the
-    /// attempt's change set in case the commit fails.
+    /// Takes the current attempt apart for its commit. If the attempt has waited in the queue of a contended key, its
+    /// hashed keys are kept, so that a later attempt can reserve them if the commit fails.
     fn prepare_commit<'h>(&mut self, held: Held<'h>) -> ToCommit<'h> {
         let commit = held.into_commit();
         if self.queue.is_some() {
@@ -129,7 +129,8 @@ impl Run {
 
 impl Host {
     /// Checks the database, and prepares it for remote transactions. The database's sequencer must be the built-in
-    /// client of a server or an embedded sequencer, because other coordinators lack the calls for batches.
+    /// client of a server or an embedded sequencer, because other coordinators lack the calls that begin or commit many
+    /// transactions in one round trip.
     pub fn new(db: Db) -> Result<Host, Error> {
         db.snapshot()?;
         let identity = match db.backend().known_mode() {
@@ -222,9 +223,9 @@ impl Host {
         }
     }
 
-    /// Starts a new run of the client's transaction function `site`, whose first read is of these keys. If the function
-    /// has lately lost a conflict over one of the keys, the first attempt will begin in that key's queue. This call
-    /// does no I/O.
+    /// Starts a new run (series of attempts) of the client's transaction function `site`, whose first read is of these
+    /// keys. If the function has lately lost a conflict over one of the keys, the first attempt will begin in that
+    /// key's queue. This call does no I/O.
     pub fn run(&self, site: u64, table: &str, keys: &[&[u8]]) -> Run {
         /// Only this many keys of the first read are compared with the hot keys.
         const KEYS_MAX: usize = 8;
@@ -249,8 +250,8 @@ impl Host {
             || self.db.backend().has_become_logged(error)
     }
 
-    /// Records that an attempt of a run has failed. Returns true if the next attempt will wait in the queue of the
-    /// contended key, so that the client need not pause before it.
+    /// Records that an attempt at a transaction has failed. Returns true if the next attempt will wait in the queue of
+    /// the contended key, so that the client need not pause before it.
     pub fn note_failure(&self, run: &mut Run, error: &Error) -> bool {
         let backend = self.db.backend();
         run.queue = contended_id(error).filter(|_| backend.coordinator.has_queues());
@@ -276,15 +277,16 @@ impl Host {
         }
     }
 
-    /// Begins the next attempt of a run. If the run has a contended key, this waits for the run's turn in that key's
-    /// queue.
+    /// Begins the next attempt at a transaction. If `run`, the history of its attempts, names a contended key, this
+    /// waits for a turn in that key's queue at the sequencer.
     pub fn begin(&self, start: &Start, run: &mut Run) -> Result<Held<'_>, Error> {
         let mode = self.db.backend().mode()?;
         let begun = self.beginning(mode, start).begin(&mut run.attempts.contender, None)?;
         Ok(Held::new(self, mode, begun, start.isolation))
     }
 
-    /// Begins a single transaction that belongs to no client's run, and so waits in no queue.
+    /// Begins a single transaction that has no history of conflicts, and so does not wait in the queue of a contended
+    /// key.
     fn begin_unqueued(&self, start: &Start) -> Result<Held<'_>, Error> {
         self.begin(start, &mut self.run(0, "", &[]))
     }

@@ -85,7 +85,7 @@ pub struct Progress {
     /// The store's stamp: a number that is raised shortly after every change to the store, and then reported to the
     /// sequencer. A copy of the store with a lower stamp lacks changes.
     pub stamp: WritePointer,
-    /// The highest stamp of this store that the sequencer has acknowledged. A sequencer that knows only a lower stamp
+    /// The highest `stamp` of this store that the sequencer has acknowledged. A sequencer that knows only a lower stamp
     /// is an old copy, and lacks decisions about versions in the store.
     pub confirmed: WritePointer,
     /// The store has no version of an invalid transaction up to this pointer.
@@ -127,14 +127,15 @@ impl Identity {
     }
 
     /// The name of a bookmark in the sequencer that records that this database has a store at `location`, so that the
-    /// store is recognised after it was wiped. For the first store, the name of the registration does this job. Returns
-    /// `None` if the location has no address.
+    /// store is recognised after it was wiped. A bookmark is a named entry of the sequencer's registry. The first
+    /// store's location is also in the name under which the database is registered. Returns `None` if the location has
+    /// no address.
     pub(crate) fn location_bookmark(&self, location: &Location) -> Option<StoreName> {
         StoreName::bookmark(&format!("tables/{:016x}/{}", self.database, location_suffix(location)?)).ok()
     }
 
-    /// The name of the bookmark that the conversion to a logged database sets in the sequencer, once it has dropped the
-    /// direct rows.
+    /// The name of the bookmark (an entry of the sequencer's registry) that the conversion to a logged database sets
+    /// once it has dropped the direct database's rows.
     pub(crate) fn converted(&self) -> StoreName {
         StoreName::bookmark(&format!("tables/{:016x}/converted", self.database)).expect("a short name")
     }
@@ -146,9 +147,9 @@ impl Identity {
     }
 }
 
-/// The suffix that stands for a store's address in the name of a registration or bookmark. By this suffix a wiped store
-/// is recognised, although it has lost its identity record. The address is hashed, because every client of the
-/// sequencer can list the registrations.
+/// The suffix that stands for a store's address in the names of the entries of the sequencer's registry. By this suffix
+/// a wiped store is recognised, although it has lost its identity record. The address is hashed, because every client
+/// of the sequencer can list the registrations.
 pub(crate) fn location_suffix(location: &Location) -> Option<String> {
     let Location::At(address) = location else { return None };
     Some(format!("@{:016x}", ChangeId::of(address.as_bytes()).0))

@@ -46,10 +46,10 @@
 //!   (write skew). [`Isolation::Serializable`] refuses one of the two. It checks each key that was read, present or
 //!   not, against all later writers. It checks scanned ranges only against serializable writers, so make all writers of
 //!   a scanned table serializable.
-//! - A range is tracked by the first 0, 4, 8, 16 or 32 bytes that all its keys share. This adds a few change IDs to
-//!   each serializable commit, and causes false conflicts with writes near the range. Longer prefixes cause fewer.
-//! - In a logged database the sequencer's log, images and backups hold keys and values, and every `Db` receives every
-//!   write.
+//! - A range is tracked by the first 0, 4, 8, 16 or 32 bytes that all its keys share. This adds a few hashes to each
+//!   serializable commit, and causes false conflicts with writes near the range. Longer prefixes cause fewer.
+//! - In a logged database the sequencer's log, saved states and backups hold keys and values, so protect them as you do
+//!   the stores. Every `Db` also receives every write of the database.
 //! - In a direct database, obsolete versions and those of clients that died stay until they are cleaned, by
 //!   [`Db::clean_in_background`] or by `seriatim tables clean`. Each pass reads the whole store once.
 //! - Calls block. From async code use `spawn_blocking`: everything here is `Send + Sync + 'static`.
@@ -151,7 +151,8 @@ fn lock<T: ?Sized>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> 
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
-/// Compiles the examples of the READMEs and of the handbook. `pages/` holds symbolic links, which `cargo package` resolves.
+/// Compiles the examples of the READMEs and of the handbook. `pages/` holds symbolic links, which `cargo package`
+/// resolves.
 #[cfg(doctest)]
 mod pages {
     #[doc = include_str!("../README.md")]

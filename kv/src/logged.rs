@@ -115,8 +115,8 @@ pub struct Settings {
     /// The size of the pieces in which [`Logged::stage`] sends a large entry to the sequencer. Default 1 MiB.
     pub piece_bytes: usize,
     /// Once the process has committed more than this many bytes without applying them to the stores, a committing
-    /// thread applies them itself. At 16 times as many bytes without a release, the thread also releases entries and
-    /// collects garbage. Default 2 MiB.
+    /// thread applies them itself. At 16 times as many bytes without a sync of the stores, the thread also syncs them,
+    /// lets the sequencer drop the entries, and collects garbage. Default 2 MiB.
     pub backlog_bytes: u64,
     /// How long the process keeps an entry in memory after the stores have it. A read that is under way may have got
     /// its answer from the store before that, and still needs the entry. Default 100 ms.
@@ -167,11 +167,11 @@ pub struct Logged {
     totals: Mutex<Totals>,
     /// Which rows each page of the feed may contain. Only reads from a store that refuses new entries need this.
     summaries: Mutex<Summaries>,
-    /// When to apply, release and collect next for each store.
+    /// For each store, when next to write new entries to it, sync it, and remove its old versions.
     maintenance: Maintenance,
     /// How far each store should be, and which stores have lost data and are catching up.
     repairs: Repairs,
-    /// The progress of garbage collection that is remembered from one turn to the next.
+    /// The progress of garbage collection that is remembered from one call to the next.
     collector: Collector,
     /// The partition that answered the last read of reserved rows, such as the settings of tables. Every partition has
     /// a copy of these rows, and the next read tries this partition first.
@@ -253,8 +253,9 @@ impl Logged {
     }
 }
 
-/// Applying, releasing and collecting. Each of these jobs is tried for every store even if one store fails. The call
-/// returns the first error, and [`Io::note_failure`] receives the errors of all stores.
+/// Writing entries to the stores (applying), letting the sequencer drop them (releasing), and removing old versions
+/// (collecting). Each of these is tried for every store even if one store fails. The call returns the first error, and
+/// [`Io::note_failure`] receives the errors of all stores.
 impl Logged {
     /// Writes all entries that were committed before this call to the stores.
     pub async fn apply(&self, io: &impl Io) -> Result<(), Error> {
@@ -275,19 +276,22 @@ impl Logged {
     }
 
     /// Lets a thread that has just committed help with maintenance. The call does nothing unless this process has
-    /// committed more than [`Settings::backlog_bytes`] without applying them, or far more without releasing them.
+    /// committed more than [`Settings::backlog_bytes`] without writing them to the stores, or far more without letting
+    /// the sequencer drop them.
     pub async fn relieve(&self, io: &impl Io) -> Result<(), Error> {
         Turn::new(self, io, Cause::Backlog).reduce_backlog().await
     }
 
-    /// Applies and releases at once, because the sequencer has no room for further entries or the process is ending. A
-    /// store that has just taken long to fail is left out, so that the attempts of a transaction wait for it only once.
+    /// Writes new entries to the stores and lets the sequencer drop them without delay, because the sequencer has no
+    /// room for further entries or the process is ending. A store that has just taken long to fail is left out, so that
+    /// the attempts of a transaction wait for it only once.
     pub async fn shorten_tail(&self, io: &impl Io) -> Result<(), Error> {
         Turn::new(self, io, Cause::Urgency).apply_and_release().await
     }
 
-    /// One turn of a background thread: applies, releases and collects where that is due. Returns whether the feed had
-    /// new entries. A release can take seconds, during which a second thread that calls this function goes on applying.
+    /// One turn of a background thread: writes new entries to the stores, syncs the stores so that the sequencer can
+    /// drop these entries, and removes old versions, each where it is due. Returns whether the feed had new entries. A
+    /// sync can take seconds, during which a second thread that calls this function goes on writing entries.
     pub async fn maintain(&self, io: &impl Io) -> Result<bool, Error> {
         Turn::new(self, io, Cause::Clock).do_all().await
     }
@@ -299,12 +303,13 @@ impl Logged {
     }
 
     /// The bytes that this process has committed since it last applied entries to the stores. Until it first applies,
-    /// this includes the unreleased entries that it found when it opened the database.
+    /// this includes the entries that the sequencer was still keeping for the stores when it opened the database.
     pub fn backlog(&self) -> u64 {
         self.maintenance.unapplied_bytes()
     }
 
-    /// Takes over the unreleased entries that earlier processes have left, when this process opens the database.
+    /// Called when this process opens the database. Notes how far each store has confirmed the feed as durable, and
+    /// counts the later entries, which earlier processes have left, as this process's backlog.
     pub(crate) fn inherit(&self, info: &FeedInfo) {
         self.repairs.note_releases(self, info);
         self.maintenance.inherit_backlog(info, &self.settings);

@@ -158,9 +158,9 @@ fn check_age(age: Duration, max: Duration) -> Result<(), Error> {
 /// database it is the merged view, which combines the stores with the recent commits from the feed.
 #[expect(async_fn_in_trait, reason = "each driver knows its source, and whether its futures are `Send`")]
 pub trait Source: Copy {
-    /// Reads the newest visible and unexpired version of each of these rows at once. The table must not have adds. The
-    /// default returns `None`, which means that the source has no such shortcut, and the reader has to ask for the
-    /// versions of each row.
+    /// Reads the newest visible and unexpired version of each of these rows at once. The table must not be one of
+    /// counters. The default returns `None`, which means that the source has no such shortcut, and the reader has to
+    /// ask for the versions of each row.
     async fn visible(&self, _table: &Table, _rows: &[&[u8]]) -> Option<Result<Vec<Option<Version>>, Error>> {
         None
     }

@@ -232,8 +232,9 @@ pub trait Coordinator: Send + Sync + 'static {
         Err(no_batches())
     }
 
-    /// Registers a store, so that the sequencer remembers each invalid transaction until this store has removed that
-    /// transaction's versions. Returns false if the store was already registered.
+    /// Registers a store, so that the sequencer remembers each invalid transaction (one that ended without a commit or
+    /// a confirmed rollback) until this store has removed that transaction's versions. Returns false if the store was
+    /// already registered.
     ///
     /// # Errors
     /// If it was refused, or there was no answer.
@@ -358,8 +359,8 @@ pub enum StoreFailure {
 pub struct TransportError {
     /// The underlying error of the connection or of the sequencer.
     pub source: BoxError,
-    /// True if asking again may help: a lost connection, a restart, a time-out. False for a refused handshake or a
-    /// poisoned log.
+    /// True if asking again may help: a lost connection, a restart, a time-out. False for a refused handshake, or if
+    /// the sequencer's log has failed for good.
     pub transient: bool,
 }
 

@@ -108,7 +108,8 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`StoreError::Refused`] guarantees that the version is never written. After any other error the write is in
-    /// doubt, and the transaction is invalidated instead of aborted.
+    /// doubt, and the transaction is invalidated instead of aborted: the sequencer then hides its versions from all
+    /// snapshots, in case the write arrives after all.
     fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError>;
 
     /// Writes one version of several rows, in any order and not atomically. Default: one `put` for each row.
@@ -158,13 +159,14 @@ pub trait Store: Send + Sync + 'static {
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError>;
 
     /// Makes every `put` and `remove` that returned before this call durable, as far as the store supports it. Called
-    /// before each commit, and before a removal is reported to the sequencer.
+    /// before each commit, and before the sequencer is told that the versions of failed transactions are removed.
     ///
     /// # Errors
     /// If the store cannot tell whether all those writes are durable.
     fn flush(&self) -> Result<(), StoreError>;
 
-    /// Writes one version and makes it durable. A database keeps its identity this way, in rows that start with `0xff`.
+    /// Writes one version and makes it durable. A database uses this for its own records, in rows that start with
+    /// `0xff`. One of them identifies the store, so that a wiped or swapped store is noticed.
     ///
     /// # Errors
     /// As for `put` and `flush`.
@@ -190,8 +192,9 @@ pub trait Store: Send + Sync + 'static {
         false
     }
 
-    /// The interface that a logged database needs, or `None` if this store serves only direct databases. A wrapper
-    /// around a store of this crate should forward the call to the wrapped store.
+    /// The interface for a logged database, whose writes reach the store after their commit. `None` if this store
+    /// serves only direct databases, which write to it before they commit. A wrapper around a store of this crate
+    /// should forward the call to the wrapped store.
     #[doc(hidden)]
     fn partitions(&self) -> Option<&dyn Partitions> {
         None
@@ -210,7 +213,7 @@ pub enum Location {
         is_shared: bool,
     },
     /// A text that names the place, such as a host and a database. No other store of the same sequencer may have the
-    /// same text. Only a hash of the text leaves the process.
+    /// same text. Only a hash of the text leaves the process, so the sequencer does not see the host or the path.
     At(String),
 }
 
@@ -423,8 +426,8 @@ impl StoreError {
         self.cause_as::<RequiredVersionMissing>().is_some()
     }
 
-    /// True if a method of [`Store`] failed because the store belongs to a logged database, which allows no direct
-    /// reads or writes.
+    /// True if a method of [`Store`] failed because the store belongs to a logged database. Such a store changes only
+    /// by applying the sequencer's feed, and allows no direct reads or writes.
     #[doc(hidden)]
     pub fn is_logged(&self) -> bool {
         self.cause_as::<partitions::StoreIsLogged>().is_some()

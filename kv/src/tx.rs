@@ -410,7 +410,8 @@ impl<'a> Tx<'a> {
         checkpoint
     }
 
-    /// Undoes the writes and messages after `checkpoint`, and discards later checkpoints. The read set is not changed.
+    /// Undoes the writes and messages after `checkpoint`, and discards later checkpoints. Reads after the checkpoint
+    /// are not undone, so they can still make the commit conflict.
     ///
     /// # Errors
     /// [`Error::NoCheckpoint`] if the checkpoint was discarded. Nothing is undone.

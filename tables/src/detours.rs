@@ -8,11 +8,11 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// After a detour, a client is not sent away again for this long. Each detour ends all open transactions of the client,
-/// including transactions that need no store.
+/// A client that was sent to another server is not sent away again for this long. Each such move ends all open
+/// transactions of the client, including transactions that need no store.
 const STAY: Duration = Duration::from_secs(15);
 
-/// The recent detours of all clients.
+/// Remembers which clients were lately sent to another table server.
 #[derive(Default)]
 pub(crate) struct Detours {
     /// The time at which each client was last sent away, by session ID. A client keeps its session ID when it
@@ -21,8 +21,8 @@ pub(crate) struct Detours {
 }
 
 impl Detours {
-    /// Returns true, and records the detour, if the client with this session is to be sent away now. Returns false if
-    /// the client was sent away less than [`STAY`] ago.
+    /// Returns true, and records the time, if the client with this session is to be sent to another server now. Returns
+    /// false if the client was sent away less than [`STAY`] ago.
     pub fn begin(&mut self, session: u64, now: Instant) -> bool {
         let is_due = self.sent_at.get(&session).is_none_or(|sent| now >= *sent + STAY);
         if is_due {

@@ -1,4 +1,5 @@
-//! The dispatcher: keeps the clients and their open transactions, enforces the limits, and turns requests into jobs.
+//! The dispatcher: keeps the clients and their open transactions, enforces the limits, and queues each request as a
+//! *job* for the worker threads.
 //!
 //! All of its methods run under the server's mutex, so none of them waits for the sequencer or a store. Dropping a
 //! transaction aborts it, which may wait. The dispatcher therefore hands each ended transaction to a thread that drops
@@ -27,13 +28,13 @@ use crate::lanes::{Lane, Lanes, Running};
 const PENDING_MAX: usize = 8192;
 /// A request that takes more memory than this is worked on alone, so that it does not delay a batch of small requests.
 const SMALL_BYTES: usize = 64 << 10;
-/// A job fails if it is still waiting for a thread this long after its request arrived. The limit is above the 10 s
-/// that a poll of the change feed may wait on purpose.
+/// A request fails if it is still waiting for a thread this long after it arrived. The limit is above the 10 s that a
+/// poll of the change feed may wait on purpose.
 const WAIT_MAX: Duration = Duration::from_secs(15);
 /// The most runs (series of attempts at one transaction) that are remembered between a failed attempt and the client's
 /// retry. The retry of a run that was not remembered starts like a first attempt.
 const RUNS_MAX: usize = 4096;
-/// How long the state of a run is remembered after a failed attempt, for the client's retry.
+/// How long a transaction's earlier conflicts are remembered after a failed attempt, for the client's retry.
 const RUN_KEPT: Duration = Duration::from_secs(2);
 /// A longer label of a client or a transaction is cut to this length.
 const LABEL_BYTES_MAX: usize = 64;
@@ -69,8 +70,8 @@ struct Client<'h> {
     bytes: usize,
 }
 
-/// The dispatcher's record of an open transaction. While a job works on the transaction, the job owns `held` and `run`,
-/// and both are `None` here.
+/// The dispatcher's record of an open transaction. While a request of the transaction is under way, that request's
+/// `Job` owns `held` and `run`, and both are `None` here.
 struct Slot<'h> {
     held: Option<Box<Held<'h>>>,
     run: Option<Box<ClientRun>>,
@@ -78,12 +79,12 @@ struct Slot<'h> {
     bytes: usize,
     /// The end of the transaction's timeout, after which the dispatcher aborts it.
     deadline: Instant,
-    /// Whether a job is committing the transaction. The client can then no longer abort it.
+    /// Whether the transaction's commit request is under way. The client can then no longer abort it.
     is_committing: bool,
 }
 
 impl Slot<'_> {
-    /// Whether a job has the transaction, because one of its requests has no reply yet.
+    /// Whether the transaction has been moved out of this record, for the work on a request that has no reply yet.
     fn is_taken(&self) -> bool {
         self.held.is_none()
     }
@@ -96,13 +97,13 @@ struct RunId {
     number: u64,
 }
 
-/// A run whose last attempt has failed, and whose client is expected to try again.
+/// A series of attempts at one transaction whose last attempt has failed, and whose client is expected to try again.
 struct FailedRun {
     attempts: Run,
     failed_at: Instant,
 }
 
-/// A piece of work that waits in a lane until a thread takes it.
+/// A piece of work that waits in a work queue until a thread takes it.
 pub(crate) enum Task<'h> {
     Request(Box<Job<'h>>),
     /// A transaction to abort. The thread drops it, which waits for the sequencer's answer.
@@ -115,10 +116,10 @@ pub(crate) struct Dispatcher<'h> {
     limits: TableLimits,
     clients: HashMap<ConnectionId, Client<'h>>,
     lanes: Lanes<Task<'h>>,
-    /// Jobs that were set aside because too many replies are still unread by clients. [`Dispatcher::tick`] returns the
-    /// jobs to their lanes once the clients have caught up.
+    /// Requests whose work is postponed because too many replies are still unread by clients. [`Dispatcher::tick`]
+    /// returns them to their work queues once the clients have caught up.
     deferred: Vec<Job<'h>>,
-    /// The runs that are between a failed attempt and the client's retry.
+    /// The conflict history of each transaction that is between a failed attempt and the client's retry.
     failed_runs: HashMap<RunId, FailedRun>,
     /// Ended transactions whose aborts are not urgent. The next [`Dispatcher::tick`] hands them over to be dropped.
     ended: Vec<Held<'h>>,
@@ -136,10 +137,11 @@ fn label(text: &str) -> Option<Arc<str>> {
     (!text.is_empty()).then(|| text[..text.floor_char_boundary(LABEL_BYTES_MAX)].into())
 }
 
-/// Whether a job has to wait until clients have read earlier replies, so that unread replies do not fill the memory.
+/// Whether the work on a request has to wait until clients have read earlier replies, so that unread replies do not
+/// fill the memory.
 ///
-/// Any job waits while its own connection has too many unread replies. A poll of the change feed also waits while all
-/// connections together have too many, because only the reply to a poll can be longer than a frame.
+/// Any request waits while its own connection has too many unread replies. A poll of the change feed also waits while
+/// all connections together have too many, because only the reply to a poll can be longer than a frame.
 fn must_wait(job: &Job<'_>, port: &Port) -> bool {
     port.is_full(job.request.connection) || (job.work.lane == Lane::Poll && port.is_over_limit())
 }
@@ -177,7 +179,7 @@ impl Service for Dispatcher<'_> {
             time: self.counts.time_of(&call),
             taken: None,
         };
-        // A client's abort is answered at once, without a job. The sequencer is told afterwards.
+        // A client's abort is answered at once, without being queued for a worker. The sequencer is told afterwards.
         if let Call::Transaction(Step { target: Target::Open(tx), action: Action::Abort, .. }) = call
             && !self.is_committing(connection, tx)
         {
@@ -234,7 +236,8 @@ impl<'h> Dispatcher<'h> {
         self.clients[&connection].transactions.get(&tx).is_some_and(|slot| slot.is_committing)
     }
 
-    /// Checks a new request against the limits, and prepares the work on it, which includes the choice of its lane.
+    /// Checks a new request against the limits, and prepares the work on it, which includes the choice of its work
+    /// queue.
     fn admit(&mut self, request: &mut Request<'h>, call: &Call<'_>) -> Result<Work<'h>, Failure> {
         if self.client(request.connection).pending >= PENDING_MAX {
             return Err(again(format!(
@@ -392,7 +395,7 @@ impl<'h> Dispatcher<'h> {
         Ok(Some(Work { held: slot.held.take(), run: slot.run.take(), lane, ..Work::default() }))
     }
 
-    /// Appends a job to the lane that its work names.
+    /// Appends a request to the work queue that `job.work.lane` names.
     fn push(&mut self, job: Box<Job<'h>>) {
         let hot_key = match &job.work.run {
             Some(run) if job.work.lane == Lane::Queue => run.attempts.queue(),
@@ -404,8 +407,8 @@ impl<'h> Dispatcher<'h> {
     /// Removes a transaction from its connection, and has it aborted. Returns false if the connection did not have the
     /// transaction.
     ///
-    /// If a job is working on the transaction, only the slot is removed. [`Dispatcher::reply`] finds the slot gone when
-    /// the job ends, and aborts the transaction then.
+    /// If a request of the transaction is under way, only the transaction's record (slot) is removed.
+    /// [`Dispatcher::reply`] finds the slot gone when that request ends, and aborts the transaction then.
     fn remove(&mut self, connection: ConnectionId, tx: WritePointer) -> bool {
         let Some(client) = self.clients.get_mut(&connection) else { return false };
         let Some(slot) = client.transactions.remove(&tx) else { return false };
@@ -413,8 +416,8 @@ impl<'h> Dispatcher<'h> {
         true
     }
 
-    /// Stops counting a removed slot against the limits, and has its transaction aborted, unless a job has the
-    /// transaction.
+    /// Stops counting a removed transaction against the limits, and has it aborted. If a request of the transaction is
+    /// still under way, the abort is left to the end of that request.
     fn free(&mut self, connection: ConnectionId, slot: Slot<'h>) {
         self.open -= 1;
         self.subtract_bytes(connection, slot.bytes);
@@ -424,7 +427,7 @@ impl<'h> Dispatcher<'h> {
     }
 
     /// Passes a transaction on to be dropped, and so aborted, outside the server's mutex: by a worker if the abort is
-    /// urgent, and otherwise after the next tick.
+    /// urgent, and otherwise by the main thread, after its next periodic call of `tick`.
     fn abort_later(&mut self, held: Box<Held<'h>>) {
         if held.has_urgent_abort() {
             self.lanes.push(Lane::Abort, None, Task::Abort(held));
@@ -437,15 +440,16 @@ impl<'h> Dispatcher<'h> {
         self.lanes.has_batch(Instant::now())
     }
 
-    /// Starts the next batch, and returns it with its tasks. Jobs whose connection has ended are failed here, and jobs
-    /// that must wait for clients to read replies are set aside, so the batch may be empty.
+    /// Starts the next batch, and returns it with its tasks. Requests whose connection has ended are failed here, and
+    /// requests that must wait for clients to read earlier replies are postponed, so the batch may be empty.
     pub fn take(&mut self, port: &mut Port) -> Option<(Running, Vec<Task<'h>>)> {
         let (batch, tasks) = self.lanes.take(Instant::now())?;
         let runnable = tasks.into_iter().filter_map(|task| self.keep_if_runnable(task, port)).collect();
         Some((batch, runnable))
     }
 
-    /// Returns the task if a thread should work on it now. Otherwise fails its job, or sets the job aside.
+    /// Returns the task if a thread should work on it now. Otherwise fails the request if its connection has ended, or
+    /// postpones it until clients have read earlier replies.
     fn keep_if_runnable(&mut self, task: Task<'h>, port: &mut Port) -> Option<Task<'h>> {
         match task {
             Task::Request(job) if !self.clients.contains_key(&job.request.connection) => {
@@ -460,8 +464,8 @@ impl<'h> Dispatcher<'h> {
         }
     }
 
-    /// Takes back the jobs of a batch from its thread. A job that has a reply is answered, and any other job goes on in
-    /// the lane that its work names.
+    /// Takes back the requests of a batch from its thread. A request whose reply is ready is answered, and any other
+    /// goes on in the work queue that its `work.lane` names.
     pub fn finish(&mut self, batch: Running, jobs: impl IntoIterator<Item = Box<Job<'h>>>, port: &mut Port) {
         self.lanes.finish(batch);
         for job in jobs {
@@ -469,10 +473,10 @@ impl<'h> Dispatcher<'h> {
         }
     }
 
-    /// Fails a job that has waited in a lane, without working on it.
+    /// Fails a request that has waited in a work queue, without working on it.
     ///
-    /// A job without a transaction may be asking for the outcome of a commit in doubt. Its client is told to send the
-    /// request again, because "unavailable" would claim that the commit has not happened.
+    /// A request without a transaction may be asking for the outcome of a commit in doubt. Its client is told to send
+    /// the request again, because "unavailable" would claim that the commit has not happened.
     fn fail(&mut self, mut job: Box<Job<'h>>, why: &str, port: &mut Port) {
         let has_transaction = job.work.run.is_some();
         let failure = if has_transaction { unavailable(why) } else { again(why) };
@@ -480,8 +484,8 @@ impl<'h> Dispatcher<'h> {
         self.reply(*job, port);
     }
 
-    /// Sends the reply of a finished job. The job's transaction returns to its connection if it stays open, and is
-    /// otherwise aborted, unless it has committed.
+    /// Sends the reply to a finished request. If the request's transaction stays open, it returns to its connection.
+    /// Otherwise the transaction is aborted, unless it has committed.
     fn reply(&mut self, Job { request, work }: Job<'h>, port: &mut Port) {
         let Work { mut held, run, stays_open, reply, store_failure, .. } = work;
         let connection = request.connection;
@@ -491,8 +495,8 @@ impl<'h> Dispatcher<'h> {
         }
         self.pending -= 1;
         self.subtract_bytes(connection, request.bytes);
-        // If the transaction's slot is already gone, the transaction was ended while the job had it, for example by the
-        // client's abort.
+        // If the connection no longer lists the transaction, it was ended while this request was under way, for example
+        // by the client's abort.
         let is_wanted = match request.taken {
             Some(tx) => self.remove(connection, tx),
             None => true,
@@ -519,7 +523,7 @@ impl<'h> Dispatcher<'h> {
     }
 
     /// Decides whether a client whose request has failed at a store is sent to another table server, and records the
-    /// detour if so.
+    /// time if so.
     fn begin_detour(&mut self, connection: ConnectionId) -> bool {
         match self.clients.get(&connection) {
             Some(client) => self.detours.begin(client.session, Instant::now()),
@@ -529,8 +533,8 @@ impl<'h> Dispatcher<'h> {
         }
     }
 
-    /// Remembers a run whose attempt has failed, unless its client will not retry or too many runs are remembered
-    /// already.
+    /// Remembers a failed transaction's conflicts for its next attempt, unless the client will not retry or too many
+    /// failed transactions are remembered already.
     fn keep_for_retry(&mut self, connection: ConnectionId, ClientRun { number, attempts }: ClientRun) {
         if number != 0 && self.failed_runs.len() < RUNS_MAX {
             self.failed_runs.insert(RunId { connection, number }, FailedRun { attempts, failed_at: Instant::now() });
@@ -542,8 +546,9 @@ impl<'h> Dispatcher<'h> {
         self.pending == 0
     }
 
-    /// Does the periodic work: resumes the jobs that were set aside, fails the jobs that have waited too long, and
-    /// updates the gauges. With `checks_expiry`, it also searches all clients for transactions whose timeout is over.
+    /// Does the periodic work: resumes the requests that were postponed until clients had read earlier replies, fails
+    /// the requests that have waited too long for a thread, and updates the gauges. With `checks_expiry`, it also
+    /// searches all clients for transactions whose timeout is over.
     ///
     /// Returns the ended transactions, which the caller aborts by dropping them after it has released the mutex.
     pub fn tick(&mut self, port: &mut Port, checks_expiry: bool) -> Vec<Held<'h>> {
@@ -560,8 +565,8 @@ impl<'h> Dispatcher<'h> {
         std::mem::take(&mut self.ended)
     }
 
-    /// Returns each job that was set aside to its lane, if enough replies have been read by now or the job's connection
-    /// has ended.
+    /// Returns each request that was postponed because of unread replies to its work queue, if clients have read enough
+    /// replies by now or the request's connection has ended.
     fn resume_deferred(&mut self, port: &Port) {
         let is_due = |job: &mut Job<'_>| !must_wait(job, port) || !self.clients.contains_key(&job.request.connection);
         let due: Vec<_> = self.deferred.extract_if(.., is_due).collect();
@@ -570,7 +575,7 @@ impl<'h> Dispatcher<'h> {
         }
     }
 
-    /// Fails the jobs that are still waiting in a lane [`WAIT_MAX`] after their requests arrived.
+    /// Fails the requests that are still waiting in a work queue [`WAIT_MAX`] after they arrived.
     fn fail_overdue(&mut self, now: Instant, port: &mut Port) {
         let is_overdue = |task: &Task<'_>| matches!(task, Task::Request(job) if now > job.request.arrived + WAIT_MAX);
         for task in self.lanes.take_overdue(is_overdue) {
@@ -579,7 +584,8 @@ impl<'h> Dispatcher<'h> {
         }
     }
 
-    /// Aborts the transactions whose timeout is over, unless a job has them. Also forgets old detours and failed runs.
+    /// Aborts the transactions whose timeout is over, except those with a request under way. Also drops the old records
+    /// of clients that were sent to another server, and of failed attempts that were not retried.
     fn expire(&mut self, now: Instant) {
         self.detours.forget_old(now);
         self.failed_runs.retain(|_, run| now < run.failed_at + RUN_KEPT);
@@ -595,8 +601,8 @@ impl<'h> Dispatcher<'h> {
         }
     }
 
-    /// Ends the transactions of all clients, because the server is stopping. Jobs that still wait in a lane then get a
-    /// failure as soon as a thread takes them.
+    /// Ends the transactions of all clients, because the server is stopping. Requests that still wait in a work queue
+    /// then get a failure as soon as a thread takes them.
     pub fn end_all(&mut self) {
         let connections: Vec<_> = self.clients.keys().copied().collect();
         for connection in connections {

@@ -1,8 +1,8 @@
 //! The requests of consumers that follow the change feed.
 //!
-//! The server keeps nothing for a consumer: each request carries a *cursor*, from which the consumer's follower is
-//! rebuilt. A *poll* asks for the commits after the cursor, and may wait if there are none. All waiting polls share one
-//! thread and one request to the sequencer.
+//! The server keeps nothing for a consumer: each request carries a *cursor*, from which the consumer's reader of the
+//! feed (its `Follower`) is rebuilt. A *poll* asks for the commits after the cursor, and may wait if there are none.
+//! All waiting polls share one thread and one request to the sequencer.
 
 use std::time::{Duration, Instant};
 
@@ -22,8 +22,8 @@ const POLL_WAIT_MAX: Duration = Duration::from_secs(10);
 /// only the next request, and their time limits may be short.
 const ROUND: Duration = Duration::from_millis(50);
 
-/// Works on a consumer's request, and gives its job the reply. A poll that has found nothing and still has time to wait
-/// is assigned to [`Lane::Watch`] instead.
+/// Works on a consumer's request, and puts the reply into `work`. A poll that has found nothing and still has time to
+/// wait gets no reply yet, and moves to the queue of waiting polls, [`Lane::Watch`].
 pub(crate) fn answer<'h>(host: &'h Host, request: &Request<'_>, asked: &Follow<'_>, work: &mut Work<'h>) {
     let mut follower = None;
     let result = act(host, asked, &mut follower, work);
@@ -44,8 +44,8 @@ pub(crate) fn answer<'h>(host: &'h Host, request: &Request<'_>, asked: &Follow<'
     let cursor = follower.as_ref().map(Follower::cursor).unwrap_or_default();
     let position = follower.map(|follower| follower.position().to_string()).unwrap_or_default();
     let followed = match (&result, &work.held) {
-        // Every request of a consumer can safely be repeated, so after a passing failure the client is told to send it
-        // again.
+        // Every request of a consumer can safely be repeated, so after a transient failure the client is told to send
+        // it again.
         (Err(failure @ Failure { kind: FailureKind::Unavailable, is_retryable: true, .. }), _) => Err(again(failure)),
         (Err(failure), _) => Err(failure.clone()),
         (Ok(_), Some(held)) => Ok(Followed::Copy(held.tx())),
@@ -121,8 +121,8 @@ fn commit_for_reply(committed: &Committed) -> Commit<'_> {
 
 /// Waits for a new entry of the feed on behalf of all waiting polls, for at most one [`ROUND`].
 ///
-/// If the feed may have a new entry, all polls return to [`Lane::Poll`] to read again. Otherwise only the polls whose
-/// time is over return, and the others wait for another round.
+/// If the feed may have a new entry, all polls return to the work queue [`Lane::Poll`] to read again. Otherwise only
+/// the polls whose time is over return, and the others wait for another round.
 pub(crate) fn watch(host: &Host, jobs: &mut [Box<Job<'_>>]) {
     let polls = jobs.iter().filter_map(|job| job.work.awaits);
     let Some(furthest_behind) = polls.clone().min_by_key(|poll| poll.after.csn) else { return };

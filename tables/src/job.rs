@@ -37,12 +37,12 @@ pub(crate) struct Request<'h> {
     pub counts: &'h TableCounts,
     /// The histogram that records how long requests of this type wait for their replies.
     pub time: &'h Histogram,
-    /// The open transaction that this request continues, if any. The request's job has taken the transaction from the
-    /// dispatcher, and gives it back with the reply.
+    /// The open transaction that this request continues, if any. The transaction is taken out of the dispatcher for the
+    /// work on the request, and is given back with the reply.
     pub taken: Option<WritePointer>,
 }
 
-/// The state of the work on one request. It moves with its job from lane to lane.
+/// The state of the work on one request. It moves with the request from one work queue (lane) to the next.
 #[derive(Default)]
 pub(crate) struct Work<'h> {
     /// The options of the transaction that the request asks to begin. `None` once the begin has been attempted, and for
@@ -53,8 +53,8 @@ pub(crate) struct Work<'h> {
     /// The series of attempts that the transaction belongs to. `None` for a request without a transaction, and once no
     /// further attempt can follow.
     pub run: Option<Box<ClientRun>>,
-    /// Whether the request's writes have been added to the transaction. A job that moves to another lane must not add
-    /// them again.
+    /// Whether the request's writes have been added to the transaction. They must not be added again if the request
+    /// moves to another work queue.
     pub has_written: bool,
     /// Whether the transaction stays open after the reply, for further requests of the client.
     pub stays_open: bool,
@@ -63,7 +63,8 @@ pub(crate) struct Work<'h> {
     /// The cursor that a waiting poll has reached in the change feed. When the poll reads the feed again, it starts
     /// here instead of at the cursor in the request.
     pub cursor: Option<String>,
-    /// The lane in which the job waits or runs. A thread that cannot finish the job sets the lane in which it goes on.
+    /// The work queue that the request is in, or was last taken from. A thread that cannot finish the request sets this
+    /// to the queue in which the work goes on.
     pub lane: Lane,
     /// The encoded reply. It is empty until the job is done.
     pub reply: Vec<u8>,
@@ -89,8 +90,8 @@ pub(crate) struct Awaited {
     pub until: Instant,
 }
 
-/// Estimates the bytes of memory that a request needs: its job, its body, and the bookkeeping that its reads and writes
-/// may add to its transaction.
+/// Estimates the bytes of memory that a request needs: its `Job`, its body, and the bookkeeping that its reads and
+/// writes may add to its transaction.
 pub(crate) fn memory_for(call: &Call<'_>, body_bytes: usize) -> usize {
     let added_to_transaction = if let Call::Transaction(step) = call { Held::overhead_of(step) } else { 0 };
     size_of::<Job<'_>>() + body_bytes + added_to_transaction

@@ -1,4 +1,4 @@
-//! The queues in which jobs wait for a thread.
+//! The queues in which jobs (requests to answer, and transactions to abort) wait for a worker thread.
 //!
 //! Each kind of wait has a queue of its own, called a *lane*, with its own limit of threads. A hot key or a slow read
 //! therefore takes no thread away from a commit. The separation is not perfect: any lane may wait for a store if a
@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::ChangeId;
 
-/// A batch that has run for this long counts as slow. A slow batch no longer keeps its lane from starting the next
-/// batch, up to [`Limits::batches_if_slow`].
+/// A batch that has run for this long counts as slow. A slow batch no longer keeps its work queue (lane) from starting
+/// the next batch, up to [`Limits::batches_if_slow`].
 const SLOW_AFTER: Duration = Duration::from_millis(20);
 /// The most begins that this server lets wait at the sequencer for one hot key. Each takes a thread. With two, the
 /// second begin is already in the sequencer's queue when the first transaction ends.
 const WAITERS_PER_KEY: usize = 2;
 
-/// A queue of jobs that wait for the same kind of thing.
+/// A work queue. Each queue is for the requests or aborts that wait for the same kind of thing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Lane {
     /// Small commits of a logged database. A batch of them shares one round trip to the sequencer.
@@ -29,7 +29,7 @@ pub(crate) enum Lane {
     Quick,
     /// Begins that wait at the sequencer for their turn at a hot key, which is a key with recent conflicts.
     Queue,
-    /// Requests that wait for a store, or are too large or slow for a batch. Each job has a thread to itself, but
+    /// Requests that wait for a store, or are too large or slow for a batch. Each request has a thread to itself, but
     /// concurrent reads of these threads share round trips to the store.
     Store,
     /// Aborts that must not be delayed, and whose thread waits for the sequencer's answer.
@@ -44,12 +44,12 @@ pub(crate) enum Lane {
     Watch,
 }
 
-/// All lanes, in the order in which a free thread looks for work. This must also be the order of their declaration,
-/// because `lane as usize` is an index into [`Lanes::queues`].
+/// All work queues, in the order in which a free thread looks for work. This must also be the order of their
+/// declaration, because `lane as usize` is an index into [`Lanes::queues`].
 const LANES: [Lane; 8] =
     [Lane::Commit, Lane::Quick, Lane::Queue, Lane::Store, Lane::Abort, Lane::Poll, Lane::Other, Lane::Watch];
 
-/// The limits of one lane. Each batch that is under way takes one thread.
+/// The limits of one work queue (lane). Each batch that is under way takes one thread.
 struct Limits {
     jobs_per_batch: usize,
     /// The most batches that run at a time, not counting those that have run for longer than [`SLOW_AFTER`].
@@ -81,14 +81,14 @@ pub(crate) struct Running {
     since: Instant,
 }
 
-/// A job that no thread has taken yet.
+/// A queued piece of work (job) that no thread has taken yet.
 struct Waiting<J> {
     /// The hot key that the job's begin will wait for, in [`Lane::Queue`]. `None` in all other lanes.
     hot_key: Option<ChangeId>,
     job: J,
 }
 
-/// The waiting jobs and the running batches of one lane.
+/// One work queue (lane): the jobs that wait for a thread, and the batches of jobs that threads are working on.
 struct Queue<J> {
     waiting: VecDeque<Waiting<J>>,
     running: Vec<Running>,
@@ -117,13 +117,14 @@ impl<J> Lanes<J> {
         Lanes { queues: LANES.map(|_| Queue { waiting: VecDeque::new(), running: Vec::new() }) }
     }
 
-    /// Appends a job to a lane. A job in [`Lane::Queue`] names the hot key that it waits for; others pass `None`.
+    /// Appends a job to the work queue `lane`. A job in [`Lane::Queue`] names the hot key that it waits for; others
+    /// pass `None`.
     pub fn push(&mut self, lane: Lane, hot_key: Option<ChangeId>, job: J) {
         self.queues[lane as usize].waiting.push_back(Waiting { hot_key, job });
     }
 
-    /// The first lane that may start a batch now, and the index of that batch's first job among the lane's waiting
-    /// jobs.
+    /// The first work queue (lane) that may start a batch now, and the index of that batch's first job among the lane's
+    /// waiting jobs.
     fn next(&self, now: Instant) -> Option<(Lane, usize)> {
         for (lane, queue) in LANES.into_iter().zip(&self.queues) {
             if !queue.waiting.is_empty()
@@ -144,7 +145,7 @@ impl<J> Lanes<J> {
         self.next(now).is_some()
     }
 
-    /// Starts the next batch, and returns it with its jobs. `None` if no lane may start a batch now.
+    /// Starts the next batch, and returns it with its jobs. `None` if no work queue may start a batch now.
     pub fn take(&mut self, now: Instant) -> Option<(Running, Vec<J>)> {
         let (lane, first) = self.next(now)?;
         let Queue { waiting, running } = &mut self.queues[lane as usize];
@@ -155,15 +156,15 @@ impl<J> Lanes<J> {
         Some((batch, jobs))
     }
 
-    /// Ends a batch, so that its lane may start another.
+    /// Ends a batch, so that its work queue may start another.
     pub fn finish(&mut self, batch: Running) {
         let running = &mut self.queues[batch.lane as usize].running;
         let index = running.iter().position(|other| *other == batch).expect("it was taken");
         running.swap_remove(index);
     }
 
-    /// Removes and returns the jobs at the front of each lane for which `is_overdue` holds. The search of a lane ends
-    /// at its first job that is not overdue.
+    /// Removes and returns the jobs at the front of each work queue for which `is_overdue` holds. The search of a queue
+    /// ends at its first job that is not overdue.
     pub fn take_overdue(&mut self, is_overdue: impl Fn(&J) -> bool) -> Vec<J> {
         let mut overdue = Vec::new();
         for queue in &mut self.queues {

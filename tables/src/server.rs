@@ -1,17 +1,18 @@
 //! The server's threads.
 //!
 //! All workers are alike. A worker waits for the port (the sockets), reads the requests that have arrived, takes a
-//! batch of jobs, works on the batch, and sends the replies. A lone request therefore stays on one thread, and costs no
-//! wake-up beyond that of its socket. Before a worker starts on a batch, it makes sure that another worker waits for
-//! the port, and starts a new worker if there is none. The limits of the lanes bound the number of workers.
+//! batch of them from a work queue, works on the batch, and sends the replies. A lone request therefore stays on one
+//! thread, and costs no wake-up beyond that of its socket. Before a worker starts on a batch, it makes sure that
+//! another worker waits for the port, and starts a new worker if there is none. The limits of the work queues bound the
+//! number of workers.
 //!
 //! The thread that calls [`TableServer::run`] enforces the time limits. Three further threads probe the sequencer,
 //! watch the stores and maintain the database.
 //!
 //! **Concurrency.** One mutex guards the port and the dispatcher, and nothing blocks under it. A transaction is either
-//! in the dispatcher or in one job, and moves between them only under that mutex. A thread that unlocks the mutex while
-//! work is left raises an event. The thread that consumes the event looks for work under the mutex afterwards, so no
-//! work is forgotten.
+//! in the dispatcher or with one request that is under way, and moves between them only under that mutex. A thread that
+//! unlocks the mutex while work is left raises an event. The thread that consumes the event looks for work under the
+//! mutex afterwards, so no work is forgotten.
 
 use std::io;
 use std::net::SocketAddr;
@@ -54,7 +55,7 @@ pub enum ServeError {
     /// The database cannot be opened.
     #[error(transparent)]
     Database(#[from] Error),
-    /// The sequencer's log or the store, which both run inside this process, accepts no more writes.
+    /// The database is embedded in this process, and its sequencer's log or its store accepts no more writes.
     #[error(
         "the embedded database has failed: {0}; no acknowledged commit is lost: check its disk for space and errors, \
          and start again"
@@ -293,7 +294,7 @@ impl<'h> Shared<'h> {
                 let Some((batch, tasks)) = dispatcher.take(port) else { break };
                 if *idle_workers == 0 {
                     // A failure to start a thread is not fatal. New requests then wait until this worker has finished
-                    // its batch, or until the next tick reads them.
+                    // its batch, or until the main thread reads them in its periodic work.
                     drop(self.add_worker(scope, idle_workers));
                 }
                 self.leave(state)?;
@@ -339,7 +340,8 @@ impl<'h> Shared<'h> {
             port.receive(dispatcher)?;
         }
         // If the loop has ended late, a yield has given the processor to another program for a whole time slice. A
-        // sleeping thread would have been woken sooner, so each millisecond of delay pauses busy polling for long.
+        // sleeping thread would have been woken sooner, so each millisecond of delay turns busy polling off for many
+        // further replies.
         let late_ms = Instant::now().saturating_duration_since(until).as_millis().min(100) as u32;
         let was_in_vain = dispatcher.is_idle();
         *replies_until_poll = BUSY_POLL_PAUSE * (u32::from(was_in_vain) + 16 * late_ms);

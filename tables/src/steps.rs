@@ -1,7 +1,8 @@
-//! The work on a batch of jobs, which runs without the server's mutex and may wait for the sequencer and the stores.
+//! The work on a batch of jobs (client requests), which runs without the server's mutex and may wait for the sequencer
+//! and the stores.
 //!
 //! Most jobs are *steps*: requests of a transaction, each with some writes and then one action, such as a read or the
-//! commit. Afterwards each job either has its reply, or names the lane in which it goes on.
+//! commit. Afterwards each job either has its reply, or names the work queue (lane) in which it goes on.
 
 use seriatim_core::{Status, WritePointer};
 use seriatim_kv::hosted::{Held, Host};
@@ -15,11 +16,11 @@ use crate::follow;
 use crate::job::{Job, Request, Work};
 use crate::lanes::Lane;
 
-/// Works on the jobs of one batch, which was taken from `lane`.
+/// Works on the requests of one batch, which was taken from the work queue `lane`.
 pub(crate) fn run<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>]) {
     match lane {
         Lane::Watch => follow::watch(host, jobs),
-        // This lane has no jobs, only transactions to abort, and the worker has already dropped those.
+        // This queue has no requests, only transactions to abort, and the worker has already dropped those.
         Lane::Abort => {}
         Lane::Poll | Lane::Other => {
             for job in jobs {
@@ -39,8 +40,8 @@ pub(crate) fn run<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>]) {
     }
 }
 
-/// Begins the transactions of all jobs that ask for a new transaction, in one round trip to the sequencer. A job whose
-/// begin fails gets that failure as its reply.
+/// Begins the transactions of all requests that ask for a new transaction, in one round trip to the sequencer. A
+/// request whose begin fails gets that failure as its reply.
 fn begin<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>]) {
     let mut starts = Vec::new();
     let mut beginning_jobs = Vec::new();
@@ -51,7 +52,8 @@ fn begin<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>]) {
         }
     }
     let results = match beginning_jobs.first_mut().and_then(|job| job.work.run.as_mut()) {
-        // A batch of this lane has only one job, whose begin waits at the sequencer for its turn at a hot key.
+        // A batch from `Lane::Queue` has only one request, whose begin waits at the sequencer for its turn at a hot
+        // key.
         Some(run) if lane == Lane::Queue => vec![host.begin(&starts[0], &mut run.attempts)],
         _ => host.begin_all(&starts),
     };
@@ -70,15 +72,15 @@ fn begin<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>]) {
 enum Progress {
     /// The request is done, with this result.
     Done(Found),
-    /// The request has to wait for a store, which would delay the other jobs of its batch. It goes on in
-    /// [`Lane::Store`].
+    /// The request has to wait for a store, which would delay the other requests of its batch. It goes on alone, in the
+    /// work queue [`Lane::Store`].
     NeedsStore,
     /// The request is a commit, and its writes are in the transaction. The batch sends all its commits together.
     ReadyToCommit,
 }
 
 /// Works on one request of an open transaction. Returns true if the transaction is now ready to commit. Otherwise the
-/// job has its reply, or has been assigned to [`Lane::Store`].
+/// request has its reply, or has been assigned to [`Lane::Store`], the queue for work that may wait for a store.
 fn step(host: &Host, Job { request, work }: &mut Job<'_>) -> bool {
     let Call::Transaction(step) = request.call() else { return false };
     let Some(held) = &mut work.held else { return false };
@@ -106,8 +108,8 @@ fn step(host: &Host, Job { request, work }: &mut Job<'_>) -> bool {
     false
 }
 
-/// Adds a request's writes to its transaction, and then does its action. Outside [`Lane::Store`] it stops before
-/// anything that would probably wait for a store; `has_written` lets a later call go on from there.
+/// Adds a request's writes to its transaction, and then does its action. In any work queue other than [`Lane::Store`]
+/// it stops before anything that would probably wait for a store; `has_written` lets a later call go on from there.
 fn advance(held: &mut Held<'_>, step: &Step<'_>, has_written: &mut bool, lane: Lane) -> Result<Progress, Error> {
     let may_wait = lane == Lane::Store;
     if !*has_written {
@@ -127,7 +129,7 @@ fn advance(held: &mut Held<'_>, step: &Step<'_>, has_written: &mut bool, lane: L
     }
 }
 
-/// Commits the transactions of these jobs together, and gives each job its reply.
+/// Commits the transactions of these requests together, and gives each request its reply.
 fn commit(host: &Host, mut jobs: Vec<&mut Job<'_>>) {
     let Some(counts) = jobs.first().map(|job| job.request.counts) else { return };
     counts.commit_batch.note(jobs.len() as u64);

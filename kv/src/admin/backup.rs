@@ -174,7 +174,8 @@ pub fn replace_database(state: &mut Published, original: u64, restored: &Identit
 }
 
 /// Lists the sequencer's registry: each registered store with the write pointer up to which it has been cleaned, and
-/// each bookmark with its value. The list is empty if the sequencer cannot list its registry.
+/// each bookmark (a named write pointer that clients can only raise) with its value. The list is empty if the sequencer
+/// cannot list its registry.
 ///
 /// # Errors
 /// If the sequencer does not answer.

@@ -48,13 +48,13 @@ impl Db {
     /// Adds or removes a store while transactions go on. The client needs the admin role at the sequencer. `progress`
     /// is called after each page of rows, and can stop the change.
     ///
-    /// Each partition is copied, compared with the original and confirmed on all replicas. Only then is the copy put
+    /// Each partition is copied, compared with the original and made durable on all replicas. Only then is the copy put
     /// into service and the original dropped. If the call fails, is stopped or dies, the database stays whole, and the
     /// next call goes on with the partition that this call had reached. Several calls may run at once.
     ///
     /// **Every program must be able to reach a store before it is added**, this one included: list it in
-    /// [`Db::sharded`], or give the `Db` a [connector](Db::with_connector). Any other program then fails with
-    /// [`Mismatch::Unlisted`](crate::Mismatch::Unlisted).
+    /// [`Db::sharded`], or give the `Db` a [connector](Db::with_connector). A program that cannot reach the added store
+    /// fails with [`Mismatch::Unlisted`](crate::Mismatch::Unlisted).
     ///
     /// # Errors
     /// [`Error::Move`], [`Error::NotLogged`] and [`Error::Mismatch`]. Or if the sequencer, a store or a replica fails:
@@ -68,8 +68,8 @@ impl Db {
         let (changed_store, other_stores) = checked.stores(&io);
         let is_added = matches!(change, StoreChange::Add(_));
         // A wiped store is recognised by its address in the sequencer's registry. The database's registration has only
-        // the address of its first store, which may be removed now. So every remaining store gets a bookmark with its
-        // address. Otherwise, if all stores were wiped later, they would pass for a new database.
+        // the address of its first store, which may be removed now. So every remaining store gets a registry entry (a
+        // *bookmark*) with its address. Otherwise, if all stores were wiped later, they would pass for a new database.
         let bookmark_of = |store| {
             let location = io.store(store).ok()?.unguarded().location();
             checked.manifest().identity.location_bookmark(&location)

@@ -18,9 +18,9 @@
 //!    direct rows and a partial copy. If a store loses a write, the next write fails.
 //! 6. Confirm the copy on all replicas, and *seal* it: mark it as complete. There are now two whole copies. If a store
 //!    loses the seal, the next step fails.
-//! 7. Drop the direct rows. Raise the sequencer's stamp for each store, so that an old, direct copy of the store is
-//!    refused. Set a bookmark in the sequencer, from which idle programs learn of the conversion. The logged copy stays
-//!    whole.
+//! 7. Drop the direct rows. Raise the stamp (change counter) that the sequencer expects of each store, so that an
+//!    old, direct copy of the store is refused. Add an entry to the sequencer's registry, from which idle programs
+//!    learn of the conversion. The logged copy stays whole.
 //! 8. Confirm the drop, reset the partitions' headers, and create the feed. With the feed, the database is logged.
 //!
 //! A repeated conversion starts at step 2 or, after the seal, at step 7. Before the seal, [`cancel`] puts the direct
@@ -208,7 +208,7 @@ impl From<StoreError> for ConvertError {
 }
 
 /// Turns the error for a missing partition into [`ConvertError::Interrupted`]. During a conversion, that error means
-/// that this attempt has lost its claim on the partition.
+/// that this attempt has lost its exclusive right to fill the partition.
 fn interrupted(error: ConvertError) -> ConvertError {
     let ConvertError::Database(cause) = &error else { return error };
     match cause.mismatch() {
@@ -286,8 +286,9 @@ fn take_steps(
         conversion.fence(&parts, options, progress)?;
         parts = conversion.parts()?;
     }
-    // Stores that already look logged may still lack their feed. That last step is made up for only if they were
-    // converted. A database that was created logged may be in any state, and only `seriatim tables init` completes it.
+    // Stores that already look logged may still lack their feed. This call creates the missing feed only if the stores
+    // were converted. A database that was created logged may be in any state, and only `seriatim tables init` completes
+    // it.
     let is_unfinished = match parts.manifest() {
         Some(manifest) if parts.stage() == Stage::Logged => {
             shards.was_converted(&manifest.identity)? && ready(conversion::is_opening(io, manifest))?
@@ -364,7 +365,8 @@ pub fn remove_markers(db: &Db, force: bool, is_dry: bool, progress: Progress<'_>
 }
 
 /// Describes the risk that a program of an earlier release goes on reading from this store after the conversion.
-/// Returns `None` if the store needs no markers against such programs, or if none seems to be connected.
+/// Returns `None` if the store needs no markers (placeholders for dropped rows, on which such programs fail), or if no
+/// such program seems to be connected.
 fn earlier_programs(shard: &Guarded) -> Option<String> {
     let store = quote(shard.name.as_str());
     match shard.convertible().ok()?.markers()?.earlier_programs() {
@@ -384,8 +386,9 @@ impl Conversion<'_> {
         Conversion { db, shards: db.shards(), io: Blocking::of(db.shards(), &db.backend().coordinator) }
     }
 
-    /// Reads the manifest and the partition headers of every store that the conversion has already reached. Fails if
-    /// such a store does not fit the program's list of stores, the sequencer, or the other stores.
+    /// Reads the manifest (the record that names the logged database) and the partition headers of every store that the
+    /// conversion has already reached. Fails if such a store does not fit the program's list of stores, the sequencer,
+    /// or the other stores.
     fn parts(&self) -> Result<Parts, Error> {
         let names = self.shards.names();
         let parts = ready(Parts::read(&self.io, &names))?;
@@ -523,7 +526,8 @@ impl Conversion<'_> {
     }
 
     /// Steps 1 and 2 of the conversion: waits for old transactions, and then *fences* each store that is still direct.
-    /// Fencing sets the store's rows aside and gives it empty partitions, so that direct writes fail from then on.
+    /// Fencing puts the store's rows out of the reach of ordinary calls and gives the store empty partitions, so that
+    /// direct writes fail from then on.
     fn fence(&self, parts: &Parts, options: &Options, progress: Progress<'_>) -> Result<(), ConvertError> {
         let mut manifest = match parts.manifest() {
             Some(manifest) => {
@@ -585,9 +589,9 @@ impl Conversion<'_> {
         }
     }
 
-    /// Steps 3 to 6 of the conversion: claims the partitions for this attempt, copies the direct rows into them, and
-    /// marks the copy as complete. Returns the number of copied rows. `total` is the expected number, for progress
-    /// reports.
+    /// Steps 3 to 6 of the conversion: claims the partitions, which shuts out earlier attempts, copies the direct rows
+    /// into them, and marks the copy as complete. Returns the number of copied rows. `total` is the expected number,
+    /// for progress reports.
     fn copy(
         &self,
         manifest: &Manifest,
@@ -603,7 +607,8 @@ impl Conversion<'_> {
         debug!("claimed the partitions");
         let filled = self.fill(&mut claim, manifest, parts, scope, options, progress);
         // If another attempt has taken over, it may have dropped the direct rows, and reading them can then fail with
-        // any error. So after a failure, check the claim, and report its loss as the real cause.
+        // any error. So after a failure, check whether this attempt still owns the partitions, and otherwise report the
+        // takeover as the real cause.
         let rows = filled.map_err(|error| match ready(claim.check(io)) {
             Err(lost @ Error::Mismatch(_)) => lost.into(),
             _ => error,
@@ -614,7 +619,7 @@ impl Conversion<'_> {
     }
 
     /// Steps 4 and 5 of the conversion: waits for old transactions, copies one snapshot of the direct rows into the
-    /// claimed partitions, and compares both sides. Returns the number of rows.
+    /// partitions that this attempt owns, and compares both sides. Returns the number of rows.
     fn fill(
         &self,
         claim: &mut Claim,
@@ -665,8 +670,8 @@ impl Conversion<'_> {
         }
     }
 
-    /// Step 7 of the conversion: drops the direct rows from every store. Then it raises bookmarks in the sequencer, so
-    /// that programs refuse old, direct copies of the stores and learn of the conversion.
+    /// Step 7 of the conversion: drops the direct rows from every store. Then it raises entries of the sequencer's
+    /// registry (*bookmarks*), so that programs refuse old, direct copies of the stores and learn of the conversion.
     fn drop_direct_rows(&self, manifest: &Manifest, progress: Progress<'_>) -> Result<(), ConvertError> {
         ready(conversion::confirm_seal(&self.io, manifest))?;
         debug!("sealed the copy");

@@ -34,8 +34,8 @@ impl<S: Source> Reader<'_, S> {
         Ok(Version { pointer: base, value: None })
     }
 
-    /// Computes the plain version that the garbage collector of a logged database commits, so that a counter's adds up
-    /// to `visible` can be removed. Returns `None` if there is nothing to commit.
+    /// Computes the plain version (a value for the key's own row) that the garbage collector of a logged database
+    /// commits, so that a counter's adds up to `visible` can be removed. Returns `None` if there is nothing to commit.
     ///
     /// If a plain version at or below `visible` already hides stored adds, the result repeats that version. Unlike
     /// [`Reader::fold`], this needs no second look for concurrent cleaners: it runs in a transaction, whose open
@@ -55,8 +55,9 @@ impl<S: Source> Reader<'_, S> {
         Ok(has_adds.then_some(Version { pointer: base, value }))
     }
 
-    /// Sums the visible adds above `base` and up to `visible` onto `value`, which is the counter's plain version at
-    /// `base`. Returns the sum as a version under the pointer of the newest add, or `None` if there is no such add.
+    /// Sums the visible adds above `base` and up to `visible` onto `value`, which is the version of the counter's own
+    /// row at `base`. Returns the sum as a version under the pointer of the newest add, or `None` if there is no such
+    /// add.
     async fn add_up(
         &self,
         row: &[u8],

@@ -44,8 +44,8 @@ impl<'a, S: Source> CounterScan<'a, S> {
         }
     }
 
-    /// Starts the next segment of the scan. The segment ends with the last key of the first page that has adds, or at
-    /// the end of the scanned range if no page follows.
+    /// Starts the next segment: the next range of keys whose adds are found with one page of rows. The segment ends
+    /// with the last key of the first page that has adds, or at the end of the scanned range if no page follows.
     async fn next_segment(&mut self) -> Result<(), Error> {
         let Range { start, mut end } = self.rest.clone();
         let limits = PageLimits { versions: 1, ..PageLimits::default() };

@@ -21,8 +21,8 @@ use seriatim_core::{POINTERS_PER_MS, Snapshot, WritePointer};
 
 use super::Adds;
 
-/// A reader leaves a running total only if the total spares the next read at least this many rows. Each gap that the
-/// next read need not look into counts as two rows.
+/// A reader leaves a running total only if the total spares the next read at least this many rows. Each gap (a range of
+/// pointers in which an older total may lack adds) that the next read need not look into counts as two rows.
 const ROWS_MIN: usize = 32;
 /// A total with many gaps is large. So its successor must also spare the next read one row for every 32 of those gaps,
 /// which limits the space that totals take for each add.
@@ -53,7 +53,8 @@ pub(super) struct Total {
     /// The write pointer of the newest add that the total includes.
     pub pointer: WritePointer,
     pub value: i64,
-    /// The ID of the sequencer's run that issued the snapshot at which the total was computed.
+    /// The ID of the sequencer's run (from one start or election to the next) that issued the snapshot at which the
+    /// total was computed.
     boot: u64,
     /// The number of the last commit in the snapshot at which the total was computed.
     csn: u64,
@@ -63,8 +64,8 @@ pub(super) struct Total {
 
 impl Total {
     /// Computes the running total that a read should leave for later readers, or `None` if a total would spare them too
-    /// few rows. The read has found the counter's `value` at `snapshot`, from the plain version with the pointer `base`
-    /// and from `adds`.
+    /// few rows. The read has found the counter's `value` at `snapshot`, from `adds` and from the plain version (the
+    /// value in the key's own row) with the pointer `base`.
     pub fn of(snapshot: &Snapshot, base: WritePointer, value: i64, adds: &Adds) -> Option<Total> {
         let older = adds.total.as_ref();
         let rows_min = ROWS_MIN.max(older.map_or(0, |older| older.gaps.len() / GAPS_PER_ROW));
@@ -83,8 +84,8 @@ impl Total {
         let first_young = open().find(is_young).unwrap_or(WritePointer::MAX);
         let mut pointers: Vec<_> = adds.visible.iter().map(|add| add.pointer).collect();
         pointers.sort_unstable();
-        // The total ends at the newest add that is below all young transactions, unless that leaves out too many adds.
-        // A pointer that has the total of a later snapshot is passed over.
+        // The total ends at the newest add that is below all open transactions younger than `YOUNG`, unless that leaves
+        // out too many adds. A pointer that has the total of a later snapshot is passed over.
         let mut candidates = pointers.iter().copied().rev().enumerate();
         let newest = candidates.find(|(left_out, pointer)| {
             (*pointer < first_young || *left_out >= LEFT_OUT_MAX) && !adds.later_totals.contains(pointer)
@@ -137,7 +138,7 @@ impl Total {
     }
 
     /// Decodes the running total that is stored under `pointer`. Returns `None` if the bytes are malformed, or if the
-    /// total was computed in another run of the sequencer than `snapshot` belongs to.
+    /// sequencer has restarted or changed its leader between the total's snapshot and `snapshot`.
     pub fn decode(pointer: WritePointer, bytes: Option<&[u8]>, snapshot: &Snapshot) -> Option<Total> {
         let (words, [] | [0]) = bytes?.as_chunks() else { return None };
         let mut words = words.iter().map(|word| u64::from_be_bytes(*word));
@@ -164,8 +165,8 @@ impl Total {
         self.csn <= snapshot.csn.0
     }
 
-    /// The gaps in which a transaction may have committed between the computation of this total and `snapshot`, in
-    /// ascending order. The reader must search those ranges for adds that the total lacks.
+    /// The ranges of pointers in which a transaction may have committed between the computation of this total and
+    /// `snapshot`, in ascending order. The reader must search those ranges for adds that the total lacks.
     pub fn changed_gaps(&self, snapshot: &Snapshot) -> Vec<Gap> {
         // With equal commit numbers, nothing has committed in between. The counts of open transactions may still
         // differ, in either direction: an abort takes no commit number, so `snapshot` could even be older than the

@@ -37,7 +37,8 @@ pub(crate) struct Backend {
     logged: OnceLock<Driver>,
     pub store: Shards,
     pub coordinator: Arc<dyn Coordinator>,
-    /// The stores that the replay of atomic batches skips for a while, because they were slow to fail.
+    /// The stores that the replay of atomic batches skips for a while, because a call to them took long and then
+    /// failed, and would delay the other stores again.
     pub backoff: StoreBackoff,
     pub hot_keys: HotKeys,
     /// The size of the row cache, which is kept here because a program may set it before the driver exists. Relaxed
@@ -240,7 +241,7 @@ impl<'a> Mode<'a> {
 
     /// Whether a transaction that writes to `table` must list the table for its commit, which then checks or stores the
     /// table kind. A logged commit needs every written table. A direct commit needs only the tables whose stored kind
-    /// was not confirmed within the current second.
+    /// this process has not confirmed within the current second.
     #[inline]
     pub fn needs_table(self, table: &Table) -> bool {
         match self {

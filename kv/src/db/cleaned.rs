@@ -9,8 +9,9 @@ use crate::sequencer::registry::Entries;
 /// The result of one cleaning pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Cleaned {
-    /// The write pointers up to which the pass has cleaned, as the sequencer allowed. Both are 0 if the pass was
-    /// stopped before its end, and so reported nothing to the sequencer.
+    /// The two transaction IDs up to which the sequencer allowed the pass to clean: one for the versions of failed
+    /// transactions, and one for outdated versions. Both are 0 if the pass was stopped before its end, and so reported
+    /// nothing to the sequencer.
     pub bounds: CleanBound,
     /// The number of rows that the pass examined.
     pub rows: u64,
@@ -26,8 +27,8 @@ pub struct Cleaned {
 pub(crate) fn register_alias(coordinator: &dyn Coordinator, alias: &StoreName) -> Result<(), Error> {
     if Entries::of(coordinator).map_err(Error::Transport)?.is_some() {
         // The sequencer takes an ordinary registration as a promise to clean up after writers that have not registered
-        // their stores. This bookmark, which must be registered first, tells the sequencer that the alias makes no such
-        // promise.
+        // their stores. This extra registration of a special name, which must come first, tells the sequencer that the
+        // alias makes no such promise.
         coordinator.register_store(&alias.alias_bookmark())?;
     }
     coordinator.register_store(alias)?;

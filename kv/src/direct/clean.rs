@@ -58,8 +58,8 @@ pub(crate) fn clean(
     if let Some(alias) = alias {
         register_alias(coordinator, alias)?;
     }
-    // The sequencer's bounds never pass the newest transaction that has ended. `new_pointer` begins and ends a
-    // transaction, which lets the bounds move past the latest invalid transactions.
+    // The bounds up to which the sequencer allows cleaning never pass the newest transaction that has ended.
+    // `new_pointer` begins and ends a transaction, which lets the bounds move past the latest invalid transactions.
     let newest = store.new_pointer()?;
     let bounds = coordinator.clean_bound().map_err(Error::Transport)?;
     let taken = Instant::now();
@@ -108,7 +108,8 @@ struct Pass<'a> {
     /// The tables whose expired values the pass removes.
     expiring: &'a [Table],
     cleaned: Cleaned,
-    /// The counter that was folded last. The adds of a counter are adjacent rows, so one fold serves all of them.
+    /// The counter whose old adds were last *folded*: summed into one version. The adds of a counter are adjacent rows,
+    /// so one fold serves all of them.
     folded: Option<Folded>,
     /// True if the stores must be flushed before the next removal. A version that waits for removal is hidden by a
     /// newer version that may be another pass's fold of a counter. Unlike a committed version, such a fold may not be
@@ -138,8 +139,8 @@ impl Pass<'_> {
         let at_most = clean.max(visible);
         let page = self.store.scan(start, &END, at_most, PAGE)?;
         let mut removals = Vec::new();
-        // Tombstones and folded adds are removed last, after a flush. Otherwise a power failure could bring back a
-        // version that a tombstone hid, or lose a fold whose adds are gone.
+        // Tombstones, and adds that were summed into their counter's row, are removed last, after a flush. Otherwise a
+        // power failure could bring back a version that a tombstone hid, or lose a sum whose adds are gone.
         let mut tombstones = Vec::new();
         let mut adds = Vec::new();
         let mut has_folded = false;
@@ -158,7 +159,7 @@ impl Pass<'_> {
             }
             let mut versions = row.versions;
             let mut is_covered = false;
-            // True if the last version that was kept has the size of a counter, and so may be the result of a fold.
+            // True if the last version that was kept has the size of a counter, and so may be a cleaner's sum of adds.
             let mut may_be_folded = false;
             let table = self.expiring.iter().find(|table| table.holds(&row.row));
             let oldest_unexpired = table.map_or(WritePointer(0), |table| table.oldest_unexpired(visible));
@@ -226,8 +227,9 @@ impl Pass<'_> {
     }
 
     /// Decides whether to keep a version, and counts the version if it is to be removed. Call it for the versions of
-    /// one row, newest first. The function sets `is_covered` at the row's newest committed version at or below the
-    /// visibility bound, because that version hides all older versions from all readers.
+    /// one row, newest first. The function sets `is_covered` at the row's newest committed version at or below
+    /// `bounds.visible`, the pointer up to which all readers see the same commits, because that version hides all older
+    /// versions from all readers.
     fn classify(&mut self, version: &Version, oldest_unexpired: WritePointer, is_covered: &mut bool) -> Verdict {
         let CleanBound { clean, visible } = self.cleaned.bounds;
         if self.snapshot.invalid.contains(version.pointer) {

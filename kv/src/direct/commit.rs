@@ -1,6 +1,6 @@
 //! The commit protocol of a direct database: write to the stores, commit, and roll back on failure.
 //!
-//! Each request to the sequencer makes a claim about the contents of the stores, so the order matters:
+//! Each request to the sequencer asserts something about the contents of the stores, so the order matters:
 //!
 //! 1. Put every write into its store, as a version under the transaction's write pointer, and flush. A durable commit
 //!    must never lack its writes.

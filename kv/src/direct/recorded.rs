@@ -159,8 +159,8 @@ pub(crate) fn readdress(part: &mut BatchPart, from: u64, to: u64) {
     }
 }
 
-/// True if the sequencer confirms that the database which an address row names is no longer registered. The result is
-/// false if the sequencer cannot be asked.
+/// True if the sequencer confirms that a database is no longer registered. `address` is the pseudo-row by which a part
+/// of a batch names that database. The result is false if the sequencer cannot be asked.
 fn is_unregistered(sequencer: &dyn Coordinator, address: &[u8]) -> bool {
     let id: String = address[ADDRESS.len()..].iter().map(|byte| format!("{byte:02x}")).collect();
     let is_of_database = |name: &StoreName| name.as_str().starts_with(&format!("tables/{id}/"));

@@ -125,8 +125,8 @@ impl<'h> Held<'h> {
             && self.written.values().all(|known| known.is_stored)
     }
 
-    /// Whether the server has cached the table kind of every table in `writes`. [`Held::write`] then probably needs no
-    /// call to a store.
+    /// Whether the server has cached the kind (plain, counters or expiring) of every table in `writes`. [`Held::write`]
+    /// then probably needs no call to a store.
     pub fn knows_tables(&self, writes: Writes<'_>) -> bool {
         let mut previous = None;
         for name in writes.iter().filter_map(|write| write.table()) {
@@ -172,7 +172,7 @@ impl<'h> Held<'h> {
     }
 
     /// Checks that a remote client may write to this table. At the transaction's first write to the table, it also
-    /// decides which table kind the transaction uses.
+    /// decides which table kind (plain, counters or expiring) the transaction uses.
     fn note_written(&mut self, name: &str) -> Result<(), Error> {
         if name.starts_with("seriatim.") {
             return Err(Error::TableReserved { table: name.to_owned() });
@@ -218,8 +218,8 @@ impl<'h> Held<'h> {
                 let count_max = if values.is_empty() { KEYS_IN_FIRST_READ } else { KEYS_IN_LATER_READ };
                 let count = (PAGE_BYTES / known.longest()).clamp(1, count_max);
                 let unread = &keys[values.len()..];
-                // A read ends before a repeated key. Otherwise a request could have one long value copied many times,
-                // before this loop has seen how long the value is.
+                // Each call of `get_many` ends before a repeated key. Otherwise a request could have one long value
+                // copied many times, before this loop has seen how long the value is.
                 let next_keys = before_first_repeat(&unread[..unread.len().min(count)]);
                 note_as_counters(tx, known, next_keys)?;
                 for value in tx.get_many(&known.table, next_keys)? {
@@ -311,7 +311,7 @@ impl<'h> Held<'h> {
     }
 
     /// Whether a table has any rows at the transaction's snapshot. A table without a stored kind has rows only if an
-    /// earlier release wrote them, and must then not become a table of counters.
+    /// earlier release of Seriatim wrote them, and must then not become a table of counters.
     fn has_rows(&self, table: &Table) -> Result<bool, Error> {
         // A separate `Tx` keeps this scan out of the client's recorded reads, where it could cause conflicts.
         let separate = Tx::new(self.host.db.shards(), self.mode, &self.started, Isolation::Snapshot);
@@ -325,8 +325,8 @@ impl<'h> Held<'h> {
         }
     }
 
-    /// The table of this name, with the table kind that this transaction has written it with, or else with its stored
-    /// kind.
+    /// The table of this name, with its kind (plain, counters or expiring). If this transaction has written to the
+    /// table, that is the kind that the write used, and otherwise the kind that the database has stored.
     fn table(&self, name: &str) -> Result<Arc<Known>, Error> {
         match self.written.get(name) {
             Some(known) => Ok(Arc::clone(known)),

@@ -82,7 +82,8 @@ impl KnownKinds {
             Ok(is_stored) if is_stored == guess.is_stored => return Ok(guess),
             Ok(true) => guess.table.clone(),
             // The cache has a table kind that the database has not stored. Either a restore from a backup has undone
-            // the commit that stored it, or it was only inferred from counter rows that an earlier release wrote.
+            // the commit that stored it, or it was only inferred from counter rows that an earlier release of Seriatim
+            // wrote.
             Ok(false) => {
                 lock(&self.by_name).remove(name);
                 return self.resolve(name, mode, snapshot);

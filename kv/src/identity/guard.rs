@@ -33,8 +33,8 @@ use crate::store::{
 
 /// The placeholder name of an unnamed store.
 pub(crate) const UNNAMED: &str = "store";
-/// The stamp that a store gets when its database is created. The sequencer needs no bookmark for this value, because a
-/// missing bookmark counts as the first stamp.
+/// The first value of a store's stamp, the number that rises after each change. A store gets it when its database is
+/// created. The sequencer need not record this value: a store for which it has no stamp counts as having this one.
 pub(crate) const FIRST_STAMP: WritePointer = WritePointer(1);
 
 /// The pause between two separate reads of a store's stamp, as a multiple of the time that the last read took. These
@@ -49,9 +49,11 @@ pub(crate) struct Guarded {
     /// The identity record that the store must have. It is set only once, so all snapshots of a `Db` are of the same
     /// database.
     expected: OnceLock<StoreIdentity>,
-    /// The highest stamp that this client has seen for the store. A store with a lower stamp is wiped or an old copy.
+    /// The highest stamp (a number that rises after each change) that this client has seen for the store. A store with
+    /// a lower stamp is wiped or an old copy.
     floor: AtomicU64,
-    /// Whether the store has passed the full check, and has given no reason since to repeat that check.
+    /// Whether the store has passed the full check, which compares its identity record and stamp with the sequencer,
+    /// and has given no reason since to repeat that check.
     is_verified: AtomicBool,
     /// Whether the store itself compares its stamp with `floor` in every request, so that the guard need not.
     checks_floor: AtomicBool,
@@ -60,8 +62,8 @@ pub(crate) struct Guarded {
     floor_check_due: AtomicU64,
     opened: Instant,
     /// The run of the sequencer (the time from one start or election to the next) in which the store passed the full
-    /// check. Stamps are reported only to that run. The value 0 turns stamping after writes off: the sequencer has no
-    /// bookmarks to keep stamps in, or the store is in memory and so has no old copies.
+    /// check. Stamps are reported only to that run. The value 0 turns stamping after writes off: the sequencer cannot
+    /// keep stamps, or the store is in memory and so has no old copies.
     stamped_in: AtomicU64,
     has_failed: AtomicBool,
     /// Set when a call that treats the database as direct finds that it has been converted to a logged database, or is
@@ -73,8 +75,9 @@ pub(crate) struct Guarded {
 
 /// The sequencer's registry, read once before and once after the records of the stores.
 ///
-/// Other clients raise stamps meanwhile, first in the store and then in the sequencer. So a current store has at least
-/// the stamp in `before`, and has had at most the stamp in `after` confirmed.
+/// Meanwhile, other clients raise the stamps (the numbers that rise after each change to a store), first in the store
+/// and then in the sequencer. So a current store has at least the stamp in `before`, and any stamp that it has noted as
+/// acknowledged by the sequencer is at most the one in `after`.
 pub(crate) struct RegistryReadings {
     /// The run of the sequencer (the time from one start or election to the next) that answered both readings. It is 0
     /// if the coordinator gives no access to a registry.
@@ -84,7 +87,8 @@ pub(crate) struct RegistryReadings {
 }
 
 impl RegistryReadings {
-    /// Calls `read_records` between two readings of the registry. Fails if the sequencer starts another run meanwhile.
+    /// Calls `read_records` between two readings of the registry. Fails if the sequencer restarts or changes its leader
+    /// meanwhile.
     pub fn around<T>(
         sequencer: &dyn Coordinator,
         read_records: impl FnOnce() -> T,
@@ -125,8 +129,8 @@ fn check_progress(
     let store = store.clone();
     let bookmark = record.identity.bookmark(record.place);
     let stamp_in = |entries: &Entries| entries.get(&bookmark).unwrap_or_default().max(FIRST_STAMP);
-    // The store is compared with the sequencer's stamp, and not with the floor that this client remembers. After both
-    // store and sequencer were restored, their stamps are rightly lower than that floor.
+    // The store's stamp, a number that rises after each change, is compared with the sequencer's copy of it, and not
+    // with the highest stamp that this client has seen. A restore of both store and sequencer rightly lowers it.
     let expected_stamp = before.map_or(FIRST_STAMP, stamp_in);
     let expected_cleaned = before.and_then(|entries| entries.get(&record.identity.registration)).unwrap_or_default();
     for (stored, expected) in [(stamp, expected_stamp), (cleaned, expected_cleaned)] {
@@ -242,8 +246,8 @@ impl Guarded {
         }
     }
 
-    /// Calls the store's interface for logged databases, and adds the store's name to any error. The stamp is not
-    /// checked, because a logged database has other checks.
+    /// Calls the store's interface for logged databases, and adds the store's name to any error. The check for a wiped
+    /// or outdated direct store is skipped, because a logged database has other checks.
     pub fn call_logged<T>(&self, call: impl FnOnce(&dyn Partitions) -> Result<T, StoreError>) -> Result<T, StoreError> {
         let refused = || StoreError::Refused { action: "keep partitions", source: "it has none".into() };
         self.unguarded().partitions().ok_or_else(refused).and_then(call).map_err(|error| self.named(error))
@@ -266,8 +270,8 @@ impl Guarded {
         ProgressRows { store: self.unguarded(), database: record.identity.database, place: record.place }
     }
 
-    /// Sets the identity record that the store must have, unless one is set already. The next call to the store then
-    /// begins with the full check.
+    /// Sets the identity record that the store must have, unless one is set already. In either case, the next call to
+    /// the store first checks the store's record and progress against the sequencer.
     pub(crate) fn expect(&self, record: StoreIdentity) {
         self.expected.get_or_init(|| record);
         self.is_verified.store(false, Ordering::Relaxed);
@@ -292,8 +296,8 @@ impl Guarded {
         self.check_place(&record, None, None)?;
         let registration = record.identity.registration.clone();
         if record.progress.confirmed.0 == 0 && self.expected.get().is_none() {
-            // No stamp is confirmed yet, so the database is still being created, and no client has written to the store
-            // under this record.
+            // The last step of creating a database raises `confirmed`. So this one is still being created, and no
+            // client has written to the store under this record.
             return Ok(None);
         }
         if readings.after.as_ref().is_some_and(|entries| entries.get(&registration).is_none()) {
@@ -344,8 +348,9 @@ impl Guarded {
         Mismatch::Shards { store, stored_name: stored[record.place].clone(), stored, listed: listed.into() }
     }
 
-    /// The last part of the full check: fails if the store or the sequencer is an old copy. Otherwise it takes the
-    /// store's stamp as the new floor, and lets calls to the store through. The database must be registered.
+    /// The last part of the full check: fails if the store or the sequencer is an old copy. Otherwise it lets calls to
+    /// the store through, as long as the store's stamp (a number that rises after each change) does not fall below the
+    /// one in `record`. The database must be registered.
     pub(crate) fn accept(&self, record: &StoreIdentity, readings: &RegistryReadings) -> Result<(), Error> {
         check_progress(&self.name, record, readings.before.as_ref(), readings.after.as_ref())?;
         let stamp = record.progress.stamp;
@@ -358,8 +363,9 @@ impl Guarded {
         Ok(())
     }
 
-    /// Raises the floor to the stamp that the sequencer's registry, `entries`, has for this store. This is called once
-    /// a second, so that the client learns of the stamps that other clients have set.
+    /// Requires from now on that the store's stamp (a number that rises after each change) is at least the one that the
+    /// sequencer's registry, `entries`, has for this store. This is called once a second, so that the client learns of
+    /// the stamps that other clients have set.
     pub(crate) fn follow(&self, entries: Option<&Entries>) {
         let Some(expected) = self.expected.get() else { return };
         let stamp = entries.and_then(|entries| entries.get(&expected.identity.bookmark(expected.place)));
@@ -377,8 +383,8 @@ impl Guarded {
         self.checks_floor.store(checks_floor, Ordering::Relaxed);
     }
 
-    /// Reads the store's stamp. If the stamp is below the floor, or the store is not verified or has become logged, the
-    /// full check runs and decides whether the call fails.
+    /// Reads the store's stamp. If it is below the highest stamp seen so far, or the store is not verified or has
+    /// become logged, the store is checked against the sequencer again, and that check decides whether the call fails.
     fn checked_stamp(&self, expected: &StoreIdentity, sequencer: &dyn Coordinator) -> Result<WritePointer, Error> {
         let floor = WritePointer(self.floor.load(Ordering::Relaxed));
         match self.rows_of(expected).get(Field::Stamp) {
@@ -388,12 +394,13 @@ impl Guarded {
         }
     }
 
-    /// Raises the store's stamp by at least one, and to at least `at_least`, and reports the new stamp to the
-    /// sequencer. Copies of the store from before this call are refused afterwards.
+    /// Raises the store's stamp (the number by which old copies are recognised) by at least one, and to at least
+    /// `at_least`, and reports the new stamp to the sequencer. Copies of the store from before this call are refused
+    /// afterwards.
     pub fn stamp(&self, at_least: WritePointer, sequencer: &dyn Coordinator) -> Result<(), Error> {
         match self.stamp_once(at_least, sequencer) {
-            // The sequencer has restarted or changed its leader since the last full check, and so refuses the stamp.
-            // Check the store against the new run, and try once more.
+            // The sequencer has restarted or changed its leader since the store was last checked, and so refuses the
+            // stamp. Check the store against the sequencer again, and try once more.
             Err(Error::StoreRefused(StoreRefusal::NotHandedOut { .. })) => {
                 self.verify_with(sequencer)?;
                 self.stamp_once(at_least, sequencer)
@@ -402,9 +409,10 @@ impl Guarded {
         }
     }
 
-    /// Raises three numbers in this order: the store's stamp, the sequencer's bookmark for it, and the store's
-    /// confirmed stamp. So the stamp is never below the bookmark, and the confirmed stamp is never above it. A crash
-    /// between any two of the writes therefore leaves a state that passes the full check.
+    /// Raises three numbers in this order: the store's stamp, the sequencer's copy of it (the *bookmark*), and the
+    /// store's note of what the sequencer has acknowledged (the *confirmed* stamp). So the stamp is never below the
+    /// bookmark, and the confirmed stamp is never above it. A crash between any two of the writes therefore leaves a
+    /// state in which neither side looks like an old copy.
     fn stamp_once(&self, at_least: WritePointer, sequencer: &dyn Coordinator) -> Result<(), Error> {
         let Some(expected) = self.expected.get() else { return Ok(()) };
         let rows = self.rows_of(expected);
@@ -425,7 +433,7 @@ impl Guarded {
     }
 
     /// Records in the store how far it has been cleaned, by raising `field` ([`Field::Cleaned`] or
-    /// [`Field::Collected`]) to `to`. The store's stamp is checked first.
+    /// [`Field::Collected`]) to `to`. It fails without writing if the store turns out to be wiped or an old copy.
     pub fn note(&self, field: Field, to: WritePointer) -> Result<(), Error> {
         let Some(expected) = self.expected.get().filter(|_| to.0 > 0) else { return Ok(()) };
         self.checked_stamp(expected, &*self.sequencer)?;
@@ -436,9 +444,10 @@ impl Guarded {
         Ok(())
     }
 
-    /// Makes a call to the store. If the store does not enforce the floor itself, its stamp is checked before the call
-    /// when a check is due. The stamp is also checked after a call for whose answer `found_nothing` is true, because a
-    /// wiped store would give the same answer.
+    /// Makes a call to the store. The store's stamp, a number that rises after each change, must not have fallen. If
+    /// the store does not enforce that itself, the stamp is checked before the call when a check is due. The stamp is
+    /// also checked after a call for whose answer `found_nothing` is true, because a wiped store would give the same
+    /// answer.
     #[inline]
     fn call<T>(
         &self,
@@ -464,7 +473,8 @@ impl Guarded {
         !self.is_verified.load(Ordering::Acquire) || self.opened.elapsed() >= due
     }
 
-    /// Reads the store's stamp and compares it with the floor, and schedules the next such check.
+    /// Checks that the store was not wiped or replaced by an old copy, by comparing its stamp (a number that rises
+    /// after each change) with the highest one seen so far. Then it schedules the next such check.
     fn check_floor(&self) -> Result<(), StoreError> {
         let began = Instant::now();
         let Some(expected) = self.expected.get() else { return Ok(()) };
@@ -481,9 +491,9 @@ impl Guarded {
         Ok(())
     }
 
-    /// Handles the error of a call to the store. If the store reports that its stamp is below the floor, or that it
-    /// belongs to a logged database, the full check runs. The mismatch that the check finds replaces the error, because
-    /// it tells the user what is wrong.
+    /// Handles the error of a call to the store. If the store reports that it lacks changes that it once had, or that
+    /// it belongs to a logged database, it is checked against the sequencer again. The mismatch that the check finds
+    /// replaces the error, because it tells the user what is wrong.
     #[cold]
     fn explain(&self, error: StoreError) -> StoreError {
         self.has_failed.store(true, Ordering::Relaxed);
@@ -495,7 +505,8 @@ impl Guarded {
         error
     }
 
-    /// Tells the stamping thread that the store has changed, so that the stamp is soon raised to at least `version`.
+    /// Tells the stamping thread that the store has changed, so that the store's stamp (the number by which old copies
+    /// are recognised) is soon raised to at least `version`.
     fn changed(&self, version: WritePointer) {
         if self.stamped_in.load(Ordering::Relaxed) != 0 {
             self.stamper.note(version, &self.this);

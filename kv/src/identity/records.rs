@@ -161,8 +161,8 @@ pub(crate) fn propose(store: &dyn DynStore, name: &StoreName, record: &StoreIden
 }
 
 /// Replaces the store's identity record, and removes the progress rows of any other identity. If the new record is
-/// marked incomplete, all progress rows are removed. Running clients then miss the store's stamp, and so notice the
-/// change.
+/// marked incomplete, all progress rows are removed. Running clients then no longer find the store's stamp (the number
+/// that rises after each write), and so notice the replacement.
 pub(crate) fn replace(store: &dyn DynStore, record: &StoreIdentity) -> Result<(), StoreError> {
     overrule(store, &row(IDENTITY_TAG, &[]), &record.encode())?;
     let own_prefix = ProgressRows { store, database: record.identity.database, place: record.place }.prefix();

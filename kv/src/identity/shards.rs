@@ -104,8 +104,8 @@ impl Shards {
         self.all.iter().any(|shard| shard.is_converting.load(atomic::Ordering::Relaxed))
     }
 
-    /// Whether the database with this identity was converted from direct to logged, according to the bookmark that a
-    /// conversion leaves in the sequencer.
+    /// Whether the database with this identity was converted from direct to logged, according to the entry that a
+    /// conversion leaves in the sequencer's registry.
     pub fn was_converted(&self, identity: &Identity) -> Result<bool, Error> {
         let entries = Entries::of(self.sequencer()).map_err(Error::Transport)?;
         Ok(entries.is_some_and(|entries| entries.get(&identity.converted()).is_some()))

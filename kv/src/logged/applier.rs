@@ -75,7 +75,8 @@ pub(crate) struct NextStep<'a> {
 pub(crate) struct Applier<'a, I> {
     db: &'a Logged,
     io: &'a I,
-    /// The state that outlives the call: how far each store has released, and which stores are being repaired.
+    /// The state that outlives the call: how far each store has confirmed the feed as durable, and which stores are
+    /// being repaired.
     repairs: &'a Repairs,
 }
 
@@ -178,9 +179,9 @@ impl<'a, I: Io> Applier<'a, I> {
         Err(unsteady())
     }
 
-    /// The position below which these partitions must have lost data, because their store has released the entries up
-    /// to there. `None` if that position is unknown, or if the map has one of the partitions in another store: a copy
-    /// that a move is still making is behind without having lost anything.
+    /// The position below which these partitions must have lost data, because their store has confirmed the entries up
+    /// to there as durable. `None` if that position is unknown, or if the map has one of the partitions in another
+    /// store: a copy that a move is still making is behind without having lost anything.
     fn expected_position(&self, store: usize, partitions: &[Partition]) -> Option<FeedPosition> {
         let released = self.repairs.released_by(store)?;
         let are_in_service = partitions.iter().all(|partition| self.db.store_of(*partition) == store);

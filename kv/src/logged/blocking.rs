@@ -72,19 +72,20 @@ pub(crate) struct Driver {
     /// The state of the process that opened the database, which starts the list of the states of forked children.
     /// `None` only while the driver is being dropped.
     first: Option<Box<Process>>,
-    /// The table kinds that were recently checked against the database, so that not every use of a table reads its
-    /// kind.
+    /// The table kinds (whether a table has counters or a time to live) that were recently checked against the
+    /// database, so that not every use of a table reads its kind.
     kinds: Kinds,
     /// The current limit of the row cache, with which a forked child creates its own cache. Accesses are relaxed,
     /// because the value guards no other memory.
     cache_bytes: AtomicUsize,
     opened: Instant,
     /// The time of the newest snapshot, in whole seconds since `opened`. A checked table kind is trusted until this
-    /// number changes. Accesses are relaxed, because the number only limits how often table kinds are read.
+    /// number changes, and is then read again. Accesses are relaxed, because the number only limits how often table
+    /// kinds are read.
     second: AtomicU64,
     /// The boot ID of the sequencer, plus 1, for which [`Driver::admit`] last checked the stores; 0 before the first
-    /// check. The ID changes when the sequencer restarts or elects a leader. It is stored with `Release`, so a thread
-    /// that sees the new value also sees that `kinds` was cleared.
+    /// check. The ID changes when the sequencer restarts or elects a leader. This field is stored with `Release`, so a
+    /// thread that sees the new value also sees that `kinds` was cleared.
     verified_in: AtomicU64,
     /// The feed's timeline at the last check of the stores. A restore of the sequencer starts a new timeline.
     timeline: AtomicU64,
@@ -145,7 +146,8 @@ impl Driver {
     }
 
     /// The newest state in the list of processes. Just after a fork this is still the parent's state, so callers may
-    /// use only its manifest and its coordinator, which never change and are behind no lock.
+    /// use only its manifest (the database's description) and its handle to the sequencer, which never change and are
+    /// behind no lock.
     fn last(&self) -> &Process {
         let mut last = self.first.as_deref().expect("it is not dropped");
         while let Some(child) = last.child.get() {
@@ -217,8 +219,8 @@ impl Driver {
             return Ok(has_all);
         }
         drop(mirror);
-        // This process has not yet received all commits of the snapshot, and they may change the cache. The core waits
-        // for them or fetches them, which costs more than the copies that it then makes.
+        // This process has not yet received all commits of the snapshot, and they may change the cache. The call below
+        // waits for them or fetches them. It also copies the values, but that costs little in comparison.
         let rows: Vec<_> = rows.iter().map(Vec::as_slice).collect();
         ready(core.view(io, snapshot).has_cached(&rows))
     }
@@ -226,8 +228,8 @@ impl Driver {
     /// Accepts a new snapshot, which was taken at `now`. For the first snapshot after each restart or election of the
     /// sequencer, it checks that the stores still match the sequencer.
     ///
-    /// The check must come before any commit. The sequencer may have been replaced by an older copy, which shows in
-    /// stores that are ahead of its feed. New commits would take the feed past the stores, and hide that.
+    /// The check must come before any commit. If the sequencer was replaced by an older copy, the stores are ahead of
+    /// its feed. New commits would take the feed past the stores, and so hide the replacement.
     pub fn admit(&self, snapshot: &Snapshot, now: Instant) -> Result<(), Error> {
         let second = now.saturating_duration_since(self.opened).as_secs();
         if self.second.load(Ordering::Relaxed) < second {
@@ -286,13 +288,13 @@ impl Driver {
         if matches!(applied, Err(Error::Transport(_))) {
             return applied;
         }
-        // The sequencer answers, so the healthy stores can release even if one store has failed to apply.
+        // The sequencer answers, so it is told what the healthy stores have durably, even if one store has failed.
         let released = ready(core.release(io)).map_err(|error| io.explain(error));
         applied.and(released)
     }
 
-    /// The message of the first I/O error that a store has returned while this process applied writes, confirmed them
-    /// or collected garbage. It is never cleared.
+    /// The message of the first I/O error that a store has returned while this process applied writes, made them
+    /// durable or collected garbage. It is never cleared.
     pub fn store_failure(&self) -> Option<&str> {
         self.process().io.failures.first_of_store.get().map(String::as_str)
     }
@@ -304,10 +306,10 @@ impl Driver {
     }
 
     /// Makes one cleaning pass over all stores, as [`clean`](crate::direct::clean::clean) does for a direct database,
-    /// and also reports the pass under the name `alias`.
+    /// and also reports the pass to the sequencer under `alias`, a second name for the database.
     ///
     /// In a logged database, values expire by the time to live that is stored with their table. The tables in
-    /// `expiring` are therefore only checked against their stored kinds.
+    /// `expiring` therefore do not decide what expires. The call only checks that they match the stored settings.
     pub fn clean(
         &self,
         alias: Option<&StoreName>,

@@ -1,8 +1,8 @@
 //! [`Follower`], the public API with which an application consumes the committed transactions of a logged database.
 //!
-//! A follower asks the sequencer for the feed's entries and decodes them. It does not use the mirror in `feed/`, which
-//! serves this process's reads. A consumer may register a *holder*: a name under which the sequencer remembers how far
-//! the consumer has acknowledged the feed, and keeps the later entries for it.
+//! A follower asks the sequencer for the feed's entries and decodes them. It does not use the in-memory copy of the
+//! feed in `feed/`, which serves this process's reads. A consumer may register a *holder*: a name under which the
+//! sequencer remembers how far the consumer has acknowledged the feed, and keeps the later entries for it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -35,12 +35,12 @@ pub struct FollowOptions {
     /// sequencer without a history drops an entry about a second after the stores have applied it, and sooner if a
     /// writer is far ahead or shuts down.
     pub holder: Option<StoreName>,
-    /// The position after which to resume. By default the follower starts at the position that its holder has
-    /// acknowledged. Without a holder, or with a new holder, it starts at the end of the feed.
+    /// The position after which to resume. By default the follower starts at the position that was last acknowledged
+    /// under the name `holder`. Without a holder, or with a new holder, it starts at the end of the feed.
     pub after: Option<FeedPosition>,
-    /// How far the consumer may lag before the sequencer drops its holder. The default is the sequencer's own limits,
-    /// which are also the greatest allowed. Unless an operator has set such limits, a consumer may lag as far as the
-    /// sequencer's history reaches.
+    /// How far the consumer may lag before the sequencer drops its holder, and so forgets its position. The default is
+    /// the sequencer's own limits, which are also the greatest allowed. Unless an operator has set such limits, a
+    /// consumer may lag as far as the sequencer's history reaches.
     pub limits: Option<HolderLimits>,
 }
 
@@ -123,15 +123,15 @@ enum Origin {
     /// The position is exactly as far as the consumer has read. The sequencer checks it with each request, and refuses
     /// it if a restore has undone it.
     Consumer,
-    /// The position is the last one that was acknowledged under the holder's name. An earlier follower may have read
-    /// further, into commits that a restore has undone. So the follower asks the sequencer about the holder again
-    /// whenever the feed's timeline changes.
+    /// The position is the last one that was acknowledged under the consumer's name (its holder). An earlier follower
+    /// may have read further, into commits that a restore has undone. So the follower asks the sequencer about the
+    /// holder again whenever the feed's timeline changes.
     Holder,
-    /// A restore may have taken the holder back, and [`Follower::poll`] has not returned [`FeedError::Restored`] to the
-    /// consumer yet.
+    /// A restore may have set the acknowledged position back, and [`Follower::poll`] has not returned
+    /// [`FeedError::Restored`] to the consumer yet.
     RestoreUnreported,
     /// [`Follower::poll`] has returned [`FeedError::Restored`], and keeps returning that error until the consumer
-    /// acknowledges a position or makes a first copy.
+    /// acknowledges a position or starts over with `first_copy`.
     RestoreReported,
 }
 
@@ -140,8 +140,8 @@ impl Db {
     /// [messages](crate::Tx::emit).
     ///
     /// # Errors
-    /// [`Error::NotLogged`] if the database is not logged. [`Error::Feed`] if the sequencer has dropped the holder, or
-    /// cannot register it.
+    /// [`Error::NotLogged`] if the database is not logged. [`Error::Feed`] if the sequencer has dropped the holder (the
+    /// name under which it remembers the consumer's position), or cannot register it.
     pub fn follow(&self, options: FollowOptions) -> Result<Follower, Error> {
         Follower::new(self.clone(), self.feed("follow the feed")?, options)
     }
@@ -192,8 +192,9 @@ impl Follower {
         Some(Follower { db, feed, options, position: position.parse().ok()?, pieces: Pieces::default(), origin })
     }
 
-    /// Asks the sequencer whether the consumer can still rely on its holder. Fails with [`FeedError::Restored`] if a
-    /// restore may have taken the holder back, and the consumer has not acknowledged a position since.
+    /// Asks the sequencer whether the consumer can still rely on the position that the sequencer remembers for it.
+    /// Fails with [`FeedError::Restored`] if a restore may have set that position back, and the consumer has not
+    /// acknowledged a position since.
     fn ask_holder(&self) -> Result<(), Error> {
         hold(self.db.shards().sequencer(), self.feed, &self.options, None)?;
         Ok(())
@@ -276,8 +277,8 @@ impl Follower {
     /// hidden entry has only the database's own bookkeeping, and a poll does not return it.
     ///
     /// A consumer acknowledges only the transactions that it gets. In an idle database, hidden entries after the last
-    /// such transaction would therefore reach the holder's age limit, and the sequencer would drop the holder. So these
-    /// entries are released once they have reached half of that age.
+    /// such transaction would therefore stay unacknowledged until the consumer's age limit, at which the sequencer
+    /// forgets the consumer. So these entries are acknowledged once they have reached half of that age.
     fn release_hidden_entries(&self) -> Result<(), Error> {
         let Some(name) = &self.options.holder else { return Ok(()) };
         if self.origin == Origin::RestoreReported {
@@ -295,7 +296,8 @@ impl Follower {
         let mut to = held;
         for piece in page(sequencer, follow)?.pieces {
             let position = FeedPosition { csn: piece.csn, ..held };
-            // A hidden entry always fits into one piece, so an entry of several pieces is meant for the consumer.
+            // An entry with only the database's own bookkeeping always fits into one piece, so an entry of several
+            // pieces is meant for the consumer.
             if piece.count > 1 || piece.csn > self.position.csn || !decode(position, piece)?.is_hidden() {
                 break;
             }
@@ -310,8 +312,8 @@ impl Follower {
     }
 
     /// Tells the sequencer that the consumer has processed all transactions up to `to`. The sequencer records that
-    /// durably, and stops keeping these entries for the holder. The next follower with the same holder starts after
-    /// `to`. Without a holder, the call does nothing.
+    /// durably, and stops keeping these entries for the holder, the name under which it knows the consumer. The next
+    /// follower with the same holder starts after `to`. Without a holder, the call does nothing.
     ///
     /// A consumer that resumes from a position that it stores itself must store `to` before this call.
     ///
@@ -338,9 +340,10 @@ impl Follower {
     /// The follower then continues with the first transaction that the view lacks. This is also how a consumer starts
     /// over after the feed has refused its position or dropped its holder, and after a restore.
     ///
-    /// The holder moves to the view's position too, which releases the earlier entries with their messages. The holder
-    /// does not know whether the consumer has finished its copy. So store the [position](Follower::position) together
-    /// with the finished copy, and make the copy again if no position is stored.
+    /// The holder (the sequencer's record of the consumer's position) moves to the view's position too, so the earlier
+    /// entries and their messages are no longer kept for the consumer. The sequencer does not know whether the consumer
+    /// has finished its copy. So store the [position](Follower::position) together with the finished copy, and make the
+    /// copy again if no position is stored.
     ///
     /// # Errors
     /// As for [`Db::snapshot`] and [`Db::follow`].
@@ -355,15 +358,15 @@ impl Follower {
         take: impl FnOnce(&Db) -> Result<(CommitNumber, T), Error>,
     ) -> Result<T, Error> {
         let sequencer = self.db.shards().sequencer();
-        // The end of the feed is read and the holder is registered before the snapshot is taken. The holder thus keeps
-        // every entry after the snapshot. And if the sequencer is restored in between, the position names the old
-        // timeline, so the restore is noticed.
+        // The end of the feed is read and the consumer's name (its holder) is registered before the snapshot is taken.
+        // The sequencer thus keeps every entry after the snapshot for the consumer. And if the sequencer is restored in
+        // between, the position names the old timeline, so the restore is noticed.
         let end = end(sequencer, self.feed)?;
         hold(sequencer, self.feed, &self.options, Some(end))?;
         let (csn, view) = take(&self.db)?;
         let position = FeedPosition { csn, ..end };
-        // The holder moves up to the snapshot. Otherwise a later follower that resumes from the holder would get
-        // transactions that the view already includes.
+        // The acknowledged position moves up to the snapshot. Otherwise a later follower that resumes from there would
+        // get transactions that the view already includes.
         self.release(position)?;
         self.position = position;
         self.pieces = Pieces::default();
@@ -373,7 +376,7 @@ impl Follower {
 }
 
 /// Whether the oldest entry that a consumer has not acknowledged is older than half of the consumer's age limit. At the
-/// full limit, the sequencer drops the consumer's holder.
+/// full limit, the sequencer forgets the consumer's position.
 fn is_half_expired(holder: &HolderInfo) -> bool {
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
     let HolderKind::Consumer(limits) = holder.kind else { return false };
@@ -381,8 +384,8 @@ fn is_half_expired(holder: &HolderInfo) -> bool {
     holder.bytes > 0 && now_ms.abs_diff(holder.oldest_ms) > limits.age_ms / 2
 }
 
-/// Registers the holder named in `options` with the sequencer, and returns the position that the holder has
-/// acknowledged. A new holder starts at `from`, or else at the end of the feed. Returns `None` if `options` names no
+/// Registers the holder in `options`, the name under which the sequencer remembers a consumer's position, and returns
+/// that position. A new holder starts at `from`, or else at the end of the feed. Returns `None` if `options` names no
 /// holder.
 fn hold(
     sequencer: &dyn Coordinator,

@@ -116,9 +116,9 @@ impl Record {
     /// The record that replaces this record when a restore of the sequencer has undone the entries after `csn`. `None`
     /// if nothing is left to list.
     ///
-    /// An undone fold of a counter is no longer in the feed, so a reader cannot get it from there, and the counter's
-    /// adds must not be removed because of it. The fold is therefore listed as its newest add, which makes a later
-    /// collection fold the counter again.
+    /// An undone fold (the stored sum of a counter's adds) is no longer in the feed, so a reader cannot get it from
+    /// there, and the counter's adds must not be removed because of it. The fold is therefore listed as its newest add,
+    /// which makes a later collection fold the counter again.
     pub fn cut_after(&self, csn: CommitNumber) -> Option<Encoded> {
         let mut value = Vec::new();
         for item in &self.items {
@@ -226,8 +226,8 @@ struct ItemFields {
     writer: WritePointer,
 }
 
-/// Appends one listed version to the value of a garbage record. The writer is stored only for a fold of a counter,
-/// because for all other versions the writer equals the version.
+/// Appends one listed version to the value of a garbage record. The writer is stored only for a fold (the sum of a
+/// counter's adds), because for all other versions the writer equals the version.
 fn put_item(out: &mut Vec<u8>, row: &[u8], fields: ItemFields) {
     let mut bytes = [fields.kind as u8; 25];
     bytes[1..9].copy_from_slice(&fields.csn.0.to_be_bytes());

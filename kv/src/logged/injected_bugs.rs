@@ -14,10 +14,11 @@ use crate::store::partitions::{Confirmation, Header, Partition, Position, Reach}
 /// A deliberate bug that a test can inject into a logged database.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LoggedBug {
-    /// A store releases entries of the feed once its connected replicas have them, and ignores replicas that are
-    /// absent.
+    /// A store lets the sequencer drop entries of the feed once the store's connected replicas have them, and ignores
+    /// replicas that are absent.
     AbsentReplicasLeftOut,
-    /// A store releases entries of the feed once its primary has them, whether or not any replica has them.
+    /// A store lets the sequencer drop entries of the feed once the store's primary has them, whether or not any
+    /// replica has them.
     OnlyPrimaryConfirms,
     /// A read does not wait until the mirror, the in-memory copy of the feed, has all commits of the read's snapshot.
     SnapshotNotAwaited,
@@ -26,11 +27,11 @@ pub enum LoggedBug {
     /// A read compares a partition's position with where the mirror started when the request was sent. It thus misses
     /// the entries that the mirror has dropped while the request was under way.
     StartAsRequested,
-    /// A counter's adds are removed as soon as the fold that sums them up is applied. A read fetches the sum and the
-    /// adds in two calls, so after a failover between the calls it may see neither.
+    /// A counter's adds are removed as soon as their sum is written to the store. A read fetches the sum and the adds
+    /// in two calls, so after a failover between the calls it may see neither.
     AddsRemovedWithFold,
-    /// A fold sums up a counter's adds from the partition alone, and so misses the adds that the partition has not
-    /// applied yet.
+    /// The sum that replaces a counter's adds is computed from the partition alone, and so misses the adds that the
+    /// partition has not applied yet.
     FoldOnLaggingPartition,
     /// Garbage collection removes a tombstone but not the older versions below it, so the deleted value reappears.
     TombstoneRemovedAlone,
@@ -41,18 +42,20 @@ pub enum LoggedBug {
     /// After a restore of the sequencer, a partition stays in use even if it has removed versions that the restored
     /// state needs.
     BoundIgnored,
-    /// The cache stores a row as it was read, although the mirror has received a later version of the row.
+    /// The cache stores a row as it was read, although this process has received a later version of the row.
     CacheIgnoresMirror,
-    /// The cache stores a row that was read at an old snapshot, although the mirror has dropped later entries that may
-    /// have changed the row.
+    /// The cache stores a row that was read at an old snapshot, although this process has dropped later entries of the
+    /// feed that may have changed the row.
     CacheTakesOldSnapshots,
-    /// A client releases entries for a store after checking only the partitions that the client knew of before it
-    /// fetched the current map. It thus overlooks a partition that has just moved to the store.
+    /// A client tells the sequencer that a store no longer needs some entries, but checks only the partitions that it
+    /// knew of before it fetched the current map of partitions. It thus overlooks a partition that has just moved to
+    /// the store.
     ReleaseByOldMap,
-    /// When a partition moves to a store, the store's earlier releases stay in force. The sequencer may then drop
-    /// entries that the moved partition still needs.
+    /// When a partition moves to a store, the store's earlier reports of which entries it no longer needs stay in
+    /// force. The sequencer may then drop entries that the moved partition still needs.
     ReleasesStand,
-    /// A move puts the new copy of a partition into service without confirming that the copy is durable.
+    /// A move of a partition to another store puts the new copy into service without confirming that the copy is
+    /// durable.
     CopyUnconfirmed,
     /// A move copies pages from a source partition that is behind the position from which the new copy receives
     /// entries. The entries in between never reach the copy.
@@ -83,14 +86,15 @@ impl Hooks {
         confirmation
     }
 
-    /// Returns the commit number that the mirror must reach before a read, which is the snapshot's `csn`. With the bug
-    /// it is 0, so the read does not wait.
+    /// Returns the commit number that the in-memory copy of the feed must reach before a read, which is the snapshot's
+    /// `csn`. With the bug it is 0, so the read does not wait.
     pub fn awaited(self, csn: CommitNumber) -> CommitNumber {
         if self.has(LoggedBug::SnapshotNotAwaited) { CommitNumber(0) } else { csn }
     }
 
     /// Is called before a read asks the stores. With a bug, it returns a wrong commit number that the read later uses
-    /// as the start of the mirror. Without a bug it returns `None`, and the read uses the real start.
+    /// as the start of the in-memory copy of the feed. Without a bug it returns `None`, and the read uses the real
+    /// start.
     pub fn start_at_request(self, start: impl FnOnce() -> CommitNumber) -> Option<CommitNumber> {
         match self.0? {
             LoggedBug::PositionUnchecked => Some(CommitNumber(0)),
@@ -105,14 +109,15 @@ impl Hooks {
         if self.has(LoggedBug::CacheIgnoresMirror) { CommitNumber(u64::MAX) } else { csn }
     }
 
-    /// Returns the commit number of the oldest snapshot whose reads may be cached, which is the mirror's `start`. With
-    /// the bug it is 0, so reads of any age are cached.
+    /// Returns the commit number of the oldest snapshot whose reads may be cached, which is the `start` of the
+    /// in-memory copy of the feed. With the bug it is 0, so reads of any age are cached.
     pub fn cache_start(self, start: CommitNumber) -> CommitNumber {
         if self.has(LoggedBug::CacheTakesOldSnapshots) { CommitNumber(0) } else { start }
     }
 
     /// Returns the transaction that all snapshots must see before the versions that `write` hides may be removed. That
-    /// is the entry's own transaction. The bug returns the write's version, which for a fold of a counter is older.
+    /// is the entry's own transaction. The bug returns the write's version, which is older if the write is the sum of a
+    /// counter's adds.
     pub fn writer(self, entry: &Decoded, write: &Write) -> WritePointer {
         if self.has(LoggedBug::AddsRemovedWithFold) { write.version } else { entry.tx }
     }
@@ -140,8 +145,8 @@ impl Hooks {
         if self.has(LoggedBug::TimelineIgnored) { Header { timeline: goal.timeline, ..stored } } else { begun }
     }
 
-    /// Returns the partitions that must have an entry before their store releases it: those of the `current` map. The
-    /// bug returns the partitions that were `known` before that map was fetched.
+    /// Returns the partitions that must have an entry before their store lets the sequencer drop it: those of the
+    /// `current` map. The bug returns the partitions that were `known` before that map was fetched.
     pub fn released(self, known: Vec<Partition>, current: Vec<Partition>) -> Vec<Partition> {
         if self.has(LoggedBug::ReleaseByOldMap) { known } else { current }
     }

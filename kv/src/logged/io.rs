@@ -31,11 +31,12 @@ pub trait Io {
     async fn snapshot(&self) -> Result<Arc<Snapshot>, Error>;
     /// Begins a deferred transaction, which promises to write nothing to a store before its commit is decided.
     async fn begin(&self) -> Result<Begun, Error>;
-    /// Commits a transaction that appends `writes` to the feed. Its change set is empty, so it conflicts with no other
-    /// transaction. If the reply is lost, the driver may return an error without finding out the outcome.
+    /// Commits a transaction that appends `writes` to the feed. It declares no changed keys, so it conflicts with no
+    /// other transaction. If the reply is lost, the driver may return an error without finding out the outcome.
     async fn commit(&self, tx: WritePointer, writes: FeedWrites<'_>) -> Result<CommitNumber, Error>;
     /// Commits the *marker* of a move: the empty entry that is written before a partition switches to another store.
-    /// Unlike [`Io::commit`], this commit conflicts with the open transactions that write very long keys.
+    /// Unlike [`Io::commit`], this commit makes the open transactions that write very long keys fail with a conflict,
+    /// because the new store may not hold such keys.
     async fn commit_marker(&self, tx: WritePointer, writes: FeedWrites<'_>) -> Result<CommitNumber, Error>;
     /// Aborts a transaction. Does nothing if the transaction has ended already.
     async fn abort(&self, tx: WritePointer) -> Result<(), Error>;
@@ -57,7 +58,8 @@ pub trait Io {
     /// Returns the number by which to address a store that belongs to the database, but that the program has not
     /// listed. A name gets the same number at every call. Calls to such a store may fail with `Mismatch::Unlisted`.
     fn unlisted(&self, name: &StoreName) -> usize;
-    /// Reads the encoded manifest of a store. Returns `None` if the store is not part of a logged database.
+    /// Reads a store's encoded manifest, the record of its database. Returns `None` if the store is not part of a
+    /// logged database.
     async fn manifest(&self, store: usize) -> Result<Option<Vec<u8>>, StoreError>;
     /// Makes an empty store part of a logged database, by giving it a manifest and empty partitions with this header.
     /// Returns the manifest that the store has afterwards, which may be from an earlier call.
@@ -103,9 +105,9 @@ pub trait Io {
     /// Sleeps for the given time.
     async fn pause(&self, time: Duration);
 
-    /// Is told of each failure of the background work for a store: applying entries, releasing them, or collecting
-    /// garbage. A call that works on several stores returns only its first error, so the driver learns of the others
-    /// here.
+    /// Is told of each failure of the background work for a store: applying entries, reporting them as durable, or
+    /// collecting garbage. A call that works on several stores returns only its first error, so the driver learns of
+    /// the others here.
     fn note_failure(&self, _store: usize, _error: &Error) {}
 
     /// Waits briefly for commits of this process that the sequencer has acknowledged, but whose threads have not yet
@@ -145,7 +147,7 @@ pub(crate) async fn feed_info(io: &impl Io, feed: FeedId) -> Result<Option<FeedI
 }
 
 /// Asks the sequencer about a feed's history, the older entries that it keeps on disk. Returns `None` if the sequencer
-/// is of an earlier release, which keeps no histories.
+/// runs an older version of Seriatim, which keeps no histories.
 pub(crate) async fn history_info(io: &impl Io, feed: FeedId) -> Result<Option<HistoryInfo>, Error> {
     match io.feed(FeedRequest::History(feed)).await {
         Ok(FeedReply::History(history)) => Ok(Some(history)),
@@ -157,8 +159,8 @@ pub(crate) async fn history_info(io: &impl Io, feed: FeedId) -> Result<Option<Hi
 
 /// Ends an empty transaction, so that later snapshots judge the expiry of values by the present time.
 ///
-/// After a restore of the sequencer, its snapshots have the time of the restore point until a transaction ends. Errors are
-/// ignored, so that a program that cannot begin transactions can still read.
+/// After a restore of the sequencer, its snapshots have the time of the restore point until a transaction ends. Errors
+/// are ignored, so that a program that cannot begin transactions can still read.
 pub(crate) async fn advance_expiry_time(io: &impl Io) {
     if let Ok(begun) = io.begin().await {
         let _ = io.abort(begun.tx).await;

@@ -31,25 +31,27 @@ use crate::lock;
 /// A committing thread applies entries to the stores at a backlog of `Settings::backlog_bytes`. At this multiple of
 /// that backlog it also syncs the stores and releases the entries at the sequencer.
 const RELEASE_FACTOR: u64 = 16;
-/// How often short-lived processes retry a release that keeps failing: this many times while the unreleased entries
-/// grow by the backlog at which a committing thread releases. See [`Maintenance::inherit_backlog`].
+/// How often short-lived processes retry a release (syncing a store, so that the sequencer can drop entries) that keeps
+/// failing: this many times while the kept entries grow by the backlog at which a committing thread releases. See
+/// [`Maintenance::inherit_backlog`].
 const RELEASE_RETRIES: u64 = 4;
-/// After a duty has failed for a store, the duty pauses for this multiple of the time that the failed attempt took.
+/// After a maintenance task (a `Duty`) has failed for a store, the task pauses for this multiple of the time that the
+/// failed attempt took.
 const REST_FACTOR: u32 = 4;
-/// The shortest pause of a duty after it has failed for a store.
+/// The shortest pause of a maintenance task after it has failed for a store.
 const REST_MIN: Duration = Duration::from_millis(500);
-/// The longest pause of a duty after it has failed for a store.
+/// The longest pause of a maintenance task after it has failed for a store.
 const REST_MAX: Duration = Duration::from_secs(30);
-/// Once a background thread has begun a duty for a store, other background threads skip that duty until the first
-/// thread is done, but at most for this time.
+/// Once a background thread has begun a maintenance task for a store, other background threads skip that task until the
+/// first thread is done, but at most for this time.
 const CLAIM: Duration = Duration::from_secs(30);
-/// How often the replicas of a store are counted while the store has no entries to release.
+/// How often the replicas of a store are counted while the sequencer keeps no entries for the store.
 const IDLE_COUNT_EVERY: Duration = Duration::from_secs(5);
 /// A background thread reports its progress in cleaning to the sequencer once in this many periods of garbage
 /// collection.
 const COLLECTIONS_PER_REPORT: u32 = 5;
 
-/// A recurring job that is done for each store.
+/// A recurring maintenance task that is done for each store.
 #[derive(Clone, Copy)]
 enum Duty {
     /// Write the entries of the feed up to `end` to the store.
@@ -60,7 +62,7 @@ enum Duty {
     Collect,
 }
 
-/// The reason for doing a duty now. It decides which stores are skipped.
+/// The reason for doing a maintenance task (a `Duty`) now. The reason decides which stores are skipped.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cause {
     /// The program has explicitly asked for the duty. No store is skipped.
@@ -76,13 +78,13 @@ pub(crate) enum Cause {
 }
 
 impl Cause {
-    /// Whether a commit or the end of the process waits for the duty.
+    /// Whether a commit or the end of the process waits for the maintenance task.
     fn is_awaited(self) -> bool {
         matches!(self, Cause::Urgency | Cause::Backlog)
     }
 }
 
-/// The times at which one duty may next be done for one store.
+/// The times at which one maintenance task (a `Duty`) may next be done for one store.
 #[derive(Clone, Copy, Default)]
 struct Times {
     /// When a background thread next does the duty.
@@ -94,7 +96,8 @@ struct Times {
 }
 
 impl Times {
-    /// The times of a duty after an attempt that lasted from `began` to `now`. `period` is the duty's regular pause.
+    /// When a maintenance task may next be done, after an attempt that lasted from `began` to `now`. `period` is the
+    /// task's regular pause.
     fn after(result: &Result<(), Error>, period: Duration, began: Duration, now: Duration) -> Times {
         let rest = match result {
             Ok(()) => Duration::ZERO,
@@ -117,9 +120,10 @@ struct StoreSchedule {
     last_seen: Option<CommitNumber>,
     /// When a background thread next reads the store's positions even if the store seems to have every entry.
     recheck_due: Duration,
-    /// The end of the feed at the previous release by a background thread. The next such release goes no further.
+    /// The end of the feed when a background thread last let the sequencer drop entries for this store. The next time,
+    /// such a thread lets it drop no entry beyond this one.
     releasable: CommitNumber,
-    /// When the store's replicas are next counted even if the store has no entries to release.
+    /// When the store's replicas are next counted even if the sequencer keeps no entries for the store.
     idle_count_due: Option<Duration>,
 }
 
@@ -135,7 +139,7 @@ impl StoreSchedule {
 
 #[derive(Default)]
 struct Schedule {
-    /// Indexed by the number of the store. The vector grows when a store has its first duty.
+    /// Indexed by the number of the store. The vector grows when a store is first maintained.
     stores: Vec<StoreSchedule>,
     /// The end of the feed when this process last began to apply entries.
     end: Option<FeedPosition>,
@@ -148,7 +152,8 @@ pub(crate) struct Maintenance {
     schedule: Mutex<Schedule>,
     /// The bytes that this process has committed since it last began to apply entries to the stores.
     unapplied: AtomicU64,
-    /// The bytes that this process has committed since it last began to release entries at the sequencer.
+    /// The bytes that this process has committed since it last began to sync a store so that the sequencer can drop
+    /// (release) entries.
     unreleased: AtomicU64,
     /// The most bytes of unreleased entries that the sequencer keeps. Beyond that, the sequencer refuses commits.
     tail_bytes_max: AtomicU64,
@@ -164,7 +169,7 @@ impl Maintenance {
         }
     }
 
-    /// Counts a commit of this process, whose entry has this size, as neither applied nor released.
+    /// Counts a commit of this process, whose entry has this size, as neither written to the stores nor synced there.
     pub fn add_backlog(&self, bytes: usize) {
         let bytes = (bytes + PIECE_OVERHEAD_BYTES) as u64;
         self.unapplied.fetch_add(bytes, Ordering::Relaxed);
@@ -175,8 +180,9 @@ impl Maintenance {
         self.unapplied.load(Ordering::Relaxed)
     }
 
-    /// Counts the unreleased entries that earlier processes have left at the sequencer as this process's own backlog.
-    /// Otherwise processes that each commit once and end would never reach the backlog at which they release.
+    /// Counts the entries that earlier processes have left in the sequencer's memory as this process's own backlog.
+    /// Otherwise processes that each commit once and end would never reach the backlog at which they *release*: sync
+    /// the stores, and let the sequencer drop the entries.
     ///
     /// If the inherited backlog is already over that limit, an earlier process has tried to release and failed. So that
     /// not every new process waits for the same failure, the excess is cut off in multiples of a quarter of the limit.
@@ -192,14 +198,14 @@ impl Maintenance {
         self.unreleased.store(inherited.saturating_sub(excess), Ordering::Relaxed);
     }
 
-    /// The backlog in bytes above which a committing thread releases entries itself. It is at most a quarter of the
-    /// size at which the sequencer refuses commits.
+    /// The backlog in bytes above which a committing thread itself syncs the stores and lets the sequencer drop
+    /// entries. It is at most a quarter of the size at which the sequencer refuses commits.
     fn unreleased_max(&self, settings: &Settings) -> u64 {
         let tail_share = self.tail_bytes_max.load(Ordering::Relaxed) / 4;
         settings.backlog_bytes.saturating_mul(RELEASE_FACTOR).min(tail_share)
     }
 
-    /// Chooses how far a release for a store may go, and how long it may take.
+    /// Chooses up to which entry a store may let the sequencer drop entries (a release), and how long that may take.
     ///
     /// A background thread releases only the entries that the feed already had at its previous release. So each entry
     /// stays in the sequencer's memory for at least one period, and a consumer of the feed that has not asked the
@@ -219,8 +225,9 @@ impl Maintenance {
         ReleaseTerms { limit, is_awaited: cause.is_awaited(), counts_when_idle }
     }
 
-    /// Whether the caller should do a duty for a store now. If a background thread gets true, other background threads
-    /// get false until the first has called [`Maintenance::reschedule`], or [`CLAIM`] has passed.
+    /// Whether the caller should do the maintenance task `duty` for a store now. If a background thread gets true,
+    /// other background threads get false until the first has called [`Maintenance::reschedule`], or [`CLAIM`] has
+    /// passed.
     fn claim(&self, store: usize, duty: Duty, cause: Cause, now: Duration) -> bool {
         let stores = &mut lock(&self.schedule).stores;
         if stores.len() <= store {
@@ -239,12 +246,13 @@ impl Maintenance {
         is_due
     }
 
-    /// Sets the times at which a duty that was just attempted may be done again for a store.
+    /// Sets the times at which a maintenance task that was just attempted may be done again for a store.
     fn reschedule(&self, store: usize, duty: Duty, times: Times) {
         let schedule = &mut lock(&self.schedule).stores[store];
         *schedule.times_of(duty) = times;
-        // A store that took long to fail at applying would take as long to fail at the other duties, so they pause too.
-        // A full store fails at once, and needs the other duties to get room again.
+        // A store that took long to fail at writing entries would take as long to fail at syncing and at garbage
+        // collection, so these pause too. A full store fails at once, and they do not pause for it, because it needs
+        // them to get room again.
         if matches!(duty, Duty::Apply { .. }) && times.was_slow {
             schedule.release = times;
             schedule.collect = times;
@@ -258,7 +266,8 @@ fn take_if_over(backlog: &AtomicU64, limit: u64) -> bool {
     backlog.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |bytes| (bytes > limit).then_some(0)).is_ok()
 }
 
-/// One thread's turn at maintenance: goes through the stores, and does the duties that the shared schedule allows.
+/// One thread's turn at maintenance: goes through the stores, and writes entries, syncs and collects garbage as far as
+/// the shared schedule allows.
 ///
 /// A failure of one store does not stop the turn. Each method returns the first error, and passes all errors of stores
 /// to [`Io::note_failure`].
@@ -274,8 +283,9 @@ impl<'a, I: Io> Turn<'a, I> {
         Turn { db, io, maintenance: &db.maintenance, cause }
     }
 
-    /// Does all duties if this process has committed too many bytes since its last release, or only applies if it has
-    /// committed too many since it last applied. Usually neither is the case, and the call does nothing.
+    /// Does all maintenance if this process has committed too many bytes since it last synced the stores, or only
+    /// writes entries to the stores if it has committed too many since it last did that. Usually neither is the case,
+    /// and the call does nothing.
     pub async fn reduce_backlog(&self) -> Result<(), Error> {
         let settings = &self.db.settings;
         if take_if_over(&self.maintenance.unreleased, self.maintenance.unreleased_max(settings)) {
@@ -286,8 +296,8 @@ impl<'a, I: Io> Turn<'a, I> {
         Ok(())
     }
 
-    /// Applies, releases and collects. Returns whether the feed had new entries. If the sequencer does not answer, the
-    /// call ends after the first duty.
+    /// Writes new entries to the stores, lets the sequencer drop the durable ones, and collects garbage. Returns
+    /// whether the feed had new entries. If the sequencer does not answer in the first part, the rest is skipped.
     pub async fn do_all(&self) -> Result<bool, Error> {
         let applied = self.apply().await;
         if matches!(applied, Err(Error::Transport(_))) {
@@ -301,7 +311,8 @@ impl<'a, I: Io> Turn<'a, I> {
         Ok(has_new_entries)
     }
 
-    /// Applies and then releases. If the sequencer does not answer, the call ends without trying to release.
+    /// Writes new entries to the stores, and then lets the sequencer drop the durable ones. If the sequencer does not
+    /// answer in the first part, the second is skipped.
     pub async fn apply_and_release(&self) -> Result<(), Error> {
         let applied = self.apply().await;
         if let Err(unanswered @ Error::Transport(_)) = applied {
@@ -354,8 +365,8 @@ impl<'a, I: Io> Turn<'a, I> {
         true
     }
 
-    /// Does a duty for each store whose schedule allows it. Returns what was removed, which is nothing unless the duty
-    /// is [`Duty::Collect`].
+    /// Does the maintenance task `duty` for each store whose schedule allows it. Returns what was removed, which is
+    /// nothing unless the duty is [`Duty::Collect`].
     async fn for_each_store(&self, duty: Duty) -> Result<Cleaned, Error> {
         let Turn { db, io, maintenance, cause } = *self;
         let mut cleaned = Cleaned::default();
@@ -394,7 +405,7 @@ impl<'a, I: Io> Turn<'a, I> {
         }
     }
 
-    /// The time after which a background thread repeats a duty that has succeeded.
+    /// The time after which a background thread repeats a maintenance task that has succeeded.
     fn period_of(&self, duty: Duty) -> Duration {
         match duty {
             Duty::Apply { .. } => Duration::ZERO,

@@ -187,7 +187,8 @@ impl CheckedChange {
     }
 
     /// Reads the map of partitions, and takes the next stage of the change, or several. The module's header lists the
-    /// stages. Sets `routing` to the value of [`Logged::routing`] for the map that these stages rely on.
+    /// stages, such as copying a partition and switching to the copy. Sets `routing` to the value of
+    /// [`Logged::routing`] for the map that these stages rely on.
     async fn advance<I: Io>(&self, mover: &mut Mover<'_, I>, routing: &mut u64) -> Result<(), Halt> {
         let change = &self.change;
         let (info, map) = self.db.learn_map(mover.io).await?;
@@ -238,8 +239,8 @@ impl CheckedChange {
             mover.moved.found.push(found);
         }
         let (_, map) = db.learn_map(io).await?;
-        // Another mover may have removed the other stores since this change was checked. If a mover does so from here
-        // on, the map changes, and the replacement of the map below fails.
+        // A concurrent `remove-store` may have removed the other stores since this change was checked. If one does so
+        // from here on, the map changes, and the replacement of the map below fails.
         if let StoreChange::Remove(store) = change
             && map.is_only_store(store)
         {
@@ -271,7 +272,7 @@ impl CheckedChange {
             }
             let refusal = match Examiner::new(db, io, PartitionCopy { store: source, partition }).check().await {
                 Ok(_) => continue,
-                // Another mover has taken the partition elsewhere since `map` was read, and left this copy behind.
+                // A concurrent move has taken the partition elsewhere since `map` was read, and left this copy behind.
                 Err(Error::Mismatch(_)) if db.store_of(partition) != source => continue,
                 // A store that does not answer is no reason to fail yet, because the change may not need that store.
                 Err(Error::Store(_)) => {

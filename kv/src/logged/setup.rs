@@ -8,7 +8,7 @@
 //! [`create`] has four steps. Any process may repeat any of them, so a later call completes an interrupted creation:
 //!
 //! 1. The first store is given a manifest. If several creators run at once, the manifest that this store keeps wins.
-//! 2. The other stores are given the same manifest. Each store is confirmed on all its replicas before the next.
+//! 2. The other stores are given the same manifest. Each must have it durably on all its replicas before the next.
 //! 3. The feed is created. From then on, a store without a manifest must have lost its data, and is not created again.
 //! 4. The sequencer records the number of each store's replicas, and registers the database. Only a registered database
 //!    can be opened.
@@ -78,7 +78,7 @@ pub struct StoreReport {
     pub problems: Vec<Error>,
 }
 
-/// The decoded manifest of one store.
+/// The decoded manifest of one store, which is the store's record of the database that it belongs to.
 struct StoredManifest {
     manifest: Manifest,
     /// The name that the store has in the database. A program may list the store under another name.
@@ -258,7 +258,8 @@ pub async fn create(io: &impl Io, proposal: &Manifest) -> Result<Manifest, Error
     }
     io.feed(FeedRequest::Create { feed, stores: manifest.stores().to_vec() }).await?;
     let to = FeedPosition { timeline: existing_feed(io, &manifest).await?.timeline, csn: CommitNumber(0) };
-    // A release up to commit number 0 frees no entry, but makes the sequencer record the store's number of replicas.
+    // `Release` tells the sequencer which entries a store no longer needs. Up to commit number 0 it frees no entry, but
+    // makes the sequencer record the store's number of replicas.
     for (holder, replicas, confirmed) in confirmations {
         match io.feed(FeedRequest::Release(Release { feed, holder, to, replicas, confirmed, map: 0 })).await {
             Ok(_) => {}
@@ -273,8 +274,8 @@ pub async fn create(io: &impl Io, proposal: &Manifest) -> Result<Manifest, Error
 
 /// Gives the database's manifest to a store that is being added under `name`, unless the store has it already.
 ///
-/// If the map already assigns partitions to the store, the manifest is only checked. A missing manifest then means that
-/// the store has lost these partitions, which is an error.
+/// If the sequencer's map of partitions already assigns some to the store, the manifest is only checked. A missing
+/// manifest then means that the store has lost these partitions, which is an error.
 pub(crate) async fn join(io: &impl Io, db: &Logged, map: &Map, name: &StoreName) -> Result<(), Error> {
     let store = db.number_of(io, name);
     let members = Vec::from_iter(map.stores.iter().cloned());
@@ -301,7 +302,8 @@ pub(crate) struct Survey {
     pub stores: Vec<(usize, Result<(), Error>)>,
 }
 
-/// Finds the name that each listed store has in the map. That is normally the name under which it is listed.
+/// Finds the name that each of the program's stores has in the map, the sequencer's record of the stores. That is
+/// normally the name under which the program lists the store.
 ///
 /// A program that lists only one store may call it anything. For a database that was created with only one store, that
 /// store may keep such an alias when the program later lists further stores. In both cases the name comes from the
@@ -331,8 +333,8 @@ fn names_in_map(manifest: &Manifest, map: &Map, listed: &[StoreName], all: &[Sto
     names
 }
 
-/// Reads the manifests of the listed stores and the sequencer's map, and checks each store against them. Returns `None`
-/// if no listed store is part of a logged database.
+/// Reads the manifests (records of the database) in the listed stores and the sequencer's map of partitions, and checks
+/// each store against them. Returns `None` if no listed store is part of a logged database.
 pub(crate) async fn survey(
     io: &impl Io,
     listed: &[StoreName],
@@ -357,8 +359,9 @@ pub(crate) async fn survey(
             let member = logged.name_of(store);
             let has_partitions = !logged.partitions_in(store).is_empty();
             let stored = match stored {
-                // A store with partitions is asked now if it is unlisted. It is asked again if it had no manifest,
-                // because it may have been added to the database between the first read and the read of the map.
+                // A store with partitions is asked now if the program has not listed it. It is asked again if it had no
+                // manifest, because it may have been added to the database between the first read and the read of the
+                // map.
                 None | Some(Ok(None)) if has_partitions => read_manifest(io, store, &member).await,
                 Some(stored) => stored,
                 None => continue,
@@ -370,7 +373,8 @@ pub(crate) async fn survey(
             };
             stores.push((store, checked));
         }
-        // A mismatch counts only if the map has not changed during the checks. Otherwise the survey starts over.
+        // A mismatch counts only if the map of stores and partitions has not changed during the checks. Otherwise the
+        // survey starts over.
         let has_mismatch = stores.iter().any(|(_, checked)| matches!(checked, Err(Error::Mismatch(_))));
         if !has_mismatch || existing_feed(io, &logged.manifest).await?.map.id == map.id {
             return Ok(Some(Survey { logged, info, map, stores }));
@@ -419,8 +423,9 @@ impl Logged {
         }
         logged.inherit(&info);
         if info.timeline != logged.manifest.first_timeline() {
-            // The sequencer has been restored. Without this, the first read of a table with a time to live could be
-            // refused, and would have to be repeated.
+            // The sequencer has been restored, which sets back the time by which snapshots judge expiry. Unless that
+            // time is advanced, the first read of a table with a time to live could be refused, and would have to be
+            // repeated.
             super::io::advance_expiry_time(io).await;
         }
         Ok(Some(logged))

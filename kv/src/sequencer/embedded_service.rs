@@ -48,8 +48,9 @@ impl EmbeddedService {
         &self.sequencer
     }
 
-    /// The name to register for participants that do not name their store. No cleaner advances this placeholder, so the
-    /// sequencer keeps hiding the invalid writes of those participants.
+    /// The name to register for participants (the program's adapters for its stores) that do not name their store. No
+    /// cleaner ever reports this placeholder as cleaned, so the sequencer keeps hiding the invalid writes of those
+    /// participants.
     ///
     /// Returns `None` if the program has registered a store with the sequencer by hand. The program is then trusted to
     /// have registered all its stores. The stores of a `Db` and those in `for_participants` were registered

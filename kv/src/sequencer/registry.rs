@@ -32,8 +32,8 @@ pub(crate) trait BuiltInSequencer {
     /// The sequencer's ID, which the stores of a database record in order to recognise their sequencer.
     fn sequencer(&self) -> SequencerId;
 
-    /// Lists the registered stores and the bookmarks. Returns `None` if the server is of an earlier release, which
-    /// cannot list them.
+    /// Lists the registered stores and the bookmarks (named write pointers that clients can only raise). Returns `None`
+    /// if the server is of an earlier release, which cannot list them.
     fn entries(&self) -> Result<Option<Vec<(StoreName, RegisteredStore)>>, TransportError>;
 
     /// A handle to this sequencer whose calls each fail after `limit`. Returns `None` for an embedded sequencer, whose
@@ -44,7 +44,7 @@ pub(crate) trait BuiltInSequencer {
     /// right to remove the entry.
     fn try_remove(&self, name: &StoreName);
 
-    /// Waits briefly until the [abandoned](Coordinator::abandon) transactions have ended.
+    /// Waits briefly for the aborts that [`Coordinator::abandon`] has requested without waiting for them.
     fn end_abandoned(&self) {}
 
     /// The current status of a transaction. Unlike [`Coordinator::settle`], this call does not end an open transaction.
@@ -93,7 +93,8 @@ pub(crate) fn briefly<T>(sequencer: &dyn Coordinator, act: impl FnOnce(&dyn Coor
     act(limited.as_deref().unwrap_or(sequencer))
 }
 
-/// Raises a bookmark to `to`, and creates the bookmark if necessary.
+/// Raises a bookmark (a named write pointer in the sequencer's registry) to `to`, and creates the bookmark if
+/// necessary.
 ///
 /// `run` is the run of the sequencer (the time from one start or election to the next) that the caller has checked. The
 /// sequencer refuses the request in any other run. It may have been restarted from an older copy of its data, and the
@@ -114,7 +115,8 @@ pub(crate) fn raise(
     }
 }
 
-/// A copy of the sequencer's registry at one moment: its registered stores and its bookmarks.
+/// A copy of the sequencer's registry at one moment: its registered stores and its bookmarks, which are named write
+/// pointers that clients can only raise.
 pub(crate) struct Entries(Vec<(StoreName, RegisteredStore)>);
 
 /// A restore of the sequencer from a backup, as the sequencer has noted it in a bookmark.

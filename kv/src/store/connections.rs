@@ -83,7 +83,7 @@ impl Failure {
 
     /// The failure of a request that ran, but found that the store lacks the version that
     /// [`Store::require_version`](super::Store::require_version) demands. A write has then changed the store, so it
-    /// gets the fault that leaves it in doubt and prevents another attempt.
+    /// gets `Fault::TimedOut`, which reports that it may have taken effect and prevents another attempt.
     pub fn lacks_required_version(request: Request) -> Failure {
         Failure::new(if request == Request::Read { Fault::Refused } else { Fault::TimedOut }, RequiredVersionMissing)
     }

@@ -95,7 +95,8 @@ const VALUE: u8 = 1;
 ///
 /// Compaction drops removals. If a removal were the newest record, the highest sequence number in fjall's tables would
 /// then fall, and the next opening would take that for lost data. The anchor is an insert, so it keeps that number up.
-/// A sync also writes the last synced position into the anchor's value: see the witnesses in [`mark`].
+/// In a store without an embedded sequencer, each sync also writes into the anchor's value how far the previous sync
+/// reached. Recovery can then tell damaged records from torn records: see [`mark`].
 const ANCHOR: [u8; 32] = [0xff; 32];
 
 /// The maximum number of removals that are written as one record of fjall's journal.
@@ -119,13 +120,14 @@ pub struct FjallStore {
     directory: PathBuf,
     kind: DatabaseKind,
     /// The locks that keep readers out of a partition while a change is written to it. Partition `n` uses the lock at
-    /// `n % LOCKS`. Each lock also guards the [`Floors`] of its partitions.
+    /// `n % LOCKS`. Each lock also guards the [`Floors`] of its partitions, which cache for some rows the write pointer
+    /// below which the row has no version.
     locks: [RwLock<Floors>; LOCKS],
     /// The mutexes that let only one thread at a time change an existing partition, indexed like `locks`. A writer
     /// holds its mutex while it prepares and writes the change, and takes it before the partition's entry in `locks`.
     writers: [Mutex<()>; LOCKS],
-    /// Held by a writer while it seals a full memtable, so that a second writer does not seal the new, empty memtable
-    /// too.
+    /// Held by a writer while it replaces a full memtable with an empty memtable, so that a second writer does not
+    /// replace the new, empty memtable too.
     sealing: Mutex<()>,
 }
 
@@ -144,7 +146,8 @@ impl FjallStore {
 
     /// Repairs what a crash has left in a verified directory, and lets fjall open it.
     fn open_verified(directory: &Path, verified: Verified, durability: Durability) -> Result<FjallStore, BoxError> {
-        // Data without a sync mark was written by an earlier release.
+        // This release creates the sync mark, the file that records how much is durable, before any data. So data
+        // without that file was written by an earlier release.
         let is_from_earlier_release = verified.mark.is_none() && verified.has_data();
         let (mark, fence) = verified.repair()?;
         let was_fenced = fence.is_some();
@@ -152,8 +155,9 @@ impl FjallStore {
         files::sync_parents(directory).map_err(error::failed_to("sync the parents of", directory))?;
         let rows = database.keyspace(KEYSPACE, KeyspaceCreateOptions::default)?;
         let kind = DatabaseKind::of(&rows)?;
-        // A store must have the fence against earlier releases exactly if it is logged. The two disagree if the fence's
-        // file was changed by hand, or if a crash has interrupted the creation of a logged database.
+        // The fence is a deliberate defect in the store's files that keeps earlier releases from opening it. A store
+        // must have the fence exactly if it is logged. The two disagree if the fence's file was changed by hand, or if
+        // a crash has interrupted the creation of a logged database.
         if kind.is_logged() && !was_fenced {
             fence::raise(directory)?;
         } else if !kind.is_logged() && was_fenced {
@@ -303,8 +307,9 @@ impl FjallStore {
 }
 
 impl Drop for FjallStore {
-    /// Syncs the journal and then the sync mark, so that the mark on disk covers every write. Errors are ignored: the
-    /// mark then keeps an earlier position, which is still a valid lower bound of what is durable.
+    /// Syncs the journal and then the sync mark, the file that records how much is durable, so that the mark on disk
+    /// covers every write. Errors are ignored: the mark then keeps an earlier position, which is still a valid lower
+    /// bound of what is durable.
     fn drop(&mut self) {
         if self.pid == process_id() && self.sync().is_ok() {
             self.durable.get_mut().unwrap_or_else(PoisonError::into_inner).sync_mark().ok();
@@ -381,10 +386,11 @@ impl Store for FjallStore {
     }
 }
 
-/// Writes the [`ANCHOR`] key after all existing records, and waits until fjall has flushed it to a table.
+/// Writes the dummy key [`ANCHOR`] after all existing records, and waits until fjall has flushed it to a table.
 ///
-/// This is needed when a store of an earlier release is first opened. Such a release wrote no anchors, so its last
-/// records may be removals. When compaction dropped those, the store would seem to have lost its newest data.
+/// This is needed when a store of an earlier release is first opened. Such a release did not add this key to its
+/// removals, so its last records may be removals. When compaction dropped those, the store would seem to have lost its
+/// newest data.
 fn anchor_in_tables(database: &Database, rows: &Keyspace) -> fjall::Result<()> {
     rows.insert(ANCHOR, encode(None))?;
     rows.rotate_memtable()?;

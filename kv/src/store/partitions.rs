@@ -79,8 +79,8 @@ pub struct Header {
     pub timeline: Timeline,
     /// How far the partition has come in the feed.
     pub position: Position,
-    /// The highest [`Step::bound`] of all steps so far. Versions that only snapshots below this bound could see may
-    /// have been removed.
+    /// The highest [`Step::bound`] of all changes to the partition so far. Versions that only snapshots below this
+    /// write pointer (transaction ID) could see may have been removed.
     pub bound: WritePointer,
     /// The partition's old timeline, while the partition removes the versions of commits that a restore of the
     /// sequencer has undone. During that removal, `timeline` is a random number, and `position.writes` counts the
@@ -152,7 +152,8 @@ pub struct Answer {
     pub page: Page,
 }
 
-/// A version of a row that a [`Step`] writes. Writing the same version again replaces it.
+/// A version of a row that a [`Step`] (an atomic change of a partition) writes. Writing the same version again replaces
+/// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Put<'a> {
     /// The row.
@@ -191,12 +192,12 @@ pub enum Reach {
 
 /// One atomic change of a partition.
 ///
-/// The step changes nothing if the partition is missing, is on another timeline, or has not reached the position
-/// `from`. Otherwise the store does the following, in this order:
+/// The step changes nothing if the partition is missing, is on another timeline (branch of the feed's history), or has
+/// not reached the position `from` in the feed. Otherwise the store does the following, in this order:
 ///
 /// 1. If the partition's position is below `to`, the store writes the puts and sets the position to `to`.
 /// 2. The store makes the removals, in their order.
-/// 3. The store raises the header's bound to `bound`.
+/// 3. The store raises the header's `bound`, below which snapshots may miss removed versions, to the step's `bound`.
 ///
 /// A step whose `to` equals its `from` applies no entry of the feed. Its puts are written even if the partition is past
 /// that position, and even by a Redis server that is out of memory.
@@ -227,8 +228,8 @@ pub struct Confirmation {
     /// The header of each requested partition, in the order of the request, or `None` for a missing partition. These
     /// headers survive a crash of the primary.
     pub headers: Vec<Option<Header>>,
-    /// The number of replicas that the primary had after the headers were read, including replicas that are still
-    /// making their first copy.
+    /// The number of replicas that the primary had after the headers were read, including replicas that are still in
+    /// their initial sync with the primary.
     pub replicas: u32,
     /// The number of replicas on which the headers are durable.
     pub confirmed: u32,
@@ -264,7 +265,7 @@ pub trait Partitions: Send + Sync {
 
     /// Gives an empty store a manifest and empty partitions, atomically and durably. Returns the manifest that the
     /// store has afterwards, which differs from `manifest` if another caller came first. From then on the methods of
-    /// [`Store`](super::Store) fail, also in programs of earlier releases.
+    /// [`Store`](super::Store) fail, also in programs built with earlier releases of Seriatim.
     ///
     /// # Errors
     /// [`StoreError::Refused`] if the store holds rows of a direct database.
@@ -284,8 +285,8 @@ pub trait Partitions: Send + Sync {
     /// If the store cannot answer.
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError>;
 
-    /// Applies steps, and returns the partition's header after each step, or `None` if the partition is missing. Each
-    /// step is atomic, but the call as a whole is not.
+    /// Applies steps, each of which is an atomic change of one partition. Returns the partition's header after each
+    /// step, or `None` if the partition is missing. The call as a whole is not atomic.
     ///
     /// # Errors
     /// If the store cannot answer.
@@ -300,7 +301,8 @@ pub trait Partitions: Send + Sync {
 
     /// Finds out which positions of these partitions are durable. The store reads the headers as part of a real write,
     /// and waits on the same connection until that write is durable on the primary. It then waits for at most `wait`
-    /// until the write is durable on all replicas. The caller expects at least `replicas` replicas.
+    /// until the write is durable on all replicas. It waits for at least `replicas` replicas, even if fewer are
+    /// connected.
     ///
     /// A replica never makes the call fail. If a replica is absent, lags, or cannot be seen or proved to have the
     /// write, then [`Confirmation::confirmed`] is lower than the store's number of replicas, or lower than `replicas`.
@@ -345,7 +347,7 @@ pub trait Partitions: Send + Sync {
     }
 
     /// Makes each new connection take its user and password from `source`, so that a password can be rotated while the
-    /// program runs. This works for a direct database too.
+    /// program runs. This works even if the store has no partitions, because it belongs to a direct database.
     fn follow_login(&self, _source: AddressSource) {}
 
     /// Closes the idle connections, and looks the servers up again from the store's address. The database calls this

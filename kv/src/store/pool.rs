@@ -19,8 +19,8 @@ use arc_swap::ArcSwap;
 use crate::db::fork::process_id;
 use crate::lock;
 
-/// The time for which a pool with a limit keeps an idle connection in excess of its spare connections. It is also the
-/// time for which the pool's limit stays lowered after the server has refused a connection as one too many.
+/// The time for which a pool with a limit keeps an idle connection beyond the `spare_max` that always stay open. It is
+/// also the time for which the pool's limit stays lowered after the server has refused a connection as one too many.
 const HOLD: Duration = Duration::from_secs(10);
 
 pub(super) struct Idle<C> {
@@ -32,7 +32,7 @@ pub(super) struct Pool<C> {
     own: ArcSwap<OfProcess<C>>,
     /// The number of idle connections that stay open however long they are unused.
     spare_max: usize,
-    /// The maximum number of leases, and so of connections in use. `None` means no limit.
+    /// The maximum number of connections that callers may use at once. `None` means no limit.
     pub limit: Option<usize>,
 }
 
@@ -47,7 +47,7 @@ struct State<C> {
     /// The idle connections. The most recently used connection is at the back and is taken first, so that surplus
     /// connections grow old at the front and can be closed.
     idle: VecDeque<Idle<C>>,
-    /// The number of leases that callers hold now.
+    /// The number of leases (rights to use one connection) that callers hold now.
     leases: usize,
     /// The callers that wait for a lease, oldest first. A message on a caller's channel hands it a lease.
     waiting: VecDeque<SyncSender<()>>,
@@ -125,8 +125,9 @@ impl<C> Pool<C> {
         self.own.load_full()
     }
 
-    /// Takes a lease, and waits in the queue if the limit is reached. The wait lasts as long as other callers keep
-    /// returning connections. Returns `None` once no connection has been returned for the time `patience`.
+    /// Takes a lease, which is the right to use one connection, and waits in the queue if the limit is reached. The
+    /// wait lasts as long as other callers keep returning connections. Returns `None` once no connection has been
+    /// returned for the time `patience`.
     pub fn lease(&self, patience: Duration) -> Option<Lease<'_, C>> {
         let own = self.own();
         let mut state = own.lock();

@@ -151,7 +151,8 @@ pub struct PostgresStore {
     connections: Connections<Session>,
     logins: Arc<Logins<Address>>,
     location: Location,
-    /// The version that the table must still have, or else calls fail. It is set by [`Store::require_version`].
+    /// A version that the table must still have. Without it the table has lost rows, and calls fail. It is set by
+    /// [`Store::require_version`].
     required: ArcSwapOption<RequiredVersion>,
     /// The text of the statement that scans a partition of a logged database. It is built once, from [`SCAN`].
     logged_scan: String,
@@ -225,7 +226,7 @@ impl PostgresStore {
     /// Runs a statement of a direct database on a pooled connection, and returns the lines of its result.
     ///
     /// `row` is the first row that the statement concerns. If that is a reserved row, which holds the store's identity,
-    /// the statement runs without the check of [`Store::require_version`].
+    /// the statement runs without the check for lost rows that [`Store::require_version`] sets up.
     fn ask(
         &self,
         action: &'static str,
@@ -242,7 +243,7 @@ impl PostgresStore {
         let may_lack_table = required.is_none() && self.lacks_table.load(Ordering::Relaxed);
         match self.connections.ask(action, request, |session| session.query(request, statement, with, required)) {
             Err(error) if may_lack_table && has_code(&error, &SqlState::UNDEFINED_TABLE) => Ok(Vec::new()),
-            // A logged database has renamed the column `key`.
+            // The column `key` is missing only if a logged database has taken the table over and renamed it.
             Err(error) if has_code(&error, &SqlState::UNDEFINED_COLUMN) => Err(StoreIsLogged::refusal(action)),
             lines => lines,
         }

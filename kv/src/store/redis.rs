@@ -112,9 +112,10 @@ pub struct RedisStore {
     /// is enough, because the flag guards no other memory.
     denies_scripts: AtomicBool,
     /// The write that the last call of [`Partitions::confirm_routinely`] made, on a server that syncs only once a
-    /// second. The next call proves that this write has been synced, and returns the headers that it read.
+    /// second. The next call proves that this write has been synced, and returns the headers as they were at this
+    /// write.
     unproved: ArcSwapOption<UnprovedWrite>,
-    /// The message for [`Partitions::why_unconfirmed`], which each confirmation replaces.
+    /// The message for [`Partitions::why_unconfirmed`]. Each wait for the replicas to have a write replaces it.
     why_unconfirmed: ArcSwapOption<String>,
 }
 
@@ -173,7 +174,8 @@ impl RedisStore {
     }
 
     /// Runs the commands of a direct database in one round trip, and returns their replies. `row` is the first row that
-    /// the commands touch. If it is a reserved row, the check of [`Store::require_version`] is left out.
+    /// the commands touch. If that row holds one of the database's own records, the check of [`Store::require_version`]
+    /// is left out.
     fn ask_all<T: FromRedisValue>(
         &self,
         action: &'static str,
@@ -344,8 +346,8 @@ impl Store for RedisStore {
         Ok(())
     }
 
-    /// Writes with a script that runs even if the server is out of memory. The cleaner records its progress through
-    /// this method before it removes old versions, and it must be able to free a full server.
+    /// Writes with a script that runs even if the server is out of memory. The task that removes obsolete versions
+    /// first records its progress through this method, and that task must be able to free a full server.
     fn put_and_flush(&self, row: &[u8], version: WritePointer, value: &[u8]) -> Result<(), StoreError> {
         let (from, to) = range_of(version);
         let mut script = cmd("EVAL");

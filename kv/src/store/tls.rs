@@ -151,7 +151,7 @@ fn read<T>(what: &str, file: &Path, parse: fn(&[u8]) -> Result<T, pem::Error>) -
 
 /// Loads the client's certificate chain and private key, and checks that the key belongs to the first certificate.
 ///
-/// rustls has such a check too, but it cannot read certificates of X.509 version 1, which servers accept.
+/// rustls's own check is not used, because it cannot read certificates of X.509 version 1, which servers accept.
 fn identity(certificate: &Path, key: &Path, provider: &CryptoProvider) -> Result<CertifiedKey, BoxError> {
     let chain = read("client certificate", certificate, files::certificates)?;
     let signer = provider.key_provider.load_private_key(read("client key", key, files::private_key)?);

@@ -21,7 +21,7 @@ use crate::sequencer::Begun;
 use crate::tx::finish::Open;
 use crate::tx::hot_keys::CallSite;
 
-/// A transaction that has begun: its write pointer, which is in `holder`, and the snapshot that it reads.
+/// A transaction that has begun: its ID (write pointer), which is `holder.tx`, and the snapshot that it reads.
 pub(crate) struct Started<'a> {
     pub holder: Holder<'a>,
     pub snapshot: Arc<Snapshot>,
@@ -93,7 +93,8 @@ struct Queued<'a> {
 }
 
 impl<'a> Beginning<'a, 'a> {
-    /// Begins the transaction of a new attempt. `contender` says whether the attempt has to wait in a queue.
+    /// Begins the transaction of a new attempt. `contender` has the earlier attempts' conflicts, and says whether this
+    /// attempt has to wait in the sequencer's queue for a contended key.
     pub fn attempt(self, contender: &mut Contender) -> Result<Attempt<'a>, Error> {
         let (first, open) = self.begin(contender, None)?;
         Ok(Attempt {
@@ -145,7 +146,7 @@ impl<'a> Beginning<'a, '_> {
         // From here on, an error or a panic drops this guard, which ends the transaction.
         let mut open = Open::new(coordinator, begun.tx, taken, timeout);
         // The abort may be delayed, except in two cases. In a queue, the next transaction waits for this abort. In a
-        // direct database, an abort that gets lost leaves an invalid transaction behind.
+        // direct database, a lost abort leaves an invalid transaction, which all snapshots must exclude until cleaning.
         open.may_linger = self.mode.is_logged() && !is_queued;
         self.mode.admit(&begun.snapshot, taken)?;
         let holder = Holder { coordinator, tx: begun.tx, timeout, has_doubtful_read: false.into() };
@@ -154,8 +155,8 @@ impl<'a> Beginning<'a, '_> {
 }
 
 impl<'a> Attempt<'a> {
-    /// If the attempt has moved into the queue of a hot key, returns the contender that records this. The caller uses
-    /// that contender for the following attempts.
+    /// If the attempt has moved into the queue of a hot key, returns the record of that queue and of the time waited.
+    /// The caller passes that record to the following attempts, whose priority depends on it.
     pub fn moved(&self) -> Option<&Contender> {
         self.queued.get().map(|queued| &queued.contender)
     }

@@ -89,7 +89,7 @@ impl<'a> Open<'a> {
     }
 
     /// Begins a transaction that this crate needs for its internal work, and returns its guard and its snapshot. The
-    /// guard has no timeout, so only the sequencer enforces the deadline.
+    /// guard does not check the transaction's timeout; only the sequencer enforces it.
     pub fn begin(coordinator: &'a dyn Coordinator, options: BeginOptions) -> Result<(Open<'a>, Arc<Snapshot>), Error> {
         let since = Instant::now();
         let begun = coordinator.begin(options)?;
@@ -110,7 +110,8 @@ impl<'a> Open<'a> {
         self.written = Written::Ended;
     }
 
-    /// Makes dropping the guard invalidate the transaction. Call it before a write is sent to a store.
+    /// Makes dropping the guard invalidate the transaction, which hides its writes from all snapshots. Call it before a
+    /// write is sent to a store.
     pub fn set_perhaps_written(&mut self) {
         self.written = Written::Perhaps;
     }
@@ -325,8 +326,8 @@ fn conflicting_row<'t>(id: ChangeId, writes: &'t Buffer, reads: &'t Reads) -> Op
     for row in writes.keys().chain(&reads.rows) {
         let row = row_of_key(row);
         let row_id = row::change_id(&row);
-        // An add marks a second ID of its counter. The sequencer refuses that mark if another transaction has reserved
-        // the ID.
+        // A commit with an add also declares a second change ID, which stands for all adds to the counter. The
+        // sequencer reports a conflict over that ID if another transaction has reserved it.
         if row_id == id || row_id.adds() == id {
             return Some(row);
         }

@@ -36,15 +36,15 @@ pub(crate) struct Predicate {
 }
 
 impl Predicate {
-    /// The narrowest predicate to which every key of the range belongs.
+    /// The predicate with the longest prefix, of a length in `PREFIX_BYTES`, that every key of the range starts with.
     pub fn covering(table: &Table, range: &impl KeyRange) -> Predicate {
         let shared = shared_prefix(range.bounds());
         let longest = PREFIX_BYTES.into_iter().rfind(|len| *len <= shared.len()).unwrap_or_default();
         Predicate { table: table.clone(), prefix: shared[..longest].to_vec() }
     }
 
-    /// Finds the predicate with the change ID `id` among the predicates that a write of `key` marks. Returns `None` if
-    /// no prefix of the key has that ID.
+    /// Finds the predicate with the change ID `id` among the prefixes of `key` that a serializable writer reports to
+    /// the sequencer. Returns `None` if no prefix of the key has that ID.
     pub fn of_mark(table: &Table, key: &[u8], id: ChangeId) -> Option<Predicate> {
         let mut prefixes = PREFIX_BYTES.into_iter().filter_map(|len| key.get(..len));
         let prefix = prefixes.find(|prefix| table.predicate_id(prefix).is_ok_and(|prefix_id| prefix_id == id))?;

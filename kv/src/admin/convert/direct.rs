@@ -32,15 +32,16 @@ pub(super) struct DirectRows {
 /// The direct rows of one store, behind the interface of an ordinary store.
 struct Direct {
     store: Arc<Guarded>,
-    /// One of the store's new partitions, if the conversion has already set the store's direct rows aside. Confirming
-    /// any partition also makes the writes to those rows durable.
+    /// One of the store's new partitions, if the conversion has already put the store's direct rows out of the reach of
+    /// ordinary calls. Waiting until any partition is durable also makes the writes to those rows durable.
     partition: Option<Partition>,
     takes_puts: bool,
 }
 
 impl DirectRows {
-    /// Opens the direct rows of all stores. If a store already has a manifest, the rows are checked against the
-    /// sequencer as a program would check them, and must be of the database that the manifest names.
+    /// Opens the direct rows of all stores. If a store already has a manifest (the record that names the new logged
+    /// database), the rows are checked against the sequencer as a program would check them, and must be of the database
+    /// that the manifest names.
     pub fn open(db: &Db, parts: &Parts) -> Result<DirectRows, Error> {
         let view = |takes_puts| {
             let all = db.shards().all().iter().zip(&parts.0).map(|(store, part)| {
@@ -92,8 +93,9 @@ impl DynStore for Direct {
         self.store.row_bytes_max()
     }
 
-    /// Writes the versions of an atomic batch to the rows that were set aside. Reserved rows, such as the store's
-    /// stamp, are refused, because such a row could be left behind when the direct rows are dropped.
+    /// Writes the versions of an atomic batch to the direct rows, which the conversion has put out of the reach of
+    /// ordinary calls. Reserved rows, in which a store keeps facts about itself, are refused, because such a row could
+    /// be left behind when the direct rows are dropped.
     fn put_all(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
         if !self.takes_puts || self.partition.is_none() || writes.iter().any(|(row, _)| is_reserved(row)) {
             return Err(refused("put a version"));
@@ -137,7 +139,7 @@ impl DynStore for Direct {
     }
 
     /// Returns true, so that the caller need not watch for lost rows. A store that loses rows during a conversion also
-    /// loses this attempt's claim on its partitions, and the conversion then fails.
+    /// loses the headers that reserve its partitions for this attempt, and the conversion then fails.
     fn require_version(&self, _: &[u8], _: WritePointer) -> bool {
         true
     }

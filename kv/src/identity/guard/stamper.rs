@@ -38,7 +38,8 @@ struct StampingThread {
 }
 
 impl Stamper {
-    /// Notes that `store` has changed and needs a new stamp. Call it after the store has the change.
+    /// Notes that `store` has changed, so that its stamp (the number by which old copies are recognised) must rise.
+    /// Call it after the store has the change.
     #[inline]
     pub fn note(&self, version: WritePointer, store: &Weak<Guarded>) {
         if self.unstamped.load(Ordering::SeqCst) == 0 {

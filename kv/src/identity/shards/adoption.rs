@@ -91,9 +91,10 @@ impl Shards {
         Ok(())
     }
 
-    /// Fails if the stores of a logged database were all wiped: no store has a manifest, although the sequencer has
-    /// registered a database at the address of one of them. The checks for direct stores cannot find that out, because
-    /// a truncated PostgreSQL table of a logged database still refuses their calls.
+    /// Fails if the stores of a logged database were all wiped: no store has a manifest (the record that names its
+    /// database), although the sequencer has registered a database at the address of one of them. The checks for direct
+    /// stores cannot find that out, because a truncated PostgreSQL table of a logged database still refuses their
+    /// calls.
     pub fn refuse_wiped(&self) -> Result<(), Error> {
         // The registry is read before the manifests. A client that is creating the database right now registers it
         // last, so its new stores are never mistaken for wiped ones.

@@ -42,15 +42,16 @@ const POINTERS_PASS_WITHIN: Duration = Duration::from_secs(150);
 pub(crate) struct Binding {
     identity: OnceLock<Identity>,
     opened: Instant,
-    /// The run of the sequencer in which the full check of the stores passed, encoded by [`run_marker`], or 0 if the
-    /// check is due. It is stored with release and loaded with acquire, because it publishes the state of the stores'
-    /// guards.
+    /// The run of the sequencer (from one start or election to the next) in which the stores passed their check,
+    /// encoded by [`run_marker`], or 0 if the check is due. It is stored with release and loaded with acquire, because
+    /// it publishes the state of the stores' guards.
     verified_in: AtomicU64,
     /// The second, counted from `opened`, in which a caller last started to read the sequencer's registry. Accesses are
     /// relaxed, because the value only limits those reads to one a second.
     second: AtomicU64,
-    /// The last second, counted from `opened`, in which a caller read the sequencer's registry and passed its stamps to
-    /// the stores' guards. It is stored with release and loaded with acquire, because it publishes those stamps.
+    /// The last second, counted from `opened`, in which a caller read the sequencer's registry and passed its stamps
+    /// (the numbers by which old copies of stores are recognised) to the stores' guards. It is stored with release and
+    /// loaded with acquire, because it publishes those stamps.
     followed: AtomicU64,
     /// Whether a reader has already tried to write identity records to stores that have rows but no records.
     has_tried_adoption: AtomicBool,
@@ -60,7 +61,7 @@ pub(crate) struct Binding {
     turn: Mutex<()>,
 }
 
-/// The result of a full check that found no mismatch.
+/// The result of checking the stores' identity records against each other and the sequencer, if no mismatch was found.
 enum Found {
     /// The stores hold a completely created database.
     Database,
@@ -69,8 +70,8 @@ enum Found {
     Nothing { has_rows: bool },
 }
 
-/// The value of `Binding::verified_in` for the run of the sequencer that gave `snapshot`. It is never 0, which stands
-/// for "not verified".
+/// The value of `Binding::verified_in` for the run of the sequencer (from one start or election to the next) that gave
+/// `snapshot`. It is never 0, which stands for "not verified".
 #[inline]
 fn run_marker(snapshot: &Snapshot) -> u64 {
     snapshot.id.boot.wrapping_add(1).max(1)
@@ -124,7 +125,8 @@ impl Binding {
 
 impl Shards {
     /// Checks that the stores may be read at a snapshot that was requested at `now`. This needs no I/O if the stores
-    /// have passed the full check in the snapshot's run of the sequencer, and the registry was read in this second.
+    /// were checked against the sequencer since its last restart or change of leader, and the sequencer's registry was
+    /// read in this second.
     #[inline]
     pub fn admit(&self, snapshot: &Snapshot, now: Instant) -> Result<(), Error> {
         let binding = &self.binding;
@@ -134,13 +136,14 @@ impl Shards {
         if is_current { Ok(()) } else { self.refresh(snapshot, second, is_verified) }
     }
 
-    /// The slow path of [`Shards::admit`]: reads the sequencer's registry, and runs the full check if that is needed.
+    /// The slow path of [`Shards::admit`]: reads the sequencer's registry, and checks the identity records of all
+    /// stores if that is needed.
     #[cold]
     fn refresh(&self, snapshot: &Snapshot, second: u64, is_verified: bool) -> Result<(), Error> {
         let binding = &self.binding;
         let is_first = binding.second.fetch_max(second, Ordering::Relaxed) < second;
-        // Only the first caller in each second reads the registry, and the others go on with the stamps from the
-        // previous second. If the database was idle for longer, those stamps are too old, and every caller reads.
+        // Only the first caller in each second reads the registry, and the others go on with the reading from the
+        // previous second. If the database was idle for longer, that reading is too old, and every caller reads.
         let can_go_on = !is_first && binding.followed.load(Ordering::Acquire) + 1 >= second;
         if is_verified && (can_go_on || self.follow(second)?) {
             return Ok(());
@@ -168,8 +171,9 @@ impl Shards {
         Ok(())
     }
 
-    /// Passes the sequencer's newest stamps to the stores' guards, at most once a second. A long task such as a
-    /// cleaning pass calls this regularly, because it goes through [`Shards::admit`] only at its start.
+    /// Passes the sequencer's newest stamps, the numbers by which old copies of stores are recognised, to the stores'
+    /// guards, at most once a second. A long task such as a cleaning pass calls this regularly, because it goes through
+    /// [`Shards::admit`] only at its start.
     pub fn keep_following(&self) -> Result<(), Error> {
         let second = self.binding.opened.elapsed().as_secs();
         self.binding.second.fetch_max(second, Ordering::Relaxed);
@@ -179,8 +183,8 @@ impl Shards {
         Ok(())
     }
 
-    /// Reads the sequencer's registry, and passes each store's stamp to the store's guard. Returns false if the full
-    /// check is needed, because the database is not known yet or is no longer registered.
+    /// Reads the sequencer's registry, and passes each store's stamp to the store's guard. Returns false if the stores'
+    /// identity records must be checked again, because the database is not known yet or is no longer registered.
     fn follow(&self, second: u64) -> Result<bool, Error> {
         let Some(identity) = self.binding.identity() else { return Ok(false) };
         let entries = Entries::of(self.sequencer()).map_err(Error::Transport)?;
@@ -296,8 +300,8 @@ impl Shards {
             shard.expect(StoreIdentity::new(identity.clone(), place));
         }
         for (shard, record) in present() {
-            // A store that was read during the creation may have had no stamp yet. It is not accepted now, but checked
-            // again at its next call.
+            // A store that was read during the creation may have had no stamp (its number that rises after each change)
+            // yet. It is not accepted now, but checked again at its next call.
             if record.progress.stamp.0 > 0 || was_registered {
                 shard.accept(record, &readings)?;
             }
@@ -462,9 +466,10 @@ impl Shards {
         self.all().iter().all(|shard| shard.unguarded().location() == Location::Memory { is_shared: false })
     }
 
-    /// Waits until the last changes to the stores are stamped. A database that exists only in this process's memory is
-    /// also removed from the sequencer's registry. Nothing would ever clean it again, so its registration would keep
-    /// the sequencer from forgetting invalid transactions for good.
+    /// Waits for a last attempt to raise the stamp (the number by which old copies are recognised) of each store that
+    /// has changed. A database that exists only in this process's memory is also removed from the sequencer's registry.
+    /// Nothing would ever clean it again, so its registration would keep the sequencer from forgetting invalid
+    /// transactions for good.
     pub fn close(&self) {
         let threads: Vec<_> = self.all().iter().filter_map(|shard| shard.stamper.close()).collect();
         for thread in threads {

@@ -75,7 +75,8 @@ pub(crate) trait KindStore {
     /// Stores the table kind of `table`, in place of any kind that was stored before.
     fn replace_kind(&self, table: &Table) -> Result<(), Error>;
 
-    /// Whether the table has adds to counters that have not yet been summed up into the counters' plain values.
+    /// Whether the table has adds (stored increments of counters) that have not yet been summed up into the counters'
+    /// plain values.
     fn has_unfolded_adds(&self, table: &Table) -> Result<bool, Error>;
 }
 
@@ -255,8 +256,8 @@ impl Shards {
         })
     }
 
-    /// Checks a table that has no stored table kind by looking at its rows. If the table has rows of adds, the program
-    /// must use it as a table with adds.
+    /// Checks a table that has no stored table kind by looking at its rows. If the table has rows of adds (increments
+    /// of counters), the program must use it as a table of counters.
     fn inspect_rows(&self, table: &Table) -> Result<State, Error> {
         let (start, end) = table.rows(&..)?;
         if self.has_answering_rows(&beside(&start), &beside(&end))? {
@@ -294,8 +295,8 @@ impl Shards {
     }
 
     /// Replaces the stored kind of a table with that of `table`, and returns once no transaction uses the old table
-    /// kind. The old kind is put back if the wait fails, or if the table has meanwhile got adds that the new kind would
-    /// hide.
+    /// kind. The old kind is put back if the wait fails, or if the table has meanwhile got adds (increments of
+    /// counters) that the new kind would hide.
     pub fn alter_kind(&self, kinds: &dyn KindStore, table: &Table) -> Result<(), Error> {
         let check_no_adds_are_lost = || {
             if !table.has_adds()? && kinds.has_unfolded_adds(table)? {

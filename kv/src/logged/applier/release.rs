@@ -16,8 +16,8 @@ use crate::logged::io::{Io, history_info};
 use crate::logged::{ATTEMPTS_MAX, Logged, unsteady};
 use crate::store::partitions::{Confirmation, Partition};
 
-/// How long a release waits for the replicas of a store when a commit or the end of the process waits for that release.
-/// It applies only if the sequencer's history on disk covers the entries that the replicas lack.
+/// How long the sync of a store waits for the store's replicas when a commit or the end of the process waits for that
+/// sync. This limit applies only if the sequencer's history on disk covers the entries that the replicas lack.
 const BRIEF_WAIT: Duration = Duration::from_millis(20);
 
 /// The caller's choices for one release, which tells the sequencer that a store no longer needs some entries.
@@ -95,18 +95,19 @@ impl<'a, I: Io> Releaser<'a, I> {
         db.repairs.note_releases(db, &info);
 
         let is_idle = recorded.released >= info.last;
-        // The sequencer's history of released entries makes no difference to the releases of a store without replicas,
-        // so the request for it is saved.
+        // Whether the sequencer keeps old entries on disk (its history) matters only for a store with replicas. So ask
+        // only if the store has replicas, or if they are about to be counted.
         let needs_history = recorded.replicas > 0 || (is_idle && terms.counts_when_idle);
         let history = if needs_history { history_info(io, info.feed).await? } else { None };
         let history = history.filter(|history| history.mode == HistoryMode::On);
         let has_work_when_idle = match &history {
-            // The sequencer has not yet heard that the replicas have all the entries which the primary has released.
+            // Report again if the sequencer has not yet heard that the replicas have all the entries which the primary
+            // has confirmed as durable.
             Some(history) => {
                 history.stores.iter().any(|known| known.name == holder && known.replicated < recorded.released)
             }
-            // The sequencer keeps entries for a replica only once a release has counted that replica, and a replica
-            // may be added while nothing is committed.
+            // Count the replicas now and then even without new commits: one may have been added, and the sequencer
+            // keeps entries for a replica only once it has been told of that replica.
             None => terms.counts_when_idle,
         };
         if is_idle && !has_work_when_idle {

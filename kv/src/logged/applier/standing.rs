@@ -220,8 +220,9 @@ impl<'a, I: Io> Examiner<'a, I> {
                 return Ok(after);
             }
         }
-        // A delayed write from before the restore may have removed rows and recorded a dependency for them, which does
-        // not change the header. The header's random timeline now keeps such writes out, so this second check is final.
+        // A delayed write from before the restore may have removed rows because of an entry that is now undone. It
+        // records that entry in a row (the dependency), and leaves no trace of it in the header. The header's random
+        // timeline now keeps such writes out, so this second check is final.
         let answer = self.read(dependency::query()).await?;
         if !answer.header.is_some_and(|found| has_reached(&found, header.timeline, header.position)) {
             return Ok(answer.header);
@@ -288,8 +289,8 @@ fn has_reached(header: &Header, timeline: Timeline, position: Position) -> bool 
 /// The removals of all versions that these garbage records list for entries after `last_kept`.
 ///
 /// A fold, which stores the sum of a counter's adds, is kept even if its entry was undone. Its value is still right,
-/// because the bound in the partition's header was checked against the restore. And a fold that was not undone may have
-/// written the same version.
+/// because it sums only adds up to the `bound` in the partition's header, and the restore was checked to have kept
+/// those. And a fold that was not undone may have written the same version.
 fn undone_versions(records: &[Record], last_kept: CommitNumber) -> Vec<Removal<'_>> {
     let items = records.iter().flat_map(|record| &record.items);
     let undone = items.filter(|item| item.csn > last_kept && item.kind != Listed::Fold);

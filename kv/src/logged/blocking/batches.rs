@@ -35,12 +35,12 @@ impl Driver {
         if !shards.are_named() {
             return Ok(replayed);
         }
-        // A batch from an earlier release does not name its database. Only a converted database takes such a batch,
-        // because a new database may merely have stores of the same names.
+        // A batch from an earlier version of Seriatim does not name its database. Only a database that was converted
+        // from a direct one takes such a batch, because a new database may merely have stores of the same names.
         let was_converted = shards.was_converted(identity)?;
-        // A batch has only one receipt, so all its parts must be committed together. The lease therefore names all
-        // stores with which the database was created, including stores that were removed since. A database with a
-        // single store uses the name that the program has given it, which may be any name.
+        // A single row, the receipt, records that a batch is committed, so all its parts must be committed together.
+        // The lease therefore names all stores with which the database was created, including stores that were removed
+        // since. A database with a single store uses the name that the program has given it, which may be any name.
         let founders = if identity.shards.len() == 1 && shards.all().len() == 1 {
             shards.names()
         } else {
@@ -118,8 +118,8 @@ impl Driver {
         self.check_rows(&writes, &mut changes)?;
         writes.insert(receipt, Some(Vec::new()));
         let entry = logged::encode(&writes, &self.tables(&snapshot)?, &[]);
-        // A commit in doubt is treated as a failure. The next attempt at the batch finds the receipt if this commit has
-        // succeeded.
+        // A commit in doubt is treated as a failure. The next attempt at the batch finds the receipt row if this commit
+        // has succeeded, and then does not commit the writes again.
         match self.sequencer().commit_with_writes(open.tx(), changes, self.feed(), &entry) {
             Ok(_) => open.set_ended(),
             Err(WritesFailure::Feed(refusal)) => return Err(refusal.into()),

@@ -29,8 +29,8 @@ use crate::tx::finish::{End, Open, changes_of, conclude};
 use crate::tx::retry::RetryPolicy;
 use crate::tx::touched::{Reads, Touched};
 
-/// The number of bits of a table's fingerprint (a hash that includes the table kind) that [`declare_kind`] uses to tell
-/// two kinds of one table apart.
+/// The number of bits of a table's fingerprint (a hash that includes its kind: counters, time to live) that
+/// [`declare_kind`] uses to tell two kinds of one table apart.
 const KIND_BITS: u8 = 32;
 /// Every type of store can hold a row whose encoded table name and key have at most this many bytes. Only longer rows
 /// are checked against the limits of the actual stores.
@@ -126,8 +126,8 @@ impl Driver {
 
     fn prepare_for_batch<'a>(&self, commit: ToCommit<'a>) -> Result<InBatch<'a>, Error> {
         let ToCommit { mut open, snapshot, touched } = commit;
-        // When the sequencer refuses a commit, it lets the next transaction in a hot key's queue begin. No transaction
-        // waits for the abort that follows, so that abort may be sent later.
+        // If the commit is refused, its abort may be sent later, because no transaction waits for that abort. The
+        // refusal itself already lets the next transaction that is queued for a contended key begin.
         open.may_linger = true;
         let new_kinds = self.new_kinds(&touched, &snapshot)?;
         let prepared = self.prepare(touched, &new_kinds)?;
@@ -147,8 +147,9 @@ impl Driver {
         threads.note_commit(core, io);
     }
 
-    /// The tables that a transaction has written and that have no stored kind yet. Fails if the transaction has used a
-    /// table with another kind than the stored kind, or a new table with two different kinds.
+    /// The tables that a transaction has written and whose kind (counters, time to live) is not stored yet. Fails if
+    /// the transaction has used a table with another kind than the stored kind, or a new table with two different
+    /// kinds.
     fn new_kinds(&self, touched: &Touched, snapshot: &Snapshot) -> Result<Vec<Table>, Error> {
         let mut new_kinds = Vec::new();
         for table in &touched.tables {
@@ -163,8 +164,8 @@ impl Driver {
         Ok(new_kinds)
     }
 
-    /// Checks and encodes the writes of a transaction, and adds the rows that store the kinds of the tables in
-    /// `new_kinds`.
+    /// Checks and encodes the writes of a transaction, and adds the rows that store the kinds (counters, time to live)
+    /// of the tables in `new_kinds`.
     fn prepare(&self, touched: Touched, new_kinds: &[Table]) -> Result<Prepared, Error> {
         // If background work has found a store that does not match the database, the stores are checked again here. A
         // transaction that only writes reads no store, so it would not notice, and would add writes that can never be
@@ -180,8 +181,8 @@ impl Driver {
         Ok(Prepared { entry: logged::encode(&writes, &tables, &messages), changes, writes, reads })
     }
 
-    /// Sends one commit to the sequencer and waits for its outcome. The commit also stores the kinds of the tables in
-    /// `new_kinds`.
+    /// Sends one commit to the sequencer and waits for its outcome. The commit also stores the kinds (counters, time to
+    /// live) of the tables in `new_kinds`.
     fn send(
         &self,
         open: Open<'_>,
@@ -239,8 +240,9 @@ impl Driver {
     /// Checks the length of a row against the limit of each current store. Stores apply commits in order, so a store
     /// that cannot hold the row would never get past this commit.
     ///
-    /// A store that joins later gets no partition before a *marker* has been committed. This transaction reads the
-    /// marker's change ID, so it either commits before the marker or conflicts with it.
+    /// A store that joins later may have a lower limit. It gets no partition before a *marker*, an empty transaction,
+    /// has committed. This transaction declares a read of the key that the marker writes, so it either commits before
+    /// the marker or conflicts with it.
     #[cold]
     fn check_long_row(&self, row: &[u8], changes: &mut ChangeSet) -> Result<(), Error> {
         let Process { core, io, .. } = self.process();
@@ -256,8 +258,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Checks a table that is used at `snapshot` against its stored table kind. Returns true if the two match, returns
-    /// false if no kind is stored yet, and fails if another kind is stored.
+    /// Checks a table that is used at `snapshot` against its stored kind (counters, time to live). Returns true if the
+    /// two match, returns false if no kind is stored yet, and fails if another kind is stored.
     pub fn check_kind(&self, table: &Table, snapshot: &Snapshot) -> Result<bool, Error> {
         self.kinds.check(table, snapshot, self.second.load(Ordering::Relaxed), || self.stored_kind(table))
     }
@@ -316,9 +318,9 @@ impl KindStore for Driver {
 /// Transactions that store the same kind must not conflict, because the first writers of a table often run at the same
 /// time.
 ///
-/// Each bit of the kind's fingerprint has two change IDs, for the values 0 and 1. The transaction marks the ID of its
-/// own value, and reads the ID of the opposite value. Marks do not conflict with each other, but a mark conflicts with
-/// a read, so two transactions conflict exactly if one of these bits differs.
+/// Each bit of the kind's fingerprint has two change IDs (key hashes for conflict checks), for the values 0 and 1. The
+/// transaction reads the ID of the opposite value, and *marks* the ID of its own value. A mark is a write that
+/// conflicts with reads but not with other marks, so two transactions conflict exactly if one of these bits differs.
 fn declare_kind(table: &Table, changes: &mut ChangeSet) {
     let id = |bit: u8, value: u64| ChangeId::of(&[b"\xffkind", &[bit, value as u8 & 1][..], table.prefix()].concat());
     for bit in 0..KIND_BITS {

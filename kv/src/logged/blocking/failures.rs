@@ -1,4 +1,5 @@
-//! One process's record of failed work on the stores: applying writes, releasing them and collecting garbage.
+//! One process's record of failed work on the stores: applying writes, reporting them to the sequencer as durable, and
+//! collecting garbage.
 //!
 //! That work has no caller to return an error to. Its failures are logged at a limited rate, and a store that does not
 //! match the database makes further commits check the stores first.

@@ -1,5 +1,5 @@
-//! The I/O of the logged core, as blocking calls to the sequencer and the stores. Every future is ready at its first
-//! poll.
+//! The I/O for the logic of a logged database (the *core*), as blocking calls to the sequencer and the stores. Every
+//! future is ready at its first poll.
 //!
 //! The core names a store by a number. The *listed* stores, which the program has passed to its `Db`, come first. The
 //! *unlisted* stores, which the database has but the program has not named, follow them.
@@ -38,9 +38,9 @@ const TURN_WAIT_MAX: Duration = Duration::from_millis(250);
 /// The longest time that a database waits for the replicas of a store while it is being closed.
 const CLOSING_WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// The change ID that is written by a *marker*: the empty commit that comes before a partition is moved to another
-/// store. Transactions with very long keys read this ID, so they conflict with a move to a store that may not hold
-/// their keys.
+/// The change ID (key hash for conflict checks) that is written by a *marker*: the empty commit that comes before a
+/// partition is moved to another store. Transactions with very long keys read this ID, so they conflict with a move to
+/// a store that may not hold their keys.
 pub(super) fn marker_id() -> ChangeId {
     ChangeId::of(b"\xffmove")
 }
@@ -62,8 +62,8 @@ pub(crate) struct Blocking {
     pub(super) own_commits: Arc<OwnCommits>,
     /// The instant from which [`Io::now`] counts.
     origin: Instant,
-    /// Set when the database closes. Only the copies made by [`Blocking::in_background`] share the flag that is set; in
-    /// all other copies it stays false.
+    /// Set when the database closes. It is set only in the copies for background threads, which
+    /// [`Blocking::in_background`] makes. In all other copies it stays false.
     is_stopping: Arc<AtomicBool>,
     /// Whether this copy belongs to a background thread. Such a thread asks the stores again and again what they have
     /// durably, so a store may answer with an older position to save a wait.
@@ -74,7 +74,8 @@ pub(crate) struct Blocking {
 }
 
 impl Blocking {
-    /// The I/O for these stores only. It has no connector, so calls to any other store of the database fail.
+    /// The I/O for these stores only. It cannot connect to any other store of the database, so calls to such a store
+    /// fail.
     pub fn new(stores: &[Arc<Guarded>], sequencer: &Arc<dyn Coordinator>) -> Blocking {
         Blocking {
             sequencer: Arc::clone(sequencer),
@@ -92,8 +93,8 @@ impl Blocking {
         }
     }
 
-    /// The I/O for the stores that the program has listed, with the program's connector for any other store of the
-    /// database.
+    /// The I/O for the stores that the program has listed, with the program's function for connecting to any other
+    /// store of the database.
     pub fn of(shards: &Shards, sequencer: &Arc<dyn Coordinator>) -> Blocking {
         Blocking { connector: Arc::clone(&shards.connector), ..Blocking::new(shards.all(), sequencer) }
     }
@@ -157,8 +158,8 @@ impl Blocking {
         Blocking { waits_until: Instant::now().checked_add(time), ..self.clone() }
     }
 
-    /// Commits one of the core's own transactions: a fold, which replaces the adds to a counter by their sum, or the
-    /// marker that precedes the move of a partition.
+    /// Commits one of the database's internal transactions: a fold, which replaces the adds to a counter by their sum,
+    /// or the empty commit that precedes the move of a partition.
     fn commit_changes(
         &self,
         tx: WritePointer,
@@ -167,15 +168,15 @@ impl Blocking {
     ) -> Result<CommitNumber, Error> {
         if writes.staged > 0 {
             // A `Coordinator` takes the writes of a commit only as a whole, not in pieces that were sent ahead. The
-            // core's own commits are small enough for one piece, so this error is not expected.
+            // database's internal commits are small enough for one piece, so this error is not expected.
             return Err(FeedError::Pieces { tx, staged: 0, named: writes.staged }.into());
         }
         let committed = self.sequencer.commit_with_writes(tx, changes, writes.feed, writes.bytes);
         committed.map_err(|failure| match failure {
             WritesFailure::Feed(refusal) => refusal.into(),
             // After a failover of the sequencer, the transaction may have ended, or its commit may be in doubt. Both
-            // are reported as transient errors, because the core's own commits can safely be repeated whatever their
-            // outcome was.
+            // are reported as transient errors, because the database's internal commits can safely be repeated whatever
+            // their outcome was.
             WritesFailure::Commit(CommitFailure::Refused(ended @ CommitError::NotInProgress { .. })) => {
                 Error::Transport(TransportError::new(ended, true))
             }
@@ -195,8 +196,8 @@ impl Blocking {
         }
     }
 
-    /// Records a failure to apply writes, release them or collect garbage, and logs a warning unless the database is
-    /// closing. `store` is the number of the store that has failed, if that is known.
+    /// Records a failure to apply writes, report them to the sequencer as durable, or collect garbage, and logs a
+    /// warning unless the database is closing. `store` is the number of the store that has failed, if that is known.
     pub fn report(&self, store: Option<usize>, error: &Error) {
         self.failures.note(error);
         if self.is_stopping() {
@@ -348,7 +349,8 @@ impl Io for Blocking {
         self.store(store)?.call_logged(|store| {
             let confirmation = if self.is_stopping() && store.syncs_slowly() {
                 // This store syncs only by its own clock. Waiting for that would make every short-lived process take a
-                // second longer to end. The next process that runs for longer confirms these writes instead.
+                // second longer to end. The next process that runs for longer waits for the sync of these writes
+                // instead.
                 return Err(StoreError::Refused { action: "sync", source: "the database is closing".into() });
             } else if self.is_background {
                 store.confirm_routinely(partitions, replicas, &wait, &|| self.is_stopping())?

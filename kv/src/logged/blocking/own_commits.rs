@@ -19,13 +19,14 @@ const RETRY_EVERY: u32 = 64;
 
 #[derive(Default)]
 pub(super) struct OwnCommits {
-    /// The number of threads that have sent a commit, and have not yet added it to the mirror.
+    /// The number of threads that have sent a commit, and have not yet added it to the in-memory copy of the feed.
     under_way: AtomicU32,
     /// The number of calls of [`OwnCommits::wait`] that have found commits under way since a wait last helped.
     failures: AtomicU32,
 }
 
-/// A guard that counts a commit as under way, from before it is sent until the mirror has it or it has failed.
+/// A guard that counts a commit as under way, from before it is sent until it has failed or is in the mirror, this
+/// process's copy of recent commits.
 pub(super) struct UnderWay<'a> {
     count: &'a AtomicU32,
 }
@@ -43,8 +44,9 @@ impl OwnCommits {
         UnderWay { count: &self.under_way }
     }
 
-    /// Yields the processor a few times, if other threads have commits under way. `is_covered` says whether the mirror
-    /// has all commits that the reader needs. Returns true if it has become true after a yield.
+    /// Yields the processor a few times, if other threads have commits under way. `is_covered` says whether this
+    /// process has in memory all commits that the reader needs. Returns true if `is_covered` has become true after a
+    /// yield.
     pub fn wait(&self, is_covered: impl Fn() -> bool) -> bool {
         if self.under_way.load(Ordering::Relaxed) == 0 {
             return false;

@@ -26,8 +26,8 @@ use crate::store::partitions::{Answer, Query, Read};
 pub struct FeedReport {
     /// The state of the feed at the sequencer, as it was after the stores were read.
     pub feed: FeedInfo,
-    /// The feed's history, which is the older entries that the sequencer keeps on disk. `None` if the sequencer is of a
-    /// release that keeps no history.
+    /// The feed's history, which is the older entries that the sequencer keeps on disk. `None` if the sequencer runs an
+    /// older version of Seriatim, which keeps no history.
     pub history: Option<HistoryInfo>,
     /// The report of each store, in the order of their names.
     pub stores: Vec<StoreReport>,
@@ -102,8 +102,8 @@ impl FeedReport {
     }
 }
 
-/// Has the core compare every store with the feed. Returns `None` if no store belongs to a logged database, and fails
-/// if the database is not registered at the sequencer.
+/// Compares every store with the feed. Returns `None` if no store belongs to a logged database, and fails if the
+/// database is not registered at the sequencer.
 fn compare(io: &Blocking) -> Result<Option<Report>, Error> {
     match ready(logged::verify(io, &io.names(), io.sequencer_id()))? {
         Some(Report { is_registered: false, manifest, .. }) => {
@@ -122,7 +122,7 @@ pub(crate) fn of(shards: &Shards, sequencer: &Arc<dyn Coordinator>) -> Result<Op
     Ok(Some(FeedReport { stores, feed, history, change: map.change.clone() }))
 }
 
-/// The state of one partition, as far as the core's report shows it.
+/// The state of one partition, as far as the internal `Report` shows it.
 struct Finding {
     /// The number of the last commit that the partition has applied, if it is known.
     csn: Option<CommitNumber>,
@@ -146,9 +146,9 @@ fn finding_of(problem: &Error) -> Option<Finding> {
     }
 }
 
-/// Converts the core's report of one store into the public form.
+/// Converts the internal report of one store into the public form.
 ///
-/// The core gives each partition either a position or a problem, and lists the problems in the order of the partitions.
+/// `found` gives each partition either a position or a problem, and lists the problems in the order of the partitions.
 /// So the next problem belongs to the next partition without a position, unless it is a problem of the whole store.
 fn of_store(found: logged::StoreReport, feed: &FeedInfo) -> StoreReport {
     let mut problems = found.problems.into_iter().peekable();
@@ -201,8 +201,8 @@ pub(super) fn problems(io: &Blocking, core: &Logged) -> Result<Vec<Error>, Error
 pub(super) struct Glance {
     /// The feed's current timeline, which changes when the sequencer is restored.
     pub timeline: Timeline,
-    /// Whether each partition that has answered is at a position from which the entries in the sequencer's memory go
-    /// on. If false, the stores may still be healthy, and only the full check can tell.
+    /// Whether each partition that has answered can be brought up to date from the entries in the sequencer's memory.
+    /// If false, the stores may still be healthy, and only the full check can tell.
     pub looks_sound: bool,
 }
 

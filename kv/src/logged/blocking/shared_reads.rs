@@ -23,7 +23,8 @@ const TURNS: usize = 2;
 const CALLER_READS_MAX: usize = 16;
 /// A shared call takes no further queued callers along once it has this many of their reads.
 const CALL_READS_MAX: usize = 256;
-/// A queued caller that has got neither its answers nor a turn after this time makes a call of its own.
+/// A queued caller that has got neither its answers nor a turn to call the store after this time makes a call of its
+/// own.
 const WAIT_MAX: Duration = Duration::from_millis(if cfg!(test) { 2_000 } else { 250 });
 
 /// The readers of one process that wait to share a call to a store.
@@ -175,8 +176,8 @@ mod tests {
         Answer { header: None, page: Page { rows: Vec::new(), next: Some(row.clone()) } }
     }
 
-    /// Queues five readers and then frees one turn. Returns the number of reads in each call to the store, and the
-    /// number of readers that got an error. With `fails`, every shared call fails.
+    /// Queues five readers and then lets one of them call the store. Returns the number of reads in each call to the
+    /// store, and the number of readers that got an error. With `fails`, every shared call fails.
     fn calls_of_queued(fails: bool) -> (Vec<usize>, usize) {
         let shared = &Arc::<SharedReads>::default();
         let sizes = &Mutex::new(Vec::new());

@@ -38,7 +38,7 @@ const LIGHT_PAUSE: Duration = Duration::from_millis(500);
 enum Job {
     /// Applies committed writes to the stores, and waits for no sync.
     Apply,
-    /// Applies too, and also releases and collects garbage.
+    /// Applies too, tells the sequencer what the stores have durably, and collects garbage.
     Maintain,
 }
 
@@ -74,7 +74,7 @@ impl BackgroundThreads {
     /// Tells both threads about a commit, so that each begins a round soon. The first call starts the threads.
     pub fn note_commit(&self, core: &Arc<Logged>, io: &Blocking) {
         for (job, worker) in [(Job::Apply, &self.applying), (Job::Maintain, &self.maintaining)] {
-            // The load spares most commits a write to the flag, which all committing threads share.
+            // Reading the flag first spares most commits a write to the flag, which all committing threads share.
             if worker.has_commit.load(Ordering::SeqCst) || worker.has_commit.swap(true, Ordering::SeqCst) {
                 continue;
             }
@@ -138,8 +138,8 @@ fn run(job: Job, core: &Logged, io: &Blocking, has_commit: &AtomicBool) {
         is_sequencer_down = matches!(round, Err(Error::Transport(_)));
         if let Err(error) = &round {
             io.report(None, error);
-            // The core skips a failed store for a while, so the next rounds succeed although the store is still behind.
-            // The pauses must stay short until the core has tried that store again.
+            // A failed store is skipped for a while, so the next rounds succeed although the store is still behind. The
+            // pauses must stay short until that store has been tried again.
             failing_until = Instant::now() + 2 * RETRY_MAX + 4 * began.elapsed();
         }
         let pause_max = if began < failing_until { RETRY_MAX } else { PAUSE_MAX };
@@ -150,7 +150,7 @@ fn run(job: Job, core: &Logged, io: &Blocking, has_commit: &AtomicBool) {
     }
 }
 
-/// Sleeps until the next round is due, or the database closes. A commit shortens `pause` to the job's least pause.
+/// Sleeps until the next round is due, or the database closes. A commit shortens `pause` to this thread's minimum.
 /// Under a light load, the applying thread sleeps for at least [`LIGHT_PAUSE`].
 fn wait_for_round(job: Job, pause: Duration, core: &Logged, io: &Blocking, has_commit: &AtomicBool) {
     let since = Instant::now();
@@ -166,8 +166,9 @@ fn wait_for_round(job: Job, pause: Duration, core: &Logged, io: &Blocking, has_c
     }
 }
 
-/// Applies and releases the remaining writes when the database closes. If the sequencer has answered, one more round of
-/// maintenance follows. Errors are ignored, because the sequencer still has the writes.
+/// Applies the remaining writes when the database closes, and tells the sequencer what the stores have durably. If the
+/// sequencer has answered, one more round of maintenance follows. Errors are ignored, because the sequencer still has
+/// the writes.
 fn last_round(core: &Logged, io: &Blocking) {
     let is_sequencer_down = matches!(ready(core.shorten_tail(io)), Err(Error::Transport(_)));
     if !is_sequencer_down {

@@ -38,7 +38,7 @@ const EXPIRING: u8 = 0xfc;
 const FOLD: u8 = 0xfd;
 const MESSAGE: u8 = 0xfe;
 
-/// An estimate of the memory that each entry and each write takes in the mirror, in addition to its rows and values.
+/// An estimate of the memory that each entry and each write takes when decoded, in addition to its rows and values.
 const OVERHEAD_BYTES: usize = 192;
 
 /// One effect of a committed transaction, as a consumer of the feed sees it.
@@ -146,7 +146,7 @@ pub(crate) fn encode_folds(folds: &[(&[u8], Version)]) -> Vec<u8> {
 /// The kind of a write in an entry, as given by the tag byte before its row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// A write without a tag: an ordinary put, a delete, an add to a counter, or a write of a reserved row.
+    /// A write without a tag: an ordinary put, a delete, an add to a counter, or a write of the database's own data.
     Plain,
     /// A put that sets a counter. An empty value deletes the counter.
     Counter,
@@ -238,7 +238,8 @@ pub(crate) struct Write {
     pub row: ShortRow,
     pub version: WritePointer,
     pub value: Option<SmallVec<[u8; 16]>>,
-    /// The partition that stores the row. `None` for a reserved row, because every partition has a copy of such a row.
+    /// The partition that stores the row. `None` for a reserved row (the database's own data), because every partition
+    /// has a copy of such a row.
     pub partition: Option<Partition>,
 }
 
@@ -252,13 +253,13 @@ impl Write {
     }
 }
 
-/// A decoded entry of the feed, without its messages. When a partition has applied only a part of a large entry, its
-/// position counts the elements of `writes`.
+/// A decoded entry of the feed, without its messages. A partition that has applied only a part of a large entry records
+/// its progress as a count of the elements of `writes`.
 pub(crate) struct Decoded {
     pub csn: CommitNumber,
     pub tx: WritePointer,
     pub writes: SmallVec<[Write; 2]>,
-    /// An estimate of the memory that this entry takes in the mirror.
+    /// An estimate of the memory that this entry takes in the mirror, the in-memory copy of the feed.
     pub bytes: usize,
 }
 
@@ -277,7 +278,7 @@ impl Decoded {
             let value = value.map(SmallVec::from_slice);
             writes.push(Write { kind, row, version, value, partition });
         }
-        // Each row counts twice, because the mirror's index keeps its own copy of the row.
+        // Each row counts twice, because the in-memory index of recent entries keeps its own copy of the row.
         let sizes = writes.iter().map(|write| write.bytes() + write.row.len() + OVERHEAD_BYTES);
         let bytes = OVERHEAD_BYTES + sizes.sum::<usize>();
         Ok(Arc::new(Decoded { csn, tx, writes, bytes }))
@@ -309,8 +310,8 @@ impl Pieces {
         Ok(self.partial.take_if(|piece| piece.index + 1 >= piece.count))
     }
 
-    /// The number of pieces received so far of an incomplete entry. The next follow request tells the sequencer to skip
-    /// that many pieces.
+    /// The number of pieces received so far of an incomplete entry. The next request for entries tells the sequencer to
+    /// skip that many pieces.
     pub fn skip(&self) -> u32 {
         self.partial.as_ref().map_or(0, |piece| piece.index + 1)
     }

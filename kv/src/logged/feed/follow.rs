@@ -1,9 +1,11 @@
-//! The follow requests, which fetch entries of the feed from the sequencer and put them into the mirror.
+//! The follow requests, which fetch entries of the feed from the sequencer and put them into the mirror, this process's
+//! in-memory copy of the recent entries.
 //!
 //! The mirror may serve a snapshot only if both belong to the same timeline of the feed. A snapshot does not name its
-//! timeline. It names the run of the sequencer that made it, by that run's *boot* token, and a run never changes its
-//! timeline. So the first snapshot of each run is checked against the feed, and the mirror remembers the result. Once
-//! the feed has forked, all runs on one timeline have the same [`Timeline::BOOT_BITS`] in their boot tokens.
+//! timeline. It names the *run* of the sequencer that made it (the period since a start or an election), by a number
+//! called the *boot* token. A run never changes its timeline. So the first snapshot of each run is checked against the
+//! feed, and the mirror remembers the result. Once a restore has started a new timeline, all runs on one timeline have
+//! the same [`Timeline::BOOT_BITS`] in their boot tokens.
 
 use std::mem;
 use std::sync::Arc;
@@ -17,15 +19,15 @@ use crate::error::Error;
 use crate::logged::io::{self, Io};
 use crate::logged::{ATTEMPTS_MAX, Logged, unsteady};
 
-/// How long the sequencer may delay a follow request until the commits of a reader's snapshot are published. These
-/// commits are nearly always published already.
+/// How long the sequencer may delay a follow request until the commits of a reader's snapshot are published, which
+/// means durable and visible. These commits are nearly always published already.
 const WAIT_MS: u32 = 500;
 
-/// The result of [`Logged::fetch`]: the decoded entries, and the sequencer's last page. The page's pieces have been
-/// taken out, so it only tells how far the feed and these entries reach.
+/// The result of [`Logged::fetch`]: the decoded entries, and the sequencer's last page. The entries' bytes have been
+/// taken out of the page, so it only tells how far the feed and these entries reach.
 type Fetched = (Vec<Arc<Decoded>>, FeedPage);
 
-/// The outcome of an attempt to add older entries to the front of the mirror.
+/// The outcome of an attempt to add older entries to the front of the mirror, the in-memory copy of the feed.
 pub(crate) enum Extension {
     /// The mirror now has every entry after the requested position.
     Done,
@@ -36,7 +38,7 @@ pub(crate) enum Extension {
 }
 
 impl Logged {
-    /// A follow request that asks only where the feed ends. Callers override its fields to ask for entries.
+    /// A request to the sequencer that asks only where the feed ends. Callers override its fields to ask for entries.
     pub(crate) fn follow_request(&self) -> Follow {
         let bytes_max = self.settings.page_bytes.try_into().unwrap_or(u32::MAX);
         Follow { feed: self.manifest.feed(), after: None, skip: 0, needs: None, wait_ms: 0, bytes_max }
@@ -44,7 +46,7 @@ impl Logged {
 
     /// Fetches the next entries after the position `after` from the sequencer, without changing the mirror. If the feed
     /// has any such entry, the result has at least one, even if that entry takes several pages. With `needs`, the
-    /// sequencer first waits briefly until that commit is published.
+    /// sequencer first waits briefly until that commit is durable and visible.
     ///
     /// Returns `None` if the feed's current timeline does not continue from `after`, for example because the entries
     /// have been dropped, or because a restore has undone the position.
@@ -82,8 +84,8 @@ impl Logged {
         }
     }
 
-    /// Asks the sequencer where the feed ends. If the feed is on another timeline than the mirror, the mirror drops its
-    /// entries and starts again at that end.
+    /// Asks the sequencer where the feed ends. If the feed is on another timeline than the mirror (its in-memory copy),
+    /// as after a restore, the mirror drops its entries and starts again at that end.
     pub(crate) async fn end(&self, io: &impl Io) -> Result<FeedPage, Error> {
         let generation = self.mirror().generation;
         let page = io::follow(io, self.follow_request()).await?;
@@ -95,7 +97,8 @@ impl Logged {
         Ok(page)
     }
 
-    /// Moves the mirror to the end of the feed, without fetching the entries in between.
+    /// Moves the mirror, the in-memory copy of the feed, to the end of the feed, without fetching the entries in
+    /// between.
     async fn restart(&self, io: &impl Io, needs: Option<CommitNumber>) -> Result<FeedPage, Error> {
         let generation = self.mirror().generation;
         let wait_ms = if needs.is_some() { WAIT_MS } else { 0 };
@@ -106,9 +109,9 @@ impl Logged {
         Ok(page)
     }
 
-    /// Appends the next page of the feed to the mirror. A mirror that has been idle for a while jumps to the end of the
-    /// feed instead, because the stores have most of the missed entries by now. The mirror also jumps if the feed does
-    /// not continue from the mirror's position.
+    /// Appends the next page of the feed to the mirror, its in-memory copy. A mirror that has been idle for a while
+    /// jumps to the end of the feed instead, because the stores have most of the missed entries by now. The mirror also
+    /// jumps if the feed does not continue from the mirror's position.
     async fn advance(&self, io: &impl Io, needs: Option<CommitNumber>) -> Result<FeedPage, Error> {
         let after = {
             let mirror = self.mirror();
@@ -126,12 +129,13 @@ impl Logged {
         self.restart(io, needs).await
     }
 
-    /// Brings the mirror up to the newest entry of the feed, and returns the position of that entry.
+    /// Brings the mirror, the in-memory copy of the feed, up to the newest entry, and returns the position of that
+    /// entry.
     pub(crate) async fn refresh(&self, io: &impl Io) -> Result<FeedPosition, Error> {
         let mut page = self.advance(io, None).await?;
         let end = FeedPosition { timeline: page.timeline, csn: page.last };
-        // The number of pages is limited. If the mirror is still behind after them, the applier that called this
-        // function fetches the remaining entries itself.
+        // The number of pages is limited. If the mirror is still behind after them, the caller, which applies entries
+        // to the stores, fetches the remaining entries itself.
         for _ in 0..ATTEMPTS_MAX {
             if page.timeline != end.timeline || page.complete_to >= end.csn {
                 break;
@@ -141,8 +145,9 @@ impl Logged {
         Ok(FeedPosition { timeline: page.timeline, csn: page.last })
     }
 
-    /// Fetches entries until the mirror has every commit that the snapshot includes, and returns the snapshot's
-    /// timeline. Gives up after [`ATTEMPTS_MAX`] rounds in which no request has advanced the mirror.
+    /// Fetches entries until the mirror, the in-memory copy of the feed, has every commit that the snapshot includes,
+    /// and returns the snapshot's timeline. Gives up after [`ATTEMPTS_MAX`] rounds in which no request has advanced the
+    /// mirror.
     pub(crate) async fn cover(&self, io: &impl Io, snapshot: &Snapshot) -> Result<Timeline, Error> {
         let boot = snapshot.id.boot;
         let csn = self.hooks().awaited(snapshot.csn);
@@ -179,8 +184,9 @@ impl Logged {
         Err(unsteady())
     }
 
-    /// Checks that the sequencer's run with the token `boot` is on the feed's current timeline, and records that in the
-    /// mirror. The run must have made a snapshot before this call.
+    /// Checks that no restore has happened since the sequencer's run `boot`, and records in the mirror that the run is
+    /// on the feed's current timeline. A run lasts from a start or an election to the next. The run must have made a
+    /// snapshot before this call.
     ///
     /// Fails with [`Error::SnapshotUndone`] if the run belongs to an earlier timeline. If the timeline changes during
     /// the check, nothing is recorded, and the caller tries again.
@@ -200,8 +206,9 @@ impl Logged {
         Ok(())
     }
 
-    /// Adds older entries to the front of the mirror, until the mirror has every entry after the position `after`. A
-    /// read needs this when a partition has not applied entries that the mirror has dropped or never had.
+    /// Adds older entries to the front of the mirror (the in-memory copy of the feed), until it has every entry after
+    /// the position `after`. A read needs this when a partition has not applied entries that the mirror has dropped or
+    /// never had.
     pub(crate) async fn extend(&self, io: &impl Io, after: FeedPosition) -> Result<Extension, Error> {
         let mut older = Vec::<Arc<Decoded>>::new();
         let mut reached = after.csn;

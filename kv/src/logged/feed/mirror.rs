@@ -23,8 +23,8 @@ use crate::logged::reads::cache::Cache;
 use crate::store::partitions::{Header, Partition};
 use crate::store::{PAGE_BYTES_MAX, Page, Row, Version, Versions};
 
-/// The mirror remembers at most this many runs of the sequencer as belonging to its timeline. A run that was forgotten
-/// is checked again when one of its snapshots is used.
+/// The mirror remembers at most this many runs of the sequencer (a start or an election begins a run) as belonging to
+/// its timeline. A run that was forgotten is checked again when one of its snapshots is used.
 const BOOTS_MAX: usize = 16;
 /// At most this many of the process's own commits are kept while the mirror waits for commits with lower numbers.
 /// Further commits are not kept, and are fetched from the sequencer later.
@@ -48,8 +48,8 @@ pub(crate) enum Lack {
 struct KnownPartition {
     /// The last entry that the partition has applied. `None` if the store has not answered yet, or has failed since.
     position: Option<CommitNumber>,
-    /// Whether the partition was found not to be ahead of the feed. Only a new run of the sequencer can lack entries
-    /// that the partition has, so the check holds until the mirror sees a new run.
+    /// Whether the partition was found not to be ahead of the feed. Only after a restart or an election can the
+    /// sequencer lack entries that the partition has, so the check is repeated only then.
     is_checked: bool,
 }
 
@@ -63,7 +63,8 @@ struct AppliedMark {
 /// This process's copy of the recent entries of the feed, and the row cache that these entries keep up to date.
 #[derive(Default)]
 pub(crate) struct Mirror {
-    /// The timeline to which the entries belong. `None` until the sequencer has answered the first follow request.
+    /// The timeline to which the entries belong. `None` until the sequencer has answered the first request for the
+    /// feed.
     pub timeline: Option<Timeline>,
     /// The number of times that the mirror has changed its timeline. A caller reads it before a request and passes it
     /// to [`Mirror::restart`], which ignores the reply if the timeline has changed in between.
@@ -76,7 +77,8 @@ pub(crate) struct Mirror {
     /// The time at which a reply from the sequencer last updated the mirror.
     pub followed_at: Duration,
     pub cache: Cache,
-    /// The boot tokens of the sequencer's runs that are known to be on the mirror's timeline, latest first.
+    /// The IDs of the sequencer's runs that are known to be on the mirror's timeline, latest first. Each start or
+    /// election of the sequencer begins a new run.
     boots: VecDeque<u64>,
     recent: Recent,
     bytes: usize,
@@ -112,15 +114,16 @@ impl Mirror {
         self.bytes_max.saturating_sub(self.bytes)
     }
 
-    /// Checks whether the mirror can serve a snapshot that the sequencer's run `boot` made at the commit number `csn`.
-    /// Returns the snapshot's timeline if the mirror has received all entries up to `csn`.
+    /// Checks whether the mirror can serve a snapshot with the commit number `csn`. `boot` identifies the start or
+    /// election of the sequencer after which the snapshot was made. Returns the snapshot's timeline if the mirror has
+    /// received all entries up to `csn`.
     pub fn covers(&self, boot: u64, csn: CommitNumber) -> Result<Timeline, Lack> {
         let timeline = self.timeline.filter(|_| self.boots.contains(&boot)).ok_or(Lack::Timeline)?;
         if csn <= self.complete_to { Ok(timeline) } else { Err(Lack::Entries) }
     }
 
-    /// Records that the sequencer's run `boot` is on `timeline`, so that the mirror may serve the run's snapshots. Does
-    /// nothing if the mirror has moved to another timeline meanwhile.
+    /// Records that the sequencer's run `boot` (the period since one start or election) is on `timeline`, so that the
+    /// mirror may serve the run's snapshots. Does nothing if the mirror has moved to another timeline meanwhile.
     pub fn admit(&mut self, timeline: Timeline, boot: u64) {
         if self.timeline == Some(timeline) && !self.boots.contains(&boot) {
             self.boots.truncate(BOOTS_MAX - 1);
@@ -182,9 +185,10 @@ impl Mirror {
         self.unneeded_to = self.unneeded_to.min(after);
     }
 
-    /// Takes the entry of a commit that this process has made, which saves fetching the entry. `boot` is the
-    /// sequencer's run in which the transaction began. The entry is appended as soon as the mirror is complete up to
-    /// the preceding commit number. Until then it waits, unless it is large or too many entries wait already.
+    /// Takes the entry of a commit that this process has made, which saves fetching the entry. `boot` identifies the
+    /// sequencer's last start or election before the transaction began. The entry is appended as soon as the mirror is
+    /// complete up to the preceding commit number. Until then it waits. If it is large or too many entries wait
+    /// already, it is dropped instead, and fetched later.
     pub fn note(&mut self, boot: u64, entry: Arc<Decoded>) {
         let may_wait = self.waiting.len() < WAITING_MAX && entry.bytes <= self.bytes_max / WAITING_MAX;
         let is_next = entry.csn.0 == self.complete_to.0 + 1;
@@ -224,8 +228,8 @@ impl Mirror {
     fn count(&mut self, entry: &Decoded) {
         self.bytes += entry.bytes;
         if entry.writes.iter().any(|write| write.partition.is_none()) {
-            // A reserved row may give a table a time to live. The table's values then expire without any entry in the
-            // feed, so the cache would not notice.
+            // A reserved row (the database's own data) may give a table a time to live. The table's values then expire
+            // without any entry in the feed, so the cache would not notice.
             self.cache.clear(entry.csn);
         }
     }
@@ -325,7 +329,8 @@ impl Mirror {
         Some(found.write.to_version())
     }
 
-    /// Answers a read of a cached row without a store. The mirror must [cover](Mirror::covers) the snapshot.
+    /// Answers a read of a cached row without a store. The mirror must [cover](Mirror::covers) the snapshot, that is,
+    /// have received all its commits.
     ///
     /// Returns `None` if the caller has to ask the store, and `Some(None)` if the row is known to have no version.
     pub fn cached(&mut self, row: &[u8], snapshot: &Snapshot) -> Option<Option<Version>> {
@@ -334,14 +339,14 @@ impl Mirror {
             return Some(cached.version.clone());
         }
         // The cached version may be too new for this snapshot, but the entries may still have the right version. Plain
-        // writes of one row conflict with each other, so they commit in the order of their versions. If the entries
-        // have a visible plain write, no store can therefore have a newer visible version.
+        // writes (ordinary puts and deletes) of one row conflict with each other, so they commit in the order of their
+        // versions. If the entries have a visible plain write, no store can therefore have a newer visible version.
         let write = self.recent.newest(row, snapshot.read_pointer, |version| snapshot.is_visible(version))?.write;
         (write.kind == Kind::Plain).then(|| Some(write.to_version()))
     }
 
     /// Caches a row after a read at `snapshot` has found `version` in it. If the mirror has a write of the row that
-    /// committed after the snapshot, that write is cached instead, provided that it is a plain write.
+    /// committed after the snapshot, that write is cached instead, provided that it is an ordinary put or delete.
     ///
     /// Nothing is cached if the mirror has dropped entries that follow the snapshot, because they may have changed the
     /// row.

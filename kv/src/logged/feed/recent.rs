@@ -1,4 +1,5 @@
-//! The queue of feed entries that the mirror holds, and the search for a row's versions among these entries.
+//! The queue of feed entries that a process keeps in memory (its *mirror*), and the search for a row's versions among
+//! these entries.
 //!
 //! Indexing an entry by row costs as much as hundreds of searches that pass over the entry, and a read that the row
 //! cache answers needs neither. So a new entry gets only a small Bloom filter of its rows. The new entries are indexed
@@ -94,8 +95,8 @@ impl Recent {
         Some(entry)
     }
 
-    /// Resets the accumulated cost of searches. The mirror calls this periodically, so that rare searches never add up
-    /// to the cost at which the entries are indexed.
+    /// Resets the accumulated cost of searches. This is called periodically, so that rare searches never add up to the
+    /// cost at which the entries are indexed.
     pub fn forget_searches(&mut self) {
         self.searched = 0;
     }

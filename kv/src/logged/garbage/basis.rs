@@ -24,8 +24,8 @@ impl Basis {
     pub async fn read(db: &Logged, io: &impl Io) -> Result<Basis, Error> {
         let mut bounds = io.clean_bound().await?;
         let snapshot = io.snapshot().await?;
-        // The visibility bound is above the later snapshot's settled pointer only if the sequencer was restored between
-        // the two requests. The bound then belongs to the old timeline, and must be lowered.
+        // The later snapshot sees all commits up to `settled()`. `bounds.visible` is above that only if the sequencer
+        // was restored between the two requests. The bound then belongs to the old timeline, and must be lowered.
         bounds.visible = bounds.visible.min(snapshot.settled());
         let timeline = db.cover(io, &snapshot).await?;
         let kinds = stored_kinds(db.reader(io, &snapshot)).await?;
@@ -33,7 +33,8 @@ impl Basis {
     }
 
     /// An atomic write that only removes versions, and leaves the partition's position as it is. The store refuses the
-    /// write if the partition is below the position `from`. `bound` is the visibility bound that the removals rely on.
+    /// write if the partition is below the position `from`. The removals rely on every snapshot seeing all commits up
+    /// to `bound`.
     pub fn removal_step<'a>(
         &self,
         partition: Partition,
@@ -52,9 +53,9 @@ impl Basis {
 
     /// Whether values may be removed because they are older than this table's time to live.
     ///
-    /// A restore of the sequencer may undo a recent change of the time to live. So the removal waits until the
-    /// visibility bound has passed that change. The partition records the bound with the removal, and is refused if
-    /// the sequencer is later restored to an earlier point.
+    /// A restore of the sequencer may undo a recent change of the time to live. So the removal waits until every
+    /// snapshot sees that change. The partition records `bounds.visible` with the removal, and is refused if the
+    /// sequencer is later restored to an earlier point.
     pub fn may_expire_by(&self, kind: &StoredKind) -> bool {
         kind.version <= self.bounds.visible
     }

@@ -51,9 +51,11 @@ pub(crate) fn removals_max(settings: &Settings) -> usize {
 /// How much of a store's garbage one collection takes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Extent {
-    /// A limited amount, so that other work need not wait long. The collection folds the counters that it comes across.
+    /// A limited amount, so that other work need not wait long. The collection also sums up (folds) the adds of the
+    /// counters that it comes across.
     Routine,
-    /// All garbage that is due. This is for the end of a pass over all rows, which has already folded all counters.
+    /// All garbage that is due. This is for the end of a pass over all rows, which has already summed up the adds of
+    /// all counters.
     Sweep,
 }
 
@@ -94,14 +96,14 @@ impl Job {
 
 /// A counter whose adds can be removed, because every snapshot sees a plain version that includes or replaces them.
 struct FoldedCounter<'a> {
-    /// The job whose records list the plain version.
+    /// The batch of garbage records that lists the plain version.
     job: &'a Job,
     plain: &'a Item,
     /// The row at which the search for the counter's adds starts or continues.
     start: Vec<u8>,
 }
 
-/// If a listed version is an add to a counter, returns the row of that counter, which needs to be folded.
+/// If a listed version is an add to a counter, returns the row of that counter, whose adds need to be summed up.
 fn counter_to_fold(item: &Item) -> Option<Vec<u8>> {
     key_row(&item.row).filter(|_| item.kind == Listed::Add)
 }
@@ -151,8 +153,9 @@ impl<'a, I: Io> Collection<'a, I> {
         Collection { db, io, basis, store }
     }
 
-    /// Works through the store's garbage records that are due. In the result, `rows` counts the versions that these
-    /// records list, and `outdated` counts the removed adds to counters.
+    /// Works through the store's garbage records (lists of written versions) that are due: every snapshot sees their
+    /// versions, or these have expired. In the result, `rows` counts the versions that these records list, and
+    /// `outdated` counts the removed adds to counters.
     pub async fn run(&self, extent: Extent) -> Result<Cleaned, Error> {
         let mut cursors = self.due_ranges(extent);
         let mut cleaned = Cleaned { bounds: self.basis.bounds, ..Cleaned::default() };
@@ -170,8 +173,9 @@ impl<'a, I: Io> Collection<'a, I> {
                 let counters = jobs.iter().flat_map(Job::items).filter_map(counter_to_fold).collect();
                 folded = fold_counters(self.db, self.io, &counters, self.basis.bounds.visible).await;
             }
-            // Folding a counter needs a commit, and the sequencer refuses commits once a full store has held up the
-            // feed for long. The other removals must go on then, to make room. Only the records with adds are left.
+            // Replacing a counter's adds by their sum (folding) needs a commit, and the sequencer refuses commits once
+            // a full store has held up the feed for long. The other removals must go on then, to make room. Only the
+            // records with adds are skipped, and wait for a later collection.
             if folded.is_err() {
                 let needs_fold = |record: &Record| record.items.iter().any(|item| counter_to_fold(item).is_some());
                 for job in &mut jobs {
@@ -255,9 +259,10 @@ impl<'a, I: Io> Collection<'a, I> {
 
     /// Ties each removal of expired values to the entry of the feed that has set their table's time to live.
     ///
-    /// Values expire by the newest time to live, which a full store may not have applied yet. If a job's partition has
-    /// that time to live, the job requires the partition's current position. Otherwise the job gets the feed's last
-    /// entry as its dependency, which the partition will record (see `dependency.rs`).
+    /// Values expire by the newest time to live, which a full store may not have applied yet. Each job is a batch of
+    /// removals in one partition. If the partition has that time to live, the job requires the partition's current
+    /// position. Otherwise the partition will record that it relies on the feed's last entry, so that it is refused if
+    /// the sequencer loses that entry (see `dependency.rs`).
     async fn note_dependencies(&self, jobs: &mut [Job]) -> Result<(), Error> {
         let mut expiring = Vec::new();
         let mut reads = Vec::new();
@@ -299,7 +304,8 @@ impl<'a, I: Io> Collection<'a, I> {
         Ok(())
     }
 
-    /// Removes the garbage records of these jobs, together with the versions that the records make obsolete.
+    /// Removes the garbage records in `jobs`, together with the versions that the records make obsolete. Each job is a
+    /// batch of records of one partition, and takes one atomic write.
     async fn remove_versions(&self, jobs: &[Job], removals_per_call: usize) -> Result<(), Error> {
         let newest = newest_values(jobs);
         let steps: Vec<_> = jobs.iter().map(|job| self.step_of(job, &newest)).collect();
@@ -309,7 +315,8 @@ impl<'a, I: Io> Collection<'a, I> {
         Ok(())
     }
 
-    /// Builds the atomic write that removes a job's garbage records and the versions that they make obsolete.
+    /// Builds the atomic write that removes one batch of garbage records, `job`, and the versions that they make
+    /// obsolete.
     fn step_of<'j>(&self, job: &'j Job, newest: &NewestValues<'_>) -> Step<'j> {
         let mut removals = Vec::new();
         let mut bound = WritePointer(0);
@@ -319,8 +326,9 @@ impl<'a, I: Io> Collection<'a, I> {
                     Purpose::Hidden if item.kind == Listed::Value => {
                         let newest_version = newest[&item.row[..]];
                         if newest_version > item.version {
-                            // The record of the row's newer value removes this version and all below it. The raised
-                            // bound makes the partition refuse a restore that would undo the newer value.
+                            // The record of the row's newer value removes this version and all below it. `bound` goes
+                            // into the partition's header, so that the partition is refused if a restore of the
+                            // sequencer undoes the newer value.
                             bound = bound.max(newest_version);
                             continue;
                         }
@@ -351,8 +359,8 @@ impl<'a, I: Io> Collection<'a, I> {
         step
     }
 
-    /// For each counter of which these jobs list a plain version, from a fold or a put, removes the adds up to that
-    /// version. Returns the number of removed adds.
+    /// For each counter of which the garbage records in `jobs` list a whole value (a sum of its adds, or a put),
+    /// removes the adds up to that value's version. Returns the number of removed adds.
     async fn remove_adds(&self, jobs: &[Job]) -> Result<u64, Error> {
         let limits = PageLimits { rows: self.db.settings.step_rows.max(1), versions: 1 };
         let read_of = |counter: &FoldedCounter<'_>| {
@@ -399,8 +407,8 @@ impl<'a, I: Io> Collection<'a, I> {
     }
 }
 
-/// The counters of which these jobs list a plain version, each with its newest such version, in the order of their
-/// rows.
+/// The counters of which the garbage records in `jobs` list a whole value (a sum of adds, or a put), each with its
+/// newest such version, in the order of their rows.
 fn folded_counters(jobs: &[Job]) -> Vec<FoldedCounter<'_>> {
     let mut newest = BTreeMap::<&[u8], (&Job, &Item)>::new();
     for job in jobs {

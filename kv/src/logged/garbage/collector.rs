@@ -26,7 +26,8 @@ pub(crate) struct Collector {
 struct State {
     /// The key is the number by which [`Io`] knows the store.
     stores: BTreeMap<usize, StoreState>,
-    /// The clean bound that [`Collector::report_clean_bound`] has last sent to the sequencer.
+    /// The write pointer up to which [`Collector::report_clean_bound`] has last told the sequencer that the database
+    /// holds no versions of invalid (failed) transactions.
     reported: WritePointer,
 }
 
@@ -35,7 +36,7 @@ struct StoreState {
     /// Whether the store has failed the last attempt to write entries to it. Such a store may be full, so the collector
     /// tries to make room in it.
     is_stuck: bool,
-    /// The progress of the search for deleted rows that makes room in a stuck store. A turn that works on the search
+    /// The progress of the search for deleted rows that makes room in a full store. A call that works on the search
     /// takes this value, and puts it back at its end.
     pass: Option<Pass>,
 }
@@ -72,9 +73,9 @@ impl Collector {
         Collection::new(db, io, &basis, store).run(Extent::Routine).await
     }
 
-    /// Tells the sequencer that the database holds no versions of invalid transactions up to the current clean bound,
-    /// so that the sequencer can forget these transactions. No removal has to precede the report, because a partition
-    /// that serves reads never has such a version.
+    /// Tells the sequencer that the database holds no versions of invalid (failed) transactions up to the clean bound,
+    /// the write pointer up to which no more writes can arrive, so that the sequencer can forget these transactions. No
+    /// removal has to precede the report, because a partition that serves reads never has such a version.
     ///
     /// The report is skipped if there are no invalid transactions or the bound is unchanged. Otherwise an idle database
     /// would keep writing to the sequencer's log.

@@ -30,8 +30,9 @@ pub(crate) fn record(step: &mut Step<'_>, entry: CommitNumber) {
     step.removals.push(Removal { row: &ROW, version, reach: Reach::Below });
 }
 
-/// The query that reads a partition's dependency. It asks for a range although there is only one row, because Redis
-/// would answer a query for one row without checking that no part of the partition is missing.
+/// The query that reads a partition's dependency: the newest entry for which it has removed rows before applying that
+/// entry. It asks for a range although there is only one row, because Redis would answer a query for one row without
+/// checking that no part of the partition is missing.
 pub(crate) fn query() -> Query {
     let start = ROW.clone();
     let end = records::row(TAG + 1, &[]);

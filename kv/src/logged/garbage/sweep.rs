@@ -62,8 +62,8 @@ pub(crate) async fn run(
         cleaned.outdated += Collection::new(db, io, &basis, store).run(Extent::Sweep).await?.outdated;
     }
 
-    // The sweep may have committed folds of counters. If every snapshot sees these folds already, the adds that they
-    // sum up can be removed now.
+    // The sweep may have committed sums of counters' adds. If every snapshot sees these sums already, the adds that
+    // they sum up can be removed now.
     let later_basis = Basis::read(db, io).await?;
     let later_end = db.refresh(io).await?;
     if later_end != end {
@@ -95,8 +95,8 @@ struct PartitionSweep<'a, I> {
 }
 
 impl<I: Io> PartitionSweep<'_, I> {
-    /// Removes the obsolete versions in the page of rows that begins at `start`, and folds the counters that have adds
-    /// in that page. Returns the start of the next page, or `None` at the end of the partition.
+    /// Removes the obsolete versions in the page of rows that begins at `start`, and commits the sums of the counters
+    /// that have adds in that page. Returns the start of the next page, or `None` at the end of the partition.
     async fn clean_page(&self, start: Vec<u8>, cleaned: &mut Cleaned) -> Result<Option<Vec<u8>>, Error> {
         let PartitionSweep { db, io, basis, partition, from } = *self;
         let visible = basis.bounds.visible;

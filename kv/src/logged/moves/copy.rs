@@ -36,7 +36,8 @@ const VERSIONS_FIRST: usize = 8;
 /// copied of the partition so far.
 const CALLS_MAX: usize = 3;
 
-/// A copy of a partition that this mover has reserved for filling or emptying, by giving its header a random number.
+/// A copy of a partition that this mover (one run of `add-store` or `remove-store`) has reserved for filling or
+/// emptying, by putting a random number in place of its header's timeline.
 pub(crate) struct Draft {
     copy: PartitionCopy,
     /// The header that the copy has after this mover's last write. Any other header means that a failover or another
@@ -225,7 +226,7 @@ impl<'a, I: Io> Mover<'a, I> {
         let source = self.whole_copy(source);
         let held = self.begin_hold().await?;
         // A full source may stop before `held`. The entries in between are still there for the new copy, because the
-        // sequencer keeps them for the source's store, which has not released them.
+        // sequencer keeps them for the source's store until that store has them durably.
         let first = source.reach(held).await?;
         let position = Position { csn: first.csn, writes: 0 };
         let mut whole = Header { timeline: first.timeline, position, bound: WritePointer(0), undoing: None };

@@ -24,7 +24,7 @@ impl<I: Io> Mover<'_, I> {
     /// map from which `new` was made: the sequencer refuses the request if its map has changed since.
     ///
     /// `gains` names a store that gains a partition, and the position of its copy. The sequencer keeps the entries
-    /// after that position for the store again, even if the store has released them.
+    /// after that position for the store again, even if the store has earlier reported that it no longer needs them.
     pub async fn remap(&self, mut new: Map, gains: Option<(StoreName, FeedPosition)>) -> Result<(), Halt> {
         let replaces = std::mem::replace(&mut new.id, self.io.random().max(1));
         let remap = Remap { replaces, map: new.encode(), stores: new.stores.into_iter().collect(), gains };
@@ -108,8 +108,9 @@ impl<I: Io> Mover<'_, I> {
         }
         let (info, map) = self.announce(&map, of).await?;
         match self.commit_marker().await {
-            // The store that lacks the partition releases no entries, so the sequencer has run out of room and refuses
-            // the marker. The marker only serves to change the copy's header, and raising the bound does that too.
+            // The store that lacks the partition lets the sequencer drop no entries, so the sequencer has run out of
+            // room and refuses the marker, an empty entry. The marker only serves to change the copy's header, and
+            // raising the header's `bound` does that too.
             Err(Halt::Failed(Error::Feed(FeedError::TailFull { .. }))) => {
                 self.raise_bound(self.copy_in(&of.to, of.partition)).await?;
             }
@@ -175,9 +176,10 @@ impl<I: Io> Mover<'_, I> {
 
     /// Makes a copy's header durable on all replicas of its store, and fails if a replica is missing.
     ///
-    /// The check is the sequencer's. It is sent a release up to entry 0, which frees nothing, but makes the sequencer
-    /// record the number of replicas and refuse too few. It refuses them even if it keeps a history of entries on disk,
-    /// because the rows that a mover has copied are in no entry and could not be repaired from that history.
+    /// The sequencer makes the check. It is told that it may drop the entries up to entry 0 (a release), which frees
+    /// nothing, but makes the sequencer record the number of replicas and refuse too few. It refuses them even if it
+    /// keeps a history of entries on disk, because the rows that a mover has copied are in no entry and could not be
+    /// repaired from that history.
     async fn confirm(&self, info: &FeedInfo, copy: PartitionCopy) -> Result<Confirmation, Halt> {
         let holder = self.db.name_of(copy.store);
         let recorded = RecordedStore::find(info, &holder)?;
@@ -240,7 +242,8 @@ impl<I: Io> Mover<'_, I> {
                 return self.empty(&mut draft).await;
             } else {
                 // The header has changed since it was read. Clients that still have the old map go on writing entries
-                // to this copy until their next release makes them fetch the map, so wait a little longer each time.
+                // to this copy until they next sync the stores, which makes them fetch the map, so wait a little longer
+                // each time.
                 io.pause(db.settings.release_every / 64 * attempt).await;
             }
         }

@@ -77,9 +77,9 @@ impl Cache {
         self.rows.get(row)
     }
 
-    /// Caches `version` as the state of `row` from the commit number `since` on, unless the row is too large or `since`
-    /// is below the floor. The caller must have checked that the mirror has no later version of the row, and has not
-    /// dropped an entry that could have a later version.
+    /// Caches `version` as the state of `row` from the commit number `since` on, unless the row is too large or the
+    /// cache was cleared at a commit after `since`. The caller must have checked that the mirror (the in-memory copy of
+    /// the feed) has no later version of the row, and has not dropped an entry that could have a later version.
     pub fn insert(&mut self, row: &[u8], since: CommitNumber, version: Option<&Version>) {
         if since >= self.floor && self.fits(row, version.and_then(|version| version.value.as_deref())) {
             self.rows.insert(row.into(), Cached { since, version: version.cloned() });

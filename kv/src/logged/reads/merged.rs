@@ -40,7 +40,8 @@ pub struct Merged<'a, I> {
     logged: &'a Logged,
     io: &'a I,
     snapshot: &'a Snapshot,
-    /// Whether reads merge the mirror's versions into the stores' answers. It is false only if a test injects a bug.
+    /// Whether reads merge the recent commits in memory into the stores' answers. It is false only if a test injects a
+    /// bug.
     pub(crate) uses_mirror: bool,
     /// Whether the rows that are read belong to a table with a time to live.
     reads_expiring_rows: bool,
@@ -54,9 +55,9 @@ impl<I> Clone for Merged<'_, I> {
 
 impl<I> Copy for Merged<'_, I> {}
 
-/// The reason why the stores' answers cannot be merged with the mirror yet.
+/// The reason why the stores' answers cannot be merged yet with the mirror, the in-memory copy of the feed.
 enum Obstacle {
-    /// The mirror no longer covers the snapshot, for example because it changed its timeline during the read.
+    /// The mirror can no longer serve the snapshot, for example because it changed its timeline during the read.
     Uncovered,
     /// The headers of these partitions are missing, may be ahead of the feed, or are of another timeline. In the last
     /// case a partition may still have versions that a restore has undone.
@@ -134,7 +135,8 @@ impl<I: Io> Merged<'_, I> {
     }
 
     /// Looks up `rows` in the row cache, and writes each hit to the same index of `found`. Returns the indexes of the
-    /// rows that have to be read from the stores. If the mirror lacks entries of the snapshot, they are fetched first.
+    /// rows that have to be read from the stores. If this process lacks commits of the snapshot, they are fetched
+    /// first.
     async fn take_cached(&self, rows: &[&[u8]], found: &mut [Option<Version>]) -> Result<Vec<usize>, Error> {
         let Merged { logged, io, snapshot, .. } = *self;
         let mut look_up = || {
@@ -192,13 +194,15 @@ impl<I: Io> Merged<'_, I> {
     }
 
     /// Reads from the stores, adds the versions that the stores have not applied yet, and returns one page for each
-    /// read. If a partition lags behind the mirror or looks wrong, this function deals with that and tries again.
+    /// read. If a partition lacks entries that the mirror (the in-memory copy of the feed) lacks too, or looks wrong,
+    /// this function deals with that and tries again.
     ///
     /// Either all reads are of single rows, or all are of the same range. For a single row, the mirror's version is
     /// inserted into the row's page. For a range, the mirror's rows follow as one additional page.
     async fn fetch(&self, reads: &[Read]) -> Result<Vec<Page>, Error> {
         let Merged { logged, io, snapshot, .. } = *self;
-        // When an attempt has only extended the mirror, the next attempt uses the same answers from the stores.
+        // When an attempt has only fetched older entries of the feed into memory, the next attempt uses the same
+        // answers from the stores.
         let mut reusable = None;
         for _ in 0..2 * ATTEMPTS_MAX {
             let (forged_start, answers) = match reusable.take() {
@@ -234,8 +238,8 @@ impl<I: Io> Merged<'_, I> {
                         logged.examine(io, partition, &mut 0).await?;
                     }
                 }
-                // A store that has lost entries is repaired first. Extending the mirror would hide the loss, but only
-                // for as long as the sequencer's history still has these entries.
+                // A store that has lost entries is repaired first. Fetching these entries into memory would hide the
+                // loss, but only for as long as the sequencer's history still has these entries.
                 Obstacle::Lagging(partition, position) if self.repair(partition, position).await => {}
                 Obstacle::Lagging(partition, position) => match io.in_turn(logged.extend(io, position)).await? {
                     Extension::Done => reusable = Some((forged_start, answers)),
@@ -266,8 +270,8 @@ impl<I: Io> Merged<'_, I> {
     /// has lost entries if the partition's `position` is behind what the store has released, that is, reported to the
     /// sequencer as durable. The repair applies the missing entries again.
     ///
-    /// A failure is not an error. The caller then reads through the mirror, which needs no permission to write to the
-    /// store.
+    /// A failure is not an error. The caller then takes the missing entries from the sequencer's feed, which needs no
+    /// permission to write to the store.
     async fn repair(&self, partition: Partition, position: FeedPosition) -> bool {
         let Merged { logged, io, .. } = *self;
         let store = logged.store_of(partition);
@@ -282,9 +286,9 @@ impl<I: Io> Merged<'_, I> {
         logged.apply_store(io, store, end, None).await.is_ok()
     }
 
-    /// Checks that the mirror has every entry between the positions in the stores' answers and the snapshot. Returns
-    /// `None` if it has, so that the answers can be merged. `forged_start` is set only by an injected bug, and then
-    /// replaces the mirror's start.
+    /// Checks that the mirror, the in-memory copy of the feed, has every entry between the positions in the stores'
+    /// answers and the snapshot. Returns `None` if it has, so that the answers can be merged. `forged_start` is set
+    /// only by an injected bug, and then replaces the mirror's start.
     fn obstacle(
         &self,
         mirror: &mut Mirror,
@@ -313,9 +317,10 @@ impl<I: Io> Merged<'_, I> {
         if !doubtful.is_empty() {
             return Some(Obstacle::Doubtful(doubtful));
         }
-        // A snapshot judges expiry by the time of its settled pointer. After a restore that time has gone back, but the
-        // values that have expired meanwhile are already gone from some partitions. Reading on would show a transaction's
-        // values in one partition and not in another.
+        // A snapshot judges expiry by its `settled` time, up to which all transactions have ended. After a restore that
+        // time has gone back, but the values that have expired meanwhile are already gone from some partitions. A
+        // header's `bound` tells how far that removal may have gone. Reading on would show a transaction's values in
+        // one partition and not in another.
         if self.reads_expiring_rows && timeline != self.logged.manifest.first_timeline() {
             let mut headers = answers.iter().filter_map(|answer| answer.header);
             if headers.any(|header| header.bound > self.snapshot.settled()) {
@@ -330,7 +335,8 @@ impl<I: Io> Merged<'_, I> {
         }
     }
 
-    /// Adds the mirror's versions to the stores' answers, and returns the pages that [`Merged::fetch`] describes.
+    /// Adds the versions in the mirror (the in-memory copy of the feed) to the stores' answers, and returns the pages
+    /// that [`Merged::fetch`] describes.
     fn join(&self, mirror: &mut Mirror, reads: &[Read], answers: Vec<Answer>) -> Vec<Page> {
         let mut pages: Vec<_> = answers.into_iter().map(|answer| answer.page).collect();
         if !self.uses_mirror {
@@ -352,8 +358,8 @@ impl<I: Io> Merged<'_, I> {
         pages
     }
 
-    /// Does the work of [`Merged::join`] without the mirror, by fetching the entries after the position `lowest` from
-    /// the sequencer. Returns `None` if the sequencer cannot supply these entries.
+    /// Does the work of [`Merged::join`] without the in-memory copy of the feed, by fetching the entries after the
+    /// position `lowest` from the sequencer. Returns `None` if the sequencer cannot supply these entries.
     async fn join_with_feed(
         &self,
         lowest: FeedPosition,
@@ -402,8 +408,8 @@ impl<I: Io> Merged<'_, I> {
         let pages = if is_reserved(start) {
             self.fetch_reserved(query(rows_max, None)).await?
         } else if let Some(counter) = key_row(start).filter(|counter| end <= &all_of(counter).end[..]) {
-            // The range lies within the adds and totals of one counter. The adds are all in the counter's partition,
-            // and the totals are in this process's memory.
+            // The range lies within the rows of one counter: its adds, and the cached totals of these adds. The adds
+            // are all in the counter's partition, and the totals are in this process's memory.
             let read = Read { partition: manifest.partition_of(&counter), query: query(rows_max, None) };
             let mut pages = self.fetch(&[read]).await?;
             pages.push(lock(&self.logged.totals).page(start, end));
@@ -560,7 +566,7 @@ fn insert(versions: &mut Versions, version: Version) {
 
 /// Merges several pages of the same range into one sorted page of at most `rows_max` rows. The result ends where the
 /// shortest page ends, because rows beyond that point may be missing. In `pages`, the partitions' pages must come
-/// before the mirror's page.
+/// before the page of rows from the feed.
 fn merge(pages: Vec<Page>, rows_max: usize) -> Page {
     let mut next = pages.iter().filter_map(|page| page.next.as_ref()).min().cloned();
     let all = pages.into_iter().flat_map(|page| page.rows);

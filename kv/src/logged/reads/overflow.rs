@@ -1,4 +1,4 @@
-//! Reads from a store that is too far behind for the mirror, and that cannot catch up.
+//! Reads from a store that is too far behind for the mirror (the in-memory copy of the feed), and that cannot catch up.
 //!
 //! A full store refuses to apply entries, so it may come to lack more entries than the mirror can hold in memory. A
 //! read from such a store fetches the feed page by page, from the store's position up to the snapshot, and keeps only
@@ -42,8 +42,9 @@ struct Summary {
     complete_to: CommitNumber,
     /// The hash of each written row, in ascending order. Reads of single rows search these hashes.
     hashes: Vec<u32>,
-    /// The span of the written rows, which reads of ranges check. The rows of tables and the reserved rows each have
-    /// their own extent, because reserved rows sort after all tables and would stretch a common extent.
+    /// The span of the written rows, which reads of ranges check. The rows of tables and the reserved rows (the
+    /// database's own data) each have their own extent, because reserved rows sort after all tables and would stretch a
+    /// common extent.
     extents: Vec<Extent>,
 }
 

@@ -43,8 +43,8 @@ const CONVERTING: WritePointer = WritePointer(WritePointer::MAX.0 - 1);
 pub enum Stage {
     /// The conversion has not begun.
     Direct,
-    /// Some or all stores have set the rows of the direct database aside, to copy them into partitions. The conversion
-    /// can still be cancelled.
+    /// Some or all stores refuse the direct database's writes, and keep its rows so that they can be copied into
+    /// partitions. The conversion can still be cancelled.
     Copying,
     /// The copy is complete, and the rows of the direct database are being dropped. The conversion can no longer be
     /// cancelled.
@@ -53,7 +53,7 @@ pub enum Stage {
     Logged,
 }
 
-/// The manifest and the partition headers that were read from one store.
+/// The manifest (the record of the database) and the partition headers that were read from one store.
 pub(crate) struct Part {
     pub manifest: Manifest,
     /// The store's index among the stores with which the database was created, or `usize::MAX` if it was added later.
@@ -87,7 +87,8 @@ fn is_converting(header: &Header) -> bool {
     header.bound == CONVERTING
 }
 
-/// A header with which an attempt claims partitions. Its timeline is random, so no other attempt has used this header.
+/// A header with which an attempt at the conversion claims partitions, which shuts out the writes of other attempts.
+/// Its timeline is random, so no other attempt has used this header.
 pub(crate) fn new_claim(io: &impl Io, manifest: &Manifest) -> Header {
     Header { timeline: Timeline(io.random()), ..sealed(manifest) }
 }
@@ -97,8 +98,8 @@ fn sealed(manifest: &Manifest) -> Header {
     Header { bound: CONVERTING, ..manifest.first_header() }
 }
 
-/// The error for a partition that is missing or lacks the expected header, as after a failover or another attempt's
-/// claim.
+/// The error for a partition that is missing or lacks the expected header, as after a failover, or after another
+/// attempt has taken the partition over.
 fn lost(manifest: &Manifest, partition: Partition) -> Error {
     let store = manifest.stores()[manifest.first_store_of(partition)].clone();
     Mismatch::PartitionMissing { store, partition }.into()
@@ -116,8 +117,8 @@ async fn replace(
 }
 
 impl Parts {
-    /// Reads the manifest and the partition headers of each store. The first store is read last, which the argument
-    /// about concurrent attempts in the module's documentation relies on.
+    /// Reads the manifest and the partition headers of each store. The first store is read last, because its partition
+    /// 0 decides between concurrent attempts, as the module's documentation explains.
     pub async fn read(io: &impl Io, names: &[StoreName]) -> Result<Parts, Error> {
         let mut parts = Vec::new();
         for (store, name) in names.iter().enumerate().rev() {
@@ -159,9 +160,9 @@ impl Parts {
         }
     }
 
-    /// Prepares the cancellation of a conversion in one store, by durably claiming the store's first partition so that
-    /// running attempts fail. Returns the store's partitions and the new header of the first partition, or `None` if
-    /// the store is still direct.
+    /// Prepares the cancellation of a conversion in one store, by durably replacing the header of the store's first
+    /// partition, so that running attempts fail. Returns the store's partitions and the new header of the first
+    /// partition, or `None` if the store is still direct.
     pub async fn claim_store(&self, io: &impl Io, store: usize) -> Result<Option<(Vec<Partition>, Header)>, Error> {
         let Some(Part { manifest, place, headers }) = &self.0[store] else { return Ok(None) };
         let partitions = manifest.partitions_in(*place);
@@ -178,8 +179,8 @@ impl Parts {
 }
 
 impl Claim {
-    /// Claims all partitions for a new attempt, durably on all replicas, and removes the rows that earlier attempts
-    /// have copied. The conversion must be at [`Stage::Copying`].
+    /// Gives a new attempt the exclusive right to write to all partitions, durably on all replicas, and removes the
+    /// rows that earlier attempts have copied. The conversion must be at [`Stage::Copying`].
     pub async fn take(io: &impl Io, manifest: &Manifest, parts: &Parts) -> Result<Claim, Error> {
         let mut emptying = Claim::replacing(io, manifest, parts.headers()).await?;
         emptying.restore.empty(io).await?;
@@ -190,8 +191,8 @@ impl Claim {
         Claim::replacing(io, manifest, headers).await
     }
 
-    /// Replaces the given `headers` with a new claim, and confirms the claim on all replicas. The first header must be
-    /// that of partition 0, which decides between concurrent attempts.
+    /// Replaces the given `headers` with a new header that only this attempt knows, and makes that durable on all
+    /// replicas. The first header must be that of partition 0, which decides between concurrent attempts.
     async fn replacing(
         io: &impl Io,
         manifest: &Manifest,
@@ -211,13 +212,13 @@ impl Claim {
     }
 
     /// Checks that all replicas durably have everything that this attempt has written, and that no later attempt has
-    /// claimed a partition.
+    /// taken a partition over.
     pub async fn confirm(&self, io: &impl Io) -> Result<(), Error> {
         self.restore.confirm(io, |partition| self.restore.header(partition)).await
     }
 
-    /// Fails if another attempt has claimed the partitions. It reads only the header of partition 0, which every
-    /// attempt claims first.
+    /// Fails if another attempt has taken the partitions over. It reads only the header of partition 0, which every
+    /// attempt replaces first.
     pub async fn check(&self, io: &impl Io) -> Result<(), Error> {
         let found = io.read(0, &[Read { partition: 0, query: Query::Header }]).await?[0].header;
         let is_own = found.is_some_and(|header| header.timeline == self.restore.header(0).timeline);
@@ -315,7 +316,7 @@ pub(crate) async fn confirm_seal(io: &impl Io, manifest: &Manifest) -> Result<Ve
 }
 
 /// Fails if the sequencer would refuse to create the database's feed. A sequencer refuses if it has the maximum number
-/// of feeds, and a cluster refuses until all its members run a release that supports feeds.
+/// of feeds, and a cluster refuses until all its members run a version of Seriatim that supports feeds.
 pub(crate) async fn check_sequencer(io: &impl Io, manifest: &Manifest) -> Result<(), Error> {
     feed_info(io, manifest.feed()).await?;
     match io.feed(FeedRequest::List(None)).await? {
@@ -338,8 +339,8 @@ pub(crate) async fn is_opening(io: &impl Io, manifest: &Manifest) -> Result<bool
     Ok(feed_info(io, manifest.feed()).await?.as_ref().is_none_or(is_unused))
 }
 
-/// Completes a conversion whose copy is sealed. It gives the partitions the headers of a new database and creates the
-/// feed. From then on, programs can open the logged database.
+/// Completes a conversion whose copy is sealed (marked as final). It gives the partitions the headers of a new database
+/// and creates the feed. From then on, programs can open the logged database.
 pub(crate) async fn open(io: &impl Io, manifest: &Manifest) -> Result<(), Error> {
     let headers = confirm_seal(io, manifest).await?;
     for (partition, header) in headers.into_iter().filter(|(_, header)| is_converting(header)) {
@@ -350,7 +351,8 @@ pub(crate) async fn open(io: &impl Io, manifest: &Manifest) -> Result<(), Error>
     create(io, manifest).await?;
     // The sequencer must learn how many replicas each store has. `create` normally reports that, but skips it if the
     // database is registered and has a feed. A converted database is registered from the start, so a repetition of an
-    // interrupted `create` would skip the report. The releases below make up for that.
+    // interrupted `create` would skip the report. So the `Release` requests below, which free no entry, report the
+    // numbers.
     let Some(info) = feed_info(io, manifest.feed()).await?.filter(is_unused) else { return Ok(()) };
     for (store, holder) in manifest.stores().iter().cloned().enumerate() {
         let to = FeedPosition { timeline: info.timeline, csn: CommitNumber(0) };

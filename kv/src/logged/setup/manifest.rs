@@ -66,7 +66,8 @@ impl Manifest {
         FeedId(self.identity.database)
     }
 
-    /// The partition that stores `row`. The row must not be a reserved row, of which every partition has a copy.
+    /// The partition that stores `row`. The row must not be a reserved row (the database's own data), of which every
+    /// partition has a copy.
     pub fn partition_of(&self, row: &[u8]) -> Partition {
         (placement(row) % self.places.len() as u64) as Partition
     }

@@ -59,8 +59,8 @@ pub(crate) async fn confirm_store(io: &impl Io, manifest: &Manifest, store: usiz
 }
 
 impl Restore {
-    /// Begins a restore. It gives each empty store the manifest and its partitions, and removes any rows that an
-    /// earlier attempt has left.
+    /// Begins a restore. It gives each empty store the manifest (the record of its database) and its partitions, and
+    /// removes any rows that an earlier attempt has left.
     pub async fn start(io: &impl Io, manifest: Manifest) -> Result<Restore, Error> {
         let draft = Header::draft(Timeline(io.random()));
         for store in 0..manifest.stores().len() {
@@ -72,8 +72,9 @@ impl Restore {
             let Some(header) = io.read(store, &[Read { partition, query: Query::Header }]).await?[0].header else {
                 continue;
             };
-            // If the header differs from this attempt's draft, an earlier attempt has left it: either its own draft or,
-            // if it got nearly to its end, the header of a new partition. This attempt takes the partition over.
+            // A draft is the header of a partition that is still being filled. If the header differs from this
+            // attempt's draft, an earlier attempt has left it: either that attempt's draft or, if it nearly finished,
+            // the header of a new partition. This attempt takes the partition over.
             let own = restore.header(partition);
             if header != own {
                 let after = io.replace_header(store, partition, header, own).await?;
@@ -198,7 +199,7 @@ impl Restore {
         Ok(())
     }
 
-    /// The header that a partition has if it has applied all steps that this attempt has sent to it.
+    /// The header that a partition has if it has applied all batches of writes that this attempt has sent to it.
     pub(crate) fn header(&self, partition: Partition) -> Header {
         let position = Position { writes: self.steps[usize::from(partition)], ..Position::default() };
         Header { position, ..self.base }

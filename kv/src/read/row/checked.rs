@@ -37,8 +37,8 @@ impl Table {
         self.key_ending(key, END)
     }
 
-    /// Fails if `row`, which encodes `key` or an add to it, is longer than the `row_bytes_max` that the stores allow.
-    /// The error states the limit in bytes of the key.
+    /// Fails if `row`, which encodes `key` or an increment of the counter at `key`, is longer than the `row_bytes_max`
+    /// that the stores allow. The error states the limit in bytes of the key.
     pub(crate) fn check_row(&self, key: &[u8], row: &[u8], row_bytes_max: usize) -> Result<(), Error> {
         if row.len() > row_bytes_max {
             let max = row_bytes_max.saturating_sub(row.len() - key.len());

@@ -1,10 +1,11 @@
 //! The calls that convert the fjall store of a direct database into the store of a logged database. The direct rows
 //! need not be moved aside, because no key of a logged store collides with their keys.
 //!
-//! The [`fence`] against earlier releases is durable before the manifest is written. When a conversion is undone, the
-//! fence is lowered only after the removal of the manifest is durable. The manifest is written before any row of a
-//! partition, and removed after all of them. A crash keeps the journal up to some record, so it never leaves rows of a
-//! partition without the manifest.
+//! The [`fence`], a deliberate defect that keeps earlier releases from opening the store, is durable before the
+//! manifest (the description of the logged database) is written. When a conversion is undone, the fence is lowered only
+//! after the removal of the manifest is durable. The manifest is written before any row of a partition, and removed
+//! after all of them. A crash keeps the journal up to some record, so it never leaves rows of a partition without the
+//! manifest.
 
 use std::ops::Range;
 use std::sync::PoisonError;
@@ -119,9 +120,9 @@ impl Convertible for FjallStore {
     fn drop_aside(&self, progress: &mut dyn FnMut(u64)) -> Result<(), StoreError> {
         self.check_process(DROP_ASIDE)?;
         let reserved = |tag: u8| [&RESERVED[..], &[tag]].concat();
-        // The reserved rows of the direct database: `i` is its identity, `p` its progress, and `t` its table kinds. The
-        // identity is removed before the progress, because a store that has an identity and no progress would be
-        // refused.
+        // The reserved rows of the direct database: `i` is its identity, `p` the numbers that reveal an older copy of
+        // the store (its progress), and `t` its table kinds. The identity is removed before the progress, because a
+        // store that has an identity and no progress would be refused.
         let records = b"ipt".map(|tag| reserved(tag)..reserved(tag + 1));
         let ranges = [Vec::new()..vec![PARTITION_ROWS], vec![PARTITION_ROWS + 1]..RESERVED.to_vec()];
         for keys in ranges.into_iter().chain(records) {

@@ -5,10 +5,10 @@
 //! verified before either is changed. No data is written until both halves exist, so a lone half without data is the
 //! remainder of an interrupted creation.
 //!
-//! The store of a logged database is synced only before the sequencer is told that it may release entries of its feed
-//! of commits. What such a store loses beyond its bookmark is therefore applied again from the feed. The feed's history
-//! on disk can also repair an older copy of such a store. The copy gets a new ID, because it will reuse positions that
-//! the bookmark of the old ID has already passed.
+//! The store of a logged database is synced only before the sequencer is told that it may drop entries of its feed of
+//! commits. What such a store loses beyond its bookmark is therefore applied again from the feed. The feed's history on
+//! disk can also repair an older copy of such a store. The copy gets a new ID, because it will reuse positions that the
+//! bookmark of the old ID has already passed.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -170,8 +170,9 @@ fn check_halves(
             as in an older copy that no history repairs";
         return store.require(synced.bound.0, reason);
     }
-    // A store's bookmark enters the log only after the store has written its sync mark. So a bookmark in the log,
-    // beside a store without a mark, shows that an earlier store was lost.
+    // A bookmark is the log's record of how far a store is synced. It enters the log only after the store has written
+    // its own such record, the sync mark. So a bookmark in the log, beside a store without a mark, shows that an
+    // earlier store was lost.
     let is_of_store = |name: &StoreName| name.bookmark_text().is_some_and(|text| text.starts_with(BOOKMARK_PREFIX));
     let had_store = state.stores().bookmarks().any(|(name, _)| is_of_store(name));
     let was_used = state.csn().0 > 0 || (store.mark.is_none() && had_store);

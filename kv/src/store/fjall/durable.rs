@@ -25,8 +25,8 @@ use super::mark::{Mark, SEALED_MAX};
 use super::{ANCHOR, encode};
 use crate::error::boxed::BoxError;
 
-/// The minimum time between two updates of the sync mark's file in an embedded database. There the sequencer's log has
-/// the exact synced position, so the file may lag behind.
+/// The minimum time between two updates of the sync mark's file, which records how much is durable, in an embedded
+/// database. There the sequencer's log has the exact synced position, so the file may lag behind.
 const MARK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The record of how much of the store is durable, with the open files that a sync needs.
@@ -64,8 +64,8 @@ impl ActiveJournal {
         let newest = numbered(directory, JOURNAL_SUFFIX)?.pop();
         let (id, path) = newest.ok_or_else(|| missing(&directory.join("*.jnl"), "the store is open"))?;
         let file = File::open(&path).map_err(failed_to("open", &path))?;
-        // Make the journal's directory entry durable first. Otherwise a power cut could remove a journal that the sync
-        // mark names, and the store would look damaged.
+        // Make the journal's directory entry durable first. Otherwise a power cut could remove a journal that `mark`
+        // names once it is saved, and the store would look damaged.
         sync_directory_of(&path).map_err(failed_to("sync", directory))?;
         let mut sealed = [0; SEALED_MAX];
         let mut oldest = None;
@@ -108,7 +108,8 @@ impl Durable {
         Ok(Durable { directory, journal, mark, mark_file, marked_at, has_log: false, memtable: None, position })
     }
 
-    /// Makes every write durable that has returned before this call, and advances the sync mark.
+    /// Makes every write durable that has returned before this call, and records the new synced position in
+    /// `self.mark`.
     pub fn sync(&mut self, database: &Database, rows: &Keyspace) -> Result<(), BoxError> {
         let mut written = Written::of(rows);
         if written.position <= self.mark.position {
@@ -123,7 +124,7 @@ impl Durable {
             self.journal = ActiveJournal::open(&self.directory, rows, &mut self.mark)?;
             self.journal.sync()?;
             self.sync_mark()?;
-            // Make fjall flush the memtable. It can then delete the sealed journal, so that the next opening of the
+            // Make fjall flush the memtable. It can then delete the previous journal, so that the next opening of the
             // store need not read that journal.
             rows.rotate_memtable()?;
         }

@@ -58,7 +58,8 @@ pub(super) fn lower(directory: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Prepares a fenced store for opening: creates the inner fence durably, and then lowers the outer fence. Returns
+/// Prepares a logged store for opening, without letting earlier releases in. It durably creates the inner fence (a file
+/// among the tables that fjall refuses), and then lowers the outer fence (wrong bytes in the file `version`). Returns
 /// `None`, and changes nothing, if the store has neither fence. The caller must hold the directory's lock.
 pub(super) fn move_inside(directory: &Path, keyspace: &Path) -> Result<Option<Inner>, OpenError> {
     let tables = keyspace.join("tables");
@@ -80,8 +81,9 @@ pub(super) fn move_inside(directory: &Path, keyspace: &Path) -> Result<Option<In
     Ok(Some(Inner(file)))
 }
 
-/// Lets fjall open the store. If the inner fence is up, a callback from fjall raises the outer fence and removes the
-/// inner fence, just before fjall would fail at the inner fence.
+/// Lets fjall open the store. `inner` is the inner fence, a file that keeps earlier releases out by making fjall fail.
+/// Just before fjall would meet that file, a callback removes it, after raising the outer fence (wrong bytes in the
+/// file `version`) in its place.
 pub(super) fn open(directory: &Path, inner: Option<Inner>) -> Result<Database, BoxError> {
     let builder = Database::builder(directory);
     let Some(Inner(file)) = inner else { return Ok(builder.open()?) };

@@ -29,8 +29,8 @@ use super::journal::number;
 
 const MARK_FILE: &str = "synced";
 const MAGIC: u64 = u64::from_le_bytes(*b"SRTMSYN1");
-/// The number of sealed journals, which fjall has finished writing, whose ends a mark can record. There are never that
-/// many: fjall stops writes once four memtables wait for their flush.
+/// The number of sealed journals, which fjall has finished writing, whose ends a mark can record. A store never has
+/// that many journals at once, because fjall stops writes once four memtables wait for their flush.
 pub(super) const SEALED_MAX: usize = 16;
 /// The length of the mark's file in 64-bit words: the ends of the sealed journals, and five other fields.
 const WORDS: usize = SEALED_MAX + 5;

@@ -43,7 +43,7 @@ pub(super) const PARTITION_ROWS: u8 = 0xfd;
 const PREFIX_BYTES: usize = 3;
 const ROW_BYTES_MAX: usize = FjallStore::ROW_BYTES_MAX - PREFIX_BYTES;
 
-/// The maximum number of rows in one [`Floors`] map. A full map is emptied before the next row is added.
+/// The maximum number of rows in one [`Floors`] cache. A full map is emptied before the next row is added.
 const FLOORS_MAX: usize = 256;
 
 /// A cache that maps a stored row to its *floor*: a write pointer below which the row has no version. A row is added
@@ -144,8 +144,9 @@ impl FjallStore {
         self.value(action, &header_key(partition))?.as_deref().map(Header::decode).transpose()
     }
 
-    /// Makes the store logged. It first raises the [`fence`] that keeps earlier releases from opening the store, and
-    /// then writes the manifest and the partitions' first headers as one atomic record.
+    /// Makes the store logged. It first raises the [`fence`], a deliberate defect in the store's files that keeps
+    /// earlier releases from opening the store, and then writes the manifest and the partitions' first headers as one
+    /// atomic record.
     pub(super) fn write_manifest(
         &self,
         action: &'static str,
@@ -201,8 +202,8 @@ impl FjallStore {
         let mut changes = Changes { rows: &self.rows, partition, values: BTreeMap::new(), floors };
         let new = change(old, &mut changes)?;
         let mut floors = self.partition_lock(partition).write().unwrap_or_else(PoisonError::into_inner);
-        // If the write below fails, it may or may not have taken effect, so neither the old floors nor the new floors
-        // are known to be right. The cache therefore stays empty until the write has succeeded.
+        // If the write below fails, it may or may not have taken effect, so it is unknown below which write pointer
+        // (floor) each row has no version. The cache of floors therefore stays empty until the write has succeeded.
         floors.clear();
         if new != old || !changes.values.is_empty() {
             let mut batch = self.database.batch();
@@ -212,8 +213,9 @@ impl FjallStore {
                     None => batch.remove(&self.rows, key),
                 }
             }
-            // The header is written even if it is unchanged. Like the `ANCHOR` key, this insert keeps the record's
-            // sequence number in fjall's tables after compaction has dropped the removals.
+            // The header is written even if it is unchanged. This insert keeps the record's sequence number in fjall's
+            // tables after compaction has dropped the removals. Otherwise the next opening would take the record for
+            // lost.
             batch.insert(&self.rows, header_key(partition), encode(Some(&new.encode())));
             self.write_batch(action, batch)?;
         }
@@ -222,13 +224,15 @@ impl FjallStore {
     }
 }
 
-/// The puts and removals of one [`Step`] that are not yet written. Lookups see them on top of the stored rows.
+/// The unwritten puts and removals of one [`Step`], which is one atomic change of a partition. Lookups see them on top
+/// of the stored rows.
 struct Changes<'a> {
     rows: &'a Keyspace,
     partition: Partition,
     /// The new encoded value of each changed key. `None` means that the key is removed.
     values: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
-    /// A copy of the cached floors, kept up to date with these changes. It replaces the cache after the write.
+    /// A copy of the cache that has, for some rows, the write pointer below which the row has no version. The copy is
+    /// kept up to date with these changes, and replaces the cache after the write.
     floors: Floors,
 }
 
@@ -326,8 +330,8 @@ impl Partitions for FjallStore {
     fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
         check_steps(steps, ROW_BYTES_MAX)?;
         let apply = |step: &Step<'_>| {
-            // Applying many steps never blocks. Yield before each step, or other threads that are ready to run on this
-            // processor would wait for whole time slices.
+            // This loop over atomic changes (steps) can run for long without ever blocking. Yield before each step, or
+            // other threads that are ready to run on this processor would wait for whole time slices.
             std::thread::yield_now();
             self.change(APPLY, step.partition, |header, rows| step.run(header, rows))
         };

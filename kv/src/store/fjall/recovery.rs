@@ -84,9 +84,9 @@ impl Content {
         })
     }
 
-    /// Fails if the store lacks a record that is known to be synced. The mark gives the end of each earlier journal,
-    /// and a position in the active journal. A later position may be in a witness, a copy of the synced position that
-    /// was written into the journal and lies behind the first invalid record.
+    /// Fails if the store lacks a record that is known to be synced. `mark`, the store's record of its syncs, gives the
+    /// end of each earlier journal, and a position in the active journal. A later position may be in a witness, a copy
+    /// of the synced position that was written into the journal and lies behind the first invalid record.
     fn require_marked(&self, mark: &Mark) -> Result<(), OpenError> {
         const REASON: &str = "synced records are invalid or missing from here on";
         for (id, end) in (0..mark.journal).rev().zip(mark.sealed) {
@@ -126,8 +126,8 @@ impl Verified {
         self.content.as_ref().is_some_and(|content| content.end() > 0)
     }
 
-    /// Fails if the store lacks the records before `position`, which the caller knows to be synced. A store without
-    /// content or without a sync mark passes.
+    /// Fails if the store lacks the records before `position`, which the caller knows to be synced. A store passes if
+    /// it has no content, or no sync mark (its own record of how much is durable).
     #[cfg(feature = "embedded")]
     pub fn require(&self, position: u64, reason: &'static str) -> Result<(), OpenError> {
         match (&self.content, self.mark) {
@@ -144,7 +144,7 @@ impl Verified {
         Ok(holds_record(&content.active().rest()?))
     }
 
-    /// Gives the store a new random ID, which is saved when the sync mark is next written. A sequencer's log keeps
+    /// Gives the store a new random ID, which is saved when `mark` is next written to its file. A sequencer's log keeps
     /// synced positions by ID, so the positions that it has for the old ID no longer apply to this store.
     #[cfg(feature = "embedded")]
     pub fn renew_id(&mut self) {
@@ -156,8 +156,9 @@ impl Verified {
     /// Drops the torn end of a journal or the files of an unfinished creation, makes the remaining data durable, and
     /// unlocks the directory for fjall.
     ///
-    /// Returns the sync mark to write once fjall has opened the directory. For a logged store it also returns the inner
-    /// [`fence`], which keeps earlier releases out until then.
+    /// Returns the sync mark, the record of how much is durable, to write once fjall has opened the directory. For a
+    /// logged store it also returns the inner [`fence`], a file that keeps earlier releases from opening the store
+    /// until then.
     pub fn repair(self) -> Result<(Mark, Option<fence::Inner>), OpenError> {
         let directory = &self.directory;
         if self.lock.is_none() {
@@ -193,8 +194,9 @@ impl Verified {
     }
 }
 
-/// Cuts a journal after its last valid record, and makes it durable. A journal with records beyond the sync mark is
-/// copied to a new file, because a sync of those records may have failed, and Linux would not write them again.
+/// Cuts a journal after its last valid record, and makes it durable. A journal with records beyond the synced position
+/// in `mark` is copied to a new file, because a sync of those records may have failed, and Linux would not write them
+/// again.
 fn cut_journal(journal: &Journal, mark: &Mark) -> io::Result<()> {
     let file = File::options().read(true).write(true).open(&journal.path)?;
     if journal.position() > mark.position {

@@ -77,7 +77,8 @@ mod tests {
     use crate::store::partitions::{Header, Partitions, Position, Put, Step};
     use crate::store::{Durability, PageLimits, Versions};
 
-    /// Writes 70 MiB, and checks that no write leaves a memtable for fjall's workers to seal.
+    /// Writes 70 MiB, and checks that no write leaves a full memtable for fjall's workers to replace, which could
+    /// deadlock.
     fn fill(store: &FjallStore, write: impl Fn(u32, &[u8])) {
         let value = vec![0; 1 << 19];
         for number in 1..=140 {

@@ -64,7 +64,8 @@ pub trait Convertible: Send + Sync {
     /// If the store cannot answer.
     fn put_back(&self, partitions: &[Partition], header: Header) -> Result<(), StoreError>;
 
-    /// Scans the rows of the direct database that were set aside, like [`Store::scan`](crate::Store::scan).
+    /// Scans the old rows of the direct database, which a conversion keeps apart from the new partitions. Works like
+    /// [`Store::scan`](crate::Store::scan).
     ///
     /// # Errors
     /// If the store cannot answer.
@@ -76,23 +77,24 @@ pub trait Convertible: Send + Sync {
         limits: PageLimits,
     ) -> Result<Page, StoreError>;
 
-    /// Writes to the rows of the direct database that were set aside, like [`Store::put_all`](crate::Store::put_all).
-    /// The writes are durable after the next [`Partitions::confirm`](super::Partitions::confirm).
+    /// Writes to the old rows of the direct database, which a conversion keeps apart from the new partitions. Works
+    /// like [`Store::put_all`](crate::Store::put_all). The writes are durable after the next
+    /// [`Partitions::confirm`](super::Partitions::confirm).
     ///
     /// # Errors
     /// If the store cannot answer.
     fn put_aside(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError>;
 
-    /// Deletes the rows of the direct database that were set aside, if there are any. The store deletes in batches, and
-    /// calls `progress` with the size of each batch.
+    /// Deletes the old rows of the direct database, which a conversion has kept apart from the new partitions, if there
+    /// are any. The store deletes in batches, and calls `progress` with the size of each batch.
     ///
     /// # Errors
     /// If the store cannot answer; call it again.
     fn drop_aside(&self, progress: &mut dyn FnMut(u64)) -> Result<(), StoreError>;
 
     /// Returns the interface to the store's markers, if it has any. A marker replaces a deleted direct row, and makes a
-    /// read of that row fail. A store needs markers if programs of earlier releases could not otherwise notice that it
-    /// has become logged.
+    /// read of that row fail. A store needs markers if programs built with earlier releases of Seriatim could not
+    /// otherwise notice that it has become logged.
     fn markers(&self) -> Option<&dyn Markers> {
         None
     }
@@ -102,13 +104,15 @@ pub trait Convertible: Send + Sync {
 /// logged. After a conversion they would take every row for absent, so each deleted row leaves a *marker*, on which
 /// their read fails.
 pub trait Markers {
-    /// Returns the client addresses of the store's connections that seem to come from programs of an earlier release.
+    /// Returns the client addresses of the store's connections that seem to come from programs built with an earlier
+    /// release of Seriatim.
     ///
     /// # Errors
     /// If the store does not list its connections.
     fn earlier_programs(&self) -> Result<Vec<String>, StoreError>;
 
-    /// Removes the markers in batches, and calls `progress` with the number of markers in each batch.
+    /// Removes the markers, the placeholders that make such programs fail when they read a deleted row. Works in
+    /// batches, and calls `progress` with the number of markers in each batch.
     ///
     /// # Errors
     /// If the store cannot answer; call it again.

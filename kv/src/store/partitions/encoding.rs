@@ -1,5 +1,6 @@
-//! The stored bytes of a partition's header, and the bytes in which a server receives the *terms* of a step: its
-//! timeline, its two positions and its bound.
+//! The stored bytes of a partition's header, and the bytes in which a server receives the *terms* of a step (an atomic
+//! change of a partition). The terms are the branch of the feed's history (`timeline`), the positions in the feed
+//! before and after the step, and the transaction ID below which snapshots may lose versions (`bound`).
 //!
 //! ```text
 //! header   = timeline u64 · position · bound u64 · [undoing u64]
@@ -44,8 +45,8 @@ impl Header {
 
 #[cfg(any(feature = "redis", feature = "postgres"))]
 impl super::Step<'_> {
-    /// Encodes the step's timeline, positions and bound. A server compares these bytes with the partition's header to
-    /// decide whether the step applies.
+    /// Encodes this change's `timeline`, `from`, `to` and `bound`. A server compares these bytes with the partition's
+    /// header to decide whether the change applies, and to compute the new header.
     pub(in crate::store) fn terms(&self) -> Vec<u8> {
         let timeline = self.timeline.0.to_be_bytes();
         let bound = self.bound.0.to_be_bytes();

@@ -38,8 +38,8 @@ impl MemoryPartition {
         Answer { header: Some(self.header), page }
     }
 
-    /// Applies a step to this partition, and returns the header afterwards. The partition number in the step is not
-    /// checked.
+    /// Applies one atomic change to this partition, and returns the header afterwards. `step.partition` is ignored, so
+    /// the caller must pick the right partition.
     pub fn apply(&mut self, step: &Step<'_>) -> Header {
         let Ok(header) = step.run(self.header, &mut self.rows);
         self.header = header;

@@ -1,5 +1,5 @@
-//! The rules by which a [`Step`] changes a partition, for the stores that run in this process: fjall and memory. Redis
-//! has the same rules in a Lua script, and PostgreSQL in SQL statements.
+//! The rules by which a [`Step`] (an atomic set of puts and removals) changes a partition, for the stores that run in
+//! this process: fjall and memory. Redis has the same rules in a Lua script, and PostgreSQL in SQL statements.
 
 use std::ops::RangeInclusive;
 
@@ -8,8 +8,8 @@ use seriatim_core::WritePointer;
 use super::{Header, Put, Reach, Removal, Step};
 use crate::store::StoreError;
 
-/// Access to the rows of a partition while a [`Step`] changes them. Each call must see the effects of the earlier calls
-/// of the same step.
+/// Access to the rows of a partition while a [`Step`] (an atomic set of puts and removals) changes them. Each call must
+/// see the effects of the earlier calls of the same step.
 pub(in crate::store) trait StepRows {
     type Error;
 
@@ -22,8 +22,8 @@ pub(in crate::store) trait StepRows {
 }
 
 impl Step<'_> {
-    /// Applies this step to the `rows` of a partition whose current header is `header`. Returns the header that the
-    /// caller must store together with the changed rows.
+    /// Applies this step's puts and removals to the `rows` of a partition whose current header is `header`. Returns the
+    /// header that the caller must store together with the changed rows.
     pub(in crate::store) fn run<R: StepRows>(&self, header: Header, rows: &mut R) -> Result<Header, R::Error> {
         if header.timeline != self.timeline || header.position < self.from {
             return Ok(header);
@@ -52,7 +52,7 @@ impl Step<'_> {
     }
 }
 
-/// Refuses rows and versions that a store's layout cannot hold, before any step is applied.
+/// Refuses rows and versions that a store's layout cannot hold, before any of the changes in `steps` is applied.
 pub(in crate::store) fn check_steps(steps: &[Step<'_>], row_bytes_max: usize) -> Result<(), StoreError> {
     let puts = steps.iter().flat_map(|step| &step.puts).map(|put| (put.row, put.version));
     let removals = steps.iter().flat_map(|step| &step.removals).map(|removal| (removal.row, removal.version));

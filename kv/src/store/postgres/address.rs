@@ -35,7 +35,7 @@ const USED: &str = "host hostaddr port dbname=database user=username password op
     target_session_attrs unix_sock schema search_path=currentSchema pgbouncer connection_limit=pool_max_conns
     sslmode ssl requiressl sslaccept sslfactory sslrootcert sslcert sslkey sslcertmode sslsni sslnegotiation
     channel_binding sslcrl sslcrldir ssl_min_protocol_version ssl_max_protocol_version gssencmode";
-/// `docs/addresses.md` lists them.
+/// The names of the options that are accepted but have no effect. `docs/addresses.md` lists them too.
 const IGNORED: &str = "client_encoding gssdelegation gsslib keepalives_count keepalives_retries krbsrvname
     sslcompression sslpassword tcp_user_timeout
     assumeMinServerVersion binaryTransfer defaultRowFetchSize loginTimeout preparedStatementCacheQueries

@@ -81,8 +81,8 @@ pub(super) fn open(address: &Address, durability: Durability) -> Result<Session,
         }
     }
     if silent.is_some() {
-        // One host has timed out, and another host may have refused the password. Report both failures. After a mere
-        // timeout, the caller would not try the password from before a rotation.
+        // One host has timed out, and another host may have refused the password. Report both failures, so that the
+        // caller still tries the password from before a rotation, which it skips after a mere timeout.
         unsuitable = unsuitable.or(unreachable);
         unreachable = silent;
     }

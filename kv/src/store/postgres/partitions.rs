@@ -113,12 +113,13 @@ const ROW: &str = "SELECT 1 AS number, version, value, true AS has_value FROM se
             value IS NOT NULL
         FROM seriatim_versions WHERE logged_key = $1 AND version <= $2::bigint ORDER BY version DESC LIMIT $3)";
 
-/// Starts a statement with the subquery `admitted`, which has the [`Step`]s that their partitions accept. A partition
-/// accepts a step if it is on the step's timeline, and has reached the step's `from` position. `is_new` tells that the
-/// partition has not reached the step's `to` position yet.
+/// Starts a statement with the subquery `admitted`, which has the [`Step`]s (atomic changes of one partition) that
+/// their partitions accept. A partition accepts a step if it is on the step's timeline, and has reached the step's
+/// `from` position. `is_new` tells that the partition has not reached the step's `to` position yet.
 ///
-/// `$1` has the keys of the headers, and `$2` the encoded terms of the steps. `store/partitions/encoding.rs` defines
-/// the bytes that `substr` picks:
+/// `$1` has the keys of the headers, and `$2` each step's *terms*: its timeline, its positions in the feed, and its
+/// bound, the write pointer below which snapshots may lose versions. `store/partitions/encoding.rs` defines the bytes
+/// that `substr` picks:
 ///
 /// ```text
 /// header   timeline 1-8 · position 9-20 · bound 21-28
@@ -141,9 +142,9 @@ macro_rules! with_admitted {
     };
 }
 
-/// Writes the puts of the accepted steps, and advances the position and the bound in their partitions' headers. `$3`,
-/// `$4` and `$5` are the arrays of [`Puts`]. The puts of a step are skipped if its partition has applied the step
-/// before.
+/// Writes the puts of each step (atomic change) whose partition is on its timeline and has reached its start. It also
+/// advances the header's position in the feed, and its bound, below which snapshots may have lost versions. `$3`, `$4`
+/// and `$5` are the arrays of [`Puts`]. The puts of a step are skipped if its partition has applied the step before.
 const PUT: &str = with_admitted!(
     "put (key, version, value) AS (
         SELECT * FROM unnest((SELECT $3::bytea[]), (SELECT $4::bigint[]), (SELECT $5::bytea[]))
@@ -159,7 +160,8 @@ const PUT: &str = with_admitted!(
     ON CONFLICT (logged_key, version) DO UPDATE SET value = excluded.value"
 );
 
-/// Makes the removals of the accepted steps. `$3` to `$6` are the arrays of [`Removals`].
+/// Makes the removals of each step (atomic change) whose partition is on its timeline and has reached its start. `$3`
+/// to `$6` are the arrays of [`Removals`].
 ///
 /// Each removal deletes the versions of a row from `oldest` to `newest`. With `is_hidden`, it deletes nothing unless
 /// the version `newest` exists, and deletes that version itself only if it is a tombstone.
@@ -278,21 +280,22 @@ struct Removals {
     is_hidden: Vec<bool>,
 }
 
-/// A group of [`Step`]s that one [`PUT`] and one [`REMOVE`] statement apply together. It has at most one step for each
-/// partition, because a statement does not see its own changes to a header.
+/// A group of [`Step`]s (atomic changes of one partition) that one [`PUT`] and one [`REMOVE`] statement apply together.
+/// It has at most one step for each partition, because a statement does not see its own changes to a header.
 #[derive(Default)]
 struct Round<'a> {
     /// The key of the header of each step's partition.
     heads: Vec<Vec<u8>>,
-    /// The encoded timeline, positions and bound of each step.
+    /// For each step, in encoded form: its timeline, its positions in the feed, and the write pointer below which
+    /// snapshots may lose versions.
     terms: Vec<Vec<u8>>,
     puts: Puts<'a>,
     removals: Removals,
 }
 
 impl<'a> Round<'a> {
-    /// Splits steps into rounds, in order. A new round starts at each step whose partition is already in the current
-    /// round.
+    /// Splits steps, in order, into rounds that can each be applied together. A new round starts at each step whose
+    /// partition is already in the current round.
     fn all(steps: &[Step<'a>]) -> Vec<Round<'a>> {
         let mut rounds: Vec<Round<'a>> = Vec::new();
         let mut partitions_in_round = HashSet::new();
@@ -374,15 +377,15 @@ impl RangeRead {
     }
 }
 
-/// The bytes that a step counts towards the size of a request.
+/// The bytes that one atomic change of a partition counts towards the size of a request.
 fn size(step: &Step<'_>) -> usize {
     let puts = step.puts.iter().map(|put| put.row.len() + put.value.map_or(0, <[u8]>::len));
     puts.chain(step.removals.iter().map(|removal| removal.row.len())).map(|len| len + CHANGE_OVERHEAD_BYTES).sum()
 }
 
 impl PostgresStore {
-    /// Applies steps in one transaction and one round trip. Returns the header of each step's partition after that
-    /// step.
+    /// Applies steps, each an atomic change of one partition, in one transaction and one round trip. Returns the header
+    /// of each step's partition after that step.
     fn apply_at_once(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
         let all_heads = heads(steps.iter().map(|step| step.partition));
         let rounds = Round::all(steps);
@@ -598,8 +601,9 @@ impl Partitions for PostgresStore {
 
     fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
         check_steps(steps, Self::ROW_BYTES_MAX)?;
-        // Split the steps into requests of about one page. A request that is too large to end within its time limit
-        // would fail at every attempt, and no later commit would ever be applied.
+        // Split the steps (atomic changes of one partition) into requests of about one page, 1 MiB. A request that is
+        // too large to end within its time limit would fail at every attempt, and no later commit would ever be
+        // applied.
         let requests = chunks(steps, usize::MAX, |budget, step| budget.take(&[], size(step)));
         Ok(requests.map(|steps| self.apply_at_once(steps)).collect::<Result<Vec<_>, _>>()?.concat())
     }

@@ -214,7 +214,7 @@ impl Session {
     /// planned. It does nothing behind a connection pooler, where no statement is prepared.
     ///
     /// Disabling the other kinds of scans adds a large penalty to a plan's cost, which must not start the JIT compiler,
-    /// so that is turned off too. Generic plans are forced, so that no execution is planned again for its own
+    /// so JIT is turned off too. Generic plans are forced, so that no execution is planned again for its own
     /// parameters. Memoization, which caches the results of index lookups, is turned off if the server has it.
     pub fn avoid_table_scans(&mut self) -> Result<(), Failure> {
         if self.prepared.is_some() && !self.avoids_table_scans {
@@ -229,7 +229,7 @@ impl Session {
     }
 
     /// Runs one statement with the checks of the server, and returns its result. If `required` is given, the call fails
-    /// unless the table has that version, which is looked up in the same round trip.
+    /// unless the table has that version, whose absence shows lost rows. The lookup takes no extra round trip.
     pub fn query(
         &mut self,
         request: Request,
@@ -309,8 +309,9 @@ impl Session {
         work: impl AsyncFnOnce(&Client) -> Result<T, Error>,
     ) -> Result<T, Failure> {
         let writes = request != Request::Read;
-        // A write checks for the required version first, so that it changes nothing in a store that has lost rows. A
-        // read checks afterwards, because the rows could vanish between an earlier check and the read.
+        // A store that lacks the required version has lost rows. A write checks for that version first, so that it
+        // changes nothing in such a store. A read checks afterwards, because the rows could vanish between an earlier
+        // check and the read.
         let required_before = if writes { required } else { &[] };
         let required_after = if writes { &[] } else { required };
         let needs_sync = writes && self.durability == Durability::Sync;
@@ -361,8 +362,8 @@ impl Session {
     }
 
     /// The fast path of a read: one statement that includes the checks of the server, without a transaction block. If
-    /// the server has turned read-only or lacks the required version, the statement adds a marker line. This function
-    /// then returns `None`, and the caller repeats the read in a transaction to learn the reason.
+    /// the server has turned read-only or has lost the version that `required` names, the statement adds a marker line.
+    /// This function then returns `None`, and the caller repeats the read in a transaction to learn the reason.
     ///
     /// There is no check for a standby. The connection has its backend to itself, and the backend of a primary cannot
     /// become that of a standby.
@@ -514,8 +515,8 @@ pub(super) fn first(rows: &[Row]) -> Result<&Row, Failure> {
 }
 
 /// Builds the statement that checks the server at the start of a transaction. Its four columns tell whether the server
-/// is a standby, is read-only, has `fsync` off, and lacks the required version. The last two are checked only if
-/// `needs_sync` and `needs_version` ask for it.
+/// is a standby, is read-only, has `fsync` off, and lacks the required version, which shows that it has lost rows. The
+/// last two are checked only if `needs_sync` and `needs_version` ask for it.
 ///
 /// A write is sent behind this statement without waiting for the result. So if one of the last two checks fails, the
 /// statement makes the transaction read-only, and the server itself rejects the write.

@@ -195,8 +195,8 @@ impl Cluster {
     }
 
     /// Runs `request` once the limit of concurrent requests allows it. If a node refuses a connection as one too many,
-    /// the limit is lowered, and the request queues and starts again. That is safe even for a put, which is a single
-    /// call and so cannot have been sent.
+    /// the limit is lowered, and the request queues and starts again. That is safe even for a put, which goes to a
+    /// single node: if that node refused the connection, nothing has been sent.
     pub fn in_turn<T>(
         &self,
         action: &'static str,

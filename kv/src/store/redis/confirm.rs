@@ -173,11 +173,11 @@ pub(super) fn check(session: &mut Session) -> Result<Option<String>, Failure> {
 }
 
 /// Waits until the session's last write is durable on the primary, and then for at most `wait` until all replicas have
-/// it. The caller expects at least `expected` replicas. `began` is the start of the wait for replicas: the first call
-/// sets it, so that the primaries of a cluster share one time limit.
+/// it. It waits for at least `expected` replicas, even if fewer are connected. `began` is the start of the wait for
+/// replicas: the first call sets it, so that the primaries of a cluster share one time limit.
 ///
 /// Returns the counts of replicas. If the primary syncs only periodically, it also returns the state of its append-only
-/// file, with which a second round proves the sync (see `rounds.rs`).
+/// file, with which a second write, a second later, proves the sync (see `rounds.rs`).
 pub(super) fn wait(
     session: &mut Session,
     before: &Before,

@@ -1,5 +1,5 @@
-//! Converts a direct Redis store into a logged store. One script renames the index `rows` to `seriatim:direct`, which
-//! sets the direct rows aside, and stores the manifest under the old name. From then on every direct put and scan
+//! Converts a direct Redis store into a logged store. One script renames the index `rows` to `seriatim:direct`, where
+//! only the conversion finds it, and stores the manifest under the old name. From then on every direct put and scan
 //! fails. The keys `v:<row>` stay where they are until the rows have been copied.
 //!
 //! Programs of earlier releases read a single row without touching the index, and would take a deleted key for an
@@ -55,7 +55,7 @@ const PUT_ASIDE_SCRIPT: &str = "if redis.call('EXISTS', KEYS[1]) == 0 then \
 
 /// The script that cancels a conversion: it deletes the manifest and the partitions, and gives the index its old name
 /// back. Direct puts that failed during the conversion have left keys that the index lacks. The script adds these to
-/// the index, because otherwise no cleaner would ever find their versions.
+/// the index, because otherwise the removal of obsolete versions, which scans the index, would never find them.
 const PUT_BACK_SCRIPT: &str = "local call, cursor = redis.call, '0' \
     if call('HGET', KEYS[3], '') ~= ARGV[1] or call('EXISTS', KEYS[2]) == 0 then return end \
     call('ZREMRANGEBYLEX', KEYS[2], '+', '-') \
@@ -70,8 +70,8 @@ const PUT_BACK_SCRIPT: &str = "local call, cursor = redis.call, '0' \
     call('RENAMENX', KEYS[2], KEYS[1])";
 
 /// The script that deletes the first 512 direct rows of the renamed index, and returns their number. It replaces each
-/// row's key with a marker string, on which programs of earlier releases fail. Reserved rows get no marker, because no
-/// earlier release reads them.
+/// row's key with a marker string, on which programs of earlier releases fail. The rows of the database's own records
+/// get no marker, because no earlier release of Seriatim reads them.
 const DROP: &str = "local rows = redis.call('ZRANGEBYLEX', KEYS[1], '-', '+', 'LIMIT', '0', '512') \
     for _, row in ipairs(rows) do \
         redis.call('UNLINK', 'v:' .. row) \
@@ -80,8 +80,8 @@ const DROP: &str = "local rows = redis.call('ZRANGEBYLEX', KEYS[1], '-', '+', 'L
     if #rows > 0 then redis.call('ZREMRANGEBYLEX', KEYS[1], '-', '[' .. rows[#rows]) end \
     return #rows";
 
-/// The script that deletes the marker strings among one page of `SCAN`. It returns the next cursor, and the number of
-/// markers that it has deleted.
+/// The script that deletes the marker strings, which a conversion leaves in place of deleted rows, among one page of
+/// `SCAN`. It returns the next cursor, and the number of markers that it has deleted.
 const UNMARK: &str = "local found, count = redis.call('SCAN', ARGV[2], 'MATCH', 'v:*\\0*', 'COUNT', '1000'), 0 \
     for _, key in ipairs(found[2]) do \
         if redis.call('TYPE', key).ok == 'string' and redis.call('GET', key) == ARGV[1] then \
@@ -100,8 +100,9 @@ impl RedisStore {
         Ok(self.servers.run(action, request, &[Call::command(0, command.clone())])?.remove(0))
     }
 
-    /// Improves the error of a direct call. Redis reports only `WRONGTYPE` when the call meets the manifest or a marker
-    /// of a converted store. If the store is indeed logged, the error is replaced by an error that says so.
+    /// Improves the error of a direct call. Redis reports only `WRONGTYPE` when the call meets a key whose type a
+    /// conversion has changed: the index `rows`, or the key of a deleted row. If the store is indeed logged, the error
+    /// is replaced by an error that says so.
     #[cold]
     pub(super) fn explain(&self, action: &'static str, error: StoreError) -> StoreError {
         let is_wrong_type = error.to_string().contains("WRONGTYPE");

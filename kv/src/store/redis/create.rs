@@ -27,8 +27,9 @@ pub(super) const MANIFEST: &str = "manifest";
 /// has afterwards, or nothing if the manifest's key holds a direct database. It fails if a key of a partition exists
 /// already.
 ///
-/// A direct put creates the key `rows` in the same Redis transaction as its version, so of a racing put and creation
-/// only one succeeds. A script has no rollback, so the right to run `ZADD` is checked before the first write.
+/// A put of a direct database creates the key `rows` in the same Redis transaction as its version. The manifest needs
+/// the same key, so of a racing put and creation only one succeeds. A script has no rollback, so the right to run
+/// `ZADD` is checked before the first write.
 pub(super) const MAKE: &str = "local call = redis.call \
     if call('EXISTS', KEYS[1]) == 1 then \
         local found = redis.pcall('HGET', KEYS[1], ARGV[1]) \
@@ -47,7 +48,8 @@ pub(super) const MAKE: &str = "local call = redis.call \
     return ARGV[2]";
 
 /// The script for the first and last phases of a creation in a cluster. If `ARGV[1]` is `plan`, it stores the proposed
-/// plan, unless a plan exists. If `ARGV[1]` is `manifest`, it turns the plan into the manifest.
+/// plan (the future manifest, first header and partition numbers), unless a plan exists. If `ARGV[1]` is `manifest`, it
+/// turns the plan into the manifest.
 ///
 /// It returns the manifest if the store has one, otherwise the plan's manifest, header and partitions, and otherwise
 /// nothing. It always writes what it returns, so that the caller has a write to confirm on the replicas.
@@ -135,8 +137,9 @@ fn create_in_cluster(
             "keys of its partitions exist, although the store has no manifest: delete them, or use another key-prefix";
         StoreError::Refused { action: CREATE, source: why.into() }
     };
-    // The partitions' keys are checked before the plan is read. A concurrent creator stores its plan before it creates
-    // partitions, so keys that exist now, without a plan afterwards, must be leftovers.
+    // The partitions' keys are checked before the plan, the stored list of what to create, is read. A concurrent
+    // creator stores its plan before it creates partitions. So if keys exist now and no plan is found afterwards, the
+    // keys must be leftovers.
     let exists = |&partition: &Partition| {
         Call::command(keys.slot(partition), keys.add_all(&mut cmd("EXISTS"), partition).clone())
     };

@@ -3,7 +3,8 @@
 //! Several logged stores can share a server if they have different key prefixes. A prefix has no braces, and a brace
 //! follows the prefix in every key, so two such stores never share a key. One case is special: with the default prefix
 //! and outside a cluster, the manifest is stored under the key `rows`. A direct database needs that key as a sorted
-//! set, so clients that take the store for direct fail. Direct clients cannot use the other layouts at all.
+//! set, so clients that take the store for direct fail. With another prefix or in a cluster no such guard is needed,
+//! because a direct database is not possible there.
 
 use redis::Cmd;
 

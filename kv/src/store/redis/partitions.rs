@@ -16,11 +16,13 @@
 //!
 //! The *mark* is a member of both sorted sets that is not a row. At first it is the empty string. Redis deletes empty
 //! sets, so the mark keeps the sets in existence, and a missing set proves that a key was lost. A cluster moves keys
-//! one by one, and a migration that fails can leave keys from different times together. So in a cluster, each step that
-//! changes rows writes a new random mark to all three keys. A partition whose marks differ counts as missing too.
+//! one by one, and a migration that fails can leave keys from different times together. So in a cluster, each script
+//! run that changes rows writes a new random mark to all three keys. A partition whose marks differ counts as missing
+//! too.
 //!
 //! Each change of a partition is one run of `partitions.lua`. Redis logs and replicates the writes of a script as one
-//! transaction, so a crash or a failover keeps a prefix of the steps. Every request can be repeated.
+//! transaction, so a crash or a failover loses only the latest changes, and never part of a change. Every request can
+//! be repeated.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::Write;
@@ -72,7 +74,7 @@ impl RedisStore {
     }
 
     /// Builds the call that replaces a partition's header with `new` if the header equals `old`. Otherwise the call
-    /// writes the header back unchanged, so that a confirmation always has a write to wait for.
+    /// writes the header back unchanged, so that a caller that checks durability always has a write to wait for.
     fn replacement(&self, partition: Partition, old: &[u8], new: &[u8]) -> Call {
         self.script(partition, "replace", |command| {
             command.arg(old).arg(new);
@@ -80,9 +82,9 @@ impl RedisStore {
     }
 
     fn step(&self, step: &Step<'_>) -> Call {
-        // In a cluster, each step writes a random mark to the partition's three keys, to detect keys that a failed
-        // migration has left from different times. The time goes into the mark because a forked child would repeat its
-        // parent's random numbers.
+        // In a cluster, each change writes the same random value, `mark`, to the partition's three keys, to detect keys
+        // that a failed migration has left from different times. The time goes into the mark because a forked child
+        // would repeat its parent's random numbers.
         let mark = self.keys().is_cluster.then(|| RandomState::new().hash_one(Instant::now()).to_be_bytes());
         self.script(step.partition, "step", |command| {
             // Removals with `Reach::Below` are sent separately, as plain ranges of the set `older`. They never remove a

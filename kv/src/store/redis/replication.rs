@@ -21,8 +21,8 @@ struct Replica {
     /// The replica's IP address and port. A replica that announces no port is named after the number of its line in the
     /// reply instead, so that two such replicas on one host are not taken for the same replica.
     name: String,
-    /// The offset in the replication stream that the replica has acknowledged. `None` while the replica is still making
-    /// its first copy.
+    /// The offset in the replication stream that the replica has acknowledged. `None` while the replica is still in its
+    /// initial sync with the primary.
     offset: Option<u64>,
 }
 

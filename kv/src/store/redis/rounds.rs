@@ -9,8 +9,8 @@
 //! now. The second round ends only once `INFO` shows that no sync is running and none has failed. That proves that the
 //! first round's write is synced. It proves nothing about the second round's own write.
 //!
-//! Routine confirmations are a second apart anyway. Each serves as the second round of the previous confirmation, and
-//! so need not sleep.
+//! The checks of durability that a database runs periodically are a second apart anyway. Each serves as the second
+//! round of the previous confirmation, and so need not sleep.
 //!
 //! Replicas answer `WAITAOF` too early in the same way, and their primary cannot see their syncs. For a replica, the
 //! second round shows only that it has begun to sync the first write.
@@ -31,7 +31,7 @@ use crate::store::partitions::replicas::Counts;
 const SYNC_PERIOD: Duration = Duration::from_millis(1_020);
 /// The time between two checks of [`Plan::is_closing`].
 const PAUSE: Duration = Duration::from_millis(20);
-/// The number of times that a confirmation tries to prove a sync with a further write, before it gives up.
+/// The number of times that `prove` tries to prove a sync with a further write, before it gives up.
 const ATTEMPTS_MAX: usize = 3;
 
 /// The state of the append-only file of a primary that syncs only once a second. Two writes a second apart prove that
@@ -68,8 +68,8 @@ impl AppendOnlyFile {
     }
 }
 
-/// The result of one round of a confirmation: a write to one or more primaries, and the wait for their
-/// acknowledgements.
+/// The result of one round of a confirmation (a proof that a write is durable): a write to one or more primaries, and
+/// the wait for their acknowledgements.
 pub(super) struct Round {
     pub replies: Vec<Value>,
     pub counts: Counts,

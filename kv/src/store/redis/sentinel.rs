@@ -2,9 +2,9 @@
 //! after each error.
 //!
 //! A deposed primary that the Sentinels cannot reach keeps answering without any error. Reads stay right, because its
-//! partitions report how far they have come in the feed. It confirms nothing, because its replicas have left. To find
-//! the new primary all the same, the Sentinels are also asked once a second, during calls that no transaction waits
-//! for.
+//! partitions report how far they have come in the feed. No write to it counts as durable, because its replicas have
+//! left. To find the new primary all the same, the Sentinels are also asked once a second, during calls that no
+//! transaction waits for.
 //!
 //! The `redis` crate's Sentinel client returns connections of its own kind, which `transport.rs` cannot use.
 
@@ -156,7 +156,7 @@ impl Sentinels {
     }
 
     /// Records the primary that a Sentinel has named, and returns the flag for the connections to it. If the primary
-    /// has changed, the connections to the old primary are retired.
+    /// has changed, the flag of the connections to the old primary is set, so that the pool discards them.
     fn note(&self, primary: Endpoint) -> Arc<AtomicBool> {
         if let Some(known) = self.primary.load().as_deref().filter(|known| known.endpoint == primary) {
             return Arc::clone(&known.is_retired);

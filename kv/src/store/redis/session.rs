@@ -212,8 +212,9 @@ impl Session {
             _counted: None,
         };
         if let Err(failure) = session.ping() {
-            // The first check applied the strict demands of a direct database. If the store is logged, or is empty and
-            // may become logged, the server gets a second check with the weaker demands of a logged database.
+            // The first check demanded the settings that a direct database needs, such as a sync of every write. If the
+            // store is logged, or is empty and may become logged, the server gets a second check with the weaker
+            // demands of a logged database.
             if failure.fault != Fault::Unavailable || !session.may_be_logged(keys).unwrap_or(false) {
                 return Err(failure);
             }

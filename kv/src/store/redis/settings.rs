@@ -1,8 +1,8 @@
 //! The settings of a server that [`Durability::Sync`](crate::Durability::Sync) relies on.
 //!
 //! A direct database needs the server to sync before each reply, and only `CONFIG GET` shows that setting. A logged
-//! database needs less: its confirmations prove each sync that matters, and `INFO` shows the other settings. Its keys
-//! never expire, so only the eviction policies `allkeys-*` could evict them.
+//! database needs less: it explicitly waits for each sync that it relies on, and `INFO` shows the other settings. Its
+//! keys never expire, so only the eviction policies `allkeys-*` could evict them.
 
 use redis::{Cmd, Value, cmd};
 

@@ -299,7 +299,8 @@ impl Stores<'_> {
         let exists = match prefix {
             Some(_) => is("hash")? && ask(about("HEXISTS", &root).arg("manifest").clone())? == [Value::Int(1)],
             // Another program could have a sorted set named `rows` too, so its first member is examined. A row of a
-            // direct store contains a zero byte or is reserved, unlike the names or numbers that other programs keep.
+            // direct store contains a zero byte or starts with eight bytes 0xff, unlike the names or numbers that other
+            // programs keep.
             None if keys.has_rows() && is("zset")? => {
                 let first = ask(about("ZRANGE", ROWS).arg(0).arg(0).clone())?.remove(0);
                 let rows = Vec::<Vec<u8>>::from_redis_value(first).unwrap_or_default();

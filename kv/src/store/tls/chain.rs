@@ -55,7 +55,7 @@ impl<'a> Link<'a> {
     }
 
     /// Whether this certificate may issue other certificates. `authorities_below` is the number of intermediate
-    /// authorities between this certificate and the server's, which this certificate may limit.
+    /// authorities between this certificate and the server's, a number that this certificate may limit.
     fn is_authority(&self, authorities_below: usize) -> bool {
         let Ok(constraints) = self.fields.get_extension::<BasicConstraints>() else { return false };
         let Ok(usage) = self.fields.get_extension::<KeyUsage>() else { return false };

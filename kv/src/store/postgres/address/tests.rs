@@ -1,4 +1,5 @@
-//! Addresses as they are handed out, and as earlier releases read them.
+//! Tests that the addresses which hosting providers and frameworks hand out are understood, and that addresses keep the
+//! meaning they had in earlier releases.
 
 use super::*;
 use crate::store::logins::HasLogin;
@@ -63,7 +64,8 @@ fn addresses_of_providers_and_frameworks_are_understood() {
     }
 }
 
-/// Those releases parsed an address with the client library, and recorded a hash of its hosts.
+/// Earlier releases parsed an address with `tokio_postgres`, and recorded a hash of its hosts to recognise the store.
+/// So this parser must yield the same hosts and settings.
 #[test]
 fn earlier_addresses_keep_their_meaning() {
     for text in [

@@ -7,7 +7,7 @@
 //! successor as a replica, which never acknowledges. If a shard lacks an acknowledgement, the store reports at least
 //! one replica, and fewer confirmations than replicas.
 //!
-//! **Migrations.** A key moves to another shard with all its writes, so a later migration takes no position back. But
+//! **Migrations.** A key moves to another shard with all its writes, so a later migration loses no confirmed write. But
 //! until a migration is over, a failover of the source can bring the old copy back, which lacks what the target has
 //! confirmed. So a confirmation does not follow an `ASK`. It counts only if, after the wait, none of its slots is being
 //! migrated, and all primaries involved agree on the owners of these slots. These primaries then vote for no replica
@@ -100,7 +100,8 @@ impl View {
     }
 
     /// Whether the cluster was set up with replicas for some shards and none for others. A failover can also leave a
-    /// shard without a replica. That case does not count, and shows in a former primary that has no slots.
+    /// shard without a replica. This returns false in that case, which it recognises by a former primary that has no
+    /// slots.
     fn is_uneven(&self) -> bool {
         let is_former_primary = |node: NodeLine<'_>| !node.is_replica() && node.slots.is_empty();
         self.fewest_replicas() == 0
