@@ -195,7 +195,8 @@ impl<S: Source> Reader<'_, S> {
         }
     }
 
-    /// Reads the newest visible version in the counter's own row, up to the pointer `at_most`. Adds are not counted.
+    /// Reads the newest visible version in the row of the counter's key, which a put or a delete writes, up to the
+    /// pointer `at_most`. Adds are not counted.
     async fn plain(&self, row: &[u8], at_most: WritePointer) -> Result<Plain, Error> {
         let newest = self.newest_version(row, at_most).await?;
         Ok(newest.map(|Version { pointer, value }| Plain { pointer, value }).unwrap_or_default())

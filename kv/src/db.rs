@@ -89,17 +89,17 @@ pub struct Done<T> {
     pub attempts: u32,
     /// True if the reply to the commit was lost and the outcome was resolved afterwards.
     pub settled: bool,
-    /// True for an [atomic batch](RunOptions::recorded) that a store failed to write, or whose completion the sequencer
-    /// did not confirm. The batch commits and becomes visible once [`Db::replay`] has applied it.
+    /// True for an [atomic batch](RunOptions::recorded) that a store failed to write, or for which the sequencer did
+    /// not answer that it has committed. The batch commits and becomes visible once [`Db::replay`] has applied it.
     pub pending: bool,
 }
 
 impl Db {
     /// Creates a database over one store and a sequencer.
     ///
-    /// The first write records the sequencer's identity in the store, and registers the store with the sequencer. From
-    /// then on, using the store with another sequencer fails with [`Error::Mismatch`], and so does using an older copy
-    /// of the store or of the sequencer. [`Db::verify`] makes this check at once.
+    /// The first write records the sequencer's identity in the store, and enters the store in the sequencer's list of
+    /// stores. From then on, using the store with another sequencer fails with [`Error::Mismatch`], and so does using
+    /// an older copy of the store or of the sequencer. [`Db::verify`] makes this check at once.
     pub fn new<C: Coordinator>(store: impl Into<AnyStore>, coordinator: C) -> Db {
         Db::over(coordinator, |sequencer| Shards::one(store.into(), sequencer))
     }
@@ -196,8 +196,9 @@ impl Db {
     }
 
     /// Makes empty stores a logged database, with 16 partitions and at least one partition for each store. If the
-    /// stores already are a logged database, the call only checks them, and completes a creation that was interrupted.
-    /// So a program may call it at every start, and many programs may call it at once.
+    /// stores already are a logged database, the call only completes a creation that was interrupted, and fails if a
+    /// store does not match the sequencer. So a program may call it at every start, and many programs may call it at
+    /// once.
     ///
     /// A commit then carries its writes to the sequencer, and takes one sync. The stores get them afterwards, from
     /// threads that the first commit starts. A store that loses its newest writes is repaired, old versions go by
@@ -360,15 +361,15 @@ impl Db {
     /// # Errors
     /// [`Error::NotLogged`], or the first failure of a store. If a store fails, the other stores have still caught up.
     /// A store's replica that lacks commits is a failure only if the sequencer keeps no history of the feed on disk, or
-    /// is set to keep each commit until all replicas have confirmed it (`strict_replicas`).
+    /// is set to keep each commit until all replicas have it (`strict_replicas`).
     pub fn catch_up(&self) -> Result<(), Error> {
         let driver = self.backend.logged("apply the feed")?;
         self.snapshot()?;
         driver.catch_up()
     }
 
-    /// Logs a warning for each store that is set up so that it may lose writes which it has confirmed. This is not a
-    /// stable API.
+    /// Logs a warning for each store that is set up so that it may lose writes which it has reported as durable. This
+    /// is not a stable API.
     #[doc(hidden)]
     pub fn warn_of_risks(&self) {
         for store in self.shards().all() {
@@ -409,13 +410,13 @@ impl Db {
     /// A logged database collects its garbage by itself, a row at a time. There a pass also applies the feed to the
     /// stores, and at once removes everything that is due.
     ///
-    /// A database registers itself with the sequencer, and the pass reports under that registration. The pass also
-    /// registers `name` and reports under that name, as earlier releases of Seriatim did. The report tells the
-    /// sequencer that the versions are gone for good, so [`Store::flush`](crate::Store::flush) must make the removals
-    /// durable.
+    /// The sequencer keeps a list of the stores whose reports it waits for. A database enters itself there, and the
+    /// pass reports under that entry. The pass also enters `name` and reports under that name, as earlier releases of
+    /// Seriatim did. The report tells the sequencer that the versions are gone for good, so
+    /// [`Store::flush`](crate::Store::flush) must make the removals durable.
     ///
     /// # Errors
-    /// If the store fails, or the sequencer does not answer or has too many registered stores. Completed removals stay;
+    /// If the store fails, or the sequencer does not answer or its list of stores is full. Completed removals stay;
     /// call it again.
     pub fn clean(&self, name: &StoreName) -> Result<Cleaned, Error> {
         self.clean_with(name, &[])
@@ -430,9 +431,10 @@ impl Db {
         self.backend.mode()?.clean(Some(name), expiring, &mut |_| ControlFlow::Continue(()))
     }
 
-    /// Collects garbage as [`Db::clean`] does, but reports only under the database's own registration. The pass also
-    /// removes expired values, by the time to live that is stored with each table. `progress` is called after each page
-    /// of rows, and can stop the pass. A stopped pass reports nothing to the sequencer.
+    /// Collects garbage as [`Db::clean`] does, but reports to the sequencer only under the name that the database chose
+    /// at its creation, and under no second name. The pass also removes expired values, by the time to live that is
+    /// stored with each table. `progress` is called after each page of rows, and can stop the pass. A stopped pass
+    /// reports nothing to the sequencer.
     ///
     /// # Errors
     /// As for [`Db::clean`].
@@ -475,7 +477,8 @@ impl Db {
         }
     }
 
-    /// Checks now that all stores and the sequencer belong together. Empty stores become a direct database. Stores that
+    /// Fails if a store belongs to another database or sequencer, was wiped, or is an older copy, or if the sequencer
+    /// is an older copy. Otherwise returns the database's identity. Empty stores become a direct database. Stores that
     /// an earlier release of Seriatim wrote, which have no identity record yet, are given one. Every transaction makes
     /// this check too, but a program can call this method at its start to fail early.
     ///
@@ -485,8 +488,8 @@ impl Db {
         self.backend.mode()?.verify()
     }
 
-    /// Checks that all stores and the sequencer belong together, as [`Db::verify`] does, but writes nothing. Returns
-    /// `None` if the stores have no identity yet.
+    /// Fails if a store or the sequencer is the wrong one or an older copy, as [`Db::verify`] does, but writes nothing.
+    /// Returns `None` if the stores have no identity yet.
     ///
     /// # Errors
     /// As for [`Db::verify`].
@@ -494,8 +497,8 @@ impl Db {
         self.backend.mode()?.examine()
     }
 
-    /// Reads the identity record of each store, and returns it with the name under which the store is listed. The call
-    /// checks nothing and changes nothing.
+    /// Reads the identity record of each store, and returns it with the name under which the store was passed to this
+    /// `Db`. The call checks nothing and changes nothing.
     ///
     /// # Errors
     /// If a store does not answer, or its record cannot be read.
@@ -524,9 +527,9 @@ impl Db {
         self.backend.store.all().iter().map(|shard| Ok((shard.name.clone(), record(shard)?))).collect()
     }
 
-    /// Binds the stores, as they are, to this sequencer and this list of shards. The call overrides every
-    /// [`Mismatch`](crate::Mismatch) without repairing its cause: keys may be absent afterwards, and writes that never
-    /// committed may be visible.
+    /// Rewrites the stores' identity records to name this `Db`'s sequencer and stores, so that programs accept the
+    /// stores with whatever rows they have. The call overrides every [`Mismatch`](crate::Mismatch) without repairing
+    /// its cause: keys may be absent afterwards, and writes that never committed may be visible.
     ///
     /// # Errors
     /// If a store or the sequencer fails; repeat the call then. The call reads all rows, and waits up to 150 s for the
@@ -544,8 +547,9 @@ impl Db {
         self.direct("detach the stores")?.detach(None)
     }
 
-    /// Lists the tables of the database, each with its stored table kind: plain, with adds, or with a time to live. A
-    /// table is missing if it was written only by earlier releases of Seriatim, which stored no table kinds.
+    /// Lists the tables of the database, each with its stored table kind: ordinary values, counters, or values with a
+    /// time to live. A table is missing if it was written only by earlier releases of Seriatim, which stored no table
+    /// kinds.
     ///
     /// # Errors
     /// If the first store does not answer, or as for [`Db::snapshot`].

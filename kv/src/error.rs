@@ -30,7 +30,7 @@ use crate::logged::moves::change::MoveError;
 use crate::sequencer::{BeginFailure, FeedFailure, StoreFailure, TransportError};
 use crate::store::StoreError;
 
-/// The known outcome of a transaction that returned an error.
+/// Whether a transaction that returned an error may have committed all the same.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
     /// The transaction did not commit and never will. No snapshot will ever include its writes.
@@ -92,7 +92,8 @@ pub enum Error {
         /// label.
         label: Option<Arc<str>>,
     },
-    /// The sequencer refused the commit, for a reason other than a conflict over a known key or range.
+    /// The sequencer refused the commit, for a reason other than a conflict whose key or range this client could
+    /// identify.
     #[error("the commit was refused: {0}")]
     Refused(#[from] CommitError),
     /// The sequencer refused the commit, and the reply with the reason was lost. Run the transaction again.
@@ -168,7 +169,7 @@ pub enum Error {
     #[error("the transaction has no such checkpoint")]
     NoCheckpoint,
     /// An atomic batch with the option [`if_available`](crate::RunOptions::if_available) found that some of its stores
-    /// do not answer. Nothing was recorded or written.
+    /// do not answer. Nothing was written, neither to the sequencer's log nor to a store.
     #[error("the batch was not recorded because these stores do not answer: {}", escape(&stores.join(", ")))]
     StoresDown {
         /// The names of the stores that do not answer.
@@ -207,7 +208,8 @@ pub enum Error {
     /// A call to a store failed.
     #[error("{0}")]
     Store(#[source] StoreError),
-    /// Stores, sequencer and program do not belong together. Nothing was read or committed.
+    /// A store, the sequencer or a table is not the one that the others expect: for example, a store was wiped, is an
+    /// older copy, or belongs to another database. Nothing was read or committed.
     #[error("{0}")]
     Mismatch(#[source] Box<Mismatch>),
     /// A table cannot stop being a table with adds, because cleaning has not yet summed all adds into their counters.
@@ -241,8 +243,8 @@ pub enum Error {
         /// The oldest open transaction.
         tx: WritePointer,
     },
-    /// The sequencer refused the store's registration, or its report of a cleaning pass. Versions that the pass has
-    /// removed stay removed; run the pass again.
+    /// The sequencer refused to add the store to its list of stores, or refused the store's report of a cleaning pass.
+    /// Versions that the pass has removed stay removed; run the pass again.
     #[error("the sequencer refused the store's request: {0}")]
     StoreRefused(#[from] StoreRefusal),
     /// The sequencer refused a request about the feed of a logged database.
@@ -364,8 +366,8 @@ impl From<MoveError> for Error {
     }
 }
 
-/// The identity checks of a store run inside the calls to that store, and so can report an [`Error`] only by wrapping
-/// it in a [`StoreError`]. This conversion unwraps such an error again.
+/// The checks that a store was not wiped or replaced run inside the calls to that store, and so can report an [`Error`]
+/// only by wrapping it in a [`StoreError`]. This conversion unwraps such an error again.
 impl From<StoreError> for Error {
     fn from(error: StoreError) -> Error {
         match error {

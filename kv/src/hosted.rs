@@ -1,17 +1,18 @@
 //! The transactions that a table server runs for its remote clients. Not a stable API.
 //!
 //! A local transaction is a closure that keeps one thread from its begin to its commit. A remote transaction arrives as
-//! separate requests, and a server has too many of them to give each a thread. Here a transaction is therefore plain
-//! data between two requests, and many transactions begin or commit in one round trip to the sequencer.
+//! separate requests, and a server has too many of them to give each a thread. Here a transaction is therefore only
+//! data, without a thread, between two requests, and many transactions begin or commit in one round trip to the
+//! sequencer.
 //!
 //! The server wraps its database in a [`Host`]. [`Host::begin_all`] returns a [`Held`] for each new transaction. Each
 //! read or write on a `Held` resumes an ordinary [`Tx`](crate::Tx) and suspends it again, so remote and local programs
 //! follow the same rules. [`Host::commit_all`] ends the transactions. The client does the retries, and a [`Run`]
 //! carries the history of conflicts from one attempt to the next.
 //!
-//! Changes to what a remote request does to its transaction, to the size of its result, and to the server's checks of
-//! the sequencer and the stores belong here. Connections, threads, batching and the server's limits are in the crate
-//! `seriatim-tables`. Rules that hold for local transactions too are in `tx/` and `read/`.
+//! Changes to what a remote request does to its transaction, to the size of its result, and to how the server finds out
+//! whether it still reaches the sequencer and the stores belong here. Connections, threads, batching and the server's
+//! limits are in the crate `seriatim-tables`. Rules that hold for local transactions too are in `tx/` and `read/`.
 //!
 //! | file | job |
 //! |---|---|
@@ -128,9 +129,10 @@ impl Run {
 }
 
 impl Host {
-    /// Checks the database, and prepares it for remote transactions. The database's sequencer must be the built-in
-    /// client of a server or an embedded sequencer, because other coordinators lack the calls that begin or commit many
-    /// transactions in one round trip.
+    /// Prepares the database for remote transactions. Fails if the sequencer does not answer or does not match the
+    /// stores, or if a store of a direct database is down. Empty stores become a direct database. The database's
+    /// sequencer must be the built-in client of a server or an embedded sequencer, because other coordinators lack the
+    /// calls that begin or commit many transactions in one round trip.
     pub fn new(db: Db) -> Result<Host, Error> {
         db.snapshot()?;
         let identity = match db.backend().known_mode() {
@@ -150,7 +152,7 @@ impl Host {
         })
     }
 
-    /// The database that this host serves.
+    /// The database on which this host runs the remote clients' transactions.
     pub fn db(&self) -> &Db {
         &self.db
     }
@@ -161,7 +163,8 @@ impl Host {
         self.id
     }
 
-    /// Whether the database is known to be logged, which means that its commits carry their writes to the sequencer.
+    /// Whether this process has found the database to be logged, which means that its commits carry their writes to the
+    /// sequencer. The call does not ask the stores.
     pub fn is_logged(&self) -> bool {
         self.db.backend().known_mode().is_logged()
     }
@@ -250,8 +253,8 @@ impl Host {
             || self.db.backend().has_become_logged(error)
     }
 
-    /// Records that an attempt at a transaction has failed. Returns true if the next attempt will wait in the queue of
-    /// the contended key, so that the client need not pause before it.
+    /// Adds a failed attempt to `run`, the history of a transaction's attempts. Returns true if the next attempt will
+    /// wait in the queue of the contended key, so that the client need not pause before it.
     pub fn note_failure(&self, run: &mut Run, error: &Error) -> bool {
         let backend = self.db.backend();
         run.queue = contended_id(error).filter(|_| backend.coordinator.has_queues());

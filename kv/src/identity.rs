@@ -57,7 +57,7 @@ pub struct Identity {
     pub sequencer: Option<SequencerId>,
     /// The names of all stores of the database, in ascending order.
     pub shards: Vec<StoreName>,
-    /// The name under which the sequencer has registered the database.
+    /// The database's name in the sequencer's registry, the list of the stores whose cleaning the sequencer waits for.
     pub registration: StoreName,
     /// The feed in which the sequencer logs the database's writes. `None` for a direct database.
     pub feed: Option<FeedId>,
@@ -96,7 +96,7 @@ pub struct Progress {
 
 impl Identity {
     /// The identity of a new database, with a random number. `location` is the location of the first store, and is
-    /// hashed into the name under which the database is registered.
+    /// hashed into the database's name in the sequencer's registry.
     pub(crate) fn new(sequencer: Option<SequencerId>, shards: Vec<StoreName>, location: &Location) -> Identity {
         let database = records::random();
         let first_store = shards[0].as_str();
@@ -128,8 +128,8 @@ impl Identity {
 
     /// The name of a bookmark in the sequencer that records that this database has a store at `location`, so that the
     /// store is recognised after it was wiped. A bookmark is a named entry of the sequencer's registry. The first
-    /// store's location is also in the name under which the database is registered. Returns `None` if the location has
-    /// no address.
+    /// store's location is also in the name of the database's main entry there. Returns `None` if the location has no
+    /// address.
     pub(crate) fn location_bookmark(&self, location: &Location) -> Option<StoreName> {
         StoreName::bookmark(&format!("tables/{:016x}/{}", self.database, location_suffix(location)?)).ok()
     }
@@ -140,8 +140,8 @@ impl Identity {
         StoreName::bookmark(&format!("tables/{:016x}/converted", self.database)).expect("a short name")
     }
 
-    /// Whether a program that lists its stores as `names` finds each row in the store where this database has put it.
-    /// The names must equal the recorded ones, except that a single store may have any name.
+    /// Whether a program that opens its `Db` with the stores `names` finds each row in the store where this database
+    /// has put it. The names must equal those in this identity, except that a single store may have any name.
     pub(crate) fn has_shards(&self, names: &[StoreName]) -> bool {
         self.shards == names || (self.shards.len(), names.len()) == (1, 1)
     }
@@ -149,7 +149,7 @@ impl Identity {
 
 /// The suffix that stands for a store's address in the names of the entries of the sequencer's registry. By this suffix
 /// a wiped store is recognised, although it has lost its identity record. The address is hashed, because every client
-/// of the sequencer can list the registrations.
+/// of the sequencer can read those names.
 pub(crate) fn location_suffix(location: &Location) -> Option<String> {
     let Location::At(address) = location else { return None };
     Some(format!("@{:016x}", ChangeId::of(address.as_bytes()).0))

@@ -180,7 +180,8 @@ pub struct Logged {
 
 impl Logged {
     /// Creates the state for a database whose partitions are still in the stores that the manifest names. It asks
-    /// neither the sequencer nor the stores; [`Logged::open`] does, and checks that they belong together.
+    /// neither the sequencer nor the stores; [`Logged::open`] does, and fails if a store holds another database or the
+    /// sequencer does not know this one.
     pub fn new(manifest: Manifest, settings: Settings) -> Logged {
         let routes = Routes::new(manifest.stores().to_vec(), Arc::new(Map::first(&manifest)), |_| unreachable!());
         Logged::routed(manifest, settings, routes)
@@ -209,7 +210,7 @@ impl Logged {
         }
     }
 
-    /// The description of the database that each of its stores records: its identity, its feed and its partitions.
+    /// The description of the database that is saved in each of its stores: its identity, its feed and its partitions.
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
     }
@@ -308,8 +309,8 @@ impl Logged {
         self.maintenance.unapplied_bytes()
     }
 
-    /// Called when this process opens the database. Notes how far each store has confirmed the feed as durable, and
-    /// counts the later entries, which earlier processes have left, as this process's backlog.
+    /// Called when this process opens the database. Notes up to which entry each store is durable according to the
+    /// sequencer, and counts the later entries, which earlier processes have left, as this process's backlog.
     pub(crate) fn inherit(&self, info: &FeedInfo) {
         self.repairs.note_releases(self, info);
         self.maintenance.inherit_backlog(info, &self.settings);
@@ -379,7 +380,8 @@ impl Logged {
 
 /// The calls that `reads/` and `setup/` make to `applier/`.
 impl Logged {
-    /// Brings all partitions of a store up to the position `end`. See [`Applier::apply_store`].
+    /// Writes the feed's entries up to the position `end` to all partitions of a store that lack them. See
+    /// [`Applier::apply_store`].
     pub(crate) async fn apply_store(
         &self,
         io: &impl Io,
@@ -390,14 +392,17 @@ impl Logged {
         Applier::new(self, io).apply_store(store, end, last_seen).await
     }
 
-    /// Checks a partition that looks wrong against the feed, and returns its header. After a restore of the sequencer
-    /// this removes the versions of the undone commits, and adds their number to `undone`.
+    /// Returns a partition's header after checking that the feed can continue from its position. Fails with
+    /// `Error::Mismatch` if the partition is missing, too far behind, or holds commits that the sequencer lacks.
+    /// After a restore of the sequencer this removes the versions of the undone commits, and adds their number to
+    /// `undone`.
     pub(crate) async fn examine(&self, io: &impl Io, partition: Partition, undone: &mut u64) -> Result<Header, Error> {
         Applier::new(self, io).examine(partition, undone).await
     }
 
-    /// Checks that the sequencer can serve all entries that a store's copy of a partition lacks. Returns the header
-    /// that the copy has, and then the header with which it would continue. See [`Examiner::check_with_history`].
+    /// Checks that the sequencer can still send all entries that a store's copy of a partition lacks, and fails if not.
+    /// Returns the header that the copy has, and then the header with which it would continue. See
+    /// [`Examiner::check_with_history`].
     pub(crate) async fn standing_with_history(
         &self,
         io: &impl Io,
@@ -410,12 +415,14 @@ impl Logged {
         Ok((standing.stored, standing.current))
     }
 
-    /// The position up to which a store is known to have confirmed the feed as durable. See [`Repairs::released_by`].
+    /// The position up to which the sequencer, when last asked, had been told that a store has the feed durably. A
+    /// store that is behind it has lost data. See [`Repairs::released_by`].
     pub(crate) fn released_by(&self, store: usize) -> Option<FeedPosition> {
         self.repairs.released_by(store)
     }
 
-    /// Updates the result of [`Logged::released_by`] from the sequencer, unless that was done recently for this store.
+    /// Asks the sequencer up to which entry each store has the feed durably, for [`Logged::released_by`]. Does nothing
+    /// if that was asked recently for this store, and ignores a failure.
     pub(crate) async fn refresh_releases(&self, io: &impl Io, store: usize) {
         self.repairs.refresh_releases(self, io, store).await;
     }

@@ -101,9 +101,9 @@ pub(crate) struct Holder<'a> {
     pub coordinator: &'a dyn Coordinator,
     pub tx: WritePointer,
     pub timeout: Duration,
-    /// True if a read has ended after the maximum snapshot age, and the transaction was not known to be open
-    /// afterwards. That read may have missed a removed version. Relaxed ordering is enough, because the flag is read
-    /// only after the transaction's closure has returned.
+    /// True if a read has ended after the maximum snapshot age, and the sequencer has not answered since that the
+    /// transaction was still open. That read may have missed a removed version. Relaxed ordering is enough, because the
+    /// flag is read only after the transaction's closure has returned.
     pub has_doubtful_read: AtomicBool,
 }
 

@@ -232,9 +232,9 @@ pub trait Coordinator: Send + Sync + 'static {
         Err(no_batches())
     }
 
-    /// Registers a store, so that the sequencer remembers each invalid transaction (one that ended without a commit or
-    /// a confirmed rollback) until this store has removed that transaction's versions. Returns false if the store was
-    /// already registered.
+    /// Adds a store to the sequencer's list of stores, so that the sequencer remembers each invalid transaction (one
+    /// that ended without a commit or a completed rollback) until this store has removed that transaction's versions.
+    /// Returns false if the store was already in the list.
     ///
     /// # Errors
     /// If it was refused, or there was no answer.
@@ -247,7 +247,8 @@ pub trait Coordinator: Send + Sync + 'static {
     /// If there was no answer.
     fn clean_bound(&self) -> Result<CleanBound, TransportError>;
 
-    /// Reports that a registered store has durably removed all invalid versions at or below `bound`.
+    /// Reports that a store, named as in `register_store`, has durably removed all invalid versions at or below
+    /// `bound`.
     ///
     /// # Errors
     /// If the report was refused or not answered. An unanswered report may have arrived.
@@ -343,7 +344,7 @@ pub enum FeedFailure {
     Transport(#[from] TransportError),
 }
 
-/// Why a store's registration or cleaning report failed.
+/// Why adding a store to the sequencer's list of stores failed, or reporting that the store was cleaned.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreFailure {
     /// The sequencer refused.

@@ -239,12 +239,13 @@ fn unquoted(address: &str) -> &str {
     inner('"').or(inner('\'')).map_or(address, str::trim)
 }
 
-/// The cause of a failed call when the store lacks the version of [`Store::require_version`].
+/// The cause of a failed call when the store has lost rows: it lacks a version that it had, and that
+/// [`Store::require_version`] told it to watch.
 #[derive(Debug, thiserror::Error)]
 #[error("the store has lost rows that it had")]
 pub struct RequiredVersionMissing;
 
-/// The guarantee of [`Store::flush`].
+/// The kind of crash that a write survives once [`Store::flush`] has returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Durability {
     /// fdatasync: survives a power cut. The default.

@@ -112,7 +112,8 @@ pub struct Tx<'a> {
     /// prefixes. Only a serializable transaction collects them.
     marks: BTreeSet<ChangeId>,
     reads: RefCell<Reads>,
-    /// The written tables whose table kind (plain, with adds, or with a time to live) the commit has to check or store.
+    /// The written tables whose table kind (plain, with adds, or with a time to live) the commit has to store, or
+    /// compare with the stored kind. The commit fails if they differ.
     tables: FxHashSet<Table>,
 }
 
@@ -448,8 +449,8 @@ impl<'a> Tx<'a> {
         self.buffer(table, key, row, value)
     }
 
-    /// Enters a write into the buffer, after checking the length of the row and the size of the transaction. `row` is
-    /// the row of `key`, or the row of an add to `key`.
+    /// Enters a write into the buffer. Fails without effect if the row is too long for the stores, or the transaction
+    /// would exceed its size limit. `row` is the row of `key`, or the row of an add to `key`.
     fn buffer(&mut self, table: &Table, key: &[u8], row: Vec<u8>, value: Option<Vec<u8>>) -> Result<(), Error> {
         table.check_row(key, &row, self.store.row_bytes_max())?;
         let replaced = entry_bytes(&row, self.writes.get(&row));

@@ -46,8 +46,8 @@ pub struct TableCounts {
     /// The reason why the server refuses every request: it is stopping, or its sequencer has failed. `None` while it
     /// accepts requests.
     refusal: Mutex<Option<String>>,
-    /// The reason why the server reports itself as not ready, if it cannot reach its stores. It then still serves the
-    /// clients that have found no better server.
+    /// The reason why the server reports itself as not ready, if it cannot reach its stores. It then still answers the
+    /// requests of clients that have found no better server.
     lost_stores: Mutex<Option<String>>,
     /// The message of the last failure of a store that a client was told about, until the maintenance thread logs it.
     store_failure: Mutex<Option<String>>,

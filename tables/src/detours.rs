@@ -2,7 +2,7 @@
 //! *detour*.
 //!
 //! This server cannot know whether another server reaches the store, so the client has to try. A client that comes back
-//! has found no better server. For a while it is then served as well as possible, and gets the store's failures as
+//! has found no better server. For a while this server then keeps the client, which gets the store's failures as
 //! replies.
 
 use std::collections::HashMap;

@@ -236,8 +236,8 @@ impl<'h> Dispatcher<'h> {
         self.clients[&connection].transactions.get(&tx).is_some_and(|slot| slot.is_committing)
     }
 
-    /// Checks a new request against the limits, and prepares the work on it, which includes the choice of its work
-    /// queue.
+    /// Prepares the work on a new request, which includes the choice of its work queue. Returns the failure for the
+    /// client if the request would exceed the limit on unanswered requests, open transactions or memory.
     fn admit(&mut self, request: &mut Request<'h>, call: &Call<'_>) -> Result<Work<'h>, Failure> {
         if self.client(request.connection).pending >= PENDING_MAX {
             return Err(again(format!(
@@ -495,7 +495,7 @@ impl<'h> Dispatcher<'h> {
         }
         self.pending -= 1;
         self.subtract_bytes(connection, request.bytes);
-        // If the connection no longer lists the transaction, it was ended while this request was under way, for example
+        // If the connection no longer has the transaction, it was ended while this request was under way, for example
         // by the client's abort.
         let is_wanted = match request.taken {
             Some(tx) => self.remove(connection, tx),

@@ -22,7 +22,7 @@ pub(crate) struct Job<'h> {
     pub work: Work<'h>,
 }
 
-/// A request as the client sent it. It does not change once the dispatcher has admitted it.
+/// A request as the client sent it. It does not change once the dispatcher has queued it for a worker.
 pub(crate) struct Request<'h> {
     pub connection: ConnectionId,
     pub role: Role,

@@ -88,8 +88,9 @@ pub struct TableServer {
 }
 
 impl TableServer {
-    /// Checks the database, and starts to listen. Only the addresses, the credentials and the limits of connections are
-    /// taken from `options`.
+    /// Starts to listen. Fails first if the sequencer does not answer or does not match the stores, or if a store of a
+    /// direct database is down. Only the addresses, the credentials and the limits of connections are taken from
+    /// `options`.
     ///
     /// # Errors
     /// See [`ServeError`].

@@ -154,8 +154,8 @@ fn commit(host: &Host, mut jobs: Vec<&mut Job<'_>>) {
     }
 }
 
-/// Answers a request of a transaction with an error. If the client may retry, the failure is recorded for the next
-/// attempt, and the reply says whether that attempt should start without a pause.
+/// Answers a request of a transaction with an error. If the client may retry, the failure is added to the transaction's
+/// history of conflicts, for the next attempt, and the reply says whether that attempt should start without a pause.
 fn fail(host: &Host, request: &Request<'_>, work: &mut Work<'_>, error: &Error) {
     let mut failure = failure::of_error(host, error);
     if !failure.is_retryable {

@@ -59,8 +59,8 @@ pub fn copy<E: From<Error>>(
     let (found_tables, _) = ready(all_tables(reader, tables.clone()))?;
     for found in found_tables {
         let (start, end) = found.table.rows(&..)?;
-        // The adds to counters are copied before the plain versions. If a cleaner removes an add meanwhile, it has
-        // first summed that add into a plain version, which the second scan then finds.
+        // The adds to counters are copied before the rows of the counters' keys. If a cleaner removes an add meanwhile,
+        // it has first summed that add into the key's row, which the second scan then finds.
         let has_adds = copy_range(reader, beside(&start)..beside(&end), false, &mut each)?;
         copy_range(reader, start..end, has_adds, &mut each)?;
     }
@@ -71,8 +71,8 @@ pub fn copy<E: From<Error>>(
 }
 
 /// Reads the rows with which a logged database can be filled. For each of `tables`, these are the row of its table
-/// kind, if the kind is known, and then a row for each key with its value. `each` gets the table's name, the row and
-/// the version.
+/// kind, if that is stored or follows from the table's rows, and then a row for each key with its value. `each` gets
+/// the table's name, the row and the version.
 pub(crate) fn copy_values<E: From<Error>>(
     reader: Reader<'_, impl Source>,
     tables: &[Found],
@@ -98,7 +98,7 @@ pub(crate) fn copy_values<E: From<Error>>(
 /// The number of partitions of a logged database; `None` for a direct one.
 ///
 /// # Errors
-/// If the stores do not belong together.
+/// If the stores belong to different databases, or do not match the sequencer.
 pub fn partitions(db: &Db) -> Result<Option<usize>, Error> {
     Ok(if let Mode::Logged(driver) = db.backend().mode()? { Some(driver.partitions()) } else { None })
 }
@@ -173,9 +173,9 @@ pub fn replace_database(state: &mut Published, original: u64, restored: &Identit
     }
 }
 
-/// Lists the sequencer's registry: each registered store with the write pointer up to which it has been cleaned, and
-/// each bookmark (a named write pointer that clients can only raise) with its value. The list is empty if the sequencer
-/// cannot list its registry.
+/// Lists the sequencer's registry: each store that has promised to remove the writes of failed transactions, with the
+/// write pointer up to which it has been cleaned, and each bookmark (a named write pointer that clients can only raise)
+/// with its value. The list is empty if the sequencer cannot list its registry.
 ///
 /// # Errors
 /// If the sequencer does not answer.
@@ -221,8 +221,9 @@ pub struct LoggedRestore {
 }
 
 impl LoggedRestore {
-    /// Sets up the stores as a logged database with `identity`, which the sequencer does not register until
-    /// [`LoggedRestore::finish`]. If an earlier attempt has already set them up, the call **removes all their rows**.
+    /// Sets up the stores as a logged database with `identity`, which is not entered in the sequencer's list of
+    /// databases until [`LoggedRestore::finish`]. If an earlier attempt has already set them up, the call **removes all
+    /// their rows**.
     ///
     /// # Errors
     /// If a store fails, or belongs to another database.
@@ -241,8 +242,8 @@ impl LoggedRestore {
         ready(self.restore.load(&self.io, versions))
     }
 
-    /// Makes the loaded rows durable, and registers the database so that programs can open it. The database uses the
-    /// feed that [`replace_database`] has created, or else gets a new feed.
+    /// Makes the loaded rows durable, and enters the database in the sequencer's list of databases, so that programs
+    /// can open it. The database uses the feed that [`replace_database`] has created, or else gets a new feed.
     ///
     /// # Errors
     /// As for [`LoggedRestore::load`], or if the sequencer fails.

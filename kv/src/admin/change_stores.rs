@@ -15,9 +15,9 @@ use crate::store::{AnyStore, StoreError};
 
 impl Db {
     /// Lets a logged database reach stores that are [added](Db::add_store) while the program runs. `connect` is called
-    /// with the name of a store that has partitions and is not listed, and returns `None` if it does not know the name.
-    /// It is called again at each use of that store until it succeeds. All clones share the first connector that any of
-    /// them is given.
+    /// with the name of a store that has partitions but was not passed when this `Db` was opened, and returns `None` if
+    /// it has no address for that name. It is called again at each use of that store until it succeeds. All clones
+    /// share the first connector that any of them is given.
     #[must_use]
     pub fn with_connector(
         self,
@@ -52,7 +52,7 @@ impl Db {
     /// into service and the original dropped. If the call fails, is stopped or dies, the database stays whole, and the
     /// next call goes on with the partition that this call had reached. Several calls may run at once.
     ///
-    /// **Every program must be able to reach a store before it is added**, this one included: list it in
+    /// **Every program must be able to reach a store before it is added**, this one included: pass the store to
     /// [`Db::sharded`], or give the `Db` a [connector](Db::with_connector). A program that cannot reach the added store
     /// fails with [`Mismatch::Unlisted`](crate::Mismatch::Unlisted).
     ///
@@ -67,9 +67,10 @@ impl Db {
         let (checked, io) = self.check_change(change)?;
         let (changed_store, other_stores) = checked.stores(&io);
         let is_added = matches!(change, StoreChange::Add(_));
-        // A wiped store is recognised by its address in the sequencer's registry. The database's registration has only
-        // the address of its first store, which may be removed now. So every remaining store gets a registry entry (a
-        // *bookmark*) with its address. Otherwise, if all stores were wiped later, they would pass for a new database.
+        // A wiped store is recognised by its address in the sequencer's registry. The database's entry in that registry
+        // has only the address of its first store, which may be removed now. So every remaining store gets a registry
+        // entry (a *bookmark*) with its address. Otherwise, if all stores were wiped later, they would pass for a new
+        // database.
         let bookmark_of = |store| {
             let location = io.store(store).ok()?.unguarded().location();
             checked.manifest().identity.location_bookmark(&location)
@@ -99,8 +100,10 @@ impl Db {
         Ok(checked.plan)
     }
 
-    /// Checks that a change of stores is possible, and plans its moves. The database is opened afresh, without this
-    /// `Db`'s state, because a change must also work on a database that this `Db` refuses to use.
+    /// Plans the moves for a change of stores. Fails if the database is not logged, if a store to add has other data or
+    /// would get no partition, or if a store to remove is the last one or no part of the database. The database is
+    /// opened afresh, without this `Db`'s state, because a change must also work on a database that this `Db` refuses
+    /// to use.
     fn check_change(&self, change: &StoreChange) -> Result<(CheckedChange, Blocking), Error> {
         let io = Blocking::of(self.shards(), &self.backend().coordinator);
         let Some(checked) =

@@ -1,12 +1,13 @@
 //! `seriatim tables convert`: turns a direct database into a logged one, in its own stores. Not a stable API.
 //!
-//! The database keeps its number and its registration. So no abandoned registration is left that would keep the
-//! sequencer from forgetting invalid transactions. Programs open the logged database as soon as it has a feed.
+//! The database keeps its number and its entry in the sequencer's registry of stores. So no abandoned entry is left
+//! that would keep the sequencer from forgetting invalid transactions. Programs open the logged database as soon as it
+//! has a feed.
 //!
 //! Each step below also says what is left if a kill, a crash or a failover interrupts it.
 //!
-//! 1. Check the stores, measure the rows, apply pending atomic batches, and wait for old transactions to end. The
-//!    database is still direct.
+//! 1. Refuse stores that are unfit or lack space, measure the rows, apply pending atomic batches, and wait for old
+//!    transactions to end. The database is still direct.
 //! 2. *Fence* each store: one atomic operation sets its direct rows aside, and gives it a manifest and empty
 //!    partitions. Each store is then either direct or fenced. A direct commit needs all its puts, and a fenced store
 //!    refuses them.
@@ -16,21 +17,22 @@
 //!    the rows that were set aside. A batch counts as applied only once all replicas have it.
 //! 5. Copy one snapshot into the partitions. Then read both sides again, and compare them. An interruption leaves all
 //!    direct rows and a partial copy. If a store loses a write, the next write fails.
-//! 6. Confirm the copy on all replicas, and *seal* it: mark it as complete. There are now two whole copies. If a store
-//!    loses the seal, the next step fails.
+//! 6. Wait until all replicas have the copy, and *seal* it: mark it as complete. There are now two whole copies. If a
+//!    store loses the seal, the next step fails.
 //! 7. Drop the direct rows. Raise the stamp (change counter) that the sequencer expects of each store, so that an
 //!    old, direct copy of the store is refused. Add an entry to the sequencer's registry, from which idle programs
 //!    learn of the conversion. The logged copy stays whole.
-//! 8. Confirm the drop, reset the partitions' headers, and create the feed. With the feed, the database is logged.
+//! 8. Wait until the drop is durable, reset the partitions' headers, and create the feed. With the feed, the database
+//!    is logged.
 //!
 //! A repeated conversion starts at step 2 or, after the seal, at step 7. Before the seal, [`cancel`] puts the direct
 //! rows back.
 //!
 //! **No commit is lost.** A transaction that begins after step 3 cannot put anything, and all other transactions end
-//! before the snapshot is taken. Only an atomic batch can be recorded without a put. A batch that is recorded too late
-//! for the snapshot stays pending, and later goes through the feed (`logged/blocking/batches.rs`). An attempt applies
-//! only batches up to its write pointer, and confirms its claim after taking that pointer. So each later attempt has a
-//! higher pointer, and waits for those batches.
+//! before the snapshot is taken. Only an atomic batch can enter the sequencer's log without a put. A batch that enters
+//! it too late for the snapshot stays pending, and later goes through the feed (`logged/blocking/batches.rs`). An
+//! attempt applies only batches up to its write pointer, and checks that it still has its claim after taking that
+//! pointer. So each later attempt has a higher pointer, and waits for those batches.
 //!
 //! **No read is wrong.** Until step 7 the direct rows are current, and after step 7 a direct read fails.
 //! `store/redis/convert.rs` describes the one exception.
@@ -234,7 +236,8 @@ struct Conversion<'a> {
 /// How far the conversion of these stores has come.
 ///
 /// # Errors
-/// If a store fails, or the stores that the conversion has already reached are listed differently than before.
+/// If a store fails, or the stores that the conversion has already reached were passed to `db` under other names, or
+/// with other stores, than before.
 pub fn stage(db: &Db) -> Result<Stage, Error> {
     Ok(Conversion::of(db).parts()?.stage())
 }
@@ -248,8 +251,8 @@ pub fn plan(db: &Db, options: &Options, progress: Progress<'_>) -> Result<Plan, 
     conversion.plan(&conversion.parts()?, options, progress)
 }
 
-/// Converts a direct database into a logged one, or completes an interrupted conversion. A database that is already
-/// logged is only checked.
+/// Converts a direct database into a logged one, or completes an interrupted conversion. For a database that is already
+/// logged, it converts nothing, and fails if a store is down or does not match the sequencer.
 ///
 /// # Errors
 /// See [`ConvertError`]. After any error it is safe to call this function again, or to call [`cancel`].
@@ -338,8 +341,8 @@ pub fn cancel(db: &Db) -> Result<bool, ConvertError> {
     Ok(parts.stage() == Stage::Copying)
 }
 
-/// Removes the markers of a converted database, and returns their number. With `is_dry`, it only checks whether they
-/// may be removed.
+/// Removes the markers of a converted database, and returns their number. With `is_dry`, it removes nothing and returns
+/// 0, but fails where the real call would refuse.
 ///
 /// In Redis, a conversion leaves a marker in place of each dropped row. A program of an earlier release fails on the
 /// marker, where it would otherwise take the row for absent.
@@ -387,12 +390,13 @@ impl Conversion<'_> {
     }
 
     /// Reads the manifest (the record that names the logged database) and the partition headers of every store that the
-    /// conversion has already reached. Fails if such a store does not fit the program's list of stores, the sequencer,
-    /// or the other stores.
+    /// conversion has already reached. Fails if such a store names another sequencer or database than expected, or
+    /// other stores than the `Db` was opened with.
     fn parts(&self) -> Result<Parts, Error> {
         let names = self.shards.names();
         let parts = ready(Parts::read(&self.io, &names))?;
-        // A completely logged database has its own checks, and may have gained or lost stores since its conversion.
+        // A completely logged database may have gained or lost stores since its conversion, so the names are not
+        // compared. Its stores are compared with its feed when it is used.
         if parts.stage() == Stage::Logged {
             return Ok(parts);
         }
@@ -531,14 +535,14 @@ impl Conversion<'_> {
     fn fence(&self, parts: &Parts, options: &Options, progress: Progress<'_>) -> Result<(), ConvertError> {
         let mut manifest = match parts.manifest() {
             Some(manifest) => {
-                // An earlier attempt has fenced some stores. Opening the direct rows checks that all stores belong to
-                // its manifest.
+                // An earlier attempt has fenced some stores. Opening the direct rows fails unless all stores belong to
+                // the database that its manifest names.
                 DirectRows::open(self.db, parts)?;
                 manifest.clone()
             }
             None => {
-                // If an earlier release wrote the stores, this gives them identity records and registers them. The
-                // registration makes the sequencer keep hiding their invalid transactions.
+                // If an earlier release wrote the stores, this gives them identity records and an entry in the
+                // sequencer's registry. That entry makes the sequencer keep hiding their invalid transactions.
                 let identity = self.shards.verify(true)?.clone();
                 self.outwait(self.shards, self.shards.new_pointer()?, options, progress)?;
                 Manifest::of(identity, options.partitions)?
@@ -677,8 +681,8 @@ impl Conversion<'_> {
         debug!("sealed the copy");
         let mut done = 0;
         for shard in self.shards.all() {
-            // A failover before the replicas have confirmed a drop could bring rows back. So the drop is repeated until
-            // a pass after a confirmation finds no rows.
+            // A failover before a drop has reached the replicas could bring rows back. So the drop is repeated until a
+            // pass that follows a wait for the replicas finds no rows.
             for pass in 0.. {
                 let before = done;
                 let note = &mut |count| {

@@ -22,7 +22,8 @@ pub fn lasting_view(db: &Db) -> Result<View, Error> {
 }
 
 /// Lists all tables in the order of their names. Unlike [`Db::tables`], the list includes tables that only earlier
-/// releases have written to. Such a table has no stored table kind, and is listed as plain unless it has adds.
+/// releases have written to. Such a table has no stored table kind, and is returned as a table of ordinary values
+/// unless it has adds to counters.
 ///
 /// # Errors
 /// If a store fails.

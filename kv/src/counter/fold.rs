@@ -24,8 +24,8 @@ impl<S: Source> Reader<'_, S> {
     /// Once the store is flushed, the adds and running totals up to that pointer are obsolete.
     pub(crate) async fn fold(&self, row: &[u8], visible: WritePointer) -> Result<Version, Error> {
         let Plain { pointer: base, value } = self.plain(row, visible).await?;
-        // The sum is used only if the plain version is unchanged afterwards. Otherwise another cleaner has folded
-        // meanwhile, and may have removed adds before this cleaner read them.
+        // The sum is used only if the version in the row of the counter's key is unchanged afterwards. Otherwise
+        // another cleaner has folded meanwhile, and may have removed adds before this cleaner read them.
         if let Some(folded) = self.add_up(row, base, value.as_deref(), visible).await?
             && self.plain(row, visible).await?.pointer == base
         {
@@ -43,8 +43,8 @@ impl<S: Source> Reader<'_, S> {
     pub(crate) async fn restate(&self, row: &[u8], visible: WritePointer) -> Result<Option<Version>, Error> {
         let Plain { pointer: base, value } = self.plain(row, self.snapshot.read_pointer).await?;
         let folded = self.add_up(row, base, value.as_deref(), visible).await?;
-        // A plain version above `visible` need not be repeated. The adds below that version are removed when the
-        // version itself becomes due for collection.
+        // If the newest version in the row of the counter's key is above `visible`, it need not be repeated. The adds
+        // below that version are removed when the version itself becomes due for collection.
         if folded.is_some() || value.is_none() || base > visible {
             return Ok(folded);
         }
@@ -55,9 +55,9 @@ impl<S: Source> Reader<'_, S> {
         Ok(has_adds.then_some(Version { pointer: base, value }))
     }
 
-    /// Sums the visible adds above `base` and up to `visible` onto `value`, which is the version of the counter's own
-    /// row at `base`. Returns the sum as a version under the pointer of the newest add, or `None` if there is no such
-    /// add.
+    /// Sums the visible adds above `base` and up to `visible` onto `value`, which is the version at `base` in the row
+    /// of the counter's key. Returns the sum as a version under the pointer of the newest add, or `None` if there is no
+    /// such add.
     async fn add_up(
         &self,
         row: &[u8],

@@ -25,7 +25,7 @@ pub(crate) struct CounterScan<'a, S> {
     rest: Range<Vec<u8>>,
     /// The keys of the current segment that have adds, and that the scan has not returned yet.
     with_adds: BTreeSet<Vec<u8>>,
-    /// The scan of the keys' own rows in the current segment, which knows nothing of adds.
+    /// The scan of the values that are stored directly under the current segment's keys. It skips the rows of adds.
     plain: Option<RowScan<'a, S>>,
     /// An entry that was taken from `plain`, and waits until the smaller keys in `with_adds` have been returned.
     next_plain: Option<Entry>,
@@ -74,8 +74,8 @@ impl<'a, S: Source> CounterScan<'a, S> {
         Ok(())
     }
 
-    /// Returns the next counter in key order, or `None` at the end of the range. It merges the keys that have a value
-    /// in their own row with the keys that have adds.
+    /// Returns the next counter in key order, or `None` at the end of the range. It merges the keys that have a
+    /// directly stored value with the keys that have adds.
     pub async fn advance(&mut self) -> Result<Option<Entry>, Error> {
         loop {
             if self.next_plain.is_none()
@@ -86,7 +86,8 @@ impl<'a, S: Source> CounterScan<'a, S> {
             let next_with_adds = self.with_adds.first();
             let due_plain = self.next_plain.take_if(|plain| next_with_adds.is_none_or(|key| plain.key <= *key));
             let entry = match due_plain {
-                // This key has no adds, so its own row holds its value. A deleted counter is skipped.
+                // This key has no adds, so the value that is stored under the key is the counter's whole value. A
+                // deleted counter is skipped.
                 Some(plain) if next_with_adds != Some(&plain.key) => {
                     decode(&self.table.row(&plain.key)?, Some(&plain.value))?.map(|_| plain)
                 }

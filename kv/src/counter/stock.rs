@@ -14,10 +14,10 @@ use crate::tx::view::View;
 
 /// A quantity that never goes below zero, such as the stock of an article.
 ///
-/// Plain [adds](Tx::add) cannot keep a bound, since two of them may each take the last piece. A stock is therefore
-/// split into shares, each of which is a counter. A transaction takes from a random share, and conflicts only with
-/// transactions that change the same share. It reads further shares only if the first has too little, so the last
-/// pieces are sold too.
+/// [Adds](Tx::add) to a single counter cannot enforce a lower limit, since two of them may each take the last piece. A
+/// stock is therefore split into shares, each of which is a counter. A transaction takes from a random share, and
+/// conflicts only with transactions that change the same share. It reads further shares only if the first has too
+/// little, so the last pieces are sold too.
 ///
 /// ```
 /// # fn main() -> Result<(), seriatim_kv::Error> {

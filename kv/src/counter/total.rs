@@ -77,8 +77,8 @@ impl Total {
         if spared_up_to(WritePointer::MAX) < rows_min {
             return None;
         }
-        // An open transaction that began before the plain version was written would conflict with that version. It can
-        // no longer change this counter, and is ignored.
+        // An open transaction that began before the counter's last put, delete or fold (at `base`) would conflict with
+        // that version. It can no longer change this counter, and is ignored.
         let open = || snapshot.in_progress.iter().skip_while(|pointer| *pointer < base);
         let is_young = |pointer: &WritePointer| pointer.0 + YOUNG >= snapshot.read_pointer.0;
         let first_young = open().find(is_young).unwrap_or(WritePointer::MAX);

@@ -109,8 +109,9 @@ impl Backend {
                         shard.is_converting.store(false, Ordering::Relaxed);
                     }
                 }
-                // A store is down, so the database counts as direct for now. The identity checks of a direct database
-                // then either go on without that store, or report its failure.
+                // A store is down, so the database counts as direct for now. The comparison of the stores' identity
+                // records, which follows for a direct database, will then either go on without that store, or report
+                // its failure.
                 Err(Error::Store(_)) => {}
                 Err(error) => return Err(self.explain_missing_feed(error)),
             }
@@ -140,8 +141,8 @@ impl Backend {
         match self.mode()? {
             Mode::Logged(driver) => Ok(driver),
             Mode::Direct(shards) => {
-                // A logged database whose store is down or wiped also looks direct. If the check finds such a store,
-                // its error is the better explanation.
+                // A logged database whose store is down or wiped also looks direct. If reading the stores' identity
+                // records finds such a store, its error is the better explanation.
                 shards.examine()?;
                 Err(Error::NotLogged { action })
             }
@@ -167,7 +168,7 @@ impl Backend {
             }
         }
         // A store that has lost its data looks empty too, and must not be set up as new. The driver that this process
-        // has already opened, or the registrations at the sequencer, can show that the store had data.
+        // has already opened, or the store addresses in the sequencer's registry, can show that the store had data.
         if let Some(driver) = self.logged.get() {
             driver.verify()?;
         } else if !is_new {
@@ -205,7 +206,9 @@ impl<'a> Mode<'a> {
         matches!(self, Mode::Logged(_))
     }
 
-    /// Checks that the stores may be used at a snapshot that was requested at `now`.
+    /// Fails with a `Mismatch` if a store does not match the sequencer that issued `snapshot`, for example because
+    /// either is an older copy. Call it before reading at the snapshot, which was requested at `now`. The stores are
+    /// asked mainly at first use, and after the sequencer has restarted or changed its leader.
     #[inline]
     pub fn admit(self, snapshot: &Snapshot, now: Instant) -> Result<(), Error> {
         match self {
@@ -239,9 +242,9 @@ impl<'a> Mode<'a> {
         }
     }
 
-    /// Whether a transaction that writes to `table` must list the table for its commit, which then checks or stores the
-    /// table kind. A logged commit needs every written table. A direct commit needs only the tables whose stored kind
-    /// this process has not confirmed within the current second.
+    /// Whether a transaction that writes to `table` must pass the table to its commit, which then stores the table
+    /// kind, or fails if another kind is stored. A logged commit needs every written table. A direct commit needs only
+    /// the tables whose stored kind this process has not read and found to match within the current second.
     #[inline]
     pub fn needs_table(self, table: &Table) -> bool {
         match self {
@@ -280,8 +283,8 @@ impl<'a> Mode<'a> {
         }
     }
 
-    /// Makes one pass of garbage collection. The pass is reported to the sequencer under the database's registered
-    /// name, and also under `alias` if one is given.
+    /// Makes one pass of garbage collection. The pass is reported to the sequencer under the database's name in the
+    /// sequencer's registry, and also under `alias` if one is given.
     pub fn clean(
         self,
         alias: Option<&StoreName>,
@@ -294,8 +297,8 @@ impl<'a> Mode<'a> {
         }
     }
 
-    /// Checks that all stores and the sequencer belong together, and returns the database's identity. Empty stores
-    /// become a direct database.
+    /// Returns the database's identity. Fails if a store is down, wiped or of another database or sequencer, or if a
+    /// store or the sequencer is an older copy. Empty stores become a direct database.
     pub fn verify(self) -> Result<Identity, Error> {
         match self {
             Mode::Direct(shards) => shards.verify(true).cloned(),
@@ -303,8 +306,8 @@ impl<'a> Mode<'a> {
         }
     }
 
-    /// Checks that all stores and the sequencer belong together, without writing anything. Returns `None` if the stores
-    /// have no identity yet.
+    /// Fails if a store is down, or if a store or the sequencer is the wrong one or an older copy. Writes nothing.
+    /// Returns `None` if the stores have no identity yet.
     pub fn examine(self) -> Result<Option<Identity>, Error> {
         match self {
             Mode::Direct(shards) => Ok(shards.examine()?.cloned()),

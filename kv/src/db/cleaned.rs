@@ -23,12 +23,13 @@ pub struct Cleaned {
     pub outdated: u64,
 }
 
-/// Registers `alias` with the sequencer as a second name under which a database reports its cleaning passes.
+/// Adds `alias` to the sequencer's list of the stores whose cleaning it waits for, as a second name under which a
+/// database reports its cleaning passes.
 pub(crate) fn register_alias(coordinator: &dyn Coordinator, alias: &StoreName) -> Result<(), Error> {
     if Entries::of(coordinator).map_err(Error::Transport)?.is_some() {
-        // The sequencer takes an ordinary registration as a promise to clean up after writers that have not registered
-        // their stores. This extra registration of a special name, which must come first, tells the sequencer that the
-        // alias makes no such promise.
+        // The sequencer takes an ordinary entry as a promise to clean up after writers that have not told it which
+        // stores they write to. This extra entry with a special name, which must come first, tells the sequencer that
+        // the alias makes no such promise.
         coordinator.register_store(&alias.alias_bookmark())?;
     }
     coordinator.register_store(alias)?;

@@ -11,8 +11,8 @@
 //!    counter's add only after its fold, the version that holds the sum, is durable.
 //! 4. Flush, and note the clean bound in each store, so that an older copy of the store, which still has the invalid
 //!    versions, is refused.
-//! 5. Report to the sequencer. Snapshots stop excluding the invalid transactions that every registered store has
-//!    cleaned, so a version that came back after a power failure would look committed.
+//! 5. Report to the sequencer. Snapshots stop excluding the invalid transactions that every store in the sequencer's
+//!    registry has cleaned, so a version that came back after a power failure would look committed.
 //!
 //! A pass may be interrupted, repeated, or run by several clients at once: it removes nothing that a reader needs, and
 //! removals are idempotent.
@@ -43,7 +43,7 @@ const END: [u8; 1] = [0xff];
 
 /// Makes one cleaning pass over all stores of a direct database; see [`Db::clean_pass`](crate::Db::clean_pass). Expired
 /// values are removed from the tables in `expiring`. The finished pass is reported to the sequencer under the
-/// database's registered name, and also under `alias` if one is given.
+/// database's name in the sequencer's registry, and also under `alias` if one is given.
 pub(crate) fn clean(
     store: &Shards,
     alias: Option<&StoreName>,
@@ -89,9 +89,9 @@ pub(crate) fn clean(
         shard.stamp(newest, coordinator)?;
     }
     if let Some(built_in) = coordinator.built_in().filter(|_| store.owns_sequencer) {
-        // After an earlier release or an early crash, the sequencer may wait for unregistered writers to clean up their
-        // invalid transactions. This sequencer belongs to this database alone, so no other store can hold versions of
-        // those transactions, and the wait can end.
+        // After an earlier release or an early crash, the sequencer may wait for writers that never told it their
+        // stores to clean up their invalid transactions. This sequencer belongs to this database alone, so no other
+        // store can hold versions of those transactions, and the wait can end.
         built_in.try_remove(&StoreName::new(Unregistered::Plain.name()).expect("a short name"));
     }
     if let Some(alias) = alias {
@@ -117,7 +117,7 @@ struct Pass<'a> {
     must_flush: bool,
 }
 
-/// A counter whose old adds have been summed into a version in the counter's own row.
+/// A counter whose old adds have been summed into a version in the row of the counter's key.
 struct Folded {
     /// The row of the counter's key.
     counter: Vec<u8>,

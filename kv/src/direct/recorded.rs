@@ -45,7 +45,8 @@ pub struct Replayed {
 /// The start of an address row, the pseudo-row by which a part of a batch names its database. No row of a table starts
 /// with these bytes, because they are not UTF-8.
 const ADDRESS: &[u8] = b"\xfedatabase";
-/// How long a client may write the parts of a batch, counted from before the request that recorded or leased the batch.
+/// How long a client may write the parts of a batch, counted from before the request that put the batch into the
+/// sequencer's log or leased it from there.
 const LEASE: Duration = Duration::from_millis(BATCH_LEASE_MS_MAX);
 /// A store call that takes at least this long to fail makes [`replay`] skip the store for a while.
 const SLOW: Duration = Duration::from_secs(1);
@@ -77,8 +78,8 @@ pub(crate) fn record(
     let asked = Instant::now();
     let recorded = match coordinator.record(tx, changes, parts_of(&by_store, shards.establish()?)) {
         Ok(()) => Status::Recorded,
-        // Another client has recorded different writes for this transaction. This client must not write to the stores,
-        // or its writes would become visible when the other client's batch commits.
+        // Another client has put different writes for this transaction into the sequencer's log. This client must not
+        // write to the stores, or its writes would become visible when the other client's batch commits.
         Err(CommitFailure::Refused(refusal @ CommitError::NotInProgress { ended: Status::Recorded, .. })) => {
             open.set_ended();
             return Err(refusal.into());
@@ -100,8 +101,8 @@ pub(crate) fn record(
         Status::Aborted => return Err(Error::AbortedByOther { tx }),
         Status::Open | Status::Deciding | Status::Forgotten => return Err(Error::Unknown { tx, source: None }),
     }
-    // The batch is recorded, and will commit despite any failure from here on. If this client does not write all parts,
-    // other clients write the missing parts in `replay`.
+    // The batch is in the sequencer's log, and will commit despite any failure from here on. If this client does not
+    // write all parts, other clients write the missing parts in `replay`.
     let pending = End { csn: None, settled: false, pending: true };
     for (name, rows) in &by_store {
         let Some(store) = shards.named(name) else { return Ok(pending) };
@@ -159,8 +160,8 @@ pub(crate) fn readdress(part: &mut BatchPart, from: u64, to: u64) {
     }
 }
 
-/// True if the sequencer confirms that a database is no longer registered. `address` is the pseudo-row by which a part
-/// of a batch names that database. The result is false if the sequencer cannot be asked.
+/// True if the sequencer answers that its registry of stores no longer has an entry for a database. `address` is the
+/// pseudo-row by which a part of a batch names that database. The result is false if the sequencer cannot be asked.
 fn is_unregistered(sequencer: &dyn Coordinator, address: &[u8]) -> bool {
     let id: String = address[ADDRESS.len()..].iter().map(|byte| format!("{byte:02x}")).collect();
     let is_of_database = |name: &StoreName| name.as_str().starts_with(&format!("tables/{id}/"));
@@ -219,10 +220,11 @@ impl StoreBackoff {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum PartResult {
     Written,
-    /// The store failed, the lease expired during the writes, or the part's database is no longer registered.
+    /// The store failed, the lease expired during the writes, or the part's database was removed from the sequencer's
+    /// registry.
     Failed,
     /// The part is left to a later pass or another client, which is no failure of the batch. The store is being
-    /// skipped, failed its identity check or belongs to another database, or the lease had already expired.
+    /// skipped, does not match the sequencer or belongs to another database, or the lease had already expired.
     Untried,
     /// The part cannot be decoded, or has a row that does not belong into its store. No client can ever apply it.
     Unreadable,
@@ -242,18 +244,18 @@ struct Pass<'s> {
     backoff: &'s StoreBackoff,
     /// The stores about which this pass has logged a warning.
     warned: BTreeSet<&'s StoreName>,
-    /// The result of the identity check of each store that the pass has checked. `Ok` has the store's identity record,
-    /// if the store has a record. `Err` has the result that all parts for that store get.
+    /// For each store that the pass has used, the result of comparing its identity record with the sequencer. `Ok` has
+    /// the store's identity record, if the store has a record. `Err` has the result that all parts for that store get.
     records: BTreeMap<&'s StoreName, Result<Option<StoreIdentity>, PartResult>>,
-    /// The first error of an identity check, other than a failure of the store. [`replay`] returns this error after it
-    /// has served the other stores.
+    /// The first error from comparing a store's identity record with the sequencer, other than a failure of the store.
+    /// [`replay`] returns this error after it has written to the other stores.
     mismatch: Option<Error>,
 }
 
 impl<'s> Pass<'s> {
     /// Writes one part of a batch to its store, without flushing. `asked` is a time before the batch was leased. A
-    /// client that replays batches may have only some of a database's stores, so the identity of each store is checked
-    /// separately.
+    /// client that replays batches may have only some of a database's stores, so each store is compared with the
+    /// sequencer separately, and gets no write if they do not match.
     fn apply(&mut self, store: &'s Guarded, version: WritePointer, writes: &[u8], asked: Instant) -> PartResult {
         let Some((address, rows)) = read(writes) else { return PartResult::Unreadable };
         if !self.records.contains_key(&store.name) {
@@ -270,8 +272,8 @@ impl<'s> Pass<'s> {
             if self.warned.insert(&store.name) {
                 tracing::warn!("{}", warning(&store.name, &"it is for a store of that name in another database"));
             }
-            // If the part's database is no longer registered, no client can apply the part. Reporting failures makes
-            // the sequencer quarantine the batch, so that an operator sees it.
+            // If the part's database was removed from the sequencer's registry, no client can apply the part. Reporting
+            // failures makes the sequencer quarantine the batch, so that an operator sees it.
             return if is_unregistered(self.sequencer, address) { PartResult::Failed } else { PartResult::Untried };
         }
         let has_misplaced_row = |record: &StoreIdentity| {
@@ -286,8 +288,8 @@ impl<'s> Pass<'s> {
         }
     }
 
-    /// Checks the identity of a store, and returns the store's identity record if it has one. If the store cannot be
-    /// used, the error is the result that all parts for this store get.
+    /// Returns the store's identity record if it has one. Fails if the store is down or being skipped, belongs to
+    /// another sequencer, or if either is an older copy. The error is the result that all parts for this store get.
     fn check(&mut self, store: &'s Guarded) -> Result<Option<StoreIdentity>, PartResult> {
         let mut verified = None;
         let call_result = self.call_store(&store.name, || match store.verify() {

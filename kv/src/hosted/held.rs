@@ -87,7 +87,8 @@ impl<'h> Held<'h> {
         self.open.time_left()
     }
 
-    /// An estimate of the memory that the transaction's recorded reads and buffered writes take.
+    /// An estimate of the memory that the transaction's buffered writes take, and the reads that it remembers for
+    /// conflict detection.
     pub fn bytes(&self) -> usize {
         self.state.bytes() + TABLE_BYTES * (self.written.len() + self.counted.len())
     }
@@ -171,8 +172,9 @@ impl<'h> Held<'h> {
         })
     }
 
-    /// Checks that a remote client may write to this table. At the transaction's first write to the table, it also
-    /// decides which table kind (plain, counters or expiring) the transaction uses.
+    /// Fails if the table's name starts with `seriatim.`, because remote clients must not write to internal tables. At
+    /// the transaction's first write to the table, it also decides which table kind (plain, counters or expiring) the
+    /// transaction uses.
     fn note_written(&mut self, name: &str) -> Result<(), Error> {
         if name.starts_with("seriatim.") {
             return Err(Error::TableReserved { table: name.to_owned() });
@@ -236,7 +238,7 @@ impl<'h> Held<'h> {
     }
 
     /// Reads the counters of the keys in their order, but at most 256. The client asks again for the remaining keys.
-    /// Fails if the table holds plain values.
+    /// Fails if the table holds values other than counters.
     pub fn count(&mut self, Keys { table, keys }: &Keys<'_>) -> Result<Found, Error> {
         let keys = &keys[..keys.len().min(COUNTERS_MAX)];
         self.note_counted(table);
@@ -313,7 +315,7 @@ impl<'h> Held<'h> {
     /// Whether a table has any rows at the transaction's snapshot. A table without a stored kind has rows only if an
     /// earlier release of Seriatim wrote them, and must then not become a table of counters.
     fn has_rows(&self, table: &Table) -> Result<bool, Error> {
-        // A separate `Tx` keeps this scan out of the client's recorded reads, where it could cause conflicts.
+        // A separate `Tx` keeps this scan out of the reads that the client's commit checks for conflicts.
         let separate = Tx::new(self.host.db.shards(), self.mode, &self.started, Isolation::Snapshot);
         let first_entry = separate.scan(table, ..)?.next().transpose()?;
         Ok(first_entry.is_some())

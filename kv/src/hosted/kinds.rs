@@ -2,7 +2,7 @@
 //! expire.
 //!
 //! A local program states the kind of each table, but a remote client sends only the table's name. A cached table kind
-//! is only a guess, which every use checks against the database.
+//! is only a guess, which every use compares with the database's stored kind, and corrects if they differ.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -63,8 +63,8 @@ impl KnownKinds {
         lock(&self.by_name).get(name).cloned()
     }
 
-    /// Lowers each table's recorded length of its longest value by an eighth. This is called every few seconds, so that
-    /// a single long value does not keep the reads of its table small for good.
+    /// Lowers the remembered length of each table's longest value by an eighth. This is called every few seconds, so
+    /// that a single long value does not keep the reads of its table small for good.
     pub fn age(&self) {
         for known in lock(&self.by_name).values() {
             known.longest.store(known.longest() - known.longest() / 8, Ordering::Relaxed);
@@ -72,7 +72,7 @@ impl KnownKinds {
     }
 
     /// Finds the table of this name with its stored kind, and updates the cache. A table that has no stored kind is
-    /// returned as a table of plain values. This may read from a store.
+    /// returned as a table without counters or expiry. This may read from a store.
     pub fn resolve(&self, name: &str, mode: Mode<'_>, snapshot: &Snapshot) -> Result<Arc<Known>, Error> {
         if name.len() > TABLE_BYTES_MAX {
             return Err(Error::TableTooLong { len: name.len(), max: TABLE_BYTES_MAX });

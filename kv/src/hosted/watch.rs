@@ -59,7 +59,8 @@ impl StoreWatch {
             Mode::Logged(driver) => driver.probe_stores(),
             Mode::Direct(shards) => Ok(shards.all().iter().map(|store| probe_direct(store)).collect()),
         };
-        // Taking a snapshot checks that the stores match the sequencer, as every begin of a transaction does.
+        // Taking a snapshot fails if a store or the sequencer is the wrong one or an older copy, as every begin of a
+        // transaction then would.
         let snapshot_error = host.db.snapshot().err();
         match (snapshot_error, probed) {
             (Some(error @ Error::Transport(_)), _) | (_, Err(error @ Error::Transport(_))) => Err(error),

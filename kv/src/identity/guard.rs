@@ -118,7 +118,7 @@ impl RegistryReadings {
 }
 
 /// Fails if the store or the sequencer is an old copy. `before` and `after` are the sequencer's registry, as read
-/// before and after the store's `record`. The store's database must be registered.
+/// before and after the store's `record`. The registry must have an entry for the store's database.
 fn check_progress(
     store: &StoreName,
     record: &StoreIdentity,
@@ -157,8 +157,9 @@ fn check_progress(
     Ok(())
 }
 
-/// Checks the single store of a database against the recovered state of an embedded sequencer. The check runs before
-/// the sequencer starts, so that a refusal leaves the sequencer's log unchanged.
+/// Fails if the single store of a database does not match the recovered state of an embedded sequencer, for example
+/// because one of them is an older copy. The check runs before the sequencer starts, so that a refusal leaves the
+/// sequencer's log unchanged.
 #[cfg(all(feature = "fjall", feature = "embedded"))]
 pub(crate) fn check_before_start(store: &dyn DynStore, state: &seriatim_core::Published) -> Result<(), Error> {
     let name = StoreName::new(UNNAMED).expect("a name");
@@ -191,7 +192,7 @@ impl Guarded {
         })
     }
 
-    /// The store, without any check.
+    /// The wrapped store. Calls to it skip the check that it was not wiped or replaced by an old copy.
     pub fn unguarded(&self) -> &dyn DynStore {
         &*self.store.0
     }
@@ -239,7 +240,8 @@ impl Guarded {
         self.unguarded().partitions().map_or(Ok(None), |_| self.call_logged(|store| store.manifest()))
     }
 
-    /// As [`Partitions::reconnect`].
+    /// Closes the store's idle connections and looks its address up again, in case they lead to the wrong server. See
+    /// [`Partitions::reconnect`].
     pub fn reconnect(&self) {
         if let Some(partitions) = self.unguarded().partitions() {
             partitions.reconnect();
@@ -247,7 +249,8 @@ impl Guarded {
     }
 
     /// Calls the store's interface for logged databases, and adds the store's name to any error. The check for a wiped
-    /// or outdated direct store is skipped, because a logged database has other checks.
+    /// or outdated direct store is skipped, because a logged database notices such a store by the headers of its
+    /// partitions.
     pub fn call_logged<T>(&self, call: impl FnOnce(&dyn Partitions) -> Result<T, StoreError>) -> Result<T, StoreError> {
         let refused = || StoreError::Refused { action: "keep partitions", source: "it has none".into() };
         self.unguarded().partitions().ok_or_else(refused).and_then(call).map_err(|error| self.named(error))
@@ -271,15 +274,15 @@ impl Guarded {
     }
 
     /// Sets the identity record that the store must have, unless one is set already. In either case, the next call to
-    /// the store first checks the store's record and progress against the sequencer.
+    /// the store first compares the store's record and progress with the sequencer, and fails if they do not match.
     pub(crate) fn expect(&self, record: StoreIdentity) {
         self.expected.get_or_init(|| record);
         self.is_verified.store(false, Ordering::Relaxed);
     }
 
-    /// Runs the full check on this store alone: compares its identity record and its progress with the sequencer.
-    /// Returns the record, or `None` if the store is not part of a completely created database and is not expected to
-    /// be.
+    /// Runs the full check on this store alone: fails if it was wiped, belongs to another database or sequencer, or if
+    /// it or the sequencer is an old copy. Returns the record, or `None` if the store is not part of a completely
+    /// created database and is not expected to be.
     pub fn verify(&self) -> Result<Option<StoreIdentity>, Error> {
         self.verify_with(&*self.sequencer)
     }
@@ -311,9 +314,9 @@ impl Guarded {
         Mismatch::Missing { store: self.name.clone(), registration: registration.clone() }.refuse().map_err(Error::from)
     }
 
-    /// Checks that the store's identity `record` is complete, and names the right sequencer, database and shard.
-    /// Progress is not checked. If given, `database` is the identity that the other stores have, and `listed` are the
-    /// names under which the program lists all stores.
+    /// Fails with a `Mismatch` unless the store's identity `record` is complete, and names the right sequencer,
+    /// database and shard. Progress is not checked. If given, `database` is the identity that the other stores have,
+    /// and `listed` are the names of all stores that the program passed when it opened the `Db`.
     pub(crate) fn check_place(
         &self,
         record: &StoreIdentity,
@@ -350,7 +353,7 @@ impl Guarded {
 
     /// The last part of the full check: fails if the store or the sequencer is an old copy. Otherwise it lets calls to
     /// the store through, as long as the store's stamp (a number that rises after each change) does not fall below the
-    /// one in `record`. The database must be registered.
+    /// one in `record`. The sequencer's registry must have an entry for the database.
     pub(crate) fn accept(&self, record: &StoreIdentity, readings: &RegistryReadings) -> Result<(), Error> {
         check_progress(&self.name, record, readings.before.as_ref(), readings.after.as_ref())?;
         let stamp = record.progress.stamp;
@@ -383,8 +386,9 @@ impl Guarded {
         self.checks_floor.store(checks_floor, Ordering::Relaxed);
     }
 
-    /// Reads the store's stamp. If it is below the highest stamp seen so far, or the store is not verified or has
-    /// become logged, the store is checked against the sequencer again, and that check decides whether the call fails.
+    /// Reads the store's stamp. If it is below the highest stamp seen so far, or `is_verified` is false, or the store
+    /// has become logged, the store's identity record and stamp are compared with the sequencer again. The call fails
+    /// if they do not match.
     fn checked_stamp(&self, expected: &StoreIdentity, sequencer: &dyn Coordinator) -> Result<WritePointer, Error> {
         let floor = WritePointer(self.floor.load(Ordering::Relaxed));
         match self.rows_of(expected).get(Field::Stamp) {
@@ -400,7 +404,7 @@ impl Guarded {
     pub fn stamp(&self, at_least: WritePointer, sequencer: &dyn Coordinator) -> Result<(), Error> {
         match self.stamp_once(at_least, sequencer) {
             // The sequencer has restarted or changed its leader since the store was last checked, and so refuses the
-            // stamp. Check the store against the sequencer again, and try once more.
+            // stamp. Make sure again that neither the store nor the sequencer is an old copy, and try once more.
             Err(Error::StoreRefused(StoreRefusal::NotHandedOut { .. })) => {
                 self.verify_with(sequencer)?;
                 self.stamp_once(at_least, sequencer)
@@ -473,8 +477,8 @@ impl Guarded {
         !self.is_verified.load(Ordering::Acquire) || self.opened.elapsed() >= due
     }
 
-    /// Checks that the store was not wiped or replaced by an old copy, by comparing its stamp (a number that rises
-    /// after each change) with the highest one seen so far. Then it schedules the next such check.
+    /// Fails if the store was wiped or replaced by an old copy, which it finds out by comparing its stamp (a number
+    /// that rises after each change) with the highest one seen so far. Then it schedules the next such check.
     fn check_floor(&self) -> Result<(), StoreError> {
         let began = Instant::now();
         let Some(expected) = self.expected.get() else { return Ok(()) };
@@ -492,8 +496,8 @@ impl Guarded {
     }
 
     /// Handles the error of a call to the store. If the store reports that it lacks changes that it once had, or that
-    /// it belongs to a logged database, it is checked against the sequencer again. The mismatch that the check finds
-    /// replaces the error, because it tells the user what is wrong.
+    /// it belongs to a logged database, its identity record and progress are compared with the sequencer again. A
+    /// mismatch found there replaces the error, because it tells the user what is wrong.
     #[cold]
     fn explain(&self, error: StoreError) -> StoreError {
         self.has_failed.store(true, Ordering::Relaxed);

@@ -18,7 +18,8 @@ pub static OVERLOOKED: OnceLock<fn(&Mismatch) -> bool> = OnceLock::new();
 
 /// A store that does not fit the sequencer, the other stores or the program. Using it would give wrong values.
 ///
-/// `store` is the name under which the program lists the store, or `store` for [`Db::new`](crate::Db::new).
+/// `store` is the name under which the program passed the store when it opened the `Db`, or `store` for
+/// [`Db::new`](crate::Db::new).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Mismatch {
@@ -54,11 +55,11 @@ pub enum Mismatch {
     ListedTwice {
         /// The name of the store that was refused.
         store: StoreName,
-        /// The second name under which the program lists the same store.
+        /// The second name under which the program passed the same store when it opened the `Db`.
         other: StoreName,
     },
-    /// The program lists other shards than the database was written with, so it would look for rows in the wrong
-    /// stores.
+    /// The program opened the `Db` with other stores (shards) than the database was written with, so it would look for
+    /// rows in the wrong stores.
     #[error(
         "store {} holds shard {} of {}, but is listed as {} of {}: list all its shards under their names",
         name(store),
@@ -74,7 +75,7 @@ pub enum Mismatch {
         stored_name: StoreName,
         /// The shards that the store's identity record lists.
         stored: Vec<StoreName>,
-        /// The shards that the program lists.
+        /// The names of the stores that the program passed when it opened the `Db`.
         listed: Vec<StoreName>,
     },
     /// The store has no identity record, although the database exists. The store was wiped, or its address leads to
@@ -88,7 +89,7 @@ pub enum Mismatch {
     Missing {
         /// The name of the store that was refused.
         store: StoreName,
-        /// The name under which the database is registered with the sequencer.
+        /// The database's name in the sequencer's registry, the list of the stores that use this sequencer.
         registration: StoreName,
     },
     /// The store is a part of a logged database, but this `Db` has used it as a direct one.
@@ -124,14 +125,15 @@ pub enum Mismatch {
         /// The name of the store that was refused.
         store: StoreName,
     },
-    /// The sequencer does not know the database, and may have forgotten invalid transactions that wrote to it.
+    /// The sequencer's registry of stores has no entry for the database, so the sequencer may have forgotten invalid
+    /// transactions that wrote to it.
     #[error(
         "the stores belong to {}, which the sequencer has not registered: it was removed, or the sequencer is another \
          one or an older copy. Use the right sequencer; {ATTACH}",
         name(registration)
     )]
     Unregistered {
-        /// The name under which the database is registered with the sequencer.
+        /// The database's name in the sequencer's registry, the list of the stores that use this sequencer.
         registration: StoreName,
     },
     /// The store lacks changes that it once had, so it was replaced by an older copy.
@@ -205,7 +207,7 @@ pub enum Mismatch {
     Placement {
         /// The name of the store that was refused.
         store: StoreName,
-        /// The shards that the program lists.
+        /// The names of the stores that the program passed when it opened the `Db`.
         listed: Vec<StoreName>,
     },
     /// The store has no identity record, and a sample of its versions shows that they were written with another
@@ -233,7 +235,7 @@ pub enum Mismatch {
         /// The feed.
         feed: FeedId,
     },
-    /// A logged database has partitions in a store that the program neither lists nor can
+    /// A logged database has partitions in a store that the program did not pass when it opened the `Db`, and cannot
     /// [connect](crate::Db::with_connector) to.
     #[error(
         "the database has partitions in store {}, which is not listed: add it to the stores file, or to the program's \

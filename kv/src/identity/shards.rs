@@ -1,8 +1,8 @@
 //! All stores of a database, behind the interface of a single store. Each store is a *shard*, and a row's hash decides
 //! which shard has the row.
 //!
-//! The rows that hold the adds to a counter are placed in the same shard as the counter's own row. So a *fold*, which
-//! replaces old adds with their sum, stays within one store.
+//! The rows that hold the adds to a counter are placed in the same shard as the row of the counter's key. So a *fold*,
+//! which replaces old adds with their sum, stays within one store.
 
 mod adoption;
 mod binding;
@@ -23,19 +23,19 @@ use crate::sequencer::Coordinator;
 use crate::sequencer::registry::Entries;
 use crate::store::{AnyStore, DynStore, Page, PageLimits, RowVersion, StoreError, Versions, Write};
 
-/// The function with which a program connects to a store that it has not listed, given the store's name. It is empty
-/// until `Db::with_connector` sets it.
+/// The function with which a program connects to a store that it did not pass when it opened the `Db`, given the
+/// store's name. It is empty until `Db::with_connector` sets it.
 pub(crate) type Connector = Arc<OnceLock<Box<Connect>>>;
 type Connect = dyn Fn(&StoreName) -> Result<Option<AnyStore>, StoreError> + Send + Sync;
 
-/// The stores of a database, with the sequencer that they are checked against.
+/// The stores of a database, with the sequencer that their identity records must name.
 pub(crate) struct Shards {
     all: Vec<Arc<Guarded>>,
     /// Whether the program gave names to the stores. Atomic batches need names: several databases of one sequencer can
     /// each have an unnamed store, so a batch could not say which store it is for.
     are_named: bool,
     sequencer: Arc<dyn Coordinator>,
-    /// Whether the sequencer serves this database alone.
+    /// Whether no other database uses the sequencer.
     pub owns_sequencer: bool,
     pub binding: Binding,
     pub kinds: Kinds,
@@ -63,7 +63,7 @@ impl Shards {
     /// If `shards` is empty, or two stores have the same name.
     pub fn new(mut shards: Vec<(StoreName, AnyStore)>, sequencer: Arc<dyn Coordinator>) -> Shards {
         assert!(!shards.is_empty(), "a database needs a store");
-        // A store's position decides which rows it gets. Sorting by name lets clients list the stores in any order.
+        // A store's position decides which rows it gets. Sorting by name lets clients pass the stores in any order.
         shards.sort_by(|(left, _), (right, _)| left.cmp(right));
         let has_distinct_names = shards.is_sorted_by(|(left, _), (right, _)| left < right);
         assert!(has_distinct_names, "two stores of a database have the same name");

@@ -75,7 +75,7 @@ pub(crate) struct NextStep<'a> {
 pub(crate) struct Applier<'a, I> {
     db: &'a Logged,
     io: &'a I,
-    /// The state that outlives the call: how far each store has confirmed the feed as durable, and which stores are
+    /// The state that outlives the call: up to which entry each store was reported as durable, and which stores are
     /// being repaired.
     repairs: &'a Repairs,
 }
@@ -164,7 +164,8 @@ impl<'a, I: Io> Applier<'a, I> {
             }
             if catch_up.entries.is_empty() {
                 // The feed does not continue from the position of the partition that is furthest behind. Either that
-                // partition's header is out of date, or the examination refuses the partition.
+                // partition's header is out of date, or the examination fails because the sequencer no longer has the
+                // entries that the partition lacks.
                 let at = headers.iter().position(|header| header.position.csn == lowest).expect("it is one of them");
                 let examiner = Examiner::new(self.db, self.io, PartitionCopy { store, partition: partitions[at] });
                 catch_up.answered[at] = Some(examiner.examine(&mut catch_up.undone).await?);
@@ -179,9 +180,9 @@ impl<'a, I: Io> Applier<'a, I> {
         Err(unsteady())
     }
 
-    /// The position below which these partitions must have lost data, because their store has confirmed the entries up
-    /// to there as durable. `None` if that position is unknown, or if the map has one of the partitions in another
-    /// store: a copy that a move is still making is behind without having lost anything.
+    /// The position below which these partitions must have lost data, because the sequencer was told that their store
+    /// has the entries up to there durably. `None` if that position is unknown, or if the map has one of the partitions
+    /// in another store: a copy that a move is still making is behind without having lost anything.
     fn expected_position(&self, store: usize, partitions: &[Partition]) -> Option<FeedPosition> {
         let released = self.repairs.released_by(store)?;
         let are_in_service = partitions.iter().all(|partition| self.db.store_of(*partition) == store);
@@ -196,8 +197,9 @@ impl<'a, I: Io> Applier<'a, I> {
         Ok(CatchUp { store, partitions, answered, entries: Vec::new(), entries_after: CommitNumber(0), undone: 0 })
     }
 
-    /// Returns a trustworthy header for each partition. The header in the store's latest answer serves if it agrees
-    /// with what this process knows of the feed. Otherwise the partition is examined with the sequencer's help.
+    /// Returns a trustworthy header for each partition. The header in the store's latest answer is used if it is on the
+    /// feed's timeline and not ahead of the feed. Otherwise the partition is compared with the feed at the sequencer,
+    /// and the call fails if the feed cannot continue from the partition's position.
     async fn check_headers(&self, catch_up: &mut CatchUp<'_>) -> Result<Vec<Header>, Error> {
         let mut headers = Vec::with_capacity(catch_up.partitions.len());
         for (&partition, answered) in catch_up.partitions.iter().zip(&mut catch_up.answered) {
@@ -290,7 +292,8 @@ impl<'a, I: Io> Applier<'a, I> {
         NextStep { step, garbage: garbage.encode(from, to) }
     }
 
-    /// Runs [`Examiner::examine`] on the copy of a partition that is in service, and returns the copy's header. If the
+    /// Runs [`Examiner::examine`] on a partition in the store that the map assigns it to: fails if the feed cannot
+    /// continue from the partition, removes any writes that a restore has undone, and returns the header. If the
     /// partition moves to another store meanwhile, the examination starts over there.
     pub async fn examine(&self, partition: Partition, undone: &mut u64) -> Result<Header, Error> {
         for _ in 0..ATTEMPTS_MAX {

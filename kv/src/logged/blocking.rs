@@ -24,7 +24,7 @@
 //! | `blocking/own_commits.rs` | lets a reader wait briefly for this process's commits to reach the mirror |
 //! | `blocking/batches.rs` | atomic batches that arrive after a direct database was converted |
 //! | `blocking/failures.rs` | warnings about background work, and the check after a store has looked wrong |
-//! | `blocking/unlisted.rs` | connects to the stores that the program has not listed, such as newly added stores |
+//! | `blocking/unlisted.rs` | connects to stores that the program did not pass to its `Db`, such as new ones |
 //! | `blocking/probe.rs` | finds out which stores answer |
 //! | `blocking/report.rs` | the report that compares the stores with the feed |
 //!
@@ -72,8 +72,8 @@ pub(crate) struct Driver {
     /// The state of the process that opened the database, which starts the list of the states of forked children.
     /// `None` only while the driver is being dropped.
     first: Option<Box<Process>>,
-    /// The table kinds (whether a table has counters or a time to live) that were recently checked against the
-    /// database, so that not every use of a table reads its kind.
+    /// The table kinds (whether a table has counters or a time to live) that were recently found to equal the kinds
+    /// stored in the database, so that not every use of a table reads its kind.
     kinds: Kinds,
     /// The current limit of the row cache, with which a forked child creates its own cache. Accesses are relaxed,
     /// because the value guards no other memory.
@@ -83,11 +83,13 @@ pub(crate) struct Driver {
     /// number changes, and is then read again. Accesses are relaxed, because the number only limits how often table
     /// kinds are read.
     second: AtomicU64,
-    /// The boot ID of the sequencer, plus 1, for which [`Driver::admit`] last checked the stores; 0 before the first
-    /// check. The ID changes when the sequencer restarts or elects a leader. This field is stored with `Release`, so a
-    /// thread that sees the new value also sees that `kinds` was cleared.
+    /// The boot ID of the sequencer, plus 1, for which [`Driver::admit`] last checked that no store is ahead of the
+    /// feed or too far behind it; 0 before the first check. The ID changes when the sequencer restarts or elects a
+    /// leader. This field is stored with `Release`, so a thread that sees the new value also sees that `kinds` was
+    /// cleared.
     verified_in: AtomicU64,
-    /// The feed's timeline at the last check of the stores. A restore of the sequencer starts a new timeline.
+    /// The feed's timeline when the stores were last compared with the feed. A restore of the sequencer starts a new
+    /// timeline.
     timeline: AtomicU64,
     /// Whether all stores exist only in this process's memory, so that the data ends when the driver is dropped.
     is_temporary: bool,
@@ -225,8 +227,9 @@ impl Driver {
         ready(core.view(io, snapshot).has_cached(&rows))
     }
 
-    /// Accepts a new snapshot, which was taken at `now`. For the first snapshot after each restart or election of the
-    /// sequencer, it checks that the stores still match the sequencer.
+    /// Must be called with each new snapshot, which was taken at `now`. For the first snapshot after each restart or
+    /// election of the sequencer, it compares the stores' positions with the feed. It fails with a mismatch if a
+    /// partition is missing, is ahead of the feed, or lacks entries that the sequencer no longer has.
     ///
     /// The check must come before any commit. If the sequencer was replaced by an older copy, the stores are ahead of
     /// its feed. New commits would take the feed past the stores, and so hide the replacement.
@@ -241,7 +244,7 @@ impl Driver {
             let without_feed = Glance { timeline: Timeline(0), looks_sound: false };
             let Glance { timeline: Timeline(timeline), looks_sound } =
                 report::glance(io, core)?.unwrap_or(without_feed);
-            // A store that is down does not fail this check. The next read from that store checks it.
+            // A store that is down is no error here. The next read from that store compares its position with the feed.
             if !looks_sound {
                 self.check(|problem| problem.mismatch().is_some())?;
             }
@@ -256,13 +259,15 @@ impl Driver {
         Ok(())
     }
 
-    /// Checks that every store answers and matches the sequencer's feed, and returns the database's identity.
+    /// Returns the database's identity. Fails if a store with partitions is down, was wiped, holds another database, or
+    /// has a partition from whose position the feed cannot continue.
     pub fn verify(&self) -> Result<Identity, Error> {
         self.check(|_| true)?;
         self.identity()
     }
 
-    /// Compares all stores with the sequencer's feed, and fails with the first problem for which `is_fatal` is true.
+    /// Looks for stores that are down, hold the wrong data, or are ahead of the feed or too far behind it, and fails
+    /// with the first problem for which `is_fatal` is true.
     #[cold]
     fn check(&self, is_fatal: impl Fn(&Error) -> bool) -> Result<(), Error> {
         let Process { core, io, .. } = self.process();
@@ -309,7 +314,8 @@ impl Driver {
     /// and also reports the pass to the sequencer under `alias`, a second name for the database.
     ///
     /// In a logged database, values expire by the time to live that is stored with their table. The tables in
-    /// `expiring` therefore do not decide what expires. The call only checks that they match the stored settings.
+    /// `expiring` therefore do not decide what expires. The call only compares them with the stored settings, and fails
+    /// if they differ.
     pub fn clean(
         &self,
         alias: Option<&StoreName>,
@@ -353,8 +359,8 @@ impl Drop for Driver {
                 built_in.end_abandoned();
             }
             if is_temporary {
-                // The data ends with this process. Remove the database's feed and registration too, or a sequencer
-                // server would keep them for good.
+                // The data ends with this process. Remove the database's feed and its entry in the registry of stores
+                // too, or a sequencer server would keep them for good.
                 let manifest = process.core.manifest();
                 briefly(&*process.io.sequencer, |sequencer| {
                     drop(sequencer.feed(FeedRequest::Remove(manifest.feed())));

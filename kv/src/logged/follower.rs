@@ -1,7 +1,7 @@
 //! [`Follower`], the public API with which an application consumes the committed transactions of a logged database.
 //!
 //! A follower asks the sequencer for the feed's entries and decodes them. It does not use the in-memory copy of the
-//! feed in `feed/`, which serves this process's reads. A consumer may register a *holder*: a name under which the
+//! feed in `feed/`, which serves this process's reads. A consumer may create a *holder*: a name under which the
 //! sequencer remembers how far the consumer has acknowledged the feed, and keeps the later entries for it.
 
 use std::sync::Arc;
@@ -141,7 +141,7 @@ impl Db {
     ///
     /// # Errors
     /// [`Error::NotLogged`] if the database is not logged. [`Error::Feed`] if the sequencer has dropped the holder (the
-    /// name under which it remembers the consumer's position), or cannot register it.
+    /// name under which it remembers the consumer's position), or cannot create it.
     pub fn follow(&self, options: FollowOptions) -> Result<Follower, Error> {
         Follower::new(self.clone(), self.feed("follow the feed")?, options)
     }
@@ -206,9 +206,10 @@ impl Follower {
     ///
     /// # Errors
     /// [`Error::Feed`] if the feed no longer has the next entries, or if a restore of the sequencer has undone entries
-    /// before them. A follower that started without a position of its own gets [`FeedError::Restored`] after any
-    /// restore, until it makes a [first copy](Follower::first_copy) or [acknowledges](Follower::acknowledge) the
-    /// position in that error. After any error, the follower is still at the same commit number as before the call.
+    /// before them. A follower that resumed from its holder's position, and not from `FollowOptions::after`, gets
+    /// [`FeedError::Restored`] after any restore, until it makes a [first copy](Follower::first_copy) or
+    /// [acknowledges](Follower::acknowledge) the position in that error. After any error, the follower is still at the
+    /// same commit number as before the call.
     pub fn poll(&mut self, wait: Duration) -> Result<Vec<Committed>, Error> {
         let began = Instant::now();
         loop {
@@ -358,9 +359,9 @@ impl Follower {
         take: impl FnOnce(&Db) -> Result<(CommitNumber, T), Error>,
     ) -> Result<T, Error> {
         let sequencer = self.db.shards().sequencer();
-        // The end of the feed is read and the consumer's name (its holder) is registered before the snapshot is taken.
-        // The sequencer thus keeps every entry after the snapshot for the consumer. And if the sequencer is restored in
-        // between, the position names the old timeline, so the restore is noticed.
+        // The end of the feed is read and the sequencer is given the consumer's name (its holder) before the snapshot
+        // is taken. The sequencer thus keeps every entry after the snapshot for the consumer. And if the sequencer is
+        // restored in between, the position names the old timeline, so the restore is noticed.
         let end = end(sequencer, self.feed)?;
         hold(sequencer, self.feed, &self.options, Some(end))?;
         let (csn, view) = take(&self.db)?;
@@ -384,8 +385,8 @@ fn is_half_expired(holder: &HolderInfo) -> bool {
     holder.bytes > 0 && now_ms.abs_diff(holder.oldest_ms) > limits.age_ms / 2
 }
 
-/// Registers the holder in `options`, the name under which the sequencer remembers a consumer's position, and returns
-/// that position. A new holder starts at `from`, or else at the end of the feed. Returns `None` if `options` names no
+/// Has the sequencer remember a consumer's position under the name in `options` (the holder), and returns that
+/// position. A new holder starts at `from`, or else at the end of the feed. Returns `None` if `options` names no
 /// holder.
 fn hold(
     sequencer: &dyn Coordinator,

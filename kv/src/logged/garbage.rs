@@ -7,9 +7,9 @@
 //! listed versions hide.
 //!
 //! Every few seconds `maintenance.rs` calls the [`Collector`](collector::Collector) for each store. The collector asks
-//! the sequencer for the bound, reads the records that are due, and deletes each record in the step that removes the
-//! old versions. A record is thus written and deleted in the same steps as the versions that it concerns, so records
-//! and versions agree after any failover.
+//! the sequencer for the visibility bound, reads the records that are due, and deletes each record in the step that
+//! removes the old versions. A record is thus written and deleted in the same steps as the versions that it concerns,
+//! so records and versions agree after any failover.
 //!
 //! Change this folder for which versions are removed and in what portions, for expiry by a time to live, for the
 //! folding of counters, and for getting a full store to work again. `maintenance.rs` decides how often to collect,

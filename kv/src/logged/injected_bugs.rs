@@ -54,8 +54,8 @@ pub enum LoggedBug {
     /// When a partition moves to a store, the store's earlier reports of which entries it no longer needs stay in
     /// force. The sequencer may then drop entries that the moved partition still needs.
     ReleasesStand,
-    /// A move of a partition to another store puts the new copy into service without confirming that the copy is
-    /// durable.
+    /// A move of a partition to another store puts the new copy into service without syncing the copy on the store and
+    /// its replicas.
     CopyUnconfirmed,
     /// A move copies pages from a source partition that is behind the position from which the new copy receives
     /// entries. The entries in between never reach the copy.
@@ -77,7 +77,7 @@ impl Hooks {
     }
 
     /// Returns a store's report of how many replicas have its data durably. A bug raises the count as if all replicas
-    /// had confirmed, including the `recorded` number that the sequencer expects.
+    /// had the data, and to at least `recorded`, the number of replicas that the sequencer expects.
     pub fn confirmation(self, mut confirmation: Confirmation, recorded: u32) -> Confirmation {
         let has_present = self.has(LoggedBug::AbsentReplicasLeftOut) && confirmation.confirmed >= confirmation.replicas;
         if has_present || self.has(LoggedBug::OnlyPrimaryConfirms) {

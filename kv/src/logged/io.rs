@@ -21,7 +21,7 @@ use crate::store::partitions::{Answer, Confirmation, Header, Partition, Read, St
 ///
 /// The calls to the sequencer correspond to methods of [`Coordinator`](crate::Coordinator), and the calls to a store to
 /// methods of [`Partitions`](crate::store::partitions::Partitions). An argument `store` is an index into the sorted
-/// names of the stores that the program has listed, or a number that [`Io::unlisted`] has returned.
+/// names of the stores that the program passed to its `Db`, or a number that [`Io::unlisted`] has returned.
 #[expect(async_fn_in_trait, reason = "each driver knows its own type, and whether its futures are `Send`")]
 pub trait Io {
     /// Sends a request about feeds to the sequencer. If the sequencer refuses the request, the error is
@@ -42,7 +42,8 @@ pub trait Io {
     async fn abort(&self, tx: WritePointer) -> Result<(), Error>;
     /// Asks the sequencer for the write pointers up to which garbage collection may remove old versions.
     async fn clean_bound(&self) -> Result<CleanBound, Error>;
-    /// Enters the database under `name` in the sequencer's registry of stores.
+    /// Enters the database under `name` in the sequencer's registry of stores. Programs refuse to open a database that
+    /// is not in this registry.
     async fn register(&self, name: &StoreName) -> Result<(), Error>;
     /// Whether the sequencer's registry of stores has the database `name`. Returns true if the sequencer cannot tell.
     async fn is_registered(&self, name: &StoreName) -> Result<bool, Error>;
@@ -55,8 +56,9 @@ pub trait Io {
         false
     }
 
-    /// Returns the number by which to address a store that belongs to the database, but that the program has not
-    /// listed. A name gets the same number at every call. Calls to such a store may fail with `Mismatch::Unlisted`.
+    /// Returns the number by which to address a store that belongs to the database, but that the program did not pass
+    /// when it opened the `Db`. A name gets the same number at every call. Calls to such a store may fail with
+    /// `Mismatch::Unlisted`.
     fn unlisted(&self, name: &StoreName) -> usize;
     /// Reads a store's encoded manifest, the record of its database. Returns `None` if the store is not part of a
     /// logged database.
@@ -89,7 +91,7 @@ pub trait Io {
     ) -> Result<Option<Header>, StoreError>;
     /// Reads the headers of partitions, and makes the partitions durable up to these headers on the store's primary.
     /// Waits at most `wait` for the store's replicas, of which at least `replicas` are expected, and reports how many
-    /// have confirmed.
+    /// have the partitions up to these headers.
     async fn confirm(
         &self,
         store: usize,

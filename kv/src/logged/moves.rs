@@ -2,8 +2,8 @@
 //!
 //! The *map*, which the sequencer keeps with the feed, says which store has which partition. To move a partition, a
 //! *mover* copies it to another store, compares the two copies, changes the map, and drops the old copy.
-//! [`CheckedChange::new`] checks a requested change and plans its moves. [`CheckedChange::run`] then repeatedly reads
-//! the map and has a [`Mover`] take the next stage.
+//! [`CheckedChange::new`] refuses an impossible change, such as removing the last store, and plans the moves of any
+//! other. [`CheckedChange::run`] then repeatedly reads the map and has a [`Mover`] take the next stage.
 //!
 //! Change this folder for which partitions move where, for how they are copied, compared and dropped, for the errors
 //! and the progress of `add-store` and `remove-store`, and for how a process finds the store of a partition. `setup/`
@@ -79,21 +79,24 @@ use crate::identity::Mismatch;
 use crate::logged::moves::change::{MoveError, Moved, PartitionMove, StoreChange};
 use crate::store::partitions::Partition;
 
-/// A request to add or remove a store, which was checked against the stores and the map of partitions and can be run.
+/// A request to add or remove a store, which `CheckedChange::new` has found to be possible, with its planned moves.
 pub struct CheckedChange {
     db: Logged,
-    /// The change, naming its store as the map does. The program may list the store under another name.
+    /// The change, naming its store as the map does. The program may have passed the store to its `Db` under another
+    /// name.
     change: StoreChange,
-    /// How many stores the program lists. They have the numbers below this count, and other members have higher
-    /// numbers.
+    /// How many stores the program passed to its `Db`. They have the numbers below this count, and the database's other
+    /// stores have higher numbers.
     listed: usize,
     /// The moves of partitions that the change still needed when it was checked.
     pub plan: Vec<PartitionMove>,
 }
 
 impl CheckedChange {
-    /// Checks that the change can be made, and plans its moves, without writing anything. Returns `None` if none of the
-    /// `listed` stores holds a logged database.
+    /// Plans the moves of a change, without writing anything. Returns `None` if none of the `listed` stores, which the
+    /// program passed to its `Db`, holds a logged database. Fails if a store holds another database, if the store to
+    /// remove is the last one or not in the database, if the store to add would get no partition, or if a partition has
+    /// no usable copy.
     pub async fn new(
         io: &impl Io,
         listed: &[StoreName],
@@ -107,7 +110,8 @@ impl CheckedChange {
         for (_, checked) in stores {
             match checked {
                 // After a restore of the sequencer, the map may name a store that was removed since and is gone for
-                // good. So a member that the program does not list is no reason to refuse the change.
+                // good. So a store of the map that the program did not pass to its `Db` is no reason to refuse the
+                // change.
                 Err(error) if matches!(error.mismatch(), Some(Mismatch::Unlisted { .. })) => {}
                 Err(Error::Store(_)) | Ok(()) => {}
                 Err(error) => return Err(error),
@@ -292,8 +296,9 @@ impl CheckedChange {
         Ok(found)
     }
 
-    /// Searches all listed stores and all members for a usable copy of a partition, and returns the first store that
-    /// has such a copy. If no store has, the call fails with `refusal`, or with a more telling error from the search.
+    /// Searches the stores that the program passed to its `Db`, and the map's other stores, for a usable copy of a
+    /// partition, and returns the first store that has such a copy. If no store has, the call fails with `refusal`, or
+    /// with a more telling error from the search.
     async fn find_whole_copy(&self, io: &impl Io, partition: Partition, mut refusal: Error) -> Result<usize, Error> {
         let unlisted_members = self.db.members().into_iter().filter(|member| *member >= self.listed);
         for store in (0..self.listed).chain(unlisted_members) {

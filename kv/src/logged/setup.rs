@@ -2,22 +2,22 @@
 //!
 //! A logged database consists of several stores and a feed in the sequencer, which cannot be changed in one atomic
 //! step. Any process may die at any point, and a program may be given the wrong stores. So each store records a
-//! *manifest*, which names the database and the store's place in it, and every program checks the manifests before it
-//! uses the stores.
+//! *manifest*, which names the database and the store's place in it, and a program refuses to use a store whose
+//! manifest names another database or another place.
 //!
 //! [`create`] has four steps. Any process may repeat any of them, so a later call completes an interrupted creation:
 //!
 //! 1. The first store is given a manifest. If several creators run at once, the manifest that this store keeps wins.
 //! 2. The other stores are given the same manifest. Each must have it durably on all its replicas before the next.
 //! 3. The feed is created. From then on, a store without a manifest must have lost its data, and is not created again.
-//! 4. The sequencer records the number of each store's replicas, and registers the database. Only a registered database
-//!    can be opened.
+//! 4. The sequencer records the number of each store's replicas, and adds the database to its registry. Only then
+//!    can it be opened.
 //!
-//! [`Logged::open`] and [`verify`] both begin with a [`survey`], which compares the stores that the program lists with
-//! their manifests and with the *map*, the sequencer's record of which store has which partition. A program may list
-//! stores that are not members of the database, so that it can be deployed before a store is added and after a store is
-//! removed. Each store with partitions must have the manifest under its own name. Each other store must have either
-//! that manifest or none.
+//! [`Logged::open`] and [`verify`] both begin with a [`survey`], which compares the *listed* stores, which the program
+//! passed to its `Db`, with their manifests and with the *map*, the sequencer's record of which store has which
+//! partition. A program may list stores that are not members of the database, so that it can be deployed before a store
+//! is added and after a store is removed. Each store with partitions must have the manifest under its own name. Each
+//! other store must have either that manifest or none.
 //!
 //! Change this folder to alter what a store records about its database, the checks at opening, or how new partitions
 //! are filled. Adding and removing stores later belongs to `moves/`, and judging a partition's position to `applier/`.
@@ -58,16 +58,17 @@ pub struct Report {
     pub map: Arc<Map>,
     /// The state of the database's feed. It was read after the stores, so no healthy partition is ahead of it.
     pub feed: FeedInfo,
-    /// Whether the database is in the sequencer's registry of stores. Programs can open only a registered database.
+    /// Whether the database is in the sequencer's registry of stores. If not, programs refuse to open it.
     pub is_registered: bool,
-    /// A report for each store of the database, and for each other listed store that has a problem.
+    /// A report for each store of the database, and for each other store that the program passed to its `Db` and that
+    /// has a problem.
     pub stores: Vec<StoreReport>,
 }
 
 /// The state of one store of a logged database, as [`verify`] has found it.
 #[derive(Debug)]
 pub struct StoreReport {
-    /// The name under which the program lists the store, or its name in the map if the program does not list it.
+    /// The name under which the program passed the store to its `Db`, or else the store's name in the map.
     pub name: StoreName,
     /// The partitions that the map assigns to the store.
     pub partitions: Vec<Partition>,
@@ -81,7 +82,7 @@ pub struct StoreReport {
 /// The decoded manifest of one store, which is the store's record of the database that it belongs to.
 struct StoredManifest {
     manifest: Manifest,
-    /// The name that the store has in the database. A program may list the store under another name.
+    /// The name that the store has in the database. A program may pass the store to its `Db` under another name.
     own_name: StoreName,
 }
 
@@ -107,18 +108,19 @@ async fn read_manifests(io: &impl Io, stores: &[StoreName]) -> Vec<Stored> {
     all
 }
 
-/// The facts against which the manifest of a store is checked.
+/// The manifest that a store must have, and the names for the mismatch error if the store has another or none.
 struct Expected<'a> {
     manifest: &'a Manifest,
     /// The stores that belong to the database. They are used only in error messages.
     members: &'a [StoreName],
-    /// The stores that the program lists. They are used only in error messages.
+    /// The stores that the program passed to its `Db`. They are used only in error messages.
     listed: &'a [StoreName],
 }
 
 impl Expected<'_> {
-    /// Checks that `stored`, the manifest found in a store, is that of the expected database and gives the store the
-    /// name `member`. Errors call the store `store`, the name under which the program lists it.
+    /// Fails with a mismatch unless `stored`, the manifest found in a store, is that of the expected database and gives
+    /// the store the name `member`. Errors call the store `store`, the name under which the program passed it to its
+    /// `Db`.
     fn check(&self, store: &StoreName, member: &StoreName, stored: Option<&StoredManifest>) -> Result<(), Error> {
         let store = store.clone();
         let identity = &self.manifest.identity;
@@ -143,8 +145,8 @@ impl Expected<'_> {
     }
 }
 
-/// Checks the manifest found in the store `listed[at]`. `listed` must have exactly the stores with which the database
-/// is created, in the manifest's order.
+/// Fails unless `stored`, found in the store `listed[at]`, equals `manifest` and gives the store the place `at`.
+/// `listed` must have exactly the stores with which the database is created, in the manifest's order.
 fn check_store(
     manifest: &Manifest,
     listed: &[StoreName],
@@ -154,8 +156,9 @@ fn check_store(
     Expected { manifest, members: manifest.stores(), listed }.check(&listed[at], &manifest.stores()[at], stored)
 }
 
-/// Picks the manifest of the first store that has one, and checks that its database belongs to `sequencer`. If no store
-/// has returned a manifest, the result is the first error among the stores, or `None` if all stores have answered.
+/// Picks the manifest of the first store that has one, and fails if it names another sequencer than `sequencer`. If no
+/// store has returned a manifest, the result is the first error among the stores, or `None` if all stores have
+/// answered.
 fn choose(
     all: &mut Vec<Stored>,
     listed: &[StoreName],
@@ -274,8 +277,8 @@ pub async fn create(io: &impl Io, proposal: &Manifest) -> Result<Manifest, Error
 
 /// Gives the database's manifest to a store that is being added under `name`, unless the store has it already.
 ///
-/// If the sequencer's map of partitions already assigns some to the store, the manifest is only checked. A missing
-/// manifest then means that the store has lost these partitions, which is an error.
+/// If the sequencer's map of partitions already assigns some to the store, nothing is written, and the call fails
+/// unless the store has the manifest. A missing manifest then means that the store has lost these partitions.
 pub(crate) async fn join(io: &impl Io, db: &Logged, map: &Map, name: &StoreName) -> Result<(), Error> {
     let store = db.number_of(io, name);
     let members = Vec::from_iter(map.stores.iter().cloned());
@@ -292,21 +295,22 @@ pub(crate) async fn join(io: &impl Io, db: &Logged, map: &Map, name: &StoreName)
     expected.check(name, name, stored.as_ref())
 }
 
-/// The result of [`survey`]: a database whose stores have been checked against their manifests and the map.
+/// The result of [`survey`]: a database, and for each store whether it has this database's manifest under the right
+/// name.
 pub(crate) struct Survey {
     pub logged: Logged,
     pub info: FeedInfo,
     pub map: Arc<Map>,
-    /// The number of each checked store, with the result of its check. All listed stores are checked, and also the
-    /// unlisted stores that have partitions.
+    /// The number of each store, with an error if its manifest is wrong, or is needed but missing or unreadable. This
+    /// covers all stores that the program passed to its `Db`, and any other stores that have partitions.
     pub stores: Vec<(usize, Result<(), Error>)>,
 }
 
 /// Finds the name that each of the program's stores has in the map, the sequencer's record of the stores. That is
-/// normally the name under which the program lists the store.
+/// normally the name in `listed`, under which the program passed the store to its `Db`.
 ///
-/// A program that lists only one store may call it anything. For a database that was created with only one store, that
-/// store may keep such an alias when the program later lists further stores. In both cases the name comes from the
+/// A program that passes only one store may call it anything. For a database that was created with only one store, that
+/// store may keep such an alias when the program later passes further stores. In both cases the name comes from the
 /// store's manifest, in `all`.
 fn names_in_map(manifest: &Manifest, map: &Map, listed: &[StoreName], all: &[Stored]) -> Vec<StoreName> {
     let mut names = listed.to_vec();
@@ -333,8 +337,9 @@ fn names_in_map(manifest: &Manifest, map: &Map, listed: &[StoreName], all: &[Sto
     names
 }
 
-/// Reads the manifests (records of the database) in the listed stores and the sequencer's map of partitions, and checks
-/// each store against them. Returns `None` if no listed store is part of a logged database.
+/// Reads the manifests (records of the database) in the `listed` stores, which the program passed to its `Db`, and the
+/// sequencer's map of partitions. The result has an error for each store with a wrong manifest, or with partitions but
+/// no manifest. Returns `None` if none of these stores is part of a logged database.
 pub(crate) async fn survey(
     io: &impl Io,
     listed: &[StoreName],
@@ -359,9 +364,9 @@ pub(crate) async fn survey(
             let member = logged.name_of(store);
             let has_partitions = !logged.partitions_in(store).is_empty();
             let stored = match stored {
-                // A store with partitions is asked now if the program has not listed it. It is asked again if it had no
-                // manifest, because it may have been added to the database between the first read and the read of the
-                // map.
+                // A store with partitions is asked now if the program did not pass it to its `Db`. It is asked again if
+                // it had no manifest, because it may have been added to the database between the first read and the
+                // read of the map.
                 None | Some(Ok(None)) if has_partitions => read_manifest(io, store, &member).await,
                 Some(stored) => stored,
                 None => continue,
@@ -397,11 +402,12 @@ impl Logged {
     }
 
     /// Opens the logged database in `stores`, whose names must be sorted. Returns `None` if none of these stores is
-    /// part of a logged database.
+    /// part of a logged database. Fails if a store's manifest is wrong or lost, or if the sequencer does not know the
+    /// database.
     ///
-    /// A store that is down is not checked, and does not keep the database from opening. That is safe because every
-    /// read checks the partition's header, which names a timeline of this database's feed. So a store of another
-    /// database cannot pass for the missing store later.
+    /// A store that is down does not keep the database from opening, although its manifest cannot be read. That is safe
+    /// because every read refuses a partition whose header does not name a timeline of this database's feed. So a store
+    /// of another database cannot pass for the missing store later.
     pub async fn open(
         io: &impl Io,
         stores: &[StoreName],
@@ -432,8 +438,9 @@ impl Logged {
     }
 }
 
-/// Compares the stores with their manifests and with the feed, and reports their state without changing anything.
-/// Returns `None` if none of the stores is part of a logged database.
+/// Reports for each store whether it has this database's manifest, and whether the feed can continue from each of its
+/// partitions. A store that fails either test gets a problem in the report. The call changes nothing. Returns `None` if
+/// none of the stores is part of a logged database.
 pub async fn verify(
     io: &impl Io,
     stores: &[StoreName],

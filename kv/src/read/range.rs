@@ -1,4 +1,4 @@
-//! Scans of a range of keys, in a plain table or in one of counters.
+//! Scans of a range of keys, in a table of ordinary values or in one of counters.
 
 use std::ops::Range;
 
@@ -13,7 +13,7 @@ pub struct Entries<'a, S> {
     scan: TableScan<'a, S>,
 }
 
-/// The scan that fits the table: a table of counters needs its adds summed, and a plain table does not.
+/// The scan that fits the table: a table of counters needs its adds summed, and any other table does not.
 enum TableScan<'a, S> {
     Plain(Box<RowScan<'a, S>>),
     Counters(Box<CounterScan<'a, S>>),

@@ -46,8 +46,8 @@ pub struct Table {
     prefix: Arc<[u8]>,
     time_to_live: Option<Duration>,
     has_adds: bool,
-    /// A hash of the name and the table kind (whether the table has adds or a time to live). Each call checks that a
-    /// table is used as its stored kind, and can compare this hash instead of the fields.
+    /// A hash of the name and the table kind (whether the table has adds or a time to live). Each read or write fails
+    /// if a table is not used as its stored kind, and that check can compare this hash instead of the fields.
     fingerprint: u64,
 }
 

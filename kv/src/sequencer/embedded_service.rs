@@ -14,8 +14,8 @@ use seriatim_engine::{Embedded, EmbeddedError, StoreReportError};
 
 use crate::lock;
 
-/// The time after which a participant's store is registered with the sequencer again, because an operator may have
-/// removed the registration meanwhile. The network client does the same.
+/// The time after which a participant's store is added again to the sequencer's list of the stores that need cleaning,
+/// because an operator may have removed the entry meanwhile. The network client does the same.
 const TRUSTED_FOR: Duration = Duration::from_secs(5);
 
 /// An embedded sequencer for a [`TransactionContext`](seriatim_client::TransactionContext). Clones share it.
@@ -26,8 +26,8 @@ const TRUSTED_FOR: Duration = Duration::from_secs(5);
 pub struct EmbeddedService {
     sequencer: Embedded,
     label: Option<Arc<str>>,
-    /// The time at which each participant's store was last registered with the sequencer. The key `None` stands for all
-    /// participants that do not name their store.
+    /// The time at which each participant's store was last added to the sequencer's list of the stores that need
+    /// cleaning. The key `None` stands for all participants that do not name their store.
     registered: Arc<Mutex<HashMap<Option<StoreName>, Instant>>>,
 }
 
@@ -48,9 +48,9 @@ impl EmbeddedService {
         &self.sequencer
     }
 
-    /// The name to register for participants (the program's adapters for its stores) that do not name their store. No
-    /// cleaner ever reports this placeholder as cleaned, so the sequencer keeps hiding the invalid writes of those
-    /// participants.
+    /// The name to add to the sequencer's list of the stores that need cleaning, for participants (the program's
+    /// adapters for its stores) that do not name their store. No cleaner ever reports this placeholder as cleaned, so
+    /// the sequencer keeps hiding the invalid writes of those participants.
     ///
     /// Returns `None` if the program has registered a store with the sequencer by hand. The program is then trusted to
     /// have registered all its stores. The stores of a `Db` and those in `for_participants` were registered
@@ -139,7 +139,7 @@ impl TransactionService for EmbeddedService {
 
     fn register_participant(&self, store: Option<&StoreName>) -> Result<(), Error> {
         // The lock is held during the call to the sequencer, because other participants of the same store must not
-        // write before the store is registered either.
+        // write before the sequencer has noted that this store may need cleaning either.
         let mut registered = lock(&self.registered);
         let now = Instant::now();
         if registered.get(&store.cloned()).is_some_and(|asked| now - *asked < TRUSTED_FOR) {

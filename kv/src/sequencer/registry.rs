@@ -1,7 +1,7 @@
 //! The calls that the two sequencers of this project offer beyond [`Coordinator`], and helpers for their registry.
 //!
-//! The *registry* is the sequencer's durable list of registered stores, each with the write pointer up to which the
-//! store has been cleaned. It also holds *bookmarks*: named write pointers that clients can only raise.
+//! The *registry* is the sequencer's durable list of the stores that transactions write to, each with the write pointer
+//! up to which the store has been cleaned. It also holds *bookmarks*: named write pointers that clients can only raise.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +14,8 @@ use seriatim_wire::SequencerId;
 
 use super::{BeginFailure, Begun, Coordinator, FeedFailure, StoreFailure, TransportError, WritesFailure};
 
-/// Access to a sequencer's ID, registered stores and feeds. Only this crate can create or use the value. A
-/// [`Coordinator`] that wraps another passes it on in [`Coordinator::registry_access`].
+/// Access to a sequencer's ID, its feeds, and its list of the stores that transactions write to. Only this crate can
+/// create or use the value. A [`Coordinator`] that wraps another passes it on in [`Coordinator::registry_access`].
 #[derive(Clone, Copy)]
 pub struct Registry<'a>(pub(crate) &'a dyn BuiltInSequencer);
 
@@ -32,16 +32,16 @@ pub(crate) trait BuiltInSequencer {
     /// The sequencer's ID, which the stores of a database record in order to recognise their sequencer.
     fn sequencer(&self) -> SequencerId;
 
-    /// Lists the registered stores and the bookmarks (named write pointers that clients can only raise). Returns `None`
-    /// if the server is of an earlier release, which cannot list them.
+    /// Lists the stores whose cleaning the sequencer waits for, and the bookmarks (named write pointers that clients
+    /// can only raise). Returns `None` if the server is of an earlier release, which cannot list them.
     fn entries(&self) -> Result<Option<Vec<(StoreName, RegisteredStore)>>, TransportError>;
 
     /// A handle to this sequencer whose calls each fail after `limit`. Returns `None` for an embedded sequencer, whose
     /// calls have no time limit.
     fn limited_to(&self, limit: Duration) -> Option<Box<dyn Coordinator>>;
 
-    /// Removes a registered store or a bookmark from the registry. Failures are ignored, since the client may lack the
-    /// right to remove the entry.
+    /// Removes the entry `name` from the sequencer's registry of stores and named write pointers. Failures are ignored,
+    /// since the client may lack the right to remove the entry.
     fn try_remove(&self, name: &StoreName);
 
     /// Waits briefly for the aborts that [`Coordinator::abandon`] has requested without waiting for them.
@@ -53,7 +53,8 @@ pub(crate) trait BuiltInSequencer {
     /// The number of ended transactions whose outcome the sequencer still remembers.
     fn outcomes(&self) -> Result<u64, TransportError>;
 
-    /// The implementation of [`Coordinator::commit_with_writes`].
+    /// Commits a transaction, and logs its writes as one entry of `feed`. This implements
+    /// [`Coordinator::commit_with_writes`].
     fn commit_to_feed(
         &self,
         tx: WritePointer,
@@ -72,7 +73,8 @@ pub(crate) trait BuiltInSequencer {
         all: &[(WritePointer, &ChangeSet, FeedWrites<'_>)],
     ) -> Vec<Result<CommitNumber, WritesFailure>>;
 
-    /// The implementation of [`Coordinator::feed`].
+    /// Sends the sequencer a request about feeds, such as to create, list or read one, and waits for the reply. This
+    /// implements [`Coordinator::feed`].
     fn ask_feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure>;
 
     /// The sequencer itself, if it runs in this process.
@@ -96,9 +98,9 @@ pub(crate) fn briefly<T>(sequencer: &dyn Coordinator, act: impl FnOnce(&dyn Coor
 /// Raises a bookmark (a named write pointer in the sequencer's registry) to `to`, and creates the bookmark if
 /// necessary.
 ///
-/// `run` is the run of the sequencer (the time from one start or election to the next) that the caller has checked. The
-/// sequencer refuses the request in any other run. It may have been restarted from an older copy of its data, and the
-/// raised bookmark would make that copy look current.
+/// `run` is the run of the sequencer (the time from one start or election to the next) in which the caller found that
+/// the sequencer is no old copy. The sequencer refuses the request in any other run. It may have been restarted from an
+/// older copy of its data, and the raised bookmark would make that copy look current.
 pub(crate) fn raise(
     sequencer: &dyn Coordinator,
     run: u64,
@@ -115,8 +117,8 @@ pub(crate) fn raise(
     }
 }
 
-/// A copy of the sequencer's registry at one moment: its registered stores and its bookmarks, which are named write
-/// pointers that clients can only raise.
+/// A copy of the sequencer's registry at one moment: the stores whose cleaning it waits for, and its bookmarks, which
+/// are named write pointers that clients can only raise.
 pub(crate) struct Entries(Vec<(StoreName, RegisteredStore)>);
 
 /// A restore of the sequencer from a backup, as the sequencer has noted it in a bookmark.

@@ -26,8 +26,8 @@ const SEND_WITHIN: Duration = Duration::from_secs(30);
 
 /// A connection to a server.
 pub(super) trait Connection: Sized {
-    /// Returns false if the connection is known to be lost. A driver may skip the check if `request` is a read, because
-    /// a failed read can be repeated on a new connection.
+    /// Returns false if the connection is known to be lost. A driver may return true without looking at the socket if
+    /// `request` is a read, because a failed read can be repeated on a new connection.
     fn is_open(&mut self, request: Request) -> bool;
 
     /// Makes a round trip that changes nothing.
@@ -81,9 +81,9 @@ impl Failure {
         Failure::new(Fault::Unavailable, source)
     }
 
-    /// The failure of a request that ran, but found that the store lacks the version that
-    /// [`Store::require_version`](super::Store::require_version) demands. A write has then changed the store, so it
-    /// gets `Fault::TimedOut`, which reports that it may have taken effect and prevents another attempt.
+    /// The failure of a request that ran, but found that the store has lost rows: it lacks the version that
+    /// [`Store::require_version`](super::Store::require_version) told it to watch. A write has then changed the store,
+    /// so it gets `Fault::TimedOut`, which reports that it may have taken effect and prevents another attempt.
     pub fn lacks_required_version(request: Request) -> Failure {
         Failure::new(if request == Request::Read { Fault::Refused } else { Fault::TimedOut }, RequiredVersionMissing)
     }

@@ -16,7 +16,7 @@
 //!
 //! fjall trusts the page cache, and takes a damaged record for the end of its journal, so it could drop acknowledged
 //! writes without an error. This store therefore records how much is synced, in a file called the *sync mark*, and
-//! verifies all of fjall's files against that mark before fjall opens them.
+//! refuses to open if fjall's files are damaged or lack a write that the mark covers.
 //!
 //! # The path of a call
 //!
@@ -132,8 +132,8 @@ pub struct FjallStore {
 }
 
 impl FjallStore {
-    /// Opens the store in a directory. A missing directory is created with mode 0700. Opening reads and verifies all
-    /// files of the store, drops a write that a crash has torn, and makes the remaining writes durable.
+    /// Opens the store in a directory. A missing directory is created with mode 0700. Opening verifies the checksums of
+    /// the store's files, drops a write that a crash has torn, and makes the remaining writes durable.
     ///
     /// # Errors
     /// If another process has locked the store, or synced data is damaged or missing. Nothing is changed in these
@@ -144,7 +144,8 @@ impl FjallStore {
         open().map_err(|source| StoreError::Refused { action: "open", source })
     }
 
-    /// Repairs what a crash has left in a verified directory, and lets fjall open it.
+    /// Takes a directory in which no synced data is damaged or missing, drops what a crash has left half written, and
+    /// lets fjall open it.
     fn open_verified(directory: &Path, verified: Verified, durability: Durability) -> Result<FjallStore, BoxError> {
         // This release creates the sync mark, the file that records how much is durable, before any data. So data
         // without that file was written by an earlier release.

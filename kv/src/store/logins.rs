@@ -83,7 +83,7 @@ impl<A: HasLogin> Logins<A> {
     }
 
     /// Reads the store's address from the source, and records its login as the newest if it has changed. If the source
-    /// cannot be read, perhaps because the file is being written, the known logins stay as they are.
+    /// cannot be read, perhaps because the file is being written, the newest and the previous login stay as they are.
     fn renew(&self) -> Arc<Known<A>> {
         let known = self.known.load_full();
         let text = self.source.get().and_then(|source| source());

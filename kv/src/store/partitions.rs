@@ -255,9 +255,9 @@ pub trait Partitions: Send + Sync {
     /// If the store cannot answer.
     fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError>;
 
-    /// Checks that a logged database can be created in this store, and changes nothing. Returns a text that identifies
-    /// the store: it is the same for all addresses of this store, and no other store has it now. The caller can so
-    /// detect a store that is listed twice.
+    /// Fails if the store's settings or the user's rights rule a logged database out, and changes nothing. Returns a
+    /// text that identifies the store: it is the same for all addresses of this store, and no other store has it now.
+    /// The caller can so detect a store that it was given twice, under different addresses.
     ///
     /// # Errors
     /// If the store's settings or the user's rights would make [`Partitions::create`] fail.
@@ -328,14 +328,14 @@ pub trait Partitions: Send + Sync {
         self.confirm(partitions, replicas, wait)
     }
 
-    /// A message for the operator that says why a replica did not confirm the last [`Partitions::confirm`], and what to
-    /// do. `None` if all replicas that the primary knows of have confirmed.
+    /// A message for the operator that says why the last [`Partitions::confirm`] could not prove its write durable on
+    /// some replica, and what to do. `None` if it could for all replicas that the primary knows of.
     fn why_unconfirmed(&self) -> Option<String> {
         None
     }
 
-    /// A warning for the operator if the store may lose writes even though it has confirmed them, for example because
-    /// it keeps no log on disk. `None` if there is no such risk, or if the store does not answer.
+    /// A warning for the operator if the store may lose writes even though it has reported them as durable, for example
+    /// because it keeps no log on disk. `None` if there is no such risk, or if the store does not answer.
     fn risk(&self) -> Option<String> {
         None
     }
@@ -424,7 +424,8 @@ pub(super) fn confirm_creation(store: &impl Partitions, partitions: &[Partition]
     require_replicas(replicas::Counts { replicas, confirmed, why: store.why_unconfirmed() })
 }
 
-/// Returns an error for the creation of a logged database, unless all replicas have confirmed the creation.
+/// Returns an error for the creation of a logged database, unless all replicas have acknowledged the writes that
+/// created it.
 #[cfg(any(feature = "redis", feature = "postgres"))]
 pub(super) fn require_replicas(counts: replicas::Counts) -> Result<(), StoreError> {
     if counts.has_all(0) {

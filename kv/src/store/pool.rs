@@ -51,7 +51,8 @@ struct State<C> {
     leases: usize,
     /// The callers that wait for a lease, oldest first. A message on a caller's channel hands it a lease.
     waiting: VecDeque<SyncSender<()>>,
-    /// A temporary limit, which replaces the pool's own after the server has refused a connection as one too many.
+    /// A temporary limit, which replaces the configured limit after the server has refused a connection as one too
+    /// many.
     lowered: Option<LoweredLimit>,
     /// Set when the server refused a connection while the pool had no other. Such a server is more likely down than
     /// full, so the lowered limit is lifted as soon as the server answers again.

@@ -27,8 +27,9 @@
 //! # The path of a call
 //!
 //! Connecting parses the address, logs in to its hosts in turn, and keeps a session with the primary. Each call takes a
-//! session from a pool, and sends its statements together with checks of the server in one round trip. The session
-//! classifies a failure as refused or in doubt, and the pool repeats the call if that is safe.
+//! session from a pool, and sends its statements in one round trip with a query that fails the call if the server is a
+//! standby, has turned read-only, or has lost rows. The session classifies a failure as refused or in doubt, and the
+//! pool repeats the call if that is safe.
 //!
 //! # Which changes belong here
 //!
@@ -44,7 +45,7 @@
 //! | `postgres/confirm.rs` | waiting until the primary and its standbys have synced |
 //! | `postgres/convert.rs` | turning a direct store into a logged store |
 //! | `postgres/table.rs` | creating the table, and the advice for a role that lacks a right |
-//! | `postgres/session.rs` | one connection: transactions, prepared statements, checks of the server |
+//! | `postgres/session.rs` | one connection: transactions, prepared statements, refusing a server that is no primary |
 //! | `postgres/hosts.rs` | choosing the primary among the hosts of an address |
 //! | `postgres/login.rs` | connecting and logging in to one server |
 //! | `postgres/ssl.rs` | `sslmode`, its files, and the TLS handshake |
@@ -159,17 +160,16 @@ pub struct PostgresStore {
     /// True if the table was missing when the store connected, and this store has not created it since. Relaxed
     /// ordering is enough, because a second attempt to create the table does no harm.
     lacks_table: AtomicBool,
-    /// The reason why some standby did not confirm during the last call of [`Partitions::confirm`], as advice for the
-    /// operator.
+    /// The reason why some standby was not seen to sync the write of the last call of [`Partitions::confirm`], as
+    /// advice for the operator.
     why_unconfirmed: ArcSwapOption<String>,
 }
 
 impl PostgresStore {
     /// Connects to `postgres://USER:PASSWORD@HOST:PORT/DATABASE?sslmode=verify-full`. The address may have libpq's
-    /// options and its
-    /// `key=value` form, or a form of JDBC, SQLAlchemy, Prisma or pgx. It may name several hosts, or a
+    /// options and its `key=value` form, or a form of JDBC, SQLAlchemy, Prisma or pgx. It may name several hosts, or a
     /// pooler in transaction mode. Writes use `synchronous_commit = on`, whatever the server's default. With
-    /// [`Durability::Sync`], every connection and every write checks that `fsync` is on.
+    /// [`Durability::Sync`], connecting and writing fail if the server's `fsync` is off.
     ///
     /// # Errors
     /// If there is no primary, the table is missing and cannot be created, or the server is less durable than
@@ -226,7 +226,8 @@ impl PostgresStore {
     /// Runs a statement of a direct database on a pooled connection, and returns the lines of its result.
     ///
     /// `row` is the first row that the statement concerns. If that is a reserved row, which holds the store's identity,
-    /// the statement runs without the check for lost rows that [`Store::require_version`] sets up.
+    /// the statement runs even if the table has lost rows. Any other statement then fails (see
+    /// [`Store::require_version`]).
     fn ask(
         &self,
         action: &'static str,

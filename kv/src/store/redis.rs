@@ -2,7 +2,7 @@
 //!
 //! Redis has no versions and no rollback, may sync late or never, and replicates asynchronously. This driver builds
 //! versioned rows from sorted sets and hashes, makes each change atomic with one Redis transaction or one script, and
-//! checks that the server is a primary whose settings keep the promised durability.
+//! refuses a server that is no primary, or whose settings do not keep the promised durability.
 //!
 //! A direct database has these keys, and touches no others:
 //!
@@ -14,14 +14,14 @@
 //! logged database.
 //!
 //! A call of a direct database starts in this file, and a call of a logged database in `partitions.rs`. Both build
-//! commands. `servers.rs` picks a connection to the right primary. `session.rs` adds checks of the server's role and
-//! settings to the same round trip, and `transport.rs` writes the bytes.
+//! commands. `servers.rs` picks a connection to the right primary. `session.rs` asks in the same round trip whether the
+//! server is still a primary with safe settings, and fails the call if not, and `transport.rs` writes the bytes.
 //!
 //! | file in `redis/` | job |
 //! |---|---|
 //! | `address.rs` | the forms and options of an address |
 //! | `servers.rs`, `sentinel.rs`, `cluster.rs`, `cluster/` | finding the primary for a call, also after a failover |
-//! | `session.rs`, `settings.rs` | checks of a server's role and settings, and the meaning of its errors |
+//! | `session.rs`, `settings.rs` | refusing replicas and unsafe settings; the meaning of a server's errors |
 //! | `transport.rs`, `reply.rs` | connecting, TLS, logging in, and the Redis protocol |
 //! | `scan.rs` | scans of a direct database |
 //! | `keys.rs` | the key names and hash slots of a logged database |
@@ -29,7 +29,7 @@
 //! | `create.rs`, `convert.rs` | creating a logged database, in an empty store or from a direct database |
 //! | `confirm.rs`, `rounds.rs`, `replication.rs` | proving that a write is durable on the primary and its replicas |
 //! | `source.rs` | reading other programs' keys, for `seriatim tables import` |
-//! | `plain.rs` | unchecked connections for benchmarks |
+//! | `plain.rs` | bare connections on which benchmarks send any commands |
 //!
 //! A change belongs here if it is specific to Redis. Pooling, the rules for repeating a request, socket options and the
 //! checks of certificates are shared with PostgreSQL, and belong to the parent folder.
@@ -94,9 +94,9 @@ const REMOVE: &str = "for i = 1, #KEYS - 1 do \
                           if redis.call('EXISTS', KEYS[i + 1]) == 0 then redis.call('ZREM', KEYS[1], ARGV[3 * i]) end \
                       end";
 
-/// The script that writes one version of a database's own record. Redis checks for free memory only at a script's first
-/// write. Here that write is a removal, so the script runs even on a full server. The read at the start makes the
-/// script fail in a logged store, before it writes anything.
+/// The script that writes one version of a reserved row, in which a database keeps facts such as the store's identity.
+/// Redis checks for free memory only at a script's first write. Here that write is a removal, so the script runs even
+/// on a full server. The read at the start makes the script fail in a logged store, before it writes anything.
 const PUT_RECORD: &str = "redis.call('ZRANGEBYLEX', KEYS[1], '+', '-') \
                           redis.call('ZREMRANGEBYLEX', KEYS[2], ARGV[1], ARGV[2]) \
                           redis.call('ZADD', KEYS[2], 0, ARGV[3]) redis.call('ZADD', KEYS[1], 0, ARGV[4])";
@@ -105,11 +105,11 @@ const PUT_RECORD: &str = "redis.call('ZRANGEBYLEX', KEYS[1], '+', '-') \
 pub struct RedisStore {
     servers: Servers,
     location: Location,
-    /// The command that looks for the version that [`Store::require_version`] demands. It is sent along with each
-    /// request for a table's rows, to notice a server that has lost data.
+    /// The command that looks for the version that [`Store::require_version`] has named. It is sent along with each
+    /// request for a table's rows. If it finds nothing, the server has lost data and the request fails.
     required: ArcSwapOption<Cmd>,
-    /// Set once the server has denied `EVAL` to a scan. Later scans then use plain commands at once. Relaxed ordering
-    /// is enough, because the flag guards no other memory.
+    /// Set once the server has denied `EVAL` to a scan. Later scans then use commands without a script at once. Relaxed
+    /// ordering is enough, because the flag guards no other memory.
     denies_scripts: AtomicBool,
     /// The write that the last call of [`Partitions::confirm_routinely`] made, on a server that syncs only once a
     /// second. The next call proves that this write has been synced, and returns the headers as they were at this
@@ -131,8 +131,8 @@ impl RedisStore {
     /// A cluster, Sentinels and the option `key-prefix` need a logged database.
     ///
     /// [`Durability::Sync`] requires that the server syncs before it replies (`appendonly yes`, `appendfsync always`,
-    /// `no-appendfsync-on-rewrite no`) and evicts nothing (`maxmemory-policy noeviction`). Every connection and every
-    /// write checks these settings. A logged database also accepts `volatile-*` eviction and, from Redis 7.2 on,
+    /// `no-appendfsync-on-rewrite no`) and evicts nothing (`maxmemory-policy noeviction`). Connecting and writing fail
+    /// if the settings differ. A logged database also accepts `volatile-*` eviction and, from Redis 7.2 on,
     /// `appendfsync everysec` and a server without `CONFIG`. An empty server with these weaker settings is accepted
     /// too, because it may become logged, but direct writes to it are refused.
     ///
@@ -174,8 +174,8 @@ impl RedisStore {
     }
 
     /// Runs the commands of a direct database in one round trip, and returns their replies. `row` is the first row that
-    /// the commands touch. If that row holds one of the database's own records, the check of [`Store::require_version`]
-    /// is left out.
+    /// the commands touch. If that is a reserved row, such as the store's identity, the call works even if the store
+    /// has lost rows. Any other call then fails (see [`Store::require_version`]).
     fn ask_all<T: FromRedisValue>(
         &self,
         action: &'static str,
@@ -322,8 +322,8 @@ impl Store for RedisStore {
     }
 
     /// Only a script can limit the bytes of a reply, and a script would slow every read down. So the first read of a
-    /// row, which has a small `limit`, fetches only the newest version with a plain command. A read with a larger
-    /// `limit` uses the script of a scan.
+    /// row, which has a small `limit`, fetches only the newest version, without a script. A read with a larger `limit`
+    /// uses the script of a scan.
     fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
         if limit > VERSIONS_FIRST {
             return scan_row(self, row, at_most, limit);

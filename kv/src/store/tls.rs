@@ -204,7 +204,8 @@ pub(super) fn explain(error: &(dyn Error + 'static)) -> Option<String> {
     })
 }
 
-/// Checks a server's certificate as thoroughly as [`Verify`] asks for.
+/// Fails the handshake if the server's certificate is not from a trusted authority, or is for another host. [`Verify`]
+/// says which of these two tests apply.
 ///
 /// Even if any certificate is accepted, the server has to prove that it has the certificate's private key, because
 /// PostgreSQL's channel binding relies on that. The proof is checked against the bare public key, so that it also works

@@ -20,11 +20,11 @@ use crate::sequencer::{
 /// nothing.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HiddenFeatures {
-    /// Turns each begin with a label into a plain begin.
+    /// Turns each begin with a label into a begin without one.
     pub labels: bool,
     /// Makes [`Coordinator::has_queues`] return false, so that a database never queues for a contended key.
     pub queues: bool,
-    /// Makes every attempt to record an atomic batch fail as unsupported.
+    /// Makes every attempt to put an atomic batch into the sequencer's log fail as unsupported.
     pub recording_batches: bool,
     /// Makes the calls that lease atomic batches and report on them fail as unsupported.
     pub applying_batches: bool,
@@ -54,7 +54,7 @@ pub trait CoordinatorInterceptor: Send + Sync + 'static {
         forward(changes)
     }
 
-    /// Handles the recording of an atomic batch.
+    /// Handles the request that puts an atomic batch's writes into the sequencer's log.
     fn record(
         &self,
         changes: ChangeSet,

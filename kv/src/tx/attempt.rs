@@ -137,9 +137,9 @@ impl<'a> Beginning<'a, '_> {
         self.start(begun, taken, contender.is_queued())
     }
 
-    /// Takes charge of a transaction that the sequencer has begun, and checks that the stores may be read at its
-    /// snapshot. `taken` is a time before the begin was sent, and `is_queued` says whether the begin waited in the
-    /// queue of a hot key.
+    /// Takes charge of a transaction that the sequencer has begun. If a store does not match the sequencer, for example
+    /// because either is an older copy, it ends the transaction and fails. `taken` is a time before the begin was sent,
+    /// and `is_queued` says whether the begin waited in the queue of a hot key.
     pub fn start(self, begun: Begun, taken: Instant, is_queued: bool) -> Result<(Started<'a>, Open<'a>), Error> {
         let coordinator = &*self.backend.coordinator;
         let timeout = Duration::from_millis(self.options.timeout_ms.unwrap_or(SHORT_TIMEOUT_MS_DEFAULT));

@@ -35,7 +35,7 @@ pub(crate) struct End {
     pub csn: Option<CommitNumber>,
     /// True if the reply to the commit was lost and the outcome was resolved afterwards.
     pub settled: bool,
-    /// True for an atomic batch that the sequencer has recorded, but that is not known to be applied to all its stores.
+    /// True for an atomic batch that is in the sequencer's log, but may not have been applied to all its stores yet.
     /// The batch commits once it is applied.
     pub pending: bool,
 }

@@ -41,7 +41,8 @@ pub(crate) struct Touched {
     /// prefixes. The set is empty unless the transaction is serializable.
     pub marks: BTreeSet<ChangeId>,
     pub reads: Reads,
-    /// The written tables whose table kind (plain, with adds, or with a time to live) the commit has to check or store.
+    /// The written tables whose table kind (plain, with adds, or with a time to live) the commit has to store, or
+    /// compare with the stored kind. The commit fails if they differ.
     /// [`Mode::needs_table`](crate::db::backend::Mode::needs_table) selects them.
     pub tables: Vec<Table>,
     /// The topic and the payload of each message that the transaction has emitted for the feed.

@@ -40,8 +40,8 @@ struct Direct {
 
 impl DirectRows {
     /// Opens the direct rows of all stores. If a store already has a manifest (the record that names the new logged
-    /// database), the rows are checked against the sequencer as a program would check them, and must be of the database
-    /// that the manifest names.
+    /// database), the call fails if the rows are an old copy, were written with another sequencer, or are not of the
+    /// database that the manifest names.
     pub fn open(db: &Db, parts: &Parts) -> Result<DirectRows, Error> {
         let view = |takes_puts| {
             let all = db.shards().all().iter().zip(&parts.0).map(|(store, part)| {

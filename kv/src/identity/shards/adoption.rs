@@ -21,8 +21,8 @@ const SAMPLE_ROWS: usize = 256;
 /// of two shards by chance only once in eight million cases.
 const KEYS_TELLING: usize = 24;
 /// The prime factors by which a program's list of shards may be too short. If the real number of shards is `factor`
-/// times the listed number, all keys of a store agree in their hash modulo that larger number. Every multiple from 2 to
-/// 36 contains one of these primes.
+/// times the number that the program opened the `Db` with, all keys of a store agree in their hash modulo that larger
+/// number. Every multiple from 2 to 36 contains one of these primes.
 const FACTORS: [u64; 11] = [2, 3, 5, 7, 11, 13, 17, 19, 23, 29, 31];
 /// The number of a store's newest sampled versions whose transactions are looked up in the sequencer.
 const VERSIONS_ASKED: usize = 8;
@@ -30,8 +30,9 @@ const VERSIONS_ASKED: usize = 8;
 /// lower pointer. Versions below it were loaded by other means, and say nothing about the sequencer.
 const FIRST_ISSUED: WritePointer = WritePointer(1_577_836_800_000 * POINTERS_PER_MS);
 
-/// Checks a list of stores of which none has an identity record. Fails if a store is known to be wiped, or if its rows
-/// were written with other shards or another sequencer. Returns whether any store has rows of a table.
+/// Checks a list of stores of which none has an identity record. Fails if the sequencer's registry shows that a store
+/// was wiped, or if its rows were written with other shards or another sequencer. Returns whether any store has rows of
+/// a table.
 pub(super) fn check(shards: &Shards, entries: Option<&Entries>, snapshot: &Snapshot) -> Result<bool, Error> {
     let count = shards.all().len() as u64;
     let mut keys_by_store = Vec::new();
@@ -61,8 +62,8 @@ pub(super) fn check(shards: &Shards, entries: Option<&Entries>, snapshot: &Snaps
     }
 }
 
-/// Checks a store that has no identity record against the sequencer's registry, `entries`. If a registered database has
-/// a store at the same address, this store must have been wiped, and is refused.
+/// Checks a store that has no identity record against the sequencer's registry, `entries`. If a database in that
+/// registry has a store at the same address, this store must have been wiped, and is refused.
 fn check_location(shard: &Guarded, entries: Option<&Entries>) -> Result<(), Error> {
     let suffix = location_suffix(&shard.unguarded().location());
     let is_here = |name: &str| name.starts_with("tables/") && suffix.as_ref().is_some_and(|end| name.ends_with(end));
@@ -78,8 +79,8 @@ fn check_location(shard: &Guarded, entries: Option<&Entries>) -> Result<(), Erro
 }
 
 impl Shards {
-    /// Checks, before any store is changed, that every store can become part of a logged database. Otherwise a creation
-    /// could fail halfway, for example when two listed addresses lead to the same store.
+    /// Fails if a store's settings or the user's rights do not allow creating a logged database there, or if two of the
+    /// `Db`'s addresses lead to the same store. It changes nothing, so that a creation does not fail halfway.
     pub fn check_creation(&self) -> Result<(), Error> {
         let mut seen = BTreeMap::new();
         for shard in self.all() {
@@ -92,12 +93,12 @@ impl Shards {
     }
 
     /// Fails if the stores of a logged database were all wiped: no store has a manifest (the record that names its
-    /// database), although the sequencer has registered a database at the address of one of them. The checks for direct
+    /// database), although the sequencer's registry has a database at the address of one of them. The checks for direct
     /// stores cannot find that out, because a truncated PostgreSQL table of a logged database still refuses their
     /// calls.
     pub fn refuse_wiped(&self) -> Result<(), Error> {
-        // The registry is read before the manifests. A client that is creating the database right now registers it
-        // last, so its new stores are never mistaken for wiped ones.
+        // The registry is read before the manifests. A client that is creating the database right now adds it to the
+        // registry last, so its new stores are never mistaken for wiped ones.
         let entries = Entries::of(self.sequencer()).map_err(Error::Transport)?;
         for shard in self.all() {
             if shard.manifest()?.is_some() {
@@ -112,8 +113,8 @@ impl Shards {
 }
 
 /// Fails if the sequencer cannot have issued the `versions` that were sampled from `store`. That is the case if the
-/// sequencer knows none of the newest versions, and either has never forgotten a transaction's outcome, or has not yet
-/// reached the newest version.
+/// sequencer has no record of the transactions that wrote the newest versions, and either has never forgotten a
+/// transaction's outcome, or has not yet reached the newest version.
 fn check_versions(
     shards: &Shards,
     store: StoreName,

@@ -1,12 +1,14 @@
-//! Binds the stores of a `Db` to one direct database, and keeps them checked against the sequencer.
+//! Finds out or creates the direct database that the stores of a `Db` hold, and from then on refuses stores or a
+//! sequencer that belong to another database, were wiped, or are old copies.
 //!
 //! The first write creates a database in three steps. Each step is durable before the next begins, and any client
 //! completes the steps after a crash:
 //!
 //! 1. Every store gets its identity record and its first *stamp*, the number that rises after each change.
-//! 2. The sequencer registers the database. From here on, a store without a record must have lost the record.
-//! 3. Every store marks its stamp as confirmed. From here on, a sequencer without the registration must have lost the
-//!    registration.
+//! 2. The sequencer adds the database to its *registry*, the list of its stores. From here on, a store without a record
+//!    must have lost the record.
+//! 3. Every store notes that the sequencer has the database. From here on, a sequencer without that entry in its
+//!    registry must have lost the entry.
 //!
 //! The *full check* reads the records of all stores, and compares them with each other and with the sequencer's
 //! registry. It runs at first use, after every failed check, and whenever the sequencer has started another *run*, by a
@@ -38,13 +40,14 @@ const TURN_WAIT_MAX: Duration = Duration::from_secs(1);
 /// clock.
 const POINTERS_PASS_WITHIN: Duration = Duration::from_secs(150);
 
-/// The database that the stores of a `Db` belong to, and when the stores were last checked.
+/// The database that the stores of a `Db` belong to, and when their identity records were last compared with the
+/// sequencer.
 pub(crate) struct Binding {
     identity: OnceLock<Identity>,
     opened: Instant,
-    /// The run of the sequencer (from one start or election to the next) in which the stores passed their check,
-    /// encoded by [`run_marker`], or 0 if the check is due. It is stored with release and loaded with acquire, because
-    /// it publishes the state of the stores' guards.
+    /// The run of the sequencer (from one start or election to the next) in which the stores were last found to match
+    /// the sequencer, encoded by [`run_marker`], or 0 if the check is due. It is stored with release and loaded with
+    /// acquire, because it publishes the state of the stores' guards.
     verified_in: AtomicU64,
     /// The second, counted from `opened`, in which a caller last started to read the sequencer's registry. Accesses are
     /// relaxed, because the value only limits those reads to one a second.
@@ -96,8 +99,8 @@ impl Binding {
         self.identity.get()
     }
 
-    /// Whether the stores are known to hold a direct database. That includes a database of an earlier release, which
-    /// has rows but no identity records.
+    /// Whether this process has already found that the stores hold a direct database. That includes a database of an
+    /// earlier release, which has rows but no identity records.
     #[inline]
     pub fn is_direct(&self) -> bool {
         self.identity.get().is_some() || self.verified_in.load(Ordering::Relaxed) != 0
@@ -124,9 +127,10 @@ impl Binding {
 }
 
 impl Shards {
-    /// Checks that the stores may be read at a snapshot that was requested at `now`. This needs no I/O if the stores
-    /// were checked against the sequencer since its last restart or change of leader, and the sequencer's registry was
-    /// read in this second.
+    /// Fails with a `Mismatch` if a store was wiped or belongs to another database or sequencer, or if a store or the
+    /// sequencer is an old copy. Call it before reading at `snapshot`, which was requested at `now`. This needs no I/O
+    /// if the stores were checked against the sequencer since its last restart or change of leader, and the sequencer's
+    /// registry was read in this second.
     #[inline]
     pub fn admit(&self, snapshot: &Snapshot, now: Instant) -> Result<(), Error> {
         let binding = &self.binding;
@@ -136,8 +140,8 @@ impl Shards {
         if is_current { Ok(()) } else { self.refresh(snapshot, second, is_verified) }
     }
 
-    /// The slow path of [`Shards::admit`]: reads the sequencer's registry, and checks the identity records of all
-    /// stores if that is needed.
+    /// The slow path of [`Shards::admit`]: reads the sequencer's registry, and if needed compares the identity records
+    /// of all stores with the sequencer. Fails if they do not match.
     #[cold]
     fn refresh(&self, snapshot: &Snapshot, second: u64, is_verified: bool) -> Result<(), Error> {
         let binding = &self.binding;
@@ -184,7 +188,8 @@ impl Shards {
     }
 
     /// Reads the sequencer's registry, and passes each store's stamp to the store's guard. Returns false if the stores'
-    /// identity records must be checked again, because the database is not known yet or is no longer registered.
+    /// identity records must be checked again, because this process has not yet found out which database they hold, or
+    /// the registry no longer has that database.
     fn follow(&self, second: u64) -> Result<bool, Error> {
         let Some(identity) = self.binding.identity() else { return Ok(false) };
         let entries = Entries::of(self.sequencer()).map_err(Error::Transport)?;
@@ -209,8 +214,9 @@ impl Shards {
         self.binding.identity().map_or_else(|| self.verify(false), Ok)
     }
 
-    /// Runs the full check of the stores against the sequencer, and creates the database if the stores hold none. With
-    /// `needs_all`, every store must answer. Without it, the check is skipped if the database is already known.
+    /// Returns the database's identity, and creates the database if the stores hold none. Fails if a store or the
+    /// sequencer is the wrong one, wiped or an old copy. With `needs_all`, every store must answer. Without it, the
+    /// check is skipped if this process has already found the identity.
     pub fn verify(&self, needs_all: bool) -> Result<&Identity, Error> {
         let _turn = self.binding.take_turn();
         if needs_all || self.binding.identity().is_none() {
@@ -227,8 +233,8 @@ impl Shards {
         Ok(self.binding.identity().expect("the check has found the database"))
     }
 
-    /// Runs the full check of the stores against the sequencer, but creates no database: the result is `None` if the
-    /// stores hold none. Every store must answer.
+    /// Fails if a store or the sequencer is the wrong one, wiped or an old copy. Unlike `verify`, it creates no
+    /// database: the result is `None` if the stores hold none. Every store must answer.
     pub fn examine(&self) -> Result<Option<&Identity>, Error> {
         let snapshot = self.sequencer().snapshot().map_err(Error::Transport)?;
         match self.check(&snapshot)? {
@@ -237,9 +243,10 @@ impl Shards {
         }
     }
 
-    /// The full check: reads every store's identity record, and compares the records with each other, with the
-    /// program's list and with the sequencer. A store that does not answer is checked at its next call instead. Its
-    /// error is returned only if the other stores do not show which database this is.
+    /// The full check: reads every store's identity record, and compares the records with each other, with the names
+    /// that the `Db` was opened with, and with the sequencer. Any difference fails with a `Mismatch`. A store that does
+    /// not answer is checked at its next call instead. Its error is returned only if the other stores do not show which
+    /// database this is.
     fn check(&self, snapshot: &Snapshot) -> Result<Found, Error> {
         self.binding.verified_in.store(0, Ordering::Relaxed);
         match self.check_once(snapshot) {
@@ -281,7 +288,7 @@ impl Shards {
         let was_registered = readings.before.as_ref().is_some_and(|entries| entries.get(registration).is_some());
         for (shard, _) in records.iter().filter(|(_, record)| record.is_none()) {
             // Another client may have finished creating the database between the read of this store and that of a later
-            // store. So unless the database was registered before, the record is read again.
+            // store. So unless the sequencer's registry had the database before these reads, the record is read again.
             if was_registered || (is_created && shard.record()?.is_none()) {
                 shard.refuse_as_missing(registration)?;
             }
@@ -301,7 +308,7 @@ impl Shards {
         }
         for (shard, record) in present() {
             // A store that was read during the creation may have had no stamp (its number that rises after each change)
-            // yet. It is not accepted now, but checked again at its next call.
+            // yet. It is not cleared for use now. Its next call compares its record with the sequencer again.
             if record.progress.stamp.0 > 0 || was_registered {
                 shard.accept(record, &readings)?;
             }
@@ -310,9 +317,9 @@ impl Shards {
         Ok(Found::Database)
     }
 
-    /// Finds out whether the database is registered, with a sequencer that cannot list its registry. The probe reports
-    /// that the database was cleaned up to pointer 0. The sequencer refuses that for an unknown name, and otherwise
-    /// changes only the time of the last report.
+    /// Finds out whether the sequencer's registry of stores has the database, if the sequencer cannot list that
+    /// registry. The probe reports that the database was cleaned up to pointer 0. The sequencer refuses that for an
+    /// unknown name, and otherwise changes only the time of the last report.
     fn probe_registration(&self, identity: &Identity) -> Result<bool, Error> {
         match self.sequencer().store_cleaned(&identity.registration, WritePointer(0)) {
             Err(StoreFailure::Refused(StoreRefusal::Unknown)) => Ok(false),
@@ -387,9 +394,9 @@ impl Shards {
         }
     }
 
-    /// Accepts the stores with whatever rows they have, and binds them to this sequencer and this list of stores. The
-    /// identity records are replaced last. So after an interruption, programs still refuse the stores, either for the
-    /// old reason or as incomplete.
+    /// Accepts the stores with whatever rows they have, and gives them identity records that name this `Db`'s sequencer
+    /// and stores. Those records are written last. So after an interruption, programs still refuse the stores, either
+    /// for the old reason or as incomplete.
     pub fn attach(&self) -> Result<&Identity, Error> {
         let identity = self.kept_identity()?;
         let sequencer = self.sequencer();
@@ -468,7 +475,7 @@ impl Shards {
 
     /// Waits for a last attempt to raise the stamp (the number by which old copies are recognised) of each store that
     /// has changed. A database that exists only in this process's memory is also removed from the sequencer's registry.
-    /// Nothing would ever clean it again, so its registration would keep the sequencer from forgetting invalid
+    /// Nothing would ever clean it again, so its entry there would keep the sequencer from forgetting invalid
     /// transactions for good.
     pub fn close(&self) {
         let threads: Vec<_> = self.all().iter().filter_map(|shard| shard.stamper.close()).collect();

@@ -38,7 +38,7 @@ const NOTICED_AFTER: Duration = Duration::from_millis(1100);
 /// timeout of a transaction.
 const EARLIER_END_WITHIN: Duration = Duration::from_secs(40);
 
-/// The result of a successful check of a table's kind.
+/// What the stores say about a table whose kind, as the program uses it, does not contradict them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     /// The table has a stored table kind, and the program uses the table as that kind.
@@ -57,9 +57,9 @@ struct Cached {
     is_inherited: bool,
 }
 
-/// A cache of the tables whose table kind has been checked. An entry is valid until the current second ends. Each slot
-/// is a single word that depends on no other, so all accesses are relaxed. A lost update only costs one more read from
-/// the stores.
+/// A cache of the tables whose table kind, as the program uses it, was found not to contradict the stored one. An entry
+/// is valid until the current second ends. Each slot is a single word that depends on no other, so all accesses are
+/// relaxed. A lost update only costs one more read from the stores.
 pub(crate) struct Kinds {
     slots: Box<[AtomicU64; SLOTS]>,
     /// For tables that were found empty: the table's fingerprint XOR the commit number of the snapshot at that check.
@@ -75,8 +75,8 @@ pub(crate) trait KindStore {
     /// Stores the table kind of `table`, in place of any kind that was stored before.
     fn replace_kind(&self, table: &Table) -> Result<(), Error>;
 
-    /// Whether the table has adds (stored increments of counters) that have not yet been summed up into the counters'
-    /// plain values.
+    /// Whether the table has adds (stored increments of counters) that have not yet been summed up into the rows of the
+    /// counters' keys.
     fn has_unfolded_adds(&self, table: &Table) -> Result<bool, Error>;
 }
 
@@ -109,8 +109,9 @@ impl Kinds {
         self.slot(table).load(Ordering::Relaxed) == word(table, State::Stored, second)
     }
 
-    /// As [`Shards::check_kind`], for a logged database. `stored` reads the stored table kind, and is called only if
-    /// the cache has no answer.
+    /// Fails if a logged database has stored another table kind than `table` has, and returns whether a kind is stored.
+    /// [`Shards::check_kind`] does the same for a direct database. `stored` reads the stored table kind, and is called
+    /// only if the cache has no answer.
     ///
     /// The table's rows need no inspection. In a logged database, only a conversion leaves a table with rows and no
     /// stored kind, and such a table never has adds.
@@ -128,9 +129,9 @@ impl Kinds {
         if self.knows(table, second) { Ok(true) } else { self.refresh(table, snapshot, second, read) }
     }
 
-    /// Checks a table for which the cache has no current entry with a stored kind, and updates the cache. `read` gets
-    /// the table's state from the stores, and is skipped if the cache already knows that no kind is stored. Returns
-    /// whether a table kind is stored.
+    /// Fails if `table` has another table kind than the stored one, and updates the cache, which has no current entry
+    /// with a stored kind for the table. `read` gets the table's state from the stores, and is skipped if the cache
+    /// already knows that no kind is stored. Returns whether a table kind is stored.
     #[cold]
     fn refresh(
         &self,
@@ -243,8 +244,8 @@ impl Shards {
     #[cold]
     fn read_kind(&self, table: &Table, snapshot: &Snapshot) -> Result<bool, Error> {
         self.kinds.refresh(table, snapshot, self.binding.second(), |cached| {
-            // Only the first store can confirm that the table still has no stored kind. If that store is down, it is
-            // not asked, because it must neither stop nor delay transactions on the other stores.
+            // Only the first store can tell that the table still has no stored kind. If that store is down, it is not
+            // asked, because it must neither stop nor delay transactions on the other stores.
             if cached.is_inherited && self.all()[0].has_failed() {
                 return Ok(State::Inherited);
             }
@@ -256,8 +257,8 @@ impl Shards {
         })
     }
 
-    /// Checks a table that has no stored table kind by looking at its rows. If the table has rows of adds (increments
-    /// of counters), the program must use it as a table of counters.
+    /// Finds out whether a table without a stored table kind has rows. Fails if it has rows of adds (increments of
+    /// counters), but the program does not use it as a table of counters.
     fn inspect_rows(&self, table: &Table) -> Result<State, Error> {
         let (start, end) = table.rows(&..)?;
         if self.has_answering_rows(&beside(&start), &beside(&end))? {

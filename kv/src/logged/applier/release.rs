@@ -101,8 +101,8 @@ impl<'a, I: Io> Releaser<'a, I> {
         let history = if needs_history { history_info(io, info.feed).await? } else { None };
         let history = history.filter(|history| history.mode == HistoryMode::On);
         let has_work_when_idle = match &history {
-            // Report again if the sequencer has not yet heard that the replicas have all the entries which the primary
-            // has confirmed as durable.
+            // Report again if the sequencer has not yet been told that the replicas have all the entries which the
+            // primary has synced.
             Some(history) => {
                 history.stores.iter().any(|known| known.name == holder && known.replicated < recorded.released)
             }

@@ -1,10 +1,10 @@
 //! Notices that a store has lost data, and reports the progress of its repair.
 //!
-//! A store *releases* entries of the feed when it has confirmed that they are durable. So a store that is behind its
-//! own release has lost confirmed entries: a replica was promoted, a sync did not reach the disk, or an operator has
-//! put an older copy in its place. Appliers repair such a store in the same way as they bring any store up to date, and
-//! the sequencer serves them from its history on disk. The reports of this file only keep that history from expiring
-//! meanwhile, and inform the operator.
+//! Once a store has synced entries of the feed, they are *released*: reported to the sequencer as durable there. So a
+//! store that is behind its last release has lost synced entries: a replica was promoted, a sync did not reach the
+//! disk, or an operator has put an older copy in its place. Appliers repair such a store in the same way as they bring
+//! any store up to date, and the sequencer sends them the entries from its history on disk. The reports of this file
+//! only keep that history from expiring meanwhile, and inform the operator.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -31,7 +31,7 @@ pub(crate) struct Repairs {
 }
 
 struct WatchedStore {
-    /// The position up to which the store had confirmed the feed as durable when this process last asked the sequencer.
+    /// The position up to which the store has the feed durably, as the sequencer said when this process last asked.
     released: FeedPosition,
     /// The repair of the store, if this process has found the store behind `released` and has not seen it catch up.
     repair: Option<Repair>,
@@ -47,8 +47,7 @@ struct Repair {
 }
 
 impl Repairs {
-    /// Remembers, from the sequencer's description of the feed, up to where each store has confirmed the feed as
-    /// durable.
+    /// Remembers, from the sequencer's description of the feed, up to which entry each store was reported as durable.
     pub fn note_releases(&self, db: &Logged, info: &FeedInfo) {
         for store in db.members() {
             let name = db.name_of(store);
@@ -62,8 +61,8 @@ impl Repairs {
         }
     }
 
-    /// The position up to which a store is known to have confirmed the feed as durable. Call this before reading the
-    /// store's headers: a healthy store is then never behind the result.
+    /// The position up to which a store has the feed durably, as the sequencer said when this process last asked. Call
+    /// this before reading the store's headers: a healthy store is then never behind the result.
     pub fn released_by(&self, store: usize) -> Option<FeedPosition> {
         lock(&self.stores).get(&store).map(|watched| watched.released)
     }
@@ -73,7 +72,7 @@ impl Repairs {
         lock(&self.stores).get(&store).is_some_and(|watched| watched.repair.is_some())
     }
 
-    /// Asks the sequencer how far the stores have confirmed the feed as durable, unless that was asked recently on
+    /// Asks the sequencer up to which entry each store was reported as durable, unless that was asked recently on
     /// behalf of `store`. A process that only reads has no other occasion to learn these positions.
     pub async fn refresh_releases(&self, db: &Logged, io: &impl Io, store: usize) {
         if self.claim_refresh(store, io.now())

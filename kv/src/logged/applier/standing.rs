@@ -7,8 +7,8 @@
 //!
 //! A restore of the sequencer undoes the commits after some entry, the *fork*, and begins a new *timeline* that uses
 //! their commit numbers again. A partition then goes on at the lower of its position and the fork. First it removes the
-//! undone versions, which its garbage records list with later commit numbers, and takes them out of those records. The
-//! partition serves no read before that, so nothing depends on the sequencer's set of invalid transactions, which the
+//! undone versions, which its garbage records list with later commit numbers, and takes them out of those records. No
+//! read uses the partition before that, so nothing depends on the sequencer's set of invalid transactions, which the
 //! sequencer may forget at any time.
 //!
 //! During this removal the partition's header has a random number in place of a timeline, so the store refuses all
@@ -36,8 +36,8 @@ const MISMATCHES_TO_REFUSE: usize = 3;
 /// The pause before a partition that has disagreed with the feed is checked again.
 const RECHECK_PAUSE: Duration = Duration::from_millis(10);
 
-/// The result of checking a partition against the feed. The two headers differ only if the sequencer was restored and
-/// the partition has not yet removed the writes that the restore has undone.
+/// The headers of a partition from whose position the feed can continue. The two headers differ only if the sequencer
+/// was restored and the partition has not yet removed the writes that the restore has undone.
 pub(crate) struct Standing {
     /// The header that the partition has in its store.
     pub stored: Header,
@@ -60,7 +60,8 @@ impl Fork {
     }
 }
 
-/// Checks one store's copy of a partition against the feed, and mends the copy after a restore of the sequencer.
+/// Checks that the feed can continue from the position of one store's copy of a partition, and returns a mismatch error
+/// if not. After a restore of the sequencer, it also removes the undone writes from the copy.
 pub(crate) struct Examiner<'a, I> {
     db: &'a Logged,
     io: &'a I,
@@ -72,8 +73,9 @@ impl<'a, I: Io> Examiner<'a, I> {
         Examiner { db, io, copy }
     }
 
-    /// Checks the partition against the feed, makes it fit for use, and returns its header. After a restore of the
-    /// sequencer this removes the versions of the undone commits, and adds their number to `undone`.
+    /// Makes the partition fit for use, and returns its header. Fails with `Error::Mismatch` if the partition is
+    /// missing, too far behind for the feed to continue from it, or holds commits that the sequencer lacks. After a
+    /// restore of the sequencer this removes the versions of the undone commits, and adds their number to `undone`.
     pub async fn examine(&self, undone: &mut u64) -> Result<Header, Error> {
         for _ in 0..ATTEMPTS_MAX {
             let Standing { stored, current } = self.check().await?;
@@ -106,8 +108,9 @@ impl<'a, I: Io> Examiner<'a, I> {
         Err(unsteady())
     }
 
-    /// Runs [`Examiner::check`], and also reads all entries that the partition lacks, because the sequencer notices
-    /// damage to its history on disk only when the history is read.
+    /// Fails, like [`Examiner::check`], if the feed cannot continue from the partition's position. It also reads all
+    /// entries that the partition lacks, because the sequencer notices damage to its history on disk only when the
+    /// history is read.
     ///
     /// The entries after `checked_from` were read for an earlier partition, and are skipped. The call lowers
     /// `checked_from` to this partition's position.
@@ -134,7 +137,9 @@ impl<'a, I: Io> Examiner<'a, I> {
             && self.db.store_of(self.copy.partition) != self.copy.store
     }
 
-    /// One attempt at [`Examiner::check`]. Returns `None` if the sequencer was restored during the attempt.
+    /// One attempt at [`Examiner::check`]: fails if the partition is missing, before the feed's start or beyond its
+    /// end, or has removed versions that a restored sequencer needs. Returns `None` if the sequencer was restored
+    /// during the attempt.
     async fn check_once(&self) -> Result<Option<Standing>, Error> {
         let partition = self.copy.partition;
         let store = self.db.name_of(self.copy.store);
@@ -222,7 +227,7 @@ impl<'a, I: Io> Examiner<'a, I> {
         }
         // A delayed write from before the restore may have removed rows because of an entry that is now undone. It
         // records that entry in a row (the dependency), and leaves no trace of it in the header. The header's random
-        // timeline now keeps such writes out, so this second check is final.
+        // timeline now keeps such writes out, so the row is read once more, and the call fails if its entry was undone.
         let answer = self.read(dependency::query()).await?;
         if !answer.header.is_some_and(|found| has_reached(&found, header.timeline, header.position)) {
             return Ok(answer.header);
@@ -289,8 +294,8 @@ fn has_reached(header: &Header, timeline: Timeline, position: Position) -> bool 
 /// The removals of all versions that these garbage records list for entries after `last_kept`.
 ///
 /// A fold, which stores the sum of a counter's adds, is kept even if its entry was undone. Its value is still right,
-/// because it sums only adds up to the `bound` in the partition's header, and the restore was checked to have kept
-/// those. And a fold that was not undone may have written the same version.
+/// because it sums only adds up to the write pointer `bound` in the partition's header, and the partition is refused
+/// unless the restore has kept those. And a fold that was not undone may have written the same version.
 fn undone_versions(records: &[Record], last_kept: CommitNumber) -> Vec<Removal<'_>> {
     let items = records.iter().flat_map(|record| &record.items);
     let undone = items.filter(|item| item.csn > last_kept && item.kind != Listed::Fold);

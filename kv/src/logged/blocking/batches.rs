@@ -6,8 +6,8 @@
 //!
 //! An ordinary transaction commits the batch's writes to the feed, and then the batch is reported as applied. Until
 //! that report the batch still holds its keys at the sequencer, so the transaction cannot declare those keys for
-//! conflict detection. It declares only a row of its own, the *receipt*. If several clients apply the same batch, the
-//! receipt lets only one of them commit.
+//! conflict detection. It declares only an extra row that marks the batch as committed, the *receipt*. If several
+//! clients apply the same batch, the receipt lets only one of them commit.
 
 use std::time::Instant;
 

@@ -4,8 +4,8 @@
 //! commit is durable. So a refused commit leaves nothing to roll back, and a commit in doubt is resolved by asking the
 //! sequencer, as in any other database.
 //!
-//! A *table kind* says whether a table holds plain values or counters, and whether its values expire. It is stored in a
-//! reserved row, which the first transaction that writes to the table writes too.
+//! A *table kind* says whether a table holds ordinary values or counters, and whether its values expire. It is stored
+//! in a reserved row, which the first transaction that writes to the table writes too.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -43,7 +43,7 @@ pub(crate) struct ToCommit<'a> {
     pub touched: Touched,
 }
 
-/// The contents of a commit, checked and encoded for the sequencer.
+/// The contents of a commit, encoded for the sequencer.
 struct Prepared {
     /// The hashes of the keys that the sequencer checks for conflicts.
     changes: ChangeSet,
@@ -164,12 +164,12 @@ impl Driver {
         Ok(new_kinds)
     }
 
-    /// Checks and encodes the writes of a transaction, and adds the rows that store the kinds (counters, time to live)
-    /// of the tables in `new_kinds`.
+    /// Encodes the writes of a transaction, and adds the rows that store the kinds (counters, time to live) of the
+    /// tables in `new_kinds`. Fails if a key is too long for a store.
     fn prepare(&self, touched: Touched, new_kinds: &[Table]) -> Result<Prepared, Error> {
-        // If background work has found a store that does not match the database, the stores are checked again here. A
-        // transaction that only writes reads no store, so it would not notice, and would add writes that can never be
-        // applied.
+        // If background work has found a store that does not match the database, the stores are compared with the feed
+        // again here, and the commit fails if the mismatch is still there. A transaction that only writes reads no
+        // store, so it would not notice, and would add writes that can never be applied.
         self.process().io.failures.resolve(|| self.check(|problem| problem.mismatch().is_some()))?;
         let Touched { mut writes, marks, reads, tables, messages } = touched;
         let mut changes = changes_of(&writes, marks, &reads)?;
@@ -209,7 +209,8 @@ impl Driver {
                 if open.check_deadline().is_ok() { send(changes) } else { Err(full) }
             }
             Err(Error::Feed(FeedError::UnknownFeed(feed))) => {
-                // The sequencer does not know this database. A full check usually gives an error that says why.
+                // The sequencer does not know this database. Comparing the stores with the sequencer usually gives an
+                // error that says why.
                 self.verify()?;
                 return Err(FeedError::UnknownFeed(feed).into());
             }
@@ -237,8 +238,8 @@ impl Driver {
         }
     }
 
-    /// Checks the length of a row against the limit of each current store. Stores apply commits in order, so a store
-    /// that cannot hold the row would never get past this commit.
+    /// Fails with `Error::KeyTooLong` if a row is longer than one of the database's current stores allows. Stores
+    /// apply commits in order, so a store that cannot hold the row would never get past this commit.
     ///
     /// A store that joins later may have a lower limit. It gets no partition before a *marker*, an empty transaction,
     /// has committed. This transaction declares a read of the key that the marker writes, so it either commits before
@@ -289,8 +290,8 @@ impl KindStore for Driver {
         }
     }
 
-    /// Whether any counter of the table has an add that is not yet *folded*, which means summed into the counter's
-    /// plain value. The row of an add stays for a while after its fold, so only an add that is newer than the plain
+    /// Whether any counter of the table has an add that is not yet *folded*, which means summed into the value in the
+    /// counter's main row. The row of an add stays for a while after its fold, so only an add that is newer than that
     /// value counts.
     fn has_unfolded_adds(&self, table: &Table) -> Result<bool, Error> {
         let snapshot = self.sequencer().snapshot().map_err(Error::Transport)?;

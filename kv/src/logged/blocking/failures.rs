@@ -2,7 +2,7 @@
 //! collecting garbage.
 //!
 //! That work has no caller to return an error to. Its failures are logged at a limited rate, and a store that does not
-//! match the database makes further commits check the stores first.
+//! match the database makes further commits compare the stores with the feed first, and fail while the mismatch lasts.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, OnceLock};
@@ -20,8 +20,10 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(super) struct Failures {
-    /// Whether background work has found a store that does not match the database, since the last successful check.
-    /// Accesses are relaxed: the flag only asks for a check, and each further round of that work sets it again.
+    /// Whether background work has found a store that does not match the database, since the stores were last found to
+    /// match. While it is set, each commit first compares the stores with the feed, and fails if the mismatch is still
+    /// there. Accesses are relaxed: the flag only asks for that comparison, and each further round of that work sets it
+    /// again.
     has_mismatch: AtomicBool,
     warned: Warnings,
     warned_of_replicas: Warnings,
@@ -38,8 +40,9 @@ impl Failures {
         }
     }
 
-    /// Runs `check` if background work has found a store that does not match the database. The mismatch is forgotten
-    /// only when `check` passes, so until then every call runs `check` again.
+    /// If background work has found a store that does not match the database, runs `check`, which compares the stores
+    /// with the feed again, and returns its error. The mismatch is forgotten only when `check` passes, so until then
+    /// every call runs `check` again.
     pub fn resolve(&self, check: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
         if self.has_mismatch.load(Ordering::Relaxed) {
             check()?;

@@ -50,10 +50,10 @@ pub(super) fn marker_id() -> ChangeId {
 #[derive(Clone)]
 pub(crate) struct Blocking {
     pub sequencer: Arc<dyn Coordinator>,
-    /// The stores that the program has listed. The index of a store is its number.
+    /// The stores that the program passed when it opened the `Db`. The index of a store is its number.
     stores: Arc<[Arc<Guarded>]>,
     unlisted: Arc<Unlisted>,
-    /// The program's function that connects to a store that it has not listed.
+    /// The program's function that connects to a store which the program did not pass when it opened the `Db`.
     connector: Connector,
     /// Held while a reader fetches new commits from the sequencer's feed, so that readers that need the same commits
     /// share one request.
@@ -93,8 +93,8 @@ impl Blocking {
         }
     }
 
-    /// The I/O for the stores that the program has listed, with the program's function for connecting to any other
-    /// store of the database.
+    /// The I/O for the stores that the program passed when it opened the `Db`, with the program's function for
+    /// connecting to any other store of the database.
     pub fn of(shards: &Shards, sequencer: &Arc<dyn Coordinator>) -> Blocking {
         Blocking { connector: Arc::clone(&shards.connector), ..Blocking::new(shards.all(), sequencer) }
     }
@@ -105,7 +105,7 @@ impl Blocking {
         Blocking { connector: Arc::clone(&self.connector), ..Blocking::new(&self.stores, &self.sequencer) }
     }
 
-    /// The store with this number. A store that the program has not listed is connected at its first use.
+    /// The store with this number. A store that the program did not pass to its `Db` is connected at its first use.
     #[inline]
     pub fn store(&self, number: usize) -> Result<Cow<'_, Arc<Guarded>>, StoreError> {
         match self.stores.get(number) {
@@ -114,7 +114,7 @@ impl Blocking {
         }
     }
 
-    /// The store with this name. A store that the program has not listed is connected at its first use.
+    /// The store with this name. A store that the program did not pass to its `Db` is connected at its first use.
     pub fn named(&self, name: &StoreName) -> Result<Cow<'_, Arc<Guarded>>, StoreError> {
         let listed = self.stores.iter().position(|store| store.name == *name);
         self.store(listed.unwrap_or_else(|| self.unlisted(name)))
@@ -127,7 +127,7 @@ impl Blocking {
         }
     }
 
-    /// The stores that the program has listed, in the order of their numbers.
+    /// The stores that the program passed when it opened the `Db`, in the order of their numbers.
     pub fn stores(&self) -> &[Arc<Guarded>] {
         &self.stores
     }
@@ -221,8 +221,8 @@ impl Blocking {
     fn explained(&self, error: &Error) -> Option<Error> {
         let Error::Feed(FeedError::ReplicasAbsent { holder, .. }) = error else { return None };
         let named = self.stores.iter().find(|store| store.name == *holder).or_else(|| self.unlisted.connected(holder));
-        // The program may list a store with which the database was created under another name than the sequencer has
-        // for it. So if no store has the name, all listed stores are asked.
+        // The program may have passed one of the database's original stores to its `Db` under another name than the
+        // sequencer has for it. So if no store has the name, all stores that the program passed are asked.
         let candidates = named.map_or(&self.stores[..], std::slice::from_ref);
         candidates.iter().find_map(|store| {
             let why = store.unguarded().partitions()?.why_unconfirmed()?;

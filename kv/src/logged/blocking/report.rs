@@ -39,7 +39,7 @@ pub struct FeedReport {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct StoreReport {
-    /// The name under which the program lists the store.
+    /// The name under which the program passed the store to its `Db`, or else the sequencer's name for the store.
     pub name: StoreName,
     /// The reason why the store could not be compared with the feed: it is down, was wiped, or is not the store that
     /// the database expects under this name.
@@ -102,8 +102,9 @@ impl FeedReport {
     }
 }
 
-/// Compares every store with the feed. Returns `None` if no store belongs to a logged database, and fails if the
-/// database is not registered at the sequencer.
+/// Reports for every store whether it holds this database, and whether the feed can continue from its partitions.
+/// Returns `None` if no store belongs to a logged database, and fails if the sequencer's registry of stores lacks the
+/// database.
 fn compare(io: &Blocking) -> Result<Option<Report>, Error> {
     match ready(logged::verify(io, &io.names(), io.sequencer_id()))? {
         Some(Report { is_registered: false, manifest, .. }) => {
@@ -197,17 +198,18 @@ pub(super) fn problems(io: &Blocking, core: &Logged) -> Result<Vec<Error>, Error
     }
 }
 
-/// The result of the quick check [`glance`].
+/// The result of [`glance`], which quickly compares the positions of the partitions with the feed's start and end.
 pub(super) struct Glance {
     /// The feed's current timeline, which changes when the sequencer is restored.
     pub timeline: Timeline,
     /// Whether each partition that has answered can be brought up to date from the entries in the sequencer's memory.
-    /// If false, the stores may still be healthy, and only the full check can tell.
+    /// If false, the stores may still be healthy, and only `problems`, which also reads the sequencer's history on
+    /// disk, can tell.
     pub looks_sound: bool,
 }
 
-/// Compares the stores with the feed quickly, with one call to each store. A store that does not answer is skipped.
-/// Returns `None` if the sequencer does not know the database's feed.
+/// Finds out whether each partition's position lies between the feed's start and end, with one call to each store. A
+/// store that does not answer is skipped. Returns `None` if the sequencer does not know the database's feed.
 pub(super) fn glance(io: &Blocking, core: &Logged) -> Result<Option<Glance>, Error> {
     let feed_info = || match ready(core.learn_map(io)) {
         Ok((info, _)) => Ok(Some(info)),

@@ -1,5 +1,6 @@
-//! The stores that belong to the database but that the program has not listed, such as a store that was added after the
-//! program started. Each is connected at its first use, by the *connector* function that the program has supplied.
+//! The stores that belong to the database but that the program did not pass when it opened the `Db`, such as a store
+//! that was added after the program started. Each is connected at its first use, by the *connector* function that the
+//! program has supplied.
 //!
 //! Each process keeps these stores in a linked list that only grows. A store therefore keeps its number, and a lookup
 //! takes no lock.
@@ -17,7 +18,8 @@ use crate::lock;
 use crate::sequencer::Coordinator;
 use crate::store::StoreError;
 
-/// A linked list of the stores that the program has not listed. Any thread can append to it.
+/// A linked list of the database's stores that the program did not pass when it opened the `Db`. Any thread can append
+/// to it.
 #[derive(Default)]
 pub(super) struct Unlisted {
     first: OnceLock<Box<Entry>>,

@@ -89,7 +89,7 @@ pub fn add_row(table: &Table, key: &[u8], tx: WritePointer) -> Result<Vec<u8>, E
     Ok(rows::of(&table.row(key)?, tx, rows::Kind::Add))
 }
 
-/// The row and value that record a table's kind: whether the table has counters, and its time to live.
+/// The row and value that store a table's kind: whether the table has counters, and its time to live.
 pub fn kind_write(table: &Table) -> (Vec<u8>, Option<Vec<u8>>) {
     (kinds::row_of(table), Some(table.encode_kind()))
 }

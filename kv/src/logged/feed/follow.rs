@@ -1,11 +1,11 @@
 //! The follow requests, which fetch entries of the feed from the sequencer and put them into the mirror, this process's
 //! in-memory copy of the recent entries.
 //!
-//! The mirror may serve a snapshot only if both belong to the same timeline of the feed. A snapshot does not name its
-//! timeline. It names the *run* of the sequencer that made it (the period since a start or an election), by a number
-//! called the *boot* token. A run never changes its timeline. So the first snapshot of each run is checked against the
-//! feed, and the mirror remembers the result. Once a restore has started a new timeline, all runs on one timeline have
-//! the same [`Timeline::BOOT_BITS`] in their boot tokens.
+//! A read at a snapshot may use the mirror only if both belong to the same timeline of the feed. A snapshot does not
+//! name its timeline. It names the *run* of the sequencer that made it (the period since a start or an election), by a
+//! number called the *boot* token. A run never changes its timeline. So the first snapshot of each run is checked to be
+//! on the feed's current timeline. If it is not, the read fails; if it is, the mirror remembers the run. Once a restore
+//! has started a new timeline, all runs on one timeline have the same [`Timeline::BOOT_BITS`] in their boot tokens.
 
 use std::mem;
 use std::sync::Arc;

@@ -24,7 +24,8 @@ use crate::store::partitions::{Header, Partition};
 use crate::store::{PAGE_BYTES_MAX, Page, Row, Version, Versions};
 
 /// The mirror remembers at most this many runs of the sequencer (a start or an election begins a run) as belonging to
-/// its timeline. A run that was forgotten is checked again when one of its snapshots is used.
+/// its timeline. If a snapshot of a forgotten run is used, the sequencer is asked again whether the run is on this
+/// timeline.
 const BOOTS_MAX: usize = 16;
 /// At most this many of the process's own commits are kept while the mirror waits for commits with lower numbers.
 /// Further commits are not kept, and are fetched from the sequencer later.
@@ -34,7 +35,7 @@ const POPS_PER_TRIM: usize = 64;
 /// The number of unneeded entries that the mirror drops for each new entry that it takes.
 const POPS_PER_PUSH: usize = 2;
 
-/// The reason why the mirror cannot serve a snapshot yet.
+/// The reason why a read at a snapshot cannot use the mirror yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lack {
     /// The mirror does not know whether the snapshot belongs to the mirror's timeline.
@@ -114,16 +115,17 @@ impl Mirror {
         self.bytes_max.saturating_sub(self.bytes)
     }
 
-    /// Checks whether the mirror can serve a snapshot with the commit number `csn`. `boot` identifies the start or
-    /// election of the sequencer after which the snapshot was made. Returns the snapshot's timeline if the mirror has
-    /// received all entries up to `csn`.
+    /// Checks whether a read at a snapshot with the commit number `csn` can use the mirror. `boot` identifies the start
+    /// or election of the sequencer after which the snapshot was made. Returns the snapshot's timeline if the mirror is
+    /// on that timeline and has received all entries up to `csn`. Otherwise the error says what the caller must first
+    /// get from the sequencer.
     pub fn covers(&self, boot: u64, csn: CommitNumber) -> Result<Timeline, Lack> {
         let timeline = self.timeline.filter(|_| self.boots.contains(&boot)).ok_or(Lack::Timeline)?;
         if csn <= self.complete_to { Ok(timeline) } else { Err(Lack::Entries) }
     }
 
-    /// Records that the sequencer's run `boot` (the period since one start or election) is on `timeline`, so that the
-    /// mirror may serve the run's snapshots. Does nothing if the mirror has moved to another timeline meanwhile.
+    /// Records that the sequencer's run `boot` (the period since one start or election) is on `timeline`, so that reads
+    /// at the run's snapshots may use the mirror. Does nothing if the mirror has moved to another timeline meanwhile.
     pub fn admit(&mut self, timeline: Timeline, boot: u64) {
         if self.timeline == Some(timeline) && !self.boots.contains(&boot) {
             self.boots.truncate(BOOTS_MAX - 1);
@@ -266,14 +268,16 @@ impl Mirror {
 
     /// Records the position in a header that a store has returned for a partition, and returns the header if it is
     /// plausible. Returns `None` if the header is missing, is of another timeline, or may be ahead of the feed. The
-    /// caller must then check the partition against the sequencer.
+    /// caller must then ask the sequencer whether the feed can continue from the partition, and not use the partition
+    /// otherwise.
     pub fn hear(&mut self, partition: Partition, header: Option<Header>) -> Option<Header> {
         let header = header.filter(|header| Some(header.timeline) == self.timeline)?;
         let csn = header.position.csn;
         let last = self.last();
         let known = &mut self.partitions[usize::from(partition)];
         // A partition may have applied an entry that the mirror has not fetched yet. That is suspect if the mirror
-        // knows that no entry has this number, or if the partition has not been checked against the feed.
+        // knows that no entry has this number, or if the partition has not been compared with the feed's end since the
+        // sequencer's last start or election.
         if csn > last && (csn <= self.complete_to || !known.is_checked) {
             return None;
         }
@@ -281,7 +285,8 @@ impl Mirror {
         Some(header)
     }
 
-    /// Records a partition's position after the caller has checked its header against the sequencer and found it right.
+    /// Records a partition's position after the caller has learned from the sequencer that the feed continues from
+    /// there.
     pub fn vouch(&mut self, partition: Partition, header: &Header) {
         if Some(header.timeline) == self.timeline {
             self.partitions[usize::from(partition)] =
@@ -338,9 +343,9 @@ impl Mirror {
         if cached.since <= snapshot.csn {
             return Some(cached.version.clone());
         }
-        // The cached version may be too new for this snapshot, but the entries may still have the right version. Plain
-        // writes (ordinary puts and deletes) of one row conflict with each other, so they commit in the order of their
-        // versions. If the entries have a visible plain write, no store can therefore have a newer visible version.
+        // The cached version may be too new for this snapshot, but the entries may still have the right version.
+        // Ordinary puts and deletes of one row conflict with each other, so they commit in the order of their versions.
+        // If the entries have such a write that is visible, no store can therefore have a newer visible version.
         let write = self.recent.newest(row, snapshot.read_pointer, |version| snapshot.is_visible(version))?.write;
         (write.kind == Kind::Plain).then(|| Some(write.to_version()))
     }

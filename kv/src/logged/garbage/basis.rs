@@ -11,7 +11,8 @@ use crate::store::partitions::{Header, Partition, Position, Removal, Step};
 
 /// The facts that decide which versions may be removed. They are read once, at the start of a collection of garbage.
 pub(crate) struct Basis {
-    /// The sequencer's bounds. Of a row's versions up to `bounds.visible`, readers need only the newest.
+    /// The write pointers up to which the sequencer allows cleaning. Of a row's versions up to `bounds.visible`,
+    /// readers need only the newest.
     pub bounds: CleanBound,
     /// The feed's timeline when the bounds were read. A restore of the sequencer begins another timeline, on which the
     /// bounds do not hold, so every removal names this timeline and a partition on another refuses it.

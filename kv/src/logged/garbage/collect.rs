@@ -94,9 +94,10 @@ impl Job {
     }
 }
 
-/// A counter whose adds can be removed, because every snapshot sees a plain version that includes or replaces them.
+/// A counter whose adds can be removed, because every snapshot sees a whole value (a sum of adds, or a put) that
+/// includes or replaces them.
 struct FoldedCounter<'a> {
-    /// The batch of garbage records that lists the plain version.
+    /// The batch of garbage records that lists the counter's whole value, `plain`.
     job: &'a Job,
     plain: &'a Item,
     /// The row at which the search for the counter's adds starts or continues.

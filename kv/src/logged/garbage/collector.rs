@@ -75,7 +75,7 @@ impl Collector {
 
     /// Tells the sequencer that the database holds no versions of invalid (failed) transactions up to the clean bound,
     /// the write pointer up to which no more writes can arrive, so that the sequencer can forget these transactions. No
-    /// removal has to precede the report, because a partition that serves reads never has such a version.
+    /// removal has to precede the report, because a partition that reads may use never has such a version.
     ///
     /// The report is skipped if there are no invalid transactions or the bound is unchanged. Otherwise an idle database
     /// would keep writing to the sequencer's log.

@@ -1,9 +1,9 @@
 //! Folds counters: replaces the many rows of a counter's adds by one version that holds their sum.
 //!
 //! Adds are removed in two rounds. Once every snapshot sees the adds, a transaction of this file sums them up, and
-//! commits the sum as a plain version of the counter, the *fold*. Once every snapshot sees that transaction too, each
-//! reader finds the fold, in the store or in its mirror of the feed, and `collect.rs` removes the adds. The adds below
-//! a counter that a transaction has set with a put need only the second round.
+//! commits the sum as an ordinary version of the counter's main row, the *fold*. Once every snapshot sees that
+//! transaction too, each reader finds the fold, in the store or in its mirror of the feed, and `collect.rs` removes the
+//! adds. The adds below a counter that a transaction has set with a put need only the second round.
 
 use std::collections::BTreeSet;
 

@@ -27,14 +27,15 @@ const PAGE: PageLimits = PageLimits { rows: 256, versions: 16 };
 const VERSIONS_MORE: usize = 1024;
 
 /// Removes every obsolete version from all stores, and tells the sequencer how far the database is clean. `progress` is
-/// called after each page of rows. If `progress` stops the sweep, nothing is reported, and the result's bounds are 0.
+/// called after each page of rows. If `progress` stops the sweep, nothing is reported, and the result's `bounds`, the
+/// write pointers up to which the database is clean, are 0.
 pub(crate) async fn run(
     db: &Logged,
     io: &impl Io,
     progress: &mut dyn FnMut(&Cleaned) -> ControlFlow<()>,
 ) -> Result<Cleaned, Error> {
-    // The sequencer's bounds for cleaning stop at the newest transaction that has ended. Beginning and aborting an
-    // empty transaction moves the bounds past the latest invalid transactions.
+    // The sequencer allows cleaning only up to the newest transaction that has ended. Beginning and aborting an empty
+    // transaction moves that limit past the latest invalid transactions.
     let empty = io.begin().await?.tx;
     io.abort(empty).await?;
     let basis = Basis::read(db, io).await?;

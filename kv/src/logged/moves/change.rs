@@ -58,11 +58,11 @@ pub struct Moved {
     pub compared: u64,
     /// The number of rows that were removed from old or unfinished copies of partitions.
     pub dropped: u64,
-    /// The partitions that were not in the store where the sequencer expected them, but in another store, which now
-    /// serves them. This happens when the sequencer is restored from a backup that was made before a move.
+    /// The partitions that were not in the store where the sequencer expected them, but in another store, from which
+    /// they are now read. This happens when the sequencer is restored from a backup that was made before a move.
     pub found: Vec<PartitionMove>,
-    /// The stores that serve no partition and did not answer. They may still hold old copies of partitions, which
-    /// could not be removed.
+    /// The stores that are assigned no partition and did not answer. They may still hold old copies of partitions,
+    /// which could not be removed.
     pub unreachable: Vec<StoreName>,
     /// Whether the store has been added or removed completely. If not, run the same change again to finish it.
     pub is_done: bool,
@@ -72,8 +72,8 @@ pub struct Moved {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MoveError {
-    /// The store to remove was never a part of the database, or is no longer a part and is not among the stores
-    /// that the program lists.
+    /// The store to remove was never a part of the database, or is no longer a part and is not among the stores that
+    /// the program passed to its `Db`.
     #[error("store {} is not a part of the database: `seriatim tables verify` lists its stores", quote(.0.as_str()))]
     NotMember(StoreName),
     /// The store to remove is the database's only store.

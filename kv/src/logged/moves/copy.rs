@@ -8,8 +8,9 @@
 //!
 //! The source is read page by page while it changes. The draft therefore also gets every entry of the feed, from a
 //! position that all pages have reached up to a position that no page has passed. So the draft has each version, unless
-//! the source has removed that version. In that case the draft has the version that made it obsolete, and the source's
-//! visibility bound. Garbage records are copied before the rows that they list, so that no record is missed.
+//! the source has removed that version. In that case the draft has the version that made it obsolete, and its header
+//! gets the source's `bound`, the write pointer up to which old versions may be gone. Garbage records are copied before
+//! the rows that they list, so that no record is missed.
 
 use seriatim_core::feed::{FeedPosition, Timeline};
 use seriatim_core::{CommitNumber, WritePointer};

@@ -26,7 +26,7 @@ pub struct Map {
     pub id: u64,
     /// The stores that belong to the database. A store that is joining or leaving may have no partition.
     pub stores: BTreeSet<StoreName>,
-    /// The store that serves each partition, indexed by the number of the partition.
+    /// The store to which each partition is assigned, indexed by the number of the partition.
     pub places: Vec<StoreName>,
     /// The addition or removal of a store that has begun and not yet ended, if there is any.
     pub change: Option<StoreChange>,
@@ -96,7 +96,7 @@ impl Map {
         FeedMap { id: self.id, bytes }
     }
 
-    /// The partitions that a store serves, in ascending order.
+    /// The partitions that are assigned to a store, in ascending order.
     pub fn partitions_in(&self, store: &StoreName) -> Vec<Partition> {
         (0..).zip(&self.places).filter(|(_, place)| *place == store).map(|(partition, _)| partition).collect()
     }
@@ -106,7 +106,8 @@ impl Map {
         self.stores.iter().all(|member| member == store)
     }
 
-    /// Whether a store's copy of a partition must be kept, because the store serves the partition or is receiving it.
+    /// Whether a store's copy of a partition must be kept, because the partition is assigned to the store or is moving
+    /// there.
     pub(crate) fn needs(&self, partition: Partition, store: &StoreName) -> bool {
         self.places[usize::from(partition)] == *store || self.is_moving(partition, store)
     }

@@ -123,8 +123,8 @@ impl<'a, I: Io> Mover<'a, I> {
     }
 
     /// Tells the sequencer that the new copy has the entries up to `to`, so that they need not be kept for the copy any
-    /// more. Does nothing if the last such request was recent. Registers the consumer again if the sequencer has
-    /// dropped it or another mover has removed it.
+    /// more. Does nothing if the last such request was recent. If the sequencer has stopped keeping entries for moves,
+    /// by itself or at another mover's request, this call asks it to keep them again.
     pub async fn advance_hold(&mut self, to: FeedPosition) -> Result<(), Halt> {
         if self.io.now() < self.release_due {
             return Ok(());

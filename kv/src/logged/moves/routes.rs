@@ -30,20 +30,23 @@ pub(crate) struct Routes {
     /// How often a map has been installed in `places`.
     changes: AtomicU64,
     known: Mutex<Known>,
-    /// The names of the listed stores and the map with which these routes were created. A forked child process builds
-    /// its own routes from this pair, because it must not take a mutex that a thread of its parent may have held.
+    /// The names of the stores that the program passed to its `Db`, and the map with which these routes were created. A
+    /// forked child process builds its own routes from this pair, because it must not take a mutex that a thread of its
+    /// parent may have held.
     pub first: (Vec<StoreName>, Arc<Map>),
 }
 
 struct Known {
     map: Arc<Map>,
-    /// The number of each store that the program lists, or whose name this process has met since, as in a map.
+    /// The number of each store that the program passed to its `Db`, or whose name this process has met since, as in a
+    /// map.
     numbers: BTreeMap<StoreName, usize>,
 }
 
 impl Routes {
-    /// Creates the routes for a map. `listed` has, for each store that the program lists, the name that the map uses
-    /// for that store. Its index there is the store's number. `unlisted` gives a number to any other store of the map.
+    /// Creates the routes for a map. `listed` has, for each store that the program passed to its `Db`, the name that
+    /// the map uses for that store. Its index there is the store's number. `unlisted` gives a number to any other store
+    /// of the map.
     pub fn new(listed: Vec<StoreName>, map: Arc<Map>, unlisted: impl Fn(&StoreName) -> usize) -> Routes {
         let known = Mutex::new(Known { map: Arc::clone(&map), numbers: listed.iter().cloned().zip(0..).collect() });
         let places = map.places.iter().map(|_| AtomicUsize::new(0)).collect();

@@ -119,7 +119,8 @@ impl<I: Io> Mover<'_, I> {
         self.switch(&info, &map, of).await
     }
 
-    /// Raises the visibility bound in a copy's header by 1, so that the header differs from all its earlier values.
+    /// Adds 1 to the `bound` in a copy's header (the write pointer up to which old versions may be gone), so that the
+    /// header differs from all its earlier values.
     async fn raise_bound(&self, copy: PartitionCopy) -> Result<(), Halt> {
         let header = Examiner::new(self.db, self.io, copy).examine(&mut 0).await.map_err(Halt::of_copy)?;
         let step = Step {
@@ -176,10 +177,10 @@ impl<I: Io> Mover<'_, I> {
 
     /// Makes a copy's header durable on all replicas of its store, and fails if a replica is missing.
     ///
-    /// The sequencer makes the check. It is told that it may drop the entries up to entry 0 (a release), which frees
-    /// nothing, but makes the sequencer record the number of replicas and refuse too few. It refuses them even if it
-    /// keeps a history of entries on disk, because the rows that a mover has copied are in no entry and could not be
-    /// repaired from that history.
+    /// The sequencer decides whether a replica is missing. It is told that it may drop the entries up to entry 0 (a
+    /// release), which frees nothing, but makes the sequencer record the number of replicas and refuse too few. It
+    /// refuses them even if it keeps a history of entries on disk, because the rows that a mover has copied are in no
+    /// entry and could not be repaired from that history.
     async fn confirm(&self, info: &FeedInfo, copy: PartitionCopy) -> Result<Confirmation, Halt> {
         let holder = self.db.name_of(copy.store);
         let recorded = RecordedStore::find(info, &holder)?;

@@ -35,7 +35,8 @@ const SCAN_BYTES_MAX: usize = 16 << 20;
 const ROWS_PER_CALL: usize = 512;
 
 /// The source of versions for reads at one snapshot of a logged database. It merges the stores' answers with the recent
-/// commits in this process's memory. The caller has to check that the snapshot is not too old.
+/// commits in this process's memory. It does not notice if the snapshot has outlived its lifetime and its versions may
+/// be gone, so the caller has to fail such a read.
 pub struct Merged<'a, I> {
     logged: &'a Logged,
     io: &'a I,
@@ -57,7 +58,8 @@ impl<I> Copy for Merged<'_, I> {}
 
 /// The reason why the stores' answers cannot be merged yet with the mirror, the in-memory copy of the feed.
 enum Obstacle {
-    /// The mirror can no longer serve the snapshot, for example because it changed its timeline during the read.
+    /// The mirror may no longer have the snapshot's commits, for example because it changed its timeline during the
+    /// read.
     Uncovered,
     /// The headers of these partitions are missing, may be ahead of the feed, or are of another timeline. In the last
     /// case a partition may still have versions that a restore has undone.
@@ -79,8 +81,8 @@ impl Logged {
         Reader { source: self.view(io, snapshot), snapshot }
     }
 
-    /// Returns `table` with the table kind that the database has recorded for its name, or `None` if no kind is
-    /// recorded. The table kind says whether the table has counters or a time to live.
+    /// Returns `table` with the table kind that is stored in the database for its name, or `None` if no kind is stored.
+    /// The table kind says whether the table has counters or a time to live.
     ///
     /// The row with the table kind goes through the row cache. While it is cached, a store that hangs does not stop
     /// transactions that otherwise need no store.
@@ -99,7 +101,7 @@ impl Logged {
         }
     }
 
-    /// Lists the tables for which the database has recorded a table kind, as of `snapshot`.
+    /// Lists the tables whose kind (counters, time to live) is stored in the database, as of `snapshot`.
     pub async fn tables(&self, io: &impl Io, snapshot: &Snapshot) -> Result<Vec<Table>, Error> {
         stored_tables(self.reader(io, snapshot)).await
     }
@@ -287,8 +289,9 @@ impl<I: Io> Merged<'_, I> {
     }
 
     /// Checks that the mirror, the in-memory copy of the feed, has every entry between the positions in the stores'
-    /// answers and the snapshot. Returns `None` if it has, so that the answers can be merged. `forged_start` is set
-    /// only by an injected bug, and then replaces the mirror's start.
+    /// answers and the snapshot. Returns `None` if it has, so that the answers can be merged, and otherwise what the
+    /// caller must resolve before it tries again. `forged_start` is set only by an injected bug, and then replaces the
+    /// mirror's start.
     fn obstacle(
         &self,
         mirror: &mut Mirror,
@@ -507,19 +510,19 @@ impl<I: Io> Source for Merged<'_, I> {
     }
 }
 
-/// Lists the tables for which the reader's snapshot sees a recorded table kind.
+/// Lists the tables for which the reader's snapshot sees a stored table kind (counters, time to live).
 pub(crate) async fn stored_tables(reader: Reader<'_, impl Source>) -> Result<Vec<Table>, Error> {
     Ok(stored_kinds(reader).await?.into_iter().map(|kind| kind.table).collect())
 }
 
-/// A table with its recorded table kind, which says whether the table has counters or a time to live.
+/// A table with its stored table kind, which says whether the table has counters or a time to live.
 pub(crate) struct StoredKind {
     pub table: Table,
     /// The version of the reserved row that records the table kind.
     pub version: WritePointer,
 }
 
-/// Reads all table kinds that the reader's snapshot sees, each with the version under which it was recorded.
+/// Reads all table kinds that the reader's snapshot sees, each with the version under which it is stored.
 pub(crate) async fn stored_kinds(reader: Reader<'_, impl Source>) -> Result<Vec<StoredKind>, Error> {
     let snapshot = reader.snapshot;
     let mut tables = Vec::new();

@@ -211,7 +211,7 @@ impl Claim {
         Ok(claim)
     }
 
-    /// Checks that all replicas durably have everything that this attempt has written, and that no later attempt has
+    /// Syncs everything that this attempt has written. Fails if a replica lacks any of it, or if a later attempt has
     /// taken a partition over.
     pub async fn confirm(&self, io: &impl Io) -> Result<(), Error> {
         self.restore.confirm(io, |partition| self.restore.header(partition)).await
@@ -270,8 +270,8 @@ impl Claim {
         Ok(differs.map(|partition| manifest.first_store_of(partition as Partition)))
     }
 
-    /// Marks the copy as complete and final, after checking that it is durable and that the sequencer can create the
-    /// feed. From then on the conversion cannot be cancelled.
+    /// Marks the copy as complete and final, after which the conversion cannot be cancelled. Fails instead if the copy
+    /// is not durable on all replicas, or if the sequencer could not create the feed.
     pub async fn seal(self, io: &impl Io) -> Result<(), Error> {
         check_sequencer(io, &self.restore.manifest).await?;
         self.confirm(io).await?;
@@ -350,9 +350,9 @@ pub(crate) async fn open(io: &impl Io, manifest: &Manifest) -> Result<(), Error>
     }
     create(io, manifest).await?;
     // The sequencer must learn how many replicas each store has. `create` normally reports that, but skips it if the
-    // database is registered and has a feed. A converted database is registered from the start, so a repetition of an
-    // interrupted `create` would skip the report. So the `Release` requests below, which free no entry, report the
-    // numbers.
+    // database has a feed and is in the registry of stores. A converted database is in that registry from the start, so
+    // a repetition of an interrupted `create` would skip the report. So the `Release` requests below, which free no
+    // entry, report the numbers.
     let Some(info) = feed_info(io, manifest.feed()).await?.filter(is_unused) else { return Ok(()) };
     for (store, holder) in manifest.stores().iter().cloned().enumerate() {
         let to = FeedPosition { timeline: info.timeline, csn: CommitNumber(0) };

@@ -1,4 +1,5 @@
-//! Fills the partitions of a new database from a backup, before the database is registered.
+//! Fills the partitions of a new database from a backup, before the database is *registered*: entered in the
+//! sequencer's registry of stores.
 //!
 //! The rows keep the versions that they have in the backup, and count as written before the feed's first entry. While
 //! it is being filled, a partition has the header of a *draft*, which no client accepts. The draft counts its steps
@@ -187,7 +188,7 @@ impl Restore {
         Ok(())
     }
 
-    /// Makes all partitions durable on all replicas, and checks that each partition has the header that `expected`
+    /// Makes all partitions durable on all replicas, and fails unless each partition has the header that `expected`
     /// returns for it.
     pub(crate) async fn confirm(&self, io: &impl Io, expected: impl Fn(Partition) -> Header) -> Result<(), Error> {
         for store in 0..self.manifest.stores().len() {

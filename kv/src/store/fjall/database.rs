@@ -1,4 +1,5 @@
-//! Opens the two halves of an embedded database, the folders `store` and `log`, and checks that they belong together.
+//! Opens the two halves of an embedded database, the folders `store` and `log`, and refuses them if one half shows that
+//! the other has lost data.
 //!
 //! The sequencer's log keeps the store's synced position in a *bookmark*, a named number that is written together with
 //! each commit. So the log shows whether the store has lost its newest records, even after a power cut. Both halves are
@@ -51,8 +52,8 @@ pub(crate) fn open_database(directory: &Path, options: &Options) -> Result<(Fjal
     let has_log = if_found(identity.metadata()).map_err(failed_to("read", &identity))?.is_some();
     let (mut store, sequencer) = if has_log {
         let opened = Cell::new(None);
-        // The sequencer calls this check after it has read its log, and before it changes the log. The check opens the
-        // store if the two match.
+        // The sequencer calls this closure after it has read its log, and before it changes the log. It fails the
+        // opening if the store or the log has lost data that cannot be repaired, and otherwise opens the store.
         let check = |state: &Published, report: &RecoveryReport| {
             let mut store = Verified::new(&store_path)?;
             if let Err(refusal) = check_halves(&store, &store_path, state, report, &log_path) {
@@ -72,8 +73,9 @@ pub(crate) fn open_database(directory: &Path, options: &Options) -> Result<(Fjal
                 check_positions(&previewed_headers(&rows)?, state, &log_path)?;
             }
             let store = open_store(store)?;
-            // Repeat the check on the open store, because the rows cannot always be read beforehand, for example on a
-            // full disk. A refusal here still leaves the log unchanged.
+            // Check again, on the open store, that no partition has a commit that the log lacks, because the rows
+            // cannot always be read beforehand, for example on a full disk. A refusal here still leaves the log
+            // unchanged.
             if store.kind.is_logged() {
                 let headers = headers_in(|start, end, limits| {
                     store.scan_rows(start, end, WritePointer::MAX, limits, Budget::page())
@@ -120,9 +122,9 @@ fn previewed_headers(rows: &MemoryStore) -> Result<Vec<Header>, StoreError> {
     headers_in(|start, end, limits| rows.scan(start, end, WritePointer::MAX, limits))
 }
 
-/// Whether a store that lacks records which the log knows to be synced can be repaired instead of refused. It must be
-/// an undamaged older copy of this log's own store, the database must be logged, and the feed must keep a history of
-/// commits to repair it from.
+/// Whether a store that lacks records which, according to the log, were synced can be repaired instead of refused. It
+/// must be an undamaged older copy of this log's own store, the database must be logged, and the feed must keep a
+/// history of commits to repair it from.
 ///
 /// This does not check that the history reaches back far enough. The first read of the database finds that out.
 fn is_repairable_copy(store: &Verified, store_path: &Path, state: &Published) -> Result<bool, BoxError> {

@@ -54,7 +54,8 @@ pub(super) struct Journal {
     /// The IDs of the keyspaces that the valid records change.
     pub keyspaces: BTreeSet<u64>,
     /// The journal's last change to each key of a reserved row. Reserved rows hold the store's identity and the headers
-    /// of its partitions, which are checked before the store is opened.
+    /// of its partitions, which an embedded database compares with its log before it opens the store, to refuse a pair
+    /// that does not match.
     #[cfg_attr(not(feature = "embedded"), expect(dead_code))]
     pub reserved: BTreeMap<Vec<u8>, ReservedChange>,
 }

@@ -30,8 +30,8 @@ const BLOCK_HEADER_BYTES: usize = 33;
 /// the length of its value, which is 8.
 const HIGHEST_NUMBER: &[u8] = b"seqno#max\x08";
 
-/// Reads and verifies all files of the keyspace in `directory`. Returns one more than the highest sequence number in
-/// its tables, or 0 if it has no tables.
+/// Reads the manifest and the tables of the keyspace in `directory`, and fails if a file is missing or does not match
+/// its checksum. Returns one more than the highest sequence number in its tables, or 0 if it has no tables.
 pub(super) fn verify_keyspace(directory: &Path) -> Result<u64, OpenError> {
     let file = directory.join(CURRENT_FILE);
     let current = files::read(&file)?.ok_or_else(|| missing(&file, "the store has data"))?;
@@ -71,7 +71,8 @@ fn tables_in(manifest: &[u8]) -> Option<Vec<&[u8]>> {
     Some(tables)
 }
 
-/// Compares a table file with its checksum from the manifest, and returns the highest sequence number in the table.
+/// Fails if a table file is missing or does not match its checksum from the manifest. Otherwise returns the highest
+/// sequence number in the table.
 fn verify_table(path: &Path, checksum: &[u8]) -> Result<u64, OpenError> {
     let file = files::if_found(File::open(path)).map_err(failed_to("open", path))?;
     let mut file = file.ok_or_else(|| missing(path, "the keyspace's manifest lists it"))?;

@@ -53,7 +53,7 @@ const FLOORS_MAX: usize = 256;
 /// instead. Without that, a row that is written often would get slower with every removal.
 pub(super) type Floors = HashMap<Arc<[u8]>, WritePointer>;
 
-/// Whether the store serves a direct or a logged database. A store that was opened without the manifest of a logged
+/// Whether the store belongs to a direct or a logged database. A store that was opened without the manifest of a logged
 /// database stays undecided until its first write. Relaxed ordering is enough, because the value guards no other
 /// memory.
 pub(super) struct DatabaseKind(AtomicU8);

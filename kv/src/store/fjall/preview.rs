@@ -1,8 +1,9 @@
 //! Reads the reserved rows of a store without opening the store. These rows hold the store's identity and the headers
 //! of its partitions.
 //!
-//! An embedded database checks them first, so that it can refuse a store and leave it unchanged. fjall itself cannot be
-//! used for that, because it has no read-only mode: opening cuts journals and deletes files.
+//! An embedded database compares them with its sequencer's log first, so that it can refuse a store that does not match
+//! the log, and leave it unchanged. fjall itself cannot be used for that, because it has no read-only mode: opening
+//! cuts journals and deletes files.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -31,7 +31,7 @@ const META_KEYSPACE: u64 = 0;
 const LOCK_ATTEMPTS: u32 = 3;
 const LOCK_PAUSE: Duration = Duration::from_millis(100);
 
-/// A store's directory whose files have been verified, and which fjall has not opened yet.
+/// A store's directory in which no synced data was found damaged or missing, and which fjall has not opened yet.
 pub(super) struct Verified {
     directory: PathBuf,
     pub mark: Option<Mark>,
@@ -106,8 +106,8 @@ impl Content {
 }
 
 impl Verified {
-    /// Locks the store in `directory`, and reads and verifies all its files. A missing directory counts as a store that
-    /// has yet to be created.
+    /// Locks the store in `directory` and reads all its files. Fails if synced data is damaged or missing. A missing
+    /// directory counts as a store that has yet to be created.
     pub fn new(directory: &Path) -> Result<Verified, OpenError> {
         let lock = lock(directory)?;
         let mark = Mark::read(directory)?;
@@ -254,8 +254,8 @@ fn discard(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Verifies a store whose creation has finished: its format, its keyspaces, the sequence of its journals, and that it
-/// has every record that `mark` knows to be synced.
+/// Reads a store whose creation has finished. Fails if it is not in fjall's format 3, if a keyspace is damaged, if a
+/// journal is missing or damaged, or if the store lacks a record that was synced according to `mark`.
 fn verify(directory: &Path, journals: Vec<Journal>, mark: Option<Mark>) -> Result<Content, OpenError> {
     let file = directory.join(VERSION_FILE);
     let version = files::read(&file)?.ok_or_else(|| missing(&file, "the store has data"))?;
@@ -296,8 +296,8 @@ fn verify(directory: &Path, journals: Vec<Journal>, mark: Option<Mark>) -> Resul
     Ok(content)
 }
 
-/// Verifies all keyspaces in `directory`. Returns the directories of the keyspaces that hold rows, and one more than
-/// the highest sequence number in their tables.
+/// Fails if a file of any keyspace in `directory` is missing or does not match its checksum. Returns the directories of
+/// the keyspaces that hold rows, and one more than the highest sequence number in their tables.
 fn verify_keyspaces(directory: &Path, journals: &[Journal]) -> Result<(Vec<PathBuf>, u64), OpenError> {
     let meta = directory.join(META_KEYSPACE.to_string());
     if verify_keyspace(&meta)? == 0 {

@@ -1,7 +1,7 @@
 //! Writes to fjall, and enforces the limits that fjall does not enforce safely itself.
 //!
 //! fjall panics if a key or a value is too long, while it holds the journal's lock. Every later write would then fail.
-//! So lengths are checked here first.
+//! So such a write is refused here, before it reaches fjall.
 //!
 //! fjall also leaves it to its worker threads to *seal* a full memtable, which means to replace it with an empty
 //! memtable and queue it for a flush. Until then, each write adds a request to the workers' bounded queue. The worker

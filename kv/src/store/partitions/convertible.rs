@@ -43,8 +43,8 @@ pub struct Room {
 /// database are *set aside*: they stay in the store beside the new partitions, and only the methods of this trait can
 /// reach them.
 pub trait Convertible: Send + Sync {
-    /// Checks that the store can be converted, and changes nothing. Returns the space that partitions of the size
-    /// `copy` would need, and the space that is free.
+    /// Fails if something would stop a conversion, such as a missing right, and changes nothing. Returns the space that
+    /// partitions of the size `copy` would need, and the space that is free.
     ///
     /// # Errors
     /// If the user's rights or the store's state would make a later call fail.

@@ -4,7 +4,8 @@
 //! connection times out, and two different replicas can have the same name or address. Both mistakes do harm. The
 //! sequencer records a count that is too high permanently, and then waits for a replica that does not exist. A count
 //! that is too low lets the sequencer drop entries that a replica lacks. So a second connection with the same name
-//! counts as a replica only once it has acknowledged the write, and until then the write is not confirmed.
+//! counts as a replica only once it has acknowledged the write, and until then the write does not count as durable on
+//! all replicas.
 
 use std::time::Duration;
 
@@ -24,13 +25,14 @@ pub(in crate::store) struct Links {
     pub names: u32,
 }
 
-/// The number of replicas that a primary has, and the number of replicas that have confirmed a write.
+/// The number of replicas that a primary has, and the number of replicas that have confirmed a write, that is, reported
+/// that they have it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::store) struct Counts {
     pub replicas: u32,
     pub confirmed: u32,
     /// A message for the operator with the cause and the remedy, if the primary knows of a replica that has not
-    /// confirmed.
+    /// acknowledged the write.
     pub why: Option<String>,
 }
 
@@ -39,19 +41,19 @@ impl Counts {
         Counts { replicas, confirmed, why: None }
     }
 
-    /// Whether all of the primary's replicas have confirmed the write, and they number at least `expected`.
+    /// Whether all of the primary's replicas have acknowledged the write, and they number at least `expected`.
     pub fn has_all(&self, expected: u32) -> bool {
         self.confirmed >= self.replicas.max(expected)
     }
 
-    /// Adjusts the counts so that they show at least one replica that has not confirmed, with `why` as the explanation.
-    /// This is for a caller that knows of a missing replica, or cannot rule a missing replica out.
+    /// Adjusts the counts so that they show at least one replica that has not acknowledged the write, with `why` as the
+    /// explanation. This is for a caller that knows of a missing replica, or cannot rule a missing replica out.
     pub fn lacking(self, why: Option<String>) -> Counts {
         let replicas = self.replicas.max(1);
         Counts { replicas, confirmed: self.confirmed.min(replicas - 1), why }
     }
 
-    /// Adds the explanation that `why` returns, if some replica has not confirmed.
+    /// Adds the explanation that `why` returns, if some replica has not acknowledged the write.
     pub fn explained_by(self, why: impl FnOnce() -> Option<String>) -> Counts {
         if self.has_all(0) { self } else { Counts { why: why(), ..self } }
     }
@@ -95,7 +97,7 @@ impl Tally {
     }
 
     /// Turns the polls into numbers of replicas. As long as any connection has not certainly acknowledged the write,
-    /// the result shows fewer confirmations than replicas.
+    /// the result's `confirmed` is lower than its `replicas`.
     pub fn counts(&self) -> Counts {
         let certain = self.acknowledged.min(self.open_before.max(1));
         let replicas = self.most.names.max(certain);

@@ -54,7 +54,7 @@ const UNSUPPORTED: [(&str, &str); 4] = [
     ("cloudSqlInstance socketFactory", "use the Cloud SQL Auth Proxy, and its socket or port"),
 ];
 
-/// One of the servers that an address lists. Any of them may be the primary.
+/// One of the servers that a store's address names. Any of them may be the primary.
 #[derive(Debug, PartialEq)]
 pub(super) struct Server {
     pub host: Host,

@@ -1,10 +1,12 @@
 //! Waits until everything that a statement has read is durable, on the primary and on all its standbys. A logged
-//! database writes to its partitions without waiting for syncs, and confirms their headers in this way afterwards.
+//! database writes to its partitions without waiting for syncs, and afterwards proves in this way that their headers
+//! are durable.
 //!
 //! After the read, the same transaction writes an empty message to the write-ahead log. That message lies behind every
 //! commit that the read saw. Its own commit syncs the primary, and each standby reports how far it has synced, so the
 //! standbys are polled until they have passed the message. Log positions of different servers are unrelated, and a
-//! connection pooler may switch servers between two transactions, so every poll also checks the server's start time.
+//! connection pooler may switch servers between two transactions, so the wait fails if a poll finds another start time
+//! of the server.
 //!
 //! Not every client that streams the log is a standby:
 //!
@@ -17,11 +19,11 @@
 //! | the synchronous clients among those that are no standbys | `sync_state` | together as one replica |
 //!
 //! If `synchronous_standby_names` is set, the server's own commits count as durable only once the number of clients in
-//! that setting have them, and the server's disk may be disposable. So the message is confirmed only once that many
-//! synchronous clients have it too.
+//! that setting have them, and the server's disk may be disposable. So the message counts as durable only once that
+//! many synchronous clients have it too.
 //!
 //! A standby never makes the wait fail. If the role may not see a standby's state, that standby counts as one that has
-//! not confirmed.
+//! not synced the message.
 
 use std::collections::HashSet;
 use std::thread;
@@ -35,9 +37,9 @@ use crate::store::connections::{Failure, Fault, Request};
 use crate::store::partitions::replicas::{Counts, Links, PAUSE_MAX, Tally, lagging};
 use crate::store::partitions::{Unconfirmable, Wait};
 
-/// The time for which a confirmation waits to learn whether a client at the start of a log segment is a standby. After
-/// the log has switched segments, an idle standby looks like an archiver until it reports the next write. A client that
-/// is still at the start of the segment after this time is taken for an archiver.
+/// The time for which the wait for standbys goes on, to learn whether a client at the start of a log segment is a
+/// standby. After the log has switched segments, an idle standby looks like an archiver until it reports the next
+/// write. A client that is still at the start of the segment after this time is taken for an archiver.
 const START_OF_SEGMENT_WAIT: Duration = Duration::from_millis(250);
 
 /// Writes an empty message to the write-ahead log. The columns are the message's position in the log, the server's
@@ -83,7 +85,7 @@ struct Sender {
     name: String,
     kind: ClientKind,
     is_synchronous: bool,
-    /// Whether the client has synced the log up to the write that is being confirmed.
+    /// Whether the client has synced the log up to the write that the caller waits for.
     has_synced: bool,
 }
 
@@ -129,7 +131,7 @@ fn quorum_of(names: &str) -> usize {
 /// The replicas' connections to the primary at one poll, and their progress.
 struct Replicas {
     links: Links,
-    /// The number of these connections that have synced the write that is being confirmed.
+    /// The number of these connections that have synced the write that the caller waits for.
     synced: u32,
 }
 
@@ -180,7 +182,7 @@ impl PrimaryState {
         Replicas { links, synced: synced + u32::from(has_receiver && self.has_quorum()) }
     }
 
-    /// The final numbers of replicas and of confirmations, with the reason if a replica has not confirmed.
+    /// The final numbers of replicas and of those that have synced the write, with the reason if a replica has not.
     fn counts(&self, tally: &Tally) -> Counts {
         let behind = self.of_kind(ClientKind::Standby).filter(|standby| !standby.has_synced);
         let counts = tally.counts().explained_by(|| lagging(&Vec::from_iter(behind.map(|standby| &*standby.name))));
@@ -193,8 +195,8 @@ impl PrimaryState {
     }
 }
 
-/// Fails if the store's role lacks the right to see how far the standbys are, so that confirmations could never
-/// succeed.
+/// Fails if the store's role lacks the right to see how far the standbys are, so that no write could ever be proved
+/// durable on them.
 pub(super) fn check(session: &mut Session) -> Result<(), Failure> {
     match PrimaryState::of(session, "0/0")?.obstacle() {
         Some(why) => Err(Failure::new(Fault::Refused, Unconfirmable(why))),
@@ -205,7 +207,7 @@ pub(super) fn check(session: &mut Session) -> Result<(), Failure> {
 /// Runs the statement `read`, and makes what it has read durable on the primary. Then it waits, for at most the time
 /// that `wait` returns, until all standbys have synced that too, and at least `expected` of them.
 ///
-/// Returns the statement's result, and the numbers of replicas and of those that have confirmed.
+/// Returns the statement's result, and the numbers of replicas and of those that have synced in time.
 pub(super) fn run(
     session: &mut Session,
     read: (&str, &Parameters<'_>),

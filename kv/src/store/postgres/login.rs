@@ -23,7 +23,8 @@ use crate::store::connections::{Failure, Fault};
 use crate::store::socket::{self, TIMEOUT};
 use crate::store::tls;
 
-/// A connection on which the login has succeeded. The server has not been checked yet, and may be a standby.
+/// A connection on which the login has succeeded. The server may still turn out to be a standby, or to have `fsync`
+/// off.
 pub(super) struct Login {
     pub driver: Driver,
     pub client: Client,
@@ -209,8 +210,8 @@ impl Driver {
 }
 
 impl Drop for Driver {
-    /// Shuts the runtime down without waiting for its tasks. A plain drop would wait, and Tokio panics at that if the
-    /// store is dropped inside a task of another runtime.
+    /// Shuts the runtime down without waiting for its tasks. Just dropping the runtime would wait, and Tokio panics at
+    /// that if the store is dropped inside a task of another runtime.
     fn drop(&mut self) {
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();

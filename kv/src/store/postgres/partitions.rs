@@ -52,10 +52,10 @@ const CHANGE_OVERHEAD_BYTES: usize = 64;
 /// The length of the partition's number at the start of each key. A header's key has nothing else.
 const PREFIX_BYTES: usize = size_of::<Partition>();
 
-/// Returns a line if the table belongs to a logged database, which is known by the column `logged_key`.
+/// Returns a line if the table belongs to a logged database, which shows in the name of the column `logged_key`.
 pub(super) const IS_LOGGED: &str =
     "SELECT FROM pg_attribute WHERE attrelid = to_regclass('seriatim_versions') AND attname = 'logged_key'";
-/// Selects a text that identifies the table, and whether it is a plain table and not, for example, a view. The text
+/// Selects a text that identifies the table, and whether it is an ordinary table and not, for example, a view. The text
 /// includes the server's start time, which tells the table from its copy on a cloned server.
 const TABLE: &str = "SELECT concat_ws('/', extract(epoch FROM pg_postmaster_start_time()), current_database(), oid),
         relkind = 'r'
@@ -471,8 +471,8 @@ impl Partitions for PostgresStore {
 
     fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError> {
         self.create_table(CREATE)?;
-        // The creation takes the table's exclusive lock, which would stall a database that is in use. So first check
-        // without the lock that the table is empty.
+        // The creation takes the table's exclusive lock, which would stall a database that is in use. So first look
+        // without the lock, and skip the creation if the table has any row.
         let any_row = |session: &mut Session| session.query(Request::Read, ANY_ROW, &[], None);
         if self.connections.ask(CREATE, Request::Read, any_row)?.is_empty() {
             let make = format!(

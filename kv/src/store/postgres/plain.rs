@@ -9,8 +9,8 @@ use super::login::{Login, announced_pid};
 use crate::error::boxed::BoxError;
 use crate::store::connections::Failure;
 
-/// A connection that runs on its caller's thread. Unlike a store's connection, it makes no checks with each statement,
-/// and never repeats a statement.
+/// A connection that runs on its caller's thread. Unlike a store's connection, it does not notice if the server turns
+/// read-only or loses rows, and never repeats a statement.
 pub struct PlainConnection(Login);
 
 impl PlainConnection {

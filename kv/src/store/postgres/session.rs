@@ -1,4 +1,5 @@
-//! A connection to a PostgreSQL primary, which checks with each request that the server is still fit to serve it.
+//! A connection to a PostgreSQL primary, which fails a request if the server is a standby, has turned read-only or has
+//! lost rows, and fails a write that must be synced if `fsync` is off. These are the *checks of the server*.
 //!
 //! A connection pooler may run each transaction on another *backend*, that is another server process, or even on
 //! another server. So every request is one transaction that brings its own settings and checks, and uses unnamed
@@ -28,8 +29,8 @@ use crate::store::Durability;
 use crate::store::connections::{Connection, Failure, Fault, Request};
 use crate::store::socket::{self, TIMEOUT};
 
-/// The time for which reads of partitions may skip the checks of the server. After a switchover has made the old
-/// primary read-only, such reads may go on using it for this long.
+/// The time for which reads of partitions may skip asking whether the server is a standby or has turned read-only.
+/// After a switchover has made the old primary read-only, such reads may go on using it for this long.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// Starts the transaction of a request. The isolation level is READ COMMITTED, because at that level the server refuses
 /// no statement on account of concurrent transactions.
@@ -105,8 +106,8 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Turns a login into a session. It checks that the server is a primary and is as durable as requested, and finds
-    /// out whether a connection pooler is in between.
+    /// Turns a login into a session. It fails if the server is a standby or is less durable than `durability`, and
+    /// finds out whether a connection pooler is in between.
     pub fn open(login: Login, address: &Address, durability: Durability) -> Result<Session, Failure> {
         let Login { driver, client, socket, unconfirmed } = login;
         let mut session = Session {
@@ -144,7 +145,8 @@ impl Session {
         self.read_only == Some(true)
     }
 
-    /// Logs a warning about server settings that put data at risk, but are no reason to refuse the server.
+    /// Logs a warning if the server's `full_page_writes` is off. That puts data at risk, but is no reason to refuse the
+    /// server.
     pub fn warn(&self) {
         if !self.has_full_page_writes {
             tracing::warn!(
@@ -228,8 +230,9 @@ impl Session {
         Ok(())
     }
 
-    /// Runs one statement with the checks of the server, and returns its result. If `required` is given, the call fails
-    /// unless the table has that version, whose absence shows lost rows. The lookup takes no extra round trip.
+    /// Runs one statement and returns its result. Fails if the server is a standby or has turned read-only, or if a
+    /// write must be synced and `fsync` is off. If `required` is given, the call also fails unless the table has that
+    /// version, whose absence shows lost rows. The lookup takes no extra round trip.
     pub fn query(
         &mut self,
         request: Request,
@@ -281,8 +284,9 @@ impl Session {
         })
     }
 
-    /// Runs reads of partitions like [`Session::query_all`], but checks the server only every [`CHECK_EVERY`]. In
-    /// between, a single prepared statement is sent alone, without a transaction block.
+    /// Runs reads of partitions like [`Session::query_all`], but refuses a server that is a standby or has turned
+    /// read-only with a delay: it asks only every [`CHECK_EVERY`]. In between, a single prepared statement is sent
+    /// alone, without a transaction block.
     ///
     /// That is safe because each answer includes the partition's header, which tells how current the rows are. So an
     /// old primary that a switchover has just made read-only cannot pass stale rows off as current.
@@ -298,8 +302,9 @@ impl Session {
         Ok(results)
     }
 
-    /// Runs `work` in a transaction, together with the checks of the server, in one round trip. `required` has the
-    /// parameters of a [`RequiredVersion`], or is empty.
+    /// Runs `work` in a transaction, in one round trip. Fails if the server is a standby or has turned read-only, or if
+    /// a write must be synced and `fsync` is off. `required` is empty, or has the row and the write pointer of a
+    /// [`RequiredVersion`]. If the table lacks that version, it has lost rows, and the call fails too.
     ///
     /// `work` must send all its statements when it is first polled, because the COMMIT is sent right after that poll.
     fn transact<T>(
@@ -309,9 +314,9 @@ impl Session {
         work: impl AsyncFnOnce(&Client) -> Result<T, Error>,
     ) -> Result<T, Failure> {
         let writes = request != Request::Read;
-        // A store that lacks the required version has lost rows. A write checks for that version first, so that it
-        // changes nothing in such a store. A read checks afterwards, because the rows could vanish between an earlier
-        // check and the read.
+        // `required` names a version that the store once had, so a store without it has lost rows and the call fails. A
+        // write checks for that version first, so that it changes nothing in such a store. A read checks afterwards,
+        // because the rows could vanish between an earlier check and the read.
         let required_before = if writes { required } else { &[] };
         let required_after = if writes { &[] } else { required };
         let needs_sync = writes && self.durability == Durability::Sync;
@@ -332,7 +337,8 @@ impl Session {
         self.in_flight = true;
         self.unconfirmed.store(false, Ordering::Relaxed);
         // The client sends requests in the order in which their futures are first polled. Here that is: BEGIN, the
-        // checks of the server, the caller's statements, a read's check for the required version, and COMMIT.
+        // query whether the server is a usable primary, the caller's statements, a read's query whether the table has
+        // lost rows, and COMMIT.
         let all = join3(state, join(rows, has_required), client.batch_execute("COMMIT"));
         let ((begun, state), (rows, has_required), commit) = self.driver.run(all)?;
         let state = begun.and(state);
@@ -361,9 +367,9 @@ impl Session {
         Ok(rows)
     }
 
-    /// The fast path of a read: one statement that includes the checks of the server, without a transaction block. If
-    /// the server has turned read-only or has lost the version that `required` names, the statement adds a marker line.
-    /// This function then returns `None`, and the caller repeats the read in a transaction to learn the reason.
+    /// The fast path of a read: a single statement, without a transaction block. If the server has turned read-only or
+    /// has lost the version that `required` names, the statement adds a marker line. This function then returns `None`,
+    /// and the caller repeats the read in a transaction to learn the reason.
     ///
     /// There is no check for a standby. The connection has its backend to itself, and the backend of a primary cannot
     /// become that of a standby.
@@ -387,7 +393,8 @@ impl Session {
         Ok(has_passed.then_some(rows))
     }
 
-    /// Runs one reading statement as it is, without a transaction block and without checks of the server.
+    /// Runs one reading statement as it is, without a transaction block and without asking whether the server has
+    /// turned read-only or has lost rows.
     fn read(&self, prepared: Option<&Statement>, text: &str, with: &Parameters<'_>) -> Result<Vec<Row>, Failure> {
         let rows = self.driver.run(run(&self.client, prepared, text, with))?;
         rows.map_err(|error| {
@@ -418,7 +425,8 @@ impl Session {
         }
     }
 
-    /// Fails if the result of the statement from [`state`] shows that the server must not serve the request.
+    /// Fails if the result of the statement from [`state`] shows that the server is a standby, has `fsync` off, has
+    /// turned read-only since the connection began, or has lost rows.
     fn verify(&mut self, state: &Row, request: Request) -> Result<(), Failure> {
         let is_read_only = state.try_get(1)?;
         let is_standby: bool = state.try_get(0)?;
@@ -453,8 +461,9 @@ impl Session {
         Ok(prepared.get(text).cloned())
     }
 
-    /// Checks the server as for a write, notes whether the table exists, and refuses a table that a crash would empty.
-    /// Returns the process ID of the backend that has answered.
+    /// Fails if the server is a standby or has turned read-only. If writes must be synced, it also fails if `fsync` is
+    /// off or a crash would empty the table. Notes whether the table exists. Returns the process ID of the backend that
+    /// has answered.
     fn check(&mut self) -> Result<i32, Failure> {
         let found =
             self.query(Request::Remove, FIND, &[], None).map_err(|failure| Failure::unavailable(failure.source))?;
@@ -515,8 +524,8 @@ pub(super) fn first(rows: &[Row]) -> Result<&Row, Failure> {
 }
 
 /// Builds the statement that checks the server at the start of a transaction. Its four columns tell whether the server
-/// is a standby, is read-only, has `fsync` off, and lacks the required version, which shows that it has lost rows. The
-/// last two are checked only if `needs_sync` and `needs_version` ask for it.
+/// is a standby, is read-only, has `fsync` off, and lacks a version that it once had, which shows that it has lost
+/// rows. The last two are checked only if `needs_sync` and `needs_version` ask for it.
 ///
 /// A write is sent behind this statement without waiting for the result. So if one of the last two checks fails, the
 /// statement makes the transaction read-only, and the server itself rejects the write.
@@ -533,8 +542,8 @@ fn state(needs_sync: bool, needs_version: bool) -> String {
     format!("SELECT pg_is_in_recovery(), {IS_READ_ONLY}, {is_volatile}, {lacks_version}")
 }
 
-/// The SQL condition that the table has a [`RequiredVersion`]. The statement's parameter number `at` is the row, and
-/// the next parameter is the lowest acceptable version.
+/// The SQL condition that the table still has a [`RequiredVersion`], and so shows no loss of rows. The statement's
+/// parameter number `at` is the row, and the next parameter is the lowest acceptable version.
 fn has_version(at: usize) -> String {
     format!("EXISTS (SELECT FROM seriatim_versions WHERE key = ${at} AND version >= ${})", at + 1)
 }

@@ -133,7 +133,7 @@ impl Ssl {
     fn revocations(&self, has_ca_file: bool) -> Result<Option<Vec<PathBuf>>, BoxError> {
         let Some(directory) = &self.revocation_directory else {
             // The default file `root.crl` is used only together with a CA file. It has no lists of the system's
-            // authorities, so with those every check would fail.
+            // authorities, so every certificate from those would be refused.
             let default = || default_file("root.crl").filter(|_| has_ca_file);
             return Ok(self.revocation_file.clone().or_else(default).map(|file| vec![file]));
         };

@@ -29,7 +29,7 @@ pub(super) struct Parts {
 /// One of the hosts before the path of a URL.
 pub(super) struct HostAndPort {
     pub host: Vec<u8>,
-    /// The text after the colon, which is not yet checked. It is empty if the host has no port.
+    /// The text after the colon, which is not yet parsed as a number. It is empty if the host has no port.
     pub port: String,
 }
 
@@ -58,8 +58,8 @@ pub fn is_address(text: &str) -> bool {
 
 /// Splits an address into its hosts and options.
 ///
-/// `is_option` tells whether a name is that of a known option. It is needed because an unescaped password may contain a
-/// `?`, and an option's value may contain an `@`: see [`Parts::add_login`].
+/// `is_option` tells whether a name is that of an option which an address may have. It is needed because an unescaped
+/// password may contain a `?`, and an option's value may contain an `@`: see [`Parts::add_login`].
 pub(super) fn split(text: &str, is_option: fn(&str) -> bool) -> Result<Parts, &'static str> {
     let text = unquoted(text);
     let mut parts = Parts::default();
@@ -125,8 +125,8 @@ impl Parts {
     /// Takes `USER:PASSWORD@` from the start of `text`, if it is there, and returns the rest.
     ///
     /// The login ends at the last `@` before the hosts, because Azure's user names contain an `@`, and so may a
-    /// password that was not escaped. If the first `@` comes after a `?` and a known option, it belongs to an option's
-    /// value, and the URL has no login.
+    /// password that was not escaped. If the first `@` comes after a `?` and a name that `is_option` accepts, it
+    /// belongs to an option's value, and the URL has no login.
     fn add_login<'a>(&mut self, text: &'a str, is_option: fn(&str) -> bool) -> &'a str {
         let Some((before, after)) = text.split_once('@') else { return text };
         let mut pairs = before.split_once('?').into_iter().flat_map(|(_, query)| query.split('&'));

@@ -46,7 +46,7 @@ pub(super) struct Service {
 
 #[derive(Default)]
 pub(super) struct Address {
-    /// The hosts that the address lists: single servers, nodes of a cluster, or Sentinels. The list is never empty.
+    /// The hosts that the address names: single servers, nodes of a cluster, or Sentinels. The list is never empty.
     pub hosts: Vec<Endpoint>,
     pub login: Login,
     pub database: i64,
@@ -64,7 +64,8 @@ pub(super) struct Address {
 /// The meaning of an address's scheme, such as `rediss+sentinel`.
 struct Scheme {
     has_tls: bool,
-    /// How the server is reached: `unix`, `sentinel`, `cluster`, or an empty text for a plain host.
+    /// How the server is reached: `unix`, `sentinel`, `cluster`, or an empty text for a scheme that names none of
+    /// these.
     kind: &'static str,
 }
 
@@ -222,8 +223,9 @@ impl Address {
         }
     }
 
-    /// Applies one option of the address, and returns whether the option is known. `key` is the option's `name` in
-    /// lower case and without separators. If the value is invalid, the error describes the valid values.
+    /// Applies one option of the address, and returns false if this parser has no option of that name. `key` is the
+    /// option's `name` in lower case and without separators. If the value is invalid, the error describes the valid
+    /// values.
     fn set_option(&mut self, name: &str, key: &str, value: &str, is_earlier: bool) -> Result<bool, &'static str> {
         let is_unix = matches!(self.hosts[0], Endpoint::Unix(_));
         match (key, &mut self.service) {

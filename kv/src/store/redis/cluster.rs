@@ -1,7 +1,7 @@
 //! Sends calls to the primaries of a Redis Cluster, and follows their redirections.
 //!
 //! A cluster divides the keys into hash slots, and each slot has one primary. The driver's map of the slots is only a
-//! hint: a node runs only the calls for slots that it serves, and a call that it redirects has had no effect. A node
+//! hint: a node runs only the calls for slots that it holds, and a call that it redirects has had no effect. A node
 //! that fails is treated like a single server: the request gets one more attempt, here with a fresh map, unless it is a
 //! put that may have run.
 //!
@@ -126,8 +126,8 @@ impl Cluster {
     }
 
     /// Closes the idle connections, and adopts whichever cluster a host of the store's address belongs to now. The
-    /// caller suspects that the known cluster is a foreign cluster. The hosts are tried in random order, because a
-    /// fixed first host could lead to the foreign cluster every time.
+    /// caller suspects that the cluster in use so far is not the store's, but a foreign cluster. The hosts are tried in
+    /// random order, because a fixed first host could lead to the foreign cluster every time.
     pub fn rediscover(&self) {
         self.map.load().close_idle();
         let mut hosts = Vec::from_iter(&self.terms.dialer.address.hosts);
@@ -138,11 +138,11 @@ impl Cluster {
     }
 
     /// Fetches a new map of the slots. It asks one primary first, then the hosts of the store's address, then the other
-    /// known nodes, and last the nodes in `failed`. The hosts of the address come early because all nodes may have
-    /// moved, and each outdated address may cost a timeout.
+    /// nodes of the old map, and last the nodes in `failed`. The hosts of the address come early because all nodes may
+    /// have moved, and each outdated address may cost a timeout.
     ///
-    /// If no node of the known cluster answers, the cluster may have been replaced. A different cluster is accepted as
-    /// its successor only if a host of the store's address leads to it.
+    /// If no node of the cluster in use so far answers, the cluster may have been replaced. A different cluster is
+    /// accepted as its successor only if a host of the store's address leads to it.
     fn refresh(&self, failed: &[Endpoint]) -> Result<(), Failure> {
         let old = self.map.load_full();
         let hosts = &self.terms.dialer.address.hosts;
@@ -243,7 +243,7 @@ impl Cluster {
         self.map.load().primaries().into_iter().map(|node| node.take(Request::Read)).collect()
     }
 
-    /// Returns the primary that serves a hash slot. If the map has no node for the slot, the map is refreshed once.
+    /// Returns the primary that owns a hash slot. If the map has no node for the slot, the map is refreshed once.
     fn owner(&self, slot: u16, attempts: &Attempts) -> Result<Arc<Node>, StoreError> {
         let known = || self.map.load().owner(slot).cloned();
         known().or_else(|| self.refresh(&[]).ok().and_then(|()| known())).ok_or_else(|| {

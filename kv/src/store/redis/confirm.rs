@@ -13,8 +13,8 @@
 //! `WAIT` and `WAITAOF` compare offsets in the replication stream. These mean nothing if the server was demoted and
 //! promoted again since the write. A changed replication ID reveals that, and fails the wait.
 //!
-//! A replica never makes the wait fail. A replica that cannot be seen, or whose sync cannot be proved, counts as not
-//! having confirmed.
+//! A replica never makes the wait fail. A replica that cannot be seen, or whose sync cannot be proved, counts as
+//! lacking the write.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -36,7 +36,7 @@ const BLOCK_MAX: Duration = TIMEOUT.saturating_sub(Duration::from_secs(1));
 /// The pause between two `INFO` commands while the driver polls the server for a sync or for its replicas.
 const PAUSE: Duration = Duration::from_millis(10);
 
-// Messages for the operator, each with a reason why replicas do not confirm a write, and the remedy.
+// Messages for the operator, each with a reason why a write cannot be proved durable on the replicas, and the remedy.
 const HIDDEN: &str = "the server does not list its replicas, so it may have some that lack a write: allow INFO if the \
     user is denied it. If the service hides them, accept that with --accept-volatile (Durability::Process in a \
     program), and for an existing database also run `seriatim feed set-replicas` with 0";
@@ -46,16 +46,16 @@ const UNPROVABLE: &str = "without WAITAOF the server cannot tell whether its rep
 const UNSYNCED: &str = "a replica has received the write, but has not synced it to an append-only file: set \
     appendonly yes and appendfsync everysec on every replica, also on one that is never promoted, and check its disk";
 
-/// The state of a primary just before a write that is to be confirmed, and the means by which this server can prove the
-/// write durable. Later states are compared with this state, to notice a failover and replicas that have reconnected.
+/// The state of a primary just before a write, and the means by which this server can prove the write durable. Later
+/// states are compared with this state, to notice a failover and replicas that have reconnected.
 pub(super) struct Before {
     replication: Replication,
     uses_waitaof: bool,
-    /// Whether a replica's acknowledgement is enough for the store's durability. It is not enough if the store demands
-    /// a sync, the server lacks `WAITAOF`, and the address does not declare that replicas sync each write.
+    /// Whether a replica's acknowledgement is enough for the store's durability. It is not enough if writes must be
+    /// synced, the server lacks `WAITAOF`, and the address does not declare that replicas sync each write.
     can_prove_replicas: bool,
-    /// Whether the server must list its replicas in `INFO`. `Durability::Sync` demands that, because an unlisted
-    /// replica could lack a write and be promoted.
+    /// Whether the server must list its replicas in `INFO`. It must under `Durability::Sync`, because a replica that
+    /// `INFO` hides could lack a write and be promoted.
     needs_list: bool,
 }
 
@@ -68,8 +68,9 @@ struct Look {
     persistence: String,
 }
 
-/// Polls the primary in one round trip. It checks the server's role and settings, runs `command` if there is one, and
-/// then reads `INFO replication` and, if requested, `INFO persistence`.
+/// Polls the primary in one round trip. It runs `command` if there is one, and then reads `INFO replication` and, if
+/// requested, `INFO persistence`. Fails if the server has become a replica, or its settings for syncing or eviction
+/// have become unsafe.
 fn look(session: &mut Session, command: Option<Cmd>, with_persistence: bool) -> Result<Look, Failure> {
     let has_command = command.is_some();
     let sections = ["replication"].into_iter().chain(with_persistence.then_some("persistence"));
@@ -162,8 +163,8 @@ fn no_sync() -> Failure {
     Failure::new(Fault::TimedOut, why)
 }
 
-/// Checks that this server is able to prove that its replicas have a write. Returns the server's replication ID, unless
-/// the server hides it.
+/// Fails if this server could never prove that its replicas have a write, because it hides them or cannot tell whether
+/// they have synced. Returns the server's replication ID, unless the server hides it.
 pub(super) fn check(session: &mut Session) -> Result<Option<String>, Failure> {
     let before = Before::of(session)?;
     match before.obstacle(&before.replication) {
@@ -216,8 +217,8 @@ pub(super) fn wait(
     }
 }
 
-/// Returns a warning if this server may lose confirmed writes, because it has no append-only file or does not list its
-/// replicas. These are risks that the store's durability setting has accepted.
+/// Returns a warning if this server may lose writes that were reported as durable, because it has no append-only file
+/// or does not list its replicas. These are risks that the store's durability setting has accepted.
 pub(super) fn risk(session: &mut Session) -> Result<Option<String>, Failure> {
     const OUTCOME: &str = "The feed's history repairs that as far as it reaches back. A store that comes back empty, \
         or older than the history, is refused and needs a restore from a backup";

@@ -70,8 +70,8 @@ const PUT_BACK_SCRIPT: &str = "local call, cursor = redis.call, '0' \
     call('RENAMENX', KEYS[2], KEYS[1])";
 
 /// The script that deletes the first 512 direct rows of the renamed index, and returns their number. It replaces each
-/// row's key with a marker string, on which programs of earlier releases fail. The rows of the database's own records
-/// get no marker, because no earlier release of Seriatim reads them.
+/// row's key with a marker string, on which programs of earlier releases fail. Reserved rows, such as the store's
+/// identity, get no marker, because no earlier release of Seriatim reads them.
 const DROP: &str = "local rows = redis.call('ZRANGEBYLEX', KEYS[1], '-', '+', 'LIMIT', '0', '512') \
     for _, row in ipairs(rows) do \
         redis.call('UNLINK', 'v:' .. row) \

@@ -1,7 +1,7 @@
 //! Creates a logged database in an empty Redis store: its partitions, and its *manifest*, which describes the database.
 //!
 //! On a single server, one script creates everything. In a cluster the keys are on different nodes, so the creation has
-//! three phases. Each phase is confirmed on all replicas before the next begins, and any process that creates the
+//! three phases. Each phase is durable on all replicas before the next begins, and any process that creates the
 //! database can repeat it:
 //!
 //! 1. A *plan* is stored under the manifest's key: the manifest, the first header and the numbers of the partitions. If
@@ -28,8 +28,8 @@ pub(super) const MANIFEST: &str = "manifest";
 /// already.
 ///
 /// A put of a direct database creates the key `rows` in the same Redis transaction as its version. The manifest needs
-/// the same key, so of a racing put and creation only one succeeds. A script has no rollback, so the right to run
-/// `ZADD` is checked before the first write.
+/// the same key, so of a racing put and creation only one succeeds. A script has no rollback, so it fails before its
+/// first write if the user may not run `ZADD`.
 pub(super) const MAKE: &str = "local call = redis.call \
     if call('EXISTS', KEYS[1]) == 1 then \
         local found = redis.pcall('HGET', KEYS[1], ARGV[1]) \
@@ -52,7 +52,7 @@ pub(super) const MAKE: &str = "local call = redis.call \
 /// turns the plan into the manifest.
 ///
 /// It returns the manifest if the store has one, otherwise the plan's manifest, header and partitions, and otherwise
-/// nothing. It always writes what it returns, so that the caller has a write to confirm on the replicas.
+/// nothing. It always writes what it returns, so that the caller can wait for the replicas to acknowledge that write.
 const PLAN: &str = "local call, key = redis.call, KEYS[1] \
     local found = call('HMGET', key, 'manifest', 'plan', 'header', 'partitions') \
     local manifest = found[1] or ARGV[1] == 'manifest' and found[2] == ARGV[2] and ARGV[2] \
@@ -137,7 +137,7 @@ fn create_in_cluster(
             "keys of its partitions exist, although the store has no manifest: delete them, or use another key-prefix";
         StoreError::Refused { action: CREATE, source: why.into() }
     };
-    // The partitions' keys are checked before the plan, the stored list of what to create, is read. A concurrent
+    // Look whether the partitions' keys exist before reading the plan, the stored list of what to create. A concurrent
     // creator stores its plan before it creates partitions. So if keys exist now and no plan is found afterwards, the
     // keys must be leftovers.
     let exists = |&partition: &Partition| {

@@ -50,8 +50,8 @@ const END: [u8; 9] = [0xff; 9];
 
 impl RedisStore {
     /// Rewrites the headers of the partitions unchanged, and waits until that write is durable. On a server that syncs
-    /// only once a second, the proof takes a second write. That write is returned too, so that the next confirmation
-    /// can start from it (see [`Proof::next`]).
+    /// only once a second, the proof takes a second write. That write is returned too, so that the next such proof can
+    /// start from it (see [`Proof::next`]).
     fn confirm_by(
         &self,
         partitions: &[Partition],
@@ -87,8 +87,8 @@ impl RedisStore {
         // would repeat its parent's random numbers.
         let mark = self.keys().is_cluster.then(|| RandomState::new().hash_one(Instant::now()).to_be_bytes());
         self.script(step.partition, "step", |command| {
-            // Removals with `Reach::Below` are sent separately, as plain ranges of the set `older`. They never remove a
-            // row's newest version, so their order among the other removals makes no difference.
+            // Removals with `Reach::Below` are sent separately, as ranges to delete from the set `older`. They never
+            // remove a row's newest version, so their order among the other removals makes no difference.
             let ranges = step.removals.iter().filter(|removal| removal.reach == Reach::Below);
             command.arg(step.terms()).arg(mark.as_slice().as_flattened());
             command.arg(step.puts.len()).arg(ranges.clone().count());

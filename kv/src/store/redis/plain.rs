@@ -7,7 +7,8 @@ use super::RedisStore;
 use super::transport::Transport;
 use crate::error::boxed::BoxError;
 
-/// A connection to one Redis server that neither checks the server's role and settings nor repeats a failed request.
+/// A connection to one Redis server that goes on working if the server becomes a replica or stops syncing, and never
+/// repeats a failed request.
 pub struct PlainConnection(Transport);
 
 impl RedisStore {

@@ -3,8 +3,8 @@
 //! Most reads want the newest version of a row. One `HMGET` on the partition's hash `newest` gets the newest versions
 //! of several rows together with the header, at a fraction of a script's cost. The rows in that hash always match the
 //! header in it: on a replica too, and even if the partition's other two keys are lost. So these reads check neither
-//! the server's role nor those keys. Every other read runs the script and checks both, and so notices the faults that
-//! keep the header from advancing.
+//! the server's role nor those keys. Every other read runs the script: it fails on a replica, and reports a partition
+//! that has lost a key as missing. So it notices the faults that keep the header from advancing.
 
 use redis::{Cmd, Value};
 

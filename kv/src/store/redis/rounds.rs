@@ -4,13 +4,14 @@
 //! append-only file. They answer before the file's sync has begun, while it runs, and even after it has failed. So the
 //! answer proves only that the write is in the file.
 //!
-//! A confirmation therefore takes two *rounds*, more than a second apart. Each round is a write and a wait for that
-//! write. When the server appends the second write, it either has begun a sync since the first round, or begins a sync
-//! now. The second round ends only once `INFO` shows that no sync is running and none has failed. That proves that the
-//! first round's write is synced. It proves nothing about the second round's own write.
+//! A *confirmation*, the proof that a write is durable, therefore takes two *rounds*, more than a second apart. Each
+//! round is a write and a wait for that write. When the server appends the second write, it either has begun a sync
+//! since the first round, or begins a sync now. The second round ends only once `INFO` shows that no sync is running
+//! and none has failed. That proves that the first round's write is synced. It proves nothing about the second round's
+//! own write.
 //!
-//! The checks of durability that a database runs periodically are a second apart anyway. Each serves as the second
-//! round of the previous confirmation, and so need not sleep.
+//! A database asks periodically which of its writes are durable, and these requests are a second apart anyway. Each
+//! serves as the second round of the previous confirmation, and so need not sleep.
 //!
 //! Replicas answer `WAITAOF` too early in the same way, and their primary cannot see their syncs. For a replica, the
 //! second round shows only that it has begun to sync the first write.
@@ -29,7 +30,7 @@ use crate::store::partitions::replicas::Counts;
 /// The least time between the two writes that prove a sync: the server's sync period of one second, plus a margin in
 /// case its clock runs slower than the client's.
 const SYNC_PERIOD: Duration = Duration::from_millis(1_020);
-/// The time between two checks of [`Plan::is_closing`].
+/// The time between two calls of [`Plan::is_closing`], which ends the wait for a sync if the database is closing.
 const PAUSE: Duration = Duration::from_millis(20);
 /// The number of times that `prove` tries to prove a sync with a further write, before it gives up.
 const ATTEMPTS_MAX: usize = 3;
@@ -99,13 +100,13 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// The result of a confirmation: the replies to a write that the primaries have synced, and how many replicas have that
-/// write.
+/// The proof that a write is durable: the replies to a write that the primaries have synced, and how many replicas have
+/// that write.
 pub(super) struct Proof<T> {
     pub replies: Vec<T>,
     pub counts: Counts,
-    /// The second round, whose write proved the sync of the first write and is not itself proved yet. The next
-    /// confirmation can use it as its first round. `None` if one round was enough.
+    /// The second round, whose write proved the sync of the first write and is not itself proved yet. The next proof
+    /// can use it as its first round. `None` if one round was enough.
     pub next: Option<Arc<Round>>,
 }
 

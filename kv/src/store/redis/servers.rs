@@ -129,8 +129,8 @@ impl Servers {
                     let (counts, unproved) = confirm::wait(session, &before, replicas, wait, &mut None)?;
                     Ok(Round { replies, counts, unproved: Vec::from_iter(unproved), ended: Instant::now() })
                 })?;
-                // If too few replicas confirm, the server may be a deposed primary, so another Sentinel is asked next
-                // time. At least one replica is expected even if the caller waits for none, as it does when the
+                // If too few replicas acknowledge the write, the server may be a deposed primary, so another Sentinel
+                // is asked next time. Zero replicas are too few even if the caller waits for none, as it does when the
                 // sequencer keeps a history of the feed: a primary without replicas may be deposed all the same.
                 let is_doubtful = round.counts.confirmed < replicas.max(1);
                 if is_doubtful && let Some(sentinels) = sentinels {
@@ -142,8 +142,8 @@ impl Servers {
         }
     }
 
-    /// Checks that every primary is able to prove that its replicas have a write. Returns a text that identifies this
-    /// server or cluster, normally a replication ID.
+    /// Fails if some primary could never prove that its replicas have a write, because it hides them or cannot tell
+    /// whether they have synced. Returns a text that identifies this server or cluster, normally a replication ID.
     pub fn check(&self, action: &'static str) -> Result<String, StoreError> {
         let id = match &self.route {
             Route::Primary { connections, .. } => connections.ask(action, Request::Read, confirm::check)?,
@@ -153,7 +153,7 @@ impl Servers {
         Ok(id.unwrap_or_else(|| self.terms.dialer.address.hosts[0].to_string()))
     }
 
-    /// Returns a warning if the server may lose confirmed writes. This implements
+    /// Returns a warning if the server may lose writes that were reported as durable. This implements
     /// [`Partitions::risk`](crate::store::partitions::Partitions::risk).
     pub fn risk(&self) -> Option<String> {
         match &self.route {

@@ -1,9 +1,10 @@
-//! A connection to a Redis primary: checks of the server, and the meaning of its error replies.
+//! A connection to a Redis primary. It fails requests if the server is a replica, or has settings that could lose
+//! writes, and it interprets the server's error replies.
 //!
 //! `REPLICAOF` and `CONFIG SET` change a server without closing its connections. So requests ask for the server's role
 //! in the same round trip, and under [`Durability::Sync`] every direct write also asks for the settings. The role is
 //! asked first: a server that is the primary after the reader took its snapshot has every version of that snapshot. A
-//! logged store relies on the settings only when it confirms that its positions are durable.
+//! logged store relies on the settings only when it proves that its writes are durable.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -48,14 +49,16 @@ enum ScriptBy {
     Text,
 }
 
-/// The properties of the server that [`Session::exchange`] checks in the same round trip as its commands.
+/// The properties of the server that [`Session::exchange`] asks for in the same round trip as its commands. It fails if
+/// the role is not primary, or if the settings for syncing or eviction could lose writes.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Checks {
     Role,
     RoleAndSettings,
 }
 
-/// The kind of database whose demands the server's settings are checked against.
+/// The kind of database that the server's settings must suit. A direct database needs a sync of every write, while a
+/// logged database can also work with a sync once a second.
 #[derive(Clone, Copy)]
 enum Database {
     Direct,
@@ -124,7 +127,7 @@ pub(super) struct Session {
     /// commands are disabled.
     role: Option<Cmd>,
     /// The commands that read the server's settings for syncing and eviction. The list is empty under
-    /// [`Durability::Process`], which demands no settings.
+    /// [`Durability::Process`], which accepts any settings.
     settings: Vec<Cmd>,
     /// Set if the server's settings are safe for a logged database but not for a direct database. Direct writes are
     /// then refused with this message.
@@ -174,8 +177,9 @@ impl Session {
         self.transport
     }
 
-    /// Turns a new connection into a session. It logs in, finds out which commands show the server's role and settings,
-    /// and checks both.
+    /// Turns a new connection into a session. It logs in, and finds out which commands show the server's role and
+    /// settings. Fails if the server is no primary, or its settings for syncing or eviction are too weak for
+    /// `durability`.
     fn check(mut transport: Transport, Terms { dialer, keys, durability }: &Terms) -> Result<Session, Failure> {
         dialer.log_in(&mut transport, dialer.address.database)?;
         if !keys.is_cluster && is_cluster(&mut transport, keys)? {
@@ -212,9 +216,9 @@ impl Session {
             _counted: None,
         };
         if let Err(failure) = session.ping() {
-            // The first check demanded the settings that a direct database needs, such as a sync of every write. If the
-            // store is logged, or is empty and may become logged, the server gets a second check with the weaker
-            // demands of a logged database.
+            // The ping also fails if the server lacks a setting that a direct database needs, such as a sync of every
+            // write. If the store is logged, or is empty and may become logged, ping again and accept the weaker
+            // settings that are enough for a logged database, such as a sync once a second.
             if failure.fault != Fault::Unavailable || !session.may_be_logged(keys).unwrap_or(false) {
                 return Err(failure);
             }
@@ -230,8 +234,8 @@ impl Session {
         Ok(session)
     }
 
-    /// Whether the weaker demands of a logged database on the server's settings could apply: the settings are checked
-    /// at all, and the store holds no rows of a direct database.
+    /// Whether a server whose settings are too weak for a direct database may still be accepted for a logged database:
+    /// the durability is `Sync`, under which settings matter, and the store holds no rows of a direct database.
     fn may_be_logged(&mut self, keys: &Keys) -> Result<bool, Failure> {
         if !self.is_sync() {
             return Ok(false);
@@ -243,7 +247,8 @@ impl Session {
         Ok(is_fenced(&first_row) || first_row == Value::Array(Vec::new()))
     }
 
-    /// Logs warnings about properties of the server that are risky, but are no reason to refuse it.
+    /// Logs a warning if the server hides whether it is a replica, or evicts any keys when it is full. Both are risky,
+    /// but are no reason to refuse it here.
     pub fn warn(&mut self) -> Result<(), Failure> {
         if self.role.is_none() {
             tracing::warn!("the Redis server does not report its role, so stale reads from a replica go unnoticed");
@@ -255,12 +260,13 @@ impl Session {
         Ok(())
     }
 
-    /// Runs the commands of a direct database in one round trip with the checks of the server. The commands of a put
-    /// run from `MULTI` to `EXEC`, and a removal is one script.
+    /// Runs the commands of a direct database in one round trip. Fails if the server is no primary, and for a write
+    /// also if its settings for syncing or eviction are unsafe. The commands of a put run from `MULTI` to `EXEC`, and a
+    /// removal is one script.
     ///
-    /// A last command checks the store's content. If `required` is given, that command must find a version. Otherwise a
-    /// probe must show that the store is not logged. This check comes last, so that it also notices if the store was
-    /// wiped or made logged while the commands ran.
+    /// One more command follows. If `required` is given, it is that command, and the call fails if it finds no version,
+    /// because the store has then lost rows. Otherwise it is a probe, and the call fails if the store is logged. This
+    /// command comes last, so that it also notices if the store was wiped or made logged while the commands ran.
     pub fn run<T: FromRedisValue>(
         &mut self,
         request: Request,
@@ -290,7 +296,8 @@ impl Session {
         }
     }
 
-    /// Runs commands for a logged store in one round trip, preceded by the `checks` of the server. Returns the
+    /// Runs commands for a logged store in one round trip. Fails if the server is no primary, or, if `checks` includes
+    /// the settings, if those for syncing or eviction are unsafe. The commands may have run even then. Returns the
     /// commands' replies, including error replies.
     pub fn exchange(&mut self, request: Request, checks: Checks, commands: &[Cmd]) -> Result<Vec<Value>, Failure> {
         let settings = if checks == Checks::RoleAndSettings { &self.settings[..] } else { &[] };

@@ -9,7 +9,8 @@ use redis::{Cmd, Value, cmd};
 use super::transport::Transport;
 use crate::store::connections::Failure;
 
-/// The name of each setting that is checked, and the value that a direct database needs.
+/// The name of each setting that decides whether the server can lose writes, and the value without which a direct
+/// database refuses the server.
 const SETTINGS: [(&str, &str); 4] = [
     ("appendonly", "yes"),
     ("appendfsync", "always"),
@@ -28,8 +29,8 @@ fn query(names: &[&str]) -> Cmd {
     cmd("CONFIG").arg("GET").arg(names).clone()
 }
 
-/// Returns the `CONFIG GET` commands that read all checked settings from this server. From Redis 7 on, one command can
-/// name all settings. An older server needs one command for each setting.
+/// Returns the `CONFIG GET` commands that read the settings for syncing and eviction from this server. From Redis 7 on,
+/// one command can name all settings. An older server needs one command for each setting.
 pub(super) fn queries(transport: &mut Transport) -> Result<Vec<Cmd>, Failure> {
     let names = SETTINGS.map(|(name, _)| name);
     let reply = transport.call(&query(&names))?;
@@ -37,8 +38,8 @@ pub(super) fn queries(transport: &mut Transport) -> Result<Vec<Cmd>, Failure> {
     Ok(names.chunks(if has_all { names.len() } else { 1 }).map(query).collect())
 }
 
-/// Whether one `CONFIG GET` shows all checked settings. Some hosted services allow the command, but answer with only a
-/// few settings.
+/// Whether one `CONFIG GET` shows all the settings for syncing and eviction that a store relies on. Some hosted
+/// services allow the command, but answer with only a few settings.
 pub(super) fn has_config(transport: &mut Transport) -> Result<bool, Failure> {
     let reply = transport.call(&query(&SETTINGS.map(|(name, _)| name)))?;
     Ok(SETTINGS.iter().all(|(name, _)| field(&reply, name).is_some()))
@@ -48,8 +49,10 @@ pub(super) fn queries_without_config() -> Vec<Cmd> {
     ["persistence", "memory"].map(|section| cmd("INFO").arg(section).clone()).into()
 }
 
-/// Fails unless the settings in `replies`, which come from `CONFIG GET` or `INFO`, meet the `demands`. Returns whether
-/// the server is known to sync each write.
+/// Fails unless the settings in `replies`, which come from `CONFIG GET` or `INFO`, are safe for the kind of database in
+/// `demands`. A direct database needs a sync of each write and no eviction. A logged database also accepts `volatile-*`
+/// eviction and, with `WAITAOF`, a sync once a second. Returns whether the replies show that the server syncs each
+/// write.
 pub(super) fn verify(replies: &[Value], demands: Demands) -> Result<bool, Failure> {
     let in_info = |name: &str| replies.iter().filter_map(text).find_map(|info| info_field(info, name));
     let value = |setting: &str| {

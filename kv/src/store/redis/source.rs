@@ -275,8 +275,8 @@ fn hash_pages(session: &mut Session, from: &[(&[u8], u64)], len: usize) -> Resul
 /// a store if it is named like a key of that store, and the store really exists.
 struct Stores<'a> {
     servers: &'a Servers,
-    /// Whether a store exists, for each key prefix that has been checked already. The prefix `None` stands for the
-    /// direct store.
+    /// Whether a store exists, for each key prefix that has been looked up on the server already. The prefix `None`
+    /// stands for the direct store.
     known: HashMap<Option<String>, bool>,
 }
 

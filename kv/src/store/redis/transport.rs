@@ -113,8 +113,8 @@ impl Dialer {
         })
     }
 
-    /// Connects to each IP address of the endpoint in turn, and passes the connection to `check`. Returns the first
-    /// successful result of `check`.
+    /// Connects to each IP address of the endpoint in turn, and passes the connection to `check`, which fails if that
+    /// server is of no use to the caller. Returns the first successful result of `check`.
     pub fn dial<T>(&self, endpoint: &Endpoint, check: impl Fn(Transport) -> Result<T, Failure>) -> Result<T, Failure> {
         match endpoint {
             Endpoint::Unix(path) => check(Transport::new(Timed::connect(&SockAddr::unix(path)?)?, None)),

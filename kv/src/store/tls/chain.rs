@@ -156,7 +156,8 @@ impl<'a> Chain<'a> {
         })
     }
 
-    /// Checks the dates and the extensions of all certificates in the chain. The caller has to check the host's name.
+    /// Fails if a certificate in the chain has expired, is not valid yet, or has an extension that is not understood or
+    /// that excludes TLS servers. The caller has to check that the server's certificate names the host.
     pub fn verify(&self, now: UnixTime) -> Result<(), Error> {
         for link in &self.links {
             link.check_time(now)?;

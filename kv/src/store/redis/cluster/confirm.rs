@@ -1,5 +1,5 @@
-//! Proves that writes to a Redis Cluster are durable: each write on its primary, and on all replicas of that primary. A
-//! primary with its replicas is a *shard*.
+//! Proves that writes to a Redis Cluster are durable: each write on its primary, and on all replicas of that primary.
+//! Such a proof is a *confirmation*. A primary with its replicas is a *shard*.
 //!
 //! **Replicas.** The sequencer records one number of replicas for a store. For a cluster, that is the lowest number
 //! that any shard has, and every shard must reach it. A shard also needs the acknowledgements of all replicas that the
@@ -136,8 +136,8 @@ impl View {
     }
 }
 
-/// One primary's part in a confirmation: the connection that has written to it, its state before the write, and the
-/// hash slots that were written.
+/// One primary's part in proving a write durable: the connection that has written to it, its state before the write,
+/// and the hash slots that were written.
 struct Shard {
     node: Arc<Node>,
     session: Session,
@@ -145,7 +145,7 @@ struct Shard {
     slots: Vec<u16>,
 }
 
-/// Why an attempt has confirmed nothing.
+/// Why an attempt to prove writes durable has failed.
 enum AttemptError {
     /// This hash slot is being migrated or has a new owner. The attempt is repeated while there is time.
     Unsettled(u16),
@@ -156,8 +156,9 @@ enum AttemptError {
 }
 
 impl Cluster {
-    /// Checks that every primary is able to prove that its replicas have a write. Returns the replication ID of the
-    /// primary with the lowest hash slot, which identifies the cluster.
+    /// Fails if some primary could never prove that its replicas have a write, because it hides them or cannot tell
+    /// whether they have synced. Returns the replication ID of the primary with the lowest hash slot, which identifies
+    /// the cluster.
     pub fn check(&self, action: &'static str) -> Result<Option<String>, StoreError> {
         let check = |session: &mut Session| View::of(session).and_then(|_| confirm::check(session));
         let mut attempts = Attempts::new(action, Request::Read);
@@ -255,8 +256,9 @@ impl Cluster {
     }
 }
 
-/// Waits until each shard has acknowledged its write, and then checks that none of the written hash slots has moved.
-/// `recorded` is the number of replicas that the caller expects of every shard.
+/// Waits until each shard has acknowledged its write, and then fails with `Unsettled` if one of the written hash slots
+/// has moved or is moving. `recorded` is the number of replicas to wait for in every shard, even if fewer are
+/// connected.
 fn wait_for(shards: &mut [Shard], replies: Vec<Value>, recorded: u32, wait: Wait<'_>) -> Result<Round, AttemptError> {
     let mut began = None;
     let mut counts = Vec::new();
@@ -281,8 +283,8 @@ fn wait_for(shards: &mut [Shard], replies: Vec<Value>, recorded: u32, wait: Wait
     let all: Vec<_> = each.map(|((counts, view), shard)| ShardCounts::of(counts, view, &shard.node)).collect();
     let counts = match views.first() {
         Some(view) => combine(&all, view.fewest_replicas(), view.is_uneven()),
-        // There were no calls, so no shard was written and nothing can be lost. All expected replicas count as having
-        // confirmed.
+        // There were no calls, so no shard was written and nothing can be lost. Report success for as many replicas as
+        // the caller wanted to wait for.
         None => Counts::new(recorded, recorded),
     };
     Ok(Round { replies, counts, unproved, ended: Instant::now() })
@@ -290,7 +292,7 @@ fn wait_for(shards: &mut [Shard], replies: Vec<Value>, recorded: u32, wait: Wait
 
 /// The numbers of replicas of one primary in a cluster.
 struct ShardCounts {
-    /// The replicas that are connected to the primary, and how many of them have confirmed the write.
+    /// The replicas that are connected to the primary, and how many of them have acknowledged the write.
     connected: Counts,
     /// The number of replicas that `CLUSTER NODES` lists for the primary, including replicas that are not connected.
     listed: u32,
@@ -320,9 +322,9 @@ fn combine(shards: &[ShardCounts], fewest: u32, is_uneven: bool) -> Counts {
     let confirmed = shards.iter().map(|shard| shard.connected.confirmed).min().unwrap_or(0);
     match shards.iter().find(|shard| !shard.connected.has_all(shard.listed)) {
         Some(shard) => Counts::new(replicas, confirmed).lacking(shard.connected.why.clone()),
-        // All listed replicas have confirmed. If an earlier confirmation lacked a replica, the sequencer has recorded
-        // that the store has one replica. A shard that never had a replica could not reach that number, so an uneven
-        // cluster reports at least one confirmation.
+        // All replicas that `CLUSTER NODES` shows have acknowledged the write. If a replica missed an earlier write,
+        // the sequencer has since then required one replica of this store. A shard that never had a replica could not
+        // reach that number, so a cluster with replicas for only some shards reports at least one acknowledgement.
         None => Counts::new(replicas, confirmed.max(is_uneven.into())),
     }
 }
@@ -333,8 +335,8 @@ mod tests {
 
     #[test]
     fn no_shard_makes_up_for_the_replicas_of_another() {
-        // Each shard is given by three numbers of replicas: those that are connected, those that have confirmed, and
-        // those that the cluster lists.
+        // Each shard is given by three numbers of replicas: those that are connected, those that have acknowledged the
+        // write, and those that `CLUSTER NODES` shows.
         for (shards, is_uneven, expected, case) in [
             ([(1, 1, 1), (2, 2, 2)], false, (1, 1), "all confirm"),
             ([(2, 2, 2), (2, 2, 2)], false, (1, 2), "a third shard has only one"),

@@ -16,7 +16,7 @@ use crate::store::redis::address::Endpoint;
 use crate::store::redis::keys::SLOTS;
 use crate::store::redis::session::{Checks, SPARE_MAX, Session, Terms};
 
-/// The entry in [`Map::owners`] for a hash slot that no node serves.
+/// The entry in [`Map::owners`] for a hash slot that has no primary.
 const UNSERVED: u16 = u16::MAX;
 
 /// The nodes that a reply to `CLUSTER SLOTS` lists.
@@ -82,13 +82,13 @@ pub(super) struct Node {
 
 #[derive(Clone)]
 pub(super) struct Map {
-    /// All known nodes of the cluster, both primaries and replicas.
+    /// All nodes that the cluster has named in its replies, both primaries and replicas.
     pub nodes: Vec<Arc<Node>>,
     /// For each hash slot, the index of its primary in `nodes`, or [`UNSERVED`].
     owners: Vec<u16>,
-    /// The node IDs in the newest reply to `CLUSTER SLOTS`. A new connection is checked against them, to detect a node
-    /// of another cluster. The set is shared by all successive maps of a store, because the nodes' connection pools
-    /// outlive a single map.
+    /// The node IDs in the newest reply to `CLUSTER SLOTS`. A new connection fails if its node reports none of them,
+    /// because that node belongs to another cluster. The set is shared by all successive maps of a store, because the
+    /// nodes' connection pools outlive a single map.
     ids: Arc<ArcSwap<HashSet<String>>>,
 }
 
@@ -97,7 +97,8 @@ impl Map {
         Map { nodes: Vec::new(), owners: vec![UNSERVED; SLOTS], ids: Arc::default() }
     }
 
-    /// Whether a listing comes from this cluster, which is the case if it names at least one known node ID.
+    /// Whether a reply to `CLUSTER SLOTS` comes from this cluster: it must share a node ID with the reply from which
+    /// the newest map was built.
     pub fn recognises(&self, listing: &Listing) -> bool {
         listing.shares_node(&self.ids.load())
     }
@@ -110,7 +111,7 @@ impl Map {
         self.nodes.iter().find(|node| node.endpoint == *endpoint)
     }
 
-    /// Returns the nodes that serve hash slots, in the order of their first slots.
+    /// Returns the nodes that own hash slots, in the order of their first slots.
     pub fn primaries(&self) -> Vec<&Arc<Node>> {
         let mut places: Vec<u16> = Vec::new();
         for run in self.owners.chunk_by(u16::eq) {
@@ -152,8 +153,8 @@ impl Map {
         Arc::clone(&self.nodes[place])
     }
 
-    /// Builds a new map from a listing, and from now on recognises the listing's cluster as the store's cluster. Nodes
-    /// that are in both the old and the new map keep their connections.
+    /// Builds a new map from a reply to `CLUSTER SLOTS`, and from now on recognises that reply's cluster as the store's
+    /// cluster. Nodes that are in both the old and the new map keep their connections.
     pub fn adopt(&self, terms: &Arc<Terms>, Listing { nodes: listed }: Listing) -> Map {
         self.ids.store(Arc::new(listed.iter().map(|node| node.id.clone()).collect()));
         let mut map = Map { ids: Arc::clone(&self.ids), ..Map::empty() };
