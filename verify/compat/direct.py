@@ -218,7 +218,9 @@ def kill_after(step: str, command: list[str]) -> None:
     """Kills a conversion when it has logged a step. Its stderr takes one line at a time, so it cannot run far ahead."""
     reader, writer = os.pipe2(os.O_DIRECT | os.O_CLOEXEC)
     fcntl.fcntl(writer, 1031, 4096)  # F_SETPIPE_SZ, which Python names only from 3.10 on
-    with subprocess.Popen(command, stderr=writer, env={**os.environ, "SERIATIM_LOG": "seriatim_kv::admin::convert=debug"}) as process:
+    with subprocess.Popen(
+        command, stderr=writer, env={**os.environ, "SERIATIM_LOG": "seriatim_kv::admin::convert=debug"}
+    ) as process:
         os.close(writer)
         said = b""
         while step.encode() not in said and (line := os.read(reader, 4096)):

@@ -674,8 +674,9 @@ impl Conversion<'_> {
         }
     }
 
-    /// Step 7 of the conversion: drops the direct rows from every store. Then it raises entries of the sequencer's
-    /// registry (*bookmarks*), so that programs refuse old, direct copies of the stores and learn of the conversion.
+    /// Step 7 of the conversion: drops the direct rows from every store. Then it records the present time at the
+    /// sequencer, once for each store and once as the time of the conversion. Programs compare a store's last recorded
+    /// change with these times, and so refuse an old, direct copy of a store and learn of the conversion.
     fn drop_direct_rows(&self, manifest: &Manifest, progress: Progress<'_>) -> Result<(), ConvertError> {
         ready(conversion::confirm_seal(&self.io, manifest))?;
         debug!("sealed the copy");

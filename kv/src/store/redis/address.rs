@@ -239,9 +239,9 @@ impl Address {
             ("replicaappendfsync", _) if value == "always" => self.replicas_sync = true,
             ("replicaappendfsync", _) => return Err("only always"),
             ("db" | "database", _) if !is_earlier => self.database = value.parse().map_err(|_| "a number")?,
-            // Earlier releases ignored the option `db`, and accepted TLS addresses only if the program enabled that
-            // feature of the `redis` crate. An old and a new program must not choose different databases from one
-            // address, so the option has to agree with the path.
+            // From here on the address is one that earlier releases accepted, and they ignored the option `db`. Old and
+            // new programs must choose the same database, so the option is still ignored. Few old programs could use a
+            // TLS address, so there an option that contradicts the path is an error instead of a silent surprise.
             ("db" | "database", _) if self.tls.is_some() && value.parse() != Ok(self.database) => {
                 return Err("only the number in the path: write rediss://HOST/DB");
             }
