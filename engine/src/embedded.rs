@@ -45,7 +45,6 @@ use crate::failure::{Failure, StartError};
 use crate::group_commit::GroupCommit;
 use crate::monitoring::alarms::StallAlarm;
 use crate::monitoring::large_sets::LargeSets;
-use crate::mutex::lock;
 use crate::options::Options;
 use crate::recovery::{Check, RecoveryReport, recover_if};
 use crate::testing::{BatchBug, BugFlags};
@@ -451,7 +450,7 @@ impl Shared {
     fn note_large(&self, tx: WritePointer, changes: &ChangeSet) {
         let (limits, ids) = (self.core.limits(), changes.len());
         if LargeSets::is_large(limits, ids) {
-            let mut large = lock(&self.large_sets);
+            let mut large = self.large_sets.lock().unwrap_or_else(PoisonError::into_inner);
             large.note(limits, self.started.0.elapsed(), tx, ids);
         }
     }
@@ -597,7 +596,7 @@ impl Shared {
     /// The maintenance thread: advances the group commit every few milliseconds, unless there is a log writer.
     fn maintain(&self) {
         let mut disk = StallAlarm::of_disk();
-        let mut stopping = lock(&self.stopping);
+        let mut stopping = self.stopping.lock().unwrap_or_else(PoisonError::into_inner);
         while !*stopping {
             stopping =
                 self.stop_signal.wait_timeout(stopping, MAINTENANCE_EVERY).unwrap_or_else(PoisonError::into_inner).0;
@@ -617,7 +616,7 @@ impl Shared {
                     error!("{}", with_causes(&failure));
                 }
             }
-            stopping = lock(&self.stopping);
+            stopping = self.stopping.lock().unwrap_or_else(PoisonError::into_inner);
         }
         // This thread stops the log, because it may have a write in flight.
         if self.has_log
@@ -664,7 +663,7 @@ impl Drop for Inner {
             // The threads and the log are the parent's.
             return std::mem::forget((self.maintenance.take(), self.shared.clone()));
         }
-        *lock(&self.shared.stopping) = true;
+        *self.shared.stopping.lock().unwrap_or_else(PoisonError::into_inner) = true;
         self.shared.stop_signal.notify_all();
         if let Some(maintenance) = self.maintenance.take() {
             let _ = maintenance.join();

@@ -59,7 +59,6 @@ pub use self::settings::HistorySettings;
 #[cfg(feature = "cluster")]
 pub(crate) use self::transfer::Transfers;
 use self::writer::Writer;
-use crate::mutex::lock;
 
 /// The longest pause of the writer, which also watches the age of the files and the space on the disk.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -79,7 +78,7 @@ pub(crate) struct SharedHistory {
 
 impl SharedHistory {
     pub(crate) fn catalog(&self) -> MutexGuard<'_, Catalog> {
-        lock(&self.catalog)
+        self.catalog.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Writes the queue, and makes all files durable. A failure is reported and leaves the history shorter after a crash.
@@ -105,7 +104,7 @@ impl SharedHistory {
     }
 
     fn writer(&self) -> MutexGuard<'_, Writer> {
-        lock(&self.writer)
+        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn run_writer(&self) {

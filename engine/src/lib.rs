@@ -10,7 +10,7 @@
 //! | `history` | the entries of feeds on disk, for follows that start before the tail |
 //! | `queues` | begins that wait for the transaction before them on a hot key |
 //! | `monitoring`, `logs` | counters, alarms and log lines |
-//! | `clock`, `failure`, `mutex`, `random`, `slicing`, `transaction_info` | time, errors and small shared definitions |
+//! | `clock`, `failure`, `random`, `slicing`, `transaction_info` | time, errors and small shared definitions |
 //! | `testing`, every `injected_bugs.rs` | bugs that prove the checkers; skip them on a first reading |
 
 #![forbid(unsafe_code)]
@@ -26,7 +26,6 @@ mod failure;
 mod group_commit;
 mod history;
 mod monitoring;
-mod mutex;
 mod options;
 mod queues;
 mod random;

@@ -15,7 +15,6 @@ use super::{Embedded, EmbeddedError, SLEEP_MAX, Shared};
 use crate::decide::not_in_progress;
 use crate::failure::Failure;
 use crate::history::{SharedHistory, locate};
-use crate::mutex::lock;
 use crate::options::FeedSettings;
 
 /// The feeds as of a commit.
@@ -65,7 +64,7 @@ impl SharedFeeds {
     }
 
     fn lock(&self) -> MutexGuard<'_, (View, usize)> {
-        lock(&self.newest)
+        self.newest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

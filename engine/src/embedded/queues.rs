@@ -6,7 +6,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, SyncSender};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use seriatim_core::{
@@ -15,7 +15,6 @@ use seriatim_core::{
 
 use super::log_writer::LogWriter;
 use super::{Embedded, EmbeddedError, Shared};
-use crate::mutex::lock;
 use crate::queues::{Entrant, Exit, LEASE_MAX, QueueCounts, Queues};
 
 #[derive(Default)]
@@ -36,7 +35,7 @@ struct Waiter {
 
 impl SharedQueues {
     fn lock(&self) -> MutexGuard<'_, Queues<Waiter>> {
-        lock(&self.queues)
+        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Wakes all waiters without a transaction.

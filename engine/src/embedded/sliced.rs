@@ -1,7 +1,7 @@
 //! Large change sets in an embedded sequencer. Their caller works in slices, so that other threads never wait long for a bucket of
 //! the conflict index or for a group of the log.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 
 use seriatim_core::feed::{FeedError, FeedWrites};
 use seriatim_core::{Advice, ChangeSet, Changes, Decision, Scratch, SequencerTime, Submission, WritePointer};
@@ -9,7 +9,6 @@ use seriatim_core::{Advice, ChangeSet, Changes, Decision, Scratch, SequencerTime
 use super::Shared;
 use super::log_writer::Step;
 use crate::failure::Failure;
-use crate::mutex::lock;
 use crate::slicing::Slicing;
 
 const SLICING: Slicing = Slicing::DEFAULT;
@@ -48,7 +47,7 @@ impl Shared {
         changes: &ChangeSet,
         writes: Option<&FeedWrites<'_>>,
     ) -> Result<Result<Decision, FeedError>, Failure> {
-        let _alone = lock(&self.large_commit);
+        let _alone = self.large_commit.lock().unwrap_or_else(PoisonError::into_inner);
         let mut commit = match self.core.start_large(self.now(), tx, checkpoints, changes, tx.0) {
             Ok(commit) => commit,
             Err(decision) => return Ok(Ok(decision)),

@@ -16,14 +16,12 @@
 //! writer.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 // The token of `std::thread::park` belongs to the caller, who may be waiting for it elsewhere.
 use crossbeam_utils::sync::{Parker, Unparker};
 use seriatim_core::Ticket;
-
-use crate::mutex::lock;
 
 /// With more woken threads than this, the processors are the limit, and not the disk.
 const WAKING_FEW: usize = 4;
@@ -81,7 +79,7 @@ impl WaitQueue {
     }
 
     fn list(&self) -> MutexGuard<'_, List> {
-        lock(&self.0)
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,7 +4,7 @@
 //! rises, so one that is idle, or whose cleaner only waits for the bound, raises no alarm.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use seriatim_core::StoreName;
@@ -16,7 +16,6 @@ use crate::group_commit::GroupCommit;
 use crate::group_commit::bounds::CleaningSample;
 use crate::monitoring::alarms;
 use crate::monitoring::counts::Counts;
-use crate::mutex::lock;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 /// With more open transactions than this, the visibility bound is sampled only once in [`SCAN_EVERY`].
@@ -137,7 +136,7 @@ impl CleaningMonitor {
     }
 
     fn publish(&self, report: CleaningReport, active: [bool; 3], counts: &Counts) {
-        *lock(&self.report) = report;
+        *self.report.lock().unwrap_or_else(PoisonError::into_inner) = report;
         let all = [AlarmInfo::STORE_NOT_CLEANED, AlarmInfo::CLEANING_HELD_BACK, AlarmInfo::INVALID_PILE_UP];
         all.into_iter().zip(active).for_each(|(alarm, is_active)| alarms::set(counts, alarm, is_active));
     }
