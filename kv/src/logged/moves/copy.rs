@@ -122,10 +122,14 @@ impl<'a, I: Io> Mover<'a, I> {
     /// client accepts, a draft.
     pub async fn header_or_draft(&self, copy: PartitionCopy) -> Result<Header, Halt> {
         let PartitionCopy { store, partition } = copy;
-        match self.io.add(store, partition, Header::draft(Timeline(self.io.random()))).await? {
-            Some(header) => Ok(header),
-            None => Err(Error::from(Mismatch::PartitionMissing { store: self.db.name_of(store), partition }).into()),
+        // A store may add the partition and read its header in two requests, and a failover between them takes the new
+        // partition away again. Only a header that stays absent means that the store has a damaged rest of the partition.
+        for _ in 0..CALLS_MAX {
+            if let Some(header) = self.io.add(store, partition, Header::draft(Timeline(self.io.random()))).await? {
+                return Ok(header);
+            }
         }
+        Err(Error::from(Mismatch::PartitionMissing { store: self.db.name_of(store), partition }).into())
     }
 
     /// Returns those of `partitions` for which a store has something to drop: a complete copy, or an unfinished copy

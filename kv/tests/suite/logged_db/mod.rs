@@ -59,6 +59,8 @@ struct NodeState {
     syncs_slowly: AtomicBool,
     /// A replica that takes over just before the next confirmation.
     successor: Mutex<Option<Arc<MemoryStore>>>,
+    /// The number of new partitions that a failover takes away again before their header is read.
+    lost_adds: AtomicUsize,
     refuses_steps: AtomicBool,
     /// It refuses only the steps that apply entries.
     is_full: AtomicBool,
@@ -185,6 +187,9 @@ impl Partitions for Node {
     }
 
     fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
+        if self.0.lost_adds.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok() {
+            return Ok(None);
+        }
         self.call(|rows| rows.add(partition, header))
     }
 

@@ -56,6 +56,19 @@ fn add_c(db: &Db, mut act: impl FnMut(&Moved) -> bool) -> Result<Moved, Error> {
 }
 
 #[test]
+fn move_goes_on_if_a_failover_loses_its_empty_copy() {
+    let (bank, c) = (Bank::new(), Node::default());
+    set(&bank.open(), 1).unwrap();
+    let db = bank.open_with(&c);
+    // A store that never shows the partition has only some of its keys.
+    c.0.lost_adds.store(usize::MAX, Ordering::SeqCst);
+    assert_mismatch!(db.add_store(&name("c")), Mismatch::PartitionMissing { .. });
+    c.0.lost_adds.store(1, Ordering::SeqCst);
+    assert!(db.add_store(&name("c")).unwrap().is_done);
+    assert_eq!(sum(&db).unwrap(), 60);
+}
+
+#[test]
 fn programs_follow_a_move_or_name_the_store_that_they_lack() {
     let (bank, c) = (Bank::new(), Node::default());
     let (lacking, listing, late) = (bank.open(), bank.open_with(&c), c.clone());
