@@ -217,7 +217,9 @@ features() {
         cargo check --quiet -p "seriatim-$crate" --no-default-features
     done
     cargo check --quiet -p seriatim-kv --no-default-features --features embedded,fjall
-    cargo check --quiet -p seriatim-cli --no-default-features
+    # The binary without `lab`. All other crates keep the features that they have in `cargo doc`, which then reuses this check.
+    cargo check --quiet --workspace --bin seriatim --no-default-features \
+        --features seriatim-core/default,seriatim-quorum/default,seriatim-kv/default,seriatim-perf/default
 }
 
 format() {
