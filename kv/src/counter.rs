@@ -142,14 +142,15 @@ impl<S: Source> Reader<'_, S> {
     pub(crate) async fn counter(&self, key: &[u8], row: &[u8], own: &Buffer) -> Result<Option<Entry>, Error> {
         let entry = |value: i64, version| Entry { key: key.to_vec(), value: value.to_be_bytes().to_vec(), version };
         if let Some(written) = own.get(row) {
-            return Ok(decode(row, written.as_deref())?.map(|value| entry(value, None)));
+            return Ok(decode(row, written)?.map(|value| entry(value, None)));
         }
         let stored = self.sum(row).await?;
-        let Some((_, own_add)) = own.range(rows::all_of(row)).next() else {
+        let adds = rows::all_of(row);
+        let Some((_, own_add)) = own.range(&adds.start, &adds.end).next() else {
             return Ok(stored.map(|sum| entry(sum.value, Some(sum.version))));
         };
         let stored_value = stored.map_or(0, |sum| sum.value);
-        let own_amount = amount(own_add.as_deref())?;
+        let own_amount = amount(own_add)?;
         Ok(Some(entry(stored_value.wrapping_add(own_amount), None)))
     }
 

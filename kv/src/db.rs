@@ -57,7 +57,7 @@ use crate::read::row::Table;
 use crate::sequencer::Coordinator;
 use crate::store::AnyStore;
 use crate::tx::Tx;
-use crate::tx::attempt::Beginning;
+use crate::tx::attempt::{Beginning, Origin};
 use crate::tx::finish::{End, changes_of};
 use crate::tx::hot_keys::CallSite;
 use crate::tx::options::RunOptions;
@@ -297,7 +297,7 @@ impl Db {
                 let begin = BeginOptions { timeout_ms: options.timeout_ms, deferred, ..BeginOptions::default() };
                 let beginning = Beginning { backend, mode, options: begin, label: self.label.as_deref(), site };
                 let attempt = beginning.attempt(contender)?;
-                let mut tx = Tx::new(&backend.store, mode, &attempt, options.isolation);
+                let mut tx = Tx::new(&backend.store, mode, Origin::Borrowed(&attempt), options.isolation);
                 let value = match closure(&mut tx) {
                     Ok(value) => value,
                     Err(error) => return Err(attempt.fail(error)),

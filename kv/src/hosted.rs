@@ -5,10 +5,13 @@
 //! data, without a thread, between two requests, and many transactions begin or commit in one round trip to the
 //! sequencer.
 //!
-//! The server wraps its database in a [`Host`]. [`Host::begin_all`] returns a [`Held`] for each new transaction. Each
-//! read or write on a `Held` resumes an ordinary [`Tx`](crate::Tx) and suspends it again, so remote and local programs
-//! follow the same rules. [`Host::commit_all`] ends the transactions. The client does the retries, and a [`Run`]
-//! carries the history of conflicts from one attempt to the next.
+//! The server wraps its database in a [`Host`]. [`Host::begin_all`] returns a [`Held`] for each new transaction. A
+//! `Held` owns an ordinary [`Tx`](crate::Tx), so remote and local programs follow the same rules.
+//! [`Host::commit_all`] ends the transactions. The client does the retries, and a [`Run`] carries the history of
+//! conflicts from one attempt to the next. A read outside a transaction needs only a snapshot, a [`SingleRead`].
+//!
+//! In a logged database, each read is first tried from memory, which never waits. [`Host::fetch`] then reads the rows
+//! that many requests have missed from a store together. Only what is large or rare needs a thread of its own.
 //!
 //! Changes to what a remote request does to its transaction, to the size of its result, and to how the server finds out
 //! whether it still reaches the sequencer and the stores belong here. Connections, threads, batching and the server's
@@ -18,11 +21,15 @@
 //! |---|---|
 //! | `hosted.rs` | begins, commits, retries, the probe of the sequencer, and periodic maintenance |
 //! | `hosted/held.rs` | one open transaction, with its reads and writes |
-//! | `hosted/kinds.rs` | the cache of table kinds (plain, counters, expiring), since clients send only names |
+//! | `hosted/single.rs` | reads without a transaction |
+//! | `hosted/memory.rs` | answers reads from memory, and keeps the rows that a request has missed |
+//! | `hosted/kinds.rs` | guesses at table kinds (plain, counters, expiring), for a database without a catalog |
 //! | `hosted/watch.rs` | decides whether the server reaches enough of its stores to be ready |
 
 mod held;
 mod kinds;
+mod memory;
+mod single;
 mod watch;
 
 use std::collections::BTreeSet;
@@ -38,8 +45,11 @@ use seriatim_core::{
 };
 use seriatim_wire::SequencerId;
 
-pub use self::held::Held;
+pub use self::held::{Held, Patience};
 use self::kinds::KnownKinds;
+use self::memory::Memory;
+pub use self::memory::{Misses, Recalled, Scratch};
+pub use self::single::SingleRead;
 pub use self::watch::{Reach, StoreWatch};
 use crate::db::backend::Mode;
 use crate::db::{Db, contended_id};
@@ -47,6 +57,7 @@ use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::logged::blocking::ToCommit;
 use crate::logged::follower::{self, Follower};
+use crate::read::row::{TABLE_BYTES_MAX, Table};
 use crate::sequencer::TransportError;
 use crate::sequencer::registry::BuiltInSequencer;
 use crate::tx::attempt::Beginning;
@@ -60,6 +71,8 @@ pub struct Host {
     db: Db,
     id: SequencerId,
     kinds: KnownKinds,
+    /// Whether the sequencer runs in this process, so that a snapshot takes no waiting.
+    has_local_sequencer: bool,
     /// Set when a request has failed in a way that a full disk at the sequencer may have caused, and cleared when
     /// [`Host::probe`] succeeds with a begin. Accesses are relaxed, because the flag only asks for that check.
     lacks_space: AtomicBool,
@@ -137,17 +150,23 @@ impl Host {
         db.snapshot()?;
         let identity = match db.backend().known_mode() {
             // A table server has to start even while a store is down, so this does not verify that all stores answer.
-            Mode::Logged(driver) => driver.identity()?,
+            Mode::Logged(driver) => {
+                // If this fails, `maintain` repeats it, and requests ask the stores for table kinds until then.
+                drop(driver.keep_catalog());
+                driver.identity()?
+            }
             Mode::Direct(_) => db.verify()?,
         };
         let Some(built_in) = db.backend().coordinator.built_in() else {
             return Err(Error::Transport(TransportError::new("it does not tell its ID", false)));
         };
         let SequencerId(sequencer_id) = built_in.sequencer();
+        let has_local_sequencer = built_in.is_local();
         Ok(Host {
             db,
             id: SequencerId(sequencer_id ^ u128::from(identity.database)),
             kinds: KnownKinds::default(),
+            has_local_sequencer,
             lacks_space: false.into(),
         })
     }
@@ -190,6 +209,11 @@ impl Host {
     /// fails unless a transaction can begin.
     pub fn probe(&self) -> Result<(), Error> {
         self.db.backend().coordinator.clean_bound().map_err(Error::Transport)?;
+        if let Mode::Logged(driver) = self.db.backend().known_mode() {
+            // The threads that also follow the feed may be waiting for a store. A failure here says nothing new about
+            // the sequencer, and those threads report it.
+            drop(driver.follow_feed());
+        }
         if self.lacks_space.load(Ordering::Relaxed) {
             self.begin_unqueued(&Start::default())?;
             self.lacks_space.store(false, Ordering::Relaxed);
@@ -214,7 +238,10 @@ impl Host {
     pub fn maintain(&self) -> Result<(), Error> {
         self.kinds.age();
         match self.db.backend().mode()? {
-            Mode::Logged(driver) => driver.keep_up(),
+            Mode::Logged(driver) => {
+                driver.keep_up();
+                driver.keep_catalog()?;
+            }
             Mode::Direct(_) => {
                 self.db.clean_in_background().map_err(|error| Error::Transport(TransportError::new(error, true)))?
             }
@@ -233,11 +260,11 @@ impl Host {
         /// Only this many keys of the first read are compared with the hot keys.
         const KEYS_MAX: usize = 8;
         let site = CallSite::Remote(site);
-        // The table is looked up at most once, and not at all while no key is hot.
+        // A change ID does not depend on the table's kind. The name is encoded once, and only while some key is hot.
         let mut looked_up = None;
         let mut change_id_of = |key: &[u8]| {
-            let known = looked_up.get_or_insert_with(|| self.kinds.get(table));
-            known.as_ref().and_then(|known| known.table.change_id(key).ok()).unwrap_or(ChangeId(0))
+            let named = looked_up.get_or_insert_with(|| (table.len() <= TABLE_BYTES_MAX).then(|| Table::new(table)));
+            named.as_ref().and_then(|named| named.change_id(key).ok()).unwrap_or(ChangeId(0))
         };
         let hot_keys = &self.db.backend().hot_keys;
         let queue = keys.iter().take(KEYS_MAX).find_map(|key| hot_keys.find(site, || change_id_of(key)));
@@ -285,7 +312,9 @@ impl Host {
     pub fn begin(&self, start: &Start, run: &mut Run) -> Result<Held<'_>, Error> {
         let mode = self.db.backend().mode()?;
         let begun = self.beginning(mode, start).begin(&mut run.attempts.contender, None)?;
-        Ok(Held::new(self, mode, begun, start.isolation))
+        let mut held = Held::new(self, mode, begun, start.isolation);
+        Held::prepare_reads([&mut held].into_iter());
+        Ok(held)
     }
 
     /// Begins a single transaction that has no history of conflicts, and so does not wait in the queue of a contended
@@ -313,7 +342,39 @@ impl Host {
             let begun = self.beginning(mode, start).start(answer?, sent_at, is_queued)?;
             Ok(Held::new(self, mode, begun, start.isolation))
         });
-        transactions.collect()
+        let mut transactions: Vec<_> = transactions.collect();
+        Held::prepare_reads(transactions.iter_mut().flatten());
+        transactions
+    }
+
+    /// Takes a snapshot for a single read, if that needs no waiting. `arrived` is the time at which the request was read.
+    pub fn single_read_at_once(&self, arrived: Instant) -> Option<SingleRead<'_>> {
+        let Mode::Logged(driver) = self.db.backend().known_mode() else { return None };
+        if !self.has_local_sequencer {
+            return None;
+        }
+        let coordinator = &self.db.backend().coordinator;
+        let memory = Memory::at(driver, coordinator.snapshot().ok()?)?;
+        Some(SingleRead { memory, taken: arrived, age_max: coordinator.snapshot_age_max() })
+    }
+
+    /// Takes one snapshot for all single reads whose requests have arrived, and may wait for the sequencer. Returns
+    /// `None` if these reads need transactions.
+    pub fn single_read(&self) -> Result<Option<SingleRead<'_>>, Error> {
+        let Mode::Logged(driver) = self.db.backend().known_mode() else { return Ok(None) };
+        let coordinator = &self.db.backend().coordinator;
+        let taken = Instant::now();
+        let snapshot = coordinator.snapshot().map_err(Error::Transport)?;
+        driver.admit(&snapshot, taken)?;
+        driver.prepare_reads(&snapshot);
+        let age_max = coordinator.snapshot_age_max();
+        Ok(Memory::at(driver, snapshot).map(|memory| SingleRead { memory, taken, age_max }))
+    }
+
+    /// Reads the rows that any of these requests has missed in the cache and needs from `store`, in one call to that
+    /// store. An error concerns all the requests.
+    pub fn fetch(&self, store: usize, all: &mut [&mut Misses]) -> Result<(), Error> {
+        Misses::fetch_all(self.db.backend().logged("read from memory")?, store, all)
     }
 
     /// Commits transactions, and returns their commit numbers in the same order. A transaction without writes gets the

@@ -80,6 +80,7 @@ pub use self::moves::CheckedChange;
 pub use self::moves::map::Map;
 pub use self::moves::mover::MOVE_HOLDER;
 use self::moves::routes::Routes;
+pub use self::reads::gather::{Gathered, Wanted};
 pub use self::reads::merged::Merged;
 use self::reads::overflow::Summaries;
 use self::reads::totals::Totals;
@@ -90,7 +91,7 @@ use crate::db::cleaned::Cleaned;
 use crate::error::Error;
 use crate::lock;
 pub use crate::read::range::Entries;
-pub use crate::read::{Buffer, Had, NO_WRITES, Reader, Source, ready};
+pub use crate::read::{Buffer, BufferedWrites, Had, NO_WRITES, Reader, Source, ready};
 use crate::sequencer::TransportError;
 use crate::store::partitions::{Header, Partition};
 

@@ -24,18 +24,19 @@
 //!
 //! | file | job |
 //! |---|---|
+//! | `buffer.rs` | the write buffer of a transaction, which its reads consult first |
 //! | `key_range.rs` | the ranges of keys that callers pass to a scan |
 //! | `range.rs` | starts a scan, of a plain table or of a table of counters |
 //! | `row.rs` | [`Table`], its table kind, and the encoding of keys as rows |
 //! | `row/checked.rs` | the methods of [`Table`] that can fail, such as encoding a key that is too long |
 //! | `source.rs` | the [`Source`] that blocking reads use, for both kinds of database |
 
+mod buffer;
 pub(crate) mod key_range;
 pub(crate) mod range;
 pub(crate) mod row;
 pub(crate) mod source;
 
-use std::collections::{BTreeMap, btree_map};
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -45,6 +46,7 @@ use std::vec;
 
 use seriatim_core::{Snapshot, Status, WritePointer};
 
+pub use self::buffer::{Buffer, BufferedWrites};
 use crate::error::Error;
 use crate::read::row::Table;
 use crate::sequencer::Coordinator;
@@ -53,10 +55,6 @@ use crate::store::{Page, PageLimits, Row, VERSIONS_FIRST, Version, Versions};
 /// The number of versions that a read requests in a further call, if the snapshot sees none of the versions from the
 /// first call.
 const VERSIONS_MORE: usize = 64;
-
-/// The write buffer of a transaction: the writes that are not in a store yet, by encoded row. A value of `None` deletes
-/// the row.
-pub type Buffer = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 /// A key and its visible value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -184,6 +182,13 @@ pub trait Source: Copy {
         self.scan(start, end, at_most, PageLimits::default()).await
     }
 
+    /// Reads the next page of a scan as [`Source::read_ahead`] does, for a table without counters or a time to live.
+    /// `at_most` is the read pointer of the source's snapshot. A source that knows its snapshot may leave out the
+    /// versions that the snapshot does not see, and so can answer from a cache.
+    async fn read_ahead_plain(&self, start: &[u8], end: &[u8], at_most: WritePointer, had: Had) -> Result<Page, Error> {
+        self.read_ahead(start, end, at_most, had).await
+    }
+
     /// Reads the next page of a scan as [`Source::read_ahead`] does, for a table with a time to live. A source may have
     /// to check that no value has been removed as expired although the snapshot takes the value for alive.
     async fn read_ahead_expiring(
@@ -254,7 +259,7 @@ impl<S: Source> Reader<'_, S> {
         own: &Buffer,
     ) -> Result<Vec<Option<Entry>>, Error> {
         let rows = keys.iter().map(|key| table.row(key.as_ref())).collect::<Result<Vec<_>, _>>()?;
-        let stored: Vec<_> = rows.iter().filter(|row| !own.contains_key(*row)).map(Vec::as_slice).collect();
+        let stored: Vec<_> = rows.iter().filter(|row| !own.contains(row)).map(Vec::as_slice).collect();
         let found = if table.has_adds()? { None } else { self.source.visible(table, &stored).await };
         let mut found = found.transpose()?.unwrap_or_default().into_iter();
         self.source.check()?;
@@ -262,7 +267,7 @@ impl<S: Source> Reader<'_, S> {
         for (key, row) in keys.iter().map(K::as_ref).zip(&rows) {
             // `found` has one item for each row that is not in the write buffer, or no items if the source cannot read
             // many rows at once.
-            let prefetched = if own.contains_key(row) { None } else { found.next() };
+            let prefetched = if own.contains(row) { None } else { found.next() };
             let entry = match prefetched {
                 Some(version) => version.and_then(|version| Entry::of(key, version)),
                 None => self.entry(table, key, row, own).await?,
@@ -284,7 +289,7 @@ impl<S: Source> Reader<'_, S> {
             return self.counter(key, row, own).await;
         }
         if let Some(own) = own.get(row) {
-            return Ok(own.clone().map(|value| Entry { key: key.to_vec(), value, version: None }));
+            return Ok(own.map(|value| Entry { key: key.to_vec(), value: value.to_vec(), version: None }));
         }
         if let Some(found) = self.source.visible(table, &[row]).await {
             let found = found?.pop().flatten();
@@ -329,20 +334,39 @@ impl<S: Source> Reader<'_, S> {
         oldest_unexpired: WritePointer,
     ) -> Result<Option<Version>, Error> {
         loop {
-            let oldest = versions.newest.last().map(|version| version.pointer);
-            let visible = |version: &Version| self.snapshot.is_visible(version.pointer);
-            if let Some(version) = versions.newest.into_iter().find(visible) {
-                return Ok((version.pointer >= oldest_unexpired).then_some(version));
-            }
-            match oldest {
-                Some(oldest) if versions.more && oldest > oldest_unexpired => {
-                    versions = self.source.versions_page(row, WritePointer(oldest.0 - 1), VERSIONS_MORE).await?;
+            match self.choose_among(versions, oldest_unexpired) {
+                Choice::Made(version) => return Ok(version),
+                Choice::NeedsOlder { at_most } => {
+                    versions = self.source.versions_page(row, at_most, VERSIONS_MORE).await?;
                     self.source.check()?;
                 }
-                _ => return Ok(None),
             }
         }
     }
+
+    /// One round of [`Reader::choose`], which looks at the given versions only.
+    #[inline]
+    pub(crate) fn choose_among(&self, versions: Versions, oldest_unexpired: WritePointer) -> Choice {
+        let oldest = versions.newest.last().map(|version| version.pointer);
+        let visible = |version: &Version| self.snapshot.is_visible(version.pointer);
+        if let Some(version) = versions.newest.into_iter().find(visible) {
+            return Choice::Made((version.pointer >= oldest_unexpired).then_some(version));
+        }
+        match oldest {
+            Some(oldest) if versions.more && oldest > oldest_unexpired => {
+                Choice::NeedsOlder { at_most: WritePointer(oldest.0 - 1) }
+            }
+            _ => Choice::Made(None),
+        }
+    }
+}
+
+/// The result of searching some of a row's versions for the version that a snapshot sees.
+pub(crate) enum Choice {
+    /// The visible version, or `None` if the row has no visible version or that version has expired.
+    Made(Option<Version>),
+    /// None of the versions is visible, and the search has to go on among those up to this pointer.
+    NeedsOlder { at_most: WritePointer },
 }
 
 /// A scan that returns the newest visible version of each row in a range, merged with the writes of the scanning
@@ -359,17 +383,16 @@ pub(crate) struct RowScan<'a, S> {
     end: Vec<u8>,
     had: Had,
     /// The scanning transaction's buffered writes within the range, as far as the scan has not passed them.
-    own: std::iter::Peekable<btree_map::Range<'a, Vec<u8>, Option<Vec<u8>>>>,
+    own: std::iter::Peekable<BufferedWrites<'a>>,
 }
 
 /// An empty write buffer, for readers that have no transaction.
-pub static NO_WRITES: Buffer = BTreeMap::new();
+pub static NO_WRITES: Buffer = Buffer::new();
 
 impl<'a, S: Source> RowScan<'a, S> {
     pub fn new(reader: Reader<'a, S>, table: &Table, own: &'a Buffer, rows: Range<Vec<u8>>) -> Self {
         let Range { start, end } = rows;
-        // A caller may pass a range whose start is after its end, for which `BTreeMap::range` would panic.
-        let own = if start < end { own.range(start.clone()..end.clone()) } else { NO_WRITES.range(Vec::new()..) };
+        let own = own.range(&start, &end);
         RowScan {
             reader,
             table: table.clone(),
@@ -395,8 +418,10 @@ impl<'a, S: Source> RowScan<'a, S> {
                 let at_most = self.reader.snapshot.read_pointer;
                 let page = if self.table.expires() {
                     self.reader.source.read_ahead_expiring(&start, &self.end, at_most, self.had).await?
-                } else {
+                } else if self.table.is_counters() {
                     self.reader.source.read_ahead(&start, &self.end, at_most, self.had).await?
+                } else {
+                    self.reader.source.read_ahead_plain(&start, &self.end, at_most, self.had).await?
                 };
                 self.reader.source.check()?;
                 for Row { row, versions } in &page.rows {
@@ -408,7 +433,7 @@ impl<'a, S: Source> RowScan<'a, S> {
                 self.next = page.next;
             }
             let own = self.own.peek().map(|(row, _)| *row);
-            let stored = self.rows.as_slice().first().map(|stored| &stored.row);
+            let stored = self.rows.as_slice().first().map(|stored| &stored.row[..]);
             let own_first = match (own, stored) {
                 (None, None) => return Ok(None),
                 (Some(own), Some(stored)) => own <= stored,
@@ -421,7 +446,7 @@ impl<'a, S: Source> RowScan<'a, S> {
                 }
                 if let Some((row, Some(value))) = self.own.next() {
                     let key = self.table.key(row)?;
-                    return Ok(Some(Entry { key, value: value.clone(), version: None }));
+                    return Ok(Some(Entry { key, value: value.to_vec(), version: None }));
                 }
             } else if let Some(Row { row, versions }) = self.rows.next()
                 && let Some(Version { pointer: version, value: Some(value) }) =

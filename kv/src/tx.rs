@@ -14,7 +14,8 @@
 //!
 //! Change this folder for the methods and size limits of a transaction or a view, for savepoints, isolation levels and
 //! what counts as a conflict, and for the handling of hot keys and of commits in doubt. The retry loop is in `db.rs`,
-//! the choice of the visible version is in `read/`, and a table server's use of a [`Tx`] is in `hosted/`.
+//! the choice of the visible version is in `read/`, and `hosted/` has the table server, which keeps a [`Tx`] for each
+//! transaction of a remote client.
 //!
 //! | file | job |
 //! |---|---|
@@ -41,7 +42,6 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use rustc_hash::FxHashSet;
 use seriatim_core::{ChangeId, Isolation, Snapshot, WritePointer};
 
 use crate::counter;
@@ -54,7 +54,7 @@ use crate::read::row::{self, Table};
 use crate::read::source::Stores;
 use crate::read::{Buffer, Entry, Reader, ready, values};
 use crate::store::DynStore;
-use crate::tx::attempt::{Started, TransactionSource};
+use crate::tx::attempt::{Origin, Started};
 use crate::tx::predicate::{Predicate, mark};
 use crate::tx::scan::Scan;
 use crate::tx::touched::{Reads, TX_BYTES_MAX, Touched};
@@ -91,9 +91,8 @@ struct CheckpointState {
 pub struct Tx<'a> {
     store: &'a Shards,
     mode: Mode<'a>,
-    /// Provides the write pointer and the snapshot. They are not fields, because a first read of a hot key can still
-    /// replace them.
-    source: &'a dyn TransactionSource,
+    /// Provides the write pointer and the snapshot.
+    source: Origin<'a>,
     isolation: Isolation,
     writes: Buffer,
     /// The topic and the payload of each message that [`Tx::emit`] has added.
@@ -113,36 +112,8 @@ pub struct Tx<'a> {
     marks: BTreeSet<ChangeId>,
     reads: RefCell<Reads>,
     /// The written tables whose table kind (plain, with adds, or with a time to live) the commit has to store, or
-    /// compare with the stored kind. The commit fails if they differ.
-    tables: FxHashSet<Table>,
-}
-
-/// The reads and writes that a table server keeps for a transaction between two requests of a remote client. The fields
-/// mean the same as in [`Tx`]. There is no undo log, so a transaction with checkpoints cannot be suspended.
-#[derive(Default)]
-pub(crate) struct Suspended {
-    writes: Buffer,
-    messages: Vec<(String, Vec<u8>)>,
-    writes_bytes: usize,
-    marks: BTreeSet<ChangeId>,
-    reads: Reads,
-    tables: FxHashSet<Table>,
-}
-
-impl Suspended {
-    /// An estimate of the memory that one buffered write, message or noted read takes, besides its key and value.
-    pub const ITEM_BYTES: usize = 128;
-
-    /// An estimate of the memory that this suspended transaction takes, in bytes.
-    pub fn bytes(&self) -> usize {
-        let Reads { rows, ranges, adds, counters, bytes } = &self.reads;
-        let items = self.writes.len() + self.messages.len() + rows.len() + ranges.len() + adds.len() + counters.len();
-        self.writes_bytes + bytes + Self::ITEM_BYTES * items + 2 * size_of::<ChangeId>() * self.marks.len()
-    }
-
-    pub fn has_writes(&self) -> bool {
-        !(self.writes.is_empty() && self.messages.is_empty())
-    }
+    /// compare with the stored kind. The commit fails if they differ. The list is sorted by [`Table::identity`].
+    tables: Vec<Table>,
 }
 
 /// A savepoint in a transaction. See [`Tx::checkpoint`].
@@ -153,12 +124,7 @@ pub struct Checkpoint {
 }
 
 impl<'a> Tx<'a> {
-    pub(crate) fn new(
-        store: &'a Shards,
-        mode: Mode<'a>,
-        source: &'a dyn TransactionSource,
-        isolation: Isolation,
-    ) -> Tx<'a> {
+    pub(crate) fn new(store: &'a Shards, mode: Mode<'a>, source: Origin<'a>, isolation: Isolation) -> Tx<'a> {
         Tx {
             store,
             mode,
@@ -173,19 +139,31 @@ impl<'a> Tx<'a> {
             last_checkpoint: 0,
             marks: BTreeSet::new(),
             reads: RefCell::default(),
-            tables: FxHashSet::default(),
+            tables: Vec::new(),
         }
     }
 
-    /// Continues a suspended transaction in this new `Tx`, which must not have read or written anything.
-    pub(crate) fn resume(self, suspended: Suspended) -> Tx<'a> {
-        let Suspended { writes, messages, writes_bytes, marks, reads, tables } = suspended;
-        Tx { writes, messages, writes_bytes, marks, reads: reads.into(), tables, ..self }
+    /// An estimate of the memory that one buffered write, message or noted read takes, besides its key and value.
+    pub(crate) const ITEM_BYTES: usize = 128;
+
+    /// An estimate of the memory that the transaction's writes and noted reads take.
+    pub(crate) fn bytes(&self) -> usize {
+        let Reads { rows, ranges, adds, counters, bytes } = &*self.reads.borrow();
+        let items = self.writes.len() + self.messages.len() + rows.len() + ranges.len() + adds.len() + counters.len();
+        let written = self.writes_bytes.max(self.writes.bytes());
+        written + bytes + Self::ITEM_BYTES * items + 2 * size_of::<ChangeId>() * self.marks.len()
     }
 
-    pub(crate) fn suspend(self) -> Suspended {
-        let Tx { writes, messages, writes_bytes, marks, reads, tables, .. } = self;
-        Suspended { writes, messages, writes_bytes, marks, reads: reads.into_inner(), tables }
+    pub(crate) fn has_writes(&self) -> bool {
+        !(self.writes.is_empty() && self.messages.is_empty())
+    }
+
+    pub(crate) fn writes(&self) -> &Buffer {
+        &self.writes
+    }
+
+    pub(crate) fn started(&self) -> &Started<'_> {
+        self.source.started()
     }
 
     /// The transaction's ID, and the version of its writes.
@@ -250,7 +228,7 @@ impl<'a> Tx<'a> {
     /// has already written needs no note, because the read returns that write.
     #[inline]
     pub(crate) fn note_read(&self, table: &Table, row: &[u8]) -> Result<(), Error> {
-        if self.writes.contains_key(row) {
+        if self.writes.contains(row) {
             return Ok(());
         }
         let mut reads = self.reads.borrow_mut();
@@ -313,7 +291,7 @@ impl<'a> Tx<'a> {
         if table.has_adds()? && value.len() != size_of::<i64>() {
             return Err(Error::NotACounter { table: table.name().to_owned(), key: key.to_vec(), len: value.len() });
         }
-        self.write(table, key, Some(value.to_vec()))
+        self.write(table, key, Some(value))
     }
 
     /// Adds to a counter in a table [with adds](Table::with_adds). An absent counter starts at 0, and sums wrap around.
@@ -341,11 +319,11 @@ impl<'a> Tx<'a> {
         let mut row = table.row(key)?;
         // If the transaction has already put or deleted this key, the amount is added to that buffered value. Otherwise
         // the add gets a separate row, so that it does not conflict with other transactions' adds.
-        if !self.writes.contains_key(&row) {
+        if !self.writes.contains(&row) {
             row = rows::of(&row, self.write_pointer(), Kind::Add);
         }
-        let before = counter::decode(&row, self.writes.get(&row).and_then(Option::as_deref))?.unwrap_or(0);
-        self.buffer(table, key, row, Some(before.wrapping_add(amount).to_be_bytes().to_vec()))
+        let before = counter::decode(&row, self.writes.get(&row).flatten())?.unwrap_or(0);
+        self.buffer(table, key, row, Some(&before.wrapping_add(amount).to_be_bytes()))
     }
 
     /// Deletes a key, whether it is there or not.
@@ -355,7 +333,7 @@ impl<'a> Tx<'a> {
     pub fn delete(&mut self, table: &Table, key: &[u8]) -> Result<(), Error> {
         // A deleted counter gets an empty value instead of a tombstone. Cleaning removes tombstones, and the counter's
         // earlier adds would then count again.
-        let value = if table.has_adds()? { Some(Vec::new()) } else { None };
+        let value: Option<&[u8]> = if table.has_adds()? { Some(&[]) } else { None };
         self.write(table, key, value)
     }
 
@@ -424,16 +402,15 @@ impl<'a> Tx<'a> {
             self.writes_bytes -= message_bytes(&topic, &payload);
         }
         for Undo { row, before } in self.undo.drain(undo_len..).rev() {
-            self.undo_bytes -= entry_bytes(&row, before.as_ref()).max(row.len());
+            let before = before.as_ref().map(Option::as_deref);
+            self.undo_bytes -= entry_bytes(&row, before).max(row.len());
             self.writes_bytes -= entry_bytes(&row, self.writes.get(&row));
             match before {
                 Some(before) => {
-                    self.writes_bytes += entry_bytes(&row, Some(&before));
-                    self.writes.insert(row, before);
+                    self.writes_bytes += entry_bytes(&row, Some(before));
+                    self.writes.insert(&row, before);
                 }
-                None => {
-                    self.writes.remove(&row);
-                }
+                None => self.writes.remove(&row),
             }
         }
         Ok(())
@@ -441,7 +418,7 @@ impl<'a> Tx<'a> {
 
     /// Buffers a put or a deletion of a key. Overwriting a counter also makes the commit conflict with concurrent adds
     /// to that counter.
-    fn write(&mut self, table: &Table, key: &[u8], value: Option<Vec<u8>>) -> Result<(), Error> {
+    fn write(&mut self, table: &Table, key: &[u8], value: Option<&[u8]>) -> Result<(), Error> {
         let row = table.row(key)?;
         if table.has_adds()? {
             self.reads.get_mut().check_adds(&row)?;
@@ -451,24 +428,27 @@ impl<'a> Tx<'a> {
 
     /// Enters a write into the buffer. Fails without effect if the row is too long for the stores, or the transaction
     /// would exceed its size limit. `row` is the row of `key`, or the row of an add to `key`.
-    fn buffer(&mut self, table: &Table, key: &[u8], row: Vec<u8>, value: Option<Vec<u8>>) -> Result<(), Error> {
+    fn buffer(&mut self, table: &Table, key: &[u8], row: Vec<u8>, value: Option<&[u8]>) -> Result<(), Error> {
         table.check_row(key, &row, self.store.row_bytes_max())?;
         let replaced = entry_bytes(&row, self.writes.get(&row));
-        let writes_bytes = self.writes_bytes - replaced + entry_bytes(&row, Some(&value));
+        let writes_bytes = self.writes_bytes - replaced + entry_bytes(&row, Some(value));
         let undo_bytes = if self.checkpoints.is_empty() { 0 } else { self.undo_bytes + replaced.max(row.len()) };
         check_size(writes_bytes + undo_bytes)?;
         if self.isolation == Isolation::Serializable {
             mark(table, key, &mut self.marks)?;
         }
-        if self.mode.needs_table(table) && !self.tables.contains(table) {
-            self.tables.insert(table.clone());
+        if self.mode.needs_table(table)
+            && let Err(place) = self.tables.binary_search_by_key(&table.identity(), Table::identity)
+        {
+            self.tables.insert(place, table.clone());
         }
         self.writes_bytes = writes_bytes;
         self.undo_bytes = undo_bytes;
         if self.checkpoints.is_empty() {
-            self.writes.insert(row, value);
+            self.writes.insert(&row, value);
         } else {
-            let before = self.writes.insert(row.clone(), value);
+            let before = self.writes.get(&row).map(|before| before.map(<[u8]>::to_vec));
+            self.writes.insert(&row, value);
             self.undo.push(Undo { row, before });
         }
         Ok(())
@@ -480,16 +460,15 @@ impl<'a> Tx<'a> {
         if !reads.counters.is_empty() {
             // If the transaction has both read a counter and added to it, the add may depend on the value that was
             // read. Concurrent adds to that counter must then be a conflict.
-            let added_to: BTreeSet<_> = self.writes.keys().filter_map(|row| rows::key_row(row)).collect();
+            let added_to: BTreeSet<_> = self.writes.rows().filter_map(rows::key_row).collect();
             for (start, end) in &reads.counters {
                 reads.adds.extend(added_to.range(start.clone()..end.clone()).cloned());
             }
         }
-        let tables = self.tables.into_iter().collect();
-        Touched { writes: self.writes, marks: self.marks, reads, tables, messages: self.messages }
+        Touched { writes: self.writes, marks: self.marks, reads, tables: self.tables, messages: self.messages }
     }
 
-    fn reader(&self, started: &'a Started<'a>, table: &Table) -> Result<Reader<'a, Stores<'a>>, Error> {
+    fn reader<'s>(&'s self, started: &'s Started<'s>, table: &Table) -> Result<Reader<'s, Stores<'s>>, Error> {
         let snapshot = &*started.snapshot;
         Ok(Reader { source: self.mode.source(table, snapshot, started.lifetime())?, snapshot })
     }
@@ -505,6 +484,6 @@ fn message_bytes(topic: &str, payload: &[u8]) -> usize {
 
 /// The bytes of a row and its buffered value together. The result is 0 if the buffer has no entry for the row, which
 /// `write` shows as `None`.
-fn entry_bytes(row: &[u8], write: Option<&Option<Vec<u8>>>) -> usize {
-    write.map_or(0, |value| row.len() + value.as_ref().map_or(0, Vec::len))
+fn entry_bytes(row: &[u8], write: Option<Option<&[u8]>>) -> usize {
+    write.map_or(0, |value| row.len() + value.map_or(0, <[u8]>::len))
 }

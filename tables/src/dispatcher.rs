@@ -1,5 +1,5 @@
-//! The dispatcher: keeps the clients and their open transactions, enforces the limits, and queues each request as a
-//! *job* for the worker threads.
+//! The dispatcher: keeps the clients and their open transactions, and enforces the limits. It answers a request at once
+//! if the server's memory is enough for that, and otherwise queues the request as a *job* for the worker threads.
 //!
 //! All of its methods run under the server's mutex, so none of them waits for the sequencer or a store. Dropping a
 //! transaction aborts it, which may wait. The dispatcher therefore hands each ended transaction to a thread that drops
@@ -9,12 +9,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rustc_hash::FxHashMap;
 use seriatim_core::{Isolation, SHORT_TIMEOUT_MS_DEFAULT, WritePointer};
-use seriatim_kv::hosted::{Held, Host, Run, Start};
+use seriatim_kv::hosted::{Held, Host, Run, Scratch, Start};
 use seriatim_net::ConnectionId;
 use seriatim_net::port::{Port, Service};
 use seriatim_wire::tables::replies::{Found, Reply};
-use seriatim_wire::tables::{Action, Begin, Call, Failure, Follow, FollowAction, Step, Target};
+use seriatim_wire::tables::{Action, Begin, Call, Failure, Follow, FollowAction, SpareKeys, Step, Target};
 use seriatim_wire::{DecodeError, Frame, Hello, Role};
 
 use crate::counts::TableCounts;
@@ -22,12 +23,16 @@ use crate::detours::Detours;
 use crate::failure::{again, invalid, lost, unavailable};
 use crate::job::{ClientRun, Job, Request, Work, memory_for};
 use crate::lanes::{Lane, Lanes, Running};
+use crate::step::{Progress, Stepper};
 
 /// The most requests of one connection that may be waiting for their replies. The client is told to send a further
 /// request again later.
 const PENDING_MAX: usize = 8192;
 /// A request that takes more memory than this is worked on alone, so that it does not delay a batch of small requests.
 const SMALL_BYTES: usize = 64 << 10;
+/// A read is not answered at once while its connection has this many bytes of replies to send. The read is queued, and
+/// then waits until its client has taken enough replies.
+const UNSENT_BYTES_MAX: usize = 2 << 20;
 /// A request fails if it is still waiting for a thread this long after it arrived. The limit is above the 10 s that a
 /// poll of the change feed may wait on purpose.
 const WAIT_MAX: Duration = Duration::from_secs(15);
@@ -63,7 +68,7 @@ struct Client<'h> {
     session: u64,
     /// The label from the client's hello. Transactions that have no label of their own get this label.
     label: Option<Arc<str>>,
-    transactions: HashMap<WritePointer, Slot<'h>>,
+    transactions: FxHashMap<WritePointer, Slot<'h>>,
     /// The number of this connection's requests that have no reply yet.
     pending: usize,
     /// The memory of this connection's open transactions and unanswered requests.
@@ -114,7 +119,7 @@ pub(crate) struct Dispatcher<'h> {
     host: &'h Host,
     counts: &'h TableCounts,
     limits: TableLimits,
-    clients: HashMap<ConnectionId, Client<'h>>,
+    clients: FxHashMap<ConnectionId, Client<'h>>,
     lanes: Lanes<Task<'h>>,
     /// Requests whose work is postponed because too many replies are still unread by clients. [`Dispatcher::tick`]
     /// returns them to their work queues once the clients have caught up.
@@ -124,6 +129,10 @@ pub(crate) struct Dispatcher<'h> {
     /// Ended transactions whose aborts are not urgent. The next [`Dispatcher::tick`] hands them over to be dropped.
     ended: Vec<Held<'h>>,
     detours: Detours,
+    scratch: Scratch,
+    spare_keys: SpareKeys,
+    /// The number of requests that have arrived since the server started.
+    requests: u64,
     /// The number of open transactions of all clients.
     open: usize,
     /// The number of requests of all clients that have no reply yet.
@@ -135,6 +144,11 @@ pub(crate) struct Dispatcher<'h> {
 /// The label that a client has sent, cut to [`LABEL_BYTES_MAX`]. An empty text means that there is no label.
 fn label(text: &str) -> Option<Arc<str>> {
     (!text.is_empty()).then(|| text[..text.floor_char_boundary(LABEL_BYTES_MAX)].into())
+}
+
+/// The sequencer answers a begin with a long timeout only after a write to its disk, which would delay a whole batch.
+fn has_long_timeout(begin: &Begin<'_>) -> bool {
+    begin.timeout_ms > SHORT_TIMEOUT_MS_DEFAULT
 }
 
 /// Whether the work on a request has to wait until clients have read earlier replies, so that unread replies do not
@@ -151,7 +165,7 @@ impl Service for Dispatcher<'_> {
         let client = Client {
             session: hello.session,
             label: label(hello.label),
-            transactions: HashMap::new(),
+            transactions: FxHashMap::default(),
             pending: 0,
             bytes: 0,
         };
@@ -165,37 +179,23 @@ impl Service for Dispatcher<'_> {
         frame: &Frame<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), DecodeError> {
-        let call = Call::decode(frame)?;
+        let call = Call::decode_reusing(frame, &mut self.spare_keys)?;
         let arrived = Instant::now();
-        let mut request = Request {
+        self.requests += 1;
+        let request = Request {
             connection,
             role,
             id: frame.id,
             op: call.op(),
-            body: frame.body.to_vec(),
+            body: Vec::new(),
             bytes: memory_for(&call, frame.body.len()),
             arrived,
             counts: self.counts,
             time: self.counts.time_of(&call),
             taken: None,
         };
-        // A client's abort is answered at once, without being queued for a worker. The sequencer is told afterwards.
-        if let Call::Transaction(Step { target: Target::Open(tx), action: Action::Abort, .. }) = call
-            && !self.is_committing(connection, tx)
-        {
-            self.remove(connection, tx);
-            request.answer(&Reply::Transaction(Ok((tx, Found::Nothing))), out);
-            return Ok(());
-        }
-        match self.admit(&mut request, &call) {
-            Ok(work) => {
-                self.client(connection).pending += 1;
-                self.pending += 1;
-                self.add_bytes(connection, request.bytes);
-                self.push(Box::new(Job { request, work }));
-            }
-            Err(failure) => request.fail(failure, out),
-        }
+        self.dispatch(request, &call, frame.body, out);
+        self.spare_keys.reclaim(call);
         Ok(())
     }
 
@@ -216,12 +216,15 @@ impl<'h> Dispatcher<'h> {
             host,
             counts,
             limits,
-            clients: HashMap::new(),
-            lanes: Lanes::new(),
+            clients: FxHashMap::default(),
+            lanes: Lanes::new(host.is_embedded()),
             deferred: Vec::new(),
             failed_runs: HashMap::new(),
             ended: Vec::new(),
             detours: Detours::default(),
+            scratch: Scratch::default(),
+            spare_keys: SpareKeys::default(),
+            requests: 0,
             open: 0,
             pending: 0,
             bytes: 0,
@@ -232,36 +235,104 @@ impl<'h> Dispatcher<'h> {
         self.clients.get_mut(&id).expect("only an open connection sends requests")
     }
 
+    /// Writes the reply to a new request to `out`, or else queues the request.
+    fn dispatch(&mut self, mut request: Request<'h>, call: &Call<'_>, body: &[u8], out: &mut Vec<u8>) {
+        let connection = request.connection;
+        // A client's abort is answered at once. The sequencer is told afterwards.
+        if let Call::Transaction(Step { target: Target::Open(tx), action: Action::Abort, .. }) = *call
+            && !self.is_committing(connection, tx)
+        {
+            self.remove(connection, tx);
+            return request.answer(&Reply::Transaction(Ok((tx, Found::Nothing))), out);
+        }
+        let mut work = Work::default();
+        if let Call::Transaction(step) = call
+            && self.is_single_read(&request, step)
+        {
+            // A single read that is answered at once takes no memory and no transaction, so no limit applies to it.
+            work.is_single = true;
+            work.single = self.host.single_read_at_once(request.arrived);
+            if work.single.is_some() && self.answer_at_once(&request, step, &mut work, out) {
+                return;
+            }
+        }
+        if let Err(failure) = self.admit(&mut request, call, &mut work) {
+            return request.fail(failure, out);
+        }
+        if let Call::Transaction(step) = call
+            && work.held.is_some()
+            && work.lane == Lane::Begin
+            && self.answer_at_once(&request, step, &mut work, out)
+        {
+            return self.take_back(&request, work);
+        }
+        if work.lane != Lane::Commit {
+            request.body = body.to_vec();
+        }
+        self.client(connection).pending += 1;
+        self.pending += 1;
+        self.add_bytes(connection, request.bytes);
+        self.push(Box::new(Job { request, work }));
+    }
+
+    /// Whether a request is a read that may do without a transaction.
+    fn is_single_read(&self, request: &Request<'_>, step: &Step<'_>) -> bool {
+        matches!(step.target, Target::New(begin) if begin.is_once && !has_long_timeout(&begin))
+            && matches!(step.action, Action::Get(_) | Action::Count(_))
+            && request.bytes <= SMALL_BYTES
+            && self.host.is_logged()
+    }
+
+    /// Works on a request as far as that takes no waiting. Returns true if the reply is in `out`. Otherwise `work.lane`
+    /// says where the work goes on.
+    fn answer_at_once(
+        &mut self,
+        request: &Request<'h>,
+        step: &Step<'_>,
+        work: &mut Work<'h>,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        if out.len() >= UNSENT_BYTES_MAX && matches!(step.action, Action::Get(_) | Action::Scan(_)) {
+            return false;
+        }
+        let stepper = Stepper { host: self.host, request, lane: None, scratch: &mut self.scratch, out };
+        stepper.advance(step, work) == Progress::Answered
+    }
+
     fn is_committing(&self, connection: ConnectionId, tx: WritePointer) -> bool {
         self.clients[&connection].transactions.get(&tx).is_some_and(|slot| slot.is_committing)
     }
 
     /// Prepares the work on a new request, which includes the choice of its work queue. Returns the failure for the
     /// client if the request would exceed the limit on unanswered requests, open transactions or memory.
-    fn admit(&mut self, request: &mut Request<'h>, call: &Call<'_>) -> Result<Work<'h>, Failure> {
+    fn admit(&mut self, request: &mut Request<'h>, call: &Call<'_>, work: &mut Work<'h>) -> Result<(), Failure> {
         if self.client(request.connection).pending >= PENDING_MAX {
             return Err(again(format!(
                 "the connection has {PENDING_MAX} requests without a reply, which is the limit"
             )));
         }
         if let Call::Transaction(Step { target: Target::Open(tx), action, .. }) = call
-            && let Some(work) = self.resume(request, *tx, action)?
+            && self.resume(request, *tx, action, work)?
         {
-            return Ok(work);
+            return Ok(());
         }
         match call {
-            Call::Transaction(Step { target: Target::New(begin), action, .. }) => self.begin(request, begin, action),
+            Call::Transaction(Step { target: Target::New(begin), action, .. }) => {
+                self.begin(request, begin, action, work)
+            }
             // A consumer makes its first copy of the tables in a transaction, which counts against the same limits as
             // any other transaction.
             Call::Follow(Follow { action: FollowAction::FirstCopy(timeout_ms), .. }) => {
                 let begin = Begin { timeout_ms: *timeout_ms, ..Begin::default() };
-                Ok(Work { lane: Lane::Other, ..self.begin(request, &begin, &Action::Write)? })
+                self.begin(request, &begin, &Action::Write, work)?;
+                work.lane = Lane::Other;
+                Ok(())
             }
             _ => {
                 self.check_memory(request, 0).map_err(again)?;
                 let is_poll = matches!(call, Call::Follow(Follow { action: FollowAction::Poll(_), .. }));
-                let lane = if is_poll { Lane::Poll } else { Lane::Other };
-                Ok(Work { lane, ..Work::default() })
+                work.lane = if is_poll { Lane::Poll } else { Lane::Other };
+                Ok(())
             }
         }
     }
@@ -302,8 +373,14 @@ impl<'h> Dispatcher<'h> {
     }
 
     /// Prepares the work for a request that begins a transaction. Fails if the server has no room for another
-    /// transaction.
-    fn begin(&mut self, request: &Request<'_>, begin: &Begin<'_>, action: &Action<'_>) -> Result<Work<'h>, Failure> {
+    /// transaction. That also holds for a single read that has to wait, because it may turn out to need a transaction.
+    fn begin(
+        &mut self,
+        request: &Request<'_>,
+        begin: &Begin<'_>,
+        action: &Action<'_>,
+        work: &mut Work<'h>,
+    ) -> Result<(), Failure> {
         self.check_memory(request, 0)?;
         let client = &self.clients[&request.connection];
         let max = self.limits.open_max;
@@ -316,15 +393,19 @@ impl<'h> Dispatcher<'h> {
                 "too many transactions are open: the limit is {max}, and half of it for a connection"
             )));
         }
-        let start = Start {
+        work.start = Some(Start {
             isolation: if begin.is_serializable { Isolation::Serializable } else { Isolation::Snapshot },
             timeout_ms: Some(begin.timeout_ms).filter(|ms| *ms > 0),
             label: label(begin.label).or_else(|| client.label.clone()),
-        };
+        });
+        if work.is_single {
+            return Ok(());
+        }
         // Each client numbers its own transaction functions (call sites), so the session tells those of two clients
         // apart.
         let site = begin.site ^ client.session;
-        let failed_run = self.failed_runs.remove(&RunId { connection: request.connection, number: begin.run });
+        let run_id = RunId { connection: request.connection, number: begin.run };
+        let failed_run = if self.failed_runs.is_empty() { None } else { self.failed_runs.remove(&run_id) };
         let attempts = match (failed_run, action) {
             (Some(failed_run), _) => failed_run.attempts,
             // If a transaction that may write and retry first reads a hot key, even its first attempt waits in that
@@ -334,23 +415,20 @@ impl<'h> Dispatcher<'h> {
             }
             (None, _) => self.host.run(site, "", &[]),
         };
-        // The sequencer answers a begin with a long timeout only after a write to its disk, which would delay a whole
-        // batch.
-        let has_long_timeout = begin.timeout_ms > SHORT_TIMEOUT_MS_DEFAULT;
-        let lane = if attempts.queue().is_some() {
+        work.lane = if attempts.queue().is_some() {
             Lane::Queue
-        } else if request.bytes > SMALL_BYTES || has_long_timeout {
-            Lane::Store
+        } else if request.bytes > SMALL_BYTES || has_long_timeout(begin) {
+            Lane::alone(self.host.is_logged())
         } else {
-            Lane::Quick
+            Lane::Begin
         };
-        let run = Box::new(ClientRun { number: begin.run, attempts });
-        Ok(Work { start: Some(start), run: Some(run), lane, ..Work::default() })
+        work.run = Some(Box::new(ClientRun { number: begin.run, attempts }));
+        Ok(())
     }
 
     /// Prepares the work for a further request of the transaction `tx`, and moves the transaction into that work.
     ///
-    /// Returns `None` if the outcome of the transaction has to be asked from the sequencer instead. That is so if the
+    /// Returns false if the outcome of the transaction has to be asked from the sequencer instead. That is so if the
     /// client asks to settle the transaction, or repeats the commit of a transaction that this connection does not
     /// have. Every failure except "send it again" also ends the transaction.
     fn resume(
@@ -358,7 +436,8 @@ impl<'h> Dispatcher<'h> {
         request: &mut Request<'_>,
         tx: WritePointer,
         action: &Action<'_>,
-    ) -> Result<Option<Work<'h>>, Failure> {
+        work: &mut Work<'h>,
+    ) -> Result<bool, Failure> {
         let connection = request.connection;
         let slot = self.clients[&connection].transactions.get(&tx);
         let checked = match (slot, action) {
@@ -369,7 +448,7 @@ impl<'h> Dispatcher<'h> {
             }
             (None, Action::Commit) | (_, Action::Settle) => {
                 self.remove(connection, tx);
-                return Ok(None);
+                return Ok(false);
             }
             (None, _) => {
                 Err(lost(format!("transaction {tx} is not open: its timeout is over, or its connection was lost")))
@@ -383,16 +462,15 @@ impl<'h> Dispatcher<'h> {
             self.remove(connection, tx);
             return Err(failure);
         }
-        let lane = match action {
-            _ if request.bytes > SMALL_BYTES || !self.host.is_logged() => Lane::Store,
-            Action::Commit => Lane::Commit,
-            Action::Write | Action::Get(_) => Lane::Quick,
-            _ => Lane::Store,
-        };
+        if request.bytes > SMALL_BYTES {
+            work.lane = Lane::alone(self.host.is_logged());
+        }
         let slot = self.client(connection).transactions.get_mut(&tx).expect("it was found");
         slot.is_committing = *action == Action::Commit;
         request.taken = Some(tx);
-        Ok(Some(Work { held: slot.held.take(), run: slot.run.take(), lane, ..Work::default() }))
+        work.held = slot.held.take();
+        work.run = slot.run.take();
+        Ok(true)
     }
 
     /// Appends a request to the work queue that `job.work.lane` names.
@@ -478,23 +556,31 @@ impl<'h> Dispatcher<'h> {
     /// A request without a transaction may be asking for the outcome of a commit in doubt. Its client is told to send
     /// the request again, because "unavailable" would claim that the commit has not happened.
     fn fail(&mut self, mut job: Box<Job<'h>>, why: &str, port: &mut Port) {
-        let has_transaction = job.work.run.is_some();
+        let has_transaction = job.work.run.is_some() || job.work.start.is_some();
         let failure = if has_transaction { unavailable(why) } else { again(why) };
         job.request.fail(failure, &mut job.work.reply);
         self.reply(*job, port);
     }
 
-    /// Sends the reply to a finished request. If the request's transaction stays open, it returns to its connection.
-    /// Otherwise the transaction is aborted, unless it has committed.
-    fn reply(&mut self, Job { request, work }: Job<'h>, port: &mut Port) {
-        let Work { mut held, run, stays_open, reply, store_failure, .. } = work;
+    /// Sends the reply to a finished job.
+    fn reply(&mut self, Job { request, mut work }: Job<'h>, port: &mut Port) {
         let connection = request.connection;
-        match store_failure {
+        match work.store_failure.take() {
             Some(why) if self.begin_detour(connection) => port.send_away(connection, request.id, &why, self),
-            _ => port.reply(connection, reply),
+            _ => port.reply(connection, std::mem::take(&mut work.reply)),
         }
         self.pending -= 1;
+        if let Some(client) = self.clients.get_mut(&connection) {
+            client.pending -= 1;
+        }
         self.subtract_bytes(connection, request.bytes);
+        self.take_back(&request, work);
+    }
+
+    /// Takes back the transaction of a request that has its reply. If the transaction stays open, it returns to its
+    /// connection. Otherwise the transaction is aborted, unless it has committed.
+    fn take_back(&mut self, request: &Request<'h>, Work { mut held, run, stays_open, .. }: Work<'h>) {
+        let connection = request.connection;
         // If the connection no longer has the transaction, it was ended while this request was under way, for example
         // by the client's abort.
         let is_wanted = match request.taken {
@@ -502,7 +588,6 @@ impl<'h> Dispatcher<'h> {
             None => true,
         };
         if let Some(client) = self.clients.get_mut(&connection) {
-            client.pending -= 1;
             if stays_open
                 && is_wanted
                 && let Some(held) = held.take()
@@ -539,6 +624,11 @@ impl<'h> Dispatcher<'h> {
         if number != 0 && self.failed_runs.len() < RUNS_MAX {
             self.failed_runs.insert(RunId { connection, number }, FailedRun { attempts, failed_at: Instant::now() });
         }
+    }
+
+    /// The number of requests that have arrived since the server started.
+    pub fn requests(&self) -> u64 {
+        self.requests
     }
 
     /// Whether every request has its reply.

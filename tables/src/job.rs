@@ -1,12 +1,13 @@
 //! A job: one request, from its arrival to its reply.
 //!
-//! A job has one owner at a time, which is either the queue in which it waits or the thread that works on it.
+//! Most requests are answered as soon as they are read, and only a request that has to wait becomes a job. A job has one
+//! owner at a time, which is either the queue in which it waits or the thread that works on it.
 
 use std::time::Instant;
 
 use seriatim_core::WritePointer;
 use seriatim_core::feed::FeedPosition;
-use seriatim_kv::hosted::{Held, Run, Start};
+use seriatim_kv::hosted::{Held, Misses, Run, SingleRead, Start};
 use seriatim_net::{ConnectionId, Histogram};
 use seriatim_wire::tables::replies::Reply;
 use seriatim_wire::tables::{Call, Failure, TableOp};
@@ -29,6 +30,8 @@ pub(crate) struct Request<'h> {
     /// The ID of the request's frame, which the reply repeats.
     pub id: u64,
     pub op: TableOp,
+    /// A copy of the frame's body. It is empty until the request is queued, and stays empty for a commit whose writes
+    /// are in its transaction by then.
     pub body: Vec<u8>,
     /// The memory that is counted against the server's limit until the request has its reply. [`memory_for`] computes
     /// it.
@@ -50,6 +53,12 @@ pub(crate) struct Work<'h> {
     pub start: Option<Start>,
     /// The open transaction that the request works on.
     pub held: Option<Box<Held<'h>>>,
+    /// Whether the request is a single read that may do without the transaction that `start` describes.
+    pub is_single: bool,
+    /// The snapshot of a single read, once it has one.
+    pub single: Option<SingleRead<'h>>,
+    /// The rows that the request's read has not found in the cache.
+    pub misses: Misses,
     /// The series of attempts that the transaction belongs to. `None` for a request without a transaction, and once no
     /// further attempt can follow.
     pub run: Option<Box<ClientRun>>,
@@ -109,11 +118,15 @@ impl Request<'_> {
         if let Reply::Transaction(Err(failure)) | Reply::Follow(_, Err(failure)) | Reply::Tables(Err(failure)) = reply {
             self.counts.note_failure(failure);
         }
-        self.time.note(self.arrived.elapsed().as_micros() as u64);
+        self.note_latency();
         out.reserve(64);
         let mut frame = self.op.reply(out, self.id);
         reply.put(frame.body());
         frame.finish();
+    }
+
+    pub fn note_latency(&self) {
+        self.time.note(self.arrived.elapsed().as_micros() as u64);
     }
 
     pub fn fail(&self, failure: Failure, out: &mut Vec<u8>) {

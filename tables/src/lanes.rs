@@ -1,8 +1,8 @@
 //! The queues in which jobs (requests to answer, and transactions to abort) wait for a worker thread.
 //!
-//! Each kind of wait has a queue of its own, called a *lane*, with its own limit of threads. A hot key or a slow read
-//! therefore takes no thread away from a commit. The separation is not perfect: any lane may wait for a store if a
-//! table kind (plain, counters or expiring) is no longer cached and has to be read again.
+//! Each kind of wait has a queue of its own, called a *lane*, with its own limit of threads. Each store has lanes of its
+//! own too. A hot key or a store that hangs therefore takes no thread away from a commit, or from the reads of another
+//! store.
 //!
 //! Batching needs no timer. While a lane has its usual number of batches under way, new jobs wait, and together they
 //! form the next batch.
@@ -12,26 +12,34 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::ChangeId;
 
-/// A batch that has run for this long counts as slow. A slow batch no longer keeps its work queue (lane) from starting
-/// the next batch, up to [`Limits::batches_if_slow`].
+/// In most work queues (lanes), a batch that has run for this long counts as slow. See [`Limits::slow_after`].
 const SLOW_AFTER: Duration = Duration::from_millis(20);
+/// A batch of reads from an embedded store counts as slow after this time. It is then waiting for the disk, which serves
+/// more reads if it gets several at a time.
+const DISK_READ_AFTER: Duration = Duration::from_millis(2);
 /// The most begins that this server lets wait at the sequencer for one hot key. Each takes a thread. With two, the
 /// second begin is already in the sequencer's queue when the first transaction ends.
 const WAITERS_PER_KEY: usize = 2;
 
-/// A work queue. Each queue is for the requests or aborts that wait for the same kind of thing.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+/// A work queue. Each queue is for the requests or aborts that wait for the same kind of thing. A free thread looks for
+/// work in the order of these variants.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) enum Lane {
     /// Small commits of a logged database. A batch of them shares one round trip to the sequencer.
     Commit,
-    /// Begins, and the reads and writes that can be answered from memory, without a store.
+    /// Requests that need a new transaction or a new snapshot. A batch of them shares one round trip to the sequencer.
+    /// A read also waits here while its client has not taken its earlier replies.
     #[default]
-    Quick,
+    Begin,
+    /// Reads whose rows are not cached. A batch of them shares one call to the store with this number.
+    Fetch(usize),
     /// Begins that wait at the sequencer for their turn at a hot key, which is a key with recent conflicts.
     Queue,
-    /// Requests that wait for a store, or are too large or slow for a batch. Each request has a thread to itself, but
-    /// concurrent reads of these threads share round trips to the store.
-    Store,
+    /// Begins, writes and commits of a logged database that are too large or slow for a batch. They need no store.
+    Alone,
+    /// Requests that make their own calls to the stores: scans, counters, large reads, and all requests to a direct
+    /// database. Each request has a thread to itself. The number is that of the store, if a request needs only one.
+    Store(Option<usize>),
     /// Aborts that must not be delayed, and whose thread waits for the sequencer's answer.
     Abort,
     /// Polls, in which consumers read the change feed. Only a few run at a time, because one entry of the feed may have
@@ -44,30 +52,39 @@ pub(crate) enum Lane {
     Watch,
 }
 
-/// All work queues, in the order in which a free thread looks for work. This must also be the order of their
-/// declaration, because `lane as usize` is an index into [`Lanes::queues`].
-const LANES: [Lane; 8] =
-    [Lane::Commit, Lane::Quick, Lane::Queue, Lane::Store, Lane::Abort, Lane::Poll, Lane::Other, Lane::Watch];
-
 /// The limits of one work queue (lane). Each batch that is under way takes one thread.
+#[derive(Clone, Copy)]
 struct Limits {
     jobs_per_batch: usize,
-    /// The most batches that run at a time, not counting those that have run for longer than [`SLOW_AFTER`].
+    /// The most batches that run at a time, not counting slow batches.
     batches: usize,
     /// The most batches that run at a time, slow batches included.
     batches_if_slow: usize,
+    /// A batch that has run for this long counts as slow, and no longer keeps its lane from starting the next batch.
+    slow_after: Duration,
 }
 
 impl Lane {
-    fn limits(self) -> Limits {
+    /// The work queue for a begin, a write or a commit that needs a thread to itself.
+    pub fn alone(is_logged: bool) -> Lane {
+        if is_logged { Lane::Alone } else { Lane::Store(None) }
+    }
+
+    fn limits(self, is_embedded: bool) -> Limits {
+        let one_by_one =
+            |batches, batches_if_slow| Limits { jobs_per_batch: 1, batches, batches_if_slow, slow_after: SLOW_AFTER };
         match self {
-            Lane::Commit | Lane::Quick => Limits { jobs_per_batch: 256, batches: 1, batches_if_slow: 8 },
-            Lane::Queue => Limits { jobs_per_batch: 1, batches: 8, batches_if_slow: 64 },
-            Lane::Store => Limits { jobs_per_batch: 1, batches: 16, batches_if_slow: 64 },
-            Lane::Abort => Limits { jobs_per_batch: 1, batches: 16, batches_if_slow: 16 },
-            Lane::Poll => Limits { jobs_per_batch: 1, batches: 2, batches_if_slow: 2 },
-            Lane::Other => Limits { jobs_per_batch: 1, batches: 4, batches_if_slow: 16 },
-            Lane::Watch => Limits { jobs_per_batch: usize::MAX, batches: 1, batches_if_slow: 1 },
+            Lane::Commit | Lane::Begin => Limits { jobs_per_batch: 256, ..one_by_one(1, 8) },
+            Lane::Fetch(_) if is_embedded => {
+                Limits { jobs_per_batch: 32, slow_after: DISK_READ_AFTER, ..one_by_one(2, 16) }
+            }
+            Lane::Fetch(_) => Limits { jobs_per_batch: 128, ..one_by_one(2, 8) },
+            Lane::Queue => one_by_one(8, 64),
+            Lane::Alone | Lane::Store(_) => one_by_one(16, 64),
+            Lane::Abort => one_by_one(16, 16),
+            Lane::Poll => one_by_one(2, 2),
+            Lane::Other => one_by_one(4, 16),
+            Lane::Watch => Limits { jobs_per_batch: usize::MAX, ..one_by_one(1, 1) },
         }
     }
 }
@@ -90,6 +107,8 @@ struct Waiting<J> {
 
 /// One work queue (lane): the jobs that wait for a thread, and the batches of jobs that threads are working on.
 struct Queue<J> {
+    lane: Lane,
+    limits: Limits,
     waiting: VecDeque<Waiting<J>>,
     running: Vec<Running>,
 }
@@ -97,8 +116,9 @@ struct Queue<J> {
 impl<J> Queue<J> {
     /// The index of the first waiting job that may start now. `None` if the lane is at its limit of batches, or if
     /// every waiting job is for a hot key that has enough waiters already.
-    fn first_startable(&self, limits: Limits, now: Instant) -> Option<usize> {
-        let recent_batches = self.running.iter().filter(|batch| now < batch.since + SLOW_AFTER).count();
+    fn first_startable(&self, now: Instant) -> Option<usize> {
+        let limits = self.limits;
+        let recent_batches = self.running.iter().filter(|batch| now < batch.since + limits.slow_after).count();
         if recent_batches >= limits.batches || self.running.len() >= limits.batches_if_slow {
             return None;
         }
@@ -109,31 +129,37 @@ impl<J> Queue<J> {
 
 /// The queues of all lanes, for jobs of type `J`.
 pub(crate) struct Lanes<J> {
-    queues: [Queue<J>; LANES.len()],
+    /// The queues that have ever had a job, in the order of their lanes.
+    queues: Vec<Queue<J>>,
+    /// Whether the store runs in this process.
+    is_embedded: bool,
 }
 
 impl<J> Lanes<J> {
-    pub fn new() -> Lanes<J> {
-        Lanes { queues: LANES.map(|_| Queue { waiting: VecDeque::new(), running: Vec::new() }) }
+    pub fn new(is_embedded: bool) -> Lanes<J> {
+        Lanes { queues: Vec::new(), is_embedded }
+    }
+
+    fn queue_of(&mut self, lane: Lane) -> &mut Queue<J> {
+        let place = self.queues.binary_search_by_key(&lane, |queue| queue.lane).unwrap_or_else(|place| {
+            let limits = lane.limits(self.is_embedded);
+            self.queues.insert(place, Queue { lane, limits, waiting: VecDeque::new(), running: Vec::new() });
+            place
+        });
+        &mut self.queues[place]
     }
 
     /// Appends a job to the work queue `lane`. A job in [`Lane::Queue`] names the hot key that it waits for; others
     /// pass `None`.
     pub fn push(&mut self, lane: Lane, hot_key: Option<ChangeId>, job: J) {
-        self.queues[lane as usize].waiting.push_back(Waiting { hot_key, job });
+        self.queue_of(lane).waiting.push_back(Waiting { hot_key, job });
     }
 
     /// The first work queue (lane) that may start a batch now, and the index of that batch's first job among the lane's
     /// waiting jobs.
     fn next(&self, now: Instant) -> Option<(Lane, usize)> {
-        for (lane, queue) in LANES.into_iter().zip(&self.queues) {
-            if !queue.waiting.is_empty()
-                && let Some(first) = queue.first_startable(lane.limits(), now)
-            {
-                return Some((lane, first));
-            }
-        }
-        None
+        let mut with_jobs = self.queues.iter().filter(|queue| !queue.waiting.is_empty());
+        with_jobs.find_map(|queue| Some((queue.lane, queue.first_startable(now)?)))
     }
 
     /// The number of waiting jobs in all lanes together.
@@ -148,17 +174,17 @@ impl<J> Lanes<J> {
     /// Starts the next batch, and returns it with its jobs. `None` if no work queue may start a batch now.
     pub fn take(&mut self, now: Instant) -> Option<(Running, Vec<J>)> {
         let (lane, first) = self.next(now)?;
-        let Queue { waiting, running } = &mut self.queues[lane as usize];
+        let Queue { waiting, running, limits, .. } = self.queue_of(lane);
         let batch = Running { lane, hot_key: waiting[first].hot_key, since: now };
         running.push(batch);
-        let end = waiting.len().min(first + lane.limits().jobs_per_batch);
+        let end = waiting.len().min(first.saturating_add(limits.jobs_per_batch));
         let jobs = waiting.drain(first..end).map(|taken| taken.job).collect();
         Some((batch, jobs))
     }
 
     /// Ends a batch, so that its work queue may start another.
     pub fn finish(&mut self, batch: Running) {
-        let running = &mut self.queues[batch.lane as usize].running;
+        let running = &mut self.queue_of(batch.lane).running;
         let index = running.iter().position(|other| *other == batch).expect("it was taken");
         running.swap_remove(index);
     }
@@ -182,12 +208,12 @@ mod tests {
 
     #[test]
     fn jobs_gather_behind_a_batch_until_it_ends_or_is_slow() {
-        let mut lanes = Lanes::new();
+        let mut lanes = Lanes::new(false);
         let now = Instant::now();
-        lanes.push(Lane::Quick, None, 0);
+        lanes.push(Lane::Begin, None, 0);
         let (first, _) = lanes.take(now).unwrap();
         for job in 1..4 {
-            lanes.push(Lane::Quick, None, job);
+            lanes.push(Lane::Begin, None, job);
         }
         assert!(!lanes.has_batch(now) && lanes.has_batch(now + SLOW_AFTER));
         lanes.finish(first);
@@ -197,7 +223,7 @@ mod tests {
 
     #[test]
     fn waiters_of_one_key_leave_threads_for_another() {
-        let mut lanes = Lanes::new();
+        let mut lanes = Lanes::new(false);
         let now = Instant::now();
         for job in 0..100 {
             lanes.push(Lane::Queue, Some(ChangeId(job / 99)), job);

@@ -5,13 +5,15 @@
 //! between two requests, and serves thousands of transactions with a few threads.
 //!
 //! ```text
-//!  socket ─▶ port ─▶ dispatcher ─▶ lane ─▶ batch ─▶ kv ─▶ sequencer, stores
+//!  socket ─▶ port ─▶ dispatcher ─▶ step ─▶ reply, from memory
+//!                                   └─▶ lane ─▶ batch ─▶ sequencer or store ─▶ step ─▶ …
 //! ```
 //!
-//! The *port* reads a request from a socket. The *dispatcher* checks the limits, and joins the request with its open
-//! transaction to a *job*. The job waits in a *lane*, which is the queue for one kind of wait. A worker thread takes a
-//! *batch* of jobs from a lane, and does their work, so that their begins or commits share one round trip to the
-//! sequencer. The dispatcher then sends each reply and takes the transaction back, or passes the job to another lane.
+//! The *port* reads a request from a socket. The *dispatcher* checks the limits, finds the request's open transaction,
+//! and answers the request at once if that takes no waiting. Otherwise the request becomes a *job*, and waits in a
+//! *lane*, which is the queue for one kind of wait. A worker thread takes a *batch* of jobs from a lane, so that their
+//! begins, their commits or their missing rows share one round trip. The dispatcher then sends each reply and takes the
+//! transaction back, or passes the job to another lane.
 //!
 //! A *step* is one request of a transaction: some writes, and then one action, such as a read or the commit. A *run* is
 //! the series of attempts that a client makes at one transaction until an attempt commits.
@@ -26,7 +28,8 @@
 //! | `dispatcher.rs` | the clients, their open transactions and the limits; turns requests into jobs |
 //! | `job.rs` | a request on its way from arrival to reply |
 //! | `lanes.rs` | the queues that form batches and limit the threads |
-//! | `steps.rs` | the work on transactions, which may wait for the sequencer and the stores |
+//! | `step.rs` | the work on one request of a transaction, and the choice of its next lane |
+//! | `batch.rs` | the waiting that the requests of a batch share, for the sequencer or a store |
 //! | `follow.rs` | the work for consumers of the change feed |
 //! | `failure.rs` | the translation of the database's errors into the protocol's failures |
 //! | `detours.rs` | decides whether a client is sent to another server after a store has failed |
@@ -38,6 +41,7 @@
 
 #[cfg(feature = "admin")]
 mod admin;
+mod batch;
 mod counts;
 mod detours;
 mod dispatcher;
@@ -46,7 +50,7 @@ mod follow;
 mod job;
 mod lanes;
 mod server;
-mod steps;
+mod step;
 
 pub use counts::{FAILURES, REQUESTS, TableCounts};
 pub use dispatcher::TableLimits;

@@ -1,29 +1,32 @@
 //! The server's threads.
 //!
-//! All workers are alike. A worker waits for the port (the sockets), reads the requests that have arrived, takes a
-//! batch of them from a work queue, works on the batch, and sends the replies. A lone request therefore stays on one
+//! The server has one *loop*: read the requests that have arrived, answer those that the server's memory is enough for,
+//! queue the others, and send the replies. The loop never waits for the sequencer or a store.
+//!
+//! All workers are alike, and any of them may run the loop. When a turn of the loop leaves a batch of queued requests,
+//! the worker gives the loop up and works on the batch itself, which may wait. A lone request therefore stays on one
 //! thread, and costs no wake-up beyond that of its socket. Before a worker starts on a batch, it makes sure that
-//! another worker waits for the port, and starts a new worker if there is none. The limits of the work queues bound the
-//! number of workers.
+//! another worker waits for the port (the sockets), and starts a new worker if there is none. The limits of the work
+//! queues bound the number of workers.
 //!
 //! The thread that calls [`TableServer::run`] enforces the time limits. Three further threads probe the sequencer,
 //! watch the stores and maintain the database.
 //!
-//! **Concurrency.** One mutex guards the port and the dispatcher, and nothing blocks under it. A transaction is either
+//! **Concurrency.** One mutex guards the port and the dispatcher. Its holder runs the loop, and nothing blocks under it. A transaction is either
 //! in the dispatcher or with one request that is under way, and moves between them only under that mutex. A thread that
 //! unlocks the mutex while work is left raises an event. The thread that consumes the event looks for work under the
 //! mutex afterwards, so no work is forgotten.
 
-use std::io;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, Scope};
 use std::time::{Duration, Instant};
+use std::{io, mem};
 
 use seriatim_core::text::escape;
-use seriatim_kv::hosted::{Host, Reach, StoreWatch, has_gone_back};
+use seriatim_kv::hosted::{Host, Reach, Scratch, StoreWatch, has_gone_back};
 use seriatim_kv::{Db, Error};
 use seriatim_net::port::{Port, Readiness};
 use seriatim_net::{ServerOptions, StartError, Stop};
@@ -31,7 +34,7 @@ use seriatim_wire::SequencerId;
 
 use crate::counts::TableCounts;
 use crate::dispatcher::{Dispatcher, TableLimits, Task};
-use crate::{lock, steps};
+use crate::{batch, lock};
 
 /// The pause between two *ticks*, in which the main thread enforces the time limits and checks for a stop.
 const TICK: Duration = Duration::from_millis(25);
@@ -41,6 +44,8 @@ const TICKS_PER_EXPIRY_CHECK: u64 = 8;
 const BUSY_POLL: Duration = Duration::from_micros(200);
 /// After a worker has spun for [`BUSY_POLL`] and no request came, this many replies are sent without spinning.
 const BUSY_POLL_PAUSE: u32 = 8;
+/// A worker that keeps answering a lone client gives up the mutex after this long, so that the other threads get it too.
+const BUSY_POLL_TURN: Duration = Duration::from_millis(5);
 /// The pause between two checks that the sequencer answers.
 const PROBE_EVERY: Duration = Duration::from_millis(500);
 const WATCH_STORES_EVERY: Duration = Duration::from_secs(1);
@@ -176,6 +181,15 @@ struct State<'h> {
     failure: Option<ServeError>,
 }
 
+impl State<'_> {
+    /// Reads the requests that have arrived, and answers or queues each. Returns their number.
+    fn receive(&mut self) -> io::Result<u64> {
+        let before = self.dispatcher.requests();
+        self.port.receive(&mut self.dispatcher)?;
+        Ok(self.dispatcher.requests() - before)
+    }
+}
+
 /// The data that all threads of a running server share.
 struct Shared<'h> {
     host: &'h Host,
@@ -275,28 +289,41 @@ impl<'h> Shared<'h> {
         Ok(())
     }
 
-    /// The loop of a worker thread: waits for input, reads the requests, and works on batches until no batch can start.
+    /// The life of a worker thread: waits for input, and then works until nothing is left to do.
     fn work<'s>(&'s self, scope: &'s Scope<'s, '_>) -> io::Result<()> {
+        let mut scratch = Scratch::default();
         loop {
             self.readiness.wait()?;
             let mut state = self.lock();
-            let State { port, dispatcher, idle_workers, is_over, .. } = &mut *state;
-            if *is_over {
+            if state.is_over {
                 // This worker ends without consuming the event that woke it, so the event also wakes the next worker.
                 return self.readiness.rearm();
             }
-            *idle_workers -= 1;
-            let received = port.receive(dispatcher);
-            let rearmed = self.readiness.rearm();
-            received.and(rearmed)?;
+            state.idle_workers -= 1;
+            // No other worker is woken for input until this worker hands the port on, before it unlocks the mutex.
+            let mut has_port = true;
+            let mut is_alone = state.receive()? == 1;
+            let mut locked_at = Instant::now();
             loop {
                 let State { port, dispatcher, idle_workers, .. } = &mut *state;
                 port.flush(dispatcher);
-                let Some((batch, tasks)) = dispatcher.take(port) else { break };
+                let Some((running, tasks)) = dispatcher.take(port) else {
+                    if is_alone && locked_at.elapsed() < BUSY_POLL_TURN {
+                        let arrived = self.busy_poll(&mut state, &mut has_port)?;
+                        is_alone = arrived == 1;
+                        if arrived > 0 {
+                            continue;
+                        }
+                    }
+                    break;
+                };
                 if *idle_workers == 0 {
                     // A failure to start a thread is not fatal. New requests then wait until this worker has finished
                     // its batch, or until the main thread reads them in its periodic work.
                     drop(self.add_worker(scope, idle_workers));
+                }
+                if mem::take(&mut has_port) {
+                    self.readiness.rearm()?;
                 }
                 self.leave(state)?;
                 let mut jobs = Vec::with_capacity(tasks.len());
@@ -306,47 +333,51 @@ impl<'h> Shared<'h> {
                         Task::Abort(held) => drop(held),
                     }
                 }
-                steps::run(self.host, batch.lane, &mut jobs);
+                batch::run(self.host, running.lane, &mut jobs, &mut scratch);
                 state = self.lock();
+                locked_at = Instant::now();
+                is_alone = jobs.len() == 1;
                 let State { port, dispatcher, .. } = &mut *state;
-                let was_alone = jobs.len() == 1;
-                dispatcher.finish(batch, jobs, port);
-                if was_alone {
-                    self.busy_poll(&mut state)?;
-                }
+                dispatcher.finish(running, jobs, port);
             }
             state.idle_workers += 1;
+            if has_port {
+                self.readiness.rearm()?;
+            }
             self.leave(state)?;
         }
     }
 
-    /// If the server has nothing else to do, sends the pending replies and spins briefly for the next request. A quick
-    /// client sends that request in less time than it takes to wake a sleeping thread.
-    fn busy_poll(&self, state: &mut State<'h>) -> io::Result<()> {
-        let State { port, dispatcher, replies_until_poll, is_over, .. } = state;
-        let Some(replies_until_poll) = replies_until_poll else { return Ok(()) };
-        if *is_over || !dispatcher.is_idle() || dispatcher.has_batch() {
-            return Ok(());
+    /// If the server has nothing else to do, spins briefly for the next request. A quick client sends that request in
+    /// less time than it takes to wake a sleeping thread. Returns the number of requests that have arrived, and sets
+    /// `has_port` if this worker has taken the port from the sleeping workers.
+    fn busy_poll(&self, state: &mut State<'h>, has_port: &mut bool) -> io::Result<u64> {
+        let Some(replies_until_poll) = &mut state.replies_until_poll else { return Ok(0) };
+        if state.is_over || !state.dispatcher.is_idle() {
+            return Ok(0);
         }
         if *replies_until_poll > 0 {
             *replies_until_poll -= 1;
-            return Ok(());
+            return Ok(0);
         }
-        self.readiness.disarm()?;
+        if !mem::replace(has_port, true) {
+            self.readiness.disarm()?;
+        }
         let until = Instant::now() + BUSY_POLL;
-        while dispatcher.is_idle() && Instant::now() < until {
-            port.flush(dispatcher);
+        let mut arrived = 0;
+        while arrived == 0 && Instant::now() < until {
             // A client on the same machine may need this processor to send its next request.
             thread::yield_now();
-            port.receive(dispatcher)?;
+            arrived = state.receive()?;
+            state.port.flush(&mut state.dispatcher);
         }
         // If the loop has ended late, a yield has given the processor to another program for a whole time slice. A
         // sleeping thread would have been woken sooner, so each millisecond of delay turns busy polling off for many
         // further replies.
         let late_ms = Instant::now().saturating_duration_since(until).as_millis().min(100) as u32;
-        let was_in_vain = dispatcher.is_idle();
-        *replies_until_poll = BUSY_POLL_PAUSE * (u32::from(was_in_vain) + 16 * late_ms);
-        self.readiness.rearm()
+        let was_in_vain = arrived == 0;
+        state.replies_until_poll = Some(BUSY_POLL_PAUSE * (u32::from(was_in_vain) + 16 * late_ms));
+        Ok(arrived)
     }
 
     /// Checks that the sequencer answers. While it does not, this server refuses all requests, which sends its clients

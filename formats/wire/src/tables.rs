@@ -6,7 +6,7 @@ mod requests;
 mod writes;
 
 pub use failure::{Conflict, Failure, FailureKind, FeedReason};
-pub use requests::{Action, Begin, Call, Follow, FollowAction, Keys, Range, Step, Target};
+pub use requests::{Action, Begin, Call, Follow, FollowAction, Keys, Range, SpareKeys, Step, Target};
 pub use writes::{Write, Writes};
 
 use crate::frame::{FrameWriter, Op};

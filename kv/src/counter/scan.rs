@@ -66,7 +66,7 @@ impl<'a, S: Source> CounterScan<'a, S> {
             // them. They are read when the key's value is summed.
             end = row::after(last);
         }
-        let own_adds = self.own.range(rows::beside(&start)..rows::beside(&end));
+        let own_adds = self.own.range(&rows::beside(&start), &rows::beside(&end));
         found.extend(own_adds.filter_map(|(add, _)| rows::key_row(add)));
         self.with_adds = found.iter().filter_map(|row| self.table.key_of(row)).collect();
         self.rest.start.clone_from(&end);

@@ -58,7 +58,7 @@ fn write(open: &mut Open<'_>, store: &Shards, writes: &Buffer) -> Result<(), Wri
         let puts = if error.is_final() { Puts::Final } else { Puts::MayArriveLater };
         WriteFailure { error: error.into(), puts }
     };
-    let writes: Vec<Write<'_>> = writes.iter().map(|(row, value)| (&row[..], value.as_deref())).collect();
+    let writes: Vec<Write<'_>> = writes.iter().collect();
     store.by_store(
         &writes,
         |(row, _)| row,
@@ -82,7 +82,7 @@ fn roll_back(mut open: Open<'_>, store: &dyn DynStore, writes: &Buffer, puts: Pu
     if open.has_nothing_written() {
         return;
     }
-    let versions: Vec<RowVersion<'_>> = writes.keys().map(|row| (&row[..], open.tx())).collect();
+    let versions: Vec<RowVersion<'_>> = writes.rows().map(|row| (row, open.tx())).collect();
     let removed = store.remove_all(&versions).and_then(|()| store.flush());
     if removed.is_ok() && puts == Puts::Final {
         open.set_nothing_written();

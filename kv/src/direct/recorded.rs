@@ -123,7 +123,7 @@ pub(crate) fn record(
 /// not answer.
 fn check_available(shards: &Shards, writes: &Buffer) -> Result<(), Error> {
     let mut asked = BTreeMap::new();
-    for row in writes.keys() {
+    for row in writes.rows() {
         let store = shards.of(row);
         asked.entry(&store.name).or_insert_with(|| store.versions(row, WritePointer(0), 1).is_ok());
     }
@@ -134,8 +134,8 @@ fn check_available(shards: &Shards, writes: &Buffer) -> Result<(), Error> {
 /// Groups a transaction's writes by the name of the store that each write goes to.
 fn by_store<'w>(shards: &'w Shards, writes: &'w Buffer) -> BTreeMap<&'w StoreName, Vec<Write<'w>>> {
     let mut by_store: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for (row, value) in writes {
-        by_store.entry(&shards.of(row).name).or_default().push((&row[..], value.as_deref()));
+    for (row, value) in writes.iter() {
+        by_store.entry(&shards.of(row).name).or_default().push((row, value));
     }
     by_store
 }

@@ -5,26 +5,27 @@
 //! table of counters. A read of such a table is therefore recorded twice for conflict detection: as a read of plain
 //! values, and as a read of counters.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::mem::take;
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::{CommitNumber, Isolation, WritePointer};
-use seriatim_wire::tables::replies::Found;
+use seriatim_wire::tables::replies::{Found, ResultWriter};
 use seriatim_wire::tables::{Action, ITEMS_MAX, Keys, PAGE_BYTES, Range, Step, Write, Writes};
 
 use super::Host;
-use super::kinds::Known;
+use super::memory::{Memory, Misses, Recalled, SHARED_BYTES_MAX, Scratch};
+use super::single::SingleRead;
 use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::logged::blocking::ToCommit;
-use crate::read::row::Table;
-use crate::tx::attempt::Started;
+use crate::logged::reads::catalog::Known;
+use crate::read::row::{TABLE_BYTES_MAX, Table};
+use crate::tx::Tx;
+use crate::tx::attempt::{Origin, Started};
 use crate::tx::finish::Open;
-use crate::tx::{Suspended, Tx};
 
 /// The most keys in the first read that a request makes. It is small because the table may have longer values than this
 /// server has seen, and the first read shows their length.
@@ -34,25 +35,34 @@ const KEYS_IN_LATER_READ: usize = 64;
 /// The most counters that one request reads, because each counter takes its own calls to a store. The client asks again
 /// for the rest.
 const COUNTERS_MAX: usize = 256;
-/// The most bytes that a commit or a cached read may have if it runs in a batch with other requests. Larger work would
-/// delay the whole batch.
-const SHARED_BYTES_MAX: usize = 128 << 10;
 /// An estimate of the memory that a transaction needs for each table that it uses.
 const TABLE_BYTES: usize = 1 << 10;
+
+/// For what the thread that works on a request may wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Patience {
+    /// For nothing, because the thread runs the server's loop.
+    None,
+    /// For nothing, as a rule, because the thread works on a batch of requests. A direct database may read a table's
+    /// kind again, which happens once a second.
+    Little,
+    /// For the sequencer and the stores, because the thread has this request alone.
+    Full,
+}
 
 /// A remote client's open transaction, which the table server holds between the client's requests. Dropping it aborts
 /// the transaction.
 pub struct Held<'h> {
     host: &'h Host,
     mode: Mode<'h>,
-    started: Started<'h>,
+    /// The snapshot, the noted reads and the buffered writes, as a local program has them.
+    tx: Tx<'h>,
     open: Open<'h>,
-    isolation: Isolation,
-    /// The reads and the buffered writes so far. Each request moves them into a [`Tx`] and back.
-    state: Suspended,
-    /// The tables that the transaction has written, each with the table kind that the first write used. Later reads and
-    /// writes of the transaction use the same table kind.
-    written: BTreeMap<Box<str>, Arc<Known>>,
+    /// `None` if the transaction cannot read without waiting, as in a direct database.
+    memory: Option<Memory<'h>>,
+    /// The tables that the transaction has written, in the order of their names, each with the table kind that the
+    /// first write used. Later reads and writes of the transaction use the same table kind.
+    written: Vec<Arc<Known>>,
     /// The tables in which the transaction has added to, set or read a counter. If such a table is new, the first write
     /// to it makes it a table of counters.
     counted: BTreeSet<Box<str>>,
@@ -65,16 +75,31 @@ impl<'h> Held<'h> {
         (started, open): (Started<'h>, Open<'h>),
         isolation: Isolation,
     ) -> Held<'h> {
-        Held {
-            host,
-            mode,
-            started,
-            open,
-            isolation,
-            state: Suspended::default(),
-            written: BTreeMap::new(),
-            counted: BTreeSet::new(),
+        let tx = Tx::new(host.db.shards(), mode, Origin::Owned(started), isolation);
+        Held { host, mode, tx, open, memory: None, written: Vec::new(), counted: BTreeSet::new() }
+    }
+
+    /// Lets transactions that have just begun read from memory. May wait for the sequencer, to fetch the commits that
+    /// their snapshots include and this process lacks.
+    pub(super) fn prepare_reads<'a>(all: impl DoubleEndedIterator<Item = &'a mut Held<'h>>)
+    where
+        'h: 'a,
+    {
+        // The last snapshot is the newest, so one fetch serves all the transactions.
+        for (index, held) in all.rev().enumerate() {
+            let Mode::Logged(driver) = held.mode else { return };
+            let snapshot = &held.tx.started().snapshot;
+            if index == 0 {
+                driver.prepare_reads(snapshot);
+            }
+            held.memory = Memory::at(driver, Arc::clone(snapshot));
         }
+    }
+
+    /// This transaction's snapshot, for single reads whose requests arrived before the transaction began.
+    pub fn share_snapshot(&self) -> Option<SingleRead<'h>> {
+        let lifetime = self.tx.started().lifetime();
+        Some(SingleRead { memory: self.memory.clone()?, taken: lifetime.taken, age_max: lifetime.age_max })
     }
 
     /// The transaction's write pointer, which is its ID.
@@ -90,7 +115,7 @@ impl<'h> Held<'h> {
     /// An estimate of the memory that the transaction's buffered writes take, and the reads that it remembers for
     /// conflict detection.
     pub fn bytes(&self) -> usize {
-        self.state.bytes() + TABLE_BYTES * (self.written.len() + self.counted.len())
+        self.tx.bytes() + TABLE_BYTES * (self.written.len() + self.counted.len())
     }
 
     /// Estimates the most that one request can add to [`Held::bytes`], beyond the size of the request itself.
@@ -98,7 +123,7 @@ impl<'h> Held<'h> {
         let mut bytes = 0;
         let mut previous_table = None;
         for write in step.writes.iter() {
-            bytes += 2 * Suspended::ITEM_BYTES;
+            bytes += 2 * Tx::ITEM_BYTES;
             // Each change of table between two writes is counted as if the transaction had not used that table yet.
             if previous_table != Some(write.table()) {
                 bytes += TABLE_BYTES;
@@ -106,7 +131,7 @@ impl<'h> Held<'h> {
             }
         }
         if let Action::Get(read) | Action::Count(read) = &step.action {
-            bytes += 2 * read.keys.len() * (Suspended::ITEM_BYTES + read.table.len());
+            bytes += 2 * read.keys.len() * (Tx::ITEM_BYTES + read.table.len());
         }
         bytes
     }
@@ -121,40 +146,16 @@ impl<'h> Held<'h> {
     /// and need no call to a store, so the database must be logged and each written table must have a stored kind.
     pub fn can_share_commit(&self) -> bool {
         self.mode.is_logged()
-            && self.state.has_writes()
+            && self.tx.has_writes()
             && self.bytes() <= SHARED_BYTES_MAX
-            && self.written.values().all(|known| known.is_stored)
+            && self.written.iter().all(|known| known.is_stored)
     }
 
-    /// Whether the server has cached the kind (plain, counters or expiring) of every table in `writes`. [`Held::write`]
-    /// then probably needs no call to a store.
-    pub fn knows_tables(&self, writes: Writes<'_>) -> bool {
-        let mut previous = None;
-        for name in writes.iter().filter_map(|write| write.table()) {
-            if previous != Some(name) && self.host.kinds.get(name).is_none() {
-                return false;
-            }
-            previous = Some(name);
-        }
-        true
-    }
-
-    /// Whether the values of these keys are small and all cached, so that [`Held::get`] probably needs no call to a
-    /// store. It is no promise, because the cache may drop a row before the read.
-    pub fn has_cached(&self, Keys { table, keys }: &Keys<'_>) -> Result<bool, Error> {
-        let Some(known) = self.host.kinds.get(table) else { return Ok(false) };
-        let Mode::Logged(driver) = self.mode else { return Ok(false) };
-        let keys_max = KEYS_IN_LATER_READ.min(SHARED_BYTES_MAX / known.longest());
-        if known.table.is_counters() || known.table.expires() || keys.len() > keys_max {
-            return Ok(false);
-        }
-        let rows = keys.iter().map(|key| known.table.row(key)).collect::<Result<Vec<_>, _>>()?;
-        driver.has_cached(&rows, &self.started.snapshot)
-    }
-
-    /// Adds a request's writes to the transaction's buffer. After an error the buffer may have only some of the writes,
-    /// so the transaction must not commit.
-    pub fn write(&mut self, writes: Writes<'_>) -> Result<(), Error> {
+    /// Adds a request's writes to the transaction's buffer. Returns false, and adds none, if finding the kind (plain,
+    /// counters or expiring) of a table would take more patience than the caller has.
+    ///
+    /// After an error the buffer may have only some of the writes, so the transaction must not commit.
+    pub fn write(&mut self, writes: Writes<'_>, patience: Patience) -> Result<bool, Error> {
         self.open.check_deadline()?;
         for write in writes.iter() {
             if let Write::Add(table, ..) | Write::Set(table, ..) = write {
@@ -162,63 +163,124 @@ impl<'h> Held<'h> {
             }
         }
         for name in writes.iter().filter_map(|write| write.table()) {
-            self.note_written(name)?;
-        }
-        self.resume(|held, tx| {
-            for write in writes.iter() {
-                held.buffer(tx, write)?;
+            if !self.note_written(name, patience)? {
+                return Ok(false);
             }
-            Ok(())
-        })
+        }
+        for write in writes.iter() {
+            self.buffer(write)?;
+        }
+        Ok(true)
     }
 
     /// Fails if the table's name starts with `seriatim.`, because remote clients must not write to internal tables. At
     /// the transaction's first write to the table, it also decides which table kind (plain, counters or expiring) the
-    /// transaction uses.
-    fn note_written(&mut self, name: &str) -> Result<(), Error> {
+    /// transaction uses. Returns false if that would take more patience than the caller has.
+    fn note_written(&mut self, name: &str, patience: Patience) -> Result<bool, Error> {
         if name.starts_with("seriatim.") {
             return Err(Error::TableReserved { table: name.to_owned() });
         }
-        if !self.written.contains_key(name) {
-            let mut known = self.table(name)?;
-            if !known.is_stored && self.counted.contains(name) && !self.has_rows(&known.table)? {
-                known = Known::assumed(known.table.clone().with_adds());
+        let Err(place) = place_of(&self.written, name) else { return Ok(true) };
+        let known = match (self.stored_table(name), patience) {
+            (Some(known), _) => known,
+            (None, Patience::Full) => self.table_to_write(name)?,
+            (None, Patience::Little) if !self.mode.is_logged() && self.host.kinds.get(name).is_some() => {
+                self.table_to_write(name)?
             }
-            self.written.insert(name.into(), known);
-        }
-        Ok(())
+            (None, _) => return Ok(false),
+        };
+        self.written.insert(place, known);
+        Ok(true)
     }
 
-    /// Adds one write to the resumed transaction `tx`. The write's table must be in `self.written`.
-    fn buffer(&self, tx: &mut Tx<'_>, write: Write<'_>) -> Result<(), Error> {
-        let table = |name: &str| &self.written[name].table;
+    /// The table of this name, with the kind that the transaction's first write to it uses. May wait for a store.
+    fn table_to_write(&self, name: &str) -> Result<Arc<Known>, Error> {
+        let known = self.table(name)?;
+        if !known.is_stored && self.counted.contains(name) && !self.has_rows(&known.table)? {
+            return Ok(Known::assumed(known.table.clone().with_adds()));
+        }
+        Ok(known)
+    }
+
+    /// Adds one write to the transaction. The write's table must be in `self.written`.
+    fn buffer(&mut self, write: Write<'_>) -> Result<(), Error> {
+        let Held { tx, written, .. } = self;
+        let known = |name: &str| &*written[place_of(written, name).expect("the table was noted")];
         match write {
-            // A remote client must use `Set` for a counter. Otherwise any value of 8 bytes, such as a short text, would
-            // be taken for a number.
-            Write::Put(name, key, value) if table(name).is_counters() => {
-                Err(Error::NotACounter { table: name.to_owned(), key: key.to_vec(), len: value.len() })
-            }
             Write::Put(name, key, value) => {
-                self.written[name].note_value(value.len());
-                tx.put(table(name), key, value)
+                let known = known(name);
+                // A remote client must use `Set` for a counter. Otherwise any value of 8 bytes, such as a short text,
+                // would be taken for a number.
+                if known.table.is_counters() {
+                    return Err(Error::NotACounter { table: name.to_owned(), key: key.to_vec(), len: value.len() });
+                }
+                known.note_value(value.len());
+                tx.put(&known.table, key, value)
             }
-            Write::Delete(name, key) => tx.delete(table(name), key),
-            Write::Add(name, key, amount) => tx.add(table(name), key, amount),
-            Write::Set(name, ..) if !table(name).is_counters() => Err(Error::NoAdds { table: name.to_owned() }),
-            Write::Set(name, key, value) => tx.put(table(name), key, &value.to_be_bytes()),
+            Write::Delete(name, key) => tx.delete(&known(name).table, key),
+            Write::Add(name, key, amount) => tx.add(&known(name).table, key, amount),
+            Write::Set(name, ..) if !known(name).table.is_counters() => Err(Error::NoAdds { table: name.to_owned() }),
+            Write::Set(name, key, value) => tx.put(&known(name).table, key, &value.to_be_bytes()),
             Write::Emit(topic, payload) => tx.emit(topic, payload),
         }
     }
 
+    /// Tries to answer a read of values without waiting.
+    pub fn get_from_memory(
+        &self,
+        Keys { table, keys }: &Keys<'_>,
+        misses: &mut Misses,
+        scratch: &mut Scratch,
+        result: &mut ResultWriter<'_>,
+    ) -> Result<Recalled, Error> {
+        let (Some(memory), Some(known)) = (&self.memory, self.table_in_memory(table)) else {
+            return Ok(Recalled::NeedsThread);
+        };
+        let recalled = memory.get(&known, keys, Some(&self.tx), misses, scratch, result)?;
+        Ok(self.unless_old(recalled))
+    }
+
+    /// Tries to answer a scan without waiting.
+    pub fn scan_from_memory(
+        &self,
+        range: &Range<'_>,
+        scratch: &mut Scratch,
+        result: &mut ResultWriter<'_>,
+    ) -> Result<Recalled, Error> {
+        let is_plain = |known: &Arc<Known>| known.is_stored && !known.table.is_counters() && !known.table.expires();
+        let (Some(memory), Some(known)) = (&self.memory, self.table_in_memory(range.table).filter(is_plain)) else {
+            return Ok(Recalled::NeedsThread);
+        };
+        let prefix_end = end_of_prefix(range.prefix);
+        let rows = self.tx.note_scan(&known.table, &bounds_of(range, prefix_end.as_deref()))?;
+        if self.tx.writes().range(&rows.start, &rows.end).next().is_some() {
+            return Ok(Recalled::NeedsThread);
+        }
+        let recalled = memory.scan(&known, &rows.start..&rows.end, limit_of(range), scratch, result);
+        Ok(self.unless_old(recalled))
+    }
+
+    /// Passes on the outcome of a read from memory, unless the snapshot is past the age for which its versions are
+    /// kept. The read then has to ask the sequencer whether the transaction still protects them.
+    fn unless_old(&self, recalled: Recalled) -> Recalled {
+        let lifetime = self.tx.started().lifetime();
+        if lifetime.taken.elapsed() <= lifetime.age_max { recalled } else { Recalled::NeedsThread }
+    }
+
+    /// The number of the store that has all these keys, if there is such a store.
+    pub fn only_store(&self, Keys { table, keys }: &Keys<'_>) -> Option<usize> {
+        self.memory.as_ref()?.only_store(table, keys)
+    }
+
     /// Reads the values of the keys in their order, and stops once the values fill one reply ([`PAGE_BYTES`]). The
-    /// client asks again for the remaining keys.
-    pub fn get(&mut self, Keys { table, keys }: &Keys<'_>) -> Result<Found, Error> {
+    /// client asks again for the remaining keys. May wait for the stores.
+    pub fn get(&self, Keys { table, keys }: &Keys<'_>) -> Result<Found, Error> {
         self.read(table, |tx, known| {
             let mut values = Vec::new();
             let mut bytes = 0;
             while values.len() < keys.len() && bytes < PAGE_BYTES {
                 let count_max = if values.is_empty() { KEYS_IN_FIRST_READ } else { KEYS_IN_LATER_READ };
-                let count = (PAGE_BYTES / known.longest()).clamp(1, count_max);
+                let count = (PAGE_BYTES / known.longest().unwrap_or(1)).clamp(1, count_max);
                 let unread = &keys[values.len()..];
                 // Each call of `get_many` ends before a repeated key. Otherwise a request could have one long value
                 // copied many times, before this loop has seen how long the value is.
@@ -246,7 +308,7 @@ impl<'h> Held<'h> {
         // A table that has no stored kind, no writes of this transaction and no rows may still become a table of
         // counters. All its counters read as 0.
         if !known.table.is_counters()
-            && (known.is_stored || self.written.contains_key(*table) || self.has_rows(&known.table)?)
+            && (known.is_stored || place_of(&self.written, table).is_ok() || self.has_rows(&known.table)?)
         {
             return Err(Error::NoAdds { table: (*table).to_owned() });
         }
@@ -259,23 +321,10 @@ impl<'h> Held<'h> {
 
     /// Reads the first entries of a range of keys, up to the client's limit or the size of one reply. The result says
     /// whether the range may have more entries.
-    pub fn scan(&mut self, range: &Range<'_>) -> Result<Found, Error> {
-        // The scan covers the keys that both have the prefix and lie between the range's start and end.
-        let start = if range.start < range.prefix {
-            Bound::Included(range.prefix)
-        } else if range.excludes_start {
-            Bound::Excluded(range.start)
-        } else {
-            Bound::Included(range.start)
-        };
+    pub fn scan(&self, range: &Range<'_>) -> Result<Found, Error> {
         let prefix_end = end_of_prefix(range.prefix);
-        let end = match (prefix_end.as_deref(), range.end) {
-            (Some(prefix_end), Some(range_end)) => Bound::Excluded(prefix_end.min(range_end)),
-            (Some(end), None) | (None, Some(end)) => Bound::Excluded(end),
-            (None, None) => Bound::Unbounded,
-        };
-        let bounds = (start, end);
-        let limit = range.limit.min(ITEMS_MAX as u64) as usize;
+        let bounds = bounds_of(range, prefix_end.as_deref());
+        let limit = limit_of(range);
         self.read(range.table, |tx, known| {
             if !known.is_stored {
                 tx.note_scan(&known.table.clone().with_adds(), &bounds)?;
@@ -302,21 +351,21 @@ impl<'h> Held<'h> {
 
     /// The number of the last commit that the transaction's snapshot includes.
     pub(super) fn csn(&self) -> CommitNumber {
-        self.started.snapshot.csn
+        self.tx.snapshot().csn
     }
 
     /// Takes the transaction apart into the pieces that its commit needs.
     pub(super) fn into_commit(self) -> ToCommit<'h> {
-        let touched =
-            Tx::new(self.host.db.shards(), self.mode, &self.started, self.isolation).resume(self.state).into_touched();
-        ToCommit { open: self.open, snapshot: self.started.snapshot, touched }
+        let snapshot = Arc::clone(&self.tx.started().snapshot);
+        ToCommit { open: self.open, snapshot, touched: self.tx.into_touched() }
     }
 
     /// Whether a table has any rows at the transaction's snapshot. A table without a stored kind has rows only if an
     /// earlier release of Seriatim wrote them, and must then not become a table of counters.
     fn has_rows(&self, table: &Table) -> Result<bool, Error> {
         // A separate `Tx` keeps this scan out of the reads that the client's commit checks for conflicts.
-        let separate = Tx::new(self.host.db.shards(), self.mode, &self.started, Isolation::Snapshot);
+        let separate =
+            Tx::new(self.host.db.shards(), self.mode, Origin::Borrowed(self.tx.started()), Isolation::Snapshot);
         let first_entry = separate.scan(table, ..)?.next().transpose()?;
         Ok(first_entry.is_some())
     }
@@ -327,34 +376,71 @@ impl<'h> Held<'h> {
         }
     }
 
-    /// The table of this name, with its kind (plain, counters or expiring). If this transaction has written to the
-    /// table, that is the kind that the write used, and otherwise the kind that the database has stored.
-    fn table(&self, name: &str) -> Result<Arc<Known>, Error> {
-        match self.written.get(name) {
-            Some(known) => Ok(Arc::clone(known)),
-            None => self.host.kinds.resolve(name, self.mode, &self.started.snapshot),
+    /// The table of this name, if the catalog in memory has a stored kind for it.
+    fn stored_table(&self, name: &str) -> Option<Arc<Known>> {
+        self.memory.as_ref()?.catalog.get(name)
+    }
+
+    /// The result of [`Held::table`], if that takes no waiting and the transaction or the database knows the table.
+    fn table_in_memory(&self, name: &str) -> Option<Arc<Known>> {
+        match place_of(&self.written, name) {
+            Ok(place) => Some(Arc::clone(&self.written[place])),
+            Err(_) => self.stored_table(name),
         }
     }
 
-    /// Calls `read` with the resumed transaction and the table of this name.
-    fn read(&mut self, name: &str, read: impl Fn(&Tx<'_>, &Known) -> Result<Found, Error>) -> Result<Found, Error> {
-        self.resume(|held, tx| match read(tx, &*held.table(name)?) {
-            // Another transaction has stored the table's kind since the lookup, so look the table up again and repeat
-            // the read.
-            Err(error) if matches!(error.mismatch(), Some(Mismatch::TableKind { .. })) => read(tx, &*held.table(name)?),
-            found => found,
-        })
+    /// The table of this name, with its kind (plain, counters or expiring). If this transaction has written to the
+    /// table, that is the kind that the write used, and otherwise the kind that the database has stored.
+    fn table(&self, name: &str) -> Result<Arc<Known>, Error> {
+        if name.len() > TABLE_BYTES_MAX {
+            return Err(Error::TableTooLong { len: name.len(), max: TABLE_BYTES_MAX });
+        }
+        match self.table_in_memory(name) {
+            Some(known) => Ok(known),
+            None if self.memory.is_some() => Ok(Known::assumed(Table::new(name))),
+            None => self.host.kinds.resolve(name, self.mode, self.tx.snapshot()),
+        }
     }
 
-    /// Builds an ordinary [`Tx`] from the saved reads and writes, calls `act` with it, and saves its reads and writes
-    /// again.
-    fn resume<T>(&mut self, act: impl FnOnce(&Held<'h>, &mut Tx<'_>) -> T) -> T {
-        let mut tx =
-            Tx::new(self.host.db.shards(), self.mode, &self.started, self.isolation).resume(take(&mut self.state));
-        let result = act(self, &mut tx);
-        self.state = tx.suspend();
-        result
+    /// Calls `read` with the transaction and the table of this name.
+    fn read(&self, name: &str, read: impl Fn(&Tx<'_>, &Known) -> Result<Found, Error>) -> Result<Found, Error> {
+        match read(&self.tx, &*self.table(name)?) {
+            // Another transaction has stored the table's kind since the lookup, so look the table up again and repeat
+            // the read.
+            Err(error) if matches!(error.mismatch(), Some(Mismatch::TableKind { .. })) => {
+                read(&self.tx, &*self.table(name)?)
+            }
+            found => found,
+        }
     }
+}
+
+/// Searches tables that are sorted by name. The error is the place at which a table of this name belongs.
+fn place_of(tables: &[Arc<Known>], name: &str) -> Result<usize, usize> {
+    tables.binary_search_by(|known| known.table.name().cmp(name))
+}
+
+/// The keys that a scan covers: those that both have the prefix and lie between the range's start and end. `prefix_end`
+/// is the result of [`end_of_prefix`].
+fn bounds_of<'a>(range: &Range<'a>, prefix_end: Option<&'a [u8]>) -> (Bound<&'a [u8]>, Bound<&'a [u8]>) {
+    let start = if range.start < range.prefix {
+        Bound::Included(range.prefix)
+    } else if range.excludes_start {
+        Bound::Excluded(range.start)
+    } else {
+        Bound::Included(range.start)
+    };
+    let end = match (prefix_end, range.end) {
+        (Some(prefix_end), Some(range_end)) => Bound::Excluded(prefix_end.min(range_end)),
+        (Some(end), None) | (None, Some(end)) => Bound::Excluded(end),
+        (None, None) => Bound::Unbounded,
+    };
+    (start, end)
+}
+
+/// The most entries in the reply to a scan.
+fn limit_of(range: &Range<'_>) -> usize {
+    range.limit.min(ITEMS_MAX as u64) as usize
 }
 
 /// If a table has no stored kind yet, records the reads of these keys as reads of counters too. The table may still

@@ -19,6 +19,7 @@
 //! | `blocking.rs` | opening and closing, forks, and the check of the stores after a restart of the sequencer |
 //! | `blocking/io.rs` | the core's I/O, as calls to the coordinator and the stores |
 //! | `blocking/commit.rs` | the commit, and the storing and checking of table kinds |
+//! | `blocking/memory.rs` | the calls with which a table server reads from memory, and gathers what it lacks |
 //! | `blocking/threads.rs` | the two background threads, and their pauses |
 //! | `blocking/shared_reads.rs` | lets concurrent readers share round trips to a store |
 //! | `blocking/own_commits.rs` | lets a reader wait briefly for this process's commits to reach the mirror |
@@ -36,6 +37,7 @@ mod batches;
 mod commit;
 mod failures;
 pub(crate) mod io;
+mod memory;
 mod own_commits;
 pub(crate) mod probe;
 pub(crate) mod report;
@@ -202,29 +204,6 @@ impl Driver {
     pub fn view<'a>(&'a self, snapshot: &'a Snapshot) -> Merged<'a, Blocking> {
         let Process { core, io, .. } = self.process();
         core.view(io, snapshot)
-    }
-
-    /// Whether the cache has all these rows for a snapshot, so that reading them now needs no store.
-    ///
-    /// The caller reads the rows next, so the usual case is decided here without copying their values.
-    pub fn has_cached(&self, rows: &[Vec<u8>], snapshot: &Snapshot) -> Result<bool, Error> {
-        let Process { core, io, .. } = self.process();
-        let mut mirror = core.mirror();
-        if mirror.covers(snapshot.id.boot, snapshot.csn).is_ok() {
-            let has_all = rows.iter().all(|row| match mirror.cache.get(row) {
-                None => false,
-                Some(cached) if cached.since <= snapshot.csn => true,
-                // The cached version is newer than the snapshot, but a recent commit in memory may have the older
-                // version.
-                Some(_) => mirror.cached(row, snapshot).is_some(),
-            });
-            return Ok(has_all);
-        }
-        drop(mirror);
-        // This process has not yet received all commits of the snapshot, and they may change the cache. The call below
-        // waits for them or fetches them. It also copies the values, but that costs little in comparison.
-        let rows: Vec<_> = rows.iter().map(Vec::as_slice).collect();
-        ready(core.view(io, snapshot).has_cached(&rows))
     }
 
     /// Must be called with each new snapshot, which was taken at `now`. For the first snapshot after each restart or

@@ -5,7 +5,7 @@
 //! snapshot goes through these stages:
 //!
 //! 1. The mirror fetches any entries that the snapshot includes and the mirror lacks.
-//! 2. A read of single rows is answered from the row cache where possible.
+//! 2. The read is answered from the cache where possible. The cache has single rows, and ranges that scans have read.
 //! 3. The other rows are read from their partitions in the stores. Each answer says how far the partition has applied
 //!    the feed.
 //! 4. If the mirror has every entry between that position and the snapshot, the mirror's versions are merged into the
@@ -21,11 +21,17 @@
 //! | file | contents |
 //! |---|---|
 //! | `merged.rs` | the path of a read, through all the stages above |
-//! | `cache.rs` | the row cache, which the mirror keeps up to date |
+//! | `gather.rs` | the reading of many readers' rows with one call to each store |
+//! | `cache.rs` | the cache, which the mirror keeps up to date; its single rows, and its memory limit |
+//! | `spans.rs` | the ranges of rows in the cache, which answer scans |
+//! | `catalog.rs` | a table server's copy of the kinds of all tables, which the mirror also keeps up to date |
 //! | `overflow.rs` | the search of the feed for a store that lacks more entries than the mirror can hold |
 //! | `totals.rs` | a cache of the running totals of counters |
 
 pub(crate) mod cache;
+pub(crate) mod catalog;
+pub(crate) mod gather;
 pub(crate) mod merged;
 pub(crate) mod overflow;
+pub(crate) mod spans;
 pub(crate) mod totals;

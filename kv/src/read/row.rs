@@ -108,6 +108,12 @@ impl Table {
         self.fingerprint
     }
 
+    /// A value that is equal for equal tables only, and by which tables can be sorted cheaply.
+    #[inline]
+    pub(crate) fn identity(&self) -> (u64, &str, bool, Option<Duration>) {
+        (self.fingerprint, &self.name, self.has_adds, self.time_to_live)
+    }
+
     pub(crate) fn prefix(&self) -> &[u8] {
         &self.prefix
     }
@@ -186,8 +192,14 @@ impl Table {
     /// Decodes the key from a row of a [`Store`](crate::Store). Returns `None` if the row does not belong to this
     /// table.
     pub fn key_of(&self, row: &[u8]) -> Option<Vec<u8>> {
-        let (key, rest) = unescape(row.strip_prefix(&*self.prefix)?)?;
-        rest.is_empty().then_some(key)
+        let mut key = Vec::with_capacity(row.len().saturating_sub(self.prefix.len()));
+        self.decode_key(row, &mut key).then_some(key)
+    }
+
+    /// Replaces the contents of `key` with the key of a row. Returns false if the row is not one of this table.
+    pub(crate) fn decode_key(&self, row: &[u8], key: &mut Vec<u8>) -> bool {
+        key.clear();
+        row.strip_prefix(&*self.prefix).and_then(|rest| unescape_into(rest, key)).is_some_and(<[u8]>::is_empty)
     }
 
     /// Decodes the key from a row that lies within this table's range of rows. A row that cannot be decoded there is
@@ -240,13 +252,19 @@ fn escape(bytes: &[u8], out: &mut Vec<u8>) {
 /// their terminator, or `None` if the encoding is invalid.
 fn unescape(row: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let mut bytes = Vec::with_capacity(row.len());
+    let rest = unescape_into(row, &mut bytes)?;
+    Some((bytes, rest))
+}
+
+/// Like [`unescape`], but appends the bytes to `bytes`, and returns only the rest of the row.
+fn unescape_into<'r>(row: &'r [u8], bytes: &mut Vec<u8>) -> Option<&'r [u8]> {
     let mut rest = row;
     loop {
         let zero = rest.iter().position(|byte| *byte == 0)?;
         bytes.extend_from_slice(&rest[..zero]);
         match rest.get(zero..zero + 2)? {
             [0, 0xff] => bytes.push(0),
-            [0, 0x01] => return Some((bytes, &rest[zero + 2..])),
+            [0, 0x01] => return Some(&rest[zero + 2..]),
             _ => return None,
         }
         rest = &rest[zero + 2..];

@@ -72,6 +72,13 @@ impl Source for Stores<'_> {
         }
     }
 
+    async fn read_ahead_plain(&self, start: &[u8], end: &[u8], at_most: WritePointer, had: Had) -> Result<Page, Error> {
+        match self.rows {
+            Rows::Direct(_) => self.read_ahead(start, end, at_most, had).await,
+            Rows::Logged(driver, snapshot) => ready(driver.view(snapshot).read_ahead_plain(start, end, at_most, had)),
+        }
+    }
+
     async fn read_ahead_expiring(
         &self,
         start: &[u8],

@@ -143,6 +143,10 @@ impl Coordinator for Embedded {
 }
 
 impl BuiltInSequencer for Embedded {
+    fn is_local(&self) -> bool {
+        true
+    }
+
     fn embedded(&self) -> Option<&Embedded> {
         Some(self)
     }

@@ -77,6 +77,11 @@ pub(crate) trait BuiltInSequencer {
     /// implements [`Coordinator::feed`].
     fn ask_feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure>;
 
+    /// Whether the sequencer runs in this process.
+    fn is_local(&self) -> bool {
+        false
+    }
+
     /// The sequencer itself, if it runs in this process.
     #[cfg(feature = "embedded")]
     fn embedded(&self) -> Option<&seriatim_engine::Embedded> {

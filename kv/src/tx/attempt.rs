@@ -37,8 +37,36 @@ impl Started<'_> {
     }
 }
 
-/// Provides a [`Tx`](crate::Tx) with its write pointer and snapshot. An [`Attempt`] can still exchange its transaction
-/// at the first read, while a [`Started`] always provides itself.
+/// The place from which a [`Tx`](crate::Tx) gets its write pointer and its snapshot.
+pub(crate) enum Origin<'a> {
+    /// A source that outlives the `Tx`, such as an [`Attempt`].
+    Borrowed(&'a dyn TransactionSource),
+    /// The `Tx` owns its transaction, so that a table server can keep the `Tx` between two requests.
+    Owned(Started<'a>),
+}
+
+impl Origin<'_> {
+    /// See [`TransactionSource::started`].
+    #[inline]
+    pub fn started(&self) -> &Started<'_> {
+        match self {
+            Origin::Borrowed(source) => source.started(),
+            Origin::Owned(started) => started,
+        }
+    }
+
+    /// See [`TransactionSource::started_for`].
+    #[inline]
+    pub fn started_for(&self, row: &[u8]) -> &Started<'_> {
+        match self {
+            Origin::Borrowed(source) => source.started_for(row),
+            Origin::Owned(started) => started,
+        }
+    }
+}
+
+/// Provides a write pointer and a snapshot. An [`Attempt`] can still exchange its transaction at the first read, while
+/// a [`Started`] always provides itself.
 pub(crate) trait TransactionSource: Sync {
     /// Returns the transaction. The caller may use its write pointer or snapshot, so the transaction is never exchanged
     /// after this call.

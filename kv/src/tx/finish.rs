@@ -266,7 +266,7 @@ pub(crate) fn changes_of(writes: &Buffer, marks: BTreeSet<ChangeId>, reads: &Rea
         marks: marks.into_iter().collect(),
         ..ChangeSet::default()
     };
-    for row in writes.keys() {
+    for row in writes.rows() {
         match key_row(row) {
             Some(counter) => changes.add(row::change_id(&counter)),
             None => changes.writes.push(row::change_id(row)),
@@ -323,7 +323,7 @@ pub(crate) fn refused(refusal: CommitError, writes: &Buffer, reads: &Reads) -> E
 /// Finds the row of the key that a transaction has written or read, and over which it lost a conflict with this change
 /// ID.
 fn conflicting_row<'t>(id: ChangeId, writes: &'t Buffer, reads: &'t Reads) -> Option<Cow<'t, [u8]>> {
-    for row in writes.keys().chain(&reads.rows) {
+    for row in writes.rows().chain(reads.rows.iter().map(Vec::as_slice)) {
         let row = row_of_key(row);
         let row_id = row::change_id(&row);
         // A commit with an add also declares a second change ID, which stands for all adds to the counter. The
@@ -342,7 +342,7 @@ fn conflicting_range(id: ChangeId, writes: &Buffer, reads: &Reads) -> Option<Pre
     if let Some(scanned) = reads.ranges.get(&id) {
         return Some(scanned.clone());
     }
-    writes.keys().find_map(|row| {
+    writes.rows().find_map(|row| {
         let (table, key) = row::split(&row_of_key(row)).ok()?;
         Predicate::of_mark(&row::Table::new(&table), &key, id)
     })
@@ -379,7 +379,7 @@ mod tests {
             open.pid += 1;
             open
         };
-        let touched = || Touched { writes: [(b"row".to_vec(), None)].into(), ..Touched::default() };
+        let touched = || Touched { writes: Buffer::from_iter([(b"row".to_vec(), None)]), ..Touched::default() };
         drop(inherited(Written::Perhaps));
         let snapshot = sequencer.snapshot().unwrap();
         let [finished, recorded] = [false, true].map(|recorded| {

@@ -36,6 +36,49 @@ pub enum Found {
     Committed(CommitNumber),
 }
 
+/// Writes the result of a step piece by piece, so that a server need not copy the values into a [`Found`] first.
+#[derive(Debug)]
+pub struct ResultWriter<'b> {
+    body: &'b mut Vec<u8>,
+    /// The place in `body` at which the part after the transaction's pointer starts.
+    start: usize,
+}
+
+impl<'b> ResultWriter<'b> {
+    /// Appends the start of a successful reply to a step of the transaction `tx`.
+    pub fn new(body: &'b mut Vec<u8>, tx: WritePointer) -> ResultWriter<'b> {
+        body.push(0);
+        put_u64(body, tx.0);
+        ResultWriter { start: body.len(), body }
+    }
+
+    /// The bytes of the values or entries so far.
+    pub fn bytes(&self) -> usize {
+        self.body.len() - self.start
+    }
+
+    /// Appends the value of the next key of a Get.
+    pub fn value(&mut self, value: Option<&[u8]>) {
+        put_option(self.body, value, put_blob);
+    }
+
+    /// Starts the page of a Scan.
+    pub fn begin_page(&mut self) {
+        self.body.push(0);
+    }
+
+    /// Appends the next entry of the page.
+    pub fn entry(&mut self, key: &[u8], value: &[u8]) {
+        put_blob(self.body, key);
+        put_blob(self.body, value);
+    }
+
+    /// Ends the page, and says whether the range may have more entries.
+    pub fn end_page(&mut self, has_more: bool) {
+        self.body[self.start] = has_more.into();
+    }
+}
+
 /// The result of a follow.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Followed<'a> {
@@ -77,10 +120,10 @@ impl<'a> Reply<'a> {
     /// Appends its body.
     pub fn put(&self, body: &mut Vec<u8>) {
         match self {
-            Reply::Transaction(result) => put_result(body, result, |body, (tx, found)| {
-                put_u64(body, tx.0);
-                found.put(body);
-            }),
+            Reply::Transaction(result) => match result {
+                Ok((tx, found)) => found.put(ResultWriter::new(body, *tx)),
+                Err(failure) => failure.put(body),
+            },
             Reply::Follow(cursor, result) => {
                 put_blob(body, cursor);
                 put_result(body, result, |body, (position, followed)| {
@@ -137,16 +180,17 @@ impl<'a> Reply<'a> {
 }
 
 impl Found {
-    fn put(&self, body: &mut Vec<u8>) {
+    fn put(&self, mut result: ResultWriter<'_>) {
         match self {
             Found::Nothing => {}
-            Found::Values(values) => values.iter().for_each(|value| put_option(body, value.as_deref(), put_blob)),
-            Found::Counters(counters) => counters.iter().for_each(|counter| put_u64(body, *counter as u64)),
+            Found::Values(values) => values.iter().for_each(|value| result.value(value.as_deref())),
+            Found::Counters(counters) => counters.iter().for_each(|counter| put_u64(result.body, *counter as u64)),
             Found::Page(entries, has_more) => {
-                body.push((*has_more).into());
-                entries.iter().flat_map(|(key, value)| [key, value]).for_each(|bytes| put_blob(body, bytes));
+                result.begin_page();
+                entries.iter().for_each(|(key, value)| result.entry(key, value));
+                result.end_page(*has_more);
             }
-            Found::Committed(csn) => put_varint(body, csn.0),
+            Found::Committed(csn) => put_varint(result.body, csn.0),
         }
     }
 

@@ -89,6 +89,21 @@ pub struct Keys<'a> {
     pub keys: Vec<&'a [u8]>,
 }
 
+/// The allocation of a list of keys between two requests, so that a server decodes a read without allocating.
+#[derive(Debug, Default)]
+pub struct SpareKeys(Vec<&'static [u8]>);
+
+impl SpareKeys {
+    /// Takes the allocation back from a request that is no longer needed.
+    pub fn reclaim(&mut self, call: Call<'_>) {
+        if let Call::Transaction(Step { action: Action::Get(mut read) | Action::Count(mut read), .. }) = call {
+            read.keys.clear();
+            // Collecting a vector's own iterator keeps its allocation. The empty list then borrows from no frame.
+            self.0 = read.keys.into_iter().map(|_| -> &'static [u8] { &[] }).collect();
+        }
+    }
+}
+
 /// The keys of a table that have a prefix and lie between two bounds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Range<'a> {
@@ -138,13 +153,21 @@ impl<'a> Call<'a> {
     /// # Errors
     /// If the operation is not a [`TableOp`], or the body is invalid.
     pub fn decode(frame: &Frame<'a>) -> Result<Call<'a>, DecodeError> {
+        Call::decode_reusing(frame, &mut SpareKeys::default())
+    }
+
+    /// Like [`Call::decode`], but the list of keys of a read takes over the allocation in `spare`.
+    ///
+    /// # Errors
+    /// As for [`Call::decode`].
+    pub fn decode_reusing(frame: &Frame<'a>, spare: &mut SpareKeys) -> Result<Call<'a>, DecodeError> {
         let (op, mut reader) =
             (TableOp::from_u8(frame.op).ok_or(DecodeError::UnknownOp(frame.op))?, Reader(frame.body));
         if frame.flags & !FLAG_DEFER_SYNC != 0 {
             return Err(DecodeError::UnknownFlags { what: "request", flags: frame.flags.into() });
         }
         let call = match op {
-            TableOp::Transaction => Call::Transaction(Step::take(&mut reader)?),
+            TableOp::Transaction => Call::Transaction(Step::take(&mut reader, spare)?),
             TableOp::Follow => Call::Follow(Follow::take(&mut reader)?),
             TableOp::Tables => Call::Tables,
         };
@@ -171,15 +194,15 @@ impl<'a> Call<'a> {
 }
 
 impl<'a> Step<'a> {
-    fn take(reader: &mut Reader<'a>) -> Result<Step<'a>, DecodeError> {
+    fn take(reader: &mut Reader<'a>, spare: &mut SpareKeys) -> Result<Step<'a>, DecodeError> {
         let target = match reader.pointer()? {
             WritePointer(0) => Target::New(Begin::take(reader)?),
             tx => Target::Open(tx),
         };
         let action = match (reader.u8()?, target) {
             (0, _) => Action::Write,
-            (1, _) => Action::Get(Keys::take(reader)?),
-            (2, _) => Action::Count(Keys::take(reader)?),
+            (1, _) => Action::Get(Keys::take(reader, spare)?),
+            (2, _) => Action::Count(Keys::take(reader, spare)?),
             (3, _) => Action::Scan(Range::take(reader)?),
             (4, Target::Open(_)) => Action::Commit,
             (5, Target::Open(_)) => Action::Abort,
@@ -231,12 +254,16 @@ impl<'a> Begin<'a> {
 }
 
 impl<'a> Keys<'a> {
-    fn take(reader: &mut Reader<'a>) -> Result<Keys<'a>, DecodeError> {
+    fn take(reader: &mut Reader<'a>, spare: &mut SpareKeys) -> Result<Keys<'a>, DecodeError> {
         let (table, count) = (reader.text("table")?, reader.varint()?);
         if count > ITEMS_MAX as u64 {
             return Err(DecodeError::TooMany { what: "keys", max: ITEMS_MAX as u64 });
         }
-        Ok(Keys { table, keys: (0..count).map(|_| reader.blob()).collect::<Result<_, _>>()? })
+        let mut keys = std::mem::take(&mut spare.0);
+        for _ in 0..count {
+            keys.push(reader.blob()?);
+        }
+        Ok(Keys { table, keys })
     }
 
     fn put(&self, action: u8, body: &mut Vec<u8>) {

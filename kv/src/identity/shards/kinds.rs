@@ -104,8 +104,9 @@ impl Kinds {
         found.unwrap_or_else(|| slot_at(fastrand::usize(..PROBES)))
     }
 
+    /// Whether the table was found to have its stored kind during this second.
     #[inline]
-    fn knows(&self, table: &Table, second: u64) -> bool {
+    pub fn knows(&self, table: &Table, second: u64) -> bool {
         self.slot(table).load(Ordering::Relaxed) == word(table, State::Stored, second)
     }
 
@@ -123,7 +124,7 @@ impl Kinds {
         stored: impl FnOnce() -> Result<Option<Table>, Error>,
     ) -> Result<bool, Error> {
         let read = |_| match stored()? {
-            Some(stored) => compare(stored, table).map(|()| State::Stored),
+            Some(stored) => compare(&stored, table).map(|()| State::Stored),
             None => Ok(State::Empty),
         };
         if self.knows(table, second) { Ok(true) } else { self.refresh(table, snapshot, second, read) }
@@ -188,11 +189,11 @@ fn has_rows(store: &dyn DynStore, start: &[u8], end: &[u8]) -> Result<bool, Erro
 }
 
 /// Fails if the program uses a table with another table kind than the stored one.
-fn compare(stored: Table, used: &Table) -> Result<(), Error> {
-    if stored == *used {
+pub(crate) fn compare(stored: &Table, used: &Table) -> Result<(), Error> {
+    if stored == used {
         Ok(())
     } else {
-        Mismatch::TableKind { stored, used: used.clone() }.refuse().map_err(Error::from)
+        Mismatch::TableKind { stored: stored.clone(), used: used.clone() }.refuse().map_err(Error::from)
     }
 }
 
@@ -250,7 +251,7 @@ impl Shards {
                 return Ok(State::Inherited);
             }
             match self.stored_kind(table)? {
-                Some(stored) => compare(stored, table).map(|()| State::Stored),
+                Some(stored) => compare(&stored, table).map(|()| State::Stored),
                 None if cached.is_empty => Ok(State::Empty),
                 None => self.inspect_rows(table),
             }
@@ -270,7 +271,7 @@ impl Shards {
         // Another client may have stored a table kind and written these rows since the kind was read, so read the kind
         // again.
         match self.stored_kind(table)? {
-            Some(stored) => compare(stored, table).map(|()| State::Stored),
+            Some(stored) => compare(&stored, table).map(|()| State::Stored),
             None => Ok(State::Inherited),
         }
     }

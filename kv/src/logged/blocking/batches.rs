@@ -116,7 +116,7 @@ impl Driver {
         let receipt = receipts.row(&key)?;
         let mut changes = ChangeSet::of_writes([&receipt[..]]);
         self.check_rows(&writes, &mut changes)?;
-        writes.insert(receipt, Some(Vec::new()));
+        writes.insert(&receipt, Some(&[]));
         let entry = logged::encode(&writes, &self.tables(&snapshot)?, &[]);
         // A commit in doubt is treated as a failure. The next attempt at the batch finds the receipt row if this commit
         // has succeeded, and then does not commit the writes again.

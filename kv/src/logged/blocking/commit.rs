@@ -18,7 +18,7 @@ use super::{Driver, Process};
 use crate::counter::rows::{self, Kind, beside, key_row};
 use crate::error::Error;
 use crate::identity::Mismatch;
-use crate::identity::shards::kinds::KindStore;
+use crate::identity::shards::kinds::{self, KindStore};
 use crate::logged;
 use crate::read::row::{Table, split};
 use crate::read::{Buffer, Reader, Source, ready};
@@ -35,6 +35,9 @@ const KIND_BITS: u8 = 32;
 /// Every type of store can hold a row whose encoded table name and key have at most this many bytes. Only longer rows
 /// are checked against the limits of the actual stores.
 const ROW_BYTES_ANYWHERE: usize = 2_600;
+/// Once a commit's writes are encoded, their values are in memory twice. A larger commit than this frees the first copy
+/// before it is sent, because the mirror of the feed will make another.
+const KEPT_TWICE_BYTES_MAX: usize = 1 << 20;
 
 /// A transaction that has done its reads and writes, and is to be committed.
 pub(crate) struct ToCommit<'a> {
@@ -176,9 +179,14 @@ impl Driver {
         self.check_rows(&writes, &mut changes)?;
         for table in new_kinds {
             declare_kind(table, &mut changes);
-            writes.extend([logged::kind_write(table)]);
+            let (row, kind) = logged::kind_write(table);
+            writes.insert(&row, kind.as_deref());
         }
-        Ok(Prepared { entry: logged::encode(&writes, &tables, &messages), changes, writes, reads })
+        let entry = logged::encode(&writes, &tables, &messages);
+        if writes.bytes() > KEPT_TWICE_BYTES_MAX {
+            writes.drop_values();
+        }
+        Ok(Prepared { changes, entry, writes, reads })
     }
 
     /// Sends one commit to the sequencer and waits for its outcome. The commit also stores the kinds (counters, time to
@@ -231,7 +239,7 @@ impl Driver {
     /// Fails if the key of one of these rows is too long for a store of the database. For a very long key, it also adds
     /// a read to `changes`, as [`Driver::check_long_row`] explains.
     pub(super) fn check_rows(&self, writes: &Buffer, changes: &mut ChangeSet) -> Result<(), Error> {
-        let long_rows = writes.keys().filter(|row| row.len() > ROW_BYTES_ANYWHERE);
+        let long_rows = writes.rows().filter(|row| row.len() > ROW_BYTES_ANYWHERE);
         match long_rows.max_by_key(|row| row.len()) {
             Some(longest) => self.check_long_row(longest, changes),
             None => Ok(()),
@@ -262,7 +270,18 @@ impl Driver {
     /// Checks a table that is used at `snapshot` against its stored kind (counters, time to live). Returns true if the
     /// two match, returns false if no kind is stored yet, and fails if another kind is stored.
     pub fn check_kind(&self, table: &Table, snapshot: &Snapshot) -> Result<bool, Error> {
-        self.kinds.check(table, snapshot, self.second.load(Ordering::Relaxed), || self.stored_kind(table))
+        let second = self.second.load(Ordering::Relaxed);
+        if self.kinds.knows(table, second) {
+            return Ok(true);
+        }
+        let Some(catalog) = self.catalog_at(snapshot) else {
+            return self.kinds.check(table, snapshot, second, || self.stored_kind(table));
+        };
+        table.has_adds()?;
+        match catalog.get(table.name()) {
+            Some(stored) => kinds::compare(&stored.table, table).map(|()| true),
+            None => Ok(false),
+        }
     }
 }
 

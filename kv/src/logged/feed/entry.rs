@@ -98,22 +98,22 @@ pub fn kind_write(table: &Table) -> (Vec<u8>, Option<Vec<u8>>) {
 /// `tables` must include every written table that has counters or a time to live, because puts into these tables get a
 /// tag.
 pub fn encode(writes: &Buffer, tables: &[Table], messages: &[(String, Vec<u8>)]) -> Vec<u8> {
-    let sizes = writes.iter().map(|(row, value)| row.len() + value.as_ref().map_or(0, Vec::len) + 8);
-    let mut out = Vec::with_capacity(1 + sizes.sum::<usize>());
+    // The two lengths and the tag of a write take at most 8 bytes.
+    let mut out = Vec::with_capacity(1 + writes.bytes() + 8 * writes.len());
     out.push(FORMAT);
     let tags: BTreeMap<_, _> = tables.iter().filter_map(|table| Some((table.prefix(), tag_of(table)?))).collect();
-    for (row, value) in writes {
+    for (row, value) in writes.iter() {
         // If the transaction has added to a counter and then put it, both writes have the same version, and the put
         // hides the add. So the add is left out.
-        if key_row(row).is_some_and(|counter| writes.contains_key(&counter)) {
+        if key_row(row).is_some_and(|counter| writes.contains(&counter)) {
             continue;
         }
         // No table's prefix starts with another table's prefix, so only the nearest prefix below the row can match.
-        let below = tags.range(..=&row[..]).next_back();
+        let below = tags.range(..=row).next_back();
         let tag = below.filter(|(prefix, _)| value.is_some() && row.starts_with(prefix)).map(|(_, tag)| *tag);
         match tag {
-            Some(tag) => put_write(&mut out, &[&[tag], &row[..]].concat(), value.as_deref()),
-            None => put_write(&mut out, row, value.as_deref()),
+            Some(tag) => put_write(&mut out, &[&[tag], row].concat(), value),
+            None => put_write(&mut out, row, value),
         }
     }
     for (topic, bytes) in messages {
@@ -243,9 +243,30 @@ pub(crate) struct Write {
     pub partition: Option<Partition>,
 }
 
+/// A [`Version`] that borrows its value.
+#[derive(Clone, Copy)]
+pub(crate) struct VersionRef<'a> {
+    pub pointer: WritePointer,
+    pub value: Option<&'a [u8]>,
+}
+
+impl VersionRef<'_> {
+    pub fn of(version: &Version) -> VersionRef<'_> {
+        VersionRef { pointer: version.pointer, value: version.value.as_deref() }
+    }
+
+    pub fn to_version(self) -> Version {
+        Version { pointer: self.pointer, value: self.value.map(<[u8]>::to_vec) }
+    }
+}
+
 impl Write {
+    pub fn version(&self) -> VersionRef<'_> {
+        VersionRef { pointer: self.version, value: self.value.as_deref() }
+    }
+
     pub fn to_version(&self) -> Version {
-        Version { pointer: self.version, value: self.value.as_deref().map(<[u8]>::to_vec) }
+        self.version().to_version()
     }
 
     pub fn bytes(&self) -> usize {
@@ -330,7 +351,7 @@ mod tests {
         let tables = [Table::new("c").with_adds(), Table::new("e").with_time_to_live(Duration::from_secs(1))];
         let plain = Table::new("p");
         let five = Some(5_i64.to_be_bytes().to_vec());
-        let writes = Buffer::from([
+        let writes = Buffer::from_iter([
             (row(&tables[0], b"gone").unwrap(), Some(Vec::new())),
             (add_row(&tables[0], b"gone", TX).unwrap(), five.clone()),
             (add_row(&tables[0], b"n", TX).unwrap(), five.clone()),
@@ -355,7 +376,7 @@ mod tests {
 
     #[test]
     fn entry_has_fixed_bytes_and_refuses_unknown_ones() {
-        let writes = Buffer::from([(row(&Table::new("t"), b"k").unwrap(), Some(b"v".to_vec()))]);
+        let writes = Buffer::from_iter([(row(&Table::new("t"), b"k").unwrap(), Some(b"v".to_vec()))]);
         assert_eq!(encode(&writes, &[], &[("m".into(), b"x".into())]), b"\x01\x06t\0\x01k\0\x01\x02v\x02\xfem\x02x");
         for bytes in
             [&b""[..], b"\x02", b"\x01\x06t", b"\x01\0\0", b"\x01\x01\xfa\0", b"\x01\x02\xfdx\0", b"\x01\x02\xfcx\0"]

@@ -9,17 +9,19 @@
 //! dropped.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::feed::{FeedPage, FeedPosition, Timeline};
 use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 
-use super::entry::{Decoded, Kind};
+use super::entry::{Decoded, Kind, VersionRef};
 use super::recent::{Found, Recent};
 use crate::logged::Settings;
 use crate::logged::injected_bugs::Hooks;
 use crate::logged::reads::cache::Cache;
+use crate::logged::reads::catalog::Catalog;
 use crate::store::partitions::{Header, Partition};
 use crate::store::{PAGE_BYTES_MAX, Page, Row, Version, Versions};
 
@@ -34,6 +36,9 @@ const WAITING_MAX: usize = 256;
 const POPS_PER_TRIM: usize = 64;
 /// The number of unneeded entries that the mirror drops for each new entry that it takes.
 const POPS_PER_PUSH: usize = 2;
+/// A scanned range is not cached if its snapshot is more than this many entries old, because each of these entries has
+/// to be searched for writes into the range.
+const REPLAYED_MAX: usize = 4096;
 
 /// The reason why a read at a snapshot cannot use the mirror yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +83,9 @@ pub(crate) struct Mirror {
     /// The time at which a reply from the sequencer last updated the mirror.
     pub followed_at: Duration,
     pub cache: Cache,
+    /// The kinds of all tables as of the mirror's end. `None` unless they were loaded after the mirror last skipped
+    /// entries.
+    catalog: Option<Arc<Catalog>>,
     /// The IDs of the sequencer's runs that are known to be on the mirror's timeline, latest first. Each start or
     /// election of the sequencer begins a new run.
     boots: VecDeque<u64>,
@@ -152,6 +160,7 @@ impl Mirror {
             self.bytes = 0;
             self.start = page.last;
             self.cache.clear(page.last);
+            self.catalog = None;
         }
         self.complete_to = page.complete_to.max(page.last);
         self.take_waiting();
@@ -179,7 +188,7 @@ impl Mirror {
     pub fn prepend(&mut self, after: CommitNumber, entries: Vec<Arc<Decoded>>) {
         let start = self.start;
         for entry in entries.into_iter().rev().filter(|entry| entry.csn <= start) {
-            self.count(&entry);
+            self.bytes += entry.bytes;
             self.recent.push_front(entry);
         }
         self.start = start.min(after);
@@ -214,7 +223,8 @@ impl Mirror {
     fn push(&mut self, entry: Arc<Decoded>) {
         self.pop_unneeded(POPS_PER_PUSH);
         self.make_room(entry.bytes);
-        self.count(&entry);
+        self.bytes += entry.bytes;
+        self.note_reserved_rows(&entry);
         self.cache.update(&entry);
         self.recent.push_back(entry);
     }
@@ -226,12 +236,18 @@ impl Mirror {
         }
     }
 
-    /// Counts the memory of an entry that is being added, and clears the row cache if the entry writes a reserved row.
-    fn count(&mut self, entry: &Decoded) {
-        self.bytes += entry.bytes;
-        if entry.writes.iter().any(|write| write.partition.is_none()) {
-            // A reserved row (the database's own data) may give a table a time to live. The table's values then expire
-            // without any entry in the feed, so the cache would not notice.
+    /// Passes an entry's writes of reserved rows (the database's own data) to the catalog, and clears the cache if they
+    /// may concern it.
+    fn note_reserved_rows(&mut self, entry: &Decoded) {
+        for write in entry.writes.iter().filter(|write| write.partition.is_none()) {
+            match self.catalog.as_ref().map(|catalog| catalog.note(write)) {
+                Some(Ok(true)) => continue,
+                // The kind cannot be decoded. Without a catalog, the next use of the table reports that.
+                Some(Err(_)) => self.catalog = None,
+                Some(Ok(false)) | None => {}
+            }
+            // The row may give a table a time to live. The table's values then expire without any entry in the feed,
+            // so the cache would not notice.
             self.cache.clear(entry.csn);
         }
     }
@@ -313,11 +329,9 @@ impl Mirror {
         if self.timeline != Some(after.timeline) || after.csn < self.start {
             return Vec::new();
         }
-        let all = self.recent.entries();
-        let first = all.partition_point(|entry| entry.csn <= after.csn);
         let mut taken = Vec::new();
         let mut taken_bytes = 0;
-        for entry in all.range(first..) {
+        for entry in self.recent.after(after.csn) {
             if taken_bytes > bytes {
                 break;
             }
@@ -338,16 +352,16 @@ impl Mirror {
     /// have received all its commits.
     ///
     /// Returns `None` if the caller has to ask the store, and `Some(None)` if the row is known to have no version.
-    pub fn cached(&mut self, row: &[u8], snapshot: &Snapshot) -> Option<Option<Version>> {
-        let cached = self.cache.get(row)?;
+    pub fn cached(&mut self, row: &[u8], snapshot: &Snapshot) -> Option<Option<VersionRef<'_>>> {
+        let Some(cached) = self.cache.get(row) else { return self.cache.spans.get(row, snapshot.csn) };
         if cached.since <= snapshot.csn {
-            return Some(cached.version.clone());
+            return Some(cached.version.as_ref().map(VersionRef::of));
         }
         // The cached version may be too new for this snapshot, but the entries may still have the right version.
         // Ordinary puts and deletes of one row conflict with each other, so they commit in the order of their versions.
         // If the entries have such a write that is visible, no store can therefore have a newer visible version.
         let write = self.recent.newest(row, snapshot.read_pointer, |version| snapshot.is_visible(version))?.write;
-        (write.kind == Kind::Plain).then(|| Some(write.to_version()))
+        (write.kind == Kind::Plain).then(|| Some(write.version()))
     }
 
     /// Caches a row after a read at `snapshot` has found `version` in it. If the mirror has a write of the row that
@@ -356,7 +370,7 @@ impl Mirror {
     /// Nothing is cached if the mirror has dropped entries that follow the snapshot, because they may have changed the
     /// row.
     pub fn keep(&mut self, row: &[u8], snapshot: &Snapshot, version: Option<&Version>) {
-        if self.hooks.cache_start(self.start) > snapshot.csn || self.covers(snapshot.id.boot, snapshot.csn).is_err() {
+        if !self.has_all_after(snapshot) {
             return;
         }
         let last = self.recent.newest(row, WritePointer(u64::MAX), |_| true);
@@ -368,6 +382,35 @@ impl Mirror {
             }
             Some(_) => {}
         }
+    }
+
+    /// Caches a range of rows after a scan at `snapshot` has found these rows in it, each with its visible version
+    /// alone. As with [`Mirror::keep`], the writes after the snapshot are taken into account, or nothing is cached.
+    pub fn keep_range(&mut self, rows: Range<&[u8]>, snapshot: &Snapshot, found: &[Row]) {
+        let later = self.recent.after(self.hooks.cached_up_to(snapshot.csn));
+        if self.has_all_after(snapshot) && later.len() <= REPLAYED_MAX {
+            self.cache.insert_range(rows, snapshot.csn, found, later);
+        }
+    }
+
+    /// Takes the kinds of all tables, which were read at `snapshot`, and keeps them up to date from now on. Does nothing
+    /// if the mirror has dropped entries that follow the snapshot.
+    pub fn keep_catalog(&mut self, catalog: Catalog, snapshot: &Snapshot) {
+        let later = self.recent.after(snapshot.csn).flat_map(|entry| &entry.writes);
+        let mut reserved = later.filter(|write| write.partition.is_none());
+        if self.has_all_after(snapshot) && reserved.all(|write| catalog.note(write).is_ok()) {
+            self.catalog = Some(Arc::new(catalog));
+        }
+    }
+
+    /// The kinds of all tables as of the mirror's end, if they have been loaded.
+    pub fn catalog(&self) -> Option<&Arc<Catalog>> {
+        self.catalog.as_ref()
+    }
+
+    /// Whether the mirror has reached `snapshot`, and has dropped none of the entries after it.
+    fn has_all_after(&self, snapshot: &Snapshot) -> bool {
+        self.hooks.cache_start(self.start) <= snapshot.csn && self.covers(snapshot.id.boot, snapshot.csn).is_ok()
     }
 
     /// Scans the mirror's entries from the row `start` up to but not including `end`. The page has at most `limit`
@@ -499,7 +542,7 @@ mod tests {
         mirror.keep(b"r", &at(0), None);
         assert_eq!(cached(&mut mirror), [None, None, Some(Some(20)), Some(Some(30))]);
         mirror.restart(mirror.generation, &end(FIRST, 9));
-        assert_eq!(mirror.cached(b"r", &at(9)), None);
+        assert!(mirror.cached(b"r", &at(9)).is_none());
     }
 
     #[test]

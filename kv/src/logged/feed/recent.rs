@@ -5,7 +5,7 @@
 //! cache answers needs neither. So a new entry gets only a small Bloom filter of its rows. The new entries are indexed
 //! when searches become frequent, or when a range is read.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque, vec_deque};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -63,6 +63,11 @@ fn filter_bits(row: &[u8]) -> u64 {
 impl Recent {
     pub fn entries(&self) -> &VecDeque<Arc<Decoded>> {
         &self.entries
+    }
+
+    /// The entries with a commit number above `csn`, oldest first.
+    pub fn after(&self, csn: CommitNumber) -> vec_deque::Iter<'_, Arc<Decoded>> {
+        self.entries.range(self.entries.partition_point(|entry| entry.csn <= csn)..)
     }
 
     pub fn push_back(&mut self, entry: Arc<Decoded>) {

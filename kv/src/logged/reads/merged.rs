@@ -6,25 +6,29 @@
 //! under one lock. Each call thus returns all versions that the snapshot needs, even if a store fails over or falls
 //! back between two calls.
 
+use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
+use std::{mem, slice};
 
 use seriatim_core::feed::FeedPosition;
 use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 
 use super::overflow::Found;
+use super::spans::Reached;
 use crate::counter::rows::{all_of, key_row};
 use crate::error::Error;
 use crate::identity::records;
 use crate::identity::shards::kinds;
 use crate::lock;
+use crate::logged::feed::entry::VersionRef;
 use crate::logged::feed::follow::Extension;
 use crate::logged::feed::mirror::Mirror;
 use crate::logged::io::{Io, advance_expiry_time};
 use crate::logged::{ATTEMPTS_MAX, Logged, unsteady};
 use crate::read::row::Table;
-use crate::read::{Had, Reader, Source};
+use crate::read::{Choice, Had, Reader, Source};
 use crate::store::partitions::{Answer, Partition, Query, Read};
-use crate::store::{Page, PageLimits, Row, VERSIONS_FIRST, Version, Versions, is_reserved};
+use crate::store::{PAGE_BYTES_MAX, Page, PageLimits, Row, VERSIONS_FIRST, Version, Versions, is_reserved};
 
 /// The size of a scan's first page, from all partitions together. Later pages grow with the amount that the caller has
 /// already taken, so that a scan that stops early reads little.
@@ -33,6 +37,9 @@ const SCAN_FIRST: Had = Had { rows: 32, bytes: 1 << 20, expected: 0 };
 const SCAN_BYTES_MAX: usize = 16 << 20;
 /// A read of many single rows asks the stores for at most this many rows in one call.
 const ROWS_PER_CALL: usize = 512;
+/// A scan stops caching its pages once it has read `1 / SCAN_SHARE_MAX` of the cache's memory, so that an export does
+/// not push out what other readers need.
+const SCAN_SHARE_MAX: usize = 8;
 
 /// The source of versions for reads at one snapshot of a logged database. It merges the stores' answers with the recent
 /// commits in this process's memory. It does not notice if the snapshot has outlived its lifetime and its versions may
@@ -90,7 +97,7 @@ impl Logged {
         let reader = self.reader(io, snapshot);
         let row = kinds::row_of(table);
         let mut newest = None;
-        let is_cached = reader.source.take_cached(&[&row], std::slice::from_mut(&mut newest)).await?.is_empty();
+        let is_cached = reader.source.take_cached(&[&row], slice::from_mut(&mut newest)).await?.is_empty();
         if !is_cached {
             newest = reader.newest_version(&row, snapshot.read_pointer).await?;
             self.mirror().keep(&row, snapshot, newest.as_ref());
@@ -108,7 +115,7 @@ impl Logged {
 
     /// Sends the reads to the stores of their partitions, with one call to each store. The answers have the order of
     /// `reads`.
-    async fn read_all(&self, io: &impl Io, reads: &[Read]) -> Result<Vec<Answer>, Error> {
+    pub(super) async fn read_all(&self, io: &impl Io, reads: &[Read]) -> Result<Vec<Answer>, Error> {
         if let [read] = reads {
             return Ok(io.read(self.store_of(read.partition), reads).await?);
         }
@@ -131,11 +138,6 @@ impl Logged {
 }
 
 impl<I: Io> Merged<'_, I> {
-    /// Whether the row cache can answer a read of all these rows at the moment, so that the read would need no store.
-    pub(crate) async fn has_cached(&self, rows: &[&[u8]]) -> Result<bool, Error> {
-        Ok(self.take_cached(rows, &mut vec![None; rows.len()]).await?.is_empty())
-    }
-
     /// Looks up `rows` in the row cache, and writes each hit to the same index of `found`. Returns the indexes of the
     /// rows that have to be read from the stores. If this process lacks commits of the snapshot, they are fetched
     /// first.
@@ -147,7 +149,7 @@ impl<I: Io> Merged<'_, I> {
             let mut missing = Vec::new();
             for (at, row) in rows.iter().enumerate() {
                 match mirror.cached(row, snapshot) {
-                    Some(version) => found[at] = version,
+                    Some(version) => found[at] = version.map(VersionRef::to_version),
                     None => missing.push(at),
                 }
             }
@@ -172,12 +174,8 @@ impl<I: Io> Merged<'_, I> {
         // would not notice.
         let uses_cache = !table.expires();
         let missing = if uses_cache { self.take_cached(rows, &mut found).await? } else { (0..rows.len()).collect() };
-        let read = |&at: &usize| Read {
-            partition: logged.manifest.partition_of(rows[at]),
-            query: Query::Row { row: rows[at].to_vec(), at_most: snapshot.read_pointer, limit: VERSIONS_FIRST },
-        };
         for batch in missing.chunks(ROWS_PER_CALL) {
-            let reads: Vec<_> = batch.iter().map(read).collect();
+            let reads: Vec<_> = batch.iter().map(|&at| self.read_of(rows[at])).collect();
             let pages = source.fetch(&reads).await?;
             for (&at, page) in batch.iter().zip(pages) {
                 found[at] = reader.choose(rows[at], only_row(Some(page)), reader.oldest_unexpired(table)).await?;
@@ -193,6 +191,91 @@ impl<I: Io> Merged<'_, I> {
             }
         }
         Ok(found)
+    }
+
+    /// The request to a store for the newest versions of a row that the snapshot may see.
+    pub(super) fn read_of(&self, row: &[u8]) -> Read {
+        let query = Query::Row { row: row.to_vec(), at_most: self.snapshot.read_pointer, limit: VERSIONS_FIRST };
+        Read { partition: self.logged.manifest.partition_of(row), query }
+    }
+
+    /// Finds a row's visible and unexpired version in a store's answer to [`Merged::read_of`] and in the mirror, and
+    /// caches the version. Returns `None` if that would take further calls, which [`Merged::read_visible`] would make.
+    pub(super) fn settle_row(
+        &self,
+        table: &Table,
+        row: &[u8],
+        read: &Read,
+        answer: Answer,
+        forged_start: Option<CommitNumber>,
+    ) -> Option<Option<Version>> {
+        let Merged { logged, snapshot, .. } = *self;
+        let source = Merged { reads_expiring_rows: table.expires(), ..*self };
+        let reader = Reader { source, snapshot };
+        let mut mirror = logged.mirror();
+        if source.obstacle(&mut mirror, forged_start, slice::from_ref(read), slice::from_ref(&answer)).is_some() {
+            return None;
+        }
+        let mut versions = only_row(Some(answer.page));
+        if let Some(version) = mirror.version(row, snapshot.read_pointer, snapshot) {
+            insert(&mut versions, version);
+        }
+        let Choice::Made(found) = reader.choose_among(versions, reader.oldest_unexpired(table)) else { return None };
+        if !table.expires() {
+            mirror.keep(row, snapshot, found.as_ref());
+        }
+        Some(found)
+    }
+
+    /// Returns the next page of a scan of a plain table, for [`Source::read_ahead_plain`]: from the cache as far as that has
+    /// the range, and otherwise from the stores. A page from the stores is cached.
+    async fn read_visible_page(&self, start: &[u8], end: &[u8], had: Had) -> Result<Page, Error> {
+        let Merged { logged, io, snapshot, .. } = *self;
+        logged.cover(io, snapshot).await?;
+        if let Some(page) = self.cached_page(start, end, rows_ahead(had)) {
+            return Ok(page);
+        }
+        let mut page = self.read_ahead(start, end, snapshot.read_pointer, had).await?;
+        let reader = Reader { source: *self, snapshot };
+        for Row { row, versions } in &mut page.rows {
+            if !versions.newest.first().is_some_and(|newest| snapshot.is_visible(newest.pointer)) {
+                let visible = reader.choose(row, mem::take(versions), WritePointer(0)).await?;
+                versions.newest.extend(visible);
+            }
+            versions.newest.truncate(1);
+            versions.more = false;
+        }
+        // As in `read_visible`, a snapshot that has expired meanwhile does no harm to the cache.
+        let mut mirror = logged.mirror();
+        if had.bytes <= mirror.cache.bytes_max() / SCAN_SHARE_MAX {
+            mirror.keep_range(start..page.next.as_deref().unwrap_or(end), snapshot, &page.rows);
+        }
+        Ok(page)
+    }
+
+    /// The first rows of a range, as far as the cache has them. `None` if the cache lacks the start of the range.
+    fn cached_page(&self, start: &[u8], end: &[u8], rows_max: usize) -> Option<Page> {
+        let Merged { logged, snapshot, .. } = *self;
+        let mirror = logged.mirror();
+        mirror.covers(snapshot.id.boot, logged.hooks().awaited(snapshot.csn)).ok()?;
+        let mut page = Page::default();
+        let mut bytes = 0;
+        let reached = mirror.cache.spans.scan(start..end, snapshot.csn, |row, pointer, value| {
+            if page.rows.len() >= rows_max || bytes >= PAGE_BYTES_MAX {
+                page.next = Some(row.to_vec());
+                return ControlFlow::Break(());
+            }
+            bytes += row.len() + value.len();
+            let newest = vec![Version { pointer, value: Some(value.to_vec()) }];
+            page.rows.push(Row { row: row.to_vec(), versions: Versions { newest, more: false } });
+            ControlFlow::Continue(())
+        });
+        match reached {
+            Reached::Gap(row) if *row == *start => return None,
+            Reached::Gap(row) => page.next = Some(row.into_vec()),
+            Reached::End | Reached::Stop => {}
+        }
+        Some(page)
     }
 
     /// Reads from the stores, adds the versions that the stores have not applied yet, and returns one page for each
@@ -484,11 +567,19 @@ impl<I: Io> Source for Merged<'_, I> {
     }
 
     async fn read_ahead(&self, start: &[u8], end: &[u8], at_most: WritePointer, had: Had) -> Result<Page, Error> {
-        let whole = PageLimits::default();
-        let rows = if had.rows < had.expected { had.expected - had.rows } else { SCAN_FIRST.rows + 4 * had.rows };
-        let limits = PageLimits { rows: whole.rows.min(rows), ..whole };
+        let limits = PageLimits { rows: rows_ahead(had), ..PageLimits::default() };
         let bytes = SCAN_BYTES_MAX.min(SCAN_FIRST.bytes + 2 * had.bytes);
         self.page(start, end, at_most, limits, bytes).await
+    }
+
+    async fn read_ahead_plain(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        _at_most: WritePointer,
+        had: Had,
+    ) -> Result<Page, Error> {
+        self.read_visible_page(start, end, had).await
     }
 
     async fn read_ahead_expiring(
@@ -508,6 +599,12 @@ impl<I: Io> Source for Merged<'_, I> {
     fn check(&self) -> Result<(), Error> {
         Ok(())
     }
+}
+
+/// The most rows in the next page of a scan that has come as far as `had` says.
+fn rows_ahead(had: Had) -> usize {
+    let rows = if had.rows < had.expected { had.expected - had.rows } else { SCAN_FIRST.rows + 4 * had.rows };
+    rows.min(PageLimits::default().rows)
 }
 
 /// Lists the tables for which the reader's snapshot sees a stored table kind (counters, time to live).

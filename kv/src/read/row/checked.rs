@@ -72,15 +72,27 @@ impl Table {
     /// Encodes the table's name and a key, and appends `ending`. The ending decides whether the result is the key's
     /// row, the bound right after that row, or the name of a key prefix.
     fn key_ending(&self, key: &[u8], ending: [u8; 2]) -> Result<Vec<u8>, Error> {
+        let mut row = Vec::new();
+        self.encode_key(key, ending, &mut row)?;
+        Ok(row)
+    }
+
+    /// Replaces the contents of `row` with the row of a key. Unlike [`Table::row`], this can reuse an allocation.
+    pub(crate) fn encode_row(&self, key: &[u8], row: &mut Vec<u8>) -> Result<(), Error> {
+        self.encode_key(key, END, row)
+    }
+
+    fn encode_key(&self, key: &[u8], ending: [u8; 2], row: &mut Vec<u8>) -> Result<(), Error> {
         if key.len() > KEY_BYTES_MAX {
             return Err(Error::KeyTooLong { table: self.name.to_string(), len: key.len(), max: KEY_BYTES_MAX });
         }
+        row.clear();
         // Escaping turns each zero byte into two bytes. Keys that are numbers have many zeros, so the capacity includes
         // up to 16 bytes for them.
-        let mut row = Vec::with_capacity(self.prefix.len() + key.len() + key.len().min(16) + 2);
+        row.reserve_exact(self.prefix.len() + key.len() + key.len().min(16) + 2);
         row.extend_from_slice(&self.prefix);
-        escape(key, &mut row);
+        escape(key, row);
         row.extend_from_slice(&ending);
-        Ok(row)
+        Ok(())
     }
 }

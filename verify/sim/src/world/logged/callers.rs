@@ -1,13 +1,12 @@
 //! The callers of a `Db`: transactions and views, whose reads are compared with the model.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use seriatim_core::feed::{FeedError, FeedRequest};
 use seriatim_core::{ChangeId, ChangeSet, Snapshot, StoreName, WritePointer};
-use seriatim_kv::logged::{self, Change, Io, Logged};
+use seriatim_kv::logged::{self, Buffer, Change, Io, Logged};
 use seriatim_kv::{Begun, Entry, Error};
 
 use super::consumer::holder_name;
@@ -24,8 +23,6 @@ use crate::violation::{CheckResult, Violation, ensure};
 use crate::world::checker::logged::Expected;
 use crate::world::tasks::Handle;
 use crate::world::{LIVENESS_US, Phase, World};
-
-type Buffer = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 /// The reads of one snapshot.
 struct View<'a> {
@@ -224,7 +221,7 @@ async fn commit(
     for &(number, amount) in writes {
         let (table, key, value) = (table_of(number), key_bytes(number), value_bytes(number, amount));
         let row = if is_adds(number) { logged::add_row(&table, &key, tx)? } else { logged::row(&table, &key)? };
-        buffer.insert(row, value.clone());
+        buffer.insert(&row, value.as_deref());
         match is_adds(number) {
             true => changes.add(change_id(number - 1)),
             false => changes.writes.push(change_id(number)),
@@ -259,7 +256,7 @@ async fn commit(
 /// Stores the kinds of the tables.
 pub(super) async fn declare_tables(io: &SimIo, db: &Logged) -> Result<(), Error> {
     let buffer: Buffer = TABLES.iter().map(|keys| logged::kind_write(&table_of(keys.start))).collect();
-    let changes = ChangeSet { writes: buffer.keys().map(|row| ChangeId::of(row)).collect(), ..ChangeSet::default() };
+    let changes = ChangeSet { writes: buffer.rows().map(ChangeId::of).collect(), ..ChangeSet::default() };
     let (Begun { tx, .. }, bytes) = (io.begin().await?, logged::encode(&buffer, &[], &[]));
     let committed = async { io.commit_as(tx, &changes, Vec::new(), db.stage(io, tx, &bytes).await?).await }.await;
     if committed.is_err() {

@@ -1,23 +1,27 @@
 //! The work on a batch of jobs (client requests), which runs without the server's mutex and may wait for the sequencer
 //! and the stores.
 //!
-//! Most jobs are *steps*: requests of a transaction, each with some writes and then one action, such as a read or the
-//! commit. Afterwards each job either has its reply, or names the work queue (lane) in which it goes on.
+//! A batch first does the waiting that its jobs share: their begins, or the reading of their missing rows. Each job then
+//! goes on as `step.rs` describes. Afterwards the job either has its reply, or names the work queue (lane) in which it
+//! goes on.
+
+use std::mem;
 
 use seriatim_core::{Status, WritePointer};
-use seriatim_kv::hosted::{Held, Host};
+use seriatim_kv::hosted::{Host, Scratch, SingleRead};
 use seriatim_kv::{Error, Table};
 use seriatim_wire::Role;
 use seriatim_wire::tables::replies::{Found, Reply, TableInfo};
-use seriatim_wire::tables::{Action, Begin, Call, Failure, FailureKind, Step, Target};
+use seriatim_wire::tables::{Call, Failure, FailureKind, Step, Target};
 
 use crate::failure::{self, again, lost};
 use crate::follow;
-use crate::job::{Job, Request, Work};
+use crate::job::{ClientRun, Job, Request, Work};
 use crate::lanes::Lane;
+use crate::step::{self, Progress, Stepper};
 
 /// Works on the requests of one batch, which was taken from the work queue `lane`.
-pub(crate) fn run<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>]) {
+pub(crate) fn run<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], scratch: &mut Scratch) {
     match lane {
         Lane::Watch => follow::watch(host, jobs),
         // This queue has no requests, only transactions to abort, and the worker has already dropped those.
@@ -27,26 +31,29 @@ pub(crate) fn run<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>]) {
                 answer_other(host, job);
             }
         }
-        Lane::Commit | Lane::Quick | Lane::Queue | Lane::Store => {
-            begin(host, lane, jobs);
-            let mut ready_to_commit = Vec::new();
-            for job in jobs {
-                if job.work.held.is_some() && step(host, job) {
-                    ready_to_commit.push(&mut **job);
-                }
-            }
-            commit(host, ready_to_commit);
+        Lane::Commit => commit(host, jobs.iter_mut().map(|job| &mut **job).collect()),
+        Lane::Fetch(store) => {
+            fetch(host, store, jobs);
+            go_on(host, lane, jobs, scratch);
+        }
+        Lane::Begin | Lane::Queue | Lane::Alone | Lane::Store(_) => {
+            let shared_snapshot = begin(host, lane, jobs);
+            give_snapshot(host, shared_snapshot, jobs);
+            go_on(host, lane, jobs, scratch);
         }
     }
 }
 
 /// Begins the transactions of all requests that ask for a new transaction, in one round trip to the sequencer. A
-/// request whose begin fails gets that failure as its reply.
-fn begin<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>]) {
+/// request whose begin fails gets that failure as its reply. Returns the snapshot of one of the transactions, if single
+/// reads can share it.
+fn begin<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>]) -> Option<SingleRead<'h>> {
     let mut starts = Vec::new();
     let mut beginning_jobs = Vec::new();
-    for job in jobs {
+    for job in jobs.iter_mut().filter(|job| !job.work.is_single) {
         if let Some(start) = job.work.start.take() {
+            // A single read that needs a transaction after all has no run (series of attempts) yet.
+            job.work.run.get_or_insert_with(|| Box::new(ClientRun { number: 0, attempts: host.run(0, "", &[]) }));
             starts.push(start);
             beginning_jobs.push(job);
         }
@@ -57,6 +64,7 @@ fn begin<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>]) {
         Some(run) if lane == Lane::Queue => vec![host.begin(&starts[0], &mut run.attempts)],
         _ => host.begin_all(&starts),
     };
+    let shared_snapshot = results.iter().flatten().next().and_then(|held| held.share_snapshot());
     for (job, result) in beginning_jobs.into_iter().zip(results) {
         match result {
             Ok(held) => {
@@ -66,66 +74,51 @@ fn begin<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>]) {
             Err(error) => fail(host, &job.request, &mut job.work, &error),
         }
     }
+    shared_snapshot
 }
 
-/// How far the work on one request of a transaction has come.
-enum Progress {
-    /// The request is done, with this result.
-    Done(Found),
-    /// The request has to wait for a store, which would delay the other requests of its batch. It goes on alone, in the
-    /// work queue [`Lane::Store`].
-    NeedsStore,
-    /// The request is a commit, and its writes are in the transaction. The batch sends all its commits together.
-    ReadyToCommit,
-}
-
-/// Works on one request of an open transaction. Returns true if the transaction is now ready to commit. Otherwise the
-/// request has its reply, or has been assigned to [`Lane::Store`], the queue for work that may wait for a store.
-fn step(host: &Host, Job { request, work }: &mut Job<'_>) -> bool {
-    let Call::Transaction(step) = request.call() else { return false };
-    let Some(held) = &mut work.held else { return false };
-    match advance(held, &step, &mut work.has_written, work.lane) {
-        Ok(Progress::ReadyToCommit) => return true,
-        Ok(Progress::NeedsStore) => work.lane = Lane::Store,
-        Ok(Progress::Done(found)) => {
-            let has_more = match (&step.action, &found) {
-                (Action::Get(asked), Found::Values(values)) => values.len() < asked.keys.len(),
-                (Action::Count(asked), Found::Counters(counters)) => counters.len() < asked.keys.len(),
-                (_, Found::Page(_, may_have_more)) => *may_have_more,
-                _ => false,
-            };
-            // A transaction for a single read ends with its reply, unless the client has to ask for the rest of the
-            // result.
-            let is_single_read = matches!(step.target, Target::New(Begin { is_once: true, .. }));
-            work.stays_open = has_more || !is_single_read;
-            if !work.stays_open {
-                work.run = None;
-            }
-            request.answer(&Reply::Transaction(Ok((held.tx(), found))), &mut work.reply);
-        }
-        Err(error) => fail(host, request, work, &error),
+/// Gives one snapshot to all single reads that have none: `shared`, or else a new snapshot from the sequencer. Both
+/// were requested after the batch was formed, so they include every commit that preceded any of the requests.
+fn give_snapshot<'h>(host: &'h Host, shared: Option<SingleRead<'h>>, jobs: &mut [Box<Job<'h>>]) {
+    let mut waiting = jobs.iter_mut().filter(|job| job.work.is_single && job.work.single.is_none()).peekable();
+    if waiting.peek().is_none() {
+        return;
     }
-    false
+    let snapshot = if shared.is_some() { Ok(shared) } else { host.single_read() };
+    for job in waiting {
+        match &snapshot {
+            Ok(Some(snapshot)) => job.work.single = Some(snapshot.clone()),
+            // The job returns to its work queue, and begins a transaction with the next batch.
+            Ok(None) => job.work.is_single = false,
+            Err(error) => fail(host, &job.request, &mut job.work, error),
+        }
+    }
 }
 
-/// Adds a request's writes to its transaction, and then does its action. In any work queue other than [`Lane::Store`]
-/// it stops before anything that would probably wait for a store; `has_written` lets a later call go on from there.
-fn advance(held: &mut Held<'_>, step: &Step<'_>, has_written: &mut bool, lane: Lane) -> Result<Progress, Error> {
-    let may_wait = lane == Lane::Store;
-    if !*has_written {
-        if !may_wait && !held.knows_tables(step.writes) {
-            return Ok(Progress::NeedsStore);
+/// Reads the rows that these requests need from one store. If the store fails, so do all the requests.
+fn fetch(host: &Host, store: usize, jobs: &mut [Box<Job<'_>>]) {
+    let mut misses: Vec<_> = jobs.iter_mut().map(|job| &mut job.work.misses).collect();
+    if let Err(error) = host.fetch(store, &mut misses) {
+        for job in jobs {
+            fail(host, &job.request, &mut job.work, &error);
         }
-        *has_written = true;
-        held.write(step.writes)?;
     }
-    match &step.action {
-        Action::Commit if may_wait || held.can_share_commit() => Ok(Progress::ReadyToCommit),
-        Action::Get(keys) if may_wait || held.has_cached(keys)? => held.get(keys).map(Progress::Done),
-        Action::Count(keys) if may_wait => held.count(keys).map(Progress::Done),
-        Action::Scan(range) if may_wait => held.scan(range).map(Progress::Done),
-        Action::Write => Ok(Progress::Done(Found::Nothing)),
-        _ => Ok(Progress::NeedsStore),
+}
+
+/// Goes on with each request that has its transaction or its snapshot, and has not failed.
+fn go_on<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], scratch: &mut Scratch) {
+    for job in jobs {
+        let Job { request, work } = &mut **job;
+        if !work.reply.is_empty() || (work.held.is_none() && work.single.is_none()) {
+            continue;
+        }
+        let Call::Transaction(step) = request.call() else { continue };
+        let mut reply = Vec::new();
+        let progress = Stepper { host, request, lane: Some(lane), scratch, out: &mut reply }.advance(&step, work);
+        work.reply = reply;
+        if progress == Progress::MayCommit {
+            commit(host, vec![&mut **job]);
+        }
     }
 }
 
@@ -154,20 +147,11 @@ fn commit(host: &Host, mut jobs: Vec<&mut Job<'_>>) {
     }
 }
 
-/// Answers a request of a transaction with an error. If the client may retry, the failure is added to the transaction's
-/// history of conflicts, for the next attempt, and the reply says whether that attempt should start without a pause.
+/// Gives a job the reply for an error. See [`step::fail`].
 fn fail(host: &Host, request: &Request<'_>, work: &mut Work<'_>, error: &Error) {
-    let mut failure = failure::of_error(host, error);
-    if !failure.is_retryable {
-        work.run = None;
-    }
-    host.note_error(error);
-    work.store_failure = failure::for_another_server(host, error);
-    failure.is_at_once = match &mut work.run {
-        Some(run) => host.note_failure(&mut run.attempts, error),
-        None => false,
-    };
-    request.fail(failure, &mut work.reply);
+    let mut reply = mem::take(&mut work.reply);
+    step::fail(host, request, work, error, &mut reply);
+    work.reply = reply;
 }
 
 /// Works on a request that has no open transaction here: a request of a consumer of the change feed, a question for the

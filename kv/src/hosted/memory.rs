@@ -1,0 +1,214 @@
+//! Reads that a table server answers from memory, without waiting for the sequencer or a store.
+//!
+//! The values go from the transaction's buffer or the cache straight into the reply. If the cache lacks rows, the
+//! request notes them as its [`Misses`]. The server fetches the misses of many requests from a store together, and
+//! each request then tries again. Work that is large or rare is left to a thread that may wait, and that runs the
+//! ordinary reads of a [`Tx`].
+
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+
+use seriatim_core::Snapshot;
+use seriatim_wire::tables::replies::ResultWriter;
+
+use crate::error::Error;
+use crate::logged::blocking::Driver;
+use crate::logged::reads::catalog::{Catalog, Known};
+use crate::logged::reads::spans::Reached;
+use crate::logged::{Gathered, Wanted};
+use crate::tx::Tx;
+
+/// The most keys of a read that is answered from memory.
+pub(super) const KEYS_MAX: usize = 64;
+/// The most bytes that a commit or a read may have if it runs in turn with other requests. Larger work would delay them.
+pub(super) const SHARED_BYTES_MAX: usize = 128 << 10;
+
+/// The outcome of an attempt to answer a read from memory. Unless the read is answered, the caller must discard what
+/// the attempt has written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Recalled {
+    /// The result is complete.
+    Answered {
+        /// Whether a scan may have further entries.
+        has_more: bool,
+    },
+    /// Some rows have to be fetched with [`Host::fetch`](super::Host::fetch). Try again afterwards.
+    Missing {
+        /// The number of the store to ask next.
+        store: usize,
+    },
+    /// The read needs a thread of its own, which may wait.
+    NeedsThread,
+}
+
+/// Space for encoding rows and keys, which a thread keeps so that a read from memory allocates nothing.
+#[derive(Default)]
+pub struct Scratch(Vec<u8>);
+
+/// The rows that one request has missed in the cache, with their values once they have been fetched.
+#[derive(Default)]
+pub struct Misses {
+    /// The table of the rows, and the snapshot at which the request reads. `None` until the first miss.
+    place: Option<(Arc<Known>, Arc<Snapshot>)>,
+    rows: Vec<Miss>,
+}
+
+struct Miss {
+    row: Vec<u8>,
+    store: usize,
+    /// `None` until the store has been asked.
+    fetched: Option<Gathered>,
+}
+
+impl Misses {
+    /// The rows that still have to be fetched from `store`.
+    fn wanted(&self, store: usize) -> impl Iterator<Item = Wanted<'_>> {
+        self.rows.iter().filter(move |miss| miss.is_wanted_from(store)).filter_map(|miss| {
+            let (known, snapshot) = self.place.as_ref()?;
+            Some(Wanted { snapshot, table: &known.table, row: &miss.row })
+        })
+    }
+
+    /// Fetches the rows that any of the requests still needs from one store, in one call.
+    pub(super) fn fetch_all(driver: &Driver, store: usize, all: &mut [&mut Misses]) -> Result<(), Error> {
+        let wanted: Vec<_> = all.iter().flat_map(|misses| misses.wanted(store)).collect();
+        let results = driver.gather(&wanted)?;
+        let asked = all.iter_mut().flat_map(|misses| &mut misses.rows).filter(|miss| miss.is_wanted_from(store));
+        for (miss, result) in asked.zip(results) {
+            miss.fetched = Some(result);
+        }
+        Ok(())
+    }
+}
+
+impl Miss {
+    fn is_wanted_from(&self, store: usize) -> bool {
+        self.store == store && self.fetched.is_none()
+    }
+}
+
+/// The means to read at one snapshot without waiting. It exists only while this process has all commits of the snapshot
+/// and the kinds of all tables in memory.
+#[derive(Clone)]
+pub(super) struct Memory<'h> {
+    pub driver: &'h Driver,
+    pub catalog: Arc<Catalog>,
+    pub snapshot: Arc<Snapshot>,
+}
+
+impl<'h> Memory<'h> {
+    /// Returns `None` if the process would first have to ask the sequencer or a store.
+    pub fn at(driver: &'h Driver, snapshot: Arc<Snapshot>) -> Option<Memory<'h>> {
+        let catalog = driver.catalog_at(&snapshot).filter(|_| driver.has_admitted(&snapshot))?;
+        Some(Memory { driver, catalog, snapshot })
+    }
+
+    /// Writes the values of `keys` to `result`, or else notes the rows that are not in memory in `misses`. `tx` is the
+    /// reading transaction, if there is one. The caller has to check afterwards that the snapshot is not too old.
+    pub fn get(
+        &self,
+        known: &Arc<Known>,
+        keys: &[&[u8]],
+        tx: Option<&Tx<'_>>,
+        misses: &mut Misses,
+        Scratch(row): &mut Scratch,
+        result: &mut ResultWriter<'_>,
+    ) -> Result<Recalled, Error> {
+        let table = &known.table;
+        // The table's kind may have changed since the rows were fetched.
+        let is_same_table = misses.place.as_ref().is_none_or(|(missed, _)| Arc::ptr_eq(missed, known));
+        if !known.is_stored || table.is_counters() || keys.len() > KEYS_MAX || !is_same_table {
+            return Ok(Recalled::NeedsThread);
+        }
+        let Some(mut mirror) = self.driver.mirror_at(&self.snapshot) else { return Ok(Recalled::NeedsThread) };
+        for key in keys {
+            table.encode_row(key, row)?;
+            let mut own_write = None;
+            if let Some(tx) = tx {
+                tx.note_read(table, row)?;
+                own_write = tx.writes().get(row);
+            }
+            let value = if let Some(value) = own_write {
+                value
+            } else if let Some(miss) = misses.rows.iter().find(|miss| miss.row == *row) {
+                match &miss.fetched {
+                    Some(Gathered::Found(version)) => version.as_ref().and_then(|version| version.value.as_deref()),
+                    Some(Gathered::Unsettled) => return Ok(Recalled::NeedsThread),
+                    None => continue,
+                }
+            // Values with a time to live expire without any entry in the feed, so the cache would not notice.
+            } else if !table.expires()
+                && let Some(version) = mirror.cached(row, &self.snapshot)
+            {
+                version.and_then(|version| version.value)
+            } else {
+                // The store is looked up below, because no other lock may be taken together with the mirror's.
+                misses.rows.push(Miss { row: row.clone(), store: usize::MAX, fetched: None });
+                continue;
+            };
+            let len = value.map_or(0, <[u8]>::len);
+            known.note_value(len);
+            if result.bytes() + len > SHARED_BYTES_MAX {
+                return Ok(Recalled::NeedsThread);
+            }
+            result.value(value);
+        }
+        drop(mirror);
+        Ok(self.next_store(known, misses))
+    }
+
+    /// Decides how a read goes on that has passed over all its keys.
+    fn next_store(&self, known: &Arc<Known>, misses: &mut Misses) -> Recalled {
+        let mut first_store = None;
+        for miss in misses.rows.iter_mut().filter(|miss| miss.fetched.is_none()) {
+            miss.store = self.driver.store_of(&miss.row);
+            first_store.get_or_insert(miss.store);
+        }
+        let Some(store) = first_store else { return Recalled::Answered { has_more: false } };
+        // Many requests share a call to the store, so each may bring only small values. The first read of a table shows
+        // how long its values are.
+        if known.longest().is_none_or(|longest| longest * misses.rows.len() > SHARED_BYTES_MAX) {
+            return Recalled::NeedsThread;
+        }
+        misses.place.get_or_insert_with(|| (Arc::clone(known), Arc::clone(&self.snapshot)));
+        Recalled::Missing { store }
+    }
+
+    /// Writes the first `limit` entries of a range of rows to `result`, if the cache has them. The table must have a
+    /// stored kind without counters or a time to live, and the reader must have no own writes in the range.
+    pub fn scan(
+        &self,
+        known: &Known,
+        rows: Range<&[u8]>,
+        limit: usize,
+        Scratch(key): &mut Scratch,
+        result: &mut ResultWriter<'_>,
+    ) -> Recalled {
+        let Some(mirror) = self.driver.mirror_at(&self.snapshot) else { return Recalled::NeedsThread };
+        let mut count = 0;
+        result.begin_page();
+        let reached = mirror.cache.spans.scan(rows, self.snapshot.csn, |row, _, value| {
+            if result.bytes() + value.len() > SHARED_BYTES_MAX || !known.table.decode_key(row, key) {
+                return ControlFlow::Break(());
+            }
+            result.entry(key, value);
+            count += 1;
+            if count < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        let has_more = match reached {
+            Reached::End => false,
+            Reached::Stop if count == limit => true,
+            Reached::Stop | Reached::Gap(_) => return Recalled::NeedsThread,
+        };
+        result.end_page(has_more);
+        Recalled::Answered { has_more }
+    }
+
+    /// The number of the store that has all these keys. `None` if they are in several stores, or if that is not known.
+    pub fn only_store(&self, table: &str, keys: &[&[u8]]) -> Option<usize> {
+        let known = self.catalog.get(table).filter(|_| keys.len() <= KEYS_MAX)?;
+        let mut stores = keys.iter().map(|key| Some(self.driver.store_of(&known.table.row(key).ok()?)));
+        let first = stores.next()??;
+        stores.all(|store| store == Some(first)).then_some(first)
+    }
+}

@@ -1,0 +1,75 @@
+//! The calls with which a table server answers reads from this process's memory, and fetches what the memory lacks.
+//!
+//! The server's loop must never wait for the sequencer or a store. Each call here says whether it may wait.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard};
+
+use seriatim_core::Snapshot;
+
+use super::{Driver, Process};
+use crate::error::Error;
+use crate::logged::feed::mirror::Mirror;
+use crate::logged::reads::catalog::Catalog;
+use crate::logged::{Gathered, Wanted};
+use crate::read::ready;
+
+impl Driver {
+    /// Whether [`Driver::admit`] has nothing to check for this snapshot. Never waits.
+    pub fn has_admitted(&self, snapshot: &Snapshot) -> bool {
+        self.verified_in.load(Ordering::Acquire) == snapshot.id.boot.wrapping_add(1)
+    }
+
+    /// Locks the mirror of the feed with its cache, if the mirror has every commit of `snapshot`. Never waits, except
+    /// for the lock.
+    pub fn mirror_at(&self, snapshot: &Snapshot) -> Option<MutexGuard<'_, Mirror>> {
+        let mirror = self.process().core.mirror();
+        mirror.covers(snapshot.id.boot, snapshot.csn).is_ok().then_some(mirror)
+    }
+
+    /// The kinds of all tables, if they are in memory and at least as recent as `snapshot`. Never waits.
+    pub fn catalog_at(&self, snapshot: &Snapshot) -> Option<Arc<Catalog>> {
+        self.mirror_at(snapshot)?.catalog().cloned()
+    }
+
+    /// The number of the store that has a row at the moment. Never waits.
+    pub fn store_of(&self, row: &[u8]) -> usize {
+        let core = &self.process().core;
+        core.store_of(core.manifest().partition_of(row))
+    }
+
+    /// Brings the mirror up to `snapshot`, so that reads at the snapshot can be answered from memory. May wait for the
+    /// sequencer. A failure is left to the reads, which then take the path that may wait, and meet the failure there.
+    pub fn prepare_reads(&self, snapshot: &Snapshot) {
+        let Process { core, io, .. } = self.process();
+        let has_catalog = core.mirror().catalog().is_some();
+        if has_catalog {
+            drop(ready(core.cover(io, snapshot)));
+        }
+    }
+
+    /// Brings the mirror up to the end of the feed. May wait for the sequencer, but for no store. A mirror that is left
+    /// alone for some seconds skips entries, and so loses its cache and the kinds of the tables.
+    pub fn follow_feed(&self) -> Result<(), Error> {
+        let Process { core, io, .. } = self.process();
+        ready(core.refresh(io)).map(drop)
+    }
+
+    /// Reads the kinds of all tables, unless they are in memory, and lets the remembered lengths of their values age.
+    /// May wait for a store.
+    pub fn keep_catalog(&self) -> Result<(), Error> {
+        let Process { core, io, .. } = self.process();
+        let catalog = core.mirror().catalog().cloned();
+        match catalog {
+            Some(catalog) => catalog.age(),
+            None => ready(core.load_catalog(io))?,
+        }
+        Ok(())
+    }
+
+    /// See [`Logged::gather`](crate::logged::Logged::gather). Waits for the stores of these rows.
+    pub fn gather(&self, wanted: &[Wanted<'_>]) -> Result<Vec<Gathered>, Error> {
+        let Process { core, io, .. } = self.process();
+        ready(core.gather(io, wanted))
+    }
+}

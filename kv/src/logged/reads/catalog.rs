@@ -1,0 +1,123 @@
+//! The catalog: the kinds (plain, counters or expiring) of all tables of a database, in the memory of a table server.
+//!
+//! A remote client names a table without its kind, so every request needs the stored kind. The server reads all kinds
+//! once, and the mirror of the feed then enters each kind that a later commit stores. So no request has to ask a store
+//! for a kind, and a table that the catalog lacks has no stored kind.
+//!
+//! The catalog is as recent as the mirror. If the mirror skips entries it lets go of the catalog, and the server reads
+//! a new one. A transaction may go on with the old catalog, which still has every kind that its snapshot includes.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
+
+use rustc_hash::FxHashMap;
+
+use super::merged::stored_tables;
+use crate::error::Error;
+use crate::identity::records;
+use crate::identity::shards::kinds;
+use crate::logged::Logged;
+use crate::logged::feed::entry::Write;
+use crate::logged::io::Io;
+use crate::read::row::Table;
+use crate::store::StoreError;
+
+/// A table with its table kind, as far as this process knows it.
+pub(crate) struct Known {
+    pub table: Table,
+    /// Whether the database has stored this table kind. If false, the table has no stored kind yet, and the kind in
+    /// `table` is an assumption.
+    pub is_stored: bool,
+    /// The length in bytes of the longest value that this process has lately seen in the table, or 0 before the first
+    /// read or write. Accesses are relaxed, because the length only decides how many keys are read at once.
+    longest: AtomicUsize,
+}
+
+impl Known {
+    /// A table whose kind the database has stored.
+    pub fn stored(table: Table) -> Arc<Known> {
+        Arc::new(Known { table, is_stored: true, longest: AtomicUsize::new(0) })
+    }
+
+    /// A table that has no stored kind yet, with the table kind that a transaction assumes for it.
+    pub fn assumed(table: Table) -> Arc<Known> {
+        Arc::new(Known { table, is_stored: false, longest: AtomicUsize::new(0) })
+    }
+
+    /// The length of the longest value that was lately seen, and at least 1. `None` before the first read or write.
+    pub fn longest(&self) -> Option<usize> {
+        Some(self.longest.load(Ordering::Relaxed)).filter(|len| *len > 0)
+    }
+
+    /// Notes the length of a value that was read or written. An absent value has the length 0.
+    pub fn note_value(&self, len: usize) {
+        if len >= self.longest.load(Ordering::Relaxed) {
+            self.longest.fetch_max(len.max(1), Ordering::Relaxed);
+        }
+    }
+
+    /// Lowers the remembered length of the longest value by an eighth. This is called every few seconds, so that a
+    /// single long value does not keep the reads of its table small for good.
+    pub fn age(&self) {
+        let longest = self.longest.load(Ordering::Relaxed);
+        self.longest.store(longest - longest / 8, Ordering::Relaxed);
+    }
+}
+
+/// All tables that have a stored kind. Only the mirror changes the map, under the mirror's own lock, and no other lock
+/// is taken while the map is locked.
+pub(crate) struct Catalog {
+    by_name: RwLock<FxHashMap<Box<str>, Arc<Known>>>,
+}
+
+impl Catalog {
+    fn of(tables: Vec<Table>) -> Catalog {
+        let by_name = tables.into_iter().map(|table| (table.name().into(), Known::stored(table))).collect();
+        Catalog { by_name: RwLock::new(by_name) }
+    }
+
+    /// The table of this name, or `None` if it has no stored kind.
+    pub fn get(&self, name: &str) -> Option<Arc<Known>> {
+        self.by_name.read().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
+    }
+
+    /// Calls [`Known::age`] for every table.
+    pub fn age(&self) {
+        for known in self.by_name.read().unwrap_or_else(PoisonError::into_inner).values() {
+            known.age();
+        }
+    }
+
+    /// Enters a write of a reserved row from the feed. Returns true if the write is known to leave the values of all
+    /// tables as they are, because it only stores the kind of a new table whose values do not expire.
+    pub fn note(&self, write: &Write) -> Result<bool, StoreError> {
+        let Some(prefix) = write.row.strip_prefix(&records::row(kinds::TAG, &[])[..]) else { return Ok(false) };
+        let named = Table::of_prefix(prefix)?;
+        let mut by_name = self.by_name.write().unwrap_or_else(PoisonError::into_inner);
+        let Some(kind) = &write.value else {
+            by_name.remove(named.name());
+            return Ok(false);
+        };
+        let table = named.with_stored_kind(kind)?;
+        let expires = table.expires();
+        if by_name.get(table.name()).is_some_and(|known| known.table == table) {
+            return Ok(!expires);
+        }
+        let was_new = by_name.insert(table.name().into(), Known::stored(table)).is_none();
+        Ok(was_new && !expires)
+    }
+}
+
+impl Logged {
+    /// Reads the kinds of all tables into memory, where the feed then keeps them up to date. Does nothing if they are
+    /// there already. Under a heavy load the call may leave them unread without failing, so repeat it now and then.
+    pub async fn load_catalog(&self, io: &impl Io) -> Result<(), Error> {
+        if self.mirror().catalog().is_some() {
+            return Ok(());
+        }
+        let snapshot = io.snapshot().await?;
+        let catalog = Catalog::of(stored_tables(self.reader(io, &snapshot)).await?);
+        self.mirror().keep_catalog(catalog, &snapshot);
+        Ok(())
+    }
+}

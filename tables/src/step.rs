@@ -1,0 +1,199 @@
+//! The work on one *step*: a request of a transaction, with some writes and then one action, such as a read or the
+//! commit. A single read, which has a snapshot in place of a transaction, is a step too.
+//!
+//! The same code runs in the server's loop and in the batches of worker threads. It goes as far as its thread may wait,
+//! and then names the work queue (lane) in which the step goes on. A read is always tried from memory first.
+
+use seriatim_core::WritePointer;
+use seriatim_kv::Error;
+use seriatim_kv::hosted::{Held, Host, Patience, Recalled, Scratch, SingleRead};
+use seriatim_wire::tables::replies::{Found, Reply, ResultWriter};
+use seriatim_wire::tables::{Action, Begin, Step, Target};
+
+use crate::failure;
+use crate::job::{Request, Work};
+use crate::lanes::Lane;
+
+/// The pointer in the reply to a read without a transaction. The protocol has no reply without a pointer, and no
+/// sequencer issues this one.
+const NO_TRANSACTION: WritePointer = WritePointer(1);
+
+/// How far the work on a step has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Progress {
+    /// The reply has been written.
+    Answered,
+    /// The step goes on in the work queue that [`Work::lane`] names.
+    Queued,
+    /// The step is a commit, its writes are in the transaction, and this thread has to commit the transaction now.
+    MayCommit,
+}
+
+/// The result of a step's action, as far as this thread could do the action.
+enum Outcome {
+    /// The reply has been written. `has_more` says whether it leaves keys or entries for a further request.
+    Answered {
+        has_more: bool,
+    },
+    GoesOn(Lane),
+    MayCommit,
+}
+
+/// Works on one step.
+pub(crate) struct Stepper<'a, 'h> {
+    pub host: &'h Host,
+    pub request: &'a Request<'h>,
+    /// The work queue from which this thread has taken the request. `None` in the server's loop.
+    pub lane: Option<Lane>,
+    pub scratch: &'a mut Scratch,
+    /// The buffer to which the reply is appended.
+    pub out: &'a mut Vec<u8>,
+}
+
+impl<'h> Stepper<'_, 'h> {
+    /// Works on a step whose `work` has a transaction or the snapshot of a single read.
+    pub fn advance(mut self, step: &Step<'_>, work: &mut Work<'h>) -> Progress {
+        let outcome = if work.single.is_some() { self.read_alone(step, work) } else { self.transact(step, work) };
+        match outcome {
+            Ok(Outcome::Answered { has_more }) => {
+                // A transaction for a single read ends with its reply, unless the client has to ask for the rest of the
+                // result.
+                work.stays_open = has_more || !matches!(step.target, Target::New(Begin { is_once: true, .. }));
+                if !work.stays_open {
+                    work.run = None;
+                }
+                Progress::Answered
+            }
+            Ok(Outcome::GoesOn(lane)) => {
+                work.lane = lane;
+                Progress::Queued
+            }
+            Ok(Outcome::MayCommit) => Progress::MayCommit,
+            Err(error) => {
+                fail(self.host, self.request, work, &error, self.out);
+                Progress::Answered
+            }
+        }
+    }
+
+    fn patience(&self) -> Patience {
+        match self.lane {
+            None => Patience::None,
+            Some(Lane::Alone | Lane::Store(_)) => Patience::Full,
+            Some(_) => Patience::Little,
+        }
+    }
+
+    /// Whether this thread may make calls to the stores for this request alone.
+    fn may_read_stores(&self) -> bool {
+        matches!(self.lane, Some(Lane::Store(_)))
+    }
+
+    /// Adds a request's writes to its transaction, unless an earlier call has, and then does its action.
+    fn transact(&mut self, step: &Step<'_>, work: &mut Work<'h>) -> Result<Outcome, Error> {
+        let Work { held, has_written, misses, .. } = work;
+        let held: &mut Held<'h> = held.as_mut().expect("the caller has checked");
+        let tx = held.tx();
+        let lane_for_long_work = Lane::alone(self.host.is_logged());
+        if !*has_written && !held.write(step.writes, self.patience())? {
+            return Ok(Outcome::GoesOn(lane_for_long_work));
+        }
+        *has_written = true;
+        let found = match &step.action {
+            Action::Commit if self.patience() == Patience::Full => return Ok(Outcome::MayCommit),
+            Action::Commit if held.can_share_commit() => return Ok(Outcome::GoesOn(Lane::Commit)),
+            Action::Commit => return Ok(Outcome::GoesOn(lane_for_long_work)),
+            Action::Get(keys) if self.may_read_stores() => held.get(keys)?,
+            Action::Count(keys) if self.may_read_stores() => held.count(keys)?,
+            Action::Scan(range) if self.may_read_stores() => held.scan(range)?,
+            Action::Get(keys) => {
+                let recalled =
+                    self.recall(tx, |scratch, result| held.get_from_memory(keys, misses, scratch, result))?;
+                return Ok(recalled.unwrap_or_else(|| Outcome::GoesOn(Lane::Store(held.only_store(keys)))));
+            }
+            Action::Count(keys) => return Ok(Outcome::GoesOn(Lane::Store(held.only_store(keys)))),
+            Action::Scan(range) => {
+                let recalled = self.recall(tx, |scratch, result| held.scan_from_memory(range, scratch, result))?;
+                return Ok(recalled.unwrap_or(Outcome::GoesOn(Lane::Store(None))));
+            }
+            Action::Write | Action::Abort | Action::Settle => Found::Nothing,
+        };
+        Ok(self.answer(step, tx, found))
+    }
+
+    /// Works on a read that has a snapshot but no transaction. If the read turns out to need a transaction, it starts
+    /// again with a begin.
+    fn read_alone(&mut self, step: &Step<'_>, work: &mut Work<'h>) -> Result<Outcome, Error> {
+        let Work { single, misses, .. } = work;
+        let read: &SingleRead<'h> = single.as_ref().expect("the caller has checked");
+        let outcome = match &step.action {
+            Action::Get(keys) => {
+                self.recall(NO_TRANSACTION, |scratch, result| read.get_from_memory(keys, misses, scratch, result))?
+            }
+            Action::Count(keys) if self.may_read_stores() => {
+                read.count(keys)?.map(|found| self.answer(step, NO_TRANSACTION, found))
+            }
+            Action::Count(keys) => Some(Outcome::GoesOn(Lane::Store(read.only_store(keys)))),
+            _ => None,
+        };
+        Ok(outcome.unwrap_or_else(|| {
+            work.is_single = false;
+            work.single = None;
+            work.misses = Default::default();
+            Outcome::GoesOn(Lane::Begin)
+        }))
+    }
+
+    /// Lets `read` write its result from memory straight into the reply, and takes the reply back if the result is not
+    /// complete. Returns `None` if the read needs a thread of its own.
+    fn recall(
+        &mut self,
+        tx: WritePointer,
+        read: impl FnOnce(&mut Scratch, &mut ResultWriter<'_>) -> Result<Recalled, Error>,
+    ) -> Result<Option<Outcome>, Error> {
+        let start = self.out.len();
+        self.out.reserve(64);
+        let mut frame = self.request.op.reply(self.out, self.request.id);
+        let recalled = read(self.scratch, &mut ResultWriter::new(frame.body(), tx));
+        frame.finish();
+        if !matches!(recalled, Ok(Recalled::Answered { .. })) {
+            self.out.truncate(start);
+        }
+        Ok(match recalled? {
+            Recalled::Answered { has_more } => {
+                self.request.note_latency();
+                Some(Outcome::Answered { has_more })
+            }
+            Recalled::Missing { store } => Some(Outcome::GoesOn(Lane::Fetch(store))),
+            Recalled::NeedsThread => None,
+        })
+    }
+
+    fn answer(&mut self, step: &Step<'_>, tx: WritePointer, found: Found) -> Outcome {
+        let has_more = match (&step.action, &found) {
+            (Action::Get(asked), Found::Values(values)) => values.len() < asked.keys.len(),
+            (Action::Count(asked), Found::Counters(counters)) => counters.len() < asked.keys.len(),
+            (_, Found::Page(_, may_have_more)) => *may_have_more,
+            _ => false,
+        };
+        self.request.answer(&Reply::Transaction(Ok((tx, found))), self.out);
+        Outcome::Answered { has_more }
+    }
+}
+
+/// Appends the reply to a step that has failed with `error` to `out`. If the client may retry, the failure is added to
+/// the transaction's history of conflicts, for the next attempt, and the reply says whether that attempt should start
+/// without a pause.
+pub(crate) fn fail(host: &Host, request: &Request<'_>, work: &mut Work<'_>, error: &Error, out: &mut Vec<u8>) {
+    let mut failure = failure::of_error(host, error);
+    if !failure.is_retryable {
+        work.run = None;
+    }
+    host.note_error(error);
+    work.store_failure = failure::for_another_server(host, error);
+    failure.is_at_once = match &mut work.run {
+        Some(run) => host.note_failure(&mut run.attempts, error),
+        None => false,
+    };
+    request.fail(failure, out);
+}
