@@ -61,7 +61,8 @@ type Scan struct {
 	reader   *TableReader
 	rest     *scanRange
 	page     decoder
-	more     bool // there may be entries after the page
+	keys     string // those of the page's remaining entries, joined, so that an entry allocates nothing
+	more     bool   // there may be entries after the page
 	pageSize int
 	entry    Entry
 	err      error
@@ -90,11 +91,14 @@ func (s *Scan) Next(ctx context.Context) bool {
 	if s.entry = (Entry{}); s.err != nil {
 		return false
 	}
-	if s.err = s.reader.enter(ctx); s.err != nil {
-		return false
-	}
-	defer s.reader.leave()
 	rest := s.rest
+	// No write can make the page of a snapshot stale, so a step within that page needs no turn.
+	if s.reader.writable || len(s.page.rest) == 0 || ctx.Err() != nil || s.reader.err() != nil {
+		if s.err = s.reader.enter(ctx); s.err != nil {
+			return false
+		}
+		defer s.reader.leave()
+	}
 	if rest.limit > 0 && (!rest.current || s.more && len(s.page.rest) == 0) {
 		call := s.reader.client.newCall(ctx)
 		s.err = s.reader.fail(&call, s.fetch(&call))
@@ -103,15 +107,9 @@ func (s *Scan) Next(ctx context.Context) bool {
 		rest.limit = 0
 		return false
 	}
-	entry := Entry{s.page.text(), s.page.bytes()}
-	if !rest.contains(entry.Key) {
-		s.page.fail("a key of a scan is out of order or out of range")
-	}
-	if s.page.err != nil {
-		s.err = s.reader.fail(new(call), s.page.err)
-		return false
-	}
-	s.entry, rest.start, rest.started, rest.limit = entry, entry.Key, true, rest.limit-1
+	keyBytes := len(s.page.bytes())
+	s.entry, s.keys = Entry{Key: s.keys[:keyBytes], Value: s.page.bytes()}, s.keys[keyBytes:]
+	rest.start, rest.started, rest.limit = s.entry.Key, true, rest.limit-1
 	return true
 }
 
@@ -123,7 +121,7 @@ func (s *Scan) fetch(call *call) (err error) {
 			r.scans = append(r.scans, rest)
 		}
 	}
-	b := appendText(appendText(appendText(nil, rest.table), rest.prefix), rest.start)
+	b := appendText(appendText(appendText(make([]byte, 0, 128), rest.table), rest.prefix), rest.start)
 	if b = append(b, bit(rest.started, 1), bit(rest.hasEnd, 1)); rest.hasEnd {
 		b = appendText(b, rest.end)
 	}
@@ -133,7 +131,32 @@ func (s *Scan) fetch(call *call) (err error) {
 	if s.more = s.page.flag(); s.more && len(s.page.rest) == 0 {
 		s.page.fail("a page of a scan is empty, but not the last")
 	}
-	return s.page.err
+	if s.page.err != nil {
+		return s.page.err
+	}
+	s.keys, err = joinKeys(s.page, *rest)
+	return err
+}
+
+// joinKeys checks the entries of a page against the range, and returns their keys as one string. The string is a copy, so a key that
+// the caller keeps does not keep the values in memory.
+func joinKeys(page decoder, rest scanRange) (string, error) {
+	size := 0
+	for d := page; len(d.rest) > 0; d.bytes() {
+		size += len(d.bytes())
+	}
+	var keys strings.Builder
+	keys.Grow(size)
+	for ; len(page.rest) > 0; page.bytes() {
+		start := keys.Len()
+		keys.Write(page.bytes())
+		key := keys.String()[start:]
+		if !rest.contains(key) {
+			page.fail("a key of a scan is out of order or out of range")
+		}
+		rest.start, rest.started = key, true
+	}
+	return keys.String(), page.err
 }
 
 // Entry returns the entry to which [Scan.Next] has moved. The caller may keep it.

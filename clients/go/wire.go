@@ -113,6 +113,11 @@ func (r *frameReader) next() (frame, error) {
 			return frame{}, errorf(ErrProtocol, "another reply interrupts a split one")
 		}
 		reply.op, reply.id, more = op, id, flags&flagMore != 0
+		if first && !more && int(size) <= r.in.Buffered() { // The usual reply is whole in the buffer, and needs no copy.
+			reply.body, _ = r.in.Peek(int(size))
+			_, err := r.in.Discard(int(size))
+			return reply, err
+		}
 		if err := r.readBody(int(size)); err != nil {
 			return frame{}, err
 		}
