@@ -15,6 +15,7 @@ from . import (
     table_feed,
     table_isolation,
     table_requests,
+    table_spares,
     transactions,
     unsound,
 )
@@ -34,6 +35,7 @@ __all__ = [
     "table_feed",
     "table_isolation",
     "table_requests",
+    "table_spares",
     "transactions",
     "unsound",
 ]
