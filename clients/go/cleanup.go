@@ -73,11 +73,17 @@ func (c *Client) flushCleanups() {
 	if current == nil {
 		return
 	}
+	current.spares.close()
 	c.resendCleanups(current)
 	for round := 0; round < 2 && current.hasLooseEnds(); round++ {
-		ping := &request{question: question{op: opPing}, done: make(chan struct{})}
-		if current.submit(ping) != nil || !c.wait(c.life, ping.done, until) {
+		if !current.ping(until) {
 			return
 		}
 	}
+}
+
+// ping reports whether a ping has ended in time. After its reply, the server has read all earlier requests.
+func (c *conn) ping(until time.Time) bool {
+	ping := &request{question: question{op: opPing}, done: make(chan struct{})}
+	return c.submit(ping) == nil && c.client.wait(c.client.life, ping.done, until)
 }

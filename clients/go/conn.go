@@ -26,6 +26,7 @@ type conn struct {
 	why     error
 	served  atomic.Bool  // it has brought a reply to something other than a ping
 	waking  atomic.Int64 // the callers whose requests have finished, and who have not run since
+	spares  sparePool    // of a table server
 
 	mu       sync.Mutex
 	work     sync.Cond // wakes the writer
@@ -41,6 +42,7 @@ type conn struct {
 func newConn(client *Client, address string, socket, stream net.Conn) *conn {
 	c := &conn{client: client, address: address, socket: socket, stream: stream, opened: time.Now(), failed: make(chan struct{})}
 	c.frames, c.work.L, c.pending, c.lastID = newFrameReader(c), &c.mu, map[uint64]*request{}, 1
+	c.spares.conn = c
 	c.watchdog = time.AfterFunc(time.Hour, c.watch)
 	c.watchdog.Stop()
 	return c

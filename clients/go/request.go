@@ -21,6 +21,7 @@ type request struct {
 	awaited  bool // by a call
 	stage    atomic.Int32
 	done     chan struct{} // closed when it is finished; nil if nobody waits
+	finished func()        // called before that, if it is not nil
 
 	// Set by the writer.
 	sentAt time.Time
@@ -60,6 +61,9 @@ func (r *request) finish(err error) {
 	if r.stage.Swap(stageFinished) == stageAbandoned {
 		r.abortUnused()
 		return
+	}
+	if r.finished != nil {
+		r.finished()
 	}
 	if r.awaited {
 		r.conn.waking.Add(1)

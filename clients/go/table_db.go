@@ -70,7 +70,7 @@ func (db *DB) run(ctx context.Context, site uintptr, fn func(*TableTx) error, op
 		} else if ctx.Err() != nil {
 			return c.stopped(ctx, err)
 		}
-		tx := &TableTx{TableReader{client: c, turn: newGate(), begin: begin, writable: true}}
+		tx := &TableTx{TableReader{client: c, turn: newGate(), begin: begin, writable: true, isRetry: attempt > 0}}
 		var own bool
 		if own, err = tx.runOnce(ctx, fn); err == nil || !own || !tx.advice.retry || attempt >= o.retries {
 			return err

@@ -16,6 +16,7 @@ var errTableTxDone error = errorf(ErrTxDone, "use a transaction only inside its 
 type TableReader struct {
 	client   *Client
 	writable bool
+	isRetry  bool                  // an earlier attempt of its run has failed
 	failure  atomic.Pointer[error] // atomic, because a caller that gives up waiting for its turn sets it
 	calls    atomic.Int32          // those that have the turn or wait for it
 
@@ -33,6 +34,11 @@ type tableBegin struct {
 	lifetime           time.Duration
 	run, site          uint64
 	label              string
+}
+
+func (o tableBegin) append(b []byte) []byte {
+	b = appendVarint(append(b, bit(o.serializable, 1)|bit(o.once, 2)), milliseconds(o.lifetime))
+	return appendText(appendVarint(appendVarint(b, o.run), o.site), o.label)
 }
 
 // Get returns the value of a key, or nil if it is absent. An empty value is not nil. For text, use string(value).
@@ -203,9 +209,8 @@ func (r *TableReader) step(call *call, action byte, fields, writes []byte) (deco
 
 func (r *TableReader) body(action byte, fields, writes []byte) []byte {
 	b := appendU64(make([]byte, 0, headBytesMax+len(fields)+len(writes)), r.pointer)
-	if o := &r.begin; r.pointer == 0 {
-		b = appendVarint(append(b, bit(o.serializable, 1)|bit(o.once, 2)), milliseconds(o.lifetime))
-		b = appendText(appendVarint(appendVarint(b, o.run), o.site), o.label)
+	if r.pointer == 0 {
+		b = r.begin.append(b)
 	}
 	return append(append(append(b, action), fields...), writes...)
 }

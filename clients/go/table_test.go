@@ -263,3 +263,54 @@ func TestATableConflictUnwrapsToAConflict(t *testing.T) {
 	equal[error](t, errors.Unwrap(err), &plain)
 	equal(t, IsRetryable(err), true)
 }
+
+// A spare lasts for 100 ms, so on a busy machine it may take several transactions until one commits in a spare.
+func TestACommitInASpareThatIsInDoubtIsNotRepeated(t *testing.T) {
+	f, db := fakeAndDB(t)
+	var err error
+	eventually(t, "a commit in a spare", func() bool {
+		for result := inBackground(func() error { return db.Run(ctx, putOne) }); ; {
+			select {
+			case err = <-result:
+				return err != nil
+			case request := <-f.requests:
+				if le.Uint64(request.body) == 0 || request.body[8] == actionAbort {
+					request.reply(tableReply()...)
+				} else if hasWrites := len(request.body) > 9; hasWrites {
+					request.reply(failureUnknown, 3, 0, 0)
+				} else {
+					request.reply(tableReply(1)...)
+				}
+			}
+		}
+	})
+	equal(t, err.(*UnknownOutcomeError).ID, 7)
+}
+
+func TestRewritingAKeyNeverConflictsAndPausesSpares(t *testing.T) {
+	db, calls := openTables(t, realTableServer(t)), 0
+	for i := 0; i < 100; i++ {
+		check(t, db.Run(ctx, func(tx *TableTx) error { calls++; return tx.PutString("t", "a", fmt.Sprint(i)) }, Retries(0)))
+	}
+	equal(t, []any{calls, string(must(db.Get(ctx, "t", "a")))}, []any{100, "99"})
+
+	pool, pauses := &sparePool{}, []int{}
+	for i := 0; i < 7; i++ {
+		pool.noteMiss()
+		pauses = append(pauses, pool.skips)
+	}
+	equal(t, pauses, []int{4, 16, 64, 256, 1024, 4096, 4096})
+}
+
+func TestAScanAllocatesNothingForAnEntry(t *testing.T) {
+	db := openTables(t, realTableServer(t))
+	check(t, db.Run(ctx, func(tx *TableTx) error {
+		for i := 0; i < 110; i++ {
+			tx.PutString("t", fmt.Sprint("key ", 100+i), "value")
+		}
+		return nil
+	}))
+	scan := must(db.Snapshot(ctx)).Scan("t")
+	equal(t, testing.AllocsPerRun(100, func() { scan.Next(ctx) }), 0) // Its first call, which fetches the page, does not count.
+	equal(t, scan.Entry(), Entry{Key: "key 200", Value: []byte("value")})
+}

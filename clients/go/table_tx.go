@@ -111,16 +111,57 @@ func (tx *TableTx) commit(ctx context.Context) error {
 	if !tx.writes.used {
 		return nil
 	}
-	call, space := tx.client.newCall(ctx), pageBytes
+	call := tx.client.newCall(ctx)
+	isOneRequest := tx.pointer == 0 && len(tx.writes.full) == 0 && len(tx.writes.last) <= pageBytes
+	// A retry needs a begin of its own, which the server puts into the queue of a hot key.
+	if options, ok := tx.begin.spareOptions(); ok && isOneRequest && !tx.isRetry {
+		return tx.fail(&call, tx.commitOnlyWrites(&call, options))
+	}
+	return tx.fail(&call, tx.sendCommit(&call, false))
+}
+
+// commitOnlyWrites commits a transaction that has made no request, in a spare if there is one.
+func (tx *TableTx) commitOnlyWrites(call *call, options tableBegin) error {
+	spares := &tx.client.conn.Load().spares
+	pointer, wantsNext := spares.take(options)
+	if pointer != 0 {
+		writes := tx.writes
+		tx.conn, tx.pointer = spares.conn, pointer
+		err := tx.sendCommit(call, wantsNext)
+		if err == nil {
+			spares.noteCommit(options, true)
+		}
+		if !call.advice.ended {
+			return err
+		}
+		// The spare has certainly not committed, and its age may be the only reason.
+		spares.noteMiss()
+		tx.pointer, tx.writes, wantsNext = 0, writes, false
+	}
+	err := tx.sendCommit(call, wantsNext)
+	if err == nil {
+		tx.conn.spares.noteCommit(options, false)
+	}
+	return err
+}
+
+// sendCommit sends the remaining writes and the commit, and with wantsSpare the begin of a spare beside it.
+func (tx *TableTx) sendCommit(call *call, wantsSpare bool) error {
+	space := pageBytes
 	if tx.pointer == 0 && len(tx.writes.full) == 0 { // A commit cannot carry the begin.
 		space = 0
 	}
-	writes, err := tx.sendAhead(&call, space)
-	if err == nil {
-		err = call.decideTables(tx.body(actionCommit, nil, writes), tx.pointer)
+	writes, err := tx.sendAhead(call, space)
+	if err != nil {
+		return err
 	}
-	if err == nil {
+	body := tx.body(actionCommit, nil, writes)
+	if wantsSpare {
+		options, _ := tx.begin.spareOptions()
+		tx.conn.spares.begin(options)
+	}
+	if err = call.decideTables(body, tx.pointer); err == nil {
 		tx.pointer = 0
 	}
-	return tx.fail(&call, err)
+	return err
 }
