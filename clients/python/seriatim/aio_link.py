@@ -16,6 +16,7 @@ from .errors import Interrupted, Late, Lost, Released, SeriatimError
 from .interrupts import reraise_interrupt
 from .messages import Op, read_error
 from .session import Ask, Session
+from .table_spares import Spares
 from .wire import ERROR, Frame, Frames, Reader, frame
 
 BLOCKED_SECONDS = 0.1
@@ -61,6 +62,7 @@ class Link(asyncio.BufferedProtocol):
         """When each request was sent, and the deadline of its call."""
         self._abandoned: dict[int, Callable[[Reader], Optional[Ask]]] = {}
         self.cleanups: dict[int, Ask] = {}
+        self.spares = Spares()
         self._unsent: list[bytes] = []
         self._transport: Optional[asyncio.Transport] = None
         self.lost: Optional[BaseException] = None

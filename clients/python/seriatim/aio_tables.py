@@ -6,15 +6,20 @@ import asyncio
 import functools
 import inspect
 import math
+import time
 from collections.abc import Awaitable, Coroutine, Generator, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar, Union
 
 from . import arguments, table_feed, table_requests
 from .aio_driver import Driver
-from .errors import WrongType
+from .aio_link import Link
+from .errors import SeriatimError, WrongType
 from .hot_keys import bind
-from .session import Steps
+from .interrupts import reraise_interrupt
+from .messages import Op
+from .session import Ask, Steps
 from .table_messages import Committed, Data, Entry, TableInfo, as_text, begin
+from .table_spares import CLOSE_SECONDS
 from .table_transaction import ATTEMPTS, Pages, Run, View, Writes
 from .tls import Tls
 
@@ -161,6 +166,12 @@ class Follower(table_feed.Following):
             return self._place.unread
 
 
+def _expire_spares(link: Link) -> None:
+    """A timer that runs while the connection has spares."""
+    if link.lost is None and (seconds := link.spares.expire(link.post)) is not None:
+        asyncio.get_running_loop().call_later(seconds, _expire_spares, link)
+
+
 class Tables(Driver):
     """A database behind one or more table servers. The tasks of an event loop share one connection."""
 
@@ -184,7 +195,7 @@ class Tables(Driver):
                     raise WrongType("the asyncio client needs an async function")
                 result = await pending
                 run.check_finished(result)
-                await self._run(tx._commit())
+                await self._run(self._commit(tx, run))
                 tx._end()
                 return result
             except BaseException as error:
@@ -192,6 +203,22 @@ class Tables(Driver):
                     raise
             if pause:
                 await asyncio.sleep(pause)
+
+    def _commit(self, tx: TableTransaction, run: Run) -> Steps[None]:
+        link = self._link
+        spares = link.spares if link is not None and link.lost is None else None
+        return tx._commit(run.spare_begin, spares, lambda: link and _expire_spares(link))
+
+    async def close(self) -> None:
+        link, until = self._link, time.monotonic() + CLOSE_SECONDS
+        try:
+            while link is not None and link.spares and (seconds := until - time.monotonic()) > 0:
+                link.spares.close(link.post)
+                await link.ask(Ask(Op.PING, b""), seconds)
+        except SeriatimError as error:
+            reraise_interrupt(error)
+        finally:
+            await super().close()
 
     def transactional(
         self,

@@ -33,6 +33,7 @@ from .errors import Interrupted, Late, Lost, Released, SeriatimError
 from .interrupts import reraise_interrupt, start_thread
 from .messages import Op, read_error
 from .session import Ask, Session
+from .table_spares import Spares
 from .tls import Cipher
 from .wire import ERROR, Frame, Frames, Reader, frame
 
@@ -94,6 +95,7 @@ class Link:
         # For each abandoned request, the function that makes a cleanup request from its reply.
         self._abandoned: dict[int, Callable[[Reader], Optional[Ask]]] = {}
         self.cleanups: dict[int, Ask] = {}
+        self.spares = Spares()
         self._shut_down = False
         self.silence: Optional[float] = None
         """Seconds without data after which a server that owes a reply is pinged."""

@@ -54,7 +54,7 @@ class Ask(NamedTuple):
     late: Optional[Callable[[Reader], Optional["Ask"]]] = None
     """Makes a cleanup request from a reply that arrives after the caller has given up."""
     then: Optional["Ask"] = None
-    """A chained begin for the same write, if the server accepts one. Its reply goes to its `late`."""
+    """A begin for the same write: a spare, or a chained one if the server accepts that. Its reply goes to its `late`."""
     queued: Optional[Begin] = None
     """The options of a begin that waits in a queue, if the server has queues."""
     until: Optional[float] = None
@@ -74,11 +74,14 @@ class Ask(NamedTuple):
     ) -> bytes:
         """The frame of `then`, if the server accepts it. No call waits for its reply, so it counts as abandoned."""
         begin = self.then
-        if begin is None or begin.late is None or not features & messages.CHAINED_BEGIN:
+        if begin is None or begin.late is None:
+            return b""
+        flags = CHAINED if begin.op is Op.BEGIN else 0
+        if flags and not features & messages.CHAINED_BEGIN:
             return b""
         request_id = next(ids)
         abandoned[request_id] = begin.late
-        return frame(begin.op, request_id, begin.body, CHAINED)
+        return frame(begin.op, request_id, begin.body, flags)
 
     def __repr__(self) -> str:
         return f"Ask({self.op!r}, {len(self.body)} bytes)"  # The body of a hello contains the token.

@@ -32,17 +32,22 @@ def exchange(
     read_failure: Callable[[Reader, int], Optional[Failure]] = fields.read_failure,
     deciding: int = 0,
     sent: bool = False,
+    then: Optional[Ask] = None,
 ) -> Steps[Union[Reader, Failure]]:
     """The result, or a failure other than Again. A function as `ask` makes each copy of the request anew.
 
-    `deciding` is the pointer of a commit. Once a copy was `sent`, every error leaves its outcome unknown.
+    `deciding` is the pointer of a commit. Once a copy was `sent`, every error leaves its outcome unknown. `then` goes beside
+    the first copy only.
     """
     try:
         for longest in pauses():
             least = 0.0
             why: SeriatimError
             try:
-                reply = yield ask if isinstance(ask, Ask) else ask()
+                copy = ask if isinstance(ask, Ask) else ask()
+                if then is not None:
+                    copy, then = copy._replace(then=then), None
+                reply = yield copy
             except Lost as lost:
                 reraise_interrupt(lost)
                 sent, why = sent or lost.sent, lost

@@ -27,6 +27,7 @@ from .messages import Op
 from .session import Ask, Steps, back_off, jitter, pauses
 from .table_messages import Data, Entry, Failure
 from .table_requests import abort, abort_late, exchange
+from .table_spares import Spares, allows_spare
 from .wire import BODY_BYTES_MAX, Reader, sized, u64, varint
 
 T = TypeVar("T")
@@ -120,8 +121,10 @@ class View:
                 self._end()
         return found
 
-    def _request(self, action: bytes, read: Callable[[Reader], T]) -> Steps[T]:
-        """Sends the action with the new writes. Those that do not fit go ahead."""
+    def _request(
+        self, action: bytes, read: Callable[[Reader], T], beside: Optional[Callable[[], Optional[Ask]]] = None
+    ) -> Steps[T]:
+        """Sends the action with the new writes. Those that do not fit go ahead. `beside` makes a request to go with it."""
         commits = action is fields.COMMIT
         while True:
             pointer, written = self._pointer, len(self._writes)
@@ -133,9 +136,10 @@ class View:
             body = b"".join((u64(pointer), b"" if pointer else self._begin, action if is_last else fields.WRITE, *writes))
             ask = Ask(Op.TRANSACTION, body, None if pointer else abort_late)
             deciding = pointer if commits and is_last else 0
+            then = beside() if beside is not None and is_last else None
             if deciding:
                 self._outcome = Outcome.UNKNOWN
-            reply = yield from exchange(ask, deciding=deciding)
+            reply = yield from exchange(ask, deciding=deciding, then=then)
             if isinstance(reply, Failure):
                 self._failure, self._needs_abort = reply, False
                 raise reply.error
@@ -209,19 +213,57 @@ class Writes(View):
         if self._ended:  # In another thread, whose commit may lack this write.
             self._check()
 
-    def _commit(self) -> Steps[None]:
+    def _commit(
+        self, spare_begin: Optional[bytes], spares: Optional[Spares], start_timer: Callable[[], object]
+    ) -> Steps[None]:
+        """`start_timer` has the unused `spares` of the current connection aborted in time."""
         self._check()
         self._ended = True
         if self._reads:
             raise RuntimeError("the function returned while a call of its transaction was running: wait for every call")
         if self._writes:
             try:
-                yield from self._request(fields.COMMIT, Reader.rest)
+                if spare_begin is not None and spares is not None and self._is_one_request():
+                    yield from self._commit_only_writes(spare_begin, spares, start_timer)
+                else:
+                    yield from self._request(fields.COMMIT, Reader.rest)
             except SeriatimError as error:
                 reraise_interrupt(error)
                 self._outcome = error.outcome
                 raise
             self._outcome, self._needs_abort = Outcome.COMMITTED, False
+
+    def _is_one_request(self) -> bool:
+        room = min(self._room - len(fields.COMMIT), _REQUEST_BYTES)
+        return not self._pointer and len(self._writes) <= _ITEMS_MAX and self._written_bytes <= room
+
+    def _commit_only_writes(self, begin: bytes, spares: Spares, start_timer: Callable[[], object]) -> Steps[None]:
+        """Commits a transaction that has made no request, in a spare if there is one."""
+
+        def ask_for_next() -> Optional[Ask]:
+            ask = spares.ask(begin)
+            if spares.claim_timer():
+                start_timer()
+            return ask
+
+        pointer, wants_next = spares.take(begin)
+        if pointer:
+            self._begun(pointer)
+        try:
+            yield from self._request(fields.COMMIT, Reader.rest, ask_for_next if wants_next else None)
+        except SeriatimError as error:
+            reraise_interrupt(error)
+            if not pointer or self._failure is None or isinstance(error, UnknownOutcome):
+                raise
+        else:
+            spares.note_commit(begin, used_spare=bool(pointer))
+            return
+        # The spare has certainly not committed, and its age may be the only reason.
+        self._outcome = Outcome.NOT_COMMITTED
+        self._pointer, self._sent, self._failure = 0, 0, None
+        spares.note_miss()
+        yield from self._request(fields.COMMIT, Reader.rest)
+        spares.note_commit(begin, used_spare=False)
 
 
 class Pages:
@@ -293,6 +335,8 @@ class Run:
         self._left, self._longest, self._code = attempts, 0.001, code_of(function)
         site = id(self._code) >> 4 & 0xFFF_FFFF  # The bits of an address that differ.
         self.begin = fields.begin(timeout, serializable, label, next(_runs) if attempts > 1 else 0, site)
+        self.spare_begin = fields.begin(timeout, serializable, label) if allows_spare(timeout) else None
+        """The begin of a spare in which the attempt may commit."""
 
     def check_finished(self, result: object) -> None:
         """Refuses the result of a function whose work has yet to run."""
@@ -309,6 +353,7 @@ class Run:
     def failed(self, tx: View, error: BaseException) -> Optional[float]:
         """Ends the attempt. Returns the pause before the next one in seconds, or None if there is none."""
         tx._end()
+        self.spare_begin = None  # A retry needs a begin of its own, which the server puts into the queue of a hot key.
         if tx._outcome is not Outcome.NOT_COMMITTED:
             if not isinstance(error, UnknownOutcome):  # An interrupt or a cancellation has to keep its type.
                 unknown = UnknownOutcome(tx._pointer)

@@ -11,10 +11,15 @@ from typing import TYPE_CHECKING, Callable, Optional, TypeVar, Union
 
 from . import arguments, table_feed, table_requests
 from .driver import Driver
+from .errors import SeriatimError
 from .fork import process
 from .hot_keys import bind
-from .session import Steps
+from .interrupts import reraise_interrupt, start_thread
+from .link import Link
+from .messages import Op
+from .session import Ask, Steps
 from .table_messages import Committed, Data, Entry, TableInfo, as_text, begin
+from .table_spares import AGE_SECONDS, CLOSE_SECONDS
 from .table_transaction import ATTEMPTS, Pages, Run, View, Writes
 from .tls import Tls
 
@@ -167,6 +172,15 @@ class Follower(table_feed.Following):
             return self._place.unread
 
 
+def _expire_spares(link: Link) -> None:
+    """A thread that runs while the connection has spares."""
+    seconds: Optional[float] = AGE_SECONDS
+    while seconds is not None and link.lost is None:
+        time.sleep(seconds)
+        link.read_if_idle()  # Without a caller, nothing else would read the reply to a begin.
+        seconds = link.spares.expire(link.post)
+
+
 class Tables(Driver):
     """A database behind one or more table servers. Threads share its connection. The arguments are those of `Client`."""
 
@@ -193,7 +207,7 @@ class Tables(Driver):
             try:
                 result = function(tx)
                 run.check_finished(result)
-                self._run(tx._commit())
+                self._run(self._commit(tx, run))
                 tx._end()
                 return result
             except BaseException as error:
@@ -201,6 +215,24 @@ class Tables(Driver):
                     raise
             if pause:
                 time.sleep(pause)
+
+    def _commit(self, tx: TableTransaction, run: Run) -> Steps[None]:
+        link = self._keeper().link
+        spares = link.spares if link is not None and link.lost is None else None
+        return tx._commit(run.spare_begin, spares, lambda: start_thread(_expire_spares, link))
+
+    def close(self) -> None:
+        """Closes the connection, which aborts its open transactions."""
+        link, until = self._keeper().link, time.monotonic() + CLOSE_SECONDS
+        try:
+            # The server would count spares as abandoned. A further round is for those whose begins had no reply yet.
+            while link is not None and link.spares:
+                link.spares.close(link.post)
+                link.ask(Ask(Op.PING, b""), until)
+        except SeriatimError as error:
+            reraise_interrupt(error)
+        finally:
+            super().close()
 
     def transactional(
         self,

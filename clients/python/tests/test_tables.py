@@ -21,7 +21,7 @@ from kit import wait_until
 import seriatim
 from seriatim import InvalidArgument, ProtocolError, UnknownOutcome, WrongType, aio
 from seriatim.messages import Op
-from seriatim.table_messages import ABORT
+from seriatim.table_messages import ABORT, COMMIT
 
 from .server import TableServer
 from .test_interrupts import Sweep
@@ -98,6 +98,15 @@ class Tables(unittest.TestCase):
         self.assertRaises(InvalidArgument, self.db.settle, 0)
         self.assertRaises(InvalidArgument, self.db.follow, holder="")
         self.assertRaises(WrongType, self.db.remove_holder, None)
+
+    def test_rewriting_a_key_costs_no_attempt_and_few_spares(self) -> None:
+        between = self.server.proxy(self)
+        db, values = self.open(between.address), itertools.count(1)
+        for _ in range(100):
+            db.run(lambda tx: tx.put(self.table, "k", str(next(values))), attempts=1)
+        self.assertEqual(self.db.get_text(self.table, "k"), "100")
+        commits = [frame for frame in between.seen(Op.TRANSACTION) if any(frame.body[:8]) and frame.body[8:9] == COMMIT]
+        self.assertLess(len(commits), 150)
 
     def test_use_after_the_end_is_refused(self) -> None:
         self.put("a"), self.put("b")
