@@ -175,6 +175,10 @@ export class Connection {
     this.flush(now);
   }
 
+  get ended(): boolean {
+    return this.#ended;
+  }
+
   end(loss: Loss): void {
     if (this.#ended) return;
     this.#ended = true;

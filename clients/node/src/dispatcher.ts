@@ -160,8 +160,9 @@ export class Dispatcher implements ConnectionOwner {
     this.#held--;
   }
 
-  close(): Promise<void> {
-    this.#closing ??= this.#close();
+  /** @param hasSpares A table server's spares are still to be aborted, so the close waits briefly for all replies. */
+  close(hasSpares = false): Promise<void> {
+    this.#closing ??= this.#close(hasSpares);
     return this.#closing;
   }
 
@@ -349,13 +350,14 @@ export class Dispatcher implements ConnectionOwner {
     }
   }
 
-  async #close(): Promise<void> {
+  async #close(hasSpares: boolean): Promise<void> {
     const error = closedError();
     for (const task of this.#tasks) task.fail(error);
     this.#unsent = [];
     this.#route.close();
     // A table server ends the transactions of a closed connection at once.
-    if (this.#connection?.server?.tables === false && !this.#isDrained()) {
+    const server = this.#connection?.server;
+    if (server !== undefined && (!server.tables || hasSpares) && !this.#isDrained()) {
       let timer: NodeJS.Timeout | undefined;
       await new Promise<void>((resolve) => {
         this.#drained = resolve;

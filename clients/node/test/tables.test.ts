@@ -60,6 +60,16 @@ test("with a table server", { timeout: 240_000 }, async (t) => {
     await db.run(work);
   });
 
+  await t.test("spares that lose a conflict cost no attempt and repeat no write", async () => {
+    let calls = 0;
+    const work = (tx: TableTransaction) => {
+      tx.put("spares", "same", `${++calls}`);
+      tx.add("spare counts", "n", 1);
+    };
+    for (let made = 0; made < 30; made++) await db.run(work, { attempts: 1 });
+    assert.deepEqual([await db.get("spares", "same"), await db.run((tx) => tx.counter("spare counts", "n"))], ["30", 30n]);
+  });
+
   await t.test("a function that has not finished commits nothing", async () => {
     let read!: Promise<unknown>;
     const hasty = (tx: TableTransaction) => {

@@ -10,7 +10,8 @@ import { nothing } from "../requests.js";
 import type { CallOptions, Key } from "../types.js";
 import { Action, malformed, Op, type Reader, type Writer } from "../wire.js";
 import { abort, type Failure, OutcomeCall, readPointer, TableCall } from "./calls.js";
-import { type Write, writeWrite } from "./records.js";
+import { type Begin, type Write, writeBegin, writeWrite } from "./records.js";
+import { allowsSpare, type Spares } from "./spares.js";
 
 export const SERIALIZABLE = 1;
 export const ONCE = 2;
@@ -21,14 +22,6 @@ const WRITTEN_BYTES_MAX = 64 << 20;
 /** Upper bounds for a Write request without its writes, and for the kind and the lengths in one write. */
 const HEAD_BYTES = 100;
 const FRAMING_BYTES = 10;
-
-export interface Begin {
-  readonly flags: number;
-  readonly lifetimeMs: number;
-  readonly run: number;
-  readonly site: number;
-  readonly label: string;
-}
 
 export const PLAIN: Begin = { flags: 0, lifetimeMs: 0, run: 0, site: 0, label: "" };
 
@@ -143,8 +136,11 @@ export class Attempt {
     return this.#writeAhead(0);
   }
 
-  /** Commits the writes, if there are any. `close` must follow. */
-  async commit(): Promise<void> {
+  /**
+   * Commits the writes, if there are any. `close` must follow.
+   * @param spares Absent for a retry, which needs a begin of its own: the server puts that into the queue of a hot key.
+   */
+  async commit(spares: Spares | undefined): Promise<void> {
     this.checkUsable();
     if (this.#pending > 0) {
       // The code that waits for the read may have more to write, so a commit could be half a transaction.
@@ -154,9 +150,39 @@ export class Attempt {
     const written = this.writes.length;
     if (written === 0) return;
     this.#deadline = undefined;
+    const isOneRequest = this.pointer === 0n && this.#pageEnd(written) === written;
+    await (spares !== undefined && isOneRequest && allowsSpare(this.#begin) ? this.#commitOnlyWrites(spares) : this.#sendCommit());
+  }
+
+  /** Commits a transaction that has made no request, in a spare if there is one. */
+  async #commitOnlyWrites(spares: Spares): Promise<void> {
+    const { pointer, wantsNext } = spares.take(this.#begin);
+    let usedSpare = pointer !== 0n;
+    this.pointer = pointer;
+    this.#open = usedSpare;
+    try {
+      await this.#sendCommit(wantsNext ? spares : undefined);
+    } catch (error) {
+      if (!usedSpare || this.failure === undefined) throw error;
+      // The spare has certainly not committed, and its age may be the only reason.
+      spares.noteMiss();
+      usedSpare = false;
+      this.pointer = 0n;
+      this.error = undefined;
+      this.failure = undefined;
+      await this.#sendCommit();
+    }
+    spares.noteCommit(this.#begin, usedSpare);
+  }
+
+  /** Sends the remaining writes and the commit. With `spares`, the begin of a spare goes beside the commit. */
+  async #sendCommit(spares?: Spares): Promise<void> {
+    const written = this.writes.length;
     while (this.pointer === 0n || this.#pageEnd(written) < written) await this.#writeAhead(written);
     const write = (out: Writer) => this.#putWrites(out.u64(this.pointer).u8(Action.commit), written);
-    await this.#submit(new OutcomeCall(this.#dispatcher, this.pointer, false, write));
+    const call = new OutcomeCall(this.#dispatcher, this.pointer, false, write);
+    if (spares !== undefined) call.sendBeside = (connection) => spares.begin(connection, this.#begin);
+    await this.#submit(call);
     this.#open = false;
   }
 
@@ -231,11 +257,7 @@ export class Attempt {
   #step<T>(end: number, action: (out: Writer) => void, read: (reader: Reader) => T, once = false): Promise<T> {
     const write = (out: Writer): void => {
       out.u64(this.pointer);
-      if (this.pointer === 0n) {
-        const { flags, lifetimeMs, run, site, label } = this.#begin;
-        out.u8(once ? flags : flags & ~ONCE);
-        out.varint(lifetimeMs).varint(run).varint(site).text(label);
-      }
+      if (this.pointer === 0n) writeBegin(out, once ? this.#begin : { ...this.#begin, flags: this.#begin.flags & ~ONCE });
       action(out);
       this.#putWrites(out, end);
     };

@@ -94,6 +94,8 @@ export class OutcomeCall extends TableCall<void> {
   readonly #pointer: bigint;
   /** The number of requests that may have committed the transaction. */
   #copies: number;
+  /** Adds a request to the write of the first copy. */
+  sendBeside: ((connection: Connection) => void) | undefined;
 
   constructor(dispatcher: Dispatcher, pointer: bigint, sentBefore: boolean, write: (out: Writer) => void) {
     super(dispatcher, Op.transaction, write, (reader) => {
@@ -105,6 +107,8 @@ export class OutcomeCall extends TableCall<void> {
   }
 
   override send(connection: Connection): void {
+    this.sendBeside?.(connection);
+    this.sendBeside = undefined;
     this.#copies++;
     super.send(connection);
   }

@@ -12,10 +12,11 @@ import { causesOf, FUNCTIONS_MAX, identify } from "../run.js";
 import type { CallOptions, ConnectOptions, Key } from "../types.js";
 import { Action, Op, type Reader } from "../wire.js";
 import * as arg from "./arguments.js";
-import { Attempt, type Begin, ONCE, PLAIN, SERIALIZABLE, VALUES } from "./attempt.js";
+import { Attempt, ONCE, PLAIN, SERIALIZABLE, VALUES } from "./attempt.js";
 import { OutcomeCall, TableCall } from "./calls.js";
 import { Follower } from "./follower.js";
-import { readAll, textOf } from "./records.js";
+import { type Begin, readAll, textOf } from "./records.js";
+import { Spares } from "./spares.js";
 import { TableSnapshot, TableTransaction } from "./transaction.js";
 import type { FollowOptions, TableInfo, TableRunOptions, TableSnapshotOptions } from "./types.js";
 
@@ -35,11 +36,13 @@ export class Database {
   readonly #dispatcher: Dispatcher;
   /** For each function, the number under which the server remembers its hot key. */
   readonly #sites = new Map<string, number>();
+  readonly #spares: Spares;
   #runs = 0;
 
   /** @internal */
   constructor(dispatcher: Dispatcher) {
     this.#dispatcher = dispatcher;
+    this.#spares = new Spares(dispatcher);
   }
 
   /**
@@ -52,12 +55,12 @@ export class Database {
     const { serializable, label = "", attempts = DEFAULT_ATTEMPTS } = options;
     const flags = check.flag("serializable", serializable) ? SERIALIZABLE : 0;
     const begin = { flags, lifetimeMs, run: ++this.#runs, site: this.#siteOf(identify(work)), label: check.label(label) };
-    return await this.#retry(begin, arg.count("attempts", attempts, 1), options, async (attempt) => {
+    return await this.#retry(begin, arg.count("attempts", attempts, 1), options, async (attempt, isRetry) => {
       const result = await work(new TableTransaction(attempt));
       if (typeof result === "object" && isGeneratorObject(result)) {
         throw new InvalidArgumentError("work returned a generator, which would run after the transaction: pass an async function");
       }
-      await attempt.commit();
+      await attempt.commit(isRetry ? undefined : this.#spares);
       attempt.close();
       return result;
     });
@@ -131,7 +134,7 @@ export class Database {
 
   /** Rejects the pending calls and closes the connection, which aborts the open transactions. */
   close(): Promise<void> {
-    return this.#dispatcher.close();
+    return this.#dispatcher.close(this.#spares.close());
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -150,14 +153,19 @@ export class Database {
   }
 
   /** Closes the attempts that fail. */
-  async #retry<T>(begin: Begin, attempts: number, options: CallOptions, work: (attempt: Attempt) => Promise<T>): Promise<T> {
+  async #retry<T>(
+    begin: Begin,
+    attempts: number,
+    options: CallOptions,
+    work: (attempt: Attempt, isRetry: boolean) => Promise<T>,
+  ): Promise<T> {
     const dispatcher = this.#dispatcher;
     for (let made = 1, pauseMs = 0; ; made++) {
       // A pause also fails with the error for a cancellation or a closed client.
       if (pauseMs > 0 || options.signal?.aborted || dispatcher.closed) await pause(dispatcher, pauseMs, options.signal);
       const attempt = new Attempt(dispatcher, begin, options);
       try {
-        return await work(attempt);
+        return await work(attempt, made > 1);
       } catch (thrown) {
         const { error, failure, pointer } = attempt;
         attempt.close();

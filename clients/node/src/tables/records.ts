@@ -115,3 +115,15 @@ export function readAll<T>(reader: Reader, read: (reader: Reader) => T): T[] {
   while (reader.remaining > 0) items.push(read(reader));
   return items;
 }
+
+export interface Begin {
+  readonly flags: number;
+  readonly lifetimeMs: number;
+  readonly run: number;
+  readonly site: number;
+  readonly label: string;
+}
+
+export function writeBegin(out: Writer, { flags, lifetimeMs, run, site, label }: Begin): void {
+  out.u8(flags).varint(lifetimeMs).varint(run).varint(site).text(label);
+}
