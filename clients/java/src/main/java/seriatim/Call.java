@@ -146,6 +146,11 @@ abstract class Call<T> extends Calls.Node {
         return false;
     }
 
+    /** False if no thread or listener will ever wait for it, so that its end need wake none. */
+    boolean mayBeAwaited() {
+        return true;
+    }
+
     final boolean isDone() {
         return done;
     }

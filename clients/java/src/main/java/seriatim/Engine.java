@@ -47,6 +47,7 @@ final class Engine {
     private final Route route;
     private final Session session;
     private final Stores stores = new Stores();
+    private final Spares spares = new Spares();
     private final Thread thread = threads.daemon("seriatim-io", this::run);
     private final Queue<Call<?>> inbox = new ConcurrentLinkedQueue<>();
     private final AtomicBoolean asleep = new AtomicBoolean();
@@ -137,6 +138,24 @@ final class Engine {
 
     Stores stores() {
         return stores;
+    }
+
+    Spares spares() {
+        return spares;
+    }
+
+    /** Takes a spare whose begin has just been answered. Needs the lock. */
+    void keepSpare(TableOptions begun, long pointer) {
+        if (!closed && spares.add(begun, pointer)) {
+            dueAt(spares.nextExpiry());
+        } else {
+            StepCall.abortSpare(this, pointer);
+        }
+    }
+
+    private void expireSpares(long moment) {
+        spares.removeExpired(moment).forEach(pointer -> StepCall.abortSpare(this, pointer));
+        dueAt(spares.nextExpiry());
     }
 
     Session session() {
@@ -270,7 +289,8 @@ final class Engine {
     /** Once the I/O thread has stopped, a call ends before its submit returns. */
     void ended(Call<?> call) {
         if (!stopped) {
-            boolean tells = call.caller() != Thread.currentThread() || call.hasListener();
+            boolean endsElsewhere = call.caller() != Thread.currentThread() || call.hasListener();
+            boolean tells = endsElsewhere && call.mayBeAwaited();
             mustWake |= tells || closed;
             calls.end(call, tells);
         }
@@ -297,6 +317,7 @@ final class Engine {
         locked(
                 () -> {
                     if (!closed) {
+                        expireSpares(Time.NEVER);
                         closed = true;
                         lingerEnd = Time.now() + LINGER;
                         admit();
@@ -450,6 +471,7 @@ final class Engine {
     }
 
     private void disconnect() {
+        spares.clear();
         if (dial != null) {
             dial.abandon();
             dial = null;
@@ -520,6 +542,7 @@ final class Engine {
     private void runTimers(long now) {
         nextTimer = Time.NEVER;
         expire(now);
+        expireSpares(now);
         waiting.removeIf(Call::isDone);
         if (link != null) {
             try {

@@ -240,8 +240,11 @@ final class HostedTransaction {
         }
     }
 
-    /** Commits if it has writes. {@link #close} must follow. */
-    void commit() {
+    /**
+     * Commits if it has writes. {@link #close} must follow. A retry takes no spare: it needs a
+     * begin of its own, which the server puts into the queue of a hot key.
+     */
+    void commit(boolean isRetry) {
         // That thread may have more to write, so a commit could be half a transaction.
         boolean pending = calls.get() > 0;
         use(
@@ -252,18 +255,57 @@ final class HostedTransaction {
                                 "the function returned during another thread's call, so nothing was"
                                         + " committed: wait for it in the function");
                     }
-                    if (writtenBytes > 0) {
-                        if (pointer == 0) {
-                            sendWrites();
-                        }
-                        StepCall<Long> call =
-                                prepare(new Encoder(1).u8(StepCall.COMMIT), false, Decoder::varint);
-                        call.commits(pointer);
-                        perform(call);
-                        needsNoAbort = true;
+                    if (writtenBytes == 0) {
+                        return null;
+                    }
+                    boolean fits = unsent.size() <= ITEMS_MAX && unsentBytes < requestRoom();
+                    if (pointer == 0 && fits && !isRetry && Spares.suit(options)) {
+                        commitOnlyWrites(engine.spares());
+                    } else {
+                        sendCommit(false);
                     }
                     return null;
                 });
+    }
+
+    /** Commits a transaction that has made no request, in a spare if there is one. */
+    private void commitOnlyWrites(Spares spares) {
+        List<Encoder> writes = new ArrayList<>(unsent);
+        Spares.Plan plan = spares.take(options);
+        boolean usedSpare = plan.pointer != 0;
+        pointer = plan.pointer;
+        try {
+            sendCommit(plan.wantsNext);
+        } catch (SeriatimException e) {
+            if (!usedSpare || failed == null || !failed.hasEndedTransaction()) {
+                throw e;
+            }
+            // The spare has certainly not committed, and its age may be the only reason.
+            spares.noteMiss();
+            usedSpare = false;
+            deadline = failed.deadline();
+            pointer = 0;
+            failed = null;
+            needsNoAbort = false;
+            unsent.addAll(writes);
+            unsentBytes = writtenBytes;
+            sendCommit(false);
+        }
+        spares.noteCommit(options, usedSpare);
+    }
+
+    /** Sends the remaining writes and the commit, and with {@code wantsSpare} a begin beside it. */
+    private void sendCommit(boolean wantsSpare) {
+        if (pointer == 0) {
+            sendWrites();
+        }
+        StepCall<Long> call = prepare(new Encoder(1).u8(StepCall.COMMIT), false, Decoder::varint);
+        call.commits(pointer);
+        if (wantsSpare) {
+            call.sendBeside(new SpareCall(engine, options));
+        }
+        perform(call);
+        needsNoAbort = true;
     }
 
     void close() {

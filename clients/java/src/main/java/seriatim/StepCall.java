@@ -14,6 +14,8 @@ final class StepCall<T> extends TableCall<T> {
 
     private long pointer;
     private boolean isAbort;
+    private boolean abortsSpare;
+    private SpareCall follower;
 
     /** {@code pointer} is 0 if the body starts with a begin. */
     StepCall(Engine engine, long timeout, long pointer, Encoder body, Function<Decoder, T> reader) {
@@ -23,6 +25,15 @@ final class StepCall<T> extends TableCall<T> {
 
     /** Aborts a transaction without waiting. */
     static void abort(Engine engine, long pointer) {
+        submitAbort(engine, pointer, false);
+    }
+
+    /** A close waits briefly for this abort, or the server would count the spare as abandoned. */
+    static void abortSpare(Engine engine, long pointer) {
+        submitAbort(engine, pointer, true);
+    }
+
+    private static void submitAbort(Engine engine, long pointer, boolean isSpare) {
         StepCall<Void> call =
                 new StepCall<>(
                         engine,
@@ -31,6 +42,7 @@ final class StepCall<T> extends TableCall<T> {
                         new Encoder(1).u8(ABORT),
                         in -> null);
         call.isAbort = true;
+        call.abortsSpare = isSpare;
         engine.submit(call);
     }
 
@@ -45,6 +57,23 @@ final class StepCall<T> extends TableCall<T> {
     /** The transaction's pointer, or 0 if the call ended before a reply had it. */
     long pointer() {
         return pointer;
+    }
+
+    /** Has the begin of a spare sent beside its first copy. */
+    void sendBeside(SpareCall begin) {
+        follower = begin;
+    }
+
+    @Override
+    Call<?> takeFollower(Welcome server) {
+        SpareCall begin = follower;
+        follower = null;
+        return begin;
+    }
+
+    @Override
+    boolean isCleanup() {
+        return abortsSpare;
     }
 
     @Override

@@ -17,6 +17,7 @@ class TableCall<T> extends Call<T> {
     private int flags;
     private long leastPause;
     private int repeats;
+    private boolean hasEndedTransaction;
 
     /** The transaction that it commits, or 0. */
     private long commits;
@@ -48,6 +49,11 @@ class TableCall<T> extends Call<T> {
     /** Whether the server has answered with a failure that another attempt may avoid. */
     final boolean allowsAttempt() {
         return (flags & RETRYABLE) != 0 && error().retryable();
+    }
+
+    /** Whether the server has answered with a failure after which there can be no commit. */
+    final boolean hasEndedTransaction() {
+        return hasEndedTransaction;
     }
 
     final long pauseBeforeAttempt(int earlier) {
@@ -105,6 +111,7 @@ class TableCall<T> extends Call<T> {
                 giveUp(failure);
             } else {
                 flags = given;
+                hasEndedTransaction = true;
                 fail(failure);
             }
         }

@@ -1,6 +1,7 @@
 package seriatim;
 
 import java.time.Duration;
+import java.util.List;
 import java.util.concurrent.TimeUnit;
 
 /**
@@ -57,6 +58,11 @@ public final class TableOptions {
 
     long lifetimeMillis() {
         return lifetimeMillis;
+    }
+
+    /** The options that a spare must share with the transaction that uses it. */
+    List<?> ofBegin() {
+        return List.of(serializable, lifetimeMillis, label);
     }
 
     void encodeBegin(Encoder out, boolean once, long run, int site) {

@@ -27,7 +27,7 @@ public final class Tables extends TableReader implements AutoCloseable {
     private final AtomicLong runs;
 
     private interface Attempt<T, E extends Exception> {
-        T apply(HostedTransaction tx) throws E;
+        T apply(HostedTransaction tx, boolean isRetry) throws E;
     }
 
     private Tables(Engine engine, long timeout, AtomicLong runs) {
@@ -88,11 +88,11 @@ public final class Tables extends TableReader implements AutoCloseable {
                 Objects.requireNonNull(options, "options"),
                 runs.incrementAndGet(),
                 site,
-                tx -> attempt(tx, function));
+                (tx, isRetry) -> attempt(tx, isRetry, function));
     }
 
     private static <T, E extends Exception> T attempt(
-            HostedTransaction tx, TableFunction<T, E> function) throws E {
+            HostedTransaction tx, boolean isRetry, TableFunction<T, E> function) throws E {
         T result;
         try {
             result = function.apply(new TableTransaction(tx));
@@ -106,7 +106,7 @@ public final class Tables extends TableReader implements AutoCloseable {
                 !(result instanceof Future || result instanceof CompletionStage),
                 "the function returned a future, so nothing was committed: wait for it in the"
                         + " function");
-        tx.commit();
+        tx.commit(isRetry);
         tx.close();
         return result;
     }
@@ -117,7 +117,7 @@ public final class Tables extends TableReader implements AutoCloseable {
                 TableOptions.defaults(),
                 0,
                 0,
-                tx -> {
+                (tx, isRetry) -> {
                     List<byte[]> values = tx.get(table, keys, true);
                     tx.close();
                     return values;
@@ -139,7 +139,7 @@ public final class Tables extends TableReader implements AutoCloseable {
                 options,
                 0,
                 0,
-                tx -> {
+                (tx, isRetry) -> {
                     tx.use(tx::sendWrites);
                     return new TableSnapshot(tx);
                 });
@@ -151,7 +151,7 @@ public final class Tables extends TableReader implements AutoCloseable {
         for (int earlier = 0; !engine.isClosed(); earlier++) {
             HostedTransaction tx = new HostedTransaction(engine, timeout, options, run, site);
             try {
-                return attempt.apply(tx);
+                return attempt.apply(tx, earlier > 0);
             } catch (Throwable e) {
                 tx.close();
                 TableCall<?> failed = tx.sourceOf(e);

@@ -67,6 +67,17 @@ public final class TablesTest {
         assertThrows(IllegalArgumentException.class, call);
     }
 
+    @Test
+    public void sparesThatLoseCostNoAttemptAndRepeatNoWrite() {
+        TableOptions once = TableOptions.defaults().withAttempts(1);
+        int[] calls = {0};
+        for (int made = 0; made < 30; made++) {
+            db.run(once, tx -> tx.put("spares", "same", "" + ++calls[0]).add("sums", "n", 1));
+        }
+        assertEquals(Optional.of("30"), db.get("spares", "same"));
+        assertEquals(30, (long) db.run(tx -> tx.counter("sums", "n")));
+    }
+
     /** A write also copies its arguments. */
     @Test
     public void badArgumentsLeaveTheTransactionUsable() {
