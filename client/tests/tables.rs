@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
-use seriatim_client::tables::{Entry, Failure, FailureKind, FollowOptions, Tables};
+use seriatim_client::tables::{Entry, Failure, FailureKind, FollowOptions, RunOptions, Tables};
 use seriatim_client::{BoxError, Cause, ClientOptions, CommitNumber, Error, WritePointer};
 use seriatim_wire::tables::replies::{Commit, Followed, Found, Reply};
 use seriatim_wire::tables::{Action, Call, Follow, FollowAction, Step, Target};
@@ -186,4 +186,27 @@ fn resent_poll_has_the_new_cursor_and_the_remaining_wait() {
 fn failed_settle_leaves_the_commit_in_doubt() {
     let result = open(|_| Some(Reply::Transaction(Err(Failure::new(FailureKind::Store, "down"))))).0.settle(TX);
     assert!(matches!(result, Err(Error::Unknown { tx: TX, .. })), "{result:?}");
+}
+
+/// A spare lasts for 100 ms, so on a busy machine it may take several transactions until one commits in a spare.
+#[test]
+fn lost_spare_is_replaced_within_the_attempt() {
+    let (seen, requests) = mpsc::channel();
+    let (db, aborts) = open(move |call| {
+        let Call::Transaction(Step { writes, action, .. }) = call else { return None };
+        let is_commit = *action == Action::Commit;
+        if !writes.0.is_empty() {
+            seen.send((is_commit, writes.0.to_vec())).unwrap();
+        }
+        (is_commit && !writes.0.is_empty()).then(|| Reply::Transaction(Err(lost())))
+    });
+    let options = RunOptions { attempts_max: 1, ..RunOptions::default() };
+    let sent = (0..1000).find_map(|_| {
+        assert_eq!(db.run_with(options, |tx| tx.put("t", "k", "v")).unwrap().attempts, 1);
+        Some(Vec::from_iter(requests.try_iter())).filter(|sent| sent.len() > 1)
+    });
+    let sent = sent.expect("a transaction has used a spare");
+    assert_eq!(sent, [(true, sent[0].1.clone()), (false, sent[0].1.clone())]);
+    // The spare that was begun beside the failed commit stays unused.
+    assert_aborted(&aborts);
 }

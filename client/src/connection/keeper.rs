@@ -1,4 +1,5 @@
-//! The thread that keeps a link connected, while a caller waits for it or a transaction is open.
+//! The thread that keeps a link connected, while a caller waits for it or a transaction is open. It also aborts
+//! unused [`super::spares`].
 //!
 //! It alone takes turns, so all callers share one backoff, and none is held beyond its deadline by a connect. It parks
 //! without the link's lock. A caller changes the state first and unparks it afterwards, so no wake-up is lost.
@@ -54,6 +55,8 @@ impl Link {
                     state = self.write(state);
                 }
                 state
+            } else if state.waiters.spares.check_at.is_some_and(|at| at <= now) {
+                self.expire_spares(state, now)
             } else if now < check_at {
                 self.park(state, Some(check_at - now))
             } else {
@@ -63,9 +66,11 @@ impl Link {
         }
     }
 
+    /// Parks for at most `time`, and at most until the spares need a check.
     fn park<'l>(&'l self, state: Guard<'l>, time: Option<Duration>) -> Guard<'l> {
+        let until_spares = state.waiters.spares.check_at.map(|at| at.saturating_duration_since(Instant::now()));
         drop(state);
-        time.map_or_else(thread::park, thread::park_timeout);
+        time.into_iter().chain(until_spares).min().map_or_else(thread::park, thread::park_timeout);
         self.lock()
     }
 

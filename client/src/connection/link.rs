@@ -280,6 +280,7 @@ impl Link {
 
     /// Fails the calls in flight and all later ones, and stops its threads.
     pub fn close(&self) {
+        self.close_spares();
         self.background.close();
         let mut state = self.lock();
         state.is_closed = true;
@@ -349,15 +350,21 @@ impl Link {
     /// Sends a call if there is a connection, and leaves its reply to the next reader.
     pub fn send(&self, call: Call<'_>) {
         let mut state = self.lock();
-        if state.stream.is_some()
-            && let Ok(place) = self.queue(&mut state, call)
-        {
-            state.waiters.ignore(place);
-            if state.keeper.is_dormant {
-                state.keeper.wake();
-            }
+        if self.queue_unawaited(&mut state, call).is_some() {
             self.leave(state);
         }
+    }
+
+    /// Queues a call without a waiter if there is a connection, and returns its request ID.
+    pub(crate) fn queue_unawaited(&self, state: &mut State, call: Call<'_>) -> Option<u64> {
+        state.stream.as_ref()?;
+        let place = self.queue(state, call).ok()?;
+        let request = place.request;
+        state.waiters.ignore(place);
+        if state.keeper.is_dormant {
+            state.keeper.wake();
+        }
+        Some(request)
     }
 
     /// Gives up the connection. The next call makes a new one.

@@ -126,8 +126,11 @@ pub(crate) fn step(link: &Link, step: Step<'_>, deadline: Deadline) -> Result<(W
 
 /// Aborts a transaction without waiting. If the connection is lost, that has aborted it.
 pub(crate) fn abort(link: &Link, tx: WritePointer) {
-    let step = Step { target: Target::Open(tx), writes: Writes::default(), action: Action::Abort };
-    link.send(Call::Table(&tables::Call::Transaction(step)));
+    link.send(Call::Table(&abort_call(tx)));
+}
+
+pub(crate) fn abort_call(tx: WritePointer) -> tables::Call<'static> {
+    tables::Call::Transaction(Step { target: Target::Open(tx), writes: Writes::default(), action: Action::Abort })
 }
 
 #[track_caller]

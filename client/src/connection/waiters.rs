@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 use crate::connection::call::{Call, Done, Failure, Page};
 use crate::connection::open_transactions::{Effect, OpenTransactions};
 use crate::connection::signal::Signal;
+use crate::connection::spares::Spares;
 use crate::error::Cause;
 use crate::protocol::requests::AnswerPlace;
 use crate::protocol::session::feeds::AnyAnswer;
@@ -55,7 +56,7 @@ pub(crate) struct Waiters {
     /// The number of those that are not [`Sleep::Awake`].
     pub resting: usize,
     /// For reuse.
-    spare: Vec<Arc<Signal>>,
+    unused_signals: Vec<Arc<Signal>>,
     /// Tasks to be woken when the lock is free.
     pub woken: Vec<Waker>,
     /// The same for threads, which would otherwise wake only to wait for the lock.
@@ -63,6 +64,7 @@ pub(crate) struct Waiters {
     /// Transactions that began after their caller left. They must be aborted.
     pub orphans: Vec<WritePointer>,
     pub open: OpenTransactions,
+    pub spares: Spares,
 }
 
 impl Waiters {
@@ -80,7 +82,7 @@ impl Waiters {
         let effect = self.open.asked(call);
         let me = self.next;
         self.next += 1;
-        let wake = self.spare.pop().unwrap_or_default();
+        let wake = self.unused_signals.pop().unwrap_or_default();
         let waiter = Waiter { request: place.request, effect, done: None, sleep: Sleep::Awake, wake, task: None };
         self.waiters.insert(me, waiter);
         self.by_request.entry(place.request).or_default().push((place.index, me));
@@ -97,7 +99,7 @@ impl Waiters {
         match self.waiters.entry(me) {
             Entry::Occupied(mut waiter) => {
                 let done = waiter.get_mut().done.take()?;
-                self.spare.push(waiter.remove().wake);
+                self.unused_signals.push(waiter.remove().wake);
                 Some(done)
             }
             Entry::Vacant(_) => None,
@@ -107,7 +109,7 @@ impl Waiters {
     /// Removes a waiter that no longer wants its reply. Returns its request ID.
     pub fn leave(&mut self, me: u64) -> Option<u64> {
         let waiter = self.waiters.remove(&me)?;
-        self.spare.push(waiter.wake);
+        self.unused_signals.push(waiter.wake);
         if let Some(Ok(done)) = waiter.done {
             self.orphans.extend(done.orphan());
         }
@@ -159,6 +161,7 @@ impl Waiters {
     /// Fails every call after a lost connection. `is_unsent` identifies requests that were never sent.
     pub fn fail_all(&mut self, cause: &Cause, is_unsent: impl Fn(u64) -> bool) {
         self.by_request.clear();
+        self.spares = Spares::default();
         for waiter in self.waiters.values_mut().filter(|waiter| waiter.done.is_none()) {
             waiter.done = Some(Err(Failure::Lost { cause: cause.clone(), sent: !is_unsent(waiter.request) }));
             self.waking += waiter.wake(&mut self.woken, &mut self.woken_threads);
@@ -168,6 +171,11 @@ impl Waiters {
     /// Dispatches a reply to its waiters.
     pub fn answer(&mut self, request: u64, answer: AnyAnswer<'_>) {
         let Some(waiting) = self.by_request.remove(&request) else { return };
+        if self.spares.awaits(request) {
+            let begun =
+                if let AnyAnswer::Table(op, body) = answer { Done::Table(op, body.to_vec()).orphan() } else { None };
+            return self.spares.arrived(request, begun.filter(|tx| tx.0 != 0));
+        }
         let answer = match answer {
             AnyAnswer::Plain(answer) => answer,
             AnyAnswer::CommittedWithWrites(outcomes) => {

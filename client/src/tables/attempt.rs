@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use seriatim_types::{CommitNumber, WritePointer};
 use seriatim_wire::BODY_BYTES_MAX;
@@ -10,6 +10,7 @@ use seriatim_wire::tables::replies::Found;
 use seriatim_wire::tables::{Action, Begin, FailureKind, ITEMS_MAX, Keys, PAGE_BYTES, Step, Target, Write, Writes};
 
 use crate::connection::handle::Handle;
+use crate::connection::spares::{Plan, SpareOptions};
 use crate::connection::table_calls::{self, other_reply};
 use crate::error::Error;
 use crate::util::clock::{Deadline, finite};
@@ -132,13 +133,54 @@ impl State {
     }
 
     /// `None`, and nothing is sent, if it has no writes.
-    pub fn commit(&mut self) -> Result<Option<(WritePointer, CommitNumber)>, Error> {
+    pub fn commit(&mut self, is_retry: bool) -> Result<Option<(WritePointer, CommitNumber)>, Error> {
         if self.writes.is_empty() {
             return Ok(None);
         }
         let deadline = self.connection.deadline();
+        let is_one_request = self.tx.is_none() && self.full.is_empty() && !self.is_last_group_too_large();
+        match SpareOptions::of(&self.begin, self.label.as_ref()) {
+            // A retry needs a begin of its own, which the server puts into the queue of a hot key.
+            Some(options) if is_one_request && !is_retry => self.commit_only_writes(options, deadline),
+            _ => self.send_commit(None, deadline),
+        }
+    }
+
+    /// Commits a transaction that has made no request, in a spare if there is one.
+    fn commit_only_writes(
+        &mut self,
+        options: SpareOptions,
+        deadline: Deadline,
+    ) -> Result<Option<(WritePointer, CommitNumber)>, Error> {
+        let Plan { spare, wants_next } = self.connection.link().lock().waiters.spares.take(&options, Instant::now());
+        self.tx = spare;
+        let mut result = self.send_commit(wants_next.then_some(&options), deadline);
+        // A commit in doubt is `Error::Unknown`. So this spare has certainly not committed, and its age may be the only
+        // reason.
+        let has_missed = spare.is_some() && matches!(result, Err(Error::Table(_)));
+        if has_missed {
+            self.connection.link().lock().waiters.spares.note_miss();
+            self.failure = None;
+            result = self.send_commit(None, deadline);
+        }
+        if result.is_ok() {
+            let used_spare = spare.is_some() && !has_missed;
+            self.connection.link().lock().waiters.spares.note_commit(options, used_spare, Instant::now());
+        }
+        result
+    }
+
+    /// Sends the remaining writes and the commit, and beside it the begin of a spare with the options `next`.
+    fn send_commit(
+        &mut self,
+        next: Option<&SpareOptions>,
+        deadline: Deadline,
+    ) -> Result<Option<(WritePointer, CommitNumber)>, Error> {
         if self.tx.is_none() {
             self.act_until(Action::Write, deadline)?;
+        }
+        if let Some(options) = next {
+            self.connection.link().ask_for_spare(options);
         }
         let Found::Committed(csn) = self.act_until(Action::Commit, deadline)? else { other_reply() };
         Ok(self.tx.take().map(|tx| (tx, csn)).filter(|_| csn.0 != 0))

@@ -161,7 +161,7 @@ impl Tables {
         let attempt = |tx: &Tx| -> Result<Done<T>, E> {
             attempts += 1;
             let value = closure(tx)?;
-            let committed = tx.attempt().lock().and_then(|mut state| state.commit());
+            let committed = tx.attempt().lock().and_then(|mut state| state.commit(attempts > 1));
             let (tx, csn) = committed?.unzip();
             Ok(Done { value, tx, csn, attempts })
         };

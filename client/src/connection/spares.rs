@@ -1,0 +1,189 @@
+//! Spares: transactions at a table server that are begun beside a commit, for a later transaction that only writes.
+//!
+//! "Spares" in `formats/wire/TABLES.md` has the rules. The link's lock guards the pool. Whichever caller reads a
+//! spare's reply puts the spare in, a lost connection empties the pool, and the [`super::keeper`] aborts the spares
+//! that stay unused.
+
+use std::collections::VecDeque;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rustc_hash::FxHashMap;
+use seriatim_types::WritePointer;
+use seriatim_wire::tables::{self, Action, Begin, Step, Target, Writes};
+
+use crate::connection::call::Call;
+use crate::connection::link::{Guard, Link};
+use crate::connection::table_calls::abort_call;
+use crate::util::clock::Deadline;
+
+const AGE: Duration = Duration::from_millis(100);
+const TIMEOUTS_MS: RangeInclusive<u64> = 1000..=30_000;
+const SPARES_MAX: usize = 256;
+const OPTIONS_MAX: usize = 64;
+const PAUSE_MIN: u32 = 4;
+const PAUSE_MAX: u32 = 4096;
+const CLOSE_WAIT: Duration = Duration::from_millis(250);
+
+/// The options that a spare must share with the transaction that uses it.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(crate) struct SpareOptions {
+    is_serializable: bool,
+    timeout_ms: u64,
+    label: Option<Arc<str>>,
+}
+
+impl SpareOptions {
+    /// `None` if a transaction with this begin takes no spare.
+    pub fn of(begin: &Begin<'_>, label: Option<&Arc<str>>) -> Option<SpareOptions> {
+        let Begin { is_serializable, timeout_ms, .. } = *begin;
+        let has_usual_timeout = timeout_ms == 0 || TIMEOUTS_MS.contains(&timeout_ms);
+        has_usual_timeout.then(|| SpareOptions { is_serializable, timeout_ms, label: label.cloned() })
+    }
+}
+
+/// How one transaction commits.
+#[derive(Default)]
+pub(crate) struct Plan {
+    /// The spare to commit in.
+    pub spare: Option<WritePointer>,
+    /// Whether the commit should have a begin beside it.
+    pub wants_next: bool,
+}
+
+#[derive(Debug)]
+struct Spare {
+    options: SpareOptions,
+    tx: WritePointer,
+    expires_at: Instant,
+}
+
+/// The spares of one connection.
+#[derive(Debug, Default)]
+pub(crate) struct Spares {
+    /// Oldest first.
+    ready: VecDeque<Spare>,
+    /// The begins without a reply, by request ID.
+    asked: FxHashMap<u64, SpareOptions>,
+    /// The time of the last commit with each set of options.
+    committed_at: FxHashMap<SpareOptions, Instant>,
+    /// The length of the next pause follows from it.
+    pause: u32,
+    /// The number of transactions that the current pause has left.
+    skips: u32,
+    /// When the keeper calls [`Link::expire_spares`]. It stays set between two commits, so that they need not wake it.
+    pub check_at: Option<Instant>,
+}
+
+impl Spares {
+    /// Takes the newest spare with these options, if there is one.
+    pub fn take(&mut self, options: &SpareOptions, now: Instant) -> Plan {
+        if self.skips > 0 {
+            self.skips -= 1;
+            return Plan::default();
+        }
+        let newest = self.ready.iter().rposition(|spare| spare.options == *options && now < spare.expires_at);
+        let spare = newest.and_then(|index| self.ready.remove(index)).map(|spare| spare.tx);
+        let follows_closely = self.committed_at.get(options).is_some_and(|at| now < *at + AGE);
+        Plan { spare, wants_next: spare.is_some() || follows_closely }
+    }
+
+    pub fn awaits(&self, request: u64) -> bool {
+        self.asked.contains_key(&request)
+    }
+
+    /// Takes the reply to the begin of a spare. `tx` is `None` if the begin has failed.
+    pub fn arrived(&mut self, request: u64, tx: Option<WritePointer>) {
+        match self.asked.remove(&request).zip(tx) {
+            Some((options, tx)) => self.ready.push_back(Spare { options, tx, expires_at: Instant::now() + AGE }),
+            None => self.note_miss(),
+        }
+    }
+
+    /// Records the commit of a transaction that could have used a spare.
+    pub fn note_commit(&mut self, options: SpareOptions, used_spare: bool, now: Instant) {
+        if self.committed_at.len() >= OPTIONS_MAX {
+            self.committed_at.clear();
+        }
+        self.committed_at.insert(options, now);
+        if used_spare {
+            self.pause /= 2;
+        }
+    }
+
+    /// Records that the begin or the commit of a spare has failed.
+    pub fn note_miss(&mut self) {
+        self.pause = (4 * self.pause).clamp(PAUSE_MIN, PAUSE_MAX);
+        self.skips = self.pause;
+    }
+
+    fn count(&self) -> usize {
+        self.ready.len() + self.asked.len()
+    }
+}
+
+impl Link {
+    /// Queues the begin of a spare. The commit that follows writes both requests to the socket.
+    pub fn ask_for_spare(&self, options: &SpareOptions) {
+        let mut state = self.lock();
+        if state.stream.is_none() || state.waiters.spares.count() >= SPARES_MAX {
+            return;
+        }
+        let begin = Begin {
+            is_serializable: options.is_serializable,
+            timeout_ms: options.timeout_ms,
+            label: options.label.as_deref().unwrap_or_default(),
+            ..Begin::default()
+        };
+        let step = Step { target: Target::New(begin), writes: Writes::default(), action: Action::Write };
+        let call = tables::Call::Transaction(step);
+        let Some(request) = self.queue_unawaited(&mut state, Call::Table(&call)) else { return };
+        state.waiters.spares.asked.insert(request, options.clone());
+        if state.waiters.spares.check_at.is_none() {
+            state.waiters.spares.check_at = Some(Instant::now() + AGE);
+            state.keeper.wake();
+        }
+    }
+
+    /// For the keeper: aborts the spares that are too old.
+    pub fn expire_spares<'l>(&'l self, mut state: Guard<'l>, now: Instant) -> Guard<'l> {
+        // Without a caller, nothing else would read the reply to a begin.
+        if !state.waiters.spares.asked.is_empty() && state.waiters.len() == 0 && !state.reading {
+            state = self.read(state, Duration::ZERO);
+        }
+        self.abort_spares(&mut state, now);
+        let spares = &mut state.waiters.spares;
+        let next_expiry = spares.ready.front().map_or(now + AGE, |oldest| oldest.expires_at);
+        spares.check_at = (spares.count() > 0).then_some(next_expiry);
+        self.leave(state);
+        self.lock()
+    }
+
+    /// Before a close: aborts all spares, and waits briefly until the server has read that. The server would otherwise
+    /// count them as abandoned.
+    pub fn close_spares(&self) {
+        let deadline = Deadline::after(CLOSE_WAIT);
+        let mut state = self.lock();
+        // Callers that are still running must not ask for more.
+        state.waiters.spares.skips = u32::MAX;
+        // A further round is for the spares whose begins had no reply yet.
+        while state.waiters.spares.count() > 0 && Instant::now() < deadline.at {
+            self.abort_spares(&mut state, Instant::now() + AGE);
+            drop(state);
+            if self.call(Call::Ping, deadline).is_err() {
+                return;
+            }
+            state = self.lock();
+        }
+    }
+
+    /// Queues an abort for each spare that expires by this time.
+    fn abort_spares(&self, state: &mut Guard<'_>, time: Instant) {
+        while state.waiters.spares.ready.front().is_some_and(|oldest| oldest.expires_at <= time) {
+            if let Some(spare) = state.waiters.spares.ready.pop_front() {
+                self.queue_unawaited(state, Call::Table(&abort_call(spare.tx)));
+            }
+        }
+    }
+}
