@@ -67,6 +67,9 @@ impl CommitList {
         if let Some(first) = self.commits.get(len) {
             self.ids.truncate(first.start);
             self.commits.truncate(len);
+            if let Some((_, _, first_dropped)) = self.attached.iter().skip(len).flatten().next() {
+                self.pieces.truncate(first_dropped.start);
+            }
             self.attached.truncate(len);
         }
     }
@@ -145,5 +148,21 @@ impl CommitList {
         if len > writes.len() {
             self.ids.extend(marks.iter().chain(reads).map(&id));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn truncation_drops_the_writes_of_the_dropped_commits() {
+        let mut list = CommitList::default();
+        for (tx, bytes) in [(1, b"kept"), (2, b"gone")] {
+            list.push_placeholder(WritePointer(tx));
+            list.attach(&FeedWrites { feed: FeedId(1), staged: 0, bytes });
+        }
+        list.truncate(1);
+        assert_eq!(list.pieces, b"kept");
     }
 }
