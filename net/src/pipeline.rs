@@ -12,11 +12,13 @@
 //! Invariants between the steps:
 //! - A begin loads its snapshot after its request was read, so it sees every commit acknowledged before it was sent.
 //! - A begin enters the event ring before its reply is sent, but the reply does not wait for the disk.
+//! - Begins and commits are collected across connections and decided together, before any other request.
 //! - A chained begin is decided after the commits before it on its connection are published.
 //! - A reply that reports the end of a transaction is sent after the group with that end is durable and published.
 
 mod admission;
 mod backpressure;
+mod collecting;
 mod current;
 mod injected_bugs;
 mod large;
@@ -124,6 +126,8 @@ pub struct Pipeline<N, C, S: Storage, B> {
     clock: LoopClock<C>,
     limits: ServerLimits,
     handler: RequestHandler<S>,
+    /// The begins and commits that are not decided yet. Empty outside [`Self::decide`].
+    collected: Turn,
     connections: ConnectionTable,
     admission: Admission,
     buffers: BufferLimits,
@@ -318,6 +322,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             self.handler.group_commit.tick(self.clock.now());
         }
         self.large.begin_turn();
+        self.update_turn_sizes();
         // Connections that wait for a scan go ahead of the one that just had one, so that none starves.
         let mut later = Vec::new();
         for id in self.connections.take_ready() {
@@ -352,6 +357,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             self.workers.iter_mut().for_each(|workers| workers.consider(&connection));
             self.connections.put_back(connection);
         }
+        self.decide_collected(None);
         self.workers.iter_mut().for_each(|workers| workers.resume());
         self.connections.schedule(later);
         self.buffers.grant_waiting(&mut self.connections, self.limits.waiting_bytes_max);
@@ -405,10 +411,15 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 }
                 Ok(Some(frame)) => {
                     self.large.note_small(connection, self.clock.now().monotonic);
-                    self.decide_frame(connection, &frame);
+                    if !self.collect(connection, &frame) {
+                        self.decide_frame(connection, &frame);
+                    }
                 }
                 Ok(None) => break,
-                Err(error) => self.deny_malformed(connection, 0, &error),
+                Err(error) => {
+                    self.decide_collected(Some(connection));
+                    self.deny_malformed(connection, 0, &error);
+                }
             }
             taken = frames.taken();
         }
@@ -432,6 +443,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     /// As [`Self::decide_frames`], for a connection of Tephra's protocol.
     fn decide_tephra_frames(&mut self, connection: &mut Connection) -> Option<Pause> {
+        self.decide_collected(None);
         let (taken, pause) = take_frames(connection, self.limits.body_bytes_max, |connection, frame| match frame {
             // Replies must keep the order of the calls, so a connection has one call at a time.
             Ok(_) if connection.waiting > 0 => Some(Pause::Reply),
@@ -488,9 +500,10 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     }
 
     /// Decodes a frame and returns its request, or replies with an error if this connection or this member may not run
-    /// it.
+    /// it. The collected requests are decided first, because they came before this frame.
     #[inline]
     fn admit_frame<'f>(&mut self, connection: &mut Connection, frame: &Frame<'f>) -> Option<AnyRequest<'f>> {
+        self.decide_collected(Some(connection));
         let decoded = AnyRequest::decode(frame);
         if let Some(workers) = self.workers.as_deref().filter(|_| connection.phase == Phase::Open) {
             connection.history.note_frame(Turn::takes(frame.op) && frame.flags & FLAG_QUEUED == 0);
@@ -599,12 +612,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         let has_space = self.buffers.unsent() <= self.limits.waiting_bytes_max;
         self.handler.release_follows(&mut self.connections, has_space, now);
         let mut has_begun = self.step(Self::advance_queues, Self::around_queues);
-        while let Some(begin) = self.handler.next_chained() {
-            if let Some(connection) = self.connections.for_reply(begin.connection) {
-                self.handler.begin_chained(connection, begin, self.clock.now());
-                has_begun = true;
-            }
-        }
+        has_begun |= self.begin_released();
         if let begins @ 1.. = std::mem::take(&mut self.handler.begins) {
             let took = now.monotonic - self.clock.now().monotonic;
             self.handler.counts.begin_time.note_all(took.as_micros() as u64, begins);

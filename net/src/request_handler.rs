@@ -32,7 +32,7 @@ pub(crate) use log_view::LogView;
 pub(crate) use origin::Origin;
 pub(crate) use pending::PendingReply;
 pub(crate) use sliced::Step;
-pub(crate) use turn::{Taken, Turn};
+pub(crate) use turn::{Senders, Taken, Turn};
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -26,15 +26,13 @@ use seriatim_core::Sequencer;
 use seriatim_engine::{Clock, Counts, Now};
 use seriatim_wire::FrameBuffer;
 
-use crate::request_handler::{Handler, Replies, Taken, Turn};
+use crate::request_handler::{Handler, Replies, Senders, Taken, Turn};
 use crate::transport::connection::{Connection, Connections, SMALL_BYTES};
 use crate::transport::network::{ConnectionId, Detached, Network};
 use link::{RemoteLog, Shared, View};
 
 /// A connection that has sent nothing for this long, or up to twice as long, returns to the event loop: 100 ms.
 const IDLE_AFTER: Duration = Duration::from_millis(100);
-/// Excluded pointers from which a snapshot counts as large.
-const LARGE_SNAPSHOT: u64 = 1 << 14;
 
 /// Connections that move between the event loop and a worker, with all that belongs to them.
 pub(crate) struct Handover {
@@ -183,8 +181,7 @@ impl Serving {
         let lease_until = shared.lease_until();
         let (now, is_steady) = view.anchor.look(clock);
         self.handler.group_commit.released_to = view.released_to;
-        self.turn.large_ids = view.large_ids;
-        self.turn.has_large_snapshots = view.excluded > LARGE_SNAPSHOT;
+        self.turn.set_sizes(view.excluded, view.large_ids);
         (view, now, is_steady && lease_until.is_none_or(|until| now.monotonic < until))
     }
 
@@ -221,10 +218,10 @@ impl Serving {
                 if offer_frames(handler, turn, connection, now) != Taken::Later {
                     break;
                 }
-                handler.decide_turn(turn, connections, now);
+                handler.decide_turn(turn, &mut Senders::of(connections), now);
             }
         }
-        handler.decide_turn(turn, connections, now);
+        handler.decide_turn(turn, &mut Senders::of(connections), now);
         ready.retain(|id| connections[id].reading.has_more());
     }
 

@@ -160,6 +160,31 @@ fn writes_are_hidden_until_durable_and_a_chained_begin_waits() {
 }
 
 #[test]
+fn writes_of_many_connections_share_one_reservation() {
+    let mut machine = machine();
+    // The ring would refuse half of the commits if each took a slot.
+    machine.options.limits.event_ring_slots = 16;
+    let (mut server, reader) = start(&machine);
+    let mut open = Vec::new();
+    for number in 1..=32u8 {
+        let client = server.connect(100 + u64::from(number));
+        open.push((client, server.begin(client).0, number));
+    }
+    let mut sent = Vec::new();
+    for (client, tx, number) in open {
+        sent.push((client, server.send_writes(client, tx, &[], writes(&[number])), number));
+    }
+    server.settle_down();
+    let page = server.follow(reader, after(0));
+    let entries = content(&page);
+    assert_eq!(entries.len(), sent.len());
+    for ((client, commit, number), entry) in sent.into_iter().zip(entries) {
+        assert_eq!(server.outcomes(client, commit).unwrap(), [Ok(CommitNumber(number.into()))]);
+        assert_eq!(entry, (u64::from(number), &[number][..]));
+    }
+}
+
+#[test]
 fn each_item_of_a_frame_gets_its_own_outcome() {
     let (mut server, client) = start(&machine());
     let all = server.begin_many(client, 5);

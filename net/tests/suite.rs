@@ -30,6 +30,7 @@ mod stalls;
 mod tephra;
 mod terms;
 mod tokens;
+mod turns;
 mod upgrade;
 mod workers;
 #[cfg(feature = "cluster")]

@@ -5,7 +5,7 @@ use seriatim_core::SequencerTime;
 use seriatim_engine::driver::{BugFlags, Injector};
 use seriatim_engine::{BatchBug, Clock, Failure};
 use seriatim_wal::Storage;
-use seriatim_wire::{Frame, Hello, Request};
+use seriatim_wire::{FLAG_CHAINED, Frame, Hello, Op, Request};
 
 use super::Pipeline;
 use crate::transport::connection::Connection;
@@ -113,6 +113,14 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Switches on [`crate::BugHooks::lease_outlives_holder`], for which [`crate::InjectedBug`] has no variant.
     pub(crate) fn inject_lease_outlives_holder(&mut self) {
         self.injector.get_or_insert_with(Injector::without_bugs).bugs.on.lease_outlives_holder = true;
+    }
+
+    /// Whether a frame must reach [`Self::dispatch_with_bugs`], and so may not be collected. A simulation always has an
+    /// injector. While its bugs are off, its commits and chained begins are collected as in production.
+    pub(super) fn is_hooked(&self, frame: &Frame<'_>) -> bool {
+        let Some(injector) = &self.injector else { return false };
+        let is_unchained_begin = frame.op == Op::Begin as u8 && frame.flags & FLAG_CHAINED == 0;
+        is_unchained_begin || injector.bugs.on != BugFlags::default() || injector.bugs.batch.is_some()
     }
 
     #[cold]

@@ -73,6 +73,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             clock,
             limits,
             handler,
+            collected: Default::default(),
             connections: Default::default(),
             admission: Default::default(),
             buffers: Default::default(),

@@ -163,8 +163,8 @@ impl<S: Storage> RequestHandler<S> {
         }
     }
 
-    /// Decides a begin from [`Self::next_chained`], and writes its reply.
-    pub fn begin_chained(&mut self, connection: &mut Connection, begin: WaitingBegin, now: Now) {
+    /// Answers a begin from [`Self::next_chained`] with the reason why the log takes no new work.
+    pub fn refuse_chained(&mut self, connection: &mut Connection, begin: WaitingBegin, now: Now) {
         connection.waiting -= 1;
         connection.chained -= 1;
         self.decide_waiting(connection, begin, now);

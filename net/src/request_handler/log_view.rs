@@ -1,6 +1,7 @@
 //! What a request handler needs to know of the log, whether its thread owns the log or not.
 
 use seriatim_core::{Published, Snapshot, SnapshotId, Ticket};
+use seriatim_engine::Now;
 use seriatim_engine::driver::GroupCommit;
 use seriatim_engine::driver::decide::Progress;
 use seriatim_wal::Storage;
@@ -11,6 +12,9 @@ pub(crate) trait LogView: Progress {
     const HAS_PUBLISHED: bool;
 
     fn published(&self) -> &Published;
+
+    /// Advances the pointer counter to the clock, before a begin.
+    fn tick(&mut self, now: Now);
 
     /// Has the events up to this ticket written without delay.
     fn request_sync_to(&mut self, ticket: Ticket);
@@ -24,6 +28,10 @@ impl<S: Storage> LogView for GroupCommit<S> {
 
     fn published(&self) -> &Published {
         GroupCommit::published(self)
+    }
+
+    fn tick(&mut self, now: Now) {
+        GroupCommit::tick(self, now);
     }
 
     fn request_sync_to(&mut self, ticket: Ticket) {

@@ -1,10 +1,13 @@
-//! A worker's turn: the begins and commits of all its connections, decided together.
+//! The begins and commits of one turn of the event loop or of a worker, which are collected and then decided together.
 //!
-//! Up to 64 commits take one reservation, and so do up to 64 begin requests with equal options, whichever connections sent
-//! them. A commit that meets a conflict or a claimed bucket is decided alone, as are begins that cannot all succeed.
+//! Up to 64 commits take one reservation, and so do up to 64 begin requests with equal options, whichever connections
+//! sent them. A commit that meets a conflict or a claimed bucket is decided alone, as are begins that cannot all
+//! succeed.
 //!
-//! Collecting them reorders nothing that a client can tell: a begin does not see the commits sent before it unless it is
-//! chained, and any other request first has the collected ones decided.
+//! The collected commits are decided before the collected begins. Each connection's requests are still decided in the
+//! order sent, by two rules: the collected requests are decided before a commit that follows a begin of the same
+//! connection, and before every request that is not collected. Between connections, the requests of one turn have no
+//! order, because none of them has been answered.
 
 use seriatim_core::{BeginError, ChangeId, CommitList, Kind, Owner, Status, WritePointer};
 use seriatim_engine::Now;
@@ -20,21 +23,25 @@ use crate::transport::network::ConnectionId;
 
 /// Commits, or begin requests, from which the collected ones are decided.
 const TURN_MAX: usize = 64;
+/// Excluded pointers from which a snapshot counts as large.
+const LARGE_SNAPSHOT: u64 = 1 << 14;
 
 /// The requests that are collected and not decided yet.
 #[derive(Default)]
 pub(crate) struct Turn {
     frames: Vec<CommitFrame>,
     commits: CommitList,
+    /// The size of the change IDs and writes of all `frames`.
+    bytes: usize,
     /// Each with whether it is chained.
     begins: Vec<(WaitingBegin, bool)>,
     /// Working memory for the begins.
     due: Vec<WaitingBegin>,
     shares: Vec<(u32, Owner)>,
     /// Snapshots are large. Begins are decided one by one, so that each reply counts against its connection's limit.
-    pub has_large_snapshots: bool,
+    has_large_snapshots: bool,
     /// See [`Slicing::large_ids`](crate::Slicing::large_ids).
-    pub large_ids: usize,
+    large_ids: usize,
 }
 
 struct CommitFrame {
@@ -58,21 +65,59 @@ pub(crate) enum Taken {
     No,
 }
 
-impl Turn {
-    /// The operations that workers answer.
-    pub fn takes(op: u8) -> bool {
-        const TAKEN: [Op; 7] =
-            [Op::Begin, Op::Commit, Op::CanCommit, Op::Abort, Op::Timestamps, Op::Snapshot, Op::Ping];
-        TAKEN.iter().any(|taken| *taken as u8 == op) || op == FeedOp::Commit as u8
+/// The connections that have sent a turn's requests.
+pub(crate) struct Senders<'c> {
+    pub all: &'c mut Connections,
+    /// The connection whose frames are being decided, if the event loop has taken it out of `all` for that.
+    pub current: Option<&'c mut Connection>,
+}
+
+impl<'c> Senders<'c> {
+    pub fn of(all: &'c mut Connections) -> Senders<'c> {
+        Senders { all, current: None }
     }
 
-    fn is_empty(&self) -> bool {
+    fn get(&mut self, id: ConnectionId) -> &mut Connection {
+        match self.current.as_deref_mut() {
+            Some(current) if current.id == id => current,
+            _ => self.all.get_mut(&id).map(Box::as_mut).expect("a connection leaves together with its requests"),
+        }
+    }
+}
+
+impl Turn {
+    /// Notes how many pointers the newest snapshot excludes, and from how many change IDs a request is sliced.
+    pub fn set_sizes(&mut self, excluded: u64, large_ids: usize) {
+        self.has_large_snapshots = excluded > LARGE_SNAPSHOT;
+        self.large_ids = large_ids;
+    }
+
+    /// The operations that a turn collects.
+    pub fn collects(op: u8) -> bool {
+        op == Op::Begin as u8 || op == Op::Commit as u8 || op == FeedOp::Commit as u8
+    }
+
+    /// The operations that workers answer.
+    pub fn takes(op: u8) -> bool {
+        const DECIDED_ALONE: [Op; 5] = [Op::CanCommit, Op::Abort, Op::Timestamps, Op::Snapshot, Op::Ping];
+        Turn::collects(op) || DECIDED_ALONE.iter().any(|alone| *alone as u8 == op)
+    }
+
+    pub fn is_empty(&self) -> bool {
         self.frames.is_empty() && self.begins.is_empty()
     }
 
     fn is_full(&self) -> bool {
         let begins_max = if self.has_large_snapshots { 1 } else { TURN_MAX };
         self.commits.len().max(self.frames.len()) >= TURN_MAX || self.begins.len() >= begins_max
+    }
+
+    /// Whether the collected requests must be decided before this request can be collected.
+    pub fn must_precede(&self, sender: ConnectionId, request: &AnyRequest<'_>) -> bool {
+        let is_commit = matches!(request, AnyRequest::Plain(Request::Commit(_)) | AnyRequest::CommitWithWrites(_));
+        // The frames of one connection are collected one after the other, so only the last begin can be the sender's.
+        let follows_begin = self.begins.last().is_some_and(|(begin, _)| begin.connection == sender);
+        self.is_full() || (is_commit && follows_begin)
     }
 
     /// Adds a frame of commits, unless one of them cannot go into a list. `append` returns the size of what it appends.
@@ -90,37 +135,59 @@ impl Turn {
         }
         let (connection, id, flags) = (origin.connection.id, origin.id, origin.flags);
         self.frames.push(CommitFrame { connection, id, flags, has_writes, end: self.commits.len(), bytes });
+        self.bytes += bytes;
         true
     }
 }
 
 impl<L: LogView> Handler<L> {
-    /// Collects a frame, or decides it if it is neither a begin nor a plain commit.
-    pub fn offer(&mut self, turn: &mut Turn, connection: &mut Connection, frame: &Frame<'_>, now: Now) -> Taken {
-        if turn.is_full() {
-            return Taken::Later;
-        }
+    /// Decodes a frame that can meet no error, limit or queue before it is decided. `None` for any other frame, which
+    /// needs the event loop's admission.
+    #[inline]
+    pub fn decode_ordinary<'f>(
+        &self,
+        turn: &Turn,
+        connection: &Connection,
+        frame: &Frame<'f>,
+    ) -> Option<AnyRequest<'f>> {
         let is_small = frame.body.len() <= size_of::<ChangeId>() * turn.large_ids;
-        if !Turn::takes(frame.op) || frame.flags & FLAG_QUEUED != 0 || !is_small || self.is_over_limit(0) {
-            return Taken::No;
+        if frame.flags & FLAG_QUEUED != 0 || !is_small || self.is_over_limit(turn.bytes) {
+            return None;
         }
-        let Some(request) = AnyRequest::decode(frame).ok().filter(|request| self.is_own(connection, request)) else {
-            return Taken::No;
-        };
-        let (sender, origin) = (connection.id, Origin::of(connection, frame));
+        AnyRequest::decode(frame).ok().filter(|request| self.is_own(connection, request))
+    }
+
+    /// Adds a request from [`Self::decode_ordinary`] to the turn, which must not [precede](Turn::must_precede) it.
+    /// Returns false, and adds nothing, unless the request is a begin or has only commits that can join a bulk.
+    #[inline]
+    pub fn collect(&self, turn: &mut Turn, origin: &Origin<'_>, request: &AnyRequest<'_>) -> bool {
         match request {
             AnyRequest::Plain(Request::Begin(request)) => {
-                turn.begins.push((self.waiting_begin(&origin, &request), origin.has(FLAG_CHAINED)))
+                turn.begins.push((self.waiting_begin(origin, request), origin.has(FLAG_CHAINED)));
+                true
             }
-            // A chained begin waits for the commits before it, not for those after it.
-            AnyRequest::Plain(Request::Commit(_)) | AnyRequest::CommitWithWrites(_)
-                if turn.begins.iter().rev().any(|(begin, chained)| *chained && begin.connection == sender) =>
-            {
-                return Taken::Later;
+            AnyRequest::Plain(Request::Commit(items)) => {
+                turn.add_commits(origin, false, |list| size_of::<ChangeId>() * items.append_to(list))
             }
-            AnyRequest::Plain(Request::Commit(items))
-                if turn.add_commits(&origin, false, |list| size_of::<ChangeId>() * items.append_to(list)) => {}
-            AnyRequest::CommitWithWrites(items) if turn.add_commits(&origin, true, |list| items.append_to(list)) => {}
+            AnyRequest::CommitWithWrites(items) => turn.add_commits(origin, true, |list| items.append_to(list)),
+            _ => false,
+        }
+    }
+
+    /// For a worker: collects a frame, or decides it if it is neither a begin nor a plain commit.
+    pub fn offer(&mut self, turn: &mut Turn, connection: &mut Connection, frame: &Frame<'_>, now: Now) -> Taken {
+        if !Turn::takes(frame.op) {
+            return Taken::No;
+        }
+        let Some(request) = self.decode_ordinary(turn, connection, frame) else { return Taken::No };
+        if turn.must_precede(connection.id, &request) {
+            return Taken::Later;
+        }
+        let origin = Origin::of(connection, frame);
+        if self.collect(turn, &origin, &request) {
+            return Taken::Yes;
+        }
+        match request {
             _ if !turn.is_empty() => return Taken::Later,
             AnyRequest::CommitWithWrites(items)
                 if !self.names_large_set(items.clone().map(|(item, _)| item), turn.large_ids) =>
@@ -196,17 +263,17 @@ impl<L: LogView> Handler<L> {
     }
 
     /// Decides the collected requests, and writes or holds their replies.
-    pub fn decide_turn(&mut self, turn: &mut Turn, connections: &mut Connections, now: Now) {
-        self.commit_turn(turn, connections, now);
+    pub fn decide_turn(&mut self, turn: &mut Turn, senders: &mut Senders<'_>, now: Now) {
+        self.commit_turn(turn, senders, now);
         for (begin, is_chained) in turn.begins.drain(..) {
-            let connection = connection_of(connections, begin.connection);
+            let connection = senders.get(begin.connection);
             if !is_chained {
                 turn.due.push(begin);
             } else if let Some(begin) = self.defer(connection, begin) {
                 self.admit_chained(&mut turn.due, connection, begin);
             }
         }
-        self.begin_turn(turn, connections, now);
+        self.begin_turn(turn, senders, now);
     }
 
     /// Decides the chained begins whose commits are released, and passes their connections to `touch`.
@@ -218,16 +285,17 @@ impl<L: LogView> Handler<L> {
         mut touch: impl FnMut(ConnectionId),
     ) {
         while let Some(begin) = self.next_chained() {
-            let connection = connection_of(connections, begin.connection);
+            // The event loop closes a broken connection without waiting for its chained begins.
+            let Some(connection) = connections.get_mut(&begin.connection) else { continue };
             connection.waiting -= 1;
             connection.chained -= 1;
             touch(connection.id);
             self.admit_chained(&mut turn.due, connection, begin);
             if turn.has_large_snapshots || turn.due.len() == TURN_MAX {
-                self.begin_turn(turn, connections, now);
+                self.begin_turn(turn, &mut Senders::of(connections), now);
             }
         }
-        self.begin_turn(turn, connections, now);
+        self.begin_turn(turn, &mut Senders::of(connections), now);
     }
 
     fn admit_chained(&mut self, due: &mut Vec<WaitingBegin>, connection: &mut Connection, begin: WaitingBegin) {
@@ -237,7 +305,7 @@ impl<L: LogView> Handler<L> {
         }
     }
 
-    fn commit_turn(&mut self, turn: &mut Turn, connections: &mut Connections, now: Now) {
+    fn commit_turn(&mut self, turn: &mut Turn, senders: &mut Senders<'_>, now: Now) {
         let mut commits = Commits::new(&mut turn.commits, now.sequencer);
         for CommitFrame { connection, id, flags, has_writes, end, bytes } in turn.frames.drain(..) {
             let log = &self.group_commit;
@@ -249,17 +317,18 @@ impl<L: LogView> Handler<L> {
                 };
                 (tx, changes.len(), decision)
             });
-            let origin = Origin { connection: connection_of(connections, connection), id, flags };
+            let origin = Origin { connection: senders.get(connection), id, flags };
             let due = due.map(|answers| PendingReply::of_commits(has_writes, id, answers));
             self.answer_with_cost(origin, due, commit_cost(bytes, now));
         }
         turn.commits.clear();
+        turn.bytes = 0;
     }
 
-    fn begin_turn(&mut self, turn: &mut Turn, connections: &mut Connections, now: Now) {
+    fn begin_turn(&mut self, turn: &mut Turn, senders: &mut Senders<'_>, now: Now) {
         let Turn { due, shares, .. } = turn;
         if !due.is_empty() {
-            self.group_commit.core().tick(now.wall_ms);
+            self.group_commit.tick(now);
         }
         for alike in due.chunk_by(|one, next| (one.options, one.writer) == (next.options, next.writer)) {
             shares.clear();
@@ -269,7 +338,7 @@ impl<L: LogView> Handler<L> {
             else {
                 for begin in alike {
                     let begun = self.admit_waiting(begin, now);
-                    self.answer_begin(connection_of(connections, begin.connection), begin.id, begin.base, begun);
+                    self.answer_begin(senders.get(begin.connection), begin.id, begin.base, begun);
                 }
                 continue;
             };
@@ -278,13 +347,9 @@ impl<L: LogView> Handler<L> {
             for begin in alike {
                 let block = Block { first, count: begin.count.into() };
                 first = WritePointer(first.0 + block.count);
-                self.write_begin(connection_of(connections, begin.connection), begin.id, block, &admitted, begin.base);
+                self.write_begin(senders.get(begin.connection), begin.id, block, &admitted, begin.base);
             }
         }
         due.clear();
     }
-}
-
-fn connection_of(connections: &mut Connections, id: ConnectionId) -> &mut Connection {
-    connections.get_mut(&id).expect("a connection leaves together with its requests")
 }

@@ -60,6 +60,17 @@ impl ConnectionTable {
         Some(connection)
     }
 
+    /// All connections, and a function that touches one of them.
+    pub fn for_replies(&mut self) -> (&mut Connections, impl FnMut(ConnectionId)) {
+        let touched = &mut self.touched;
+        (&mut self.all, move |id| _ = touched.insert(id))
+    }
+
+    /// All connections. The caller must touch those to which it replies.
+    pub fn all_mut(&mut self) -> &mut Connections {
+        &mut self.all
+    }
+
     /// Has the connections for which `must_close` holds closed in this turn, without their replies.
     pub fn break_off_if(&mut self, mut must_close: impl FnMut(&mut Connection) -> bool) {
         for connection in self.all.values_mut() {

@@ -22,7 +22,7 @@ use mio::Waker;
 use seriatim_core::{Doorbell, Published, Sequencer, Snapshot, SnapshotId, Status, Ticket, WritePointer};
 use seriatim_engine::driver::Anchor;
 use seriatim_engine::driver::decide::Progress;
-use seriatim_engine::{Count, Counts};
+use seriatim_engine::{Count, Counts, Now};
 
 use super::{Handover, Worker};
 use crate::mutex::lock;
@@ -227,6 +227,10 @@ impl LogView for RemoteLog {
 
     fn published(&self) -> &Published {
         unreachable!("a reply with a lookup returns to the event loop")
+    }
+
+    fn tick(&mut self, now: Now) {
+        self.core.tick(now.wall_ms);
     }
 
     fn request_sync_to(&mut self, ticket: Ticket) {
