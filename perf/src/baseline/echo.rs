@@ -2,7 +2,7 @@
 //!
 //! Both are structured like the real ones: one thread and one poll, which reads all input of a socket and sends all
 //! replies in one write. The server busy-polls by the same rules.
-//! A frame carries only its own length and that of the reply it wants.
+//! A frame carries only its own length, that of the reply it wants, and whether that reply waits for a sync.
 
 mod client;
 
@@ -24,6 +24,8 @@ use super::sync_write::SyncFile;
 
 /// Minimum frame size: the two lengths, 4 bytes each.
 pub const FRAME_BYTES_MIN: u32 = 8;
+/// A flag in the length of the wanted reply. Even a server with a log answers such a request at once, like a begin.
+const UNSYNCED: u32 = 1 << 31;
 /// Bytes that are read at once.
 const READ_BYTES: usize = 256 << 10;
 const LISTENER: Token = Token(usize::MAX);
@@ -80,7 +82,7 @@ impl EchoServer {
     }
 
     /// Unless it `may_poll`, the server sleeps whenever it waits. With a `log`, it writes and syncs all waiting requests
-    /// together before it answers them.
+    /// together before it answers them. An [`UNSYNCED`] request causes no write: the next write has its bytes.
     pub(crate) fn spawn(may_poll: bool, log: Option<SyncFile>) -> io::Result<EchoServer> {
         let poll = Poll::new()?;
         let mut listener = TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0)))?;
@@ -113,6 +115,7 @@ fn serve(mut poll: Poll, listener: &TcpListener, may_poll: bool, mut log: Option
     let mut events = Events::with_capacity(1024);
     let (mut ends, mut waiting): (Vec<Option<End>>, _) = (Vec::new(), Vec::new());
     let (started, mut waits) = (Instant::now(), Waiting::polling());
+    let mut unwritten_bytes = 0;
     loop {
         let polls = may_poll && waits.choose(started.elapsed(), None) == Wait::Poll;
         if polls {
@@ -122,7 +125,7 @@ fn serve(mut poll: Poll, listener: &TcpListener, may_poll: bool, mut log: Option
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             polled => polled?,
         }
-        let (now, mut received) = (started.elapsed(), 0);
+        let now = started.elapsed();
         waits.woke(now, !events.is_empty(), false);
         waits.sample(now);
         for event in &events {
@@ -136,13 +139,14 @@ fn serve(mut poll: Poll, listener: &TcpListener, may_poll: bool, mut log: Option
                 }
                 Token(index) => {
                     let Some(end) = &mut ends[index] else { continue };
-                    let served = match log {
-                        None => end.take_requests().and_then(|_| end.write()).map(drop),
-                        Some(_) => end.take_requests().map(|bytes| {
-                            received += bytes as usize;
+                    let served = end.take_requests().and_then(|requests| {
+                        unwritten_bytes += requests.bytes as usize;
+                        if requests.need_sync && log.is_some() {
                             waiting.push(index);
-                        }),
-                    };
+                            return Ok(());
+                        }
+                        end.write().map(drop)
+                    });
                     // The client has disconnected.
                     if served.is_err() {
                         ends[index] = None;
@@ -150,13 +154,20 @@ fn serve(mut poll: Poll, listener: &TcpListener, may_poll: bool, mut log: Option
                 }
             }
         }
-        if let Some(log) = log.as_mut().filter(|_| received > 0) {
-            log.write_once(received)?;
+        if let Some(log) = log.as_mut().filter(|_| !waiting.is_empty()) {
+            log.write_once(std::mem::take(&mut unwritten_bytes))?;
         }
         for index in waiting.drain(..) {
             ends[index].take_if(|end| end.write().is_err());
         }
     }
+}
+
+/// The input of one read.
+struct Requests {
+    bytes: u64,
+    /// At least one complete request is not [`UNSYNCED`].
+    need_sync: bool,
 }
 
 /// One end of a connection.
@@ -223,11 +234,15 @@ impl End {
         Ok(sent)
     }
 
-    /// Reads requests and queues their replies. Returns the bytes read.
-    fn take_requests(&mut self) -> io::Result<u64> {
-        let received = self.read()?;
-        self.frames(|output, wanted| put_frame(output, wanted, 0));
-        Ok(received)
+    /// Reads requests and queues their replies.
+    fn take_requests(&mut self) -> io::Result<Requests> {
+        let bytes = self.read()?;
+        let mut need_sync = false;
+        self.frames(|output, wanted| {
+            need_sync |= wanted & UNSYNCED == 0;
+            put_frame(output, wanted & !UNSYNCED, 0);
+        });
+        Ok(Requests { bytes, need_sync })
     }
 }
 
@@ -250,5 +265,29 @@ fn unless_blocked<T>(result: io::Result<T>) -> io::Result<Option<T>> {
         Ok(value) => Ok(Some(value)),
         Err(error) if [io::ErrorKind::WouldBlock, io::ErrorKind::Interrupted].contains(&error.kind()) => Ok(None),
         Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::baseline::sync_write::{BLOCK_BYTES, Engine, SyncPath};
+
+    #[test]
+    fn unsynced_request_is_written_only_with_the_next_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("log");
+        let log = SyncFile::create(&path, 4 * BLOCK_BYTES as u64, SyncPath::Buffered, Engine::Calls).unwrap();
+        let server = EchoServer::spawn(false, Some(log)).unwrap();
+        let mut stream = std::net::TcpStream::connect(server.address()).unwrap();
+        let mut written_after = |flags: u32| {
+            let mut request = Vec::new();
+            put_frame(&mut request, BLOCK_BYTES as u32, FRAME_BYTES_MIN | flags);
+            stream.write_all(&request).unwrap();
+            stream.read_exact(&mut [0; FRAME_BYTES_MIN as usize]).unwrap();
+            std::fs::read(&path).unwrap().into_iter().filter(|byte| *byte != 0).count()
+        };
+        assert_eq!(written_after(UNSYNCED), 0);
+        assert_eq!(written_after(0), 2 * BLOCK_BYTES);
     }
 }

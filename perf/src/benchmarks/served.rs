@@ -49,7 +49,7 @@ struct Exchange {
     chains: bool,
     /// The echo's round trips for one operation.
     round_trips: usize,
-    /// The echo writes and syncs the waiting requests before it answers them.
+    /// The echo writes and syncs all waiting requests before it answers the last round trip of an operation.
     syncs: bool,
 }
 
@@ -105,6 +105,11 @@ pub(super) fn transactions(pass: &mut Pass<'_>) -> Result<(), Error> {
 /// P5 with chained begins. The echo is still that of P5, with its two round trips.
 pub(super) fn chained(pass: &mut Pass<'_>) -> Result<(), Error> {
     against_echo(pass, pass.load(), Exchange { chains: true, round_trips: 2, syncs: false })
+}
+
+/// P5/synced: the echo answers the first round trip at once, and the second after a shared sync.
+pub(super) fn synced(pass: &mut Pass<'_>) -> Result<(), Error> {
+    against_echo(pass, pass.load(), Exchange { chains: false, round_trips: 2, syncs: true })
 }
 
 /// P18: both sides take one round trip and one shared sync for a transaction.
@@ -165,6 +170,40 @@ pub(super) fn one_commit_busy(pass: &mut Pass<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// P6/served: one commit at a time against an echo that writes and syncs each request before it answers.
+pub(super) fn one_commit_served(pass: &mut Pass<'_>) -> Result<(), Error> {
+    let server = LocalServer::start()?;
+    let echoes = echoes(Some(&server.directory))?;
+    let mut load = Load { connections: 1, depth: 1, ..pass.load() };
+    let same = echo_of_one_commit(&server, &load)?;
+    pass.rounds(|| {
+        let mut baseline = f64::INFINITY;
+        for echo_server in &echoes {
+            let echoed = echo(echo_server.address(), &same).map_err(io)?;
+            baseline = baseline.min(echoed.latency_ns.value_at_quantile(0.5) as f64 / 1e3);
+        }
+        Ok(Round { baseline, product: median_commit_us(&server, &mut load)? })
+    })
+}
+
+/// The echo of the commit's round trip, for half of the load's time. The begin's round trip is no part of a commit's
+/// latency.
+fn echo_of_one_commit(server: &LocalServer, load: &Load) -> Result<EchoLoad, Error> {
+    let mut same = EchoLoad { time: load.measured / 2, ..echo_load(load, &server.drive(load)?, 2) };
+    same.steps.truncate(1);
+    Ok(same)
+}
+
+/// Runs the load with a new seed, and returns the median latency of its commits.
+fn median_commit_us(server: &LocalServer, load: &mut Load) -> Result<f64, Error> {
+    for _ in 0..ATTEMPTS {
+        if let Some(latency) = server.drive(load.reseeded())?.commit_us {
+            return Ok(latency.p50);
+        }
+    }
+    Err(Error::Refused("no commit".to_owned()))
+}
+
 /// The rounds of P6. Polling can be slower than sleeping, so each counts the quicker write and the quicker echo. Returns a
 /// description of the last round.
 fn against_write_and_echo(pass: &mut Pass<'_>, server: &LocalServer) -> Result<String, Error> {
@@ -173,9 +212,7 @@ fn against_write_and_echo(pass: &mut Pass<'_>, server: &LocalServer) -> Result<S
         baselines.push((polls, quickest(&server.directory, polls)?, EchoServer::spawn(polls, None).map_err(io)?));
     }
     let mut load = Load { connections: 1, depth: 1, ..pass.load() };
-    let mut same = EchoLoad { time: load.measured / 2, ..echo_load(&load, &server.drive(&load)?, 2) };
-    // The begin's round trip is no part of a commit's latency.
-    same.steps.truncate(1);
+    let same = echo_of_one_commit(server, &load)?;
     let writes = (same.time.as_micros() / 150).max(100) as u64;
     let mut note = String::new();
     pass.rounds(|| {
@@ -191,14 +228,9 @@ fn against_write_and_echo(pass: &mut Pass<'_>, server: &LocalServer) -> Result<S
             note += &format!(", {waiting}: write {write_us:.0} us ({way}) on {write_cpu:.2} processors");
             note += &format!(", echo {echo_us:.0} us on {echo_cpu:.2}");
         }
-        for _ in 0..ATTEMPTS {
-            let (report, commit_cpu) = cpu::share_during(|| server.drive(load.reseeded()));
-            if let Some(latency) = report?.commit_us {
-                note += &format!("; commits on {commit_cpu:.2}");
-                return Ok(Round { baseline: synced + echoed, product: latency.p50 });
-            }
-        }
-        Err(Error::Refused("no commit".to_owned()))
+        let (product, commit_cpu) = cpu::share_during(|| median_commit_us(server, &mut load));
+        note += &format!("; commits on {commit_cpu:.2}");
+        Ok(Round { baseline: synced + echoed, product: product? })
     })?;
     Ok(note)
 }

@@ -73,6 +73,7 @@ fn baseline_of(id: &str) -> Option<&'static str> {
         ("P1", _) => "a bare hash table",
         ("P2" | "P3", _) => "P1",
         ("P5", "chained") => "the echo of P5",
+        ("P5", "synced") | ("P6", "served") => "an echo that syncs",
         ("P4" | "P5", _) => "an echo server",
         ("P6", _) => "a synced write and a round trip",
         ("P7" | "P10" | "P11", _) | ("P23", "syncs") => "a budget",

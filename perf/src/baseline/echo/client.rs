@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use mio::net::TcpStream;
 use mio::{Events, Poll, Token};
 
-use super::{EchoLoad, Echoed, End, FRAME_BYTES_MIN, put_frame};
+use super::{EchoLoad, Echoed, End, FRAME_BYTES_MIN, UNSYNCED, put_frame};
 use crate::arrivals::Arrivals;
 use crate::keys::Keys;
 use crate::load::Load;
@@ -26,7 +26,7 @@ struct Asked {
     sent_at: Instant,
 }
 
-/// Runs `load` against an echo server.
+/// Runs `load` against an echo server. If that server has a log, only the last step of an operation waits for a sync.
 ///
 /// # Errors
 /// If a connection cannot be made, or breaks.
@@ -45,7 +45,7 @@ pub fn echo(address: SocketAddr, load: &EchoLoad) -> io::Result<Echoed> {
 }
 
 /// Runs `load` with the arrivals and the warm-up of `open`, as the sequencer's load generator would. Records only the
-/// latency of each operation's first step, and waits for the last answers.
+/// latency of each operation's first step, and waits for the last answers. Every step waits for a sync.
 pub(crate) fn echo_open(address: SocketAddr, load: &EchoLoad, open: &Load) -> io::Result<Echoed> {
     let (mut run, timer) = (Run::connect(address, load)?, Timer::new()?);
     timer.register(run.poll.registry(), TIMER)?;
@@ -141,9 +141,11 @@ impl Run<'_> {
         if operations == 0 {
             return;
         }
+        let is_closed_loop = self.measured_from.is_none();
+        let flags = if is_closed_loop && step + 1 < self.load.steps.len() { UNSYNCED } else { 0 };
         let ((sent, received), (end, asked)) = (self.load.steps[step], &mut self.ends[index]);
         let bytes = |each: f64| ((each * f64::from(operations)).round() as u32).max(FRAME_BYTES_MIN);
-        put_frame(&mut end.output, bytes(sent), bytes(received));
+        put_frame(&mut end.output, bytes(sent), bytes(received) | flags);
         asked.push_back(Asked { operations, step, sent_at });
     }
 
