@@ -70,6 +70,9 @@ pub struct TableServerArgs {
     /// Accept the wall clock even if it is more than 300 days ahead of the last time in the embedded database
     #[arg(long)]
     accept_clock: bool,
+    /// Seconds for which the embedded database keeps overwritten values for snapshots outside a transaction
+    #[arg(long, value_name = "S", default_value_t = 60, value_parser = value_parser!(u32).range(..=86_400))]
+    snapshot_age_secs: u32,
     /// Serve the stores in this TOML file, through the sequencer at --addr. Empty stores become a logged database
     #[arg(long, value_name = "FILE", conflicts_with_all = ["data", "dev"])]
     stores: Option<PathBuf>,
@@ -135,7 +138,10 @@ impl TableServerArgs {
             );
         }
         if self.directory().is_none() {
-            self.given.warn_ignored(&["accept-clock"], "with --dev or --stores there is no embedded log");
+            self.given.warn_ignored(
+                &["accept-clock", "snapshot-age-secs"],
+                "with --dev or --stores there is no embedded log",
+            );
         }
         if self.stores.is_none() {
             self.given.warn_ignored(&["timeout-secs", "accept-volatile"], "there is no --stores");
@@ -167,7 +173,11 @@ impl TableServerArgs {
 
     /// The settings of an embedded database's sequencer.
     fn embedded_options(&self) -> Options {
-        Options { accept_clock: self.accept_clock, ..Options::default() }
+        Options {
+            accept_clock: self.accept_clock,
+            snapshot_age_ms: self.snapshot_age_secs * 1000,
+            ..Options::default()
+        }
     }
 
     fn limits(&self) -> TableLimits {
@@ -295,5 +305,24 @@ fn write_started(started: &Started, out: &mut dyn Write) -> io::Result<()> {
             "next:  seriatim tables put greetings hello world{flags}\n       seriatim tables scan greetings{flags}"
         ),
         false => writeln!(out, "next:  seriatim tables ls{flags}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Command, FromArgMatches};
+
+    use super::*;
+
+    fn snapshot_age_ms(flags: &[&str]) -> u32 {
+        let command = TableServerArgs::augment_args(Command::new("serve").no_binary_name(true));
+        let matches = command.try_get_matches_from(flags).unwrap();
+        TableServerArgs::from_arg_matches(&matches).unwrap().embedded_options().snapshot_age_ms
+    }
+
+    #[test]
+    fn snapshot_age_reaches_the_embedded_sequencer() {
+        assert_eq!(snapshot_age_ms(&[]), Options::default().snapshot_age_ms);
+        assert_eq!(snapshot_age_ms(&["--snapshot-age-secs", "86400"]), 86_400_000);
     }
 }
