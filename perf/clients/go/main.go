@@ -1,7 +1,8 @@
-// Command bench measures the Go client, or the usual client of Redis or PostgreSQL on the same loop. See usage, and ../run.py.
+// Command bench measures the Go client, or the usual client of Redis or PostgreSQL on the same loop. See usage, ../run.py
+// and ../tables.py.
 //
-// CI checks only main.go and tables.go, because the other clients take long to compile. So redis.go and postgres.go register
-// themselves in the maps sides and stores.
+// CI does not check redis.go and postgres.go, because their clients take long to compile. So those two files register themselves
+// in the maps sides and stores.
 package main
 
 import (
@@ -17,7 +18,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"seriatim.example/seriatim"
@@ -25,6 +25,7 @@ import (
 
 const usage = `usage: bench run|chain|redis|transfer|watch ADDRESS CALLERS WARMUP_SECS SECS
        bench tables|redis|postgres ADDRESS CALLERS WARMUP_SECS SECS get|put|transfer|scan TABLE ROWS VALUE_BYTES
+       bench pipelined|bare-redis ADDRESS CALLERS WARMUP_SECS SECS transfer TABLE ROWS VALUE_BYTES
        bench -    (takes the arguments of one load after another from the lines of standard input)`
 
 // A caller does one operation at a time. An operation on a table chooses its own keys.
@@ -68,12 +69,11 @@ func benchAll(ctx context.Context, arguments []string) error {
 func connect(ctx context.Context, side, address string, callers int, more []string) (shared, error) {
 	switch {
 	case len(more) == 4:
-		rows, rowsErr := strconv.Atoi(more[2])
-		valueBytes, bytesErr := strconv.Atoi(more[3])
-		if err := errors.Join(rowsErr, bytesErr); err != nil {
+		t, err := parseTable(more[1:])
+		if err != nil {
 			return shared{}, err
 		}
-		return connectStores(ctx, side, more[0], address, callers, table{more[1], more[1] + ":", rows, valueBytes})
+		return connectStores(ctx, side, more[0], address, callers, t)
 	case side == "transfer":
 		return connectStores(ctx, "tables", "transfer", address, callers, accounts)
 	case side == "watch":
@@ -94,8 +94,11 @@ func bench(ctx context.Context, arguments []string) error {
 	if err := errors.Join(countErr, warmUpErr, lengthErr); err != nil {
 		return err
 	}
-	if count < 1 {
-		return errors.New("CALLERS must be at least 1")
+	if count < 1 || length <= 0 {
+		return errors.New("CALLERS and SECS must be above 0")
+	}
+	if arguments[0] == "pipelined" {
+		return benchPipelined(arguments[1], count, warmUp, length, arguments[5:])
 	}
 	client, err := connect(ctx, arguments[0], arguments[1], count, arguments[5:])
 	if err != nil {
@@ -103,25 +106,64 @@ func bench(ctx context.Context, arguments []string) error {
 	}
 	defer client.close()
 
-	start := time.Now().Add(warmUp)
-	latencies, failures := make([][]time.Duration, count), make([]error, count)
-	var done atomic.Uint64
+	measured := newWindow(warmUp, length)
+	tallies, failures := make([]tally, count), make([]error, count)
 	var callers sync.WaitGroup
 	for i := range count {
-		callers.Go(func() { latencies[i], failures[i] = loop(client, i, start, start.Add(length), &done) })
+		callers.Go(func() { tallies[i], failures[i] = loop(client, i, measured) })
 	}
 	callers.Wait()
 	if err := errors.Join(failures...); err != nil {
 		return err
 	}
-	all := slices.Concat(latencies...)
-	if len(all) == 0 {
-		return errors.New("no operation finished in time")
+	return report(measured, tallies...)
+}
+
+// A window has the times of a load. The warm-up lasts from began to start, and no operation begins after end.
+type window struct{ began, start, end time.Time }
+
+func newWindow(warmUp, length time.Duration) window {
+	now := time.Now()
+	return window{now, now.Add(warmUp), now.Add(warmUp + length)}
+}
+
+// A tally counts finished operations.
+type tally struct {
+	operations, inWindow int
+	// latencies includes the operations that finish after the end. Leaving them out would hide the slowest ones.
+	latencies []time.Duration
+}
+
+func (t *tally) add(measured window, began, finished time.Time) {
+	t.operations++
+	if finished.After(measured.start) {
+		t.latencies = append(t.latencies, finished.Sub(began))
+		if !finished.After(measured.end) {
+			t.inWindow++
+		}
 	}
-	slices.Sort(all)
-	micros := func(percent int) float64 { return float64(all[len(all)*percent/100]) / float64(time.Microsecond) }
-	report := `{"per_second":%.0f,"p50_us":%.1f,"p99_us":%.1f,"operations":%d}` + "\n"
-	fmt.Printf(report, float64(len(all))/length.Seconds(), micros(50), micros(99), done.Load())
+}
+
+// report prints the results of a load that has just ended. Its per_second is the rate in the window, whereas operations and seconds
+// are those of the whole load, from the warm-up to the last reply.
+func report(measured window, tallies ...tally) error {
+	seconds := time.Since(measured.began).Seconds()
+	var all tally
+	for _, each := range tallies {
+		all.operations += each.operations
+		all.inWindow += each.inWindow
+		all.latencies = append(all.latencies, each.latencies...)
+	}
+	if len(all.latencies) == 0 {
+		return errors.New("no operation finished after the warm-up")
+	}
+	slices.Sort(all.latencies)
+	micros := func(percent int) float64 {
+		return float64(all.latencies[len(all.latencies)*percent/100]) / float64(time.Microsecond)
+	}
+	perSecond := float64(all.inWindow) / measured.end.Sub(measured.start).Seconds()
+	format := `{"per_second":%.0f,"p50_us":%.1f,"p99_us":%.1f,"operations":%d,"seconds":%.6f}` + "\n"
+	fmt.Printf(format, perSecond, micros(50), micros(99), all.operations, seconds)
 	return nil
 }
 
@@ -148,11 +190,11 @@ func connectChain(ctx context.Context, address string, _ int) (shared, error) {
 	})
 }
 
-// loop returns the latencies of the operations that finish between start and end. It adds the number of all its operations to done.
-func loop(client shared, number int, start, end time.Time, done *atomic.Uint64) (latencies []time.Duration, err error) {
+// loop is the load of one caller.
+func loop(client shared, number int, measured window) (done tally, err error) {
 	c, err := client.newCaller(number)
 	if err != nil {
-		return nil, err
+		return done, err
 	}
 	defer c.close()
 	var key [16]byte
@@ -160,15 +202,12 @@ func loop(client shared, number int, start, end time.Time, done *atomic.Uint64) 
 	for n, before := uint64(0), time.Now(); ; n++ {
 		binary.LittleEndian.PutUint64(key[8:], n)
 		if err := c.operate(string(key[:])); err != nil {
-			return nil, err
+			return done, err
 		}
 		now := time.Now()
-		if now.After(end) {
-			done.Add(n + 1)
-			return latencies, nil
-		}
-		if now.After(start) {
-			latencies = append(latencies, now.Sub(before))
+		done.add(measured, before, now)
+		if now.After(measured.end) {
+			return done, nil
 		}
 		before = now
 	}

@@ -21,6 +21,16 @@ type table struct {
 
 var accounts = table{name: "accounts", keyPrefix: "account:", rows: 100_000}
 
+// parseTable reads the arguments TABLE ROWS VALUE_BYTES.
+func parseTable(words []string) (table, error) {
+	rows, rowsErr := strconv.Atoi(words[1])
+	valueBytes, bytesErr := strconv.Atoi(words[2])
+	if rows < 2 {
+		return table{}, errors.New("ROWS must be at least 2")
+	}
+	return table{words[0], words[0] + ":", rows, valueBytes}, errors.Join(rowsErr, bytesErr)
+}
+
 // A store is one caller's access to the tables: through a table server, or in Redis or PostgreSQL alone. Every write is durable.
 type store interface {
 	get(ctx context.Context, table, key string) (string, error)
@@ -33,7 +43,7 @@ type store interface {
 // stores has the functions that connect one caller. They get the store of the previous caller, or nil for the first caller.
 var stores = map[string]func(ctx context.Context, address string, previous store) (store, error){"tables": connectTables}
 
-// connected keeps the callers' stores by address, from one load to the next. A new connection to PostgreSQL is slow at first.
+// connected keeps the callers' stores by kind and address, from one load to the next. A new connection to PostgreSQL is slow at first.
 var connected = map[string][]store{}
 
 var operations = map[string]func(ctx context.Context, s store, t table) error{
@@ -48,8 +58,8 @@ var operations = map[string]func(ctx context.Context, s store, t table) error{
 		return s.put(ctx, t.name, t.key(rand.IntN(t.rows)), t.openingValue())
 	},
 	"transfer": func(ctx context.Context, s store, t table) error {
-		payer := rand.IntN(t.rows)
-		return s.transfer(ctx, t.name, t.key(payer), t.key((payer+1+rand.IntN(t.rows-1))%t.rows))
+		payer, payee := t.twoKeys()
+		return s.transfer(ctx, t.name, payer, payee)
 	},
 	"scan": func(ctx context.Context, s store, t table) error {
 		start := t.key(rand.IntN(t.rows))
@@ -65,10 +75,11 @@ var operations = map[string]func(ctx context.Context, s store, t table) error{
 // connectStores prepares the callers of one operation on one table.
 func connectStores(ctx context.Context, kind, operation, address string, callers int, t table) (shared, error) {
 	connect, operate := stores[kind], operations[operation]
-	if connect == nil || operate == nil || t.rows < 2 {
+	if connect == nil || operate == nil {
 		return shared{}, errors.New(usage)
 	}
-	for all := connected[address]; len(all) < callers; connected[address] = all {
+	name := kind + " " + address
+	for all := connected[name]; len(all) < callers; connected[name] = all {
 		var previous store
 		if len(all) > 0 {
 			previous = all[len(all)-1]
@@ -79,7 +90,7 @@ func connectStores(ctx context.Context, kind, operation, address string, callers
 		}
 		all = append(all, next)
 	}
-	all := connected[address]
+	all := connected[name]
 	newCaller := func(number int) (caller, error) {
 		return caller{func(string) error { return operate(ctx, all[number], t) }, func() {}}, nil
 	}
@@ -87,6 +98,12 @@ func connectStores(ctx context.Context, kind, operation, address string, callers
 }
 
 func (t table) key(number int) string { return t.keyPrefix + strconv.Itoa(number) }
+
+// twoKeys returns two different random keys.
+func (t table) twoKeys() (string, string) {
+	first := rand.IntN(t.rows)
+	return t.key(first), t.key((first + 1 + rand.IntN(t.rows-1)) % t.rows)
+}
 
 // randomText is the source of the values that puts write. It is long enough that a store cannot compress repeated parts away.
 var randomText = func() string {
