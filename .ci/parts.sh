@@ -196,7 +196,7 @@ page() {
 # Smoke test of the benchmarks. The figures are not enforced.
 bench() {
     local data server address admin
-    PYTHONPATH=verify/kit python3 -m doctest perf/charts.py perf/rounds.py
+    PYTHONPATH=.:verify/kit python3 -m doctest perf/charts.py perf/rounds.py perf/table_report.py perf/clients/table_turns.py
     serve
     trap "kill $server 2>/dev/null || true; rm -rf '$data'" EXIT
     "$seriatim" bench tx --addr "$address" --connections 16 --depth 64 --writes 4 --secs 3 -o json

@@ -27,7 +27,7 @@ from typing import Any, Callable, TypeVar
 
 sys.path.extend(str(Path(__file__).resolve().parents[1] / folder) for folder in ("", "verify/kit"))
 import kit
-from perf import charts, cluster
+from perf import charts, cluster, table_report
 from perf.rounds import (
     alternate,
     cpu_seconds,
@@ -108,7 +108,7 @@ class Run:
 
 
 def use_recent_redis() -> None:
-    os.environ["SERIATIM_REDIS_SERVER"] = subprocess.check_output([ROOT / ".ci/redis-server"], text=True).strip()
+    os.environ["SERIATIM_REDIS_SERVER"] = kit.recent_redis()
 
 
 def steal_and_validity(*sides: list[Report]) -> str:
@@ -201,8 +201,8 @@ def clients(run: Run, *options: str) -> Iterator[str]:
 
 
 def tables(run: Run) -> Iterator[str]:
-    sizes = run.size("--rounds 3 --secs 0.5", "--rounds 1 --secs 0.2 --rows 1000 5000")
-    yield run.script("clients/run.py", "--tables", sizes, "--no-build" * run.arguments.no_client_build)
+    sizes = run.size("", "--rounds 1 --secs 0.2 --rows 5000 --callers 64")
+    yield table_report.markdown(json.loads(run.seriatim("bench tables -o json --source", ROOT, "--dir", run.directory, sizes)))
 
 
 def ycsb(run: Run) -> Iterator[str]:

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
+import signal
 import subprocess
 import time
 from collections.abc import Hashable, Iterable, Sequence
@@ -56,6 +58,17 @@ def ratios(turns: list[Figures], baseline: list[Figures], name: str = "per_secon
     return [ours[name] / theirs[name] for ours, theirs in zip(turns, baseline)]
 
 
+def charged(per_second: float, deferred_seconds: float, busy_processors: float) -> float:
+    """The rate of a load if the CPU time that each operation has deferred is added to its time.
+
+    The load would have shared that work among the processors that it kept busy, and at least one.
+
+    >>> charged(1000, 0.002, 2), charged(1000, 0.001, 0.3)
+    (500.0, 500.0)
+    """
+    return 1 / (1 / per_second + deferred_seconds / max(1, busy_processors))
+
+
 def _status(pid: int) -> list[str]:
     """The fields of /proc/PID/stat after the name."""
     return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
@@ -67,12 +80,28 @@ _parents: dict[int, int] = {}
 
 def _children(parent: int) -> list[int]:
     running = set(map(int, filter(str.isdigit, os.listdir("/proc"))))
-    for pid in _parents.keys() - running:
+    for pid in set(_parents) - running:
         _parents.pop(pid, None)
-    for pid in running - _parents.keys():
+    for pid in running - set(_parents):
         with contextlib.suppress(OSError):  # The process has just ended.
             _parents[pid] = int(_status(pid)[1])
     return [pid for pid in running if _parents.get(pid) == parent]
+
+
+def send_to_family(process: HasProcess, number: signal.Signals) -> None:
+    """Sends a signal to a process, and then to its children. A stopped parent therefore starts no child that is missed."""
+    process.process.send_signal(number)
+    for pid in _children(process.process.pid):
+        with contextlib.suppress(OSError):  # The child has just ended.
+            # The remembered parent may be that of an earlier process with the same ID.
+            if int(_status(pid)[1]) == process.process.pid:
+                os.kill(pid, number)
+
+
+def memory_mib(process: HasProcess, field: str) -> float:
+    """A field of /proc/PID/status: VmRSS is the resident memory, and VmHWM its peak."""
+    status = Path(f"/proc/{process.process.pid}/status").read_text()
+    return int(re.findall(rf"{field}:\s*(\d+)", status)[0]) / 1024
 
 
 def cpu_seconds(*processes: HasProcess) -> float:

@@ -3,6 +3,7 @@
 mod args;
 mod report;
 mod sweep;
+mod tables;
 mod text;
 
 use std::io;
@@ -35,6 +36,7 @@ pub enum BenchCommand {
     Workload(WorkloadCommand),
     Hot(workload::hot::HotArgs),
     Transfer(workload::transfer::TransferArgs),
+    Tables(tables::TablesArgs),
     Workloads(workload::all::AllArgs),
     Soak(workload::soak::SoakArgs),
     Sweep(sweep::SweepArgs),
@@ -58,6 +60,7 @@ pub fn run(command: &BenchCommand) -> Outcome {
         BenchCommand::Workload(command) => workload::run(command),
         BenchCommand::Hot(args) => workload::hot::run(args),
         BenchCommand::Transfer(args) => workload::transfer::run(args),
+        BenchCommand::Tables(args) => tables::run(args),
         BenchCommand::Workloads(args) => workload::all::run(args),
         BenchCommand::Soak(args) => workload::soak::run(args),
         BenchCommand::Sweep(args) => sweep::run(args),

@@ -141,6 +141,17 @@ fn workloads_verify_logged_and_direct_databases() {
     }
 }
 
+/// A real run would first compile the Go clients of Redis and PostgreSQL, which takes too long for a test.
+#[test]
+fn tables_names_what_is_missing() {
+    let checkout = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+    let in_checkout = |flags: &str| Ended::after(command(&format!("bench tables {flags}")).current_dir(checkout));
+    in_checkout("--source absent").fails(1, "absent is no checkout of the source");
+    in_checkout("--before absent").fails(1, "absent is no program");
+    in_checkout("--secs 0").fails(1, "--secs must be at least");
+    in_checkout("--cells depth --setups valkey").fails(1, "only the setup embedded");
+}
+
 /// A run that passes would take too long, so `soak.rs` tests that verdict. On a busy machine the writers may prove too little.
 #[test]
 fn soak_never_passes_while_versions_pile_up() {

@@ -12,6 +12,7 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
@@ -21,16 +22,22 @@ from typing import Any, NamedTuple, TypeVar
 ROOT = Path(__file__).resolve().parents[2]
 sys.path[:0] = [str(ROOT), str(ROOT / "verify/kit"), str(ROOT / "clients/python")]
 import kit  # noqa: E402
-from perf.rounds import cpu_seconds  # noqa: E402
+from perf.rounds import Figures, cpu_seconds, send_to_family  # noqa: E402
 
 import seriatim  # noqa: E402
 
 BALANCE = 1000
 CHUNK_ROWS = 1000
-COLLECTED_SECONDS = 4
-"""With a snapshot age of 1 s, a table server has begun to remove the old versions of a commit within this time."""
-EMBEDDED_AGE_SECONDS = 60
-"""The snapshot age of an embedded sequencer, which no flag changes."""
+COPY_ROWS = 100_000
+DUE_MARGIN_SECONDS = 1.3
+"""Old versions become due for removal after the snapshot age and this time: a margin for clocks, and the sequencer's sampling."""
+WAKE_SECONDS, WAKES = 0.5, 5
+"""A table server that commits this often looks for old versions within these wakes. An idle one looks only every 10 s."""
+DEFAULT_AGE_SECONDS = 60
+POSTGRES_PROGRAMS = max(Path("/usr/lib/postgresql").glob("*/bin"), default=Path())
+"""Debian keeps them outside the PATH. Elsewhere this path is empty, and the PATH is searched."""
+RANDOM_TEXT = base64.b64encode(random.randbytes(3 << 20)).decode()
+"""The source of values. It is long enough that a store cannot compress repeated parts away."""
 UNPRIVILEGED: dict[str, Any] = {"user": 65534, "group": 65534} if os.geteuid() == 0 else {}
 """PostgreSQL refuses to run as root."""
 
@@ -49,15 +56,16 @@ class Table(NamedTuple):
     def key(self, number: int) -> str:
         return f"{self.key_prefix}{number}"
 
-    def chunks(self) -> Iterator[list[str]]:
+    def chunks(self, rows: int = CHUNK_ROWS) -> Iterator[list[str]]:
         """All keys."""
-        for start in range(0, self.rows, CHUNK_ROWS):
-            yield [self.key(number) for number in range(start, min(start + CHUNK_ROWS, self.rows))]
+        for start in range(0, self.rows, rows):
+            yield [self.key(number) for number in range(start, min(start + rows, self.rows))]
 
     def opening_value(self) -> str:
         if not self.value_bytes:
             return str(BALANCE)
-        return f"{BALANCE} {base64.b64encode(random.randbytes(self.value_bytes)).decode()}"[: self.value_bytes]
+        start = int(random.random() * (len(RANDOM_TEXT) - self.value_bytes))
+        return f"{BALANCE} {RANDOM_TEXT[start : start + self.value_bytes]}"[: self.value_bytes]
 
 
 ACCOUNTS = Table("accounts", "account:", 100_000)
@@ -101,14 +109,13 @@ class Postgres(kit.Process, kit.Listener):
         os.chown(directory, UNPRIVILEGED.get("user", -1), -1)
         super().__init__(directory / "postgres.log")
         self.address = kit.reserved_address()
-        self._programs = max(Path("/usr/lib/postgresql").glob("*/bin"), default=Path())  # Otherwise those on the PATH.
 
     def start(self) -> None:
         options = {"cwd": self.log.parent, **UNPRIVILEGED}
         initdb = "-D data -U bench -A trust -E UTF8 --no-locale --no-sync".split()
-        subprocess.run([self._programs / "initdb", *initdb], check=True, stdout=subprocess.DEVNULL, **options)
+        subprocess.run([POSTGRES_PROGRAMS / "initdb", *initdb], check=True, stdout=subprocess.DEVNULL, **options)
         settings = f"-D data -h {self.host} -p {self.port} -c unix_socket_directories= -c autovacuum=off".split()
-        self.spawn(self._programs / "postgres", *settings, **options).says("ready to accept")
+        self.spawn(POSTGRES_PROGRAMS / "postgres", *settings, **options).says("ready to accept")
 
     def __exit__(self, *_: object) -> None:
         if hasattr(self, "process"):
@@ -116,7 +123,7 @@ class Postgres(kit.Process, kit.Listener):
 
     def ask(self, statement: str, text: str = "") -> str:
         """The statement gets `text` as its standard input."""
-        return subprocess.check_output([self._programs / "psql", "-XAtqc", statement, self.url()], input=text, text=True)
+        return subprocess.check_output([POSTGRES_PROGRAMS / "psql", "-XAtqc", statement, self.url()], input=text, text=True)
 
     def url(self) -> str:
         return f"postgres://bench@{self.address}/postgres?sslmode=disable"
@@ -137,23 +144,54 @@ class Accounts(ABC):
     kind: str
     """The first argument of the Go program."""
     address: str
+    due_seconds = 0.0
+    """After a write, the time until the servers may do the last of the work that they have deferred."""
     _processes: dict[str, list[kit.Process]]
+    """By kind. Each kind calls only the kinds that follow it."""
 
-    def cpu_seconds(self) -> dict[str, float]:
-        return {name: cpu_seconds(*processes) for name, processes in self._processes.items()}
+    def process_ids(self) -> dict[str, list[int]]:
+        return {name: [each.process.pid for each in processes] for name, processes in self._processes.items()}
+
+    def _all_processes(self) -> list[kit.Process]:
+        return [process for group in self._processes.values() for process in group]
+
+    def clocks(self) -> Figures:
+        """The seconds of CPU time of each kind of server process and of all of them, and the time."""
+        cpu = {name: cpu_seconds(*processes) for name, processes in self._processes.items()}
+        return cpu | {"servers": sum(cpu.values()), "time": time.monotonic()}
+
+    def since(self, start: Figures) -> Figures:
+        """How far the `clocks` have advanced."""
+        return {name: value - start[name] for name, value in self.clocks().items()}
+
+    def idle_processors(self, seconds: float) -> Figures:
+        """The share of a processor that each kind of process uses without a load."""
+        start = self.clocks()
+        time.sleep(seconds)
+        idle = self.since(start)
+        return {name: used / idle["time"] for name, used in idle.items() if name != "time"}
 
     def wait_until_idle(self, seconds: float) -> None:
         """Waits until the servers have used less than a tenth of a processor for this long."""
-        processes = [process for group in self._processes.values() for process in group]
+        kit.wait_until("the servers are idle", lambda: self.idle_processors(seconds)["servers"] < 0.1, 600)
 
-        def is_idle() -> bool:
-            before = cpu_seconds(*processes)
-            time.sleep(seconds)
-            return cpu_seconds(*processes) - before < seconds / 10
+    def pause(self) -> None:
+        """Stops all processes, each before those that it calls."""
+        for process in self._all_processes():
+            send_to_family(process, signal.SIGSTOP)
 
-        kit.wait_until("the servers are idle", is_idle, 600)
+    def resume(self) -> None:
+        for process in reversed(self._all_processes()):
+            send_to_family(process, signal.SIGCONT)
+
+    def finish(self, written_at: float | None = None) -> None:
+        """Waits for the end of all work that the servers have deferred. The last write was just now, or at this monotonic time."""
+        waited = 0 if written_at is None else time.monotonic() - written_at
+        time.sleep(max(0, self.due_seconds - waited))
+        self._finish_due_work()
 
     def load(self, table: Table) -> None:
+        """Writes every row with its opening balance. Before the first transfer, a further call overwrites every row."""
         for keys in table.chunks():
             self._write(table, [(key, table.opening_value()) for key in keys])
 
@@ -169,8 +207,7 @@ class Accounts(ABC):
     def _read(self, table: Table, keys: list[str]) -> Any: ...
 
     @abstractmethod
-    def finish(self) -> None:
-        """Waits for the end of the work that the servers have deferred after writes."""
+    def _finish_due_work(self) -> None: ...
 
 
 class InRedis(Accounts):
@@ -191,7 +228,7 @@ class InRedis(Accounts):
         """A number that grows by one with each transfer."""
         return self._store.info("cmdstat_mset:calls")
 
-    def finish(self) -> None:
+    def _finish_due_work(self) -> None:
         self._store.finish()
 
 
@@ -201,10 +238,16 @@ class InPostgres(Accounts):
     def __init__(self, stack: contextlib.ExitStack, directory: Path) -> None:
         self._store = started(stack, Postgres(directory / "postgres-alone"))
         self.address, self._processes = self._store.url(), {"stores": [self._store]}
+        self._tables: set[str] = set()
 
     def load(self, table: Table) -> None:
+        if table.name in self._tables:  # COPY cannot overwrite rows.
+            self._store.ask(f"UPDATE {table.name} SET value = value")
+            return
+        self._tables.add(table.name)
         self._store.ask(f"CREATE TABLE {table.name} (key text PRIMARY KEY, value text NOT NULL) WITH (fillfactor = 90)")
-        self._write(table, [(key, table.opening_value()) for keys in table.chunks() for key in keys])
+        for keys in table.chunks(COPY_ROWS):
+            self._write(table, [(key, table.opening_value()) for key in keys])
         self._store.ask(f"ANALYZE {table.name}")
 
     def _write(self, table: Table, rows: Rows) -> None:
@@ -213,12 +256,12 @@ class InPostgres(Accounts):
     def _read(self, table: Table, keys: list[str]) -> Any:
         return self._store.ask(f"SELECT value FROM {table.name} WHERE key = ANY('{{{','.join(keys)}}}')").splitlines()
 
-    def finish(self) -> None:
+    def _finish_due_work(self) -> None:
         self._store.finish()
 
 
 class InTables(Accounts):
-    """A table server with these options. With none, it is the default server, whose sequencer and store are embedded."""
+    """A table server with these options."""
 
     kind = "tables"
 
@@ -241,16 +284,26 @@ class InTables(Accounts):
         for keys in table._replace(rows=min(table.rows, rows_max)).chunks():
             self._read(table, keys)
 
-    def finish(self) -> None:
-        """An embedded server removes its old versions only after `EMBEDDED_AGE_SECONDS`, which this does not wait for."""
-        time.sleep(0.5)  # The longest pause before it writes commits to its store.
-        self.wait_until_idle(0.1)
+    def _finish_due_work(self) -> None:
+        def is_idle_although_awake() -> bool:
+            start = self.clocks()
+            for _ in range(WAKES):
+                self.load(Table("wake", "", 1))
+                time.sleep(WAKE_SECONDS)
+            used = self.since(start)
+            return used["servers"] < used["time"] / 10
 
-    def remove_due_versions(self) -> None:
-        """Waits until the server has removed all old versions that are beyond the snapshot age."""
-        wake = Table("wake", "", 1)
-        self.load(wake)  # After a commit the server looks for them at once. An idle server looks only every 10 s.
-        self.wait_until_idle(COLLECTED_SECONDS)
+        kit.wait_until("the old versions are removed", is_idle_although_awake, 600)
+
+
+class Embedded(InTables):
+    """A table server with its own sequencer and store. The snapshot age is 1 s, unless the binary has no flag for that."""
+
+    def __init__(self, stack: contextlib.ExitStack, directory: Path, binary: Path) -> None:
+        directory.mkdir()
+        has_flag = "--snapshot-age-secs" in subprocess.check_output([binary, "tables", "serve", "--help"], text=True)
+        super().__init__(stack, directory, binary, *(["--snapshot-age-secs", "1"] if has_flag else []))
+        self.due_seconds = (1 if has_flag else DEFAULT_AGE_SECONDS) + DUE_MARGIN_SECONDS
 
 
 class OnStores(InTables):
@@ -265,6 +318,7 @@ class OnStores(InTables):
         snapshot_age_secs: int = 1,
     ) -> None:
         self._stores = stores
+        self.due_seconds = snapshot_age_secs + DUE_MARGIN_SECONDS
         directory.mkdir(exist_ok=True)
         options = "--admin", "off", "--snapshot-age-secs", str(snapshot_age_secs)
         self._sequencer = stack.enter_context(kit.Server(binary, directory / "sequencer", *options).start())
@@ -281,10 +335,10 @@ class OnStores(InTables):
         """A number that grows by one with each transfer."""
         return int(self._feed()["end"].split(":")[1])
 
-    def finish(self) -> None:
-        time.sleep(COLLECTED_SECONDS)
-        kit.wait_until("the stores have all commits", lambda: not self._feed()["bytes"], 120)
-        self.wait_until_idle(0.1)
+    def _finish_due_work(self) -> None:
+        # The commits that wake the server stay in the feed for a while, but they are small.
+        kit.wait_until("the stores have all commits", lambda: self._feed()["bytes"] < 4096, 120)
+        super()._finish_due_work()
         for store in self._stores:
             store.finish()
 
@@ -292,3 +346,10 @@ class OnStores(InTables):
 def on_three_redis(stack: contextlib.ExitStack, directory: Path, binary: Path, snapshot_age_secs: int = 1) -> OnStores:
     stores = [started(stack, Redis(directory / f"store-{number}")) for number in range(3)]
     return OnStores(stack, directory, binary, stores, snapshot_age_secs)
+
+
+@contextlib.contextmanager
+def data_directory(parent: Path) -> Iterator[Path]:
+    with tempfile.TemporaryDirectory(prefix="seriatim-bench-", dir=parent.resolve()) as data:
+        os.chmod(data, 0o755)  # Under root, PostgreSQL runs as another user.
+        yield Path(data)

@@ -12,7 +12,6 @@ import asyncio
 import contextlib
 import os
 import random
-import re
 import resource
 import sys
 import tempfile
@@ -21,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from accounts import ACCOUNTS, ROOT, OnStores, on_three_redis
+from perf.rounds import memory_mib
 
 from seriatim import aio
 
@@ -38,8 +38,8 @@ async def measure(accounts: OnStores, arguments: argparse.Namespace) -> float:
     process = Path(f"/proc/{accounts.server.process.pid}")
 
     def report(when: str, connections: int) -> float:
-        status, files = (process / "status").read_text(), len(os.listdir(process / "fd"))
-        now, peak = (int(re.findall(rf"{name}:\s*(\d+)", status)[0]) / 1024 for name in ("VmRSS", "VmHWM"))
+        files = len(os.listdir(process / "fd"))
+        now, peak = memory_mib(accounts.server, "VmRSS"), memory_mib(accounts.server, "VmHWM")
         print(f"{when}: {now:.0f} MiB resident, peak {peak:.0f} MiB, {files} open files", flush=True)
         if files < connections:
             sys.exit("the table server has closed connections")

@@ -173,7 +173,8 @@ def redis(log: Path, *options: object, program: str = "redis-server") -> Process
 
 
 @functools.cache
-def _recent_redis() -> str:
+def recent_redis() -> str:
+    """The path of a Redis or Valkey of version 7.2 or later."""
     return subprocess.check_output([Path(__file__).resolve().parents[2] / ".ci/redis-server"], text=True).strip()
 
 
@@ -187,7 +188,7 @@ class Store(Process, Listener):
 
     def start(self) -> Store:
         options = "--bind", self.host, "--port", self.port, "--appendonly", "yes", "--appendfsync", self._sync
-        self.process = redis(self.log, *options, program=_recent_redis()).process
+        self.process = redis(self.log, *options, program=recent_redis()).process
         return self
 
 
