@@ -238,8 +238,8 @@ class Run:
         for place in self.places(CELLS):
             accounts = start_servers(stack, data, self.settings, place)
             self.sides[place] = Side(stack, place.name(), accounts)
-            ids = (f"{kind} pid {' '.join(map(str, ids))}" for kind, ids in accounts.process_ids().items())
-            progress(f"{place.name()}: {', '.join(ids)}")
+            processes = (f"{kind} pid {' '.join(map(str, ids))}" for kind, ids in accounts.process_ids().items())
+            progress(f"{place.name()}: {', '.join(processes)}")
 
     def load_tables(self) -> None:
         written_at: dict[Side, float] = {}
