@@ -21,7 +21,7 @@ const SCRIPT: &str = "perf/clients/tables.py";
 /// Measure tables through the Go client, in turn with Valkey and PostgreSQL alone; exit code 3 if a balance is wrong
 ///
 /// The command starts its own servers, and prints their process IDs. It needs a checkout of the source, Python 3, Go,
-/// PostgreSQL, and Valkey or Redis 7.2. Work that a side defers is charged to it, and never runs in another side's turn.
+/// PostgreSQL, and Valkey or Redis 7.2. Work that a side defers is charged to it, and never runs in another's turn.
 #[derive(Args)]
 pub struct TablesArgs {
     /// What to measure [default: all]
@@ -31,7 +31,8 @@ pub struct TablesArgs {
     #[arg(long, value_enum, value_name = "SETUP,...", value_delimiter = ',')]
     setups: Vec<Setup>,
     /// Number of goroutines, each making one call at a time
-    #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "64,1", value_parser = value_parser!(u16).range(1..=1024))]
+    #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "64,1")]
+    #[arg(value_parser = value_parser!(u16).range(1..=1024))]
     callers: Vec<u16>,
     /// Number of rows in the large table, each of 400 bytes. The targets apply only to the default
     #[arg(long, value_name = "N", default_value_t = 500_000, value_parser = value_parser!(u32).range(1000..))]
@@ -51,7 +52,7 @@ pub struct TablesArgs {
     /// Leave out the stores alone, and so the ratios and the targets
     #[arg(long)]
     no_baseline: bool,
-    /// Wait for all deferred work after each turn, and not only after the last round. This is slow, and checks the method
+    /// Wait for all deferred work after each turn, not only after the last round. This is slow, and checks the method
     #[arg(long)]
     finish_each_turn: bool,
     /// The checkout of the source
