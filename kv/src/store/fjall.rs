@@ -32,7 +32,9 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `fjall.rs` | opening the store; keys and values; reads and scans; the calls of a direct database |
+//! | `fjall.rs` | opening the store; keys and values; reading a row; the calls of a direct database |
+//! | `fjall/scan.rs` | reading a page of rows |
+//! | `fjall/gaps.rs` | remembering ranges without keys, so that scans skip removed keys and large values |
 //! | `fjall/writes.rs` | writing within fjall's limits on keys, values and memtables |
 //! | `fjall/partitions.rs` | the keys, locks and calls of a logged database |
 //! | `fjall/convert.rs` | turning a direct store into a logged store |
@@ -53,6 +55,7 @@ mod durable;
 mod error;
 mod fence;
 mod files;
+mod gaps;
 mod journal;
 mod keyspace;
 mod mark;
@@ -60,10 +63,11 @@ mod partitions;
 #[cfg(feature = "embedded")]
 mod preview;
 mod recovery;
+mod scan;
 mod shared_sync;
 mod writes;
 
-use std::ops::{Bound, RangeInclusive};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError, RwLock};
 use std::time::Duration;
@@ -75,12 +79,13 @@ use seriatim_core::WritePointer;
 pub(crate) use self::database::open_database;
 use self::durable::Durable;
 pub use self::error::OpenError;
-use self::partitions::{DatabaseKind, Floors, LOCKS};
+use self::partitions::{DatabaseKind, Hints, LOCKS};
 use self::recovery::Verified;
+use self::scan::{Cursor, read_page};
 use self::shared_sync::{SharedSync, SyncError};
 use self::writes::KEY_BYTES_MAX;
 use super::partitions::{Partitions, StoreIsLogged};
-use super::{Budget, Durability, Location, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions};
+use super::{Budget, Durability, Location, Page, PageLimits, RowVersion, Store, StoreError, Version, Versions};
 use crate::db::fork::process_id;
 use crate::error::boxed::BoxError;
 use crate::lock;
@@ -101,9 +106,6 @@ const ANCHOR: [u8; 32] = [0xff; 32];
 
 /// The maximum number of removals that are written as one record of fjall's journal.
 const REMOVALS_PER_RECORD: usize = 256;
-/// The number of unwanted versions of one row that a scan skips one by one. At that number the scan seeks past the
-/// rest, so that a row with many versions does not slow it down.
-const SKIPS_BEFORE_SEEK: usize = 16;
 
 /// A store in a fjall database.
 pub struct FjallStore {
@@ -120,9 +122,8 @@ pub struct FjallStore {
     directory: PathBuf,
     kind: DatabaseKind,
     /// The locks that keep readers out of a partition while a change is written to it. Partition `n` uses the lock at
-    /// `n % LOCKS`. Each lock also guards the [`Floors`] of its partitions, which cache for some rows the write pointer
-    /// below which the row has no version.
-    locks: [RwLock<Floors>; LOCKS],
+    /// `n % LOCKS`. Each lock also guards the [`Hints`] about its partitions.
+    locks: [RwLock<Hints>; LOCKS],
     /// The mutexes that let only one thread at a time change an existing partition, indexed like `locks`. A writer
     /// holds its mutex while it prepares and writes the change, and takes it before the partition's entry in `locks`.
     writers: [Mutex<()>; LOCKS],
@@ -215,79 +216,16 @@ impl FjallStore {
         Ok(versions)
     }
 
-    /// Reads one page of the rows in `start..end`, each with its newest versions at or below `at_most`.
+    /// Reads one page of the rows in `start..end`, each with its newest versions at or below `at_most`. This is for
+    /// rows outside of the partitions, which have no lock and therefore no gaps.
     fn scan_rows(
         &self,
         start: &[u8],
         end: &[u8],
         at_most: WritePointer,
         limits: PageLimits,
-        mut budget: Budget,
     ) -> Result<Page, StoreError> {
-        let mut page = Page::default();
-        let mut from = start.to_vec();
-        // Each iteration of the outer loop seeks to `from`. The inner loop then reads on until the range ends, the page
-        // is full, or it has skipped so many versions of one row that another seek is cheaper.
-        'seek: while from.as_slice() < end {
-            let mut current_row: Vec<u8> = Vec::new();
-            // The numbers of versions of `current_row` that were added to the page, and that were passed over.
-            let mut taken = 0;
-            let mut skipped = 0;
-            for entry in self.rows.range::<&[u8], _>(key_bounds(&from, end)) {
-                let (key, value) = entry.into_inner().map_err(doubtful("scan rows"))?;
-                if *key == ANCHOR {
-                    continue;
-                }
-                let (row, pointer) = split(&key)?;
-                if row != current_row {
-                    current_row = row.to_vec();
-                    taken = 0;
-                    skipped = 0;
-                }
-                let is_too_new = pointer > at_most;
-                if is_too_new || taken == limits.versions.max(1) {
-                    skipped += 1;
-                    if !is_too_new && let Some(last) = page.rows.last_mut() {
-                        last.versions.more = true;
-                    }
-                    if skipped == SKIPS_BEFORE_SEEK {
-                        from = if is_too_new {
-                            // The seek stays within the row, and the loop then treats the row as new. That is right,
-                            // because the page has no version of the row yet.
-                            self::key(&current_row, at_most)
-                        } else {
-                            // The page has enough versions of this row. Go to the first key after its oldest possible
-                            // version.
-                            [current_row.as_slice(), &[0xff; POINTER_BYTES], &[0]].concat()
-                        };
-                        continue 'seek;
-                    }
-                    continue;
-                }
-                if page.rows.is_empty() && row == start {
-                    budget.admit_first();
-                }
-                let fits = budget.take(row, value.len());
-                if taken == 0 {
-                    if !fits || page.rows.len() >= limits.rows.max(1) {
-                        page.next = Some(current_row);
-                        return Ok(page);
-                    }
-                    page.rows.push(Row { row: current_row.clone(), versions: Versions::default() });
-                }
-                let last = page.rows.last_mut().expect("pushed with its first version");
-                if fits {
-                    last.versions.newest.push(Version { pointer, value: decode(&value)? });
-                    taken += 1;
-                } else {
-                    last.versions.more = true;
-                    // The page has no bytes left. Count the row as complete, so that its older versions are skipped.
-                    taken = limits.versions;
-                }
-            }
-            break;
-        }
-        Ok(page)
+        read_page(Cursor::new(&self.rows, None, start, end), at_most, limits, Budget::page())
     }
 
     /// Refuses a call of [`Store`] in a forked child, and in a store that belongs to a logged database.
@@ -360,7 +298,7 @@ impl Store for FjallStore {
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
         self.check_direct("scan rows")?;
-        self.scan_rows(start, end, at_most, limits, Budget::page())
+        self.scan_rows(start, end, at_most, limits)
     }
 
     fn store_location(&self) -> Location {
@@ -412,17 +350,6 @@ fn doubtful<E: Into<BoxError>>(action: &'static str) -> impl FnOnce(E) -> StoreE
 /// The fjall key of one version of a row. The pointer is inverted, so that newer versions sort first.
 fn key(row: &[u8], pointer: WritePointer) -> Vec<u8> {
     [row, &(!pointer.0).to_be_bytes()].concat()
-}
-
-/// The bounds for the keys in `start..end`, in a form that fjall accepts.
-///
-/// A bound that is longer than fjall's longest key is cut to that length. No stored key lies between the cut bound and
-/// the original, so the range keeps its keys if a cut start is excluded and a cut end is included.
-fn key_bounds<'k>(start: &'k [u8], end: &'k [u8]) -> (Bound<&'k [u8]>, Bound<&'k [u8]>) {
-    let cut = |bound: &'k [u8]| (bound.len() > KEY_BYTES_MAX).then(|| &bound[..KEY_BYTES_MAX]);
-    let lower = cut(start).map_or(Bound::Included(start), Bound::Excluded);
-    let upper = cut(end).map_or(Bound::Excluded(end), Bound::Included);
-    (lower, upper)
 }
 
 /// Splits a fjall key into the row and the write pointer of the version.

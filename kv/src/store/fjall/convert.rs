@@ -12,13 +12,13 @@ use std::sync::PoisonError;
 
 use seriatim_core::WritePointer;
 
-use super::partitions::{PARTITION_ROWS, header_key, manifest_key};
+use super::partitions::{Hints, PARTITION_ROWS, header_key, manifest_key};
 use super::{ANCHOR, FjallStore, REMOVALS_PER_RECORD, doubtful, encode, fence};
 use crate::lock;
 use crate::store::partitions::convertible::action::{DROP_ASIDE, PUT_ASIDE, PUT_BACK, SCAN_ASIDE, SET_ASIDE};
 use crate::store::partitions::convertible::{Convertible, Room, Size};
 use crate::store::partitions::{Header, Partition};
-use crate::store::{Budget, Page, PageLimits, RESERVED, Store, StoreError, Write};
+use crate::store::{Page, PageLimits, RESERVED, Store, StoreError, Write};
 
 /// An estimate of the bytes that one version takes in fjall's table files, in addition to its row and its value.
 const VERSION_BYTES: u64 = 24;
@@ -75,8 +75,8 @@ impl Convertible for FjallStore {
         if self.header(PUT_BACK, partitions[0])? != Some(header) {
             return Ok(());
         }
-        for floors in &mut all {
-            floors.clear();
+        for hints in &mut all {
+            **hints = Hints::default();
         }
         self.remove_range(PUT_BACK, vec![PARTITION_ROWS]..vec![PARTITION_ROWS + 1], &mut drop)?;
         let mut batch = self.database.batch();
@@ -105,7 +105,7 @@ impl Convertible for FjallStore {
         let partitions_end = &[PARTITION_ROWS + 1][..];
         let rest = (start < partitions_end && partitions_end < end).then(|| partitions_end.to_vec());
         let page_end = if start < partitions_end { end.min(partitions_start) } else { end };
-        let page = self.scan_rows(start, page_end, at_most, limits, Budget::page())?;
+        let page = self.scan_rows(start, page_end, at_most, limits)?;
         Ok(Page { next: page.next.or(rest), ..page })
     }
 

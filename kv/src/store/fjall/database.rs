@@ -33,7 +33,7 @@ use crate::identity::guard::check_before_start;
 use crate::sequencer::registry::Entries;
 use crate::store::memory::MemoryStore;
 use crate::store::partitions::Header;
-use crate::store::{Budget, Durability, Store, StoreError};
+use crate::store::{Durability, Store, StoreError};
 
 const BOOKMARK_PREFIX: &str = "fjall/";
 const STORE_HAS_DATA: &str = "the store beside it has data";
@@ -77,9 +77,7 @@ pub(crate) fn open_database(directory: &Path, options: &Options) -> Result<(Fjal
             // cannot always be read beforehand, for example on a full disk. A refusal here still leaves the log
             // unchanged.
             if store.kind.is_logged() {
-                let headers = headers_in(|start, end, limits| {
-                    store.scan_rows(start, end, WritePointer::MAX, limits, Budget::page())
-                })?;
+                let headers = headers_in(|start, end, limits| store.scan_rows(start, end, WritePointer::MAX, limits))?;
                 check_positions(&headers, state, &log_path)?;
             } else {
                 check_before_start(&store, state)?;

@@ -20,11 +20,13 @@
 use std::collections::{BTreeMap, HashMap};
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use fjall::Keyspace;
 use seriatim_core::WritePointer;
 
+use super::gaps::Gaps;
+use super::scan::{Cursor, read_page};
 use super::{ANCHOR, FjallStore, TOMBSTONE, decode, doubtful, encode, fence, key};
 use crate::lock;
 use crate::store::partitions::convertible::Convertible;
@@ -51,7 +53,15 @@ const FLOORS_MAX: usize = 256;
 ///
 /// fjall's iterators step over each removed key until a compaction drops it. Reads and removals stop at the floor
 /// instead. Without that, a row that is written often would get slower with every removal.
-pub(super) type Floors = HashMap<Arc<[u8]>, WritePointer>;
+type Floors = HashMap<Arc<[u8]>, WritePointer>;
+
+/// What is kept in memory about the partitions that share a lock. All of it only saves work, and may be forgotten.
+/// Readers add to the parts that have a mutex, while they share the lock.
+#[derive(Default)]
+pub(super) struct Hints {
+    floors: Floors,
+    gaps: Mutex<Gaps>,
+}
 
 /// Whether the store belongs to a direct or a logged database. A store that was opened without the manifest of a logged
 /// database stays undecided until its first write. Relaxed ordering is enough, because the value guards no other
@@ -131,7 +141,7 @@ pub(super) fn headers_in(
 }
 
 impl FjallStore {
-    fn partition_lock(&self, partition: Partition) -> &RwLock<Floors> {
+    fn partition_lock(&self, partition: Partition) -> &RwLock<Hints> {
         &self.locks[usize::from(partition) % LOCKS]
     }
 
@@ -167,18 +177,21 @@ impl FjallStore {
     /// rows match the header.
     fn answer(&self, action: &'static str, partition: Partition, query: &Query) -> Result<Answer, StoreError> {
         self.check_process(action)?;
-        let floors = self.partition_lock(partition).read().unwrap_or_else(PoisonError::into_inner);
+        let hints = self.partition_lock(partition).read().unwrap_or_else(PoisonError::into_inner);
         let Some(header) = self.header(action, partition)? else { return Ok(Answer::default()) };
         let stored = |row| stored_row(partition, row);
         let page = match query {
             Query::Header => Page::default(),
             Query::Row { row, at_most, limit } => {
                 let stored = stored(row);
-                let at_least = floors.get(&stored[..]).map_or(WritePointer(0), |floor| *floor.min(at_most));
+                let at_least = hints.floors.get(&stored[..]).map_or(WritePointer(0), |floor| *floor.min(at_most));
                 row_page(row, self.read_row(&stored, at_least..=*at_most, (*limit).max(1), Budget::page())?)
             }
             Query::Range { start, end, at_most, limits, share } => {
-                let page = self.scan_rows(&stored(start), &stored(end), *at_most, *limits, Budget::of_share(*share))?;
+                let start = stored(start);
+                let end = stored(end);
+                let cursor = Cursor::new(&self.rows, Some(&hints.gaps), &start, &end);
+                let page = read_page(cursor, *at_most, *limits, Budget::of_share(*share))?;
                 without_prefix(page, PREFIX_BYTES)
             }
         };
@@ -198,19 +211,23 @@ impl FjallStore {
         self.check_process(action)?;
         let _writer = lock(&self.writers[usize::from(partition) % LOCKS]);
         let Some(old) = self.header(action, partition)? else { return Ok(None) };
-        let floors = self.partition_lock(partition).read().unwrap_or_else(PoisonError::into_inner).clone();
+        let floors = self.partition_lock(partition).read().unwrap_or_else(PoisonError::into_inner).floors.clone();
         let mut changes = Changes { rows: &self.rows, partition, values: BTreeMap::new(), floors };
         let new = change(old, &mut changes)?;
-        let mut floors = self.partition_lock(partition).write().unwrap_or_else(PoisonError::into_inner);
+        let mut hints = self.partition_lock(partition).write().unwrap_or_else(PoisonError::into_inner);
         // If the write below fails, it may or may not have taken effect, so it is unknown below which write pointer
         // (floor) each row has no version. The cache of floors therefore stays empty until the write has succeeded.
-        floors.clear();
+        hints.floors.clear();
         if new != old || !changes.values.is_empty() {
             let mut batch = self.database.batch();
+            let gaps = hints.gaps.get_mut().unwrap_or_else(PoisonError::into_inner);
             for (key, value) in changes.values {
-                match value {
-                    Some(value) => batch.insert(&self.rows, key, value),
-                    None => batch.remove(&self.rows, key),
+                if let Some(value) = value {
+                    gaps.note_put(&key);
+                    batch.insert(&self.rows, key, value);
+                } else {
+                    gaps.note_removal(&key);
+                    batch.remove(&self.rows, key);
                 }
             }
             // The header is written even if it is unchanged. This insert keeps the record's sequence number in fjall's
@@ -219,7 +236,7 @@ impl FjallStore {
             batch.insert(&self.rows, header_key(partition), encode(Some(&new.encode())));
             self.write_batch(action, batch)?;
         }
-        *floors = changes.floors;
+        hints.floors = changes.floors;
         Ok(Some(new))
     }
 }

@@ -1,0 +1,374 @@
+//! Reads a page of the rows in a range. In a partition, the scan uses and adds to the known [gaps](super::gaps).
+//!
+//! A table's rows are spread over all partitions, so a scan of large values asks every partition for each value that it
+//! returns. All but one partition only have to name their next row. With gaps they do that from memory, and a value is
+//! read twice: once to learn its key, and once to return it. Reading it only once would mean holding the next value of
+//! every partition in memory.
+
+use std::ops::Bound;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use fjall::{Keyspace, Slice};
+use seriatim_core::WritePointer;
+
+use super::gaps::{Ahead, Gaps};
+use super::writes::KEY_BYTES_MAX;
+use super::{ANCHOR, POINTER_BYTES, decode, doubtful, key, split};
+use crate::lock;
+use crate::store::{Budget, Page, PageLimits, Row, StoreError, Version, Versions};
+
+const SCAN: &str = "scan rows";
+/// The number of unwanted versions of one row that a scan skips one by one. At that number the scan seeks past the
+/// rest, so that a row with many versions does not slow it down.
+const SKIPS_BEFORE_SEEK: usize = 16;
+/// The length from which a value is large. fjall's cache holds the next few smaller values of all partitions.
+const LARGE_BYTES: usize = 128 << 10;
+/// The bytes of large values after which [`Cursor::survey`] stops. The partition's writer waits for a survey.
+const SURVEY_BYTES: usize = 16 << 20;
+/// The time from which a search for the next key is worth a gap. fjall does not tell how many removed keys it has
+/// stepped over, so only the time shows that. A search that was slow for another reason leaves a harmless gap.
+const SLOW_SEARCH: Duration = Duration::from_micros(50);
+
+/// Reads one page of the rows in the cursor's range, each with its newest versions at or below `at_most`.
+pub(super) fn read_page(
+    mut cursor: Cursor<'_>,
+    at_most: WritePointer,
+    limits: PageLimits,
+    mut budget: Budget,
+) -> Result<Page, StoreError> {
+    let versions_max = limits.versions.max(1);
+    let mut page = Page::default();
+    let mut current_row: Vec<u8> = Vec::new();
+    // The numbers of versions of `current_row` that were added to the page, and that were passed over.
+    let mut taken = 0;
+    let mut skipped = 0;
+    while let Some(entry) = cursor.next_entry().map_err(doubtful(SCAN))? {
+        if *entry.key == ANCHOR {
+            continue;
+        }
+        let (row, pointer) = split(&entry.key)?;
+        if row != current_row {
+            row.clone_into(&mut current_row);
+            taken = 0;
+            skipped = 0;
+        }
+        let is_too_new = pointer > at_most;
+        if is_too_new || taken == versions_max {
+            skipped += 1;
+            if !is_too_new && let Some(last) = page.rows.last_mut() {
+                last.versions.more = true;
+            }
+            if skipped == SKIPS_BEFORE_SEEK {
+                skipped = 0;
+                if is_too_new {
+                    cursor.seek(key(row, at_most));
+                } else {
+                    // The page has enough versions of this row. Go to the first key after its oldest possible version.
+                    cursor.seek([row, &[0xff; POINTER_BYTES], &[0]].concat());
+                }
+            }
+            continue;
+        }
+        if page.rows.is_empty() && row == cursor.start {
+            budget.admit_first();
+        }
+        let fits = budget.take(row, entry.value_bytes);
+        if taken == 0 {
+            if !fits || page.rows.len() >= limits.rows.max(1) {
+                page.next = Some(current_row);
+                break;
+            }
+            page.rows.push(Row { row: row.to_vec(), versions: Versions::default() });
+        }
+        let last = page.rows.last_mut().expect("pushed with its first version");
+        if fits {
+            last.versions.newest.push(Version { pointer, value: decode(&cursor.value_of(entry)?)? });
+            taken += 1;
+        } else {
+            last.versions.more = true;
+            // The page has no bytes left. Count the row as complete, so that its older versions are skipped.
+            taken = versions_max;
+        }
+    }
+    Ok(page)
+}
+
+/// A key that a [`Cursor`] has found.
+struct Entry {
+    key: Slice,
+    value_bytes: usize,
+    /// `None` if the key was known from a gap, so that its value has not been read.
+    value: Option<Slice>,
+}
+
+/// The kind of value at the key that a [`Cursor`] has found last.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Previous {
+    NotLarge,
+    LargeFromFjall,
+    LargeFromGap,
+}
+
+/// An iterator of fjall that ends at the next known gap, or at the end of the cursor's range.
+struct Stretch {
+    entries: fjall::Iter,
+    next_gap: Option<Vec<u8>>,
+}
+
+/// Goes through the keys in `start..end`.
+pub(super) struct Cursor<'a> {
+    rows: &'a Keyspace,
+    gaps: Option<&'a Mutex<Gaps>>,
+    start: &'a [u8],
+    end: &'a [u8],
+    /// The lowest key that the cursor has not passed.
+    position: Vec<u8>,
+    stretch: Option<Stretch>,
+    previous: Previous,
+    /// Whether the search for the current key has jumped over a gap.
+    has_jumped: bool,
+}
+
+impl<'a> Cursor<'a> {
+    /// A caller that passes `gaps` must share the lock of the range's partition for as long as the cursor lives.
+    pub fn new(rows: &'a Keyspace, gaps: Option<&'a Mutex<Gaps>>, start: &'a [u8], end: &'a [u8]) -> Cursor<'a> {
+        let position = start.to_vec();
+        Cursor { rows, gaps, start, end, position, stretch: None, previous: Previous::NotLarge, has_jumped: false }
+    }
+
+    fn seek(&mut self, position: Vec<u8>) {
+        self.position = position;
+        self.stretch = None;
+    }
+
+    fn value_of(&self, entry: Entry) -> Result<Slice, StoreError> {
+        if let Some(value) = entry.value {
+            return Ok(value);
+        }
+        let value = self.rows.get(&entry.key).map_err(doubtful(SCAN))?;
+        value.ok_or_else(|| StoreError::Corrupt { what: "key of a large value", bytes: entry.key.to_vec() })
+    }
+
+    fn next_entry(&mut self) -> fjall::Result<Option<Entry>> {
+        if self.previous == Previous::LargeFromGap && matches!(self.ahead(&self.position), Ahead::Unknown { .. }) {
+            self.survey()?;
+        }
+        self.advance()
+    }
+
+    /// Notes the keys of the next large values as gaps, once a scan has used up the known keys. An iterator of fjall
+    /// reads two values beyond the value that it returns, so learning one key at a time would read each value thrice.
+    fn survey(&self) -> fjall::Result<()> {
+        let mut scout = Cursor::new(self.rows, self.gaps, &self.position, self.end);
+        scout.previous = self.previous;
+        let mut bytes = 0;
+        while bytes < SURVEY_BYTES
+            && let Some(entry) = scout.advance()?
+            && entry.value_bytes >= LARGE_BYTES
+        {
+            bytes += entry.value_bytes;
+        }
+        Ok(())
+    }
+
+    /// Moves past the next key and returns it. Notes the range before that key as a gap, if it was costly to cross.
+    fn advance(&mut self) -> fjall::Result<Option<Entry>> {
+        if self.position.as_slice() >= self.end {
+            return Ok(None);
+        }
+        let began = self.gaps.map(|_| Instant::now());
+        self.has_jumped = false;
+        let found = self.search()?;
+        let large_bytes = found.as_ref().map(|entry| entry.value_bytes).filter(|bytes| *bytes >= LARGE_BYTES);
+        let is_beside_large = large_bytes.is_some() || self.previous != Previous::NotLarge;
+        if let Some(gaps) = self.gaps
+            && (is_beside_large || self.has_jumped || began.is_some_and(|began| began.elapsed() >= SLOW_SEARCH))
+        {
+            let gap_end = found.as_ref().map_or(self.end, |entry| entry.key.as_slice());
+            lock(gaps).note_gap(&self.position, gap_end, large_bytes);
+        }
+        let Some(entry) = found else { return Ok(None) };
+        self.previous = match (large_bytes, &entry.value) {
+            (None, _) => Previous::NotLarge,
+            (Some(_), Some(_)) => Previous::LargeFromFjall,
+            (Some(_), None) => Previous::LargeFromGap,
+        };
+        entry.key.as_slice().clone_into(&mut self.position);
+        self.position.push(0);
+        Ok(Some(entry))
+    }
+
+    /// Finds the first key from `self.position` on, by taking turns between fjall's iterators and the known gaps.
+    fn search(&mut self) -> fjall::Result<Option<Entry>> {
+        // The key before which the search has found nothing, once that is beyond `self.position`.
+        let mut reached: Option<Vec<u8>> = None;
+        loop {
+            if let Some(stretch) = &mut self.stretch {
+                if let Some(found) = stretch.entries.next() {
+                    let (key, value) = found.into_inner()?;
+                    return Ok(Some(Entry { key, value_bytes: value.len(), value: Some(value) }));
+                }
+                let Some(next_gap) = stretch.next_gap.take() else { return Ok(None) };
+                reached = Some(next_gap);
+                self.stretch = None;
+            }
+            let from = reached.as_deref().unwrap_or(&self.position);
+            if from >= self.end {
+                return Ok(None);
+            }
+            match self.ahead(from) {
+                Ahead::Large { key, value_bytes } => {
+                    let is_in_range = key.as_slice() < self.end;
+                    return Ok(is_in_range.then(|| Entry { key: key.into(), value_bytes, value: None }));
+                }
+                Ahead::Gap { end } => {
+                    self.has_jumped = true;
+                    reached = Some(end);
+                }
+                Ahead::Unknown { next_gap } => {
+                    let next_gap = next_gap.filter(|start| start.as_slice() < self.end);
+                    let bounds = key_bounds(from, next_gap.as_deref().unwrap_or(self.end));
+                    let entries = self.rows.range::<&[u8], _>(bounds);
+                    self.stretch = Some(Stretch { entries, next_gap });
+                }
+            }
+        }
+    }
+
+    fn ahead(&self, position: &[u8]) -> Ahead {
+        self.gaps.map_or(Ahead::Unknown { next_gap: None }, |gaps| lock(gaps).ahead(position))
+    }
+}
+
+/// The bounds for the keys in `start..end`, in a form that fjall accepts.
+///
+/// A bound that is longer than fjall's longest key is cut to that length. No stored key lies between the cut bound and
+/// the original, so the range keeps its keys if a cut start is excluded and a cut end is included.
+fn key_bounds<'k>(start: &'k [u8], end: &'k [u8]) -> (Bound<&'k [u8]>, Bound<&'k [u8]>) {
+    let cut = |bound: &'k [u8]| (bound.len() > KEY_BYTES_MAX).then(|| &bound[..KEY_BYTES_MAX]);
+    let lower = cut(start).map_or(Bound::Included(start), Bound::Excluded);
+    let upper = cut(end).map_or(Bound::Excluded(end), Bound::Included);
+    (lower, upper)
+}
+
+#[cfg(test)]
+mod tests {
+    use fjall::{Database, KeyspaceCreateOptions};
+    use tempfile::TempDir;
+
+    use super::super::encode;
+    use super::*;
+
+    const VERSION: WritePointer = WritePointer(1);
+
+    /// A keyspace whose cache holds no block, with its gaps.
+    struct Fixture {
+        rows: Keyspace,
+        gaps: Mutex<Gaps>,
+        database: Database,
+        _directory: TempDir,
+    }
+
+    impl Fixture {
+        fn new() -> Fixture {
+            let directory = tempfile::tempdir().unwrap();
+            let database = Database::builder(&directory).cache_size(1024).open().unwrap();
+            let rows = database.keyspace("rows", KeyspaceCreateOptions::default).unwrap();
+            Fixture { rows, gaps: Mutex::default(), database, _directory: directory }
+        }
+
+        fn put(&self, row: &[u8], value: &[u8]) {
+            lock(&self.gaps).note_put(&key(row, VERSION));
+            self.rows.insert(key(row, VERSION), encode(Some(value))).unwrap();
+        }
+
+        fn remove(&self, row: &[u8]) {
+            lock(&self.gaps).note_removal(&key(row, VERSION));
+            self.rows.remove(key(row, VERSION)).unwrap();
+        }
+
+        fn scan(&self, start: &[u8], end: &[u8], share: Option<usize>) -> Page {
+            let cursor = Cursor::new(&self.rows, Some(&self.gaps), start, end);
+            read_page(cursor, VERSION, PageLimits::default(), Budget::of_share(share)).unwrap()
+        }
+    }
+
+    #[test]
+    fn removed_keys_are_stepped_over_only_once() {
+        let fixture = Fixture::new();
+        let mut batch = fixture.database.batch();
+        for job in 0..5_000_u16 {
+            batch.remove(&fixture.rows, key(&job.to_be_bytes(), VERSION));
+            batch.remove(&fixture.rows, key(&(20_000 + job).to_be_bytes(), VERSION));
+        }
+        batch.commit().unwrap();
+        let jobs = || {
+            let page = fixture.scan(&[0], &[0xff], None);
+            Vec::from_iter(page.rows.iter().map(|found| u16::from_be_bytes([found.row[0], found.row[1]])))
+        };
+        fixture.put(&10_000_u16.to_be_bytes(), b"job");
+        assert_eq!(jobs(), [10_000]);
+        // The gaps do not learn of these keys, so a scan returns them only if it visits the removed keys again.
+        for job in [2_500_u16, 22_500] {
+            fixture.rows.insert(key(&job.to_be_bytes(), VERSION), encode(None)).unwrap();
+        }
+        fixture.put(&10_001_u16.to_be_bytes(), b"job");
+        fixture.put(&10_002_u16.to_be_bytes(), b"job");
+        fixture.remove(&10_000_u16.to_be_bytes());
+        assert_eq!(jobs(), [10_001, 10_002]);
+    }
+
+    #[test]
+    fn scans_with_gaps_equal_scans_without() {
+        let fixture = Fixture::new();
+        let large = vec![0; LARGE_BYTES];
+        let mut random = fastrand::Rng::with_seed(1);
+        for _ in 0..600 {
+            let row = [random.u8(1..24)];
+            match random.u8(..6) {
+                0 => fixture.put(&row, &large),
+                1 => fixture.put(&row, b"small"),
+                2 | 3 => fixture.remove(&row),
+                _ => {}
+            }
+            let start = [random.u8(..24)];
+            let end = [random.u8(start[0]..26)];
+            let share = random.bool().then_some(100);
+            let cursor = Cursor::new(&fixture.rows, None, &start, &end);
+            let expected = read_page(cursor, VERSION, PageLimits::default(), Budget::of_share(share)).unwrap();
+            assert!(fixture.scan(&start, &end, share) == expected, "{start:?}..{end:?}");
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn scan_of_partitions_reads_a_large_value_twice() {
+        const PARTITIONS: u8 = 4;
+        const ROWS: u8 = 64;
+        let bytes_read = || -> usize {
+            let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+            counters.split_whitespace().nth(1).unwrap().parse().unwrap()
+        };
+        let fixture = Fixture::new();
+        let mut value = vec![0; LARGE_BYTES];
+        fastrand::fill(&mut value);
+        for row in 1..=ROWS {
+            fixture.put(&[row % PARTITIONS, row], &value);
+        }
+        fixture.rows.rotate_memtable_and_wait().unwrap();
+        let before = bytes_read();
+        let mut returned = Vec::new();
+        let mut next = Some(0);
+        while let Some(start) = next.take() {
+            for partition in 0..PARTITIONS {
+                let page = fixture.scan(&[partition, start], &[partition + 1], Some(100));
+                returned.extend(page.rows.iter().map(|found| found.row[1]));
+                next = next.into_iter().chain(page.next.map(|row| row[1])).min();
+            }
+        }
+        assert_eq!(returned, Vec::from_iter(1..=ROWS));
+        let values_read = (bytes_read() - before) / LARGE_BYTES;
+        assert!(values_read <= usize::from(ROWS) * 5 / 2, "{values_read}");
+    }
+}
