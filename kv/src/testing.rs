@@ -232,6 +232,12 @@ impl<S: Store, I: Interceptor> Partitions for Intercepted<S, I> {
         self.store.partitions().is_some_and(Partitions::syncs_slowly)
     }
 
+    fn reclaim_space(&self, is_stopping: &mut dyn FnMut() -> bool) {
+        if let Some(partitions) = self.store.partitions() {
+            partitions.reclaim_space(is_stopping);
+        }
+    }
+
     fn convertible(&self) -> Option<&dyn Convertible> {
         self.store.partitions()?.convertible().map(|_| self as _)
     }

@@ -99,6 +99,8 @@ pub trait Io {
         replicas: u32,
         wait: Duration,
     ) -> Result<Confirmation, StoreError>;
+    /// Has a store give the space of removed versions back to its disk. Returns early once `is_stopping` returns true.
+    fn reclaim_space(&self, _store: usize, _is_stopping: &mut dyn FnMut() -> bool) {}
 
     /// The time on a monotonic clock. The clock's origin is arbitrary, so only differences have a meaning.
     fn now(&self) -> Duration;

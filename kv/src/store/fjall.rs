@@ -37,6 +37,9 @@
 //! | `fjall/gaps.rs` | remembering ranges without keys, so that scans skip removed keys and large values |
 //! | `fjall/writes.rs` | writing within fjall's limits on keys, values and memtables |
 //! | `fjall/partitions.rs` | the keys, locks and calls of a logged database |
+//! | `fjall/reclaim.rs` | deciding when to give the space of removed versions back |
+//! | `fjall/rewrite.rs` | rewriting all tables without the removed keys |
+//! | `fjall/trim.rs` | emptying the journal when a store that has shrunk closes |
 //! | `fjall/convert.rs` | turning a direct store into a logged store |
 //! | `fjall/fence.rs` | keeping earlier releases from opening a logged store |
 //! | `fjall/shared_sync.rs` | letting concurrent callers share one sync |
@@ -62,17 +65,19 @@ mod mark;
 mod partitions;
 #[cfg(feature = "embedded")]
 mod preview;
+mod reclaim;
 mod recovery;
+mod rewrite;
 mod scan;
 mod shared_sync;
+mod trim;
 mod writes;
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError, RwLock};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+use fjall::{Database, Keyspace, KeyspaceCreateOptions};
 use seriatim_core::WritePointer;
 
 #[cfg(feature = "embedded")]
@@ -80,10 +85,13 @@ pub(crate) use self::database::open_database;
 use self::durable::Durable;
 pub use self::error::OpenError;
 use self::partitions::{DatabaseKind, Hints, LOCKS};
+use self::reclaim::Reclaimer;
 use self::recovery::Verified;
+use self::rewrite::Rewriter;
 use self::scan::{Cursor, read_page};
 use self::shared_sync::{SharedSync, SyncError};
-use self::writes::KEY_BYTES_MAX;
+use self::trim::Trim;
+use self::writes::{KEY_BYTES_MAX, flush_memtable};
 use super::partitions::{Partitions, StoreIsLogged};
 use super::{Budget, Durability, Location, Page, PageLimits, RowVersion, Store, StoreError, Version, Versions};
 use crate::db::fork::process_id;
@@ -130,6 +138,9 @@ pub struct FjallStore {
     /// Held by a writer while it replaces a full memtable with an empty memtable, so that a second writer does not
     /// replace the new, empty memtable too.
     sealing: Mutex<()>,
+    reclaimer: Reclaimer,
+    /// Set while the store closes. This must be the last field, so that it is dropped after every handle of fjall.
+    trim: Option<Trim>,
 }
 
 impl FjallStore {
@@ -153,7 +164,8 @@ impl FjallStore {
         let is_from_earlier_release = verified.mark.is_none() && verified.has_data();
         let (mark, fence) = verified.repair()?;
         let was_fenced = fence.is_some();
-        let database = fence::open(directory, fence)?;
+        let rewriter = Arc::new(Rewriter::default());
+        let database = fence::open(directory, fence, rewriter.clone())?;
         files::sync_parents(directory).map_err(error::failed_to("sync the parents of", directory))?;
         let rows = database.keyspace(KEYSPACE, KeyspaceCreateOptions::default)?;
         let kind = DatabaseKind::of(&rows)?;
@@ -170,6 +182,7 @@ impl FjallStore {
         }
         let durable = Mutex::new(Durable::new(directory, &rows, mark)?);
         let directory = directory.canonicalize()?;
+        let reclaimer = Reclaimer::new(&database, &rows, rewriter);
         Ok(FjallStore {
             database,
             rows,
@@ -183,6 +196,8 @@ impl FjallStore {
             writers: Default::default(),
             locks: Default::default(),
             sealing: Mutex::default(),
+            reclaimer,
+            trim: None,
         })
     }
 
@@ -250,8 +265,16 @@ impl Drop for FjallStore {
     /// covers every write. Errors are ignored: the mark then keeps an earlier position, which is still a valid lower
     /// bound of what is durable.
     fn drop(&mut self) {
-        if self.pid == process_id() && self.sync().is_ok() {
-            self.durable.get_mut().unwrap_or_else(PoisonError::into_inner).sync_mark().ok();
+        if self.pid != process_id() {
+            return;
+        }
+        let may_have_shrunk = self.reclaimer.close();
+        if self.sync().is_err() {
+            return;
+        }
+        let durable = self.durable.get_mut().unwrap_or_else(PoisonError::into_inner);
+        if durable.sync_mark().is_ok() && may_have_shrunk {
+            self.trim = Trim::prepare(&self.database, &self.rows, &durable.journal.path);
         }
     }
 }
@@ -332,14 +355,7 @@ impl Store for FjallStore {
 /// newest data.
 fn anchor_in_tables(database: &Database, rows: &Keyspace) -> fjall::Result<()> {
     rows.insert(ANCHOR, encode(None))?;
-    rows.rotate_memtable()?;
-    while rows.tree.sealed_memtable_count() > 0 {
-        // This call fails if the flush of the memtable has failed. fjall's own function to wait for a flush would never
-        // return in that case.
-        database.persist(PersistMode::Buffer)?;
-        std::thread::sleep(Duration::from_millis(1));
-    }
-    Ok(())
+    flush_memtable(database, rows)
 }
 
 /// Returns a function that turns a cause into the error for a request that may have taken effect.
@@ -376,6 +392,8 @@ fn decode(value: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
 
 #[cfg(test)]
 mod tests {
+    use fjall::AbstractTree;
+
     use super::*;
 
     #[test]

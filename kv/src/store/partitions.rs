@@ -361,6 +361,10 @@ pub trait Partitions: Send + Sync {
         false
     }
 
+    /// Gives the space of removed versions back to the disk, in a store that does not do that promptly by itself. The
+    /// call may read the whole store, and returns early once `is_stopping` returns true. A failure is only logged.
+    fn reclaim_space(&self, _is_stopping: &mut dyn FnMut() -> bool) {}
+
     /// The interface for converting this store from a direct into a logged database, or `None` if the store does not
     /// support that.
     fn convertible(&self) -> Option<&dyn Convertible> {

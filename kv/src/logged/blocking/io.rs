@@ -29,7 +29,9 @@ use crate::logged::Io;
 use crate::sequencer::registry::{BRIEFLY, Entries};
 use crate::sequencer::{Begun, CommitFailure, Coordinator, TransportError, WritesFailure};
 use crate::store::StoreError;
-use crate::store::partitions::{Answer, CONFIRM, Confirmation, Header, Partition, Read, Step, Unconfirmable};
+use crate::store::partitions::{
+    Answer, CONFIRM, Confirmation, Header, Partition, Partitions, Read, Step, Unconfirmable,
+};
 
 /// Readers take turns to fetch new commits from the sequencer's feed. A reader that has waited this long for its turn
 /// fetches without keeping the turn, so that the next readers go on beside it. Otherwise, while the sequencer is
@@ -367,6 +369,15 @@ impl Io for Blocking {
             }
             Ok(confirmation)
         })
+    }
+
+    fn reclaim_space(&self, store: usize, is_stopping: &mut dyn FnMut() -> bool) {
+        let reclaim = |partitions: &dyn Partitions| {
+            partitions.reclaim_space(is_stopping);
+            Ok(())
+        };
+        // A store that cannot be reached is a server, and manages its space itself.
+        self.store(store).and_then(|store| store.call_logged(reclaim)).ok();
     }
 
     fn note_failure(&self, store: usize, error: &Error) {

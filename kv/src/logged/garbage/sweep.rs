@@ -28,7 +28,8 @@ const VERSIONS_MORE: usize = 1024;
 
 /// Removes every obsolete version from all stores, and tells the sequencer how far the database is clean. `progress` is
 /// called after each page of rows. If `progress` stops the sweep, nothing is reported, and the result's `bounds`, the
-/// write pointers up to which the database is clean, are 0.
+/// write pointers up to which the database is clean, are 0. At the end the stores give the freed space back, and
+/// `progress` is also called while that takes long.
 pub(crate) async fn run(
     db: &Logged,
     io: &impl Io,
@@ -74,6 +75,9 @@ pub(crate) async fn run(
         }
     }
     io.report_cleaned(&db.manifest.identity.registration, basis.bounds.clean).await?;
+    for &store in &stores {
+        io.reclaim_space(store, &mut || progress(&cleaned).is_break());
+    }
     Ok(cleaned)
 }
 

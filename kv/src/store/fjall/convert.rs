@@ -13,7 +13,7 @@ use std::sync::PoisonError;
 use seriatim_core::WritePointer;
 
 use super::partitions::{Hints, PARTITION_ROWS, header_key, manifest_key};
-use super::{ANCHOR, FjallStore, REMOVALS_PER_RECORD, doubtful, encode, fence};
+use super::{ANCHOR, FjallStore, REMOVALS_PER_RECORD, doubtful, encode, fence, files};
 use crate::lock;
 use crate::store::partitions::convertible::action::{DROP_ASIDE, PUT_ASIDE, PUT_BACK, SCAN_ASIDE, SET_ASIDE};
 use crate::store::partitions::convertible::{Convertible, Room, Size};
@@ -36,8 +36,11 @@ impl FjallStore {
         loop {
             let mut batch = self.database.batch();
             let mut count = 0;
+            let mut removed_bytes = 0;
             for entry in self.rows.range(start.clone()..end.clone()).take(REMOVALS_PER_RECORD) {
-                start = entry.key().map_err(doubtful(action))?.to_vec();
+                let (key, value) = entry.into_inner().map_err(doubtful(action))?;
+                removed_bytes += (key.len() + value.len()) as u64;
+                start = key.to_vec();
                 batch.remove(&self.rows, &start[..]);
                 count += 1;
             }
@@ -46,6 +49,7 @@ impl FjallStore {
             }
             batch.insert(&self.rows, ANCHOR, encode(None));
             self.write_batch(action, batch)?;
+            self.reclaimer.note_change(0, removed_bytes);
             progress(count);
         }
     }
@@ -55,7 +59,7 @@ impl Convertible for FjallStore {
     /// Estimates that the conversion needs twice the size of the copied rows on disk. The rows are written both to the
     /// journal and to tables, and a compaction writes its output before it deletes its input.
     fn inspect(&self, Size { rows, key_bytes, value_bytes }: Size) -> Result<Room, StoreError> {
-        let free_bytes = rustix::fs::statvfs(&self.directory).ok().map(|disk| disk.f_bavail * disk.f_frsize);
+        let free_bytes = files::free_bytes(&self.directory);
         Ok(Room { needed_bytes: 2 * (rows * VERSION_BYTES + key_bytes + value_bytes), free_bytes })
     }
 

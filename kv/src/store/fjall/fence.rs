@@ -23,6 +23,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use fjall::Database;
+use lsm_tree::compaction::Factory;
 
 use super::error::{OpenError, failed_to};
 use super::files::{self, if_found};
@@ -83,21 +84,21 @@ pub(super) fn move_inside(directory: &Path, keyspace: &Path) -> Result<Option<In
 
 /// Lets fjall open the store. `inner` is the inner fence, a file that keeps earlier releases out by making fjall fail.
 /// Just before fjall would meet that file, a callback removes it, after raising the outer fence (wrong bytes in the
-/// file `version`) in its place.
-pub(super) fn open(directory: &Path, inner: Option<Inner>) -> Result<Database, BoxError> {
+/// file `version`) in its place. The same callback gives the keyspace its compaction `filters`.
+pub(super) fn open(directory: &Path, inner: Option<Inner>, filters: Arc<dyn Factory>) -> Result<Database, BoxError> {
     let builder = Database::builder(directory);
-    let Some(Inner(file)) = inner else { return Ok(builder.open()?) };
     let directory = directory.to_owned();
     let moved = Arc::new(OnceLock::new());
     let move_outside = move || {
+        let Some(Inner(file)) = &inner else { return Ok(()) };
         raise(&directory)?;
-        if_found(fs::remove_file(&file)).map_err(failed_to("remove", &file))?;
+        if_found(fs::remove_file(file)).map_err(failed_to("remove", file))?;
         Ok::<_, OpenError>(())
     };
     let result = Arc::clone(&moved);
     let builder = builder.with_compaction_filter_factories(Arc::new(move |_| {
         result.get_or_init(&move_outside);
-        None
+        Some(Arc::clone(&filters))
     }));
     // If the callback has failed, the inner fence is still up, so fjall fails too. fjall has then dropped the callback
     // and its reference to `moved`. Report the callback's error, which is the real cause.

@@ -69,6 +69,11 @@ pub(super) fn replace(file: &Path, mut content: impl Read) -> io::Result<()> {
     sync_directory_of(file)
 }
 
+/// The space that this process may still use on the disk that holds `path`, or `None` if that is unknown.
+pub(super) fn free_bytes(path: &Path) -> Option<u64> {
+    rustix::fs::statvfs(path).ok().map(|disk| disk.f_bavail * disk.f_frsize)
+}
+
 pub(super) fn sync_directory_of(file: &Path) -> io::Result<()> {
     File::open(file.with_file_name("."))?.sync_all()
 }

@@ -212,17 +212,19 @@ impl FjallStore {
         let _writer = lock(&self.writers[usize::from(partition) % LOCKS]);
         let Some(old) = self.header(action, partition)? else { return Ok(None) };
         let floors = self.partition_lock(partition).read().unwrap_or_else(PoisonError::into_inner).floors.clone();
-        let mut changes = Changes { rows: &self.rows, partition, values: BTreeMap::new(), floors };
+        let mut changes = Changes { rows: &self.rows, partition, values: BTreeMap::new(), floors, removed_bytes: 0 };
         let new = change(old, &mut changes)?;
         let mut hints = self.partition_lock(partition).write().unwrap_or_else(PoisonError::into_inner);
         // If the write below fails, it may or may not have taken effect, so it is unknown below which write pointer
         // (floor) each row has no version. The cache of floors therefore stays empty until the write has succeeded.
         hints.floors.clear();
+        let mut written_bytes = 0;
         if new != old || !changes.values.is_empty() {
             let mut batch = self.database.batch();
             let gaps = hints.gaps.get_mut().unwrap_or_else(PoisonError::into_inner);
             for (key, value) in changes.values {
                 if let Some(value) = value {
+                    written_bytes += (key.len() + value.len()) as u64;
                     gaps.note_put(&key);
                     batch.insert(&self.rows, key, value);
                 } else {
@@ -237,6 +239,8 @@ impl FjallStore {
             self.write_batch(action, batch)?;
         }
         hints.floors = changes.floors;
+        drop(hints);
+        self.reclaimer.note_change(written_bytes, changes.removed_bytes);
         Ok(Some(new))
     }
 }
@@ -251,6 +255,8 @@ struct Changes<'a> {
     /// A copy of the cache that has, for some rows, the write pointer below which the row has no version. The copy is
     /// kept up to date with these changes, and replaces the cache after the write.
     floors: Floors,
+    /// The bytes of the stored keys and values that these changes remove.
+    removed_bytes: u64,
 }
 
 impl StepRows for Changes<'_> {
@@ -286,7 +292,10 @@ impl StepRows for Changes<'_> {
         }
         let mut taken = 0;
         for entry in self.rows.range(keys) {
-            self.values.insert(entry.key().map_err(doubtful(APPLY))?.to_vec(), None);
+            let (key, value) = entry.into_inner().map_err(doubtful(APPLY))?;
+            if self.values.insert(key.to_vec(), None).is_none() {
+                self.removed_bytes += (key.len() + value.len()) as u64;
+            }
             taken += 1;
         }
         // Only a removal that reaches down to version 0 proves that the row has no version up to `newest`.
@@ -364,6 +373,12 @@ impl Partitions for FjallStore {
         let headers = headers.collect::<Result<_, StoreError>>()?;
         self.flush()?;
         Ok(Confirmation { headers, replicas: 0, confirmed: 0 })
+    }
+
+    fn reclaim_space(&self, is_stopping: &mut dyn FnMut() -> bool) {
+        if self.check_process("give space back").is_ok() {
+            self.reclaimer.clean(is_stopping);
+        }
     }
 
     fn convertible(&self) -> Option<&dyn Convertible> {

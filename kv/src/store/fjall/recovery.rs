@@ -207,7 +207,7 @@ fn cut_journal(journal: &Journal, mark: &Mark) -> io::Result<()> {
 }
 
 /// Locks the file that fjall itself locks when it opens the directory. Returns `None` if that file is missing.
-fn lock(directory: &Path) -> Result<Option<Lock>, OpenError> {
+pub(super) fn lock(directory: &Path) -> Result<Option<Lock>, OpenError> {
     let path = directory.join(LOCK_FILE);
     let file = if_found(File::options().read(true).write(true).open(&path)).map_err(failed_to("open", &path))?;
     let Some(file) = file else { return Ok(None) };

@@ -10,7 +10,9 @@
 //! shortly before fjall would ask a worker. A second worker would also prevent the deadlock, but it spins while the
 //! first worker compacts.
 
-use fjall::{AbstractTree, OwnedWriteBatch};
+use std::time::Duration;
+
+use fjall::{AbstractTree, Database, Keyspace, OwnedWriteBatch, PersistMode};
 use seriatim_core::WritePointer;
 
 use super::{FjallStore, doubtful, encode, key};
@@ -60,6 +62,18 @@ impl FjallStore {
         }
         Ok(())
     }
+}
+
+/// Seals the memtable, and waits until fjall has flushed it to a table.
+pub(super) fn flush_memtable(database: &Database, rows: &Keyspace) -> fjall::Result<()> {
+    rows.rotate_memtable()?;
+    while rows.tree.sealed_memtable_count() > 0 {
+        // This call fails if the flush of the memtable has failed. fjall's own function to wait for a flush would never
+        // return in that case.
+        database.persist(PersistMode::Buffer)?;
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    Ok(())
 }
 
 fn check_length(what: &str, bytes: &[u8], max: usize) -> Result<(), String> {

@@ -1,0 +1,71 @@
+//! Empties the journal of a store that has shrunk, when the store closes.
+//!
+//! fjall starts a new journal only after 64 MB, so until then the journal keeps the values of rows that are long gone.
+//! It cannot be cut while fjall has it open. So the store flushes its memtable, closes fjall, and then cuts the journal
+//! under the directory's lock.
+//!
+//! The journal is cut only if the tables have all its records. Recovery accepts a synced position that the tables have
+//! reached, and fjall goes on from the tables' highest sequence number, so the result is the same as a new journal. A
+//! crash leaves either that or the whole journal.
+
+use std::fs::File;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use fjall::{AbstractTree, Database, Keyspace};
+
+use super::files::{free_bytes, numbered};
+use super::journal::{JOURNAL_SUFFIX, Journal};
+use super::recovery::lock;
+use super::writes::flush_memtable;
+use crate::error::boxed::BoxError;
+
+/// The size below which a journal is left alone.
+const JOURNAL_BYTES_MIN: u64 = 1 << 20;
+/// A journal is also left alone if the tables are more than this many times larger.
+const TABLES_FACTOR: u64 = 4;
+
+/// Empties the journal when it is dropped, which must happen after fjall has closed.
+pub(super) struct Trim {
+    directory: PathBuf,
+    /// One more than the highest sequence number in the tables.
+    flushed_to: u64,
+}
+
+impl Trim {
+    /// Flushes the memtable of a store that takes no more writes. Returns `None` if emptying the active `journal` is
+    /// not worth that, or if the flush fails.
+    pub fn prepare(database: &Database, rows: &Keyspace, journal: &Path) -> Option<Trim> {
+        // The file's length says nothing, because fjall creates a journal as a sparse file of its full length.
+        let journal_bytes = journal.metadata().ok()?.blocks() * 512;
+        let is_small = journal_bytes < JOURNAL_BYTES_MIN.max(rows.disk_space() / TABLES_FACTOR);
+        if is_small || free_bytes(journal)? / 2 < rows.tree.active_memtable().size() {
+            return None;
+        }
+        flush_memtable(database, rows).ok()?;
+        let flushed_to = rows.tree.get_highest_persisted_seqno()? + 1;
+        Some(Trim { directory: journal.parent()?.to_owned(), flushed_to })
+    }
+
+    fn empty_journal(&self) -> Result<(), BoxError> {
+        let Some(_lock) = lock(&self.directory)? else { return Ok(()) };
+        // Another process may have used the store since fjall has unlocked it, so look at the files again.
+        let journals = numbered(&self.directory, JOURNAL_SUFFIX)?;
+        let [(id, path)] = journals.as_slice() else { return Ok(()) };
+        let journal = Journal::read(*id, path.clone(), None)?;
+        if journal.position() <= self.flushed_to && journal.rest()?.is_empty() {
+            let file = File::options().write(true).open(path)?;
+            file.set_len(0)?;
+            file.sync_all()?;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Trim {
+    fn drop(&mut self) {
+        if let Err(error) = self.empty_journal() {
+            tracing::debug!("cannot empty the journal in {}: {error}", self.directory.display());
+        }
+    }
+}
