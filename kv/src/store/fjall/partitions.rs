@@ -23,6 +23,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use fjall::Keyspace;
+use rustc_hash::FxHashMap;
 use seriatim_core::WritePointer;
 
 use super::gaps::Gaps;
@@ -61,6 +62,9 @@ type Floors = HashMap<Arc<[u8]>, WritePointer>;
 pub(super) struct Hints {
     floors: Floors,
     gaps: Mutex<Gaps>,
+    /// The stored headers that have been read or written. The absence of a header is not cached, so adding a partition
+    /// need not change this.
+    headers: Mutex<FxHashMap<Partition, Header>>,
 }
 
 /// Whether the store belongs to a direct or a logged database. A store that was opened without the manifest of a logged
@@ -154,6 +158,23 @@ impl FjallStore {
         self.value(action, &header_key(partition))?.as_deref().map(Header::decode).transpose()
     }
 
+    /// Like [`FjallStore::header`], but from memory if possible. `hints` come from the partition's lock.
+    fn cached_header(
+        &self,
+        action: &'static str,
+        partition: Partition,
+        hints: &Hints,
+    ) -> Result<Option<Header>, StoreError> {
+        if let Some(header) = lock(&hints.headers).get(&partition) {
+            return Ok(Some(*header));
+        }
+        let header = self.header(action, partition)?;
+        if let Some(header) = header {
+            lock(&hints.headers).insert(partition, header);
+        }
+        Ok(header)
+    }
+
     /// Makes the store logged. It first raises the [`fence`], a deliberate defect in the store's files that keeps
     /// earlier releases from opening the store, and then writes the manifest and the partitions' first headers as one
     /// atomic record.
@@ -178,7 +199,7 @@ impl FjallStore {
     fn answer(&self, action: &'static str, partition: Partition, query: &Query) -> Result<Answer, StoreError> {
         self.check_process(action)?;
         let hints = self.partition_lock(partition).read().unwrap_or_else(PoisonError::into_inner);
-        let Some(header) = self.header(action, partition)? else { return Ok(Answer::default()) };
+        let Some(header) = self.cached_header(action, partition, &hints)? else { return Ok(Answer::default()) };
         let stored = |row| stored_row(partition, row);
         let page = match query {
             Query::Header => Page::default(),
@@ -210,14 +231,17 @@ impl FjallStore {
     ) -> Result<Option<Header>, StoreError> {
         self.check_process(action)?;
         let _writer = lock(&self.writers[usize::from(partition) % LOCKS]);
-        let Some(old) = self.header(action, partition)? else { return Ok(None) };
-        let floors = self.partition_lock(partition).read().unwrap_or_else(PoisonError::into_inner).floors.clone();
+        let hints = self.partition_lock(partition).read().unwrap_or_else(PoisonError::into_inner);
+        let Some(old) = self.cached_header(action, partition, &hints)? else { return Ok(None) };
+        let floors = hints.floors.clone();
+        drop(hints);
         let mut changes = Changes { rows: &self.rows, partition, values: BTreeMap::new(), floors, removed_bytes: 0 };
         let new = change(old, &mut changes)?;
         let mut hints = self.partition_lock(partition).write().unwrap_or_else(PoisonError::into_inner);
-        // If the write below fails, it may or may not have taken effect, so it is unknown below which write pointer
-        // (floor) each row has no version. The cache of floors therefore stays empty until the write has succeeded.
+        // If the write below fails, it may or may not have taken effect, so the partition's header and the floors
+        // of its rows are unknown. They therefore stay out of the hints until the write has succeeded.
         hints.floors.clear();
+        lock(&hints.headers).remove(&partition);
         let mut written_bytes = 0;
         if new != old || !changes.values.is_empty() {
             let mut batch = self.database.batch();
@@ -239,6 +263,7 @@ impl FjallStore {
             self.write_batch(action, batch)?;
         }
         hints.floors = changes.floors;
+        lock(&hints.headers).insert(partition, new);
         drop(hints);
         self.reclaimer.note_change(written_bytes, changes.removed_bytes);
         Ok(Some(new))
@@ -392,6 +417,21 @@ mod tests {
 
     use super::*;
     use crate::store::Durability;
+
+    #[test]
+    fn cached_header_follows_changes_and_an_undone_conversion() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = FjallStore::open(&directory, Durability::Process).unwrap();
+        let header_of = |partition| store.answer(READ, partition, &Query::Header).unwrap().header;
+        let [old, new] = [1, 2].map(|number| Header::draft(Timeline(number)));
+        store.set_aside(b"manifest", &[0], old).unwrap();
+        assert_eq!([0, 16].map(header_of), [Some(old), None]);
+        store.add(16, old).unwrap();
+        store.replace_header(0, old, new).unwrap();
+        assert_eq!([0, 16].map(header_of), [Some(new), Some(old)]);
+        store.put_back(&[0, 16], new).unwrap();
+        assert_eq!([0, 16].map(header_of), [None, None]);
+    }
 
     #[test]
     fn readers_go_on_while_a_step_is_prepared() {
