@@ -77,8 +77,10 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use fjall::{Database, Keyspace, KeyspaceCreateOptions};
+use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, SeqNo};
+use lsm_tree::Guard;
 use seriatim_core::WritePointer;
+use smallvec::SmallVec;
 
 #[cfg(feature = "embedded")]
 pub(crate) use self::database::open_database;
@@ -114,6 +116,9 @@ const ANCHOR: [u8; 32] = [0xff; 32];
 
 /// The maximum number of removals that are written as one record of fjall's journal.
 const REMOVALS_PER_RECORD: usize = 256;
+
+/// Bytes that need no allocation if they are as short as most keys.
+type ShortBytes = SmallVec<[u8; 128]>;
 
 /// A store in a fjall database.
 pub struct FjallStore {
@@ -219,7 +224,9 @@ impl FjallStore {
             return Ok(versions);
         }
         // Keys hold the inverted pointer, so the newest version has the lowest key.
-        for entry in self.rows.range(key(row, *pointers.end())..=key(row, *pointers.start())) {
+        let keys = short_key(row, *pointers.end())..=short_key(row, *pointers.start());
+        // The keyspace's own `range` makes the same call, but also registers a snapshot that it does not read from.
+        for entry in self.rows.tree.range(keys, SeqNo::MAX, None) {
             let (key, value) = entry.into_inner().map_err(doubtful("read the versions of a row"))?;
             if versions.newest.len() == limit || !budget.take(row, value.len()) {
                 versions.more = true;
@@ -368,6 +375,14 @@ fn key(row: &[u8], pointer: WritePointer) -> Vec<u8> {
     [row, &(!pointer.0).to_be_bytes()].concat()
 }
 
+/// Like [`key`], without an allocation if the row is short.
+fn short_key(row: &[u8], pointer: WritePointer) -> ShortBytes {
+    let mut key = ShortBytes::with_capacity(row.len() + POINTER_BYTES);
+    key.extend_from_slice(row);
+    key.extend_from_slice(&(!pointer.0).to_be_bytes());
+    key
+}
+
 /// Splits a fjall key into the row and the write pointer of the version.
 fn split(key: &[u8]) -> Result<(&[u8], WritePointer), StoreError> {
     let (row, pointer) =
@@ -392,8 +407,6 @@ fn decode(value: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
 
 #[cfg(test)]
 mod tests {
-    use fjall::AbstractTree;
-
     use super::*;
 
     #[test]

@@ -28,7 +28,7 @@ use seriatim_core::WritePointer;
 
 use super::gaps::Gaps;
 use super::scan::{Cursor, read_page};
-use super::{ANCHOR, FjallStore, TOMBSTONE, decode, doubtful, encode, fence, key};
+use super::{ANCHOR, FjallStore, ShortBytes, TOMBSTONE, decode, doubtful, encode, fence, key};
 use crate::lock;
 use crate::store::partitions::convertible::Convertible;
 use crate::store::partitions::{
@@ -122,8 +122,12 @@ pub(super) fn header_key(partition: Partition) -> Vec<u8> {
     key(&[&RESERVED[..], b"h2", &partition.to_be_bytes()].concat(), WritePointer(0))
 }
 
-fn stored_row(partition: Partition, row: &[u8]) -> Vec<u8> {
-    [&[PARTITION_ROWS], &partition.to_be_bytes()[..], row].concat()
+fn stored_row(partition: Partition, row: &[u8]) -> ShortBytes {
+    let mut stored = ShortBytes::with_capacity(PREFIX_BYTES + row.len());
+    stored.push(PARTITION_ROWS);
+    stored.extend_from_slice(&partition.to_be_bytes());
+    stored.extend_from_slice(row);
+    stored
 }
 
 /// Reads the headers of all partitions in a store. `scan` returns a page of the store's rows between a start and an
@@ -333,7 +337,7 @@ impl StepRows for Changes<'_> {
             if self.floors.len() == FLOORS_MAX {
                 self.floors.clear();
             }
-            self.floors.insert(row.into(), WritePointer(newest.0 + 1));
+            self.floors.insert(Arc::from(&row[..]), WritePointer(newest.0 + 1));
         }
         Ok(())
     }
@@ -375,7 +379,11 @@ impl Partitions for FjallStore {
     }
 
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
-        reads.iter().map(|read| self.answer(READ, read.partition, &read.query)).collect()
+        let mut answers = Vec::with_capacity(reads.len());
+        for read in reads {
+            answers.push(self.answer(READ, read.partition, &read.query)?);
+        }
+        Ok(answers)
     }
 
     fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
