@@ -383,6 +383,8 @@ impl Partitions for FjallStore {
         for read in reads {
             answers.push(self.answer(READ, read.partition, &read.query)?);
         }
+        let searches = reads.iter().filter(|read| !matches!(read.query, Query::Header)).count();
+        self.reclaimer.note_reads(searches as u64);
         Ok(answers)
     }
 

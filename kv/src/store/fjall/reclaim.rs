@@ -2,8 +2,11 @@
 //!
 //! A store that is written to needs no help, because fjall compacts as new tables arrive. So the store counts its
 //! *waste*: the bytes that were removed, less the bytes that were written since. A thread rewrites the tables once the
-//! waste is half of their size. A rewrite therefore reads at most twice as much as was removed, and rows that are only
+//! waste is half of their size. The cost of a rewrite is therefore in proportion to the waste, and rows that are only
 //! overwritten cause none.
+//!
+//! A rewrite also speeds reads up. fjall keeps its tables in several sorted *runs*, and a read of a range searches
+//! them all. So each search beyond the first counts as waste too, and a store that is mostly read ends up with one run.
 //!
 //! The count is lost when the store closes, and when a rewrite gives up. A cleaning pass makes up for that: it has the
 //! thread measure how much of the files is obsolete.
@@ -20,6 +23,11 @@ use crate::lock;
 
 /// The least waste that starts a rewrite by itself.
 const WASTE_BYTES_MIN: u64 = 8 << 20;
+/// The waste that one needless search of a run counts as: an estimate of half the bytes that a rewrite handles in the
+/// same time. Reads then start a rewrite when their needless searches have cost about as much as the rewrite will.
+const SEARCH_BYTES: u64 = 512;
+/// The size of the tables above which reads start no rewrite, because it would need much space and free none.
+const READ_REWRITE_BYTES_MAX: u64 = 4 << 30;
 /// The least obsolete bytes for which a cleaning pass rewrites the tables.
 const OBSOLETE_BYTES_MIN: u64 = 1 << 20;
 /// A cleaning pass rewrites the tables only if at least one in this many of their bytes is obsolete.
@@ -46,6 +54,8 @@ struct State {
     is_measurement_due: bool,
     /// Whether the thread will look at this state again before it ends.
     is_running: bool,
+    /// Whether the thread's last work has failed, as on a nearly full disk. Reads then start no further attempts.
+    has_failed: bool,
     /// The thread that was started last.
     thread: Option<JoinHandle<()>>,
 }
@@ -61,6 +71,27 @@ impl Reclaimer {
         let mut state = lock(&self.shared.state);
         state.waste_bytes = (state.waste_bytes + removed_bytes).saturating_sub(written_bytes);
         if !state.is_running && self.shared.is_rewrite_due(&state) {
+            self.start(&mut state);
+        }
+    }
+
+    /// Counts the needless searches of this many reads, and starts a rewrite if that is due.
+    pub fn note_reads(&self, reads: u64) {
+        let tables = self.shared.rows.tree.current_version();
+        let runs: usize = tables.iter_levels().map(|level| level.run_count()).sum();
+        if runs > 1 && tables.iter_levels().map(|level| level.size()).sum::<u64>() <= READ_REWRITE_BYTES_MAX {
+            self.add_waste(reads * (runs as u64 - 1) * SEARCH_BYTES);
+        }
+    }
+
+    /// Adds the waste of reads, unless a rewrite is under way, which will remove the cause.
+    fn add_waste(&self, bytes: u64) {
+        let mut state = lock(&self.shared.state);
+        if state.is_running || state.has_failed {
+            return;
+        }
+        state.waste_bytes += bytes;
+        if self.shared.is_rewrite_due(&state) {
             self.start(&mut state);
         }
     }
@@ -125,6 +156,7 @@ impl Shared {
             }
             drop(state);
             let result = if is_rewrite_due { self.rewrite() } else { self.rewrite_if_obsolete() };
+            lock(&self.state).has_failed = result.is_err();
             if let Err(error) = result {
                 tracing::warn!(
                     "cannot shrink the embedded store in {}: {error}; check its disk, then run `seriatim tables clean`",
@@ -255,6 +287,21 @@ mod tests {
             remove(&store, row..row + 1);
         }
         assert!(!store.reclaimer.close());
+    }
+
+    #[test]
+    fn many_reads_leave_one_run_to_search() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = open(directory.path());
+        for row in [0, 1] {
+            put(&store, row..row + 1);
+            flush_memtable(&store.database, &store.rows).unwrap();
+        }
+        store.reclaimer.note_reads(WASTE_BYTES_MIN / SEARCH_BYTES - 1);
+        assert_eq!(store.rows.table_count(), 2);
+        assert!(has_row(&store, 0));
+        store.reclaimer.wait(&mut || false);
+        assert_eq!(store.rows.table_count(), 1);
     }
 
     #[test]
