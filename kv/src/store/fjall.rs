@@ -77,6 +77,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
+use fjall::config::PinningPolicy;
 use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, SeqNo};
 use lsm_tree::Guard;
 use seriatim_core::WritePointer;
@@ -172,7 +173,7 @@ impl FjallStore {
         let rewriter = Arc::new(Rewriter::default());
         let database = fence::open(directory, fence, rewriter.clone())?;
         files::sync_parents(directory).map_err(error::failed_to("sync the parents of", directory))?;
-        let rows = database.keyspace(KEYSPACE, KeyspaceCreateOptions::default)?;
+        let rows = database.keyspace(KEYSPACE, keyspace_options)?;
         let kind = DatabaseKind::of(&rows)?;
         // The fence is a deliberate defect in the store's files that keeps earlier releases from opening it. A store
         // must have the fence exactly if it is logged. The two disagree if the fence's file was changed by hand, or if
@@ -353,6 +354,14 @@ impl Store for FjallStore {
             Durability::Sync => self.sync().map_err(doubtful("sync the journal")),
         }
     }
+}
+
+/// The options of a new store. fjall saves them, so an existing store keeps the options with which it was created.
+fn keyspace_options() -> KeyspaceCreateOptions {
+    let options = KeyspaceCreateOptions::default();
+    // After a restart, fjall would leave the indexes of its lower levels to the cache, where they compete with the rows
+    // although every read needs them. Of the large levels' indexes, which have two layers, only the top is pinned.
+    options.index_block_pinning_policy(PinningPolicy::all(true))
 }
 
 /// Writes the dummy key [`ANCHOR`] after all existing records, and waits until fjall has flushed it to a table.
