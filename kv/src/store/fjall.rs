@@ -77,7 +77,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use fjall::config::PinningPolicy;
+use fjall::config::{CompressionPolicy, PinningPolicy};
 use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, SeqNo};
 use lsm_tree::Guard;
 use seriatim_core::WritePointer;
@@ -358,7 +358,9 @@ impl Store for FjallStore {
 
 /// The options of a new store. fjall saves them, so an existing store keeps the options with which it was created.
 fn keyspace_options() -> KeyspaceCreateOptions {
-    let options = KeyspaceCreateOptions::default();
+    // fjall would compress its lower levels and the result of every rewrite. A get that misses fjall's cache would then
+    // decompress a whole block for one row.
+    let options = KeyspaceCreateOptions::default().data_block_compression_policy(CompressionPolicy::disabled());
     // After a restart, fjall would leave the indexes of its lower levels to the cache, where they compete with the rows
     // although every read needs them. Of the large levels' indexes, which have two layers, only the top is pinned.
     options.index_block_pinning_policy(PinningPolicy::all(true))
