@@ -253,7 +253,12 @@ fn get(GetArgs { at: KeyArgs { table, key }, raw }: &GetArgs) -> Outcome {
         usage_error("--raw does not write to a terminal: redirect the output to a file or a pipe");
     }
     let (key, db) = (table.bytes(key), table.open()?);
-    let (value, has_counters) = (db.get(&table.name, &key)?, table.has_counters(&db)?);
+    let value = db.get(&table.name, &key)?;
+    // A value of another length than a counter's shows that the table exists and has none.
+    let has_counters = match &value {
+        Some(value) if value.len() != size_of::<i64>() => Some(false),
+        _ => table.has_counters(&db)?,
+    };
     let entry = table.entry(&key, value.as_deref(), has_counters);
     match &entry.value {
         Value::Absent { .. } => {

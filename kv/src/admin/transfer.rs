@@ -28,14 +28,14 @@ pub fn lasting_view(db: &Db) -> Result<View, Error> {
 /// # Errors
 /// If a store fails.
 pub fn all_tables(db: &Db) -> Result<Vec<Table>, Error> {
-    let stored = db.tables()?;
     let view = db.snapshot()?;
     let snapshot = &**view.snapshot();
-    let lifetime = Lifetime::unlimited();
-    let source = match db.backend().mode()? {
-        Mode::Direct(shards) => Stores::direct(shards, lifetime),
-        Mode::Logged(driver) => Stores::logged(driver, snapshot, lifetime),
+    let shards = match db.backend().mode()? {
+        Mode::Direct(shards) => shards,
+        Mode::Logged(driver) => return driver.all_tables(snapshot),
     };
+    let stored = db.tables()?;
+    let source = Stores::direct(shards, Lifetime::unlimited());
     let (tables, _) = ready(catalog::all_tables(Reader { source, snapshot }, stored))?;
     Ok(tables.into_iter().map(|found| found.table).collect())
 }

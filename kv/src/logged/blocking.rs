@@ -26,6 +26,7 @@
 //! | `blocking/batches.rs` | atomic batches that arrive after a direct database was converted |
 //! | `blocking/failures.rs` | warnings about background work, and the check after a store has looked wrong |
 //! | `blocking/unlisted.rs` | connects to stores that the program did not pass to its `Db`, such as new ones |
+//! | `blocking/listing.rs` | lists all tables, including those without a stored table kind |
 //! | `blocking/probe.rs` | finds out which stores answer |
 //! | `blocking/report.rs` | the report that compares the stores with the feed |
 //!
@@ -37,6 +38,7 @@ mod batches;
 mod commit;
 mod failures;
 pub(crate) mod io;
+mod listing;
 mod memory;
 mod own_commits;
 pub(crate) mod probe;
@@ -45,8 +47,9 @@ mod shared_reads;
 mod threads;
 mod unlisted;
 
+use std::collections::HashSet;
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -77,6 +80,9 @@ pub(crate) struct Driver {
     /// The table kinds (whether a table has counters or a time to live) that were recently found to equal the kinds
     /// stored in the database, so that not every use of a table reads its kind.
     kinds: Kinds,
+    /// Whether a search of the stores has found no table without a stored kind. Accesses are relaxed, because the flag
+    /// guards no other memory, and is cleared together with `kinds`.
+    has_all_kinds: AtomicBool,
     /// The current limit of the row cache, with which a forked child creates its own cache. Accesses are relaxed,
     /// because the value guards no other memory.
     cache_bytes: AtomicUsize,
@@ -140,6 +146,7 @@ impl Driver {
         Ok(core.map(|core| Driver {
             first: Some(Process::new(core, io)),
             kinds: Kinds::default(),
+            has_all_kinds: false.into(),
             cache_bytes: cache_bytes.into(),
             opened: Instant::now(),
             second: AtomicU64::new(0),
@@ -231,6 +238,7 @@ impl Driver {
             // table kind.
             if self.timeline.load(Ordering::Acquire) != timeline {
                 self.kinds.clear();
+                self.has_all_kinds.store(false, Ordering::Relaxed);
                 self.timeline.store(timeline, Ordering::Release);
             }
             self.verified_in.store(boot, Ordering::Release);
@@ -307,7 +315,9 @@ impl Driver {
         let taken = Instant::now();
         let snapshot = sequencer.snapshot().map_err(Error::Transport)?;
         self.admit(&snapshot, taken)?;
-        for table in expiring {
+        // One list of all stored kinds spares a round trip for each table that matches.
+        let stored: HashSet<_> = self.tables(&snapshot)?.into_iter().collect();
+        for table in expiring.iter().filter(|table| !stored.contains(*table)) {
             self.check_kind(table, &snapshot)?;
         }
         if let Some(alias) = alias {

@@ -35,6 +35,7 @@ mod in_memory;
 pub(super) mod replicas;
 mod rules;
 
+use std::ops::Range;
 use std::time::Duration;
 
 use seriatim_core::feed::Timeline;
@@ -143,6 +144,15 @@ pub enum Query {
     },
 }
 
+impl Query {
+    /// Asks only where the first row of a range is, for [`Answer::first_row`]. The page has room for one byte, so the
+    /// store sends no value, and names the row as the start of the next page.
+    pub(crate) fn first_row_in(Range { start, end }: Range<Vec<u8>>) -> Query {
+        let limits = PageLimits { rows: 1, versions: 1 };
+        Query::Range { start, end, at_most: WritePointer::MAX, limits, share: Some(1) }
+    }
+}
+
 /// The answer to a [`Read`]: rows of a partition, and the header that the partition had at the same moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Answer {
@@ -150,6 +160,14 @@ pub struct Answer {
     pub header: Option<Header>,
     /// The rows.
     pub page: Page,
+}
+
+impl Answer {
+    /// The first row in the range that was read. `None` if the range is empty.
+    pub(crate) fn first_row(&self) -> Option<&[u8]> {
+        let found = self.page.rows.first().map(|found| &found.row[..]);
+        found.or(self.page.next.as_deref())
+    }
 }
 
 /// A version of a row that a [`Step`] (an atomic change of a partition) writes. Writing the same version again replaces

@@ -25,6 +25,9 @@ use crate::sequencer::{TransportError, WritesFailure};
 use crate::store::Write;
 use crate::tx::finish::Open;
 
+/// The name of the table that has a row for each batch that was committed.
+pub(super) const RECEIPTS: &str = "seriatim.batches";
+
 impl Driver {
     /// Leases the pending atomic batches for this database from the sequencer, commits their writes, and reports each
     /// batch as applied or failed. [`replay`](crate::direct::recorded::replay) does this for a direct database.
@@ -98,7 +101,7 @@ impl Driver {
     fn commit_batch(&self, batch: WritePointer, rows: &[Write<'_>]) -> Result<(), Error> {
         let options = BeginOptions { deferred: true, ..BeginOptions::default() };
         let (mut open, snapshot) = Open::begin(self.sequencer(), options)?;
-        let receipts = Table::new("seriatim.batches");
+        let receipts = Table::new(RECEIPTS);
         self.admit(&snapshot, Instant::now())?;
         let reader = Reader { source: self.view(&snapshot), snapshot: &snapshot };
         let key = batch.0.to_be_bytes();

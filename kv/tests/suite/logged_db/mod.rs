@@ -8,6 +8,7 @@ mod feed;
 mod forks;
 mod full;
 mod history;
+mod listing;
 mod moves;
 mod programs;
 mod recognition;
@@ -55,6 +56,8 @@ struct NodeState {
     bytes_read: AtomicUsize,
     /// The most of them in one call.
     largest_read: AtomicUsize,
+    /// The calls that have read outside the background threads.
+    read_calls: AtomicUsize,
     removals: AtomicUsize,
     syncs_slowly: AtomicBool,
     /// A replica that takes over just before the next confirmation.
@@ -198,6 +201,7 @@ impl Partitions for Node {
         let answers = self.call(|rows| rows.read(reads))?;
         let versions = answers.iter().flat_map(|answer| &answer.page.rows).flat_map(|row| &row.versions.newest);
         let bytes = versions.filter(|_| !is_applier()).flat_map(|version| &version.value).map(Vec::len).sum();
+        self.0.read_calls.fetch_add(usize::from(!is_applier()), Ordering::SeqCst);
         self.0.bytes_read.fetch_add(bytes, Ordering::SeqCst);
         self.0.largest_read.fetch_max(bytes, Ordering::SeqCst);
         Ok(answers)
