@@ -32,7 +32,7 @@
 //! | `setup/` | creating, opening and verifying; the manifest; filling partitions from a backup or a direct database |
 //! | `follower.rs` | the public `Follower`, with which an application consumes the feed |
 //! | `io.rs` | the trait for all that this code does outside its memory, clocks and randomness included |
-//! | `maintenance.rs` | when to apply, release and collect: periods, pauses after failures, help by committers |
+//! | `maintenance.rs` | when to apply, release and collect: periods, idle and hanging stores, help by committers |
 //! | `injected_bugs.rs` | deliberate bugs, with which the simulator tests its own checks |
 //!
 //! **Concurrency.** Any number of tasks and processes may run any call, stall at any `await`, or be dropped there. Each
@@ -129,6 +129,9 @@ pub struct Settings {
     pub release_every: Duration,
     /// How often a background thread removes old versions from each store. Default 2 s.
     pub collect_every: Duration,
+    /// While nothing is committed, the pause between two checks that a store has not lost data grows up to this limit.
+    /// Default 30 min.
+    pub idle_pause_max: Duration,
     /// How long a store that is asked to sync waits for its replicas to catch up. Default 3 s.
     pub confirm_wait: Duration,
     /// A deliberate bug to switch on, so that the simulator can show that its checks find it. Default `None`.
@@ -149,6 +152,7 @@ impl Default for Settings {
             idle_after: Duration::from_secs(5),
             release_every: Duration::from_secs(1),
             collect_every: Duration::from_secs(2),
+            idle_pause_max: Duration::from_secs(30 * 60),
             confirm_wait: Duration::from_secs(3),
             bug: None,
         }
@@ -279,7 +283,7 @@ impl Logged {
 
     /// Lets a thread that has just committed help with maintenance. The call does nothing unless this process has
     /// committed more than [`Settings::backlog_bytes`] without writing them to the stores, or far more without letting
-    /// the sequencer drop them.
+    /// the sequencer drop them. It leaves a store that hangs to the background threads, if the process has any.
     pub async fn relieve(&self, io: &impl Io) -> Result<(), Error> {
         Turn::new(self, io, Cause::Backlog).reduce_backlog().await
     }

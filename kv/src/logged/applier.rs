@@ -235,7 +235,9 @@ impl<'a, I: Io> Applier<'a, I> {
         for (step, records) in steps.iter_mut().zip(&records) {
             step.puts.extend(records.iter().map(Encoded::put));
         }
+        let sent = self.io.now();
         let headers_after = self.io.apply(catch_up.store, &steps).await?;
+        self.db.maintenance.note_write(catch_up.store, sent, self.io.now());
         let mut are_all_accepted = true;
         for ((index, step), header) in indexes.into_iter().zip(&steps).zip(headers_after) {
             if header.is_none_or(|header| header.position < step.to) {

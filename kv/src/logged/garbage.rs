@@ -20,6 +20,7 @@
 //! | `garbage.rs` | the format of garbage records |
 //! | `garbage/collector.rs` | one turn of collection for a store, and the state that is kept between turns |
 //! | `garbage/basis.rs` | the bounds and the settings of tables that a collection relies on |
+//! | `garbage/outlook.rs` | predicts when records are next due, so that a store without work is not asked |
 //! | `garbage/collect.rs` | reads the records that are due, and removes the versions that they make obsolete |
 //! | `garbage/fold.rs` | replaces the adds to a counter by their sum |
 //! | `garbage/room.rs` | frees space in a full store, by removing deleted rows before the store has their deletes |
@@ -44,6 +45,7 @@ pub(crate) mod collect;
 pub(crate) mod collector;
 pub(crate) mod dependency;
 pub(crate) mod fold;
+mod outlook;
 pub(crate) mod room;
 pub(crate) mod sweep;
 

@@ -12,14 +12,26 @@
 //! A release waits for the store's replicas: for seconds in a background thread, and only briefly in a committing
 //! thread. If the feed needs all replicas and one is absent, the background thread goes on asking, and committing
 //! threads leave that store to the background thread.
+//!
+//! **Idle stores.** Some providers bill each command, so a turn asks only the sequencer, unless a store has work. The
+//! sequencer shows the commits of all processes, including those that have died since. It cannot show that a store has
+//! lost data, so the store's positions are still read now and then, with growing pauses ([`IdleCheck`]).
+//!
+//! **Stores that hang.** A committing thread does not apply entries to a store on which a background thread is working.
+//! It waits for that thread instead, which slows a fast writer just as well, and stops waiting once the store is silent
+//! (`maintenance/attendance.rs`). From then on the store is left to the background threads until it works again. These
+//! rules do not hold in a process that has no such threads, or has not started them yet.
+
+mod attendance;
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use seriatim_core::CommitNumber;
 use seriatim_core::feed::{FeedError, FeedInfo, FeedPosition, HolderKind, PIECE_OVERHEAD_BYTES};
 
+use self::attendance::Attendance;
 use super::applier::Applier;
 use super::applier::release::{ReleaseTerms, Releaser};
 use super::io::Io;
@@ -45,11 +57,15 @@ const REST_MAX: Duration = Duration::from_secs(30);
 /// Once a background thread has begun a maintenance task for a store, other background threads skip that task until the
 /// first thread is done, but at most for this time.
 const CLAIM: Duration = Duration::from_secs(30);
-/// How often the replicas of a store are counted while the sequencer keeps no entries for the store.
+/// How often the replicas of a store are counted while the sequencer keeps no entries for the store. This happens only
+/// if the feed does not rely on a history. The pause never grows, because the promotion of a replica that has not been
+/// counted can then lose commits.
 const IDLE_COUNT_EVERY: Duration = Duration::from_secs(5);
 /// A background thread reports its progress in cleaning to the sequencer once in this many periods of garbage
 /// collection.
 const COLLECTIONS_PER_REPORT: u32 = 5;
+/// How often a committing thread that waits for a background thread looks whether it may go on.
+const AWAIT_POLL: Duration = Duration::from_millis(1);
 
 /// A recurring maintenance task that is done for each store.
 #[derive(Clone, Copy)]
@@ -71,7 +87,7 @@ pub(crate) enum Cause {
     /// after a failure that took long.
     Urgency,
     /// A committing thread has found that the background threads do not keep up. A store is skipped while it pauses
-    /// after any failure.
+    /// after any failure, and while it seems to hang.
     Backlog,
     /// A background thread takes its regular turn. A store is skipped until its period or its pause has passed.
     Clock,
@@ -110,6 +126,28 @@ impl Times {
     }
 }
 
+/// The schedule of a call that a store gets even though it has no work. Each pause is as long as the store had been
+/// idle at the previous call, so the pauses double, from `Settings::release_every` up to `Settings::idle_pause_max`.
+#[derive(Clone, Copy, Default)]
+struct IdleCheck {
+    /// The time of the previous call. `None` if the next call is due at once.
+    last: Option<Duration>,
+}
+
+impl IdleCheck {
+    /// Whether the call is due for a store that last had work at `active_at`. If so, the call counts as made.
+    fn claim(&mut self, active_at: Duration, now: Duration, settings: &Settings) -> bool {
+        let is_due = self.last.is_none_or(|last| {
+            let pause = last.saturating_sub(active_at).min(settings.idle_pause_max).max(settings.release_every);
+            now >= last + pause
+        });
+        if is_due {
+            self.last = Some(now);
+        }
+        is_due
+    }
+}
+
 #[derive(Clone, Default)]
 struct StoreSchedule {
     apply: Times,
@@ -118,8 +156,13 @@ struct StoreSchedule {
     /// The lowest position of the store's partitions when this process last applied entries to the store, or tried to
     /// and found nothing to do.
     last_seen: Option<CommitNumber>,
-    /// When a background thread next reads the store's positions even if the store seems to have every entry.
-    recheck_due: Duration,
+    /// When the feed last grew, or the store last seemed to lack entries.
+    active_at: Duration,
+    /// When a background thread reads the store's positions even if the store seems to have every entry.
+    recheck: IdleCheck,
+    /// When a background thread asks again for replicas that have not confirmed the last release.
+    replica_retry: IdleCheck,
+    attendance: Attendance,
     /// The end of the feed when a background thread last let the sequencer drop entries for this store. The next time,
     /// such a thread lets it drop no entry beyond this one.
     releasable: CommitNumber,
@@ -135,6 +178,20 @@ impl StoreSchedule {
             Duty::Collect => &mut self.collect,
         }
     }
+
+    /// Whether a thread should leave a maintenance task undone, because the store seems to hang and the background
+    /// threads will find out when it works again.
+    fn keeps_away(&mut self, duty: Duty, cause: Cause, now: Duration) -> bool {
+        let is_silent = self.attendance.is_silent(now);
+        match (cause, duty) {
+            (Cause::Request | Cause::Urgency, _) => false,
+            (Cause::Backlog, _) => is_silent || self.apply.was_slow || self.times_of(duty).was_slow,
+            // The other thread may only be waiting for a replica, which must not hold up the applying of entries.
+            (Cause::Clock, Duty::Apply { .. }) => false,
+            // If both background threads waited for this store, no thread would be left for the other stores.
+            (Cause::Clock, _) => is_silent || (self.apply.was_slow && self.attendance.is_attended()),
+        }
+    }
 }
 
 #[derive(Default)]
@@ -147,6 +204,45 @@ struct Schedule {
     report_due: Duration,
 }
 
+impl Schedule {
+    fn of(&mut self, store: usize) -> &mut StoreSchedule {
+        if self.stores.len() <= store {
+            self.stores.resize_with(store + 1, StoreSchedule::default);
+        }
+        &mut self.stores[store]
+    }
+
+    /// Records the end of the feed, and returns whether it has changed.
+    fn note_end(&mut self, end: FeedPosition, now: Duration) -> bool {
+        let has_changed = self.end.replace(end) != Some(end);
+        if has_changed {
+            self.stores.iter_mut().for_each(|store| store.active_at = now);
+        }
+        has_changed
+    }
+}
+
+/// Counts a background thread as running, until the thread drops this value at its end or in a panic.
+pub(crate) struct Running<'a>(&'a Maintenance);
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        self.0.background_threads.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Counts a background thread as working on a store, until the thread drops this value.
+struct Visit<'a> {
+    maintenance: &'a Maintenance,
+    store: usize,
+}
+
+impl Drop for Visit<'_> {
+    fn drop(&mut self) {
+        lock(&self.maintenance.schedule).of(self.store).attendance.leave();
+    }
+}
+
 /// The schedule and the backlog of one process, which all its threads share.
 pub(crate) struct Maintenance {
     schedule: Mutex<Schedule>,
@@ -157,6 +253,8 @@ pub(crate) struct Maintenance {
     unreleased: AtomicU64,
     /// The most bytes of unreleased entries that the sequencer keeps. Beyond that, the sequencer refuses commits.
     tail_bytes_max: AtomicU64,
+    /// The number of background threads that are running.
+    background_threads: AtomicUsize,
 }
 
 impl Maintenance {
@@ -166,7 +264,43 @@ impl Maintenance {
             unapplied: AtomicU64::new(0),
             unreleased: AtomicU64::new(0),
             tail_bytes_max: AtomicU64::new(u64::MAX),
+            background_threads: AtomicUsize::new(0),
         }
+    }
+
+    /// Must be called by each background thread at its start.
+    pub fn enter_background(&self) -> Running<'_> {
+        self.background_threads.fetch_add(1, Ordering::Relaxed);
+        Running(self)
+    }
+
+    fn has_background_threads(&self) -> bool {
+        self.background_threads.load(Ordering::Relaxed) > 0
+    }
+
+    fn visit(&self, store: usize, now: Duration) -> Visit<'_> {
+        lock(&self.schedule).of(store).attendance.arrive(now);
+        Visit { maintenance: self, store }
+    }
+
+    /// Whether a store lacks entries up to `end`, and answers the background threads that are working on it.
+    fn is_worth_awaiting(&self, store: usize, end: FeedPosition, now: Duration) -> bool {
+        let mut schedule = lock(&self.schedule);
+        let StoreSchedule { last_seen, attendance, .. } = schedule.of(store);
+        *last_seen < Some(end.csn) && attendance.is_attended() && !attendance.is_silent(now)
+    }
+
+    /// Notes that a store has answered a write of entries that was sent at `sent`.
+    pub fn note_write(&self, store: usize, sent: Duration, now: Duration) {
+        lock(&self.schedule).of(store).attendance.note_write(sent, now);
+    }
+
+    /// Makes the next turn of a background thread read a store's positions, because the store may have lost data.
+    pub fn suspect(&self, store: usize, now: Duration) {
+        let mut schedule = lock(&self.schedule);
+        let schedule = schedule.of(store);
+        schedule.active_at = now;
+        schedule.recheck = IdleCheck::default();
     }
 
     /// Counts a commit of this process, whose entry has this size, as neither written to the stores nor synced there.
@@ -210,7 +344,7 @@ impl Maintenance {
     /// A background thread releases only the entries that the feed already had at its previous release. So each entry
     /// stays in the sequencer's memory for at least one period, and a consumer of the feed that has not asked the
     /// sequencer to keep entries still finds them there.
-    fn release_terms(&self, store: usize, cause: Cause, now: Duration) -> ReleaseTerms {
+    fn release_terms(&self, store: usize, cause: Cause, now: Duration, settings: &Settings) -> ReleaseTerms {
         let Schedule { stores, end, .. } = &mut *lock(&self.schedule);
         let schedule = &mut stores[store];
         let limit = match end {
@@ -222,18 +356,21 @@ impl Maintenance {
         if counts_when_idle {
             *count_due = now + IDLE_COUNT_EVERY;
         }
-        ReleaseTerms { limit, is_awaited: cause.is_awaited(), counts_when_idle }
+        let retries_when_idle =
+            cause != Cause::Clock || schedule.replica_retry.claim(schedule.active_at, now, settings);
+        ReleaseTerms { limit, is_awaited: cause.is_awaited(), counts_when_idle, retries_when_idle }
     }
 
     /// Whether the caller should do the maintenance task `duty` for a store now. If a background thread gets true,
     /// other background threads get false until the first has called [`Maintenance::reschedule`], or [`CLAIM`] has
     /// passed.
     fn claim(&self, store: usize, duty: Duty, cause: Cause, now: Duration) -> bool {
-        let stores = &mut lock(&self.schedule).stores;
-        if stores.len() <= store {
-            stores.resize_with(store + 1, StoreSchedule::default);
+        let mut schedule = lock(&self.schedule);
+        let schedule = schedule.of(store);
+        if self.has_background_threads() && schedule.keeps_away(duty, cause, now) {
+            return false;
         }
-        let times = stores[store].times_of(duty);
+        let times = schedule.times_of(duty);
         let is_due = match cause {
             Cause::Request => true,
             Cause::Urgency => !times.was_slow || times.rests_until <= now,
@@ -328,11 +465,11 @@ impl<'a, I: Io> Turn<'a, I> {
     pub async fn apply(&self) -> Result<bool, Error> {
         self.maintenance.unapplied.store(0, Ordering::Relaxed);
         let end = self.db.refresh(self.io).await?;
-        let previous_end = lock(&self.maintenance.schedule).end.replace(end);
+        let has_new_entries = lock(&self.maintenance.schedule).note_end(end, self.io.now());
         let applied = self.for_each_store(Duty::Apply { end }).await;
         self.db.mirror().trim(self.io.now(), self.db.settings.trim_after);
         applied?;
-        Ok(previous_end != Some(end))
+        Ok(has_new_entries)
     }
 
     /// Syncs the stores, and tells the sequencer which entries they no longer need.
@@ -375,14 +512,21 @@ impl<'a, I: Io> Turn<'a, I> {
             db.learn_map(io).await?;
         }
         for store in db.members() {
-            let began = io.now();
             // The repair of a store that has lost data can take minutes, and a commit must not wait for it.
             if cause.is_awaited() && db.repairs.is_under_way(store) {
                 continue;
             }
+            let began = io.now();
             if !maintenance.claim(store, duty, cause, began) {
                 continue;
             }
+            if cause == Cause::Backlog
+                && let Duty::Apply { end } = duty
+                && self.await_background(store, end).await
+            {
+                continue;
+            }
+            let _visit = (cause == Cause::Clock).then(|| maintenance.visit(store, began));
             let result = match duty {
                 Duty::Apply { end } => self.apply_store(store, end).await,
                 Duty::Release => self.release_store(store, began).await,
@@ -405,6 +549,23 @@ impl<'a, I: Io> Turn<'a, I> {
         }
     }
 
+    /// If a background thread is working on a store, waits until the store has the entries up to `end`, the background
+    /// threads have left it, or it is silent. Returns false at once if no background thread is there.
+    async fn await_background(&self, store: usize, end: FeedPosition) -> bool {
+        let Turn { db, io, maintenance, .. } = *self;
+        let is_attended = lock(&maintenance.schedule).of(store).attendance.is_attended();
+        if !is_attended || !maintenance.has_background_threads() {
+            return false;
+        }
+        // This turn has reset the backlog, although it applies nothing. The applying thread must not take the load for
+        // light, or it would make a long pause.
+        maintenance.unapplied.fetch_max(db.settings.backlog_bytes / 2, Ordering::Relaxed);
+        while maintenance.is_worth_awaiting(store, end, io.now()) {
+            io.pause(AWAIT_POLL).await;
+        }
+        true
+    }
+
     /// The time after which a background thread repeats a maintenance task that has succeeded.
     fn period_of(&self, duty: Duty) -> Duration {
         match duty {
@@ -421,10 +582,13 @@ impl<'a, I: Io> Turn<'a, I> {
             let is_applied = db.mirror().is_applied(&db.partitions_in(store));
             let now = io.now();
             let schedule = &mut lock(&maintenance.schedule).stores[store];
-            if is_applied && now < schedule.recheck_due {
+            if !is_applied {
+                schedule.active_at = now;
+                schedule.recheck = IdleCheck::default();
+            }
+            if !schedule.recheck.claim(schedule.active_at, now, &db.settings) {
                 return Ok(());
             }
-            schedule.recheck_due = now + db.settings.release_every;
             // If another process has advanced the store since this thread's last visit, this thread leaves the store to
             // that process, which will go on. So one process does nearly all the work.
             last_seen = schedule.last_seen;
@@ -432,20 +596,55 @@ impl<'a, I: Io> Turn<'a, I> {
         let applied = Applier::new(db, io).apply_store(store, end, last_seen).await;
         db.collector.note_applied(store, &applied);
         let lowest = applied?.lowest;
-        lock(&maintenance.schedule).stores[store].last_seen = Some(lowest);
+        let schedule = &mut lock(&maintenance.schedule).stores[store];
+        schedule.last_seen = Some(lowest);
+        schedule.attendance.note_answer(io.now());
         Ok(())
     }
 
     async fn release_store(&self, store: usize, now: Duration) -> Result<(), Error> {
         self.maintenance.unreleased.store(0, Ordering::Relaxed);
-        let terms = self.maintenance.release_terms(store, self.cause, now);
+        let terms = self.maintenance.release_terms(store, self.cause, now, &self.db.settings);
         Releaser::new(self.db, self.io).release_store(store, terms).await
     }
 
     /// Collects garbage in one store, and adds the numbers of examined and removed versions to `sum`.
     async fn collect_store(&self, store: usize, sum: &mut Cleaned) -> Result<(), Error> {
-        let cleaned = self.db.collector.collect(self.db, self.io, store).await?;
+        let Turn { db, io, cause, .. } = *self;
+        let cleaned = match cause {
+            Cause::Request => db.collector.collect(db, io, store).await?,
+            _ => db.collector.collect_if_due(db, io, store).await?,
+        };
         *sum = Cleaned { rows: sum.rows + cleaned.rows, outdated: sum.outdated + cleaned.outdated, ..cleaned };
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use seriatim_core::feed::Timeline;
+
+    use super::*;
+
+    #[test]
+    fn threads_wait_for_a_busy_store_and_avoid_a_silent_one() {
+        let ms = Duration::from_millis;
+        let maintenance = Maintenance::new();
+        let end = FeedPosition { timeline: Timeline(1), csn: CommitNumber(9) };
+        let running = maintenance.enter_background();
+        let _visit = maintenance.visit(0, ms(0));
+        for answered in (1..=10).map(|write| ms(100 * write)) {
+            assert!(maintenance.is_worth_awaiting(0, end, answered));
+            maintenance.note_write(0, answered - ms(100), answered);
+        }
+
+        let later = ms(1_500);
+        let may = |store, duty, cause| maintenance.claim(store, duty, cause, later);
+        assert!(!maintenance.is_worth_awaiting(0, end, later));
+        assert!(!may(0, Duty::Apply { end }, Cause::Backlog) && !may(0, Duty::Release, Cause::Clock));
+        assert!(may(1, Duty::Apply { end }, Cause::Backlog) && may(1, Duty::Release, Cause::Clock));
+        assert!(may(0, Duty::Apply { end }, Cause::Urgency));
+        drop(running);
+        assert!(may(0, Duty::Apply { end }, Cause::Backlog));
     }
 }

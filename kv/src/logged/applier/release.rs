@@ -29,6 +29,9 @@ pub(crate) struct ReleaseTerms {
     pub is_awaited: bool,
     /// Whether to count the store's replicas and report their number even if the store has nothing left to release.
     pub counts_when_idle: bool,
+    /// Whether to ask again for replicas that have not confirmed an earlier release, even if the store has nothing left
+    /// to release.
+    pub retries_when_idle: bool,
 }
 
 /// The sequencer's record of a store for which it keeps entries of the feed.
@@ -104,7 +107,8 @@ impl<'a, I: Io> Releaser<'a, I> {
             // Report again if the sequencer has not yet been told that the replicas have all the entries which the
             // primary has synced.
             Some(history) => {
-                history.stores.iter().any(|known| known.name == holder && known.replicated < recorded.released)
+                terms.retries_when_idle
+                    && history.stores.iter().any(|known| known.name == holder && known.replicated < recorded.released)
             }
             // Count the replicas now and then even without new commits: one may have been added, and the sequencer
             // keeps entries for a replica only once it has been told of that replica.

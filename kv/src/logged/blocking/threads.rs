@@ -21,8 +21,8 @@ use crate::error::Error;
 use crate::logged::Logged;
 use crate::read::ready;
 
-/// While nothing is committed, the pause between two rounds doubles up to this limit. Such a round only looks for
-/// garbage that has become due for removal.
+/// While nothing is committed, the pause between two rounds doubles up to this limit. Such a round usually asks only
+/// the sequencer, to learn whether garbage has become due for removal.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// The longest pause between two rounds after a failure, so that a store that comes back soon gets the writes that it
 /// lacks.
@@ -116,6 +116,7 @@ fn spawn(job: Job, core: Arc<Logged>, io: Blocking, has_commit: Arc<AtomicBool>)
 
 /// The loop of a background thread, which alternates pauses and rounds until the database closes.
 fn run(job: Job, core: &Logged, io: &Blocking, has_commit: &AtomicBool) {
+    let _running = core.maintenance.enter_background();
     let mut pause = job.pause_min();
     let mut failing_until = Instant::now();
     let mut is_sequencer_down = false;

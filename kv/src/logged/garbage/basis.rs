@@ -52,12 +52,17 @@ impl Basis {
         header.is_some_and(|header| header.timeline == self.timeline && header.position >= from)
     }
 
-    /// Whether values may be removed because they are older than this table's time to live.
-    ///
-    /// A restore of the sequencer may undo a recent change of the time to live. So the removal waits until every
-    /// snapshot sees that change. The partition records `bounds.visible` with the removal, and is refused if the
-    /// sequencer is later restored to an earlier point.
+    /// Whether values may be removed because they are older than this table's time to live. See [`may_expire_at`].
     pub fn may_expire_by(&self, kind: &StoredKind) -> bool {
-        kind.version <= self.bounds.visible
+        may_expire_at(kind.version, self.bounds.visible)
     }
+}
+
+/// Whether a time to live that was stored under `kind_version` may remove values at the visibility bound `visible`.
+///
+/// A restore of the sequencer may undo a recent change of the time to live. So the removal waits until every snapshot
+/// sees that change. The partition records `visible` with the removal, and is refused if the sequencer is later
+/// restored to an earlier point.
+pub(super) fn may_expire_at(kind_version: WritePointer, visible: WritePointer) -> bool {
+    kind_version <= visible
 }

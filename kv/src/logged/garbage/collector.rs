@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use seriatim_core::WritePointer;
 
 use super::basis::Basis;
 use super::collect::{Collection, Extent};
+use super::outlook::{Mark, Outlook};
 use super::room::{Pass, RoomMaker};
 use crate::db::cleaned::Cleaned;
 use crate::error::Error;
@@ -15,6 +17,10 @@ use crate::logged::Logged;
 use crate::logged::applier::Applied;
 use crate::logged::io::Io;
 use crate::logged::reads::overflow::Summaries;
+
+/// The predictions for a store are dropped after this many times `Settings::idle_pause_max`, by default after 6 hours.
+/// The next turn then finds any garbage that a failover has brought back.
+const IDLE_PAUSES_PER_OUTLOOK: u32 = 12;
 
 /// One process's garbage collector. Its state only saves work: the list of what is left to remove is in the stores.
 #[derive(Default)]
@@ -39,38 +45,90 @@ struct StoreState {
     /// The progress of the search for deleted rows that makes room in a full store. A call that works on the search
     /// takes this value, and puts it back at its end.
     pass: Option<Pass>,
+    /// The result of the last turn that looked ahead. A turn takes this value, and puts it back unless it fails.
+    foresight: Option<Foresight>,
+}
+
+/// The prediction of a store's next work, with the conditions under which it holds.
+struct Foresight {
+    outlook: Outlook,
+    /// The end of the feed at the last turn. A busy store has not reached the current end, but usually this one.
+    mark: Option<Mark>,
+    /// The result of [`Logged::routing`] before the outlook was begun. A partition that moves in brings its records.
+    routing: u64,
+    valid_until: Duration,
 }
 
 impl Collector {
     /// Notes the result of an attempt to write entries to a store. After a failure of the store, which may be full,
     /// each turn of collection tries to make room there, until a later attempt has another result.
     pub fn note_applied(&self, store: usize, applied: &Result<Applied, Error>) {
-        lock(&self.state).stores.entry(store).or_default().is_stuck = matches!(applied, Err(Error::Store(_)));
+        self.with_state_of(store, |state| {
+            state.is_stuck = matches!(applied, Err(Error::Store(_)));
+            if applied.is_err() {
+                // The failure may be a failover, which brings back records that were removed.
+                state.foresight = None;
+            }
+        });
     }
 
-    /// One routine turn for a store: makes room if the store refuses new entries, and then removes a limited number of
-    /// old versions.
+    fn with_state_of<T>(&self, store: usize, act: impl FnOnce(&mut StoreState) -> T) -> T {
+        act(lock(&self.state).stores.entry(store).or_default())
+    }
+
+    /// One turn for a store: makes room if the store refuses new entries, and then removes a limited number of old
+    /// versions.
     pub async fn collect(&self, db: &Logged, io: &impl Io, store: usize) -> Result<Cleaned, Error> {
         let basis = Basis::read(db, io).await?;
-        let is_stuck;
-        let is_any_stuck;
-        let pass;
-        {
-            let stores = &mut lock(&self.state).stores;
-            is_any_stuck = stores.values().any(|state| state.is_stuck);
-            let state = stores.entry(store).or_default();
-            is_stuck = state.is_stuck;
-            pass = state.pass.take();
-        }
-        if is_stuck {
+        let pass = self.with_state_of(store, |state| state.pass.take());
+        if self.with_state_of(store, |state| state.is_stuck) {
             let pass = RoomMaker::new(db, io, &basis, store).take_turn(pass).await?;
-            lock(&self.state).stores.entry(store).or_default().pass = Some(pass);
-        } else if !is_any_stuck {
-            // Only reads from a store that refuses entries use the summaries of the feed's pages, so their memory can
-            // be freed.
+            self.with_state_of(store, |state| state.pass = Some(pass));
+        }
+        self.free_summaries(db);
+        Collection::new(db, io, &basis, store).run(Extent::Routine).await
+    }
+
+    /// Does the work of [`Collector::collect`], but reads only the garbage records that may be due according to earlier
+    /// turns. If there are none, the call asks only the sequencer.
+    pub async fn collect_if_due(&self, db: &Logged, io: &impl Io, store: usize) -> Result<Cleaned, Error> {
+        if self.with_state_of(store, |state| state.is_stuck) {
+            return self.collect(db, io, store).await;
+        }
+        self.free_summaries(db);
+        let now = io.now();
+        let routing = db.routing();
+        let earlier = self.with_state_of(store, |state| {
+            state.pass = None;
+            state.foresight.take()
+        });
+        let valid = earlier.filter(|earlier| earlier.routing == routing && now < earlier.valid_until);
+        let mut foresight = valid.unwrap_or_else(|| {
+            let valid_until = now + IDLE_PAUSES_PER_OUTLOOK * db.settings.idle_pause_max;
+            Foresight { outlook: Outlook::default(), mark: None, routing, valid_until }
+        });
+
+        let mark = Mark::take(db, io).await?;
+        let previous_mark = foresight.mark.replace(mark);
+        let bounds = io.clean_bound().await?;
+        let mut cleaned = Cleaned { bounds, ..Cleaned::default() };
+        if foresight.outlook.has_work(bounds.visible, mark) {
+            let mut basis = Basis::read(db, io).await?;
+            foresight.outlook.retain_due(&mut basis.kinds, basis.bounds.visible, mark);
+            cleaned = Collection::new(db, io, &basis, store).run(Extent::Routine).await?;
+            let marks = Vec::from_iter([mark].into_iter().chain(previous_mark));
+            foresight.outlook.renew(db, io, store, &basis.kinds, &marks).await?;
+        }
+        self.with_state_of(store, |state| state.foresight = Some(foresight));
+        Ok(cleaned)
+    }
+
+    /// Frees the summaries of the feed's pages unless a store refuses entries. Only reads from such a store use them.
+    fn free_summaries(&self, db: &Logged) {
+        let is_any_stuck = lock(&self.state).stores.values().any(|state| state.is_stuck);
+        if !is_any_stuck {
             *lock(&db.summaries) = Summaries::default();
         }
-        Collection::new(db, io, &basis, store).run(Extent::Routine).await
     }
 
     /// Tells the sequencer that the database holds no versions of invalid (failed) transactions up to the clean bound,

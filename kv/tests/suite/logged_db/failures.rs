@@ -1,6 +1,7 @@
 //! Stores that fall back or are down, sequencers that go back, and processes that end early.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
@@ -168,6 +169,27 @@ fn full_tail_is_an_overload_that_a_committer_ends() {
     put().unwrap();
     let too_large = db.run(|tx| tx.put(&db.table("large"), b"key", &[0; 200_000]));
     assert!(matches!(too_large, Err(Error::Feed(FeedError::OverLimit { .. }))), "{too_large:?}");
+}
+
+#[test]
+fn committer_leaves_a_store_that_hangs_to_the_threads() {
+    let bank = Bank::new();
+    let db = bank.open();
+    let (has_arrived, arrival) = mpsc::channel();
+    let (_keeps_hanging, hanging) = mpsc::channel::<()>();
+    let hang = move || {
+        has_arrived.send(()).unwrap();
+        hanging.recv().unwrap_err();
+    };
+    *bank.b.0.before_background_step.lock().unwrap() = Some(Box::new(hang));
+    set(&db, 1).unwrap();
+    arrival.recv().unwrap();
+    // Each commit is over the backlog at which a committer helps. Only background threads hang in this store, so a
+    // committer that called it would bring it up to date.
+    for _ in 0..2 {
+        db.run(|tx| tx.put(&accounts(), b"large", &vec![0; 3 << 20])).unwrap();
+    }
+    assert_eq!(states_of_b(&db), [PartitionState::Behind]);
 }
 
 #[test]

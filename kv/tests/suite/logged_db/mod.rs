@@ -8,6 +8,7 @@ mod feed;
 mod forks;
 mod full;
 mod history;
+mod idle;
 mod listing;
 mod moves;
 mod programs;

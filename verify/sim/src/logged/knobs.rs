@@ -220,6 +220,8 @@ fn draw_settings(rng: &mut fastrand::Rng, think_us: u64, bug: Option<LoggedBug>)
         idle_after,
         release_every,
         collect_every,
+        // Short enough that a run which drains still finds what a late failover has undone.
+        idle_pause_max: Duration::from_secs(2),
         bug: bug.and_then(LoggedBug::in_core),
         ..Settings::default()
     }

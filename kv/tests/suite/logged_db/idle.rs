@@ -1,0 +1,204 @@
+//! The calls that a store gets while it has no work, counted on a clock that the test moves.
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use std::time::Duration;
+
+use seriatim_core::feed::{FeedReply, FeedRequest, FeedWrites};
+use seriatim_core::{CleanBound, CommitNumber, Snapshot, StoreName, WritePointer};
+use seriatim_kv::logged::{Io, Logged, Settings, ready};
+use seriatim_kv::store::partitions::{Answer, Confirmation, Header, Partition, Partitions, Query, Read, Step};
+use seriatim_kv::{Begun, Coordinator, Db, Error, StoreError, Table};
+
+use super::{Node, set};
+use crate::support::{Sequencer, name, version_count};
+
+/// The world of one process that only maintains the database. Other processes commit.
+struct Observer {
+    sequencer: Arc<Sequencer>,
+    node: Node,
+    now: Cell<Duration>,
+    /// The reads of each call to the store. This sequencer keeps no history, so the store's replicas are counted all
+    /// the time, and these calls are left out.
+    calls: RefCell<Vec<Vec<Read>>>,
+}
+
+impl Observer {
+    fn start() -> (Observer, Logged) {
+        let observer = Observer {
+            sequencer: Arc::default(),
+            node: Node::default(),
+            now: Cell::default(),
+            calls: RefCell::default(),
+        };
+        observer.node.stop_appliers();
+        observer.other_process().init_logged_with(2).unwrap();
+        let opened = ready(Logged::open(&observer, &[name("a")], None, Settings::default()));
+        (observer, opened.unwrap().unwrap())
+    }
+
+    /// A process that commits, and ends without having written to the store.
+    fn other_process(&self) -> Db {
+        Db::sharded([(name("a"), self.node.clone())], Arc::clone(&self.sequencer))
+    }
+
+    /// Takes a turn every 10 s for this long, and returns the calls that read from the store.
+    fn maintain_for(&self, db: &Logged, seconds: u64) -> Vec<Vec<Read>> {
+        self.calls.take();
+        for _ in 0..seconds / 10 {
+            self.now.set(self.now.get() + Duration::from_secs(10));
+            ready(db.maintain(self)).unwrap();
+        }
+        self.calls.take()
+    }
+
+    /// Lets time pass at the sequencer, and ends a transaction, so that the visibility bound follows.
+    fn pass_at_sequencer(&self, seconds: u64) {
+        self.sequencer.pass_ms(1_000 * seconds);
+        self.other_process().run(|tx| tx.get(&Table::new("unwritten"), b"")).unwrap();
+    }
+}
+
+impl Io for Observer {
+    async fn feed(&self, request: FeedRequest) -> Result<FeedReply, Error> {
+        Ok(Coordinator::feed(&*self.sequencer, request)?)
+    }
+
+    async fn snapshot(&self) -> Result<Arc<Snapshot>, Error> {
+        Coordinator::snapshot(&*self.sequencer).map_err(Error::Transport)
+    }
+
+    async fn clean_bound(&self) -> Result<CleanBound, Error> {
+        Coordinator::clean_bound(&*self.sequencer).map_err(Error::Transport)
+    }
+
+    async fn is_registered(&self, _: &StoreName) -> Result<bool, Error> {
+        Ok(true)
+    }
+
+    async fn manifest(&self, _: usize) -> Result<Option<Vec<u8>>, StoreError> {
+        self.node.manifest()
+    }
+
+    async fn read(&self, _: usize, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
+        self.calls.borrow_mut().push(reads.to_vec());
+        self.node.read(reads)
+    }
+
+    async fn apply(&self, _: usize, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
+        self.node.apply(steps)
+    }
+
+    async fn confirm(
+        &self,
+        _: usize,
+        of: &[Partition],
+        replicas: u32,
+        _: Duration,
+    ) -> Result<Confirmation, StoreError> {
+        self.node.confirm(of, replicas, &|| Duration::ZERO)
+    }
+
+    fn now(&self) -> Duration {
+        self.now.get()
+    }
+
+    // The maintenance of plain tables needs none of the calls below.
+
+    async fn begin(&self) -> Result<Begun, Error> {
+        unreachable!()
+    }
+
+    async fn commit(&self, _: WritePointer, _: FeedWrites<'_>) -> Result<CommitNumber, Error> {
+        unreachable!()
+    }
+
+    async fn commit_marker(&self, _: WritePointer, _: FeedWrites<'_>) -> Result<CommitNumber, Error> {
+        unreachable!()
+    }
+
+    async fn abort(&self, _: WritePointer) -> Result<(), Error> {
+        unreachable!()
+    }
+
+    async fn register(&self, _: &StoreName) -> Result<(), Error> {
+        unreachable!()
+    }
+
+    async fn report_cleaned(&self, _: &StoreName, _: WritePointer) -> Result<(), Error> {
+        unreachable!()
+    }
+
+    fn unlisted(&self, _: &StoreName) -> usize {
+        unreachable!()
+    }
+
+    async fn create(&self, _: usize, _: &[u8], _: &[Partition], _: Header) -> Result<Vec<u8>, StoreError> {
+        unreachable!()
+    }
+
+    async fn add(&self, _: usize, _: Partition, _: Header) -> Result<Option<Header>, StoreError> {
+        unreachable!()
+    }
+
+    async fn replace_header(&self, _: usize, _: Partition, _: Header, _: Header) -> Result<Option<Header>, StoreError> {
+        unreachable!()
+    }
+
+    fn random(&self) -> u64 {
+        unreachable!()
+    }
+
+    async fn pause(&self, _: Duration) {
+        unreachable!()
+    }
+}
+
+const HOUR: u64 = 3_600;
+
+fn ranges_in(calls: &[Vec<Read>]) -> usize {
+    calls.iter().flatten().filter(|read| matches!(read.query, Query::Range { .. })).count()
+}
+
+#[test]
+fn idle_store_is_read_twice_an_hour_until_a_commit() {
+    let (observer, db) = Observer::start();
+    set(&observer.other_process(), 1).unwrap();
+    observer.maintain_for(&db, HOUR);
+    let calls = observer.maintain_for(&db, HOUR);
+    assert_eq!((calls.len(), ranges_in(&calls)), (2, 0));
+
+    set(&observer.other_process(), 2).unwrap();
+    observer.maintain_for(&db, 10);
+    assert_eq!(version_count(&observer.node), 60, "the new versions have replaced the old ones");
+    assert!(observer.other_process().feed_report().unwrap().is_sound());
+}
+
+#[test]
+fn idle_store_that_is_wiped_is_noticed_in_half_an_hour() {
+    let (observer, db) = Observer::start();
+    set(&observer.other_process(), 1).unwrap();
+    observer.maintain_for(&db, 2 * HOUR);
+    observer.node.replace(Arc::default());
+    observer.now.set(observer.now.get() + Duration::from_secs(HOUR / 2));
+    assert!(ready(db.maintain(&observer)).unwrap_err().mismatch().is_some());
+}
+
+#[test]
+fn expiring_tables_are_read_only_when_values_expire() {
+    let (observer, db) = Observer::start();
+    let expiring = |number| Table::new(&format!("t{number}")).with_time_to_live(Duration::from_secs(HOUR));
+    observer.other_process().run(|tx| (0..20).try_for_each(|number| tx.put(&expiring(number), b"k", b""))).unwrap();
+    observer.maintain_for(&db, 30);
+    observer.pass_at_sequencer(HOUR / 2);
+    assert_eq!(ranges_in(&observer.maintain_for(&db, 30)), 0);
+
+    // The table kinds, and in each of the two partitions the ordinary records and the first one that is left.
+    set(&observer.other_process(), 1).unwrap();
+    assert_eq!(ranges_in(&observer.maintain_for(&db, 30)), 1 + 2 * 2);
+    assert_eq!(version_count(&observer.node), 60 + 20);
+
+    observer.pass_at_sequencer(HOUR);
+    observer.maintain_for(&db, 10);
+    assert_eq!(version_count(&observer.node), 60);
+}
