@@ -50,7 +50,7 @@ use self::kinds::KnownKinds;
 use self::memory::Memory;
 pub use self::memory::{Misses, Recalled, Scratch};
 pub use self::single::SingleRead;
-pub use self::watch::{Reach, StoreWatch};
+pub use self::watch::{Reach, StoreWatch, Usage};
 use crate::db::backend::Mode;
 use crate::db::{Db, contended_id};
 use crate::error::Error;

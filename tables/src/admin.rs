@@ -19,6 +19,10 @@ impl Observed for TableCounts {
         TableCounts::obstacle(self)
     }
 
+    fn note_readiness_probe(&self) {
+        self.readiness_probes.add(1);
+    }
+
     fn rejections(&self) -> Arc<[Count]> {
         Arc::clone(&self.rejections)
     }

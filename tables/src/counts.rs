@@ -3,6 +3,7 @@
 use std::mem;
 use std::sync::{Arc, Mutex};
 
+use seriatim_kv::hosted::Usage;
 use seriatim_net::{Count, Histogram};
 use seriatim_wire::tables::{Action, Call, Failure, FailureKind};
 
@@ -43,6 +44,8 @@ pub struct TableCounts {
     pub threads: Count,
     /// A counter that the server's main thread raises every 25 ms. If it stands still, the server hangs.
     pub ticks: Count,
+    /// Requests for the readiness route of the admin port.
+    pub readiness_probes: Count,
     /// The reason why the server refuses every request: it is stopping, or its sequencer has failed. `None` while it
     /// accepts requests.
     refusal: Mutex<Option<String>>,
@@ -62,6 +65,18 @@ impl TableCounts {
     pub fn obstacle(&self) -> Option<String> {
         let current = |why: &Mutex<Option<String>>| lock(why).clone();
         current(&self.refusal).or_else(|| current(&self.lost_stores))
+    }
+
+    /// The counts by which the watch of the stores notices that the server is used. A consumer that waits for the feed
+    /// does not count, because it needs no store.
+    pub(crate) fn usage(&self) -> Usage {
+        let timed = REQUESTS.iter().zip(&self.request_time).filter(|(name, _)| **name != "follow");
+        let answered: u64 = timed.flat_map(|(_, times)| times.buckets()).map(|(_, count)| count).sum();
+        let failures_of = |kind: FailureKind| self.failures[usize::from(kind.code()) - 1].get();
+        Usage {
+            requests: answered + self.begun.get() + self.readiness_probes.get(),
+            failures: failures_of(FailureKind::Store) + failures_of(FailureKind::Unavailable),
+        }
     }
 
     /// Sets or clears the reason why the server refuses every request, and returns the previous reason.

@@ -408,10 +408,10 @@ impl<'h> Shared<'h> {
         state.port.set_refusal(obstacle);
     }
 
-    /// Reads from each store, and reports this server as not ready on the admin port while it cannot reach the stores
-    /// that it needs.
+    /// Reads from each store as often as the server's use calls for, and reports this server as not ready on the admin
+    /// port while it cannot reach the stores that it needs.
     fn watch_stores(&self, watch: &mut StoreWatch) {
-        let obstacle = match watch.look(self.host) {
+        let obstacle = match watch.look(self.host, self.counts.usage()) {
             Ok(Reach::Lost(error)) => Some(not_ready(&error)),
             Ok(Reach::Enough) => None,
             Err(error) if has_gone_back(&error) => return self.fail(ServeError::SequencerWentBack(error.to_string())),

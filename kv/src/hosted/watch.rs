@@ -6,8 +6,13 @@
 //!
 //! Table servers do not know each other, but the sequencer shows whether some process reaches a store. Such a process
 //! keeps *releasing* for the store: it reports up to which commit the store has all writes durably.
+//!
+//! Some providers bill each command, so the watch follows the server's use. It reads one row from each store after a
+//! request or a readiness probe, and otherwise once in [`IDLE_READ_EVERY`]. It reads all partitions only at the start,
+//! after a request has failed, and from a store that it has lost.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use seriatim_core::{CommitNumber, StoreName};
 
@@ -16,12 +21,23 @@ use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::identity::guard::Guarded;
-use crate::logged::blocking::probe::Probed;
+use crate::logged::blocking::probe::{Depth, Probed};
 
 /// If the sequencer shows this many advances of a store that this server cannot read, another process must be writing
 /// to that store. One advance proves nothing, because this process may have had a release (a report of the store's
 /// progress) under way when it lost the store.
 const RELEASES_OF_OTHERS: u32 = 2;
+/// The pause between two reads from each store while the server is not used.
+const IDLE_READ_EVERY: Duration = Duration::from_secs(60);
+
+/// Counts of a table server's use since its start. Only their changes matter.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// Rises with the clients' transactions, and with each readiness probe.
+    pub requests: u64,
+    /// The requests that have failed in a way that a store may have caused.
+    pub failures: u64,
+}
 
 /// Whether a table server reaches enough of its stores to serve clients.
 #[derive(Debug)]
@@ -38,6 +54,16 @@ pub enum Reach {
 pub struct StoreWatch {
     /// The stores that the last call could not read.
     outages: BTreeMap<StoreName, Outage>,
+    last_read: Option<LastRead>,
+}
+
+/// The last call of [`StoreWatch::look`] that has read from the stores.
+#[derive(Clone, Copy)]
+struct LastRead {
+    at: Instant,
+    usage: Usage,
+    /// The number of such calls before this one.
+    turn: usize,
 }
 
 /// The progress that the sequencer has shown for a store while this server could not read that store.
@@ -50,13 +76,16 @@ struct Outage {
 }
 
 impl StoreWatch {
-    /// Reads from each store, and decides whether the server reaches enough of them.
+    /// Reads from each store if that is due, and decides whether the server reaches enough of them.
     ///
     /// # Errors
     /// Fails if the sequencer does not answer. Such an error says nothing about the stores.
-    pub fn look(&mut self, host: &Host) -> Result<Reach, Error> {
+    pub fn look(&mut self, host: &Host, usage: Usage) -> Result<Reach, Error> {
+        let depth = self.claim_read(usage, Instant::now());
+        let depth_of = |store: &StoreName| if self.outages.contains_key(store) { Some(Depth::Thorough) } else { depth };
         let probed = match host.db.backend().known_mode() {
-            Mode::Logged(driver) => driver.probe_stores(),
+            Mode::Logged(driver) => driver.probe_stores(depth_of),
+            Mode::Direct(_) if depth.is_none() => Ok(Vec::new()),
             Mode::Direct(shards) => Ok(shards.all().iter().map(|store| probe_direct(store)).collect()),
         };
         // Taking a snapshot fails if a store or the sequencer is the wrong one or an older copy, as every begin of a
@@ -67,6 +96,21 @@ impl StoreWatch {
             (Some(error @ Error::Mismatch(_)), _) | (_, Err(error)) => Ok(Reach::Lost(error)),
             (_, Ok(probed)) => Ok(self.judge(probed)),
         }
+    }
+
+    /// Decides how much to read now from the stores that have answered so far. `None` if no read is due.
+    fn claim_read(&mut self, usage: Usage, now: Instant) -> Option<Depth> {
+        let turn = self.last_read.map_or(0, |last| last.turn.wrapping_add(1));
+        let depth = match self.last_read {
+            None => Depth::Thorough,
+            Some(last) if last.usage.failures != usage.failures => Depth::Thorough,
+            // While one store is lost, the verdict depends on whether the others answer.
+            Some(_) if !self.outages.is_empty() => Depth::Light { turn },
+            Some(last) if last.usage != usage || now >= last.at + IDLE_READ_EVERY => Depth::Light { turn },
+            Some(_) => return None,
+        };
+        self.last_read = Some(LastRead { at: now, usage, turn });
+        Some(depth)
     }
 
     /// Updates the outages with the result of one read from each store, and decides whether the server should give up.
@@ -107,6 +151,24 @@ fn probe_direct(store: &Guarded) -> Probed {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reads_follow_the_use_of_the_server() {
+        let mut watch = StoreWatch::default();
+        let start = Instant::now();
+        let mut read_at = |second, requests, failures| {
+            watch.claim_read(Usage { requests, failures }, start + Duration::from_secs(second))
+        };
+        assert_eq!(read_at(0, 0, 0), Some(Depth::Thorough));
+        assert_eq!((1..=600).filter_map(|second| read_at(second, 0, 0)).count(), 10);
+        assert_eq!(read_at(601, 1, 0), Some(Depth::Light { turn: 11 }));
+        assert_eq!(read_at(602, 1, 0), None);
+        assert_eq!(read_at(603, 2, 1), Some(Depth::Thorough));
+
+        let store = StoreName::new("a").unwrap();
+        watch.judge(vec![Probed { store, failure: Some(Error::Unnamed), released: None }]);
+        assert!(watch.claim_read(Usage { requests: 2, failures: 1 }, start + Duration::from_secs(604)).is_some());
+    }
 
     #[test]
     fn server_gives_up_on_a_store_only_if_others_may_do_better() {

@@ -36,6 +36,8 @@ pub trait Observed: Send + Sync {
     fn ticks(&self) -> &Count;
     /// The reason why it is not ready.
     fn obstacle(&self) -> Option<String>;
+    /// Is told of each request for `/readyz`, so that the server keeps its readiness current while it is asked for.
+    fn note_readiness_probe(&self) {}
     /// The rejected connections, by reason.
     fn rejections(&self) -> Arc<[Count]>;
     /// The name, description and value of each metric.
@@ -136,6 +138,9 @@ impl Routes for Site {
     async fn answer(&self, request: Request<Incoming>) -> Reply {
         if let Some(reply) = PAGE.answer_except(&ROUTES, &request) {
             return reply;
+        }
+        if request.uri().path() == "/readyz" {
+            self.server.note_readiness_probe();
         }
         match (request.uri().path(), self.server.obstacle()) {
             ("/metrics", _) => metrics::reply(&self.registry, &request),

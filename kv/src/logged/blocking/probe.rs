@@ -1,13 +1,37 @@
-//! Finds out which stores this process can read.
+//! Finds out which stores this process can read, and whether a store needs repair.
 
-use seriatim_core::{CommitNumber, StoreName};
+use seriatim_core::{CommitNumber, StoreName, WritePointer};
 
 use super::{Driver, Process};
 use crate::error::Error;
-use crate::identity::Mismatch;
+use crate::identity::{Mismatch, records};
 use crate::logged::Io;
 use crate::read::ready;
-use crate::store::partitions::{Query, Read};
+use crate::store::partitions::{Answer, Partition, Query, Read};
+
+/// The tag of a reserved row that is never written. A light probe reads this row for the header that comes with it.
+const ABSENT_TAG: u8 = b'?';
+
+/// How much of a store a probe reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Depth {
+    /// One row of one partition, which is one command on Redis. Consecutive turns read different partitions.
+    Light { turn: usize },
+    /// The headers of all partitions. Redis then also checks that it is a primary, and has all keys of each partition.
+    Thorough,
+}
+
+impl Depth {
+    fn reads(self, partitions: &[Partition]) -> Vec<Read> {
+        match self {
+            Depth::Light { turn } => {
+                let query = Query::Row { row: records::row(ABSENT_TAG, &[]), at_most: WritePointer::MAX, limit: 1 };
+                vec![Read { partition: partitions[turn % partitions.len()], query }]
+            }
+            Depth::Thorough => partitions.iter().map(|&partition| Read { partition, query: Query::Header }).collect(),
+        }
+    }
+}
 
 /// The result of a test read from one store.
 pub(crate) struct Probed {
@@ -20,19 +44,27 @@ pub(crate) struct Probed {
 }
 
 impl Driver {
-    /// Tests each store that has partitions, by reading the headers of its partitions. The failure of a store is part
-    /// of the result; the call itself fails only if the request to the sequencer fails.
-    pub fn probe_stores(&self) -> Result<Vec<Probed>, Error> {
+    /// Tests each store that has partitions, and for which `depth_of` returns a depth. The failure of a store is part
+    /// of the result; the call itself fails only if the request to the sequencer fails. If a store has failed or has
+    /// fallen back, the background threads look at it in their next round.
+    pub fn probe_stores(&self, depth_of: impl Fn(&StoreName) -> Option<Depth>) -> Result<Vec<Probed>, Error> {
         let Process { core, io, .. } = self.process();
         let (info, map) = ready(core.learn_map(io))?;
         let mut all = Vec::new();
         for (store, number) in map.stores.iter().zip(core.members()) {
-            let header_of = |partition| Read { partition, query: Query::Header };
-            let reads = Vec::from_iter(core.partitions_in(number).into_iter().map(header_of));
-            if reads.is_empty() {
-                continue;
+            let partitions = core.partitions_in(number);
+            let Some(depth) = depth_of(store).filter(|_| !partitions.is_empty()) else { continue };
+            let reads = depth.reads(&partitions);
+            let released = info.holders.iter().find(|holder| holder.name == *store).map(|holder| holder.released);
+            let has_released_entries = |answer: &Answer| {
+                let header = answer.header.filter(|header| header.timeline == info.timeline);
+                header.is_some_and(|header| Some(header.position.csn) >= released)
+            };
+            let answers = ready(io.read(number, &reads));
+            if !answers.as_ref().is_ok_and(|answers| answers.iter().all(has_released_entries)) {
+                core.maintenance.suspect(number, io.now());
             }
-            let failure = match ready(io.read(number, &reads)) {
+            let failure = match answers {
                 Ok(answers) => match reads.iter().zip(answers).find(|(_, answer)| answer.header.is_none()) {
                     Some((read, _)) => {
                         // The partition may only seem to be missing, because the store's address has led to another
@@ -44,7 +76,6 @@ impl Driver {
                 },
                 Err(error) => Some(error.into()),
             };
-            let released = info.holders.iter().find(|holder| holder.name == *store).map(|holder| holder.released);
             all.push(Probed { store: store.clone(), failure, released });
         }
         Ok(all)
