@@ -108,7 +108,7 @@ impl Interceptor for Gate {
         call: PartitionCall<'_>,
         forward: impl FnOnce() -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        if matches!(call, PartitionCall::Read([read]) if matches!(&read.query, Query::Row { .. })) {
+        if matches!(call, PartitionCall::Read([read, ..]) if matches!(&read.query, Query::Row { .. })) {
             drop(self.0.read());
         }
         forward()
@@ -125,8 +125,8 @@ fn store_that_hangs_delays_no_cached_read_or_commit() {
     other.read(cached.clone());
     let hanging = lock.write();
     (0..200).for_each(|_| stuck.send_step(new(), &[], Get(keys("t", &["b"]))));
-    wait_until("all threads for stores wait", || served.counts.threads.get() > 64);
-    // The table's kind is checked again each second.
+    wait_until("all reads wait", || served.counts.pending.get() == 200);
+    // A program without the catalog of tables would check the table's kind again each second.
     let hung_at = Instant::now();
     wait_until("a check was due", || {
         let was_due = hung_at.elapsed() > Duration::from_secs(1);

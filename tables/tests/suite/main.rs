@@ -2,5 +2,6 @@
 
 mod failures;
 mod limits;
+mod reads;
 mod support;
 mod transactions;

@@ -98,6 +98,11 @@ pub fn new() -> Target<'static> {
     Target::New(Begin::default())
 }
 
+/// The begin of a single read.
+pub fn once() -> Target<'static> {
+    Target::New(Begin { is_once: true, ..Begin::default() })
+}
+
 pub fn keys<'a>(table: &'a str, keys: &[&'a str]) -> Keys<'a> {
     Keys { table, keys: keys.iter().map(|key| key.as_bytes()).collect() }
 }
@@ -163,6 +168,6 @@ impl Peer {
     }
 
     pub fn read(&mut self, action: Action<'_>) -> Found {
-        self.step(Target::New(Begin { is_once: true, ..Begin::default() }), &[], action).unwrap().1
+        self.step(once(), &[], action).unwrap().1
     }
 }
