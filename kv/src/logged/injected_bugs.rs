@@ -47,6 +47,8 @@ pub enum LoggedBug {
     /// The cache stores a row that was read at an old snapshot, although this process has dropped later entries of the
     /// feed that may have changed the row.
     CacheTakesOldSnapshots,
+    /// A range of rows in the cache does not receive the deletes that are committed after the range was read.
+    CachedRangeKeepsDeleted,
     /// A client tells the sequencer that a store no longer needs some entries, but checks only the partitions that it
     /// knew of before it fetched the current map of partitions. It thus overlooks a partition that has just moved to
     /// the store.
@@ -120,6 +122,10 @@ impl Hooks {
     /// counter's adds.
     pub fn writer(self, entry: &Decoded, write: &Write) -> WritePointer {
         if self.has(LoggedBug::AddsRemovedWithFold) { write.version } else { entry.tx }
+    }
+
+    pub fn ranges_take_deletes(self) -> bool {
+        !self.has(LoggedBug::CachedRangeKeepsDeleted)
     }
 
     pub fn fold_uses_mirror(self) -> bool {

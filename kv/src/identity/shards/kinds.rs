@@ -263,7 +263,7 @@ impl Shards {
     fn inspect_rows(&self, table: &Table) -> Result<State, Error> {
         let (start, end) = table.rows(&..)?;
         if self.has_answering_rows(&beside(&start), &beside(&end))? {
-            return compare(Table::new(table.name()).with_adds(), table).map(|()| State::Inherited);
+            return compare(&Table::new(table.name()).with_adds(), table).map(|()| State::Inherited);
         }
         if !self.has_answering_rows(&start, &end)? {
             return Ok(State::Empty);
@@ -286,7 +286,7 @@ impl Shards {
             return Ok(());
         }
         let kind = records::agree(&*self.all()[0], &row, &table.encode_kind())?;
-        compare(table.with_stored_kind(&kind)?, table)?;
+        compare(&table.with_stored_kind(&kind)?, table)?;
         for shard in self.all()[1..].iter().filter(|shard| !shard.has_failed()) {
             // A failure to write this copy of the table kind is harmless: a reader that finds no copy asks the first
             // store.

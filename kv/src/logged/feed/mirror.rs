@@ -109,7 +109,7 @@ impl Mirror {
 
     fn empty(partitions: usize, bytes_max: usize, cache_bytes: usize, hooks: Hooks) -> Mirror {
         let partitions = vec![KnownPartition::default(); partitions];
-        let cache = Cache::new(cache_bytes);
+        let cache = Cache::new(cache_bytes, hooks);
         Mirror { partitions, bytes_max, cache, hooks, ..Mirror::default() }
     }
 

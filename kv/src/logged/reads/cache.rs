@@ -17,6 +17,7 @@ use seriatim_core::CommitNumber;
 
 use super::spans::{Item, Spans};
 use crate::logged::feed::entry::{Decoded, Kind, ShortRow, VersionRef, Write};
+use crate::logged::injected_bugs::Hooks;
 use crate::store::{Row, Version};
 
 /// An estimate of the memory that a row takes in the cache, in addition to the bytes of its key and value.
@@ -57,18 +58,19 @@ pub(crate) struct Cache {
     /// The cache refuses rows that were read at a snapshot before this commit number. The cache was cleared at this
     /// number, and an older read could bring an outdated row back.
     floor: CommitNumber,
+    hooks: Hooks,
 }
 
 impl Default for Cache {
     fn default() -> Cache {
-        Cache::new(0)
+        Cache::new(0, Hooks::default())
     }
 }
 
 impl Cache {
-    pub fn new(bytes_max: usize) -> Cache {
+    pub fn new(bytes_max: usize, hooks: Hooks) -> Cache {
         let rows = unsync::Cache::with_weighter(bytes_max / (2 * OVERHEAD_BYTES), bytes_max as u64, WeightInBytes);
-        Cache { rows, spans: Spans::default(), bytes_max, floor: CommitNumber(0) }
+        Cache { rows, spans: Spans::default(), bytes_max, floor: CommitNumber(0), hooks }
     }
 
     pub fn bytes_max(&self) -> usize {
@@ -77,7 +79,7 @@ impl Cache {
 
     /// Drops all cached rows, and sets the cache's memory limit.
     pub fn resize(&mut self, bytes_max: usize) {
-        *self = Cache { floor: self.floor, ..Cache::new(bytes_max) };
+        *self = Cache { floor: self.floor, ..Cache::new(bytes_max, self.hooks) };
     }
 
     /// Drops all cached rows. From now on, the cache refuses rows that were read at a snapshot before `floor`.
@@ -134,6 +136,9 @@ impl Cache {
     }
 
     fn update_spans(&mut self, csn: CommitNumber, write: &Write) {
+        if write.value.is_none() && !self.hooks.ranges_take_deletes() {
+            return;
+        }
         if write.kind == Kind::Plain && self.fits_span(&write.row, write.value.as_deref()) {
             self.spans.write(Item { row: &write.row, since: csn, version: write.version() });
         } else {

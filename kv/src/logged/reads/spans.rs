@@ -412,7 +412,7 @@ mod tests {
             if let Some(version) = spans.get(&row, snapshot) {
                 assert_eq!(version.and_then(|version| version.value), expected.get(&row).map(Vec::as_slice));
             }
-            assert_eq!(spans.memory, spans.by_start.values().map(Span::memory).sum());
+            assert_eq!(spans.memory, spans.by_start.values().map(Span::memory).sum::<usize>());
             served_rows += found.len();
         }
         assert!(served_rows > 10_000, "{served_rows}");

@@ -57,6 +57,8 @@ logged_bugs! {
         "the cache takes a row as it was read, although the mirror has a later version",
     CacheFromOld, "cache-from-old", core = CacheTakesOldSnapshots:
         "the cache takes a row from a snapshot that is before the start of the mirror",
+    RangeKeepsDeleted, "range-keeps-deleted", core = CachedRangeKeepsDeleted:
+        "a cached range of rows does not receive later deletes",
     ReleaseByOldMap, "release-by-old-map", core = ReleaseByOldMap:
         "a client releases for a store without knowing all its partitions",
     ReleasesStand, "releases-stand", core = ReleasesStand:
@@ -100,7 +102,7 @@ impl LoggedBug {
     }
 
     pub(crate) fn needs_cache(self) -> bool {
-        matches!(self, LoggedBug::CacheIgnoresMirror | LoggedBug::CacheFromOld)
+        matches!(self, LoggedBug::CacheIgnoresMirror | LoggedBug::CacheFromOld | LoggedBug::RangeKeepsDeleted)
     }
 
     pub(crate) fn needs_history(self) -> bool {

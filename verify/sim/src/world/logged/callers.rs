@@ -1,13 +1,14 @@
 //! The callers of a `Db`: transactions and views, whose reads are compared with the model.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use seriatim_core::feed::{FeedError, FeedRequest};
 use seriatim_core::{ChangeId, ChangeSet, Snapshot, StoreName, WritePointer};
-use seriatim_kv::logged::{self, Buffer, Change, Io, Logged};
-use seriatim_kv::{Begun, Entry, Error};
+use seriatim_kv::logged::{self, Buffer, Change, Gathered, Io, Logged, Wanted};
+use seriatim_kv::{Begun, Entry, Error, Table};
 
 use super::consumer::holder_name;
 use super::io::SimIo;
@@ -78,6 +79,7 @@ impl<'a> View<'a> {
             for some in owned.chunk_by(|one, other| is_batch && one.0 == other.0) {
                 let (table, keys) = (&some[0].0, Vec::from_iter(some.iter().map(|(_, key)| key)));
                 match is_batch {
+                    true if let Some(found) = self.gather(table, &keys).await? => entries.extend(found),
                     true => entries.extend(reader.get_many(table, &keys, &Buffer::new()).await?.into_iter().flatten()),
                     false => entries.extend(reader.get(table, keys[0], &Buffer::new()).await?),
                 }
@@ -86,6 +88,24 @@ impl<'a> View<'a> {
         };
         let read = read.await;
         self.check(keys, read).await
+    }
+
+    /// For every other snapshot, reads keys as a table server reads the misses of its cache. Returns `None` if the keys
+    /// have to be read in the ordinary way.
+    async fn gather(&self, table: &Table, keys: &[impl AsRef<[u8]>]) -> Result<Option<Vec<Entry>>, Error> {
+        if table.is_counters() || self.snapshot.csn.0.is_multiple_of(2) {
+            return Ok(None);
+        }
+        let rows = keys.iter().map(|key| logged::row(table, key.as_ref())).collect::<Result<Vec<_>, _>>()?;
+        let wanted = Vec::from_iter(rows.iter().map(|row| Wanted { snapshot: &self.snapshot, table, row }));
+        let mut entries = Vec::new();
+        for (key, gathered) in keys.iter().zip(self.db.gather(self.io, &wanted).await?) {
+            let Gathered::Found(version) = gathered else { return Ok(None) };
+            if let Some(seriatim_kv::Version { pointer, value: Some(value) }) = version {
+                entries.push(Entry { key: key.as_ref().to_vec(), value, version: Some(pointer) });
+            }
+        }
+        Ok(Some(entries))
     }
 
     /// Scans a part of a table. Returns false if that failed.
