@@ -166,14 +166,13 @@ func (s tablesStore) transfer(ctx context.Context, table, payer, payee string) e
 }
 
 func (s tablesStore) scan(ctx context.Context, table, start string) (count int, err error) {
-	snapshot, err := s.db.Snapshot(ctx)
-	if err != nil {
-		return 0, err
-	}
-	defer snapshot.Close()
-	scan := snapshot.Scan(table, seriatim.StartAt(start), seriatim.Limit(scanRows))
-	for scan.Next(ctx) {
-		count++
-	}
-	return count, scan.Err()
+	// A transaction begins with its first read, whereas DB.Snapshot would take a round trip of its own.
+	err = s.db.Run(ctx, func(tx *seriatim.TableTx) error {
+		scan := tx.Scan(table, seriatim.StartAt(start), seriatim.Limit(scanRows))
+		for count = 0; scan.Next(ctx); {
+			count++
+		}
+		return scan.Err()
+	})
+	return count, err
 }
