@@ -115,6 +115,7 @@ class Link(asyncio.BufferedProtocol):
     def close(self, why: BaseException) -> None:
         if self.lost is None:
             self.lost = why
+        self.spares.is_lost = True
         self._session.requeue_cleanups(self.cleanups)
         if self._session.inherited() or self._loop.is_closed():  # A child shares the selector of the parent's loop.
             return

@@ -145,6 +145,7 @@ class Link:
     def _give_up(self, why: BaseException) -> None:
         if self.lost is None:
             self.lost = why
+        self.spares.is_lost = True
         self._session.requeue_cleanups(self.cleanups)
         for call in self._calls.copy().values():
             call.wake()

@@ -51,6 +51,8 @@ class Spares:
         self._skips = 0
         """The number of transactions that the current pause has left."""
         self._timer_runs_until = 0.0
+        self.is_lost = False
+        """Set by the connection. A begin would now travel on its successor, where nothing would abort the spare."""
 
     def __bool__(self) -> bool:
         return bool(self._asked or self._ready)
@@ -67,8 +69,8 @@ class Spares:
         return 0, self._committed_at.get(begin, -math.inf) > oldest
 
     def ask(self, begin: bytes) -> Optional[Ask]:
-        """The request for a spare, unless there are enough. Call `claim_timer` next."""
-        if len(self._ready) + len(self._asked) >= _SPARES_MAX:
+        """The request for a spare, unless there are enough or the connection is lost. Call `claim_timer` next."""
+        if self.is_lost or len(self._ready) + len(self._asked) >= _SPARES_MAX:
             return None
 
         def arrived(reply: Reader) -> None:

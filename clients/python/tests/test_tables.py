@@ -108,6 +108,12 @@ class Tables(unittest.TestCase):
         commits = [frame for frame in between.seen(Op.TRANSACTION) if any(frame.body[:8]) and frame.body[8:9] == COMMIT]
         self.assertLess(len(commits), 150)
 
+    def test_lost_connection_asks_for_no_spare(self) -> None:
+        link = self.db._keeper().link
+        assert link is not None
+        link.close()
+        self.assertIsNone(link.spares.ask(b""))
+
     def test_use_after_the_end_is_refused(self) -> None:
         self.put("a"), self.put("b")
         tx, scan, _ = self.db.run(lambda tx: (tx, scan := tx.scan(self.table), next(scan)))
