@@ -56,6 +56,12 @@ pub(super) fn verify_keyspace(directory: &Path) -> Result<u64, OpenError> {
     Ok(flushed_to)
 }
 
+/// The number of the manifest that the next opening of the keyspace in `directory` would use, if that can be read.
+pub(super) fn current_manifest(directory: &Path) -> Option<u64> {
+    let current = std::fs::read(directory.join(CURRENT_FILE)).ok()?;
+    current.get(..8).map(number)
+}
+
 /// The encoded entry of each table that a manifest lists. Returns `None` if the manifest cannot be parsed.
 fn tables_in(manifest: &[u8]) -> Option<Vec<&[u8]>> {
     let archive = sfa::Reader::from_reader(&mut io::Cursor::new(manifest)).ok()?;

@@ -28,6 +28,7 @@ use fjall::{AbstractTree, Database, Keyspace, SeqNo};
 use lsm_tree::compaction::filter::{CompactionFilter, Context, Factory, ItemAccessor, Verdict};
 
 use super::files::free_bytes;
+use super::keyspace::current_manifest;
 use super::writes::flush_memtable;
 use crate::error::boxed::BoxError;
 use crate::lock;
@@ -161,17 +162,61 @@ impl Drop for Watch {
     /// Deletes the tables of a rewrite that has failed, which fjall would leave until the next opening.
     ///
     /// The major compaction still keeps other compactions out, and the flush lock keeps flushes out. So a new table
-    /// that the keyspace does not list can only be from this rewrite. Before the first key, fjall may hold locks for
-    /// which a flush waits, so the flush lock must not be taken then.
+    /// that the keyspace does not list is from this rewrite or a failed flush. Before the first key, fjall may hold
+    /// locks for which a flush waits, so the flush lock must not be taken then.
     fn drop(&mut self) {
         if self.is_finished || self.kept_bytes == 0 {
             return;
         }
         let tree = &self.rows.tree;
         let _no_flush = tree.get_flush_lock();
-        let listed: BTreeSet<u64> = tree.current_version().iter_tables().map(|table| table.id()).collect();
+        let version = tree.current_version();
+        // A flush can fail after it has replaced the manifest on disk. Only that manifest then lists the flush's table,
+        // and the next opening needs the table.
+        if current_manifest(self.rows.path()) != Some(version.id()) {
+            return;
+        }
+        let listed: BTreeSet<u64> = version.iter_tables().map(|table| table.id()).collect();
         for id in (self.first_table..tree.next_table_id()).filter(|id| !listed.contains(id)) {
             fs::remove_file(self.rows.path().join("tables").join(id.to_string())).ok();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::FjallStore;
+    use super::super::keyspace::CURRENT_FILE;
+    use super::*;
+    use crate::store::Durability;
+
+    /// The filter of a rewrite that has kept its first key.
+    fn watch(rows: &Keyspace) -> Watch {
+        Watch {
+            thread: thread::current().id(),
+            rows: rows.clone(),
+            is_closing: Arc::default(),
+            kept_bytes_max: u64::MAX,
+            kept_bytes: 1,
+            next_check: 0,
+            first_table: rows.tree.next_table_id(),
+            is_finished: false,
+        }
+    }
+
+    #[test]
+    fn failed_rewrite_deletes_nothing_if_another_manifest_is_on_disk() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = FjallStore::open(&directory, Durability::Process).unwrap();
+        let watch = watch(&store.rows);
+        // Imitate a flush that fails after it has replaced `current`. A stream without entries uses up a table's ID.
+        store.rows.tree.flush_to_tables(std::iter::empty()).unwrap();
+        let table = store.rows.path().join("tables").join(watch.first_table.to_string());
+        assert!(store.rows.tree.next_table_id() > watch.first_table);
+        fs::write(&table, b"table").unwrap();
+        let next_manifest = store.rows.tree.current_version().id() + 1;
+        fs::write(store.rows.path().join(CURRENT_FILE), next_manifest.to_le_bytes()).unwrap();
+        drop(watch);
+        assert!(table.exists());
     }
 }
