@@ -66,6 +66,7 @@ impl Rewriter {
             is_closing: Arc::clone(&self.is_closing),
             // Leave space for the journal and the sequencer's log.
             kept_bytes_max: free_bytes / 4 * 3,
+            free_bytes_min: free_bytes / 4,
             kept_bytes: 0,
             next_check: 0,
             first_table: 0,
@@ -121,6 +122,8 @@ struct Watch {
     rows: Keyspace,
     is_closing: Arc<AtomicBool>,
     kept_bytes_max: u64,
+    /// The space that must stay free. Flushes, the journal and the log also use space while the rewrite runs.
+    free_bytes_min: u64,
     kept_bytes: u64,
     /// The value of `kept_bytes` at which the next check is due.
     next_check: u64,
@@ -136,7 +139,8 @@ impl Watch {
         if is_in_the_way || self.is_closing.load(Ordering::Relaxed) {
             return Err(ErrorKind::Interrupted.into());
         }
-        if self.kept_bytes > self.kept_bytes_max {
+        let is_disk_low = free_bytes(self.rows.path()).is_some_and(|free| free < self.free_bytes_min);
+        if is_disk_low || self.kept_bytes > self.kept_bytes_max {
             return Err(ErrorKind::StorageFull.into());
         }
         Ok(())
@@ -197,6 +201,7 @@ mod tests {
             rows: rows.clone(),
             is_closing: Arc::default(),
             kept_bytes_max: u64::MAX,
+            free_bytes_min: 0,
             kept_bytes: 1,
             next_check: 0,
             first_table: rows.tree.next_table_id(),
@@ -218,5 +223,15 @@ mod tests {
         fs::write(store.rows.path().join(CURRENT_FILE), next_manifest.to_le_bytes()).unwrap();
         drop(watch);
         assert!(table.exists());
+    }
+
+    #[test]
+    fn rewrite_gives_up_when_others_have_used_the_space() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = FjallStore::open(&directory, Durability::Process).unwrap();
+        let mut watch = watch(&store.rows);
+        watch.check().unwrap();
+        watch.free_bytes_min = u64::MAX;
+        assert_eq!(watch.check().unwrap_err().kind(), ErrorKind::StorageFull);
     }
 }
