@@ -66,6 +66,9 @@ impl FjallStore {
 
 /// Seals the memtable, and waits until fjall has flushed it to a table.
 pub(super) fn flush_memtable(database: &Database, rows: &Keyspace) -> fjall::Result<()> {
+    // This call fails after a failed write, which may have left half a record in the journal. fjall would still flush,
+    // and might start its next journal. The next opening would then take that record for damage.
+    database.persist(PersistMode::Buffer)?;
     rows.rotate_memtable()?;
     while rows.tree.sealed_memtable_count() > 0 {
         // This call fails if the flush of the memtable has failed. fjall's own function to wait for a flush would never
@@ -149,5 +152,17 @@ mod tests {
         };
         assert_eq!(lengths(&[6; 70_000], &[9; 70_000]), [65_527, 1]);
         assert_eq!(lengths(&[8; 70_000], &[8; 70_001]), [0; 0]);
+    }
+
+    #[test]
+    fn no_flush_begins_after_fjall_has_failed() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = FjallStore::open(&directory, Durability::Process).unwrap();
+        store.put(b"row", WritePointer(1), None).unwrap();
+        std::fs::remove_dir(store.rows.path().join("tables")).unwrap();
+        flush_memtable(&store.database, &store.rows).unwrap_err();
+        store.rows.tree.insert(key(b"row", WritePointer(2)), encode(None), 100);
+        flush_memtable(&store.database, &store.rows).unwrap_err();
+        assert_eq!(store.rows.tree.sealed_memtable_count(), 1);
     }
 }
