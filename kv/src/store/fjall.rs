@@ -282,7 +282,7 @@ impl Drop for FjallStore {
         }
         let durable = self.durable.get_mut().unwrap_or_else(PoisonError::into_inner);
         if durable.sync_mark().is_ok() && may_have_shrunk {
-            self.trim = Trim::prepare(&self.database, &self.rows, &durable.journal.path);
+            self.trim = Trim::prepare(&self.database, &self.rows, &durable.journal);
         }
     }
 }

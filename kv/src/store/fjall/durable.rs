@@ -51,7 +51,7 @@ pub(super) struct Durable {
 
 /// The journal to which fjall appends, opened a second time for syncing.
 pub(super) struct ActiveJournal {
-    file: File,
+    pub file: File,
     pub path: PathBuf,
     /// The path that fjall will give to its next journal.
     next: PathBuf,

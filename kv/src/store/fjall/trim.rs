@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use fjall::{AbstractTree, Database, Keyspace};
 
+use super::durable::ActiveJournal;
 use super::files::{free_bytes, numbered};
 use super::journal::{JOURNAL_SUFFIX, Journal};
 use super::recovery::lock;
@@ -28,23 +29,29 @@ const TABLES_FACTOR: u64 = 4;
 /// Empties the journal when it is dropped, which must happen after fjall has closed.
 pub(super) struct Trim {
     directory: PathBuf,
+    /// The store's own journal. No other file may be cut, even if it has taken this file's place.
+    journal: File,
     /// One more than the highest sequence number in the tables.
     flushed_to: u64,
 }
 
 impl Trim {
     /// Flushes the memtable of a store that takes no more writes. Returns `None` if emptying the active `journal` is
-    /// not worth that, or if the flush fails.
-    pub fn prepare(database: &Database, rows: &Keyspace, journal: &Path) -> Option<Trim> {
+    /// not worth that, if the store's directory was moved or replaced, or if the flush fails.
+    pub fn prepare(database: &Database, rows: &Keyspace, journal: &ActiveJournal) -> Option<Trim> {
+        let ActiveJournal { file, path, .. } = journal;
+        if !is_at(file, path) {
+            return None;
+        }
         // The file's length says nothing, because fjall creates a journal as a sparse file of its full length.
-        let journal_bytes = journal.metadata().ok()?.blocks() * 512;
+        let journal_bytes = file.metadata().ok()?.blocks() * 512;
         let is_small = journal_bytes < JOURNAL_BYTES_MIN.max(rows.disk_space() / TABLES_FACTOR);
-        if is_small || free_bytes(journal)? / 2 < rows.tree.active_memtable().size() {
+        if is_small || free_bytes(path)? / 2 < rows.tree.active_memtable().size() {
             return None;
         }
         flush_memtable(database, rows).ok()?;
         let flushed_to = rows.tree.get_highest_persisted_seqno()? + 1;
-        Some(Trim { directory: journal.parent()?.to_owned(), flushed_to })
+        Some(Trim { directory: path.parent()?.to_owned(), journal: file.try_clone().ok()?, flushed_to })
     }
 
     fn empty_journal(&self) -> Result<(), BoxError> {
@@ -53,7 +60,7 @@ impl Trim {
         let journals = numbered(&self.directory, JOURNAL_SUFFIX)?;
         let [(id, path)] = journals.as_slice() else { return Ok(()) };
         let journal = Journal::read(*id, path.clone(), None)?;
-        if journal.position() <= self.flushed_to && journal.rest()?.is_empty() {
+        if is_at(&self.journal, path) && journal.position() <= self.flushed_to && journal.rest()?.is_empty() {
             let file = File::options().write(true).open(path)?;
             file.set_len(0)?;
             file.sync_all()?;
@@ -67,5 +74,49 @@ impl Drop for Trim {
         if let Err(error) = self.empty_journal() {
             tracing::debug!("cannot empty the journal in {}: {error}", self.directory.display());
         }
+    }
+}
+
+/// Whether `path` names this open file.
+fn is_at(file: &File, path: &Path) -> bool {
+    let (Ok(open), Ok(named)) = (file.metadata(), path.metadata()) else { return false };
+    (open.dev(), open.ino()) == (named.dev(), named.ino())
+}
+
+#[cfg(test)]
+mod tests {
+    use seriatim_core::WritePointer;
+
+    use super::super::FjallStore;
+    use super::*;
+    use crate::store::{Durability, Store};
+
+    const VERSION: WritePointer = WritePointer(1);
+
+    /// A store that will empty its journal when it closes.
+    fn due_for_trim(directory: &Path) -> FjallStore {
+        let store = FjallStore::open(directory, Durability::Sync).unwrap();
+        let mut value = vec![0; 2 << 20];
+        fastrand::fill(&mut value);
+        store.put(b"large", VERSION, Some(&value)).and_then(|()| store.flush()).unwrap();
+        store.reclaimer.clean(&mut || false);
+        store
+    }
+
+    fn put_row(directory: &Path) {
+        FjallStore::open(directory, Durability::Sync).unwrap().put(b"row", VERSION, Some(b"value")).unwrap();
+    }
+
+    #[test]
+    fn closing_spares_another_store_at_the_same_path() {
+        let parent = tempfile::tempdir().unwrap();
+        let directory = parent.path().join("store");
+        let moved = due_for_trim(&directory);
+        std::fs::rename(&directory, parent.path().join("moved")).unwrap();
+        put_row(&directory);
+        drop(moved);
+        let store = FjallStore::open(&directory, Durability::Sync).unwrap();
+        assert_eq!(store.versions(b"row", VERSION, 1).unwrap().newest.len(), 1);
+        assert!(store.versions(b"large", VERSION, 1).unwrap().newest.is_empty());
     }
 }
