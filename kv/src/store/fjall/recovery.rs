@@ -99,6 +99,13 @@ impl Content {
                 return Err(damaged(&next.path, 0, "this record and the one before are out of sequence"));
             }
         }
+        // The same holds for the first journal, if it was emptied after the tables had got its records.
+        if mark.journal == 0
+            && let Some(journal) = self.journal(0)
+            && journal.numbers.is_some_and(|numbers| numbers.first < mark.sealed[0])
+        {
+            return Err(damaged(&journal.path, 0, "this record and the one before are out of sequence"));
+        }
         self.require(mark.journal, mark.position, REASON)?;
         let witnessed = mark.witnessed_in(&self.active().rest()?);
         self.require(self.active().id, witnessed, REASON)

@@ -119,4 +119,19 @@ mod tests {
         assert_eq!(store.versions(b"row", VERSION, 1).unwrap().newest.len(), 1);
         assert!(store.versions(b"large", VERSION, 1).unwrap().newest.is_empty());
     }
+
+    #[test]
+    fn damaged_number_of_the_first_record_after_a_trim_is_refused() {
+        let directory = tempfile::tempdir().unwrap();
+        let journal = directory.path().join("0.jnl");
+        drop(due_for_trim(directory.path()));
+        assert_eq!(journal.metadata().unwrap().len(), 0);
+        put_row(directory.path());
+        drop(FjallStore::open(&directory, Durability::Sync).unwrap());
+        let mut bytes = std::fs::read(&journal).unwrap();
+        // The sequence number follows the record's tag and its count of items.
+        bytes[5..13].fill(0);
+        std::fs::write(&journal, bytes).unwrap();
+        assert!(FjallStore::open(&directory, Durability::Sync).is_err());
+    }
 }
