@@ -54,6 +54,9 @@ const REST_FACTOR: u32 = 4;
 const REST_MIN: Duration = Duration::from_millis(500);
 /// The longest pause of a maintenance task after it has failed for a store.
 const REST_MAX: Duration = Duration::from_secs(30);
+/// A failed attempt that took at least this long has probably run into a driver's timeout. A full store refuses a write
+/// sooner, even if the write is large or the store is far away.
+const HANG_MIN: Duration = Duration::from_secs(2);
 /// Once a background thread has begun a maintenance task for a store, other background threads skip that task until the
 /// first thread is done, but at most for this time.
 const CLAIM: Duration = Duration::from_secs(30);
@@ -109,20 +112,28 @@ struct Times {
     rests_until: Duration,
     /// Whether the last attempt failed and took long to do so, as with a store that does not answer.
     was_slow: bool,
+    /// Whether the last attempt failed only after [`HANG_MIN`].
+    has_hung: bool,
 }
 
 impl Times {
     /// When a maintenance task may next be done, after an attempt that lasted from `began` to `now`. `period` is the
     /// task's regular pause.
     fn after(result: &Result<(), Error>, period: Duration, began: Duration, now: Duration) -> Times {
+        let took = now.saturating_sub(began);
         let rest = match result {
             Ok(()) => Duration::ZERO,
-            Err(_) => (REST_FACTOR * now.saturating_sub(began)).clamp(REST_MIN, REST_MAX),
+            Err(_) => (REST_FACTOR * took).clamp(REST_MIN, REST_MAX),
         };
         // While a replica is absent, the background thread soon asks again. Committing threads keep the full pause.
         let lacks_replica = matches!(result, Err(Error::Feed(FeedError::ReplicasAbsent { .. })));
         let background_rest = if lacks_replica { REST_MIN } else { rest };
-        Times { due: now + period.max(background_rest), rests_until: now + rest, was_slow: rest > REST_MIN }
+        Times {
+            due: now + period.max(background_rest),
+            rests_until: now + rest,
+            was_slow: rest > REST_MIN,
+            has_hung: result.is_err() && took >= HANG_MIN,
+        }
     }
 }
 
@@ -188,8 +199,9 @@ impl StoreSchedule {
             (Cause::Backlog, _) => is_silent || self.apply.was_slow || self.times_of(duty).was_slow,
             // The other thread may only be waiting for a replica, which must not hold up the applying of entries.
             (Cause::Clock, Duty::Apply { .. }) => false,
-            // If both background threads waited for this store, no thread would be left for the other stores.
-            (Cause::Clock, _) => is_silent || (self.apply.was_slow && self.attendance.is_attended()),
+            // If both background threads waited for this store, no thread would be left for the other stores. A store
+            // that was merely slow to refuse may be full, and its other duties are due only during the next attempt.
+            (Cause::Clock, _) => is_silent || (self.apply.has_hung && self.attendance.is_attended()),
         }
     }
 }
@@ -646,5 +658,20 @@ mod tests {
         assert!(may(0, Duty::Apply { end }, Cause::Urgency));
         drop(running);
         assert!(may(0, Duty::Apply { end }, Cause::Backlog));
+    }
+
+    #[test]
+    fn store_that_is_slow_to_refuse_is_collected_during_the_next_attempt() {
+        let ms = Duration::from_millis;
+        let apply = Duty::Apply { end: FeedPosition { timeline: Timeline(1), csn: CommitNumber(9) } };
+        for (took, is_collected) in [(200, true), (5_000, false)] {
+            let maintenance = Maintenance::new();
+            let _running = maintenance.enter_background();
+            assert!(maintenance.claim(0, apply, Cause::Clock, ms(0)));
+            let times = Times::after(&Err(Error::Unnamed), Duration::ZERO, ms(0), ms(took));
+            maintenance.reschedule(0, apply, times);
+            let _visit = maintenance.visit(0, times.due);
+            assert_eq!(maintenance.claim(0, Duty::Collect, Cause::Clock, times.due), is_collected);
+        }
     }
 }
