@@ -562,7 +562,8 @@ impl<'a, I: Io> Turn<'a, I> {
     }
 
     /// If a background thread is working on a store, waits until the store has the entries up to `end`, the background
-    /// threads have left it, or it is silent. Returns false at once if no background thread is there.
+    /// threads have left it, it is silent, or they begin to repair it. Returns false at once if no background thread is
+    /// there.
     async fn await_background(&self, store: usize, end: FeedPosition) -> bool {
         let Turn { db, io, maintenance, .. } = *self;
         let is_attended = lock(&maintenance.schedule).of(store).attendance.is_attended();
@@ -572,7 +573,7 @@ impl<'a, I: Io> Turn<'a, I> {
         // This turn has reset the backlog, although it applies nothing. The applying thread must not take the load for
         // light, or it would make a long pause.
         maintenance.unapplied.fetch_max(db.settings.backlog_bytes / 2, Ordering::Relaxed);
-        while maintenance.is_worth_awaiting(store, end, io.now()) {
+        while maintenance.is_worth_awaiting(store, end, io.now()) && !db.repairs.is_under_way(store) {
             io.pause(AWAIT_POLL).await;
         }
         true
