@@ -44,11 +44,12 @@ use seriatim_core::{
     WritePointer,
 };
 use seriatim_wire::SequencerId;
+use seriatim_wire::tables::Keys;
 
 pub use self::held::{Held, Patience};
 use self::kinds::KnownKinds;
 use self::memory::Memory;
-pub use self::memory::{Misses, Recalled, Scratch};
+pub use self::memory::{Misses, ReadContext, Recalled};
 pub use self::single::SingleRead;
 pub use self::watch::{Reach, StoreWatch, Usage};
 use crate::db::backend::Mode;
@@ -347,6 +348,20 @@ impl Host {
         transactions
     }
 
+    /// Whether a read of these keys outside a transaction can probably do without a transaction. Never waits.
+    pub fn suits_single_read(&self, Keys { table, keys }: &Keys<'_>) -> bool {
+        let Mode::Logged(driver) = self.db.backend().known_mode() else { return false };
+        if keys.len() > memory::KEYS_MAX {
+            return false;
+        }
+        // With a local sequencer, a failed try costs no more than the check below, which only saves a round trip.
+        if self.has_local_sequencer {
+            return true;
+        }
+        let Some(mirror) = driver.lock_mirror(false) else { return true };
+        mirror.catalog().and_then(|catalog| catalog.get(table)).is_some_and(|known| !known.table.expires())
+    }
+
     /// Takes a snapshot for a single read, if that needs no waiting. `arrived` is the time at which the request was read.
     pub fn single_read_at_once(&self, arrived: Instant) -> Option<SingleRead<'_>> {
         let Mode::Logged(driver) = self.db.backend().known_mode() else { return None };
@@ -354,7 +369,7 @@ impl Host {
             return None;
         }
         let coordinator = &self.db.backend().coordinator;
-        let memory = Memory::at(driver, coordinator.snapshot().ok()?)?;
+        let memory = Memory::at(driver, coordinator.snapshot().ok()?, false)?;
         Some(SingleRead { memory, taken: arrived, age_max: coordinator.snapshot_age_max() })
     }
 
@@ -368,7 +383,7 @@ impl Host {
         driver.admit(&snapshot, taken)?;
         driver.prepare_reads(&snapshot);
         let age_max = coordinator.snapshot_age_max();
-        Ok(Memory::at(driver, snapshot).map(|memory| SingleRead { memory, taken, age_max }))
+        Ok(Memory::at(driver, snapshot, true).map(|memory| SingleRead { memory, taken, age_max }))
     }
 
     /// Reads the rows that any of these requests has missed in the cache and needs from `store`, in one call to that

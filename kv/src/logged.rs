@@ -37,7 +37,7 @@
 //!
 //! **Concurrency.** Any number of tasks and processes may run any call, stall at any `await`, or be dropped there. Each
 //! part of the state in [`Logged`] has its own mutex, which is never held across an `await` or together with another.
-//! The atomics are hints, and relaxed, except for the count of changes to the map that `moves/routes.rs` explains.
+//! Only the catalog's lock is taken under the mirror's. The atomics are hints, and relaxed, except for the count of changes to the map that `moves/routes.rs` explains.
 //!
 //! **Durability.** A crash or a failover takes a partition back to its state after an earlier step. Entries are
 //! released only up to positions that the store's primary has synced. The sequencer's history covers what a replica

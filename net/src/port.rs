@@ -232,7 +232,7 @@ impl Port {
         connection.read(&mut self.sockets, BufferLimits::turn_bytes(connection));
         handshake.inspect(|began| self.admission.worked(connection, began.elapsed()));
         let mut input = std::mem::replace(&mut connection.input, FrameBuffer::new(0));
-        // A frame gets a short reply, or one of its own size, so all that were read can be taken.
+        // A service gives long replies at once only while the output is short, so all frames that were read can be taken.
         while connection.phase != Phase::Ending
             && let Some(frame) = input.next_frame().transpose()
         {

@@ -8,7 +8,7 @@
 use std::mem;
 
 use seriatim_core::{Status, WritePointer};
-use seriatim_kv::hosted::{Host, Scratch, SingleRead};
+use seriatim_kv::hosted::{Host, ReadContext, SingleRead};
 use seriatim_kv::{Error, Table};
 use seriatim_wire::Role;
 use seriatim_wire::tables::replies::{Found, Reply, TableInfo};
@@ -21,7 +21,7 @@ use crate::lanes::Lane;
 use crate::step::{self, Progress, Stepper};
 
 /// Works on the requests of one batch, which was taken from the work queue `lane`.
-pub(crate) fn run<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], scratch: &mut Scratch) {
+pub(crate) fn run<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], context: &mut ReadContext) {
     match lane {
         Lane::Watch => follow::watch(host, jobs),
         // This queue has no requests, only transactions to abort, and the worker has already dropped those.
@@ -34,12 +34,12 @@ pub(crate) fn run<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], scr
         Lane::Commit => commit(host, jobs.iter_mut().map(|job| &mut **job).collect()),
         Lane::Fetch(store) => {
             fetch(host, store, jobs);
-            go_on(host, lane, jobs, scratch);
+            go_on(host, lane, jobs, context);
         }
         Lane::Begin | Lane::Queue | Lane::Alone | Lane::Store(_) => {
             let shared_snapshot = begin(host, lane, jobs);
             give_snapshot(host, shared_snapshot, jobs);
-            go_on(host, lane, jobs, scratch);
+            go_on(host, lane, jobs, context);
         }
     }
 }
@@ -106,7 +106,7 @@ fn fetch(host: &Host, store: usize, jobs: &mut [Box<Job<'_>>]) {
 }
 
 /// Goes on with each request that has its transaction or its snapshot, and has not failed.
-fn go_on<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], scratch: &mut Scratch) {
+fn go_on<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], context: &mut ReadContext) {
     for job in jobs {
         let Job { request, work } = &mut **job;
         if !work.reply.is_empty() || (work.held.is_none() && work.single.is_none()) {
@@ -114,7 +114,7 @@ fn go_on<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], scratch: &mu
         }
         let Call::Transaction(step) = request.call() else { continue };
         let mut reply = Vec::new();
-        let progress = Stepper { host, request, lane: Some(lane), scratch, out: &mut reply }.advance(&step, work);
+        let progress = Stepper { host, request, lane: Some(lane), context, out: &mut reply }.advance(&step, work);
         work.reply = reply;
         if progress == Progress::MayCommit {
             commit(host, vec![&mut **job]);

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use rustc_hash::FxHashMap;
 use seriatim_core::{Isolation, SHORT_TIMEOUT_MS_DEFAULT, WritePointer};
-use seriatim_kv::hosted::{Held, Host, Run, Scratch, Start};
+use seriatim_kv::hosted::{Held, Host, ReadContext, Run, Start};
 use seriatim_net::ConnectionId;
 use seriatim_net::port::{Port, Service};
 use seriatim_wire::tables::replies::{Found, Reply};
@@ -129,7 +129,7 @@ pub(crate) struct Dispatcher<'h> {
     /// Ended transactions whose aborts are not urgent. The next [`Dispatcher::tick`] hands them over to be dropped.
     ended: Vec<Held<'h>>,
     detours: Detours,
-    scratch: Scratch,
+    context: ReadContext,
     spare_keys: SpareKeys,
     /// The number of requests that have arrived since the server started.
     requests: u64,
@@ -222,7 +222,7 @@ impl<'h> Dispatcher<'h> {
             failed_runs: HashMap::new(),
             ended: Vec::new(),
             detours: Detours::default(),
-            scratch: Scratch::default(),
+            context: ReadContext::for_loop(),
             spare_keys: SpareKeys::default(),
             requests: 0,
             open: 0,
@@ -278,9 +278,8 @@ impl<'h> Dispatcher<'h> {
     /// Whether a request is a read that may do without a transaction.
     fn is_single_read(&self, request: &Request<'_>, step: &Step<'_>) -> bool {
         matches!(step.target, Target::New(begin) if begin.is_once && !has_long_timeout(&begin))
-            && matches!(step.action, Action::Get(_) | Action::Count(_))
             && request.bytes <= SMALL_BYTES
-            && self.host.is_logged()
+            && matches!(&step.action, Action::Get(keys) | Action::Count(keys) if self.host.suits_single_read(keys))
     }
 
     /// Works on a request as far as that takes no waiting. Returns true if the reply is in `out`. Otherwise `work.lane`
@@ -295,7 +294,7 @@ impl<'h> Dispatcher<'h> {
         if out.len() >= UNSENT_BYTES_MAX && matches!(step.action, Action::Get(_) | Action::Scan(_)) {
             return false;
         }
-        let stepper = Stepper { host: self.host, request, lane: None, scratch: &mut self.scratch, out };
+        let stepper = Stepper { host: self.host, request, lane: None, context: &mut self.context, out };
         stepper.advance(step, work) == Progress::Answered
     }
 

@@ -53,7 +53,8 @@ pub(crate) struct Work<'h> {
     pub start: Option<Start>,
     /// The open transaction that the request works on.
     pub held: Option<Box<Held<'h>>>,
-    /// Whether the request is a single read that may do without the transaction that `start` describes.
+    /// Whether the request is a single read that may do without the transaction that `start` describes. It is
+    /// cleared if the read needs that transaction after all.
     pub is_single: bool,
     /// The snapshot of a single read, once it has one.
     pub single: Option<SingleRead<'h>>,

@@ -28,14 +28,14 @@ pub(crate) enum Lane {
     /// Small commits of a logged database. A batch of them shares one round trip to the sequencer.
     Commit,
     /// Requests that need a new transaction or a new snapshot. A batch of them shares one round trip to the sequencer.
-    /// A read also waits here while its client has not taken its earlier replies.
+    /// A read also waits here if the loop found the cache locked, or its client has not taken its earlier replies.
     #[default]
     Begin,
     /// Reads whose rows are not cached. A batch of them shares one call to the store with this number.
     Fetch(usize),
     /// Begins that wait at the sequencer for their turn at a hot key, which is a key with recent conflicts.
     Queue,
-    /// Begins, writes and commits of a logged database that are too large or slow for a batch. They need no store.
+    /// Begins, writes and commits of a logged database that are too large or slow for a batch. They seldom need a store.
     Alone,
     /// Requests that make their own calls to the stores: scans, counters, large reads, and all requests to a direct
     /// database. Each request has a thread to itself. The number is that of the store, if a request needs only one.

@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 use std::{io, mem};
 
 use seriatim_core::text::escape;
-use seriatim_kv::hosted::{Host, Reach, Scratch, StoreWatch, has_gone_back};
+use seriatim_kv::hosted::{Host, Reach, ReadContext, StoreWatch, has_gone_back};
 use seriatim_kv::{Db, Error};
 use seriatim_net::port::{Port, Readiness};
 use seriatim_net::{ServerOptions, StartError, Stop};
@@ -291,7 +291,7 @@ impl<'h> Shared<'h> {
 
     /// The life of a worker thread: waits for input, and then works until nothing is left to do.
     fn work<'s>(&'s self, scope: &'s Scope<'s, '_>) -> io::Result<()> {
-        let mut scratch = Scratch::default();
+        let mut context = ReadContext::for_worker();
         loop {
             self.readiness.wait()?;
             let mut state = self.lock();
@@ -333,7 +333,7 @@ impl<'h> Shared<'h> {
                         Task::Abort(held) => drop(held),
                     }
                 }
-                batch::run(self.host, running.lane, &mut jobs, &mut scratch);
+                batch::run(self.host, running.lane, &mut jobs, &mut context);
                 state = self.lock();
                 locked_at = Instant::now();
                 is_alone = jobs.len() == 1;

@@ -6,7 +6,7 @@
 
 use seriatim_core::WritePointer;
 use seriatim_kv::Error;
-use seriatim_kv::hosted::{Held, Host, Patience, Recalled, Scratch, SingleRead};
+use seriatim_kv::hosted::{Held, Host, Misses, Patience, ReadContext, Recalled, SingleRead};
 use seriatim_wire::tables::replies::{Found, Reply, ResultWriter};
 use seriatim_wire::tables::{Action, Begin, Step, Target};
 
@@ -45,7 +45,7 @@ pub(crate) struct Stepper<'a, 'h> {
     pub request: &'a Request<'h>,
     /// The work queue from which this thread has taken the request. `None` in the server's loop.
     pub lane: Option<Lane>,
-    pub scratch: &'a mut Scratch,
+    pub context: &'a mut ReadContext,
     /// The buffer to which the reply is appended.
     pub out: &'a mut Vec<u8>,
 }
@@ -108,12 +108,15 @@ impl<'h> Stepper<'_, 'h> {
             Action::Scan(range) if self.may_read_stores() => held.scan(range)?,
             Action::Get(keys) => {
                 let recalled =
-                    self.recall(tx, |scratch, result| held.get_from_memory(keys, misses, scratch, result))?;
-                return Ok(recalled.unwrap_or_else(|| Outcome::GoesOn(Lane::Store(held.only_store(keys)))));
+                    self.recall(tx, |context, result| held.get_from_memory(keys, misses, context, result))?;
+                return Ok(recalled.unwrap_or_else(|| {
+                    *misses = Misses::default();
+                    Outcome::GoesOn(Lane::Store(held.only_store(keys)))
+                }));
             }
             Action::Count(keys) => return Ok(Outcome::GoesOn(Lane::Store(held.only_store(keys)))),
             Action::Scan(range) => {
-                let recalled = self.recall(tx, |scratch, result| held.scan_from_memory(range, scratch, result))?;
+                let recalled = self.recall(tx, |context, result| held.scan_from_memory(range, context, result))?;
                 return Ok(recalled.unwrap_or(Outcome::GoesOn(Lane::Store(None))));
             }
             Action::Write | Action::Abort | Action::Settle => Found::Nothing,
@@ -128,7 +131,7 @@ impl<'h> Stepper<'_, 'h> {
         let read: &SingleRead<'h> = single.as_ref().expect("the caller has checked");
         let outcome = match &step.action {
             Action::Get(keys) => {
-                self.recall(NO_TRANSACTION, |scratch, result| read.get_from_memory(keys, misses, scratch, result))?
+                self.recall(NO_TRANSACTION, |context, result| read.get_from_memory(keys, misses, context, result))?
             }
             Action::Count(keys) if self.may_read_stores() => {
                 read.count(keys)?.map(|found| self.answer(step, NO_TRANSACTION, found))
@@ -139,7 +142,7 @@ impl<'h> Stepper<'_, 'h> {
         Ok(outcome.unwrap_or_else(|| {
             work.is_single = false;
             work.single = None;
-            work.misses = Default::default();
+            work.misses = Misses::default();
             Outcome::GoesOn(Lane::Begin)
         }))
     }
@@ -149,12 +152,12 @@ impl<'h> Stepper<'_, 'h> {
     fn recall(
         &mut self,
         tx: WritePointer,
-        read: impl FnOnce(&mut Scratch, &mut ResultWriter<'_>) -> Result<Recalled, Error>,
+        read: impl FnOnce(&mut ReadContext, &mut ResultWriter<'_>) -> Result<Recalled, Error>,
     ) -> Result<Option<Outcome>, Error> {
         let start = self.out.len();
         self.out.reserve(64);
         let mut frame = self.request.op.reply(self.out, self.request.id);
-        let recalled = read(self.scratch, &mut ResultWriter::new(frame.body(), tx));
+        let recalled = read(self.context, &mut ResultWriter::new(frame.body(), tx));
         frame.finish();
         if !matches!(recalled, Ok(Recalled::Answered { .. })) {
             self.out.truncate(start);
@@ -165,6 +168,7 @@ impl<'h> Stepper<'_, 'h> {
                 Some(Outcome::Answered { has_more })
             }
             Recalled::Missing { store } => Some(Outcome::GoesOn(Lane::Fetch(store))),
+            Recalled::Busy => Some(Outcome::GoesOn(Lane::Begin)),
             Recalled::NeedsThread => None,
         })
     }

@@ -15,7 +15,7 @@ use seriatim_wire::tables::replies::{Found, ResultWriter};
 use seriatim_wire::tables::{Action, ITEMS_MAX, Keys, PAGE_BYTES, Range, Step, Write, Writes};
 
 use super::Host;
-use super::memory::{Memory, Misses, Recalled, SHARED_BYTES_MAX, Scratch};
+use super::memory::{Memory, Misses, ReadContext, Recalled, SHARED_BYTES_MAX};
 use super::single::SingleRead;
 use crate::db::backend::Mode;
 use crate::error::Error;
@@ -43,8 +43,8 @@ const TABLE_BYTES: usize = 1 << 10;
 pub enum Patience {
     /// For nothing, because the thread runs the server's loop.
     None,
-    /// For nothing, as a rule, because the thread works on a batch of requests. A direct database may read a table's
-    /// kind again, which happens once a second.
+    /// Only to read the kind of a direct database's table again, which happens once a second. The thread works on a
+    /// batch of requests, which all wait with it.
     Little,
     /// For the sequencer and the stores, because the thread has this request alone.
     Full,
@@ -92,7 +92,7 @@ impl<'h> Held<'h> {
             if index == 0 {
                 driver.prepare_reads(snapshot);
             }
-            held.memory = Memory::at(driver, Arc::clone(snapshot));
+            held.memory = Memory::at(driver, Arc::clone(snapshot), true);
         }
     }
 
@@ -157,14 +157,19 @@ impl<'h> Held<'h> {
     /// After an error the buffer may have only some of the writes, so the transaction must not commit.
     pub fn write(&mut self, writes: Writes<'_>, patience: Patience) -> Result<bool, Error> {
         self.open.check_deadline()?;
+        // All counters are noted first, because an add anywhere in the request makes a new table one of counters.
+        let mut has_new_table = false;
         for write in writes.iter() {
             if let Write::Add(table, ..) | Write::Set(table, ..) = write {
                 self.note_counted(table);
             }
+            has_new_table = has_new_table || !self.note_written(write, Patience::None)?;
         }
-        for name in writes.iter().filter_map(|write| write.table()) {
-            if !self.note_written(name, patience)? {
-                return Ok(false);
+        if has_new_table {
+            for write in writes.iter() {
+                if !self.note_written(write, patience)? {
+                    return Ok(false);
+                }
             }
         }
         for write in writes.iter() {
@@ -176,7 +181,8 @@ impl<'h> Held<'h> {
     /// Fails if the table's name starts with `seriatim.`, because remote clients must not write to internal tables. At
     /// the transaction's first write to the table, it also decides which table kind (plain, counters or expiring) the
     /// transaction uses. Returns false if that would take more patience than the caller has.
-    fn note_written(&mut self, name: &str, patience: Patience) -> Result<bool, Error> {
+    fn note_written(&mut self, write: Write<'_>, patience: Patience) -> Result<bool, Error> {
+        let Some(name) = write.table() else { return Ok(true) };
         if name.starts_with("seriatim.") {
             return Err(Error::TableReserved { table: name.to_owned() });
         }
@@ -230,13 +236,13 @@ impl<'h> Held<'h> {
         &self,
         Keys { table, keys }: &Keys<'_>,
         misses: &mut Misses,
-        scratch: &mut Scratch,
+        context: &mut ReadContext,
         result: &mut ResultWriter<'_>,
     ) -> Result<Recalled, Error> {
         let (Some(memory), Some(known)) = (&self.memory, self.table_in_memory(table)) else {
             return Ok(Recalled::NeedsThread);
         };
-        let recalled = memory.get(&known, keys, Some(&self.tx), misses, scratch, result)?;
+        let recalled = memory.get(&known, keys, Some(&self.tx), misses, context, result)?;
         Ok(self.unless_old(recalled))
     }
 
@@ -244,7 +250,7 @@ impl<'h> Held<'h> {
     pub fn scan_from_memory(
         &self,
         range: &Range<'_>,
-        scratch: &mut Scratch,
+        context: &mut ReadContext,
         result: &mut ResultWriter<'_>,
     ) -> Result<Recalled, Error> {
         let is_plain = |known: &Arc<Known>| known.is_stored && !known.table.is_counters() && !known.table.expires();
@@ -256,7 +262,7 @@ impl<'h> Held<'h> {
         if self.tx.writes().range(&rows.start, &rows.end).next().is_some() {
             return Ok(Recalled::NeedsThread);
         }
-        let recalled = memory.scan(&known, &rows.start..&rows.end, limit_of(range), scratch, result);
+        let recalled = memory.scan(&known, &rows.start..&rows.end, limit_of(range), context, result);
         Ok(self.unless_old(recalled))
     }
 
@@ -395,9 +401,11 @@ impl<'h> Held<'h> {
         if name.len() > TABLE_BYTES_MAX {
             return Err(Error::TableTooLong { len: name.len(), max: TABLE_BYTES_MAX });
         }
-        match self.table_in_memory(name) {
-            Some(known) => Ok(known),
-            None if self.memory.is_some() => Ok(Known::assumed(Table::new(name))),
+        if let Ok(place) = place_of(&self.written, name) {
+            return Ok(Arc::clone(&self.written[place]));
+        }
+        match self.memory.as_ref().filter(|memory| memory.has_live_catalog()) {
+            Some(memory) => Ok(memory.catalog.get(name).unwrap_or_else(|| Known::assumed(Table::new(name)))),
             None => self.host.kinds.resolve(name, self.mode, self.tx.snapshot()),
         }
     }

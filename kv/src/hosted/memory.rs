@@ -6,22 +6,29 @@
 //! ordinary reads of a [`Tx`].
 
 use std::ops::{ControlFlow, Range};
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard};
 
 use seriatim_core::Snapshot;
 use seriatim_wire::tables::replies::ResultWriter;
 
 use crate::error::Error;
 use crate::logged::blocking::Driver;
+use crate::logged::feed::mirror::Mirror;
 use crate::logged::reads::catalog::{Catalog, Known};
 use crate::logged::reads::spans::Reached;
 use crate::logged::{Gathered, Wanted};
+use crate::store::{StoreError, Version};
 use crate::tx::Tx;
 
 /// The most keys of a read that is answered from memory.
 pub(super) const KEYS_MAX: usize = 64;
 /// The most bytes that a commit or a read may have if it runs in turn with other requests. Larger work would delay them.
 pub(super) const SHARED_BYTES_MAX: usize = 128 << 10;
+
+/// The most bytes of values that one call to a store is expected to return.
+const CALL_BYTES_MAX: usize = 1 << 20;
+/// The expected length of a value of a table in which the server has so far read only absent keys.
+const UNSEEN_VALUE_BYTES: usize = 64 << 10;
 
 /// The outcome of an attempt to answer a read from memory. Unless the read is answered, the caller must discard what
 /// the attempt has written.
@@ -37,13 +44,30 @@ pub enum Recalled {
         /// The number of the store to ask next.
         store: usize,
     },
+    /// Another thread has locked the cache. Try again on a thread that may wait for the lock.
+    Busy,
     /// The read needs a thread of its own, which may wait.
     NeedsThread,
 }
 
-/// Space for encoding rows and keys, which a thread keeps so that a read from memory allocates nothing.
-#[derive(Default)]
-pub struct Scratch(Vec<u8>);
+/// What a thread brings to its reads from memory.
+pub struct ReadContext {
+    /// Space for encoding rows and keys, which is kept so that a read allocates nothing.
+    scratch: Vec<u8>,
+    may_wait_for_lock: bool,
+}
+
+impl ReadContext {
+    /// The context of the server's loop, which does not even wait for the lock of the cache.
+    pub fn for_loop() -> ReadContext {
+        ReadContext { scratch: Vec::new(), may_wait_for_lock: false }
+    }
+
+    /// The context of a thread that works on queued requests.
+    pub fn for_worker() -> ReadContext {
+        ReadContext { scratch: Vec::new(), may_wait_for_lock: true }
+    }
+}
 
 /// The rows that one request has missed in the cache, with their values once they have been fetched.
 #[derive(Default)]
@@ -61,24 +85,52 @@ struct Miss {
 }
 
 impl Misses {
-    /// The rows that still have to be fetched from `store`.
-    fn wanted(&self, store: usize) -> impl Iterator<Item = Wanted<'_>> {
+    /// The rows that still have to be fetched from `store`, each with its table.
+    fn wanted(&self, store: usize) -> impl Iterator<Item = (Wanted<'_>, &Known)> {
         self.rows.iter().filter(move |miss| miss.is_wanted_from(store)).filter_map(|miss| {
             let (known, snapshot) = self.place.as_ref()?;
-            Some(Wanted { snapshot, table: &known.table, row: &miss.row })
+            Some((Wanted { snapshot, table: &known.table, row: &miss.row }, &**known))
         })
     }
 
-    /// Fetches the rows that any of the requests still needs from one store, in one call.
+    /// Fetches the rows that any of the requests still needs from one store, usually in one call.
     pub(super) fn fetch_all(driver: &Driver, store: usize, all: &mut [&mut Misses]) -> Result<(), Error> {
-        let wanted: Vec<_> = all.iter().flat_map(|misses| misses.wanted(store)).collect();
-        let results = driver.gather(&wanted)?;
+        let (wanted, tables): (Vec<_>, Vec<_>) = all.iter().flat_map(|misses| misses.wanted(store)).unzip();
+        let mut results = Vec::with_capacity(wanted.len());
+        while results.len() < wanted.len() {
+            let first = results.len();
+            let count = rows_in_next_call(&tables[first..]);
+            match driver.gather(&wanted[first..first + count]) {
+                Ok(gathered) => results.extend(gathered),
+                // One damaged row must not fail the other requests, so each request reads its own rows again.
+                Err(Error::Store(StoreError::Corrupt { .. })) => results.resize(first + count, Gathered::Unsettled),
+                Err(error) => return Err(error),
+            }
+            for (result, known) in results[first..].iter_mut().zip(&tables[first..]) {
+                let Gathered::Found(Some(Version { value: Some(value), .. })) = result else { continue };
+                known.note_value(value.len());
+                // Such a value is not answered from memory, so it need not be kept until its request runs again.
+                if value.len() > SHARED_BYTES_MAX {
+                    *result = Gathered::Unsettled;
+                }
+            }
+        }
         let asked = all.iter_mut().flat_map(|misses| &mut misses.rows).filter(|miss| miss.is_wanted_from(store));
         for (miss, result) in asked.zip(results) {
             miss.fetched = Some(result);
         }
         Ok(())
     }
+}
+
+/// How many rows of these tables, one table for each row, are expected to fit into one call to a store. At least 1.
+fn rows_in_next_call(tables: &[&Known]) -> usize {
+    let mut bytes = 0;
+    let fitting = tables.iter().take_while(|known| {
+        bytes += known.longest().filter(|longest| *longest > 1).unwrap_or(UNSEEN_VALUE_BYTES);
+        bytes <= CALL_BYTES_MAX
+    });
+    fitting.count().max(1)
 }
 
 impl Miss {
@@ -97,10 +149,24 @@ pub(super) struct Memory<'h> {
 }
 
 impl<'h> Memory<'h> {
-    /// Returns `None` if the process would first have to ask the sequencer or a store.
-    pub fn at(driver: &'h Driver, snapshot: Arc<Snapshot>) -> Option<Memory<'h>> {
-        let catalog = driver.catalog_at(&snapshot).filter(|_| driver.has_admitted(&snapshot))?;
-        Some(Memory { driver, catalog, snapshot })
+    /// Returns `None` if the process would first have to ask the sequencer or a store. So it does if the cache is locked,
+    /// unless `may_wait_for_lock` is set.
+    pub fn at(driver: &'h Driver, snapshot: Arc<Snapshot>, may_wait_for_lock: bool) -> Option<Memory<'h>> {
+        let catalog = driver.lock_mirror(may_wait_for_lock)?.catalog_at(&snapshot)?;
+        driver.has_admitted(&snapshot).then_some(Memory { driver, catalog, snapshot })
+    }
+
+    /// Whether the feed still keeps this value's catalog up to date. Waits for the lock of the cache.
+    pub fn has_live_catalog(&self) -> bool {
+        self.driver.catalog_at(&self.snapshot).is_some_and(|live| Arc::ptr_eq(&live, &self.catalog))
+    }
+
+    /// Locks the mirror of the feed with its cache, or else returns the outcome of the read.
+    fn lock_mirror(&self, context: &ReadContext) -> Result<MutexGuard<'h, Mirror>, Recalled> {
+        let mirror = self.driver.lock_mirror(context.may_wait_for_lock).ok_or(Recalled::Busy)?;
+        // A restore of the sequencer may have emptied the mirror since the snapshot was taken.
+        mirror.covers(self.snapshot.id.boot, self.snapshot.csn).map_err(|_| Recalled::NeedsThread)?;
+        Ok(mirror)
     }
 
     /// Writes the values of `keys` to `result`, or else notes the rows that are not in memory in `misses`. `tx` is the
@@ -111,7 +177,7 @@ impl<'h> Memory<'h> {
         keys: &[&[u8]],
         tx: Option<&Tx<'_>>,
         misses: &mut Misses,
-        Scratch(row): &mut Scratch,
+        context: &mut ReadContext,
         result: &mut ResultWriter<'_>,
     ) -> Result<Recalled, Error> {
         let table = &known.table;
@@ -120,7 +186,13 @@ impl<'h> Memory<'h> {
         if !known.is_stored || table.is_counters() || keys.len() > KEYS_MAX || !is_same_table {
             return Ok(Recalled::NeedsThread);
         }
-        let Some(mut mirror) = self.driver.mirror_at(&self.snapshot) else { return Ok(Recalled::NeedsThread) };
+        let mirror = match self.lock_mirror(context) {
+            Ok(mirror) => mirror,
+            Err(outcome) => return Ok(outcome),
+        };
+        let row = &mut context.scratch;
+        // Values with a time to live expire without any entry in the feed, so the cache would not notice.
+        let uses_cache = !table.expires();
         for key in keys {
             table.encode_row(key, row)?;
             let mut own_write = None;
@@ -136,13 +208,10 @@ impl<'h> Memory<'h> {
                     Some(Gathered::Unsettled) => return Ok(Recalled::NeedsThread),
                     None => continue,
                 }
-            // Values with a time to live expire without any entry in the feed, so the cache would not notice.
-            } else if !table.expires()
-                && let Some(version) = mirror.cached(row, &self.snapshot)
-            {
+            } else if uses_cache && let Some(version) = mirror.cached(row, &self.snapshot) {
                 version.and_then(|version| version.value)
             } else {
-                // The store is looked up below, because no other lock may be taken together with the mirror's.
+                // The store is looked up below, because the map's lock must not be taken under the mirror's.
                 misses.rows.push(Miss { row: row.clone(), store: usize::MAX, fetched: None });
                 continue;
             };
@@ -181,10 +250,14 @@ impl<'h> Memory<'h> {
         known: &Known,
         rows: Range<&[u8]>,
         limit: usize,
-        Scratch(key): &mut Scratch,
+        context: &mut ReadContext,
         result: &mut ResultWriter<'_>,
     ) -> Recalled {
-        let Some(mirror) = self.driver.mirror_at(&self.snapshot) else { return Recalled::NeedsThread };
+        let mirror = match self.lock_mirror(context) {
+            Ok(mirror) => mirror,
+            Err(outcome) => return outcome,
+        };
+        let key = &mut context.scratch;
         let mut count = 0;
         result.begin_page();
         let reached = mirror.cache.spans.scan(rows, self.snapshot.csn, |row, _, value| {

@@ -4,15 +4,15 @@
 //! snapshot that was requested after the request arrived will do, so all waiting single reads share one, and the
 //! sequencer logs nothing. A read that does not fit this path begins a transaction after all.
 //!
-//! Tables with a time to live do not take this path. Their values expire by the time of the last ended transaction, so
-//! on a database that is only read they would never expire.
+//! Tables with a time to live do not take this path. A snapshot judges expiry by a time that advances only when a
+//! transaction ends. If no read ended a transaction, the values of a database that is only read would never expire.
 
 use std::time::{Duration, Instant};
 
 use seriatim_wire::tables::Keys;
 use seriatim_wire::tables::replies::{Found, ResultWriter};
 
-use super::memory::{KEYS_MAX, Memory, Misses, Recalled, Scratch};
+use super::memory::{KEYS_MAX, Memory, Misses, ReadContext, Recalled};
 use crate::counter;
 use crate::error::Error;
 use crate::read::source::Stores;
@@ -34,13 +34,13 @@ impl SingleRead<'_> {
         &self,
         Keys { table, keys }: &Keys<'_>,
         misses: &mut Misses,
-        scratch: &mut Scratch,
+        context: &mut ReadContext,
         result: &mut ResultWriter<'_>,
     ) -> Result<Recalled, Error> {
         let Some(known) = self.memory.catalog.get(table).filter(|known| !known.table.expires()) else {
             return Ok(Recalled::NeedsThread);
         };
-        let recalled = self.memory.get(&known, keys, None, misses, scratch, result)?;
+        let recalled = self.memory.get(&known, keys, None, misses, context, result)?;
         Ok(if self.taken.elapsed() <= self.age_max { recalled } else { Recalled::NeedsThread })
     }
 

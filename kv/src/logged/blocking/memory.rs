@@ -14,22 +14,36 @@ use crate::logged::reads::catalog::Catalog;
 use crate::logged::{Gathered, Wanted};
 use crate::read::ready;
 
+/// How often a caller that must not wait tries to lock the mirror. That takes a few microseconds, which is longer than
+/// most holders need.
+const LOCK_ATTEMPTS: usize = 100;
+
 impl Driver {
     /// Whether [`Driver::admit`] has nothing to check for this snapshot. Never waits.
     pub fn has_admitted(&self, snapshot: &Snapshot) -> bool {
         self.verified_in.load(Ordering::Acquire) == snapshot.id.boot.wrapping_add(1)
     }
 
-    /// Locks the mirror of the feed with its cache, if the mirror has every commit of `snapshot`. Never waits, except
-    /// for the lock.
-    pub fn mirror_at(&self, snapshot: &Snapshot) -> Option<MutexGuard<'_, Mirror>> {
-        let mirror = self.process().core.mirror();
-        mirror.covers(snapshot.id.boot, snapshot.csn).is_ok().then_some(mirror)
+    /// Locks the mirror of the feed with its cache. Another thread may hold the lock for milliseconds, for example to
+    /// enter a large commit. Unless `may_wait` is set, the call then returns `None`.
+    pub fn lock_mirror(&self, may_wait: bool) -> Option<MutexGuard<'_, Mirror>> {
+        let core = &self.process().core;
+        if may_wait {
+            return Some(core.mirror());
+        }
+        for _ in 0..LOCK_ATTEMPTS {
+            match core.mirror.try_lock() {
+                Ok(mirror) => return Some(mirror),
+                Err(_) => std::hint::spin_loop(),
+            }
+        }
+        None
     }
 
-    /// The kinds of all tables, if they are in memory and at least as recent as `snapshot`. Never waits.
+    /// The kinds of all tables, if they are in memory and at least as recent as `snapshot`. Waits only for the mirror's
+    /// lock.
     pub fn catalog_at(&self, snapshot: &Snapshot) -> Option<Arc<Catalog>> {
-        self.mirror_at(snapshot)?.catalog().cloned()
+        self.process().core.mirror().catalog_at(snapshot)
     }
 
     /// The number of the store that has a row at the moment. Never waits.

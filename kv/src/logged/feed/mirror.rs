@@ -185,12 +185,11 @@ impl Mirror {
 
     /// Adds older entries at the front. `entries` must have every entry after `after` and up to the mirror's `start`.
     /// Any later entries in the list are ignored.
-    pub fn prepend(&mut self, after: CommitNumber, entries: Vec<Arc<Decoded>>) {
+    pub fn prepend(&mut self, after: CommitNumber, mut entries: Vec<Arc<Decoded>>) {
         let start = self.start;
-        for entry in entries.into_iter().rev().filter(|entry| entry.csn <= start) {
-            self.bytes += entry.bytes;
-            self.recent.push_front(entry);
-        }
+        entries.retain(|entry| entry.csn <= start);
+        self.bytes += entries.iter().map(|entry| entry.bytes).sum::<usize>();
+        self.recent.prepend(entries);
         self.start = start.min(after);
         self.applied.csn = self.applied.csn.min(after);
         self.unneeded_to = self.unneeded_to.min(after);
@@ -203,10 +202,16 @@ impl Mirror {
     pub fn note(&mut self, boot: u64, entry: Arc<Decoded>) {
         let may_wait = self.waiting.len() < WAITING_MAX && entry.bytes <= self.bytes_max / WAITING_MAX;
         let is_next = entry.csn.0 == self.complete_to.0 + 1;
-        if self.boots.contains(&boot) && (may_wait || is_next) {
-            self.waiting.insert(entry.csn, entry);
-            self.take_waiting();
+        if !self.boots.contains(&boot) {
+            return;
         }
+        if is_next {
+            self.complete_to = entry.csn;
+            self.push(entry);
+        } else if may_wait {
+            self.waiting.insert(entry.csn, entry);
+        }
+        self.take_waiting();
     }
 
     /// Appends the waiting commits of this process that now follow the mirror's end without a gap.
@@ -272,7 +277,6 @@ impl Mirror {
     /// drops the first few of them. The rest are dropped as new entries arrive, or by the next trim. Dropping many
     /// entries at once would hold the mirror's lock, and so stop all readers, for milliseconds.
     pub fn trim(&mut self, now: Duration, delay: Duration) {
-        self.recent.forget_searches();
         let Some(lowest) = self.partitions.iter().filter_map(|known| known.position).min() else { return };
         if now.saturating_sub(self.applied.noted_at) >= delay {
             self.pop_unneeded(usize::MAX);
@@ -343,7 +347,7 @@ impl Mirror {
 
     /// Searches the mirror's entries for the newest version of `row` that is at most `at_most` and that the snapshot
     /// sees.
-    pub fn version(&mut self, row: &[u8], at_most: WritePointer, snapshot: &Snapshot) -> Option<Version> {
+    pub fn version(&self, row: &[u8], at_most: WritePointer, snapshot: &Snapshot) -> Option<Version> {
         let found = self.recent.newest(row, at_most, |version| snapshot.is_visible(version))?;
         Some(found.write.to_version())
     }
@@ -352,7 +356,7 @@ impl Mirror {
     /// have received all its commits.
     ///
     /// Returns `None` if the caller has to ask the store, and `Some(None)` if the row is known to have no version.
-    pub fn cached(&mut self, row: &[u8], snapshot: &Snapshot) -> Option<Option<VersionRef<'_>>> {
+    pub fn cached(&self, row: &[u8], snapshot: &Snapshot) -> Option<Option<VersionRef<'_>>> {
         let Some(cached) = self.cache.get(row) else { return self.cache.spans.get(row, snapshot.csn) };
         if cached.since <= snapshot.csn {
             return Some(cached.version.as_ref().map(VersionRef::of));
@@ -406,6 +410,12 @@ impl Mirror {
     /// The kinds of all tables as of the mirror's end, if they have been loaded.
     pub fn catalog(&self) -> Option<&Arc<Catalog>> {
         self.catalog.as_ref()
+    }
+
+    /// The kinds of all tables, if they have been loaded and the mirror has every commit of `snapshot`.
+    pub fn catalog_at(&self, snapshot: &Snapshot) -> Option<Arc<Catalog>> {
+        self.covers(snapshot.id.boot, snapshot.csn).ok()?;
+        self.catalog.clone()
     }
 
     /// Whether the mirror has reached `snapshot`, and has dropped none of the entries after it.

@@ -1,28 +1,36 @@
 //! The queue of feed entries that a process keeps in memory (its *mirror*), and the search for a row's versions among
 //! these entries.
 //!
-//! Indexing an entry by row costs as much as hundreds of searches that pass over the entry, and a read that the row
-//! cache answers needs neither. So a new entry gets only a small Bloom filter of its rows. The new entries are indexed
-//! when searches become frequent, or when a range is read.
+//! Every read that misses the cache searches the entries, so each write is indexed as it arrives. The index is a hash
+//! table that leads to the row's latest write, and each write links to the row's previous write. Neither adding nor
+//! dropping a write allocates. An index in the order of the rows costs ten times as much, and is brought up to date only
+//! when a range is read.
 
-use std::collections::{BTreeMap, VecDeque, vec_deque};
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeSet, VecDeque, vec_deque};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use rustc_hash::FxHashMap;
 use seriatim_core::{ChangeId, CommitNumber, WritePointer};
 
 use super::entry::{Decoded, ShortRow, Write};
+use crate::store::is_reserved;
 
-/// The estimated cost of comparing two rows, where testing one entry's Bloom filter costs 1.
-const COMPARE_COST: usize = 8;
-/// The estimated cost of adding one entry to the index, where testing one entry's Bloom filter costs 1.
-const INDEX_COST: usize = 256;
-
-/// An element of the index by row, which points to one write of an entry.
-struct Indexed {
-    entry: Arc<Decoded>,
-    /// The place of the write in `entry.writes`.
-    write_index: usize,
+/// One write in the index. Entries and writes are numbered in the order in which they were added.
+#[derive(Clone, Copy)]
+struct Link {
+    hash: ChangeId,
+    /// The number of the write's entry.
+    entry: usize,
+    /// The place of the write in its entry.
+    place: usize,
+    version: WritePointer,
+    /// The number of the previous write whose row has the same hash. That write may have been dropped since.
+    previous: Option<usize>,
+    /// The highest version among all earlier writes with this hash. Writes of a row nearly always arrive in the order
+    /// of their versions, so a search can stop at its first find.
+    earlier_max: WritePointer,
 }
 
 /// A write that a search of the entries has found.
@@ -33,31 +41,21 @@ pub(crate) struct Found<'a> {
     pub write: &'a Write,
 }
 
-/// Consecutive entries of the feed, oldest first. The older entries are indexed in `rows`, and each of the newer
-/// entries has a filter in `filters` instead.
+/// Consecutive entries of the feed, oldest first.
 #[derive(Default)]
 pub(crate) struct Recent {
     entries: VecDeque<Arc<Decoded>>,
-    /// The index: for each row that the indexed entries write, its writes in ascending order of version.
-    rows: BTreeMap<ShortRow, VecDeque<Indexed>>,
-    /// One Bloom filter of written rows for each entry that is not indexed yet. These are the last `filters.len()`
-    /// entries.
-    filters: VecDeque<u64>,
-    /// The estimated cost of the recent searches through unindexed entries. Once it exceeds the cost of indexing these
-    /// entries, they are indexed.
-    searched: usize,
-}
-
-impl Indexed {
-    fn write(&self) -> &Write {
-        &self.entry.writes[self.write_index]
-    }
-}
-
-/// The bits that a row sets in a 64-bit Bloom filter: up to three, chosen by the row's hash.
-fn filter_bits(row: &[u8]) -> u64 {
-    let hash = ChangeId::of(row).0;
-    (0..3).fold(0, |bits, part| bits | 1 << ((hash >> (6 * part)) % 64))
+    /// The writes of `entries`, in their order.
+    links: VecDeque<Link>,
+    /// The numbers of the first entry and of the first write.
+    first_entry: usize,
+    first_link: usize,
+    /// For the hash of each written row, the number of the latest write with that hash.
+    latest: FxHashMap<ChangeId, usize>,
+    /// The rows that the entries before the number `ordered_to` write. It also has all written reserved rows, because
+    /// garbage collection reads a range of those every few seconds.
+    ordered: BTreeSet<ShortRow>,
+    ordered_to: usize,
 }
 
 impl Recent {
@@ -70,64 +68,80 @@ impl Recent {
         self.entries.range(self.entries.partition_point(|entry| entry.csn <= csn)..)
     }
 
-    pub fn push_back(&mut self, entry: Arc<Decoded>) {
-        let filter = entry.writes.iter().fold(0, |filter, write| filter | filter_bits(&write.row));
-        self.filters.push_back(filter);
-        self.entries.push_back(entry);
+    pub fn push_back(&mut self, decoded: Arc<Decoded>) {
+        let entry = self.first_entry + self.entries.len();
+        for (place, write) in decoded.writes.iter().enumerate() {
+            let hash = ChangeId::of(&write.row);
+            let previous = self.latest.insert(hash, self.first_link + self.links.len());
+            let earlier_max = self.link(previous).map_or(WritePointer(0), |link| link.version.max(link.earlier_max));
+            self.links.push_back(Link { hash, entry, place, version: write.version, previous, earlier_max });
+            if write.partition.is_none() {
+                self.ordered.insert(write.row.clone());
+            }
+        }
+        self.entries.push_back(decoded);
     }
 
-    pub fn push_front(&mut self, entry: Arc<Decoded>) {
-        self.index(&entry);
-        self.entries.push_front(entry);
+    /// Adds entries that precede all others. This is rare, and builds the index anew.
+    pub fn prepend(&mut self, older: Vec<Arc<Decoded>>) {
+        if older.is_empty() {
+            return;
+        }
+        let newer = std::mem::take(self).entries;
+        for entry in older.into_iter().chain(newer) {
+            self.push_back(entry);
+        }
     }
 
     pub fn pop_front(&mut self) -> Option<Arc<Decoded>> {
         let entry = self.entries.pop_front()?;
-        let was_unindexed = self.filters.len() > self.entries.len();
-        if was_unindexed {
-            self.filters.pop_front();
-            return Some(entry);
+        self.first_entry += 1;
+        for _ in &entry.writes {
+            let link = self.links.pop_front().expect("every write has a link");
+            if let Entry::Occupied(latest) = self.latest.entry(link.hash)
+                && *latest.get() == self.first_link
+            {
+                latest.remove();
+            }
+            self.first_link += 1;
         }
         for write in &entry.writes {
-            let versions = self.rows.get_mut(&write.row).expect("every write is indexed");
-            let lowest = versions.partition_point(|other| other.write().version < write.version);
-            let offset = versions.range(lowest..).position(|other| Arc::ptr_eq(&other.entry, &entry));
-            versions.remove(lowest + offset.expect("every write is indexed"));
-            if versions.is_empty() {
-                self.rows.remove(&write.row);
+            if self.ordered.contains(&write.row) && self.newest(&write.row, WritePointer(u64::MAX), |_| true).is_none()
+            {
+                self.ordered.remove(&write.row);
             }
         }
         Some(entry)
     }
 
-    /// Resets the accumulated cost of searches. This is called periodically, so that rare searches never add up to the
-    /// cost at which the entries are indexed.
-    pub fn forget_searches(&mut self) {
-        self.searched = 0;
+    /// The write with this number, unless it has been dropped.
+    fn link(&self, number: Option<usize>) -> Option<&Link> {
+        self.links.get(number?.checked_sub(self.first_link)?)
     }
 
-    /// Finds the newest write of `row` whose version is at most `at_most` and is accepted by `is_wanted`.
+    /// Finds the newest write of `row` whose version is at most `at_most` and is accepted by `is_wanted`. Of two writes
+    /// with the same version, it finds the later.
     pub fn newest(
-        &mut self,
+        &self,
         row: &[u8],
         at_most: WritePointer,
         is_wanted: impl Fn(WritePointer) -> bool,
     ) -> Option<Found<'_>> {
-        if self.searched > INDEX_COST * self.filters.len() {
-            self.index_all();
-        }
-        let mut best = self.rows.get(row).and_then(|versions| newest(versions, at_most, &is_wanted));
-        let bits = filter_bits(row);
-        let indexed_count = self.entries.len() - self.filters.len();
-        self.searched += self.filters.len();
-        for (at, _) in self.filters.iter().enumerate().filter(|(_, filter)| *filter & bits == bits) {
-            let entry = &self.entries[indexed_count + at];
-            self.searched += COMPARE_COST * entry.writes.len();
-            for write in entry.writes.iter().filter(|write| *write.row == *row && write.version <= at_most) {
-                if is_wanted(write.version) && best.is_none_or(|best| best.write.version <= write.version) {
+        let mut best: Option<Found<'_>> = None;
+        let mut next = self.latest.get(&ChangeId::of(row)).copied();
+        while let Some(link) = self.link(next) {
+            let is_better = link.version <= at_most && best.is_none_or(|best| best.write.version < link.version);
+            if is_better && is_wanted(link.version) {
+                let entry = &self.entries[link.entry - self.first_entry];
+                let write = &entry.writes[link.place];
+                if *write.row == *row {
                     best = Some(Found { csn: entry.csn, write });
                 }
             }
+            if best.is_some_and(|best| best.write.version >= link.earlier_max) {
+                break;
+            }
+            next = link.previous;
         }
         best
     }
@@ -141,36 +155,15 @@ impl Recent {
         at_most: WritePointer,
         is_wanted: impl Fn(WritePointer) -> bool,
     ) -> impl Iterator<Item = (&[u8], Option<Found<'_>>)> {
-        self.index_all();
-        let rows = self.rows.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end)));
-        rows.map(move |(row, versions)| (&row[..], newest(versions, at_most, &is_wanted)))
-    }
-
-    fn index_all(&mut self) {
-        for at in self.entries.len() - self.filters.len()..self.entries.len() {
-            self.index(&Arc::clone(&self.entries[at]));
+        if !is_reserved(start) {
+            let unordered = self.entries.range(self.ordered_to.saturating_sub(self.first_entry)..);
+            self.ordered.extend(unordered.flat_map(|entry| &entry.writes).map(|write| write.row.clone()));
+            self.ordered_to = self.first_entry + self.entries.len();
         }
-        self.filters.clear();
-        self.searched = 0;
+        let recent = &*self;
+        let rows = recent.ordered.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end)));
+        rows.map(move |row| (&row[..], recent.newest(row, at_most, &is_wanted)))
     }
-
-    fn index(&mut self, entry: &Arc<Decoded>) {
-        for (write_index, write) in entry.writes.iter().enumerate() {
-            let versions = self.rows.entry(write.row.clone()).or_insert_with(|| VecDeque::with_capacity(1));
-            let at = versions.partition_point(|other| other.write().version <= write.version);
-            versions.insert(at, Indexed { entry: Arc::clone(entry), write_index });
-        }
-    }
-}
-
-fn newest(
-    versions: &VecDeque<Indexed>,
-    at_most: WritePointer,
-    is_wanted: impl Fn(WritePointer) -> bool,
-) -> Option<Found<'_>> {
-    let end = versions.partition_point(|indexed| indexed.write().version <= at_most);
-    let newest = versions.range(..end).rev().find(|indexed| is_wanted(indexed.write().version))?;
-    Some(Found { csn: newest.entry.csn, write: newest.write() })
 }
 
 #[cfg(test)]
@@ -179,21 +172,23 @@ mod tests {
     use crate::logged::feed::entry::Kind;
 
     #[test]
-    fn search_finds_the_same_with_and_without_the_index() {
+    fn index_finds_what_a_search_of_all_entries_finds() {
         let mut recent = Recent::default();
         let mut random = fastrand::Rng::with_seed(1);
-        let mut searches_with_index = 0;
-        let mut searches_without_index = 0;
         for csn in 1..3_000 {
             let tx = WritePointer(random.u64(..500));
             let count = random.u8(..4);
             let first = random.u8(..30);
             let write =
-                |row| Write { kind: Kind::Plain, row: [row][..].into(), version: tx, value: None, partition: None };
+                |row| Write { kind: Kind::Plain, row: [row][..].into(), version: tx, value: None, partition: Some(0) };
             let writes = (first..first + count).map(write).collect();
             recent.push_back(Arc::new(Decoded { csn: CommitNumber(csn), tx, writes, bytes: 0 }));
             while recent.entries.len() > random.usize(100..200) {
                 recent.pop_front();
+            }
+            if csn % 100 == 0 {
+                let oldest = Vec::from_iter((0..20).filter_map(|_| recent.pop_front()));
+                recent.prepend(oldest);
             }
             let row = [random.u8(..30)];
             let at_most = WritePointer(random.u64(..500));
@@ -203,13 +198,13 @@ mod tests {
             let expected = wanted.map(|entry| (entry.tx, entry.csn)).max();
             let found = recent.newest(&row, at_most, is_wanted).map(|found| (found.write.version, found.csn));
             assert_eq!(found, expected, "entry {csn}");
-            if recent.rows.is_empty() {
-                searches_without_index += 1;
-            } else {
-                searches_with_index += 1;
+            if csn % 7 == 0 {
+                let writes = recent.entries.iter().flat_map(|entry| &entry.writes);
+                let written = BTreeSet::from_iter(writes.map(|write| write.row.to_vec()));
+                assert!(recent.range(&[0], &[40], at_most, is_wanted).map(|(row, _)| row.to_vec()).eq(written));
             }
         }
-        assert!(searches_with_index > 100, "{searches_with_index}");
-        assert!(searches_without_index > 100, "{searches_without_index}");
+        while recent.pop_front().is_some() {}
+        assert!(recent.latest.is_empty() && recent.ordered.is_empty());
     }
 }

@@ -7,7 +7,7 @@
 //! The catalog is as recent as the mirror. If the mirror skips entries it lets go of the catalog, and the server reads
 //! a new one. A transaction may go on with the old catalog, which still has every kind that its snapshot includes.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use rustc_hash::FxHashMap;
@@ -31,17 +31,19 @@ pub(crate) struct Known {
     /// The length in bytes of the longest value that this process has lately seen in the table, or 0 before the first
     /// read or write. Accesses are relaxed, because the length only decides how many keys are read at once.
     longest: AtomicUsize,
+    /// Whether a value has been seen since the last call of [`Known::age`].
+    is_used: AtomicBool,
 }
 
 impl Known {
     /// A table whose kind the database has stored.
     pub fn stored(table: Table) -> Arc<Known> {
-        Arc::new(Known { table, is_stored: true, longest: AtomicUsize::new(0) })
+        Arc::new(Known { table, is_stored: true, longest: AtomicUsize::new(0), is_used: AtomicBool::new(false) })
     }
 
     /// A table that has no stored kind yet, with the table kind that a transaction assumes for it.
     pub fn assumed(table: Table) -> Arc<Known> {
-        Arc::new(Known { table, is_stored: false, longest: AtomicUsize::new(0) })
+        Arc::new(Known { table, is_stored: false, longest: AtomicUsize::new(0), is_used: AtomicBool::new(false) })
     }
 
     /// The length of the longest value that was lately seen, and at least 1. `None` before the first read or write.
@@ -51,16 +53,22 @@ impl Known {
 
     /// Notes the length of a value that was read or written. An absent value has the length 0.
     pub fn note_value(&self, len: usize) {
+        if len > 0 && !self.is_used.load(Ordering::Relaxed) {
+            self.is_used.store(true, Ordering::Relaxed);
+        }
         if len >= self.longest.load(Ordering::Relaxed) {
             self.longest.fetch_max(len.max(1), Ordering::Relaxed);
         }
     }
 
-    /// Lowers the remembered length of the longest value by an eighth. This is called every few seconds, so that a
-    /// single long value does not keep the reads of its table small for good.
+    /// Lowers the remembered length of the longest value by an eighth, if values have been seen since the last call.
+    /// This is called every few seconds, so that a single long value does not keep the reads of its table small for
+    /// good.
     pub fn age(&self) {
-        let longest = self.longest.load(Ordering::Relaxed);
-        self.longest.store(longest - longest / 8, Ordering::Relaxed);
+        if self.is_used.swap(false, Ordering::Relaxed) {
+            let longest = self.longest.load(Ordering::Relaxed);
+            self.longest.store(longest - longest / 8, Ordering::Relaxed);
+        }
     }
 }
 
@@ -88,8 +96,8 @@ impl Catalog {
         }
     }
 
-    /// Enters a write of a reserved row from the feed. Returns true if the write is known to leave the values of all
-    /// tables as they are, because it only stores the kind of a new table whose values do not expire.
+    /// Enters a write of a reserved row from the feed. Returns true if the cache of rows may stay as it is, because
+    /// the write only stores the kind of a new table whose values do not expire. After false, the caller clears the cache.
     pub fn note(&self, write: &Write) -> Result<bool, StoreError> {
         let Some(prefix) = write.row.strip_prefix(&records::row(kinds::TAG, &[])[..]) else { return Ok(false) };
         let named = Table::of_prefix(prefix)?;

@@ -144,7 +144,7 @@ impl<I: Io> Merged<'_, I> {
     async fn take_cached(&self, rows: &[&[u8]], found: &mut [Option<Version>]) -> Result<Vec<usize>, Error> {
         let Merged { logged, io, snapshot, .. } = *self;
         let mut look_up = || {
-            let mut mirror = logged.mirror();
+            let mirror = logged.mirror();
             mirror.covers(snapshot.id.boot, logged.hooks().awaited(snapshot.csn)).ok()?;
             let mut missing = Vec::new();
             for (at, row) in rows.iter().enumerate() {
