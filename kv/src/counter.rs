@@ -19,7 +19,8 @@
 //! - **Totals.** Folds lag behind by the maximum snapshot age, and wait for old transactions. To keep reads short
 //!   meanwhile, readers leave running totals between the adds, and later readers start from such a total.
 //! - **Deletion** writes an empty value instead of a tombstone. Any cleaner may remove a tombstone, and the adds below
-//!   the tombstone would then count again.
+//!   the tombstone would then count again. A logged database can remove the empty value once the table's *horizon*
+//!   tells readers to ignore those adds (`logged/garbage/deleted.rs`).
 //!
 //! Change this folder for how counters are stored, summed, scanned and folded, and for [`Stock`](crate::Stock). Which
 //! reads and adds conflict is decided in `tx/`. When a fold happens is decided in `direct/clean.rs` and
@@ -28,12 +29,14 @@
 //! | file | job |
 //! |---|---|
 //! | `fold.rs` | computes the plain version that replaces old adds |
+//! | `horizon.rs` | the pointer up to which a table's adds are gone, so that readers ignore leftovers |
 //! | `rows.rs` | the encoding of the rows of adds and totals |
 //! | `scan.rs` | scans a range of counters |
 //! | `stock.rs` | a quantity that never goes below zero, built from several counters |
 //! | `total.rs` | running totals: when to leave one, its encoding, and which adds it may lack |
 
 pub(crate) mod fold;
+pub(crate) mod horizon;
 pub(crate) mod rows;
 pub(crate) mod scan;
 pub(crate) mod stock;
@@ -159,11 +162,13 @@ impl<S: Source> Reader<'_, S> {
     async fn sum(&self, row: &[u8]) -> Result<Option<Sum>, Error> {
         let mut plain = Plain::default();
         let mut adds = self.adds(row, None, &mut plain).await?;
+        let has_adds = adds.total.is_some() || !adds.visible.is_empty();
+        let horizon = if has_adds { self.source.horizon(row).await? } else { WritePointer(0) };
         loop {
             let base = self.refresh_plain(row, &mut plain).await?;
-            if adds.total.as_ref().is_some_and(|total| total.pointer < base) {
-                // The plain version (the value in the key's own row) is newer than the running total, and so replaces
-                // the total.
+            if adds.total.as_ref().is_some_and(|total| total.pointer < base || total.pointer <= horizon) {
+                // A plain version (a value in the key's own row) replaces the running total. If the total is at or
+                // below the horizon, that version may have been a deletion that is gone.
                 adds.total = None;
                 adds.changed_gaps.clear();
             }
@@ -180,7 +185,7 @@ impl<S: Source> Reader<'_, S> {
                 }
                 None => decode(row, plain.value.as_deref())?.map(|value| Sum { value, version: base }),
             };
-            adds.visible.retain(|add| add.pointer > base);
+            adds.visible.retain(|add| add.pointer > base.max(horizon));
             for add in &adds.visible {
                 let before = sum.unwrap_or(Sum { value: 0, version: add.pointer });
                 sum = Some(Sum {

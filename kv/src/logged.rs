@@ -134,6 +134,10 @@ pub struct Settings {
     pub idle_pause_max: Duration,
     /// How long a store that is asked to sync waits for its replicas to catch up. Default 3 s.
     pub confirm_wait: Duration,
+    /// Whether garbage collection removes the empty values that deleted counters leave. This is safe only if no program
+    /// of an earlier release can read the database, because such a program may then see a deleted counter's old value.
+    /// Default false.
+    pub removes_deleted_counters: bool,
     /// A deliberate bug to switch on, so that the simulator can show that its checks find it. Default `None`.
     pub bug: Option<LoggedBug>,
 }
@@ -154,6 +158,7 @@ impl Default for Settings {
             collect_every: Duration::from_secs(2),
             idle_pause_max: Duration::from_secs(30 * 60),
             confirm_wait: Duration::from_secs(3),
+            removes_deleted_counters: false,
             bug: None,
         }
     }

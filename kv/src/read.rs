@@ -205,6 +205,12 @@ pub trait Source: Copy {
     /// again. The source may keep the total, and return it in later scans as a version of `row`.
     async fn keep_total(&self, row: &[u8], pointer: WritePointer, value: &[u8]);
 
+    /// The write pointer up to which a reader must ignore the adds and running totals of the counter with this row,
+    /// because garbage collection has removed all adds of its table up to there. The default, 0, ignores nothing.
+    async fn horizon(&self, _row: &[u8]) -> Result<WritePointer, Error> {
+        Ok(WritePointer(0))
+    }
+
     /// Fails if versions of the snapshot may have been removed as garbage by now. A reader calls it after the source
     /// has answered.
     fn check(&self) -> Result<(), Error>;

@@ -6,7 +6,7 @@
 //! Several cleaners may run at once. Two cleaners that fold up to the same add write the same value. A cleaner that is
 //! overtaken by another with a higher bound may compute a wrong value, but it writes that value below the other
 //! cleaner's version, which hides it from every reader. The hiding version stays, because a counter never has a
-//! tombstone.
+//! tombstone. A logged database folds in a transaction, which cannot be overtaken.
 
 use seriatim_core::WritePointer;
 
@@ -42,7 +42,8 @@ impl<S: Source> Reader<'_, S> {
     /// snapshot keeps everything that it reads from being removed.
     pub(crate) async fn restate(&self, row: &[u8], visible: WritePointer) -> Result<Option<Version>, Error> {
         let Plain { pointer: base, value } = self.plain(row, self.snapshot.read_pointer).await?;
-        let folded = self.add_up(row, base, value.as_deref(), visible).await?;
+        let horizon = self.source.horizon(row).await?;
+        let folded = self.add_up(row, base.max(horizon), value.as_deref(), visible).await?;
         // If the newest version in the row of the counter's key is above `visible`, it need not be repeated. The adds
         // below that version are removed when the version itself becomes due for collection.
         if folded.is_some() || value.is_none() || base > visible {
@@ -55,8 +56,8 @@ impl<S: Source> Reader<'_, S> {
         Ok(has_adds.then_some(Version { pointer: base, value }))
     }
 
-    /// Sums the visible adds above `base` and up to `visible` onto `value`, which is the version at `base` in the row
-    /// of the counter's key. Returns the sum as a version under the pointer of the newest add, or `None` if there is no
+    /// Sums the visible adds above `base` and up to `visible` onto `value`, which is the counter's value at
+    /// `base`. Returns the sum as a version under the pointer of the newest add, or `None` if there is no
     /// such add.
     async fn add_up(
         &self,

@@ -270,7 +270,7 @@ impl<'a, I: Io> Applier<'a, I> {
         let mut puts = Vec::new();
         let mut bytes = 0;
         let mut bound = WritePointer(0);
-        let mut garbage = Garbage::default();
+        let mut garbage = Garbage::new(settings);
         let first_missing = entries.partition_point(|entry| entry.csn <= from.csn);
         'entries: for entry in &entries[first_missing..] {
             for (index, write) in entry.writes.iter().enumerate().skip(to.writes as usize) {

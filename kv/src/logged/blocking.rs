@@ -71,6 +71,7 @@ use crate::read::ready;
 use crate::read::row::Table;
 use crate::sequencer::Coordinator;
 use crate::sequencer::registry::briefly;
+use crate::store::Location;
 
 /// An open logged database, with blocking methods for a [`Db`](crate::Db) to call.
 pub(crate) struct Driver {
@@ -141,7 +142,10 @@ impl Driver {
         cache_bytes: usize,
     ) -> Result<Option<Driver>, Error> {
         let io = Blocking::of(shards, sequencer);
-        let settings = Settings { cache_bytes, ..Settings::default() };
+        // Stores in this process's memory are the only ones that a program of an earlier release can never read.
+        let removes_deleted_counters =
+            shards.all().iter().all(|shard| matches!(shard.unguarded().location(), Location::Memory { .. }));
+        let settings = Settings { cache_bytes, removes_deleted_counters, ..Settings::default() };
         let core = ready(Logged::open(&io, &io.names(), io.sequencer_id(), settings))?;
         Ok(core.map(|core| Driver {
             first: Some(Process::new(core, io)),

@@ -23,6 +23,7 @@
 //! | `garbage/outlook.rs` | predicts when records are next due, so that a store without work is not asked |
 //! | `garbage/collect.rs` | reads the records that are due, and removes the versions that they make obsolete |
 //! | `garbage/fold.rs` | replaces the adds to a counter by their sum |
+//! | `garbage/deleted.rs` | removes the empty values that deleted counters leave |
 //! | `garbage/room.rs` | frees space in a full store, by removing deleted rows before the store has their deletes |
 //! | `garbage/dependency.rs` | records in a partition that it has made such an early removal |
 //! | `garbage/sweep.rs` | a pass over all rows, on request, which also finds what no record lists |
@@ -38,11 +39,14 @@
 //! position = commit number u64 · writes u32, big-endian
 //! value    = for each version, a write of its row with these fields:
 //!            kind u8 · commit number u64 · version u64 · [writer u64, only for a fold]
+//!            or, for the deletion of a counter:
+//!            kind u8 · commit number u64 · version u64 · 00 · writer u64
 //! ```
 
 pub(crate) mod basis;
 pub(crate) mod collect;
 pub(crate) mod collector;
+mod deleted;
 pub(crate) mod dependency;
 pub(crate) mod fold;
 mod outlook;
@@ -55,6 +59,7 @@ use std::ops::Range;
 use seriatim_core::{CommitNumber, WritePointer};
 use seriatim_wire::{Writes, put_write};
 
+use super::Settings;
 use super::feed::entry::{Kind, Write};
 use crate::counter::rows::{self, key_row};
 use crate::identity::records;
@@ -66,6 +71,9 @@ use crate::store::{Page, StoreError};
 const WRITTEN: u8 = b'g';
 /// The tag in the rows of the garbage records that list the versions of one table with a time to live.
 const EXPIRING: u8 = b'e';
+/// The length of an item's fields if the item lists the deletion of a counter. Earlier releases take the version from
+/// the start of the pointers and the writer from their end, and so pass over the extra byte in between.
+const DELETION_BYTES: usize = 26;
 
 /// The type of a version that a garbage record lists. The numbers are stored, and must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,6 +101,8 @@ pub(crate) struct Item {
     pub writer: WritePointer,
     /// The commit number of the feed's entry that wrote the version.
     pub csn: CommitNumber,
+    /// Whether the version is the empty value of a deleted counter, which is to be removed as `deleted.rs` explains.
+    pub is_deletion: bool,
 }
 
 /// A garbage record that was read from a partition: the list of the versions that one atomic write has stored.
@@ -120,21 +130,20 @@ impl Record {
     ///
     /// An undone fold (the stored sum of a counter's adds) is no longer in the feed, so a reader cannot get it from
     /// there, and the counter's adds must not be removed because of it. The fold is therefore listed as its newest add,
-    /// which makes a later collection fold the counter again.
+    /// which makes a later collection fold the counter again. If the fold has restated a deletion, the delete is
+    /// listed in its place, which makes a later collection restate it again.
     pub fn cut_after(&self, csn: CommitNumber) -> Option<Encoded> {
         let mut value = Vec::new();
         for item in &self.items {
-            let version = item.version;
+            let Item { version, is_deletion, .. } = *item;
+            let relisted = |kind| ItemFields { kind, csn: CommitNumber(0), version, writer: version, is_deletion };
             if item.csn <= csn {
-                let fields = ItemFields { kind: item.kind, csn: item.csn, version, writer: item.writer };
+                let fields = ItemFields { kind: item.kind, csn: item.csn, version, writer: item.writer, is_deletion };
                 put_item(&mut value, &item.row, fields);
+            } else if deleted::is_restatement(item) {
+                put_item(&mut value, &item.row, relisted(Listed::Counter));
             } else if item.kind == Listed::Fold {
-                let add = rows::of(&item.row, version, rows::Kind::Add);
-                put_item(
-                    &mut value,
-                    &add,
-                    ItemFields { kind: Listed::Add, csn: CommitNumber(0), version, writer: version },
-                );
+                put_item(&mut value, &rows::of(&item.row, version, rows::Kind::Add), relisted(Listed::Add));
             }
         }
         (!value.is_empty()).then(|| Encoded { row: self.row.clone(), due: self.due, value })
@@ -158,6 +167,8 @@ pub(crate) struct Garbage<'a> {
     /// The key `None` has the ordinary record, which lists every version. The prefix of a table with a time to live has
     /// a further record, which lists that table's versions again.
     records: BTreeMap<Option<&'a [u8]>, UnfinishedRecord>,
+    /// Whether the records tell the deletion of a counter from its other values.
+    marks_deletions: bool,
 }
 
 #[derive(Default)]
@@ -182,6 +193,10 @@ impl Encoded {
 }
 
 impl<'a> Garbage<'a> {
+    pub fn new(settings: &Settings) -> Garbage<'a> {
+        Garbage { records: BTreeMap::new(), marks_deletions: settings.removes_deleted_counters }
+    }
+
     /// Adds a version to the records. `writer` is the transaction that wrote the version, and `csn` its commit number.
     pub fn list(&mut self, write: &'a Write, writer: WritePointer, csn: CommitNumber) {
         let kind = match write.kind {
@@ -191,7 +206,10 @@ impl<'a> Garbage<'a> {
             Kind::Plain if key_row(&write.row).is_some() => Listed::Add,
             _ => Listed::Value,
         };
-        let fields = ItemFields { kind, csn, version: write.version, writer };
+        let is_deletion = self.marks_deletions
+            && matches!(kind, Listed::Fold | Listed::Counter)
+            && write.value.as_ref().is_some_and(|value| value.is_empty());
+        let fields = ItemFields { kind, csn, version: write.version, writer, is_deletion };
         self.list_in(None, &write.row, fields);
         if write.kind == Kind::Expiring {
             let table_prefix = table_end(&write.row).map(|end| &write.row[..=end]);
@@ -226,16 +244,24 @@ struct ItemFields {
     csn: CommitNumber,
     version: WritePointer,
     writer: WritePointer,
+    is_deletion: bool,
 }
 
-/// Appends one listed version to the value of a garbage record. The writer is stored only for a fold (the sum of a
-/// counter's adds), because for all other versions the writer equals the version.
+/// Appends one listed version to the value of a garbage record. The writer differs from the version only for a fold
+/// (the sum of a counter's adds), so most items leave it out.
 fn put_item(out: &mut Vec<u8>, row: &[u8], fields: ItemFields) {
-    let mut bytes = [fields.kind as u8; 25];
+    let mut bytes = [0; DELETION_BYTES];
+    bytes[0] = fields.kind as u8;
     bytes[1..9].copy_from_slice(&fields.csn.0.to_be_bytes());
     bytes[9..17].copy_from_slice(&fields.version.0.to_be_bytes());
-    bytes[17..].copy_from_slice(&fields.writer.0.to_be_bytes());
-    let length = if fields.kind == Listed::Fold { 25 } else { 17 };
+    let length = match fields.kind {
+        _ if fields.is_deletion => DELETION_BYTES,
+        Listed::Fold => 25,
+        _ => 17,
+    };
+    if length > 17 {
+        bytes[length - 8..length].copy_from_slice(&fields.writer.0.to_be_bytes());
+    }
     put_write(out, row, Some(&bytes[..length]));
 }
 
@@ -247,7 +273,8 @@ fn decode_item(row: &[u8], fields: &[u8]) -> Option<Item> {
     let version = WritePointer(u64::from_be_bytes(*pointers.first_chunk()?));
     // An item without a stored writer has only one pointer, which is then read as both the version and the writer.
     let writer = WritePointer(u64::from_be_bytes(*pointers.last_chunk()?));
-    Some(Item { kind, row: row.to_vec(), version, writer, csn: CommitNumber(u64::from_be_bytes(*csn)) })
+    let csn = CommitNumber(u64::from_be_bytes(*csn));
+    Some(Item { kind, row: row.to_vec(), version, writer, csn, is_deletion: fields.len() == DELETION_BYTES })
 }
 
 fn decode_record(row: &[u8], due: WritePointer, value: &[u8]) -> Option<Record> {
@@ -302,7 +329,26 @@ mod tests {
         assert_eq!([8, 9].map(|below| is_due(all, None, below)), [false, true]);
         assert_eq!([3, 4].map(|below| is_due(expiry, Some(table.prefix()), below)), [false, true]);
         let decoded = decode_record(&all.row, all.due, &all.value).unwrap();
-        let item = |kind, writer| Item { kind, row: row.clone(), version: old, writer, csn: to.csn };
+        let item =
+            |kind, writer| Item { kind, row: row.clone(), version: old, writer, csn: to.csn, is_deletion: false };
         assert_eq!(decoded.items, [item(Listed::Fold, new), item(Listed::Value, old)]);
+    }
+
+    #[test]
+    fn undone_restatement_is_listed_as_its_delete() {
+        let [version, writer] = [3, 8].map(WritePointer);
+        let row = Table::new("t").row(b"k").unwrap();
+        let value = Some(Default::default());
+        let restatement = Write { kind: Kind::Fold(version), row: row[..].into(), version, value, partition: None };
+        let mut garbage = Garbage::new(&Settings { removes_deleted_counters: true, ..Settings::default() });
+        let to = Position { csn: CommitNumber(2), writes: 0 };
+        garbage.list(&restatement, writer, to.csn);
+        let decode = |encoded: &Encoded| decode_record(&encoded.row, encoded.due, &encoded.value).unwrap();
+        let item = |kind, writer, csn| Item { kind, row: row.clone(), version, writer, csn, is_deletion: true };
+
+        let record = decode(&garbage.encode(Position::default(), to)[0]);
+        assert_eq!(record.items, [item(Listed::Fold, writer, to.csn)]);
+        let cut = decode(&record.cut_after(CommitNumber(1)).unwrap());
+        assert_eq!(cut.items, [item(Listed::Counter, version, CommitNumber(0))]);
     }
 }

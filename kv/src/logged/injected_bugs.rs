@@ -35,6 +35,9 @@ pub enum LoggedBug {
     FoldOnLaggingPartition,
     /// Garbage collection removes a tombstone but not the older versions below it, so the deleted value reappears.
     TombstoneRemovedAlone,
+    /// The empty value of a deleted counter is removed right after the counter's adds. A read that has fetched the adds
+    /// before, and fetches the counter's main row afterwards, counts the adds again.
+    DeletionRemovedWithAdds,
     /// When a large entry is applied in several steps, the first step already marks the whole entry as applied.
     PiecesShareOnePosition,
     /// After a restore of the sequencer, a partition keeps its position and the versions that the restore has undone.
@@ -132,10 +135,19 @@ impl Hooks {
         !self.has(LoggedBug::FoldOnLaggingPartition)
     }
 
-    /// Returns which versions of a row garbage collection removes for `item`, normally the given `reach`. The bug
-    /// removes a tombstone alone, and leaves the older versions.
+    /// Returns which versions of a row garbage collection removes for `item`, normally the given `reach`. One bug
+    /// removes a tombstone alone, and leaves the older versions. Another removes a counter's deletion as if it were a
+    /// tombstone.
     pub fn reach(self, item: &Item, reach: Reach) -> Reach {
-        if self.has(LoggedBug::TombstoneRemovedAlone) && item.kind == Listed::Tombstone { Reach::Only } else { reach }
+        match self.0 {
+            Some(LoggedBug::TombstoneRemovedAlone) if item.kind == Listed::Tombstone => Reach::Only,
+            Some(LoggedBug::DeletionRemovedWithAdds) if item.is_deletion => Reach::UpTo,
+            _ => reach,
+        }
+    }
+
+    pub fn restates_deletions(self) -> bool {
+        !self.has(LoggedBug::DeletionRemovedWithAdds)
     }
 
     /// Returns the position that a partition gets when it has applied only a part of `entry`, normally `to`. The bug

@@ -10,7 +10,7 @@ use std::time::Duration;
 use seriatim_core::feed::{
     FeedError, FeedId, FeedInfo, FeedPage, FeedReply, FeedRequest, FeedWrites, Follow, HistoryInfo,
 };
-use seriatim_core::{CleanBound, CommitNumber, Snapshot, StoreName, WritePointer};
+use seriatim_core::{ChangeId, CleanBound, CommitNumber, Snapshot, StoreName, WritePointer};
 
 use crate::error::Error;
 use crate::sequencer::{Begun, TransportError};
@@ -34,6 +34,10 @@ pub trait Io {
     /// Commits a transaction that appends `writes` to the feed. It declares no changed keys, so it conflicts with no
     /// other transaction. If the reply is lost, the driver may return an error without finding out the outcome.
     async fn commit(&self, tx: WritePointer, writes: FeedWrites<'_>) -> Result<CommitNumber, Error>;
+    /// Commits like [`Io::commit`], but declares a write of the key `id`. Of two concurrent transactions that do so,
+    /// the second fails with a conflict.
+    async fn commit_write(&self, tx: WritePointer, id: ChangeId, writes: FeedWrites<'_>)
+    -> Result<CommitNumber, Error>;
     /// Commits the *marker* of a move: the empty entry that is written before a partition switches to another store.
     /// Unlike [`Io::commit`], this commit makes the open transactions that write very long keys fail with a conflict,
     /// because the new store may not hold such keys.

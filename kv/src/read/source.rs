@@ -103,6 +103,13 @@ impl Source for Stores<'_> {
         }
     }
 
+    async fn horizon(&self, row: &[u8]) -> Result<WritePointer, Error> {
+        match self.rows {
+            Rows::Direct(_) => Ok(WritePointer(0)),
+            Rows::Logged(driver, snapshot) => ready(driver.view(snapshot).horizon(row)),
+        }
+    }
+
     fn check(&self) -> Result<(), Error> {
         self.lifetime.check()
     }

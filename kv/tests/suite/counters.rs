@@ -5,9 +5,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
-use seriatim_kv::{Db, Error, Isolation, MemoryStore, RunOptions, Stock, Store, StoreError, StoreName, Table, Tx};
+use seriatim_kv::{
+    Db, Error, Isolation, Location, MemoryStore, RunOptions, Stock, Store, StoreError, StoreName, Table, Tx,
+};
 
-use crate::support::{Harness, Op, Sequencer, hooked, once};
+use crate::support::{Harness, IS_LOGGED, Op, Sequencer, hooked, once};
 
 crate::on_every_store!(
     only_adds_pass_each_other,
@@ -155,11 +157,13 @@ fn adds_stay_until_their_fold_is_durable(store: impl Store) {
 }
 
 fn deleted_counter_stays_deleted_after_cleaning(store: impl Store) {
+    // Where a program of an earlier release might read, the deletion has to stay.
+    let is_removed = IS_LOGGED.get() && matches!(store.store_location(), Location::Memory { .. });
     let harness = Harness::new(store);
     add(&harness.db, b"n", 7);
     harness.db.run(|tx| tx.delete(&table(), b"n")).unwrap();
-    (0..2).for_each(|_| _ = clean(&harness.db).unwrap());
-    assert_eq!((harness.now(&table(), b"n"), harness.versions()), (None, 1));
+    (0..3).for_each(|_| _ = clean(&harness.db).unwrap());
+    assert_eq!((harness.now(&table(), b"n"), harness.versions()), (None, usize::from(!is_removed)));
     add(&harness.db, b"n", 1);
     assert_eq!(now(&harness.db), 1);
 }

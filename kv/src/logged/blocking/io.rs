@@ -161,7 +161,7 @@ impl Blocking {
     }
 
     /// Commits one of the database's internal transactions: a fold, which replaces the adds to a counter by their sum,
-    /// or the empty commit that precedes the move of a partition.
+    /// the horizon of a table of counters, or the empty commit that precedes the move of a partition.
     fn commit_changes(
         &self,
         tx: WritePointer,
@@ -258,6 +258,16 @@ impl Io for Blocking {
 
     async fn commit(&self, tx: WritePointer, writes: FeedWrites<'_>) -> Result<CommitNumber, Error> {
         self.commit_changes(tx, ChangeSet::default(), writes)
+    }
+
+    async fn commit_write(
+        &self,
+        tx: WritePointer,
+        id: ChangeId,
+        writes: FeedWrites<'_>,
+    ) -> Result<CommitNumber, Error> {
+        let changes = ChangeSet { writes: [id].into_iter().collect(), ..ChangeSet::default() };
+        self.commit_changes(tx, changes, writes)
     }
 
     async fn commit_marker(&self, tx: WritePointer, writes: FeedWrites<'_>) -> Result<CommitNumber, Error> {

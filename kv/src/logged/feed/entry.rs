@@ -143,6 +143,13 @@ pub(crate) fn encode_folds(folds: &[(&[u8], Version)]) -> Vec<u8> {
     out
 }
 
+/// Encodes the entry of a transaction that puts one reserved row.
+pub(crate) fn encode_put(row: &[u8], value: &[u8]) -> Vec<u8> {
+    let mut out = vec![FORMAT];
+    put_write(&mut out, row, Some(value));
+    out
+}
+
 /// The kind of a write in an entry, as given by the tag byte before its row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {

@@ -18,6 +18,7 @@ use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 
 use super::entry::{Decoded, Kind, VersionRef};
 use super::recent::{Found, Recent};
+use crate::counter::horizon::Horizon;
 use crate::logged::Settings;
 use crate::logged::injected_bugs::Hooks;
 use crate::logged::reads::cache::Cache;
@@ -244,7 +245,8 @@ impl Mirror {
     /// Passes an entry's writes of reserved rows (the database's own data) to the catalog, and clears the cache if they
     /// may concern it.
     fn note_reserved_rows(&mut self, entry: &Decoded) {
-        for write in entry.writes.iter().filter(|write| write.partition.is_none()) {
+        // A horizon of a table of counters changes no value.
+        for write in entry.writes.iter().filter(|write| write.partition.is_none() && !Horizon::is_row(&write.row)) {
             match self.catalog.as_ref().map(|catalog| catalog.note(write)) {
                 Some(Ok(true)) => continue,
                 // The kind cannot be decoded. Without a catalog, the next use of the table reports that.

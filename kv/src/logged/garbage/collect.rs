@@ -5,7 +5,7 @@
 //! a partition that a failover has taken further back refuses the removal.
 //!
 //! The adds to a counter are not removed when their own record is due. They are folded then, as `fold.rs` explains, and
-//! removed when the record of the fold is due.
+//! removed when the record of the fold is due. The deletion of a counter takes further rounds (`deleted.rs`).
 
 use std::cmp;
 use std::collections::{BTreeMap, HashMap};
@@ -14,6 +14,7 @@ use std::ops::Range;
 use seriatim_core::{CommitNumber, WritePointer};
 
 use super::basis::Basis;
+use super::deleted::{DeletedCounters, Horizons, is_restatement};
 use super::dependency;
 use super::fold::fold_counters;
 use super::{Item, Listed, Record, RecordPage};
@@ -86,6 +87,8 @@ struct Job {
     records: Vec<Record>,
     /// An entry of the feed that the removals rely on although the partition has not applied it, if there is any.
     dependency: Option<CommitNumber>,
+    /// The horizons that decide which deletions of counters in `records` may be removed.
+    horizons: Horizons,
 }
 
 impl Job {
@@ -161,6 +164,7 @@ impl<'a, I: Io> Collection<'a, I> {
         let mut cursors = self.due_ranges(extent);
         let mut cleaned = Cleaned { bounds: self.basis.bounds, ..Cleaned::default() };
         let mut folded = Ok(());
+        let mut restated = Ok(());
         let rounds_max = match extent {
             Extent::Routine => ROUNDS_MAX,
             Extent::Sweep => usize::MAX,
@@ -186,6 +190,18 @@ impl<'a, I: Io> Collection<'a, I> {
             jobs.retain(|job| !job.records.is_empty());
             self.note_dependencies(&mut jobs).await?;
             cleaned.outdated += self.remove_adds(&jobs).await?;
+            self.note_horizons(&mut jobs).await?;
+            if restated.is_ok() {
+                // The box keeps this deeply nested future out of the futures of all callers.
+                restated = Box::pin(self.advance_deletions(&jobs)).await;
+            }
+            // The deletions of counters need commits too, so their records wait in the same way.
+            if restated.is_err() {
+                for Job { records, horizons, .. } in &mut jobs {
+                    records.retain(|record| !record.items.iter().any(|item| self.must_wait(item, horizons)));
+                }
+                jobs.retain(|job| !job.records.is_empty());
+            }
             // Small calls give the store a pause for readers between them. A collection that has further records
             // waiting cannot afford so many round trips.
             let removals_per_call = if cursors.is_empty() {
@@ -198,6 +214,7 @@ impl<'a, I: Io> Collection<'a, I> {
             cleaned.rows += records.map(|record| record.items.len() as u64).sum::<u64>();
         }
         folded?;
+        restated?;
         Ok(cleaned)
     }
 
@@ -249,7 +266,7 @@ impl<'a, I: Io> Collection<'a, I> {
             // that entry without lowering the commit number in the partition's position.
             records.retain(|record| record.is_up_to(from.csn));
             for records in batches(records, removals_max(settings), |record| record.items.len()) {
-                jobs.push(Job { partition, purpose, from, records, dependency: None });
+                jobs.push(Job { partition, purpose, from, records, dependency: None, horizons: Horizons::default() });
             }
             if let Some(start) = next {
                 cursors.push(Cursor { partition, purpose, rows: start..rows.end });
@@ -305,6 +322,33 @@ impl<'a, I: Io> Collection<'a, I> {
         Ok(())
     }
 
+    /// Gives each job the horizons of the tables in which it lists a restated deletion of a counter, and makes the job
+    /// require a position that includes these horizons.
+    async fn note_horizons(&self, jobs: &mut [Job]) -> Result<(), Error> {
+        let deleted = DeletedCounters::new(self.db, self.io, self.basis);
+        for job in jobs {
+            let counters = Vec::from_iter(job.items().filter(|item| is_restatement(item)).map(|item| &item.row[..]));
+            let horizons = deleted.horizons(job.partition, &counters).await?;
+            job.from.csn = job.from.csn.max(horizons.reached);
+            job.horizons = horizons;
+        }
+        Ok(())
+    }
+
+    /// Whether `item` lists the deletion of a counter that needs another round before it may be removed.
+    fn must_wait(&self, item: &Item, horizons: &Horizons) -> bool {
+        item.is_deletion && horizons.releasing(item).is_none() && self.db.hooks().restates_deletions()
+    }
+
+    /// Starts the next round for each deletion of a counter in `jobs` that may not be removed yet.
+    async fn advance_deletions(&self, jobs: &[Job]) -> Result<(), Error> {
+        let mut waiting = Vec::new();
+        for job in jobs {
+            waiting.extend(job.items().filter(|item| self.must_wait(item, &job.horizons)));
+        }
+        DeletedCounters::new(self.db, self.io, self.basis).advance(&waiting).await
+    }
+
     /// Removes the garbage records in `jobs`, together with the versions that the records make obsolete. Each job is a
     /// batch of records of one partition, and takes one atomic write.
     async fn remove_versions(&self, jobs: &[Job], removals_per_call: usize) -> Result<(), Error> {
@@ -337,7 +381,13 @@ impl<'a, I: Io> Collection<'a, I> {
                         // ever removed together with all versions below it.
                         Reach::Below
                     }
-                    Purpose::Hidden => self.db.hooks().reach(item, Reach::Hidden),
+                    Purpose::Hidden => match job.horizons.releasing(item) {
+                        Some(horizon_writer) => {
+                            bound = bound.max(horizon_writer);
+                            Reach::UpTo
+                        }
+                        None => self.db.hooks().reach(item, Reach::Hidden),
+                    },
                     Purpose::Expired { .. } => Reach::UpTo,
                     Purpose::OnlyRecords => break,
                 };

@@ -15,6 +15,7 @@ use crate::logged::Logged;
 use crate::logged::feed::entry::encode_folds;
 use crate::logged::io::Io;
 use crate::read::Reader;
+use crate::store::Version;
 
 /// The most counters that one transaction folds.
 const COUNTERS_PER_FOLD: usize = 64;
@@ -29,19 +30,34 @@ pub(crate) async fn fold_counters(
     counters: &BTreeSet<Vec<u8>>,
     visible: WritePointer,
 ) -> Result<(), Error> {
-    // Each transaction takes so few counters that its writes fit into the one request that commits it.
-    let longest_row = counters.iter().map(Vec::len).max().unwrap_or(0);
-    let fitting = PIECE_BYTES_MAX / (longest_row + FOLD_BYTES_MAX);
-    for batch in Vec::from_iter(counters).chunks(fitting.clamp(1, COUNTERS_PER_FOLD)) {
+    for batch in Vec::from_iter(counters).chunks(folds_per_commit(counters.iter())) {
         let begun = io.begin().await?;
         let committed = commit_folds(db, io, begun.tx, &begun.snapshot, batch, visible).await;
-        if !matches!(committed, Ok(true)) {
-            let aborted = io.abort(begun.tx).await;
-            committed?;
-            aborted?;
-        }
+        abort_unless_committed(io, begun.tx, committed).await?;
     }
     Ok(())
+}
+
+/// How many of the counters with these rows one transaction takes, so that its writes fit into the one request that
+/// commits it.
+pub(super) fn folds_per_commit<'a>(rows: impl Iterator<Item = &'a Vec<u8>>) -> usize {
+    let longest_row = rows.map(Vec::len).max().unwrap_or(0);
+    let fitting = PIECE_BYTES_MAX / (longest_row + FOLD_BYTES_MAX);
+    fitting.clamp(1, COUNTERS_PER_FOLD)
+}
+
+/// Aborts the transaction `tx` if the attempt to commit it has failed, or has found nothing to commit.
+pub(super) async fn abort_unless_committed(
+    io: &impl Io,
+    tx: WritePointer,
+    committed: Result<bool, Error>,
+) -> Result<(), Error> {
+    if matches!(committed, Ok(true)) {
+        return Ok(());
+    }
+    let aborted = io.abort(tx).await;
+    committed?;
+    aborted
 }
 
 /// Sums up the adds of these counters, and commits the sums in the open transaction `tx`. Returns false, and leaves the
@@ -64,10 +80,22 @@ async fn commit_folds(
             folds.push((&row[..], version));
         }
     }
+    commit_versions(db, io, tx, snapshot, &folds).await
+}
+
+/// Commits `folds`, each the main row of a counter and a version for it, in the open transaction `tx`. Returns false,
+/// and leaves the transaction open, if there is no fold.
+pub(super) async fn commit_versions(
+    db: &Logged,
+    io: &impl Io,
+    tx: WritePointer,
+    snapshot: &Snapshot,
+    folds: &[(&[u8], Version)],
+) -> Result<bool, Error> {
     if folds.is_empty() {
         return Ok(false);
     }
-    let bytes = encode_folds(&folds);
+    let bytes = encode_folds(folds);
     let writes = db.stage(io, tx, &bytes).await?;
     let csn = io.commit(tx, writes).await?;
     db.note_commit(snapshot, tx, csn, &bytes);

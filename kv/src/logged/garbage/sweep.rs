@@ -1,7 +1,9 @@
 //! A sweep: a pass over all rows of all stores that removes every obsolete version, and counts what it removes.
 //!
 //! Routine collection follows the garbage records and reads nothing else. A sweep runs only on request, and also finds
-//! what no garbage record lists, such as values that were written before their table had a time to live.
+//! what no garbage record lists, such as values that were written before their table had a time to live, and counters
+//! that an earlier release has deleted. The sweep starts the rounds that remove such a counter (`deleted.rs`), and
+//! routine collection or later sweeps finish them.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -10,6 +12,7 @@ use seriatim_core::{CleanBound, WritePointer};
 
 use super::basis::Basis;
 use super::collect::{Collection, Extent};
+use super::deleted::{DeletedCounters, Deletions};
 use super::fold::fold_counters;
 use super::room::RoomMaker;
 use crate::counter::rows::key_row;
@@ -17,6 +20,7 @@ use crate::db::cleaned::Cleaned;
 use crate::error::Error;
 use crate::logged::applier::Applier;
 use crate::logged::io::Io;
+use crate::logged::reads::merged::StoredKind;
 use crate::logged::{Logged, unsteady};
 use crate::store::partitions::{Partition, Position, Query, Reach, Read, Removal};
 use crate::store::{Page, PageLimits, Row, Versions};
@@ -85,6 +89,8 @@ pub(crate) async fn run(
 struct NewestVisible {
     version: WritePointer,
     is_tombstone: bool,
+    /// Whether the version has an empty value, which in a table of counters is a deletion.
+    is_empty: bool,
     /// The number of older versions of the row.
     hidden: u64,
 }
@@ -111,6 +117,7 @@ impl<I: Io> PartitionSweep<'_, I> {
         let page = self.read(Query::Range { start, end, at_most, limits: PAGE, share: None }).await?;
         let mut removals = Vec::new();
         let mut counters = BTreeSet::new();
+        let mut deletions = Deletions::new();
         let mut bound = WritePointer(0);
         for Row { row, versions } in &page.rows {
             cleaned.rows += 1;
@@ -120,10 +127,14 @@ impl<I: Io> PartitionSweep<'_, I> {
                 }
                 continue;
             }
-            let Some(NewestVisible { version, is_tombstone, hidden }) = self.newest_visible(row, versions).await?
+            let Some(NewestVisible { version, is_tombstone, is_empty, hidden }) =
+                self.newest_visible(row, versions).await?
             else {
                 continue;
             };
+            if is_empty && self.removes_deletion_of(row) {
+                deletions.insert(row.clone(), version);
+            }
             if self.has_expired(row, version) {
                 removals.push(Removal { row, version, reach: Reach::UpTo });
                 bound = bound.max(visible);
@@ -134,11 +145,48 @@ impl<I: Io> PartitionSweep<'_, I> {
                 cleaned.outdated += hidden + u64::from(is_tombstone);
             }
         }
+        let leftovers = self.leftover_adds(&page, &counters).await?;
+        if !leftovers.is_empty() {
+            bound = bound.max(visible);
+            cleaned.outdated += leftovers.len() as u64;
+            removals.extend(leftovers);
+        }
         if !removals.is_empty() {
             io.apply(db.store_of(partition), &[basis.removal_step(partition, from, removals, bound)]).await?;
         }
         fold_counters(db, io, &counters, visible).await?;
+        if !deletions.is_empty() {
+            DeletedCounters::new(db, io, basis).restate(&deletions).await?;
+            // The sweep's collection may remove these deletions in their last round. If the partition got the new
+            // restatements only after that, they would bring the deletions back, in every sweep anew.
+            let end = db.refresh(io).await?;
+            Applier::new(db, io).apply_store(db.store_of(partition), end, None).await?;
+        }
         Ok(page.next)
+    }
+
+    /// Whether `row` is in a table of counters whose deletions are to be removed.
+    fn removes_deletion_of(&self, row: &[u8]) -> bool {
+        let holds_counter = |kind: &StoredKind| kind.table.is_counters() && kind.table.holds(row);
+        self.db.settings.removes_deleted_counters && self.basis.kinds.iter().any(holds_counter)
+    }
+
+    /// The removals of the adds in `page` that their table's horizon has passed. Such an add is left if a failover has
+    /// undone its removal. Its counter may have been deleted and removed since, so that no fold would take the add
+    /// away. `counters` are the main rows of the counters that have adds in the page.
+    async fn leftover_adds<'p>(&self, page: &'p Page, counters: &BTreeSet<Vec<u8>>) -> Result<Vec<Removal<'p>>, Error> {
+        let counters = Vec::from_iter(counters.iter().map(Vec::as_slice).filter(|row| self.removes_deletion_of(row)));
+        // The sweep's position includes every horizon that all snapshots saw when the sweep began.
+        let horizons = DeletedCounters::new(self.db, self.io, self.basis).horizons(self.partition, &counters).await?;
+        let mut removals = Vec::new();
+        for Row { row, versions } in &page.rows {
+            if let Some((counter, add)) = key_row(row).zip(versions.newest.first())
+                && horizons.covering(&counter, add.pointer).is_some()
+            {
+                removals.push(Removal { row, version: add.pointer, reach: Reach::Only });
+            }
+        }
+        Ok(removals)
     }
 
     /// Finds the newest version of a row that every snapshot sees, and counts the versions below it. `first_versions`
@@ -154,7 +202,8 @@ impl<I: Io> PartitionSweep<'_, I> {
                     Some(newest) => newest.hidden += 1,
                     None => {
                         let is_tombstone = version.value.is_none();
-                        newest = Some(NewestVisible { version: version.pointer, is_tombstone, hidden: 0 });
+                        let is_empty = version.value.as_ref().is_some_and(Vec::is_empty);
+                        newest = Some(NewestVisible { version: version.pointer, is_tombstone, is_empty, hidden: 0 });
                     }
                 }
             }

@@ -16,6 +16,7 @@ use seriatim_core::{Snapshot, WritePointer};
 use super::copy::WholeCopy;
 use super::mover::{Halt, Mover};
 use crate::admin::catalog::all_tables;
+use crate::counter::horizon::Horizon;
 use crate::counter::rows::key_row;
 use crate::error::Error;
 use crate::identity::shards::kinds;
@@ -65,6 +66,10 @@ impl<I: Io> Source for &Side<'_, I> {
     }
 
     async fn keep_total(&self, _: &[u8], _: WritePointer, _: &[u8]) {}
+
+    async fn horizon(&self, row: &[u8]) -> Result<WritePointer, Error> {
+        Ok(Horizon::read(Reader { source: *self, snapshot: self.snapshot }, row).await?.pointer)
+    }
 
     fn check(&self) -> Result<(), Error> {
         Ok(())

@@ -15,6 +15,7 @@ use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 
 use super::overflow::Found;
 use super::spans::Reached;
+use crate::counter::horizon::Horizon;
 use crate::counter::rows::{all_of, key_row};
 use crate::error::Error;
 use crate::identity::records;
@@ -94,14 +95,7 @@ impl Logged {
     /// The row with the table kind goes through the row cache. While it is cached, a store that hangs does not stop
     /// transactions that otherwise need no store.
     pub async fn kind(&self, io: &impl Io, snapshot: &Snapshot, table: &Table) -> Result<Option<Table>, Error> {
-        let reader = self.reader(io, snapshot);
-        let row = kinds::row_of(table);
-        let mut newest = None;
-        let is_cached = reader.source.take_cached(&[&row], slice::from_mut(&mut newest)).await?.is_empty();
-        if !is_cached {
-            newest = reader.newest_version(&row, snapshot.read_pointer).await?;
-            self.mirror().keep(&row, snapshot, newest.as_ref());
-        }
+        let newest = self.view(io, snapshot).read_reserved(&kinds::row_of(table)).await?;
         match newest.and_then(|version| version.value) {
             Some(table_kind) => Ok(Some(table.with_stored_kind(&table_kind)?)),
             None => Ok(None),
@@ -138,6 +132,18 @@ impl Logged {
 }
 
 impl<I: Io> Merged<'_, I> {
+    /// Reads the newest visible version of a reserved row through the row cache.
+    async fn read_reserved(&self, row: &[u8]) -> Result<Option<Version>, Error> {
+        let Merged { logged, io, snapshot, .. } = *self;
+        let mut newest = None;
+        let is_cached = self.take_cached(&[row], slice::from_mut(&mut newest)).await?.is_empty();
+        if !is_cached {
+            newest = logged.reader(io, snapshot).newest_version(row, snapshot.read_pointer).await?;
+            logged.mirror().keep(row, snapshot, newest.as_ref());
+        }
+        Ok(newest)
+    }
+
     /// Looks up `rows` in the row cache, and writes each hit to the same index of `found`. Returns the indexes of the
     /// rows that have to be read from the stores. If this process lacks commits of the snapshot, they are fetched
     /// first.
@@ -594,6 +600,11 @@ impl<I: Io> Source for Merged<'_, I> {
 
     async fn keep_total(&self, row: &[u8], pointer: WritePointer, value: &[u8]) {
         lock(&self.logged.totals).keep(row, Version { pointer, value: Some(value.to_vec()) });
+    }
+
+    async fn horizon(&self, row: &[u8]) -> Result<WritePointer, Error> {
+        let version = self.read_reserved(&Horizon::row(row)).await?;
+        Ok(Horizon::decode(version.as_ref())?.pointer)
     }
 
     fn check(&self) -> Result<(), Error> {

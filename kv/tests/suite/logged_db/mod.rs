@@ -2,6 +2,7 @@
 
 mod collections;
 mod copies;
+mod counters;
 mod dependencies;
 mod failures;
 mod feed;

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::feed::{FeedError, FeedPosition, FeedReply, FeedRequest, FeedWrites};
-use seriatim_core::{BeginOptions, ChangeSet, CommitError, CommitNumber, Snapshot, Status, StoreName, WritePointer};
+use seriatim_core::{
+    BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber, Snapshot, Status, StoreName, WritePointer,
+};
 use seriatim_kv::logged::Io;
 use seriatim_kv::store::partitions::{Answer, Confirmation, Header, Partition, Read, Step};
 use seriatim_kv::{Begun, Error, StoreError, TransportError};
@@ -214,6 +216,16 @@ impl Io for SimIo {
         let is_folded = committed.is_ok();
         self.world.with(move |world| world.probes.hit_logged(LoggedProbe::Folded, is_folded)).await;
         committed
+    }
+
+    async fn commit_write(
+        &self,
+        tx: WritePointer,
+        id: ChangeId,
+        writes: FeedWrites<'_>,
+    ) -> Result<CommitNumber, Error> {
+        let changes = ChangeSet { writes: [id].into_iter().collect(), ..ChangeSet::default() };
+        self.commit_as(tx, &changes, Vec::new(), writes).await
     }
 
     async fn commit_marker(&self, tx: WritePointer, writes: FeedWrites<'_>) -> Result<CommitNumber, Error> {

@@ -1,0 +1,50 @@
+//! The *horizon* of a table of counters in a logged database: the write pointer up to which garbage collection has
+//! removed all adds of the table. An add or a running total at or below the horizon is a leftover, and readers ignore
+//! it. `logged/garbage/deleted.rs` moves the horizon, and explains why readers need it.
+//!
+//! ```text
+//! FF×8 'f' escaped(table) 00 01   the horizon u64, big-endian
+//! ```
+
+use seriatim_core::WritePointer;
+
+use crate::error::Error;
+use crate::identity::records;
+use crate::read::row::table_end;
+use crate::read::{Reader, Source};
+use crate::store::{RESERVED, StoreError, Version};
+
+const TAG: u8 = b'f';
+
+/// One version of a table's horizon. The default stands for a table that has no horizon yet.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Horizon {
+    pub pointer: WritePointer,
+    /// The transaction that has moved the horizon to `pointer`.
+    pub writer: WritePointer,
+}
+
+impl Horizon {
+    /// The reserved row that holds a table's horizon. `row` is the table's prefix, or the row of one of its keys.
+    pub fn row(row: &[u8]) -> Vec<u8> {
+        records::row(TAG, &row[..=table_end(row).expect("a row of a table")])
+    }
+
+    pub fn is_row(row: &[u8]) -> bool {
+        row.strip_prefix(&RESERVED[..]).is_some_and(|rest| rest.first() == Some(&TAG))
+    }
+
+    /// Decodes a version of the horizon's row.
+    pub fn decode(version: Option<&Version>) -> Result<Horizon, StoreError> {
+        let Some(version) = version else { return Ok(Horizon::default()) };
+        let bytes = version.value.as_deref().unwrap_or_default();
+        let number = bytes.try_into().map_err(|_| StoreError::Corrupt { what: "horizon", bytes: bytes.to_vec() })?;
+        Ok(Horizon { pointer: WritePointer(u64::from_be_bytes(number)), writer: version.pointer })
+    }
+
+    /// Reads the horizon that the reader's snapshot sees, for the table to which `row` belongs.
+    pub async fn read(reader: Reader<'_, impl Source>, row: &[u8]) -> Result<Horizon, Error> {
+        let version = reader.newest_version(&Horizon::row(row), reader.snapshot.read_pointer).await?;
+        Ok(Horizon::decode(version.as_ref())?)
+    }
+}

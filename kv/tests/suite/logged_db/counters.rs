@@ -1,0 +1,118 @@
+//! The removal of deleted counters.
+
+use std::sync::Arc;
+
+use seriatim_core::WritePointer;
+use seriatim_kv::store::partitions::{Put, Query, Read, Step};
+use seriatim_kv::{Db, MemoryStore, Store, Table, logged};
+
+use crate::support::{Sequencer, name, version_count};
+
+fn table() -> Table {
+    Table::new("t").with_adds()
+}
+
+/// A logged database with one partition.
+struct Counters {
+    db: Db,
+    store: Arc<MemoryStore>,
+    sequencer: Arc<Sequencer>,
+}
+
+impl Counters {
+    fn new() -> Counters {
+        let store = Arc::new(MemoryStore::new());
+        let sequencer = Arc::new(Sequencer::default());
+        let db = Db::new(store.clone(), sequencer.clone());
+        db.init_logged_with(1).unwrap();
+        Counters { db, store, sequencer }
+    }
+
+    /// Returns the pointer of the add.
+    fn add(&self, key: &[u8], amount: i64) -> WritePointer {
+        self.db.run(|tx| tx.add(&table(), key, amount).map(|()| tx.write_pointer())).unwrap()
+    }
+
+    fn delete(&self, key: &[u8]) {
+        self.db.run(|tx| tx.delete(&table(), key)).unwrap();
+    }
+
+    /// Runs more rounds of routine collection than a deletion needs, and returns the number of versions that are left.
+    fn collect(&self) -> usize {
+        for _ in 0..5 {
+            self.db.catch_up().unwrap();
+            self.db.collect_due().unwrap();
+        }
+        self.db.catch_up().unwrap();
+        version_count(&self.store)
+    }
+
+    /// Reads as a new process does, which has no entry of the feed in its memory.
+    fn read_from_store(&self, key: &[u8]) -> i64 {
+        self.db.catch_up().unwrap();
+        Db::new(self.store.clone(), self.sequencer.clone()).snapshot().unwrap().counter(&table(), key).unwrap()
+    }
+
+    /// Writes a version that no garbage record lists.
+    fn put_unlisted(&self, row: &[u8], version: WritePointer, value: &[u8]) {
+        let partitions = self.store.partitions().unwrap();
+        let header = partitions.read(&[Read { partition: 0, query: Query::Header }]).unwrap()[0].header.unwrap();
+        let step = Step {
+            partition: 0,
+            timeline: header.timeline,
+            from: header.position,
+            to: header.position,
+            puts: vec![Put { row, version, value: Some(value) }],
+            removals: Vec::new(),
+            bound: header.bound,
+        };
+        partitions.apply(&[step]).unwrap();
+    }
+}
+
+#[test]
+fn routine_collection_removes_deleted_counters() {
+    let counters = Counters::new();
+    for key in [&b"folded"[..], b"added again"] {
+        counters.add(key, 5);
+    }
+    assert_eq!(counters.collect(), 2);
+    counters.add(b"not folded", 5);
+    for key in [&b"folded"[..], b"not folded", b"added again", b"never written"] {
+        counters.delete(key);
+    }
+    counters.add(b"added again", 2);
+    assert_eq!(counters.collect(), 1);
+    assert_eq!(counters.read_from_store(b"added again"), 2);
+    assert_eq!(counters.read_from_store(b"folded"), 0);
+}
+
+#[test]
+fn add_that_outlives_its_deletion_does_not_count() {
+    let counters = Counters::new();
+    let old_add = counters.add(b"n", 5);
+    counters.delete(b"n");
+    assert_eq!(counters.collect(), 0);
+    // A failover has lost the removal of the add, and the removal of the deletion has reached the new primary.
+    let row = logged::add_row(&table(), b"n", old_add).unwrap();
+    counters.put_unlisted(&row, old_add, &5_i64.to_be_bytes());
+    assert_eq!(counters.read_from_store(b"n"), 0);
+
+    counters.db.clean(&name("store")).unwrap();
+    assert_eq!(counters.collect(), 0);
+    counters.put_unlisted(&row, old_add, &5_i64.to_be_bytes());
+    counters.add(b"n", 2);
+    assert_eq!(counters.collect(), 1);
+    assert_eq!(counters.read_from_store(b"n"), 2);
+}
+
+#[test]
+fn cleaning_finds_the_deletions_of_an_earlier_release() {
+    let counters = Counters::new();
+    let committed = counters.add(b"kept", 1);
+    counters.db.run(|tx| tx.put(&Table::new("plain"), b"empty", b"")).unwrap();
+    counters.put_unlisted(&logged::row(&table(), b"deleted").unwrap(), committed, b"");
+    assert_eq!(counters.collect(), 3);
+    counters.db.clean(&name("store")).unwrap();
+    assert_eq!(counters.collect(), 2, "the counter and the empty value of the plain table stay");
+}
