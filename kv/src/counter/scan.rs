@@ -12,8 +12,7 @@ use std::ops::Range;
 use super::{decode, rows};
 use crate::error::Error;
 use crate::read::row::{self, Table};
-use crate::read::{Buffer, Entry, Reader, RowScan, Source};
-use crate::store::PageLimits;
+use crate::read::{Buffer, Entry, Had, Reader, RowScan, Source};
 
 /// A scan that returns the value of each counter in a range of keys, in ascending order.
 pub(crate) struct CounterScan<'a, S> {
@@ -29,6 +28,11 @@ pub(crate) struct CounterScan<'a, S> {
     plain: Option<RowScan<'a, S>>,
     /// An entry that was taken from `plain`, and waits until the smaller keys in `with_adds` have been returned.
     next_plain: Option<Entry>,
+    /// The rows of adds that the scan has read so far, and the number of counters that its caller expects. The source
+    /// begins with small pages of adds, so that a scan of a few counters reads few adds of other counters.
+    had: Had,
+    /// The number of counters that the scan has returned.
+    returned: usize,
 }
 
 impl<'a, S: Source> CounterScan<'a, S> {
@@ -41,21 +45,28 @@ impl<'a, S: Source> CounterScan<'a, S> {
             with_adds: BTreeSet::new(),
             plain: None,
             next_plain: None,
+            had: Had::default(),
+            returned: 0,
         }
+    }
+
+    pub fn expect(&mut self, counters: usize) {
+        self.had.expected = counters;
     }
 
     /// Starts the next segment: the next range of keys whose adds are found with one page of rows. The segment ends
     /// with the last key of the first page that has adds, or at the end of the scanned range if no page follows.
     async fn next_segment(&mut self) -> Result<(), Error> {
         let Range { start, mut end } = self.rest.clone();
-        let limits = PageLimits { versions: 1, ..PageLimits::default() };
         let mut next = Some(rows::beside(&start));
         let mut found = Vec::new();
         while found.is_empty()
             && let Some(from) = next
         {
             let at_most = self.reader.snapshot.read_pointer;
-            let page = self.reader.source.scan(&from, &rows::beside(&end), at_most, limits).await?;
+            let page = self.reader.source.read_ahead(&from, &rows::beside(&end), at_most, self.had).await?;
+            // An empty page counts too, so that the pages grow while they pass adds that are newer than the snapshot.
+            self.had.rows += page.rows.len().max(1);
             found.extend(page.rows.iter().filter_map(|add| rows::key_row(&add.row)));
             next = page.next;
         }
@@ -70,7 +81,9 @@ impl<'a, S: Source> CounterScan<'a, S> {
         found.extend(own_adds.filter_map(|(add, _)| rows::key_row(add)));
         self.with_adds = found.iter().filter_map(|row| self.table.key_of(row)).collect();
         self.rest.start.clone_from(&end);
-        self.plain = Some(RowScan::new(self.reader, &self.table, self.own, start..end));
+        let mut plain = RowScan::new(self.reader, &self.table, self.own, start..end);
+        plain.expect(self.had.expected.saturating_sub(self.returned));
+        self.plain = Some(plain);
         Ok(())
     }
 
@@ -101,6 +114,7 @@ impl<'a, S: Source> CounterScan<'a, S> {
                 },
             };
             if entry.is_some() {
+                self.returned += 1;
                 return Ok(entry);
             }
         }

@@ -43,11 +43,11 @@ impl<'a, S: Source> Entries<'a, S> {
         Ok(Entries { scan })
     }
 
-    /// Tells the scan how many rows the caller expects to take, so that it can request pages of a fitting size. A scan
-    /// of counters ignores the hint.
+    /// Tells the scan how many rows the caller expects to take, so that it can request pages of a fitting size.
     pub(crate) fn expect(&mut self, rows: usize) {
-        if let TableScan::Plain(scan) = &mut self.scan {
-            scan.expect(rows);
+        match &mut self.scan {
+            TableScan::Plain(scan) => scan.expect(rows),
+            TableScan::Counters(scan) => scan.expect(rows),
         }
     }
 

@@ -1,11 +1,13 @@
-//! The removal of deleted counters.
+//! The removal of deleted counters, and the cost of reading a few counters of many.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use seriatim_core::WritePointer;
 use seriatim_kv::store::partitions::{Put, Query, Read, Step};
 use seriatim_kv::{Db, MemoryStore, Store, Table, logged};
 
+use super::Node;
 use crate::support::{Sequencer, name, version_count};
 
 fn table() -> Table {
@@ -115,4 +117,21 @@ fn cleaning_finds_the_deletions_of_an_earlier_release() {
     assert_eq!(counters.collect(), 3);
     counters.db.clean(&name("store")).unwrap();
     assert_eq!(counters.collect(), 2, "the counter and the empty value of the plain table stay");
+}
+
+#[test]
+fn scan_of_one_counter_reads_few_adds_of_others() {
+    let node = Node::default();
+    let db = Db::new(node.clone(), Sequencer::default());
+    db.init_logged_with(1).unwrap();
+    db.run(|tx| (0..600_u16).try_for_each(|key| tx.add(&table(), &key.to_be_bytes(), 1))).unwrap();
+    db.catch_up().unwrap();
+    let view = db.snapshot().unwrap();
+    let read_first = || view.scan(&table(), ..).unwrap().next().unwrap().unwrap();
+    // The first scan also reads the table's kind.
+    read_first();
+    node.0.bytes_read.store(0, Ordering::SeqCst);
+    assert_eq!(read_first().value, 1_i64.to_be_bytes());
+    let adds_read = node.0.bytes_read.load(Ordering::SeqCst) / size_of::<i64>();
+    assert!(adds_read <= 40, "{adds_read} adds");
 }
