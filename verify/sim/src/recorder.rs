@@ -75,7 +75,9 @@ impl Observed {
         let value = |key| written.iter().find(|write| write.key == key).map(|write| write.version.value);
         let counter = |key: Key| {
             let read = self.sums.iter().find(|(counter, _)| *counter == key).map(|(_, sum)| *sum);
-            let (set, add) = (value(key), value(key + 1));
+            // A deleted counter reads as 0.
+            let set = value(key).map(|set| if set == DELETED { 0 } else { set });
+            let add = value(key + 1);
             read.or(set).or(add).map(|_| CounterUse { key: key.to_string(), read, set, add })
         };
         CounterRow { row, counters: [PLAIN].into_iter().chain(readable(COUNTERS)).filter_map(counter).collect() }

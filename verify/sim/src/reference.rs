@@ -23,7 +23,7 @@ pub(crate) use stores::Maintenance;
 
 use crate::invariants;
 use crate::log_reader::{Record, WrittenGroup};
-use crate::logged::tables::COUNTERS;
+use crate::logged::tables::{COUNTERS, DELETED};
 use crate::store::{Key, Version, Write};
 use crate::violation::{CheckResult, ensure, violation};
 
@@ -275,10 +275,16 @@ impl Reference {
 
     /// The value of a counter up to commit `csn`: its newest plain write, and the adds that committed after it.
     pub fn sum(&self, plain: Key, csn: u64) -> i64 {
+        self.counter(plain, csn).unwrap_or(0)
+    }
+
+    /// The same, or `None` if the counter was never written, or was deleted and has got no add since.
+    pub fn counter(&self, plain: Key, csn: u64) -> Option<i64> {
         let held = |key: Key| self.history[key].iter().filter(move |write| write.csn <= csn);
         let base = held(plain).next_back();
         let adds = held(plain + 1).filter(|add| base.is_none_or(|base| add.csn > base.csn));
-        adds.chain(base).map(|write| write.version.value).sum()
+        let values = adds.chain(base).map(|write| write.version.value);
+        values.filter(|value| *value != DELETED).reduce(|sum, value| sum + value)
     }
 
     /// Validates and applies a durable group.

@@ -45,6 +45,8 @@ logged_bugs! {
         "a fold reads only the store",
     TombstoneApart, "tombstone-apart", core = TombstoneRemovedAlone:
         "a tombstone is removed without the versions below it",
+    DeletionRemovedEarly, "deletion-removed-early", core = DeletionRemovedWithAdds:
+        "the deletion of a counter is removed right after the counter's adds",
     PiecesOnePosition, "pieces-one-position", core = PiecesShareOnePosition:
         "the first step of a large entry has the position of the whole",
     TimelineIgnored, "timeline-ignored", core = TimelineIgnored:

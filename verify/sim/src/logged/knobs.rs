@@ -64,7 +64,7 @@ pub(crate) enum Work {
     /// Puts a key with a time to live.
     Expire,
     Add,
-    /// Writes a counter.
+    /// Sets or deletes a counter.
     Set,
     /// Reads and scans one snapshot, sometimes for long.
     View,
@@ -129,6 +129,8 @@ impl LoggedKnobs {
         };
         if bug.map_or(rng.u8(..4) == 0, |bug| matches!(bug, LoggedBug::AddsRemovedEarly | LoggedBug::FoldReadsStore)) {
             logged.focus_on_counters(rng);
+        } else if bug.map_or(seed % 9 == 4, |bug| bug == LoggedBug::DeletionRemovedEarly) {
+            logged.focus_on_deleted_counters();
         }
         logged.adapt(knobs, rng);
         logged.founders = logged.replicas.len();
@@ -169,6 +171,16 @@ impl LoggedKnobs {
         self.settings.collect_every = Duration::from_micros(self.think_us);
         self.settings.step_rows = self.settings.step_rows.max(16);
         self.settings.step_bytes = self.settings.step_bytes.max(2_000);
+    }
+
+    /// A deleted counter can come back only if a reader stalls while the deletion is collected, and has dropped the
+    /// delete from its mirror by then.
+    fn focus_on_deleted_counters(&mut self) {
+        self.work = vec![(Work::Add, 3), (Work::Set, 3), (Work::Watch, 2), (Work::View, 1)];
+        self.think_us = 60_000;
+        self.unlucky_one_in = 15;
+        self.settings.mirror_bytes = self.settings.mirror_bytes.min(1_200);
+        self.settings.collect_every = Duration::from_micros(self.think_us);
     }
 
     /// Leaves most events to the database, and lets the visibility bound follow closely, so that there is garbage to collect.
@@ -223,6 +235,7 @@ fn draw_settings(rng: &mut fastrand::Rng, think_us: u64, bug: Option<LoggedBug>)
         // Short enough that a run which drains still finds what a late failover has undone.
         idle_pause_max: Duration::from_secs(2),
         bug: bug.and_then(LoggedBug::in_core),
+        removes_deleted_counters: true,
         ..Settings::default()
     }
 }

@@ -45,9 +45,9 @@ impl World {
     pub fn expect(&self, snapshot: &Snapshot, tx: Option<WritePointer>, asked_us: u64) -> Expected {
         let (csn, oldest) = (snapshot.csn, snapshot.settled().0.saturating_sub(TIME_TO_LIVE.as_nanos() as u64));
         let version = |key: Key| match self.reference.expected(key, csn.0, false) {
-            plain if COUNTERS.contains(&key) => plain
-                .or(self.reference.expected(key + 1, csn.0, false))
-                .map(|any| Version { value: self.reference.sum(key, csn.0), ..any }),
+            _ if COUNTERS.contains(&key) => {
+                self.reference.counter(key, csn.0).map(|value| Version { pointer: WritePointer(0), value })
+            }
             found => {
                 found.filter(|found| found.value != DELETED && (!EXPIRING.contains(&key) || found.pointer.0 >= oldest))
             }
@@ -345,6 +345,7 @@ impl World {
     }
 
     /// Describes something that keeps the database from being at rest, with just the values of the model.
+    /// Any row of a deleted key or counter is such a leftover.
     pub fn find_leftover(&self, expected: &Expected) -> Option<String> {
         let feed = &self.reference.feed;
         if feed.start != feed.last() {

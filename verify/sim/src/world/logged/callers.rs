@@ -212,7 +212,10 @@ async fn transact(io: &SimIo, db: &Logged, work: Work, rng: &mut fastrand::Rng) 
         Work::PutAll => Some(ITEMS.skip(rng.usize(..=HOT_ITEMS.len())).map(|key| item(key, rng)).collect()),
         Work::Expire => Some(vec![item(rng.usize(EXPIRING), rng)]),
         Work::Add => Some(vec![(counter + 1, rng.i64(1..1 << 20))]),
-        Work::Set => Some(vec![(counter, rng.i64(0..1 << 40))]),
+        Work::Set => {
+            let value = rng.i64(0..1 << 40);
+            Some(vec![(counter, if value % 3 == 0 { value } else { DELETED })])
+        }
         Work::View | Work::Watch => unreachable!("it only reads"),
     };
     view.record().await;
@@ -241,7 +244,9 @@ async fn commit(
     for &(number, amount) in writes {
         let (table, key, value) = (table_of(number), key_bytes(number), value_bytes(number, amount));
         let row = if is_adds(number) { logged::add_row(&table, &key, tx)? } else { logged::row(&table, &key)? };
-        buffer.insert(&row, value.as_deref());
+        // A deleted counter gets an empty value in place of a tombstone.
+        let stored = value.clone().or_else(|| COUNTERS.contains(&number).then(Vec::new));
+        buffer.insert(&row, stored.as_deref());
         match is_adds(number) {
             true => changes.add(change_id(number - 1)),
             false => changes.writes.push(change_id(number)),
