@@ -15,7 +15,7 @@ use seriatim_core::{ChangeId, CleanBound, CommitNumber, Snapshot, StoreName, Wri
 use crate::error::Error;
 use crate::sequencer::{Begun, TransportError};
 use crate::store::StoreError;
-use crate::store::partitions::{Answer, Confirmation, Header, Partition, Read, Step};
+use crate::store::partitions::{Answer, Confirmation, Header, Layout, Partition, Read, Scanned, Step, StoreScan};
 
 /// Access to the sequencer, the stores, the clock and randomness, for the logic of a logged database.
 ///
@@ -72,15 +72,22 @@ pub trait Io {
     async fn create(
         &self,
         store: usize,
+        layout: Layout,
         manifest: &[u8],
         partitions: &[Partition],
         header: Header,
     ) -> Result<Vec<u8>, StoreError>;
+    /// The layout of a store, or `None` if the store is not logged. Usually the driver knows it without a call.
+    async fn layout(&self, store: usize) -> Result<Option<Layout>, StoreError>;
     /// Gives a store an empty partition with this header, unless the store has that partition already. Returns the
     /// partition's header afterwards.
     async fn add(&self, store: usize, partition: Partition, header: Header) -> Result<Option<Header>, StoreError>;
     /// Reads from partitions of a store, and returns one answer for each read.
     async fn read(&self, store: usize, reads: &[Read]) -> Result<Vec<Answer>, StoreError>;
+    /// Reads one page of the rows of several partitions of a store.
+    async fn scan(&self, store: usize, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
+        Ok(scan.merge(self.read(store, &scan.reads()).await?))
+    }
     /// Applies steps, each an atomic change of one partition, to a store. Returns the partition's header after each
     /// step.
     async fn apply(&self, store: usize, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError>;

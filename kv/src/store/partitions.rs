@@ -22,6 +22,8 @@
 //! | `encoding.rs` | the bytes of a header, and of a step's conditions |
 //! | `replicas.rs` | counting the replicas of a Redis or PostgreSQL primary that have a write |
 //! | `convertible.rs` | the interface for converting a direct store into a logged store |
+//! | `layout.rs` | the two layouts of a store, and the interface for upgrading a store from the first to the second |
+//! | `scan.rs` | a scan of all partitions of a store, and its form for a store that keeps each partition apart |
 //! | `in_memory.rs` | a partition in memory, for `MemoryStore` and for tests |
 //!
 //! A change belongs here if it concerns what all drivers must do. How one driver does it belongs to that driver's
@@ -31,9 +33,11 @@ pub mod convertible;
 #[cfg(any(feature = "fjall", feature = "redis", feature = "postgres"))]
 mod encoding;
 mod in_memory;
+mod layout;
 #[cfg(any(feature = "redis", feature = "postgres"))]
 pub(super) mod replicas;
 mod rules;
+mod scan;
 
 use std::ops::Range;
 use std::time::Duration;
@@ -43,7 +47,9 @@ use seriatim_core::{CommitNumber, WritePointer};
 
 use self::convertible::Convertible;
 pub use self::in_memory::MemoryPartition;
+pub use self::layout::{Layout, StoreIsUpgrading, Upgradable, UpgradeStage};
 pub(super) use self::rules::{StepRows, check_steps};
+pub use self::scan::{Scanned, StoreScan, scan_each_partition};
 use super::{Page, PageLimits, Row, StoreError, Versions};
 
 // The names of the operations, as they appear in the message of a `StoreError`.
@@ -213,7 +219,8 @@ pub enum Reach {
 /// The step changes nothing if the partition is missing, is on another timeline (branch of the feed's history), or has
 /// not reached the position `from` in the feed. Otherwise the store does the following, in this order:
 ///
-/// 1. If the partition's position is below `to`, the store writes the puts and sets the position to `to`.
+/// 1. If the partition's position is below `to`, the store writes the puts and the overwrites, and sets the position
+///    to `to`.
 /// 2. The store makes the removals, in their order.
 /// 3. The store raises the header's `bound`, below which snapshots may miss removed versions, to the step's `bound`.
 ///
@@ -231,6 +238,13 @@ pub struct Step<'a> {
     pub to: Position,
     /// The versions to write, in any order of pointers.
     pub puts: Vec<Put<'a>>,
+    /// The versions that replace the newest version of their rows, which no reader needs any more. A row's older
+    /// versions stay. An overwrite without a value removes all versions of its row, and leaves no tombstone.
+    ///
+    /// Only a store of [`Layout::Two`] takes overwrites, and only in a step whose `to` is above its `from`. No row is
+    /// reserved, occurs twice, or is also in `puts`. The store need not look at the version that it replaces, which is
+    /// never newer.
+    pub overwrites: Vec<Put<'a>>,
     /// The versions to remove.
     pub removals: Vec<Removal<'a>>,
     /// The visibility bound that the step relies on: the step may remove versions that only snapshots below this write
@@ -287,7 +301,21 @@ pub trait Partitions: Send + Sync {
     ///
     /// # Errors
     /// [`StoreError::Refused`] if the store holds rows of a direct database.
-    fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError>;
+    fn create(
+        &self,
+        layout: Layout,
+        manifest: &[u8],
+        partitions: &[Partition],
+        header: Header,
+    ) -> Result<Vec<u8>, StoreError>;
+
+    /// The layout of a logged store, or `None` if the store is empty or belongs to a direct database. Once the store
+    /// has found its layout, it remembers it, and this call asks no server. The store forgets its layout when it finds a
+    /// partition missing or fenced, and at [`Partitions::reconnect`], so a running program follows an upgrade.
+    ///
+    /// # Errors
+    /// If the store cannot answer, or is being upgraded ([`StoreIsUpgrading`]).
+    fn layout(&self) -> Result<Option<Layout>, StoreError>;
 
     /// Adds an empty partition to a logged store, unless the store already has that partition or a part of it. Returns
     /// the partition's header afterwards.
@@ -302,6 +330,14 @@ pub trait Partitions: Send + Sync {
     /// # Errors
     /// If the store cannot answer.
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError>;
+
+    /// Reads one page of the rows of several partitions, in the order of the rows.
+    ///
+    /// # Errors
+    /// If the store cannot answer.
+    fn scan_partitions(&self, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
+        scan_each_partition(scan, |reads| self.read(reads))
+    }
 
     /// Applies steps, each of which is an atomic change of one partition. Returns the partition's header after each
     /// step, or `None` if the partition is missing. The call as a whole is not atomic.
@@ -386,6 +422,11 @@ pub trait Partitions: Send + Sync {
     /// The interface for converting this store from a direct into a logged database, or `None` if the store does not
     /// support that.
     fn convertible(&self) -> Option<&dyn Convertible> {
+        None
+    }
+
+    /// The interface for upgrading this store to [`Layout::Two`], or `None` if the store does not support that.
+    fn upgradable(&self) -> Option<&dyn Upgradable> {
         None
     }
 }

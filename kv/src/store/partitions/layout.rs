@@ -1,0 +1,69 @@
+//! The two layouts in which a store keeps the partitions of a logged database, and the upgrade from the first to the
+//! second. `kv/FORMAT.md` has the bytes of each.
+
+use super::{Partition, Partitions};
+use crate::store::StoreError;
+
+/// The way in which a store arranges the rows of a logged database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Layout {
+    /// Each partition has its own order of rows, and every write adds a version. Programs of every release that knows
+    /// logged databases can use such a store.
+    One = 1,
+    /// Each row has a place for its newest version, which a step may overwrite, and a scan need not visit each partition
+    /// in turn. Programs that know only the first layout refuse such a store.
+    Two = 2,
+}
+
+/// How far the upgrade of a store has come. Each stage is recorded in the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UpgradeStage {
+    /// The store has [`Layout::One`], and is in service.
+    NotBegun,
+    /// The store is out of service. Each partition is in the old layout, in the new layout, or in both.
+    Fenced,
+    /// The store has [`Layout::Two`], and is in service.
+    Done,
+}
+
+/// The calls with which one command upgrades a store from [`Layout::One`] to [`Layout::Two`].
+///
+/// The command fences the store. It then copies each partition from the old side to the new side, compares the two,
+/// and drops the old one. So the store needs room for only one more partition. Every call may be repeated, also after a
+/// crash or a failover of the store, and also by two commands at once.
+pub trait Upgradable {
+    /// The stage that the store has recorded.
+    ///
+    /// # Errors
+    /// If the store cannot answer, or is not logged.
+    fn stage(&self) -> Result<UpgradeStage, StoreError>;
+
+    /// Takes a store out of service, unless its upgrade is done, and waits until that is durable. Afterwards no step
+    /// changes the old side, and every read of these partitions fails, also in running programs of earlier releases.
+    /// [`Partitions::manifest`] still answers in this release. The other calls fail with [`StoreIsUpgrading`].
+    ///
+    /// # Errors
+    /// If the store cannot answer.
+    fn fence(&self, partitions: &[Partition]) -> Result<(), StoreError>;
+
+    /// The partitions of a fenced store in one layout. The old side takes only `read`, and shows the headers that it
+    /// had at the fence. The new side takes `add`, `read`, `apply`, `replace_header` and `confirm`.
+    fn side(&self, layout: Layout) -> Box<dyn Partitions + '_>;
+
+    /// Removes a partition from the old side, the header first, in portions that do not block the server for long.
+    ///
+    /// # Errors
+    /// If the store cannot answer, or is not fenced.
+    fn drop_old(&self, partition: Partition) -> Result<(), StoreError>;
+
+    /// Puts a fenced store into service in the new layout, and waits until that is durable.
+    ///
+    /// # Errors
+    /// If the store cannot answer.
+    fn finish(&self) -> Result<(), StoreError>;
+}
+
+/// The cause with which a store refuses calls between [`Upgradable::fence`] and [`Upgradable::finish`].
+#[derive(Debug, thiserror::Error)]
+#[error("it is being upgraded: wait for `seriatim tables upgrade`, or run that command again if it was interrupted")]
+pub struct StoreIsUpgrading;
