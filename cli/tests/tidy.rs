@@ -53,6 +53,8 @@ const UNSAFE: [&str; 13] = [
     "core/tests/allocations.rs",
     // Requests to the kernel name memory by its address.
     "perf/src/baseline/sync_write/ring.rs",
+    // An allocator that counts.
+    "tables/tests/allocations.rs",
     // A real fork, for the conformance suite.
     "verify/conformance/rust/src/fork.rs",
     // Sealed segments are mapped, and a mapping is only as constant as its file.

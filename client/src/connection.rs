@@ -2,8 +2,8 @@
 //!
 //! A call goes from a [`handle`] of the [`shared`] connection through [`call_retry`] to the [`link`], which
 //! multiplexes callers on one [`stream`]. The [`keeper`] connects it to the server that [`route`] selects, and
-//! [`waiters`] returns each reply to its caller. [`table_calls`] has the requests to a table server, and [`spares`] the
-//! transactions that are begun there in advance.
+//! [`waiters`] returns each reply to its caller. [`table_calls`] has the requests to a table server, [`spares`] the
+//! transactions that are begun there in advance, and [`spare_calls`] the requests for those.
 
 pub(crate) mod background;
 pub(crate) mod bulk_connection;
@@ -20,6 +20,7 @@ pub(crate) mod route;
 pub(crate) mod shared;
 pub(crate) mod signal;
 pub(crate) mod silence;
+pub(crate) mod spare_calls;
 pub(crate) mod spares;
 pub(crate) mod stream;
 pub(crate) mod table_calls;

@@ -26,6 +26,8 @@ fn store_is_added_and_removed_while_a_program_follows() {
     let (lacking, at) = bank(&site, &served);
     let db = Db::from_stores_file(site.path("bank.toml"), Durability::Sync, served.connect()).unwrap();
     write(&db, 1);
+    // A cached scan would need no store.
+    lacking.set_cache_bytes(0);
     let before = contents(&lacking);
     site.run(&format!("add-store oslo {at}")).fails(1, "add it to the stores file");
     site.run(&format!("remove-store oslo {at}")).fails(1, "is not a part of the database");

@@ -11,27 +11,21 @@ use std::time::{Duration, Instant};
 
 use rustc_hash::FxHashMap;
 use seriatim_types::WritePointer;
-use seriatim_wire::tables::{self, Action, Begin, Step, Target, Writes};
+use seriatim_wire::tables::Begin;
 
-use crate::connection::call::Call;
-use crate::connection::link::{Guard, Link};
-use crate::connection::table_calls::abort_call;
-use crate::util::clock::Deadline;
-
-const AGE: Duration = Duration::from_millis(100);
+/// A spare is aborted when it has been unused for this long.
+pub(super) const AGE: Duration = Duration::from_millis(100);
 const TIMEOUTS_MS: RangeInclusive<u64> = 1000..=30_000;
-const SPARES_MAX: usize = 256;
 const OPTIONS_MAX: usize = 64;
 const PAUSE_MIN: u32 = 4;
 const PAUSE_MAX: u32 = 4096;
-const CLOSE_WAIT: Duration = Duration::from_millis(250);
 
 /// The options that a spare must share with the transaction that uses it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct SpareOptions {
-    is_serializable: bool,
-    timeout_ms: u64,
-    label: Option<Arc<str>>,
+    pub(super) is_serializable: bool,
+    pub(super) timeout_ms: u64,
+    pub(super) label: Option<Arc<str>>,
 }
 
 impl SpareOptions {
@@ -53,26 +47,26 @@ pub(crate) struct Plan {
 }
 
 #[derive(Debug)]
-struct Spare {
+pub(super) struct Spare {
     options: SpareOptions,
-    tx: WritePointer,
-    expires_at: Instant,
+    pub(super) tx: WritePointer,
+    pub(super) expires_at: Instant,
 }
 
 /// The spares of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Spares {
     /// Oldest first.
-    ready: VecDeque<Spare>,
+    pub(super) ready: VecDeque<Spare>,
     /// The begins without a reply, by request ID.
-    asked: FxHashMap<u64, SpareOptions>,
+    pub(super) asked: FxHashMap<u64, SpareOptions>,
     /// The time of the last commit with each set of options.
     committed_at: FxHashMap<SpareOptions, Instant>,
     /// The length of the next pause follows from it.
     pause: u32,
     /// The number of transactions that the current pause has left.
-    skips: u32,
-    /// When the keeper calls [`Link::expire_spares`]. It stays set between two commits, so that they need not wake it.
+    pub(super) skips: u32,
+    /// When the keeper calls `Link::expire_spares`. It stays set between two commits, so that they need not wake it.
     pub check_at: Option<Instant>,
 }
 
@@ -118,72 +112,7 @@ impl Spares {
         self.skips = self.pause;
     }
 
-    fn count(&self) -> usize {
+    pub(super) fn count(&self) -> usize {
         self.ready.len() + self.asked.len()
-    }
-}
-
-impl Link {
-    /// Queues the begin of a spare. The commit that follows writes both requests to the socket.
-    pub fn ask_for_spare(&self, options: &SpareOptions) {
-        let mut state = self.lock();
-        if state.stream.is_none() || state.waiters.spares.count() >= SPARES_MAX {
-            return;
-        }
-        let begin = Begin {
-            is_serializable: options.is_serializable,
-            timeout_ms: options.timeout_ms,
-            label: options.label.as_deref().unwrap_or_default(),
-            ..Begin::default()
-        };
-        let step = Step { target: Target::New(begin), writes: Writes::default(), action: Action::Write };
-        let call = tables::Call::Transaction(step);
-        let Some(request) = self.queue_unawaited(&mut state, Call::Table(&call)) else { return };
-        state.waiters.spares.asked.insert(request, options.clone());
-        if state.waiters.spares.check_at.is_none() {
-            state.waiters.spares.check_at = Some(Instant::now() + AGE);
-            state.keeper.wake();
-        }
-    }
-
-    /// For the keeper: aborts the spares that are too old.
-    pub fn expire_spares<'l>(&'l self, mut state: Guard<'l>, now: Instant) -> Guard<'l> {
-        // Without a caller, nothing else would read the reply to a begin.
-        if !state.waiters.spares.asked.is_empty() && state.waiters.len() == 0 && !state.reading {
-            state = self.read(state, Duration::ZERO);
-        }
-        self.abort_spares(&mut state, now);
-        let spares = &mut state.waiters.spares;
-        let next_expiry = spares.ready.front().map_or(now + AGE, |oldest| oldest.expires_at);
-        spares.check_at = (spares.count() > 0).then_some(next_expiry);
-        self.leave(state);
-        self.lock()
-    }
-
-    /// Before a close: aborts all spares, and waits briefly until the server has read that. The server would otherwise
-    /// count them as abandoned.
-    pub fn close_spares(&self) {
-        let deadline = Deadline::after(CLOSE_WAIT);
-        let mut state = self.lock();
-        // Callers that are still running must not ask for more.
-        state.waiters.spares.skips = u32::MAX;
-        // A further round is for the spares whose begins had no reply yet.
-        while state.waiters.spares.count() > 0 && Instant::now() < deadline.at {
-            self.abort_spares(&mut state, Instant::now() + AGE);
-            drop(state);
-            if self.call(Call::Ping, deadline).is_err() {
-                return;
-            }
-            state = self.lock();
-        }
-    }
-
-    /// Queues an abort for each spare that expires by this time.
-    fn abort_spares(&self, state: &mut Guard<'_>, time: Instant) {
-        while state.waiters.spares.ready.front().is_some_and(|oldest| oldest.expires_at <= time) {
-            if let Some(spare) = state.waiters.spares.ready.pop_front() {
-                self.queue_unawaited(state, Call::Table(&abort_call(spare.tx)));
-            }
-        }
     }
 }

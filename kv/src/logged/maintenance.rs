@@ -662,7 +662,7 @@ mod tests {
     }
 
     #[test]
-    fn store_that_is_slow_to_refuse_is_collected_during_the_next_attempt() {
+    fn store_that_is_slow_to_refuse_is_still_collected() {
         let ms = Duration::from_millis;
         let apply = Duty::Apply { end: FeedPosition { timeline: Timeline(1), csn: CommitNumber(9) } };
         for (took, is_collected) in [(200, true), (5_000, false)] {

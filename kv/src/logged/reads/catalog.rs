@@ -12,13 +12,9 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use rustc_hash::FxHashMap;
 
-use super::merged::stored_tables;
-use crate::error::Error;
 use crate::identity::records;
 use crate::identity::shards::kinds;
-use crate::logged::Logged;
 use crate::logged::feed::entry::Write;
-use crate::logged::io::Io;
 use crate::read::row::Table;
 use crate::store::StoreError;
 
@@ -79,7 +75,7 @@ pub(crate) struct Catalog {
 }
 
 impl Catalog {
-    fn of(tables: Vec<Table>) -> Catalog {
+    pub fn of(tables: Vec<Table>) -> Catalog {
         let by_name = tables.into_iter().map(|table| (table.name().into(), Known::stored(table))).collect();
         Catalog { by_name: RwLock::new(by_name) }
     }
@@ -113,19 +109,5 @@ impl Catalog {
         }
         let was_new = by_name.insert(table.name().into(), Known::stored(table)).is_none();
         Ok(was_new && !expires)
-    }
-}
-
-impl Logged {
-    /// Reads the kinds of all tables into memory, where the feed then keeps them up to date. Does nothing if they are
-    /// there already. Under a heavy load the call may leave them unread without failing, so repeat it now and then.
-    pub async fn load_catalog(&self, io: &impl Io) -> Result<(), Error> {
-        if self.mirror().catalog().is_some() {
-            return Ok(());
-        }
-        let snapshot = io.snapshot().await?;
-        let catalog = Catalog::of(stored_tables(self.reader(io, &snapshot)).await?);
-        self.mirror().keep_catalog(catalog, &snapshot);
-        Ok(())
     }
 }

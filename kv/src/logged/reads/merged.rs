@@ -13,6 +13,7 @@ use std::{mem, slice};
 use seriatim_core::feed::FeedPosition;
 use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 
+use super::catalog::Catalog;
 use super::overflow::Found;
 use super::spans::Reached;
 use crate::counter::rows::{all_of, key_row};
@@ -111,6 +112,18 @@ impl Logged {
     /// Lists the tables whose kind (counters, time to live) is stored in the database, as of `snapshot`.
     pub async fn tables(&self, io: &impl Io, snapshot: &Snapshot) -> Result<Vec<Table>, Error> {
         stored_tables(self.reader(io, snapshot)).await
+    }
+
+    /// Reads the kinds of all tables into memory, where the feed then keeps them up to date. Does nothing if they are
+    /// there already. Under a heavy load the call may leave them unread without failing, so repeat it now and then.
+    pub async fn load_catalog(&self, io: &impl Io) -> Result<(), Error> {
+        if self.mirror().catalog().is_some() {
+            return Ok(());
+        }
+        let snapshot = io.snapshot().await?;
+        let catalog = Catalog::of(stored_tables(self.reader(io, &snapshot)).await?);
+        self.mirror().keep_catalog(catalog, &snapshot);
+        Ok(())
     }
 
     /// Sends the reads to the stores of their partitions, with one call to each store. The answers have the order of

@@ -149,9 +149,7 @@ impl Io for Observer {
         unreachable!()
     }
 
-    async fn pause(&self, _: Duration) {
-        unreachable!()
-    }
+    async fn pause(&self, _: Duration) {}
 }
 
 const HOUR: u64 = 3_600;

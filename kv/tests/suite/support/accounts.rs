@@ -18,9 +18,18 @@ pub fn set(db: &Db, coins: u8) -> Result<(), Error> {
     db.run(|tx| (0..60).try_for_each(|key| tx.put(&accounts(), &[key], &[coins])))
 }
 
-/// The sum of all accounts, which gets and a scan must agree on.
+/// The sum of all accounts, on which the cache of a logged database and the stores must agree. Leaves the cache filled.
 pub fn sum(db: &Db) -> Result<u32, Error> {
     let view = db.snapshot()?;
+    let cached = sum_in(&view)?;
+    // Setting the size empties the cache.
+    db.set_cache_bytes(64 << 20);
+    assert_eq!(sum_in(&view)?, cached);
+    Ok(cached)
+}
+
+/// The sum of all accounts, which gets and a scan must agree on.
+fn sum_in(view: &seriatim_kv::View) -> Result<u32, Error> {
     let got = (0..60).map(|key| Ok(view.get(&accounts(), &[key])?.map_or(0, |coins| u32::from(coins[0]))));
     let got = got.sum::<Result<u32, Error>>()?;
     let scanned = view.scan(&accounts(), ..)?.map(|entry| Ok(u32::from(entry?.value[0])));
