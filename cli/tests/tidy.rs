@@ -36,7 +36,7 @@ const CRATES: [(&str, &str); 25] = [
 ];
 
 /// The only files with unsafe code. Each entry says why safe code is not enough.
-const UNSAFE: [&str; 13] = [
+const UNSAFE: [&str; 14] = [
     // A function of glibc that no crate wraps, in the static binary only.
     "cli/src/name_service.rs",
     // A real fork.
