@@ -36,7 +36,7 @@ const CRATES: [(&str, &str); 25] = [
 ];
 
 /// The only files with unsafe code. Each entry says why safe code is not enough.
-const UNSAFE: [&str; 13] = [
+const UNSAFE: [&str; 14] = [
     // A function of glibc that no crate wraps, in the static binary only.
     "cli/src/name_service.rs",
     // A real fork.
@@ -53,6 +53,8 @@ const UNSAFE: [&str; 13] = [
     "core/tests/allocations.rs",
     // Requests to the kernel name memory by its address.
     "perf/src/baseline/sync_write/ring.rs",
+    // An allocator that counts.
+    "tables/tests/allocations.rs",
     // A real fork, for the conformance suite.
     "verify/conformance/rust/src/fork.rs",
     // Sealed segments are mapped, and a mapping is only as constant as its file.
