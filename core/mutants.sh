@@ -48,7 +48,7 @@ mutant() { # mutant NAME MODEL FILE FROM TO
 }
 
 mutant "an unpublished begin does not hold the visibility bound" floor_stays_below_unpublished_begins current.rs \
-    'old.begins_below.is_some() || old.reclaimed.load(Ordering::Acquire)' 'true'
+    'old.reclaimed.load(Ordering::Acquire)' 'true'
 mutant "an unretired batch does not hold the visibility bound" floor_stays_below_unpublished_begins current.rs \
     'self.retire();
         // Reclamation' '// Reclamation'
@@ -77,7 +77,7 @@ mutant "an evicted ID never conflicts" eviction_hides_no_conflict conflict.rs \
 mutant "an end is seen before its ticket" commit_and_abort_have_one_winner table/guards.rs \
     'self.before & !STATE_MASK | state, Ordering::Release)' 'self.before & !STATE_MASK | state, Ordering::Relaxed)'
 mutant "a truncation does not wait for unpublished begins" truncation_waits_for_unpublished_begins current.rs \
-    'self.replaced.front().map_or(self.settled, |oldest| oldest.settled)' 'self.settled'
+    'oldest_reclaimed.or(oldest_replaced).unwrap_or(self.settled)' 'self.settled'
 mutant "a slot is published before its event" a_slot_has_one_owner ring.rs \
     'slot.stamp.store(ticket + 1, Ordering::Release);' 'slot.stamp.store(ticket + 1, Ordering::Relaxed);'
 mutant "an abort gets the ticket of a later transaction" late_abort_ignores_a_reused_entry table/guards.rs \

@@ -40,20 +40,33 @@ pub(crate) struct Replacer {
     pub(crate) is_batching: bool,
     /// Replaced snapshots, which begins may still be loading. Only the collector may drop them.
     batch: Vec<Arc<Snapshot>>,
-    /// Earlier batches that an unpublished begin may still use, oldest first.
+    /// Earlier batches that are not known to be reclaimed, oldest first.
     replaced: VecDeque<Replaced>,
+    /// The batches before those, as long as an unpublished begin may have used them, oldest first. They have a queue of
+    /// their own so that no later batch is merged with them. Under a steady load, that would hold the floor for ever.
+    reclaimed: VecDeque<Reclaimed>,
 }
 
 struct Replaced {
     settled: WritePointer,
     reclaimed: Arc<AtomicBool>,
-    /// Set after reclamation: begins that used its snapshots have tickets below this one.
-    begins_below: Option<Ticket>,
+}
+
+/// The batches that one call of [`Replacer::settled_floor`] has found reclaimed.
+struct Reclaimed {
+    settled: WritePointer,
+    /// The begins that used their snapshots have tickets below this one.
+    begins_below: Ticket,
 }
 
 pub(crate) fn current(snapshot: Arc<Snapshot>) -> (Current, Replacer) {
-    let replacer =
-        Replacer { settled: snapshot.settled(), is_batching: false, batch: Vec::new(), replaced: VecDeque::new() };
+    let replacer = Replacer {
+        settled: snapshot.settled(),
+        is_batching: false,
+        batch: Vec::new(),
+        replaced: VecDeque::new(),
+        reclaimed: VecDeque::new(),
+    };
     (Current { cell: AtomicPtr::new(Arc::into_raw(snapshot).cast_mut()) }, replacer)
 }
 
@@ -95,7 +108,7 @@ impl Replacer {
             return;
         }
         let (batch, reclaimed) = (self.batch.split_off(0), Arc::new(AtomicBool::new(false)));
-        self.remember(Replaced { settled: batch[0].settled(), reclaimed: reclaimed.clone(), begins_below: None });
+        self.remember(Replaced { settled: batch[0].settled(), reclaimed: reclaimed.clone() });
         let guard = pin();
         guard.defer(move || {
             drop(batch);
@@ -125,23 +138,20 @@ impl Replacer {
         // Reclamation advances only when threads pin, and this may be the only active thread.
         pin().flush();
         // Read the flags before the ring, so that the ticket is above every begin on a reclaimed snapshot.
-        let reclaimed = self.replaced.iter().take_while(|old| {
-            // Acquire, pair B.
-            old.begins_below.is_some() || old.reclaimed.load(Ordering::Acquire)
-        });
-        let reclaimed = reclaimed.count();
+        // Acquire, pair B.
+        let reclaimed = self.replaced.iter().take_while(|old| old.reclaimed.load(Ordering::Acquire)).count();
         if reclaimed > 0 {
-            let next = next_ticket();
-            for old in self.replaced.iter_mut().take(reclaimed) {
-                old.begins_below.get_or_insert(next);
-            }
+            self.reclaimed.push_back(Reclaimed { settled: self.replaced[0].settled, begins_below: next_ticket() });
+            self.replaced.drain(..reclaimed);
         }
         let published_below = published.map_or(0, |ticket| ticket.0 + 1);
-        while self.replaced.front().is_some_and(|old| old.begins_below.is_some_and(|end| end.0 <= published_below)) {
-            self.replaced.pop_front();
+        while self.reclaimed.front().is_some_and(|old| old.begins_below.0 <= published_below) {
+            self.reclaimed.pop_front();
         }
         // Settled versions only grow from snapshot to snapshot, so the oldest has the smallest.
-        self.replaced.front().map_or(self.settled, |oldest| oldest.settled)
+        let oldest_reclaimed = self.reclaimed.front().map(|oldest| oldest.settled);
+        let oldest_replaced = self.replaced.front().map(|oldest| oldest.settled);
+        oldest_reclaimed.or(oldest_replaced).unwrap_or(self.settled)
     }
 }
 

@@ -420,6 +420,22 @@ fn the_floor_waits_for_begins_that_are_not_published() {
     reclaim_until(|| harness.publisher.settled_floor(Some(straggler.ticket)) >= WritePointer(FIRST));
 }
 
+/// Each call finds an unpublished event, and more snapshots are replaced between two calls than are tracked separately.
+#[test]
+fn floor_advances_under_a_steady_load() {
+    let (sequencer, mut harness) = started(small());
+    let (_, mut unpublished) = sequencer.timestamps(1).unwrap();
+    reclaim_until(|| {
+        let mut published = None;
+        for _ in 0..1_100 {
+            harness.publish_some(1);
+            published = Some(unpublished);
+            (_, unpublished) = sequencer.timestamps(1).unwrap();
+        }
+        harness.publisher.settled_floor(published) >= WritePointer(FIRST)
+    });
+}
+
 #[test]
 fn batched_snapshots_hold_the_floor_and_are_freed() {
     for groups in [3, 32, 40] {
