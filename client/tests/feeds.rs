@@ -205,6 +205,21 @@ fn old_server_is_sent_nothing() {
 }
 
 #[test]
+fn short_bound_is_asked_only_of_a_server_that_has_one() {
+    let old = ScriptedServer::tcp();
+    old.greeting().features = Features(Features::ALL.0 & !Features::SHORT_BOUND.0);
+    assert_eq!(connect(&old).short_bound().unwrap(), None);
+    assert!(old.feed_requests(|_| Some(())).is_empty());
+
+    let (new, client) = connected();
+    new.script_feed(FeedOp::Request, 1, |call| {
+        feed::reply(call.out, call.id, &Ok(FeedReply::ShortBound(WritePointer(7))));
+        Verdict::Done
+    });
+    assert_eq!(client.short_bound().unwrap(), Some(WritePointer(7)));
+}
+
+#[test]
 fn follow_goes_on_at_the_new_leader() {
     let (old, client) = connected();
     let new = ScriptedServer::over(Arc::clone(&old.sequencer));

@@ -12,6 +12,9 @@ use crate::history::HistorySettings;
 use crate::monitoring::counts::Count;
 use crate::testing::BatchBug;
 
+/// The default of [`Options::snapshot_age_ms`].
+pub(crate) const SNAPSHOT_AGE_MS_DEFAULT: u32 = 60_000;
+
 /// Settings of a sequencer.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -22,7 +25,8 @@ pub struct Options {
     /// Transactions that may be invalid before LONG begins are refused. Default 10 million.
     pub invalid_max: u64,
     /// Maximum age of a snapshot that is read without a transaction, in ms. Default 60 s. Versions that such a reader
-    /// may need are kept one second longer.
+    /// may need are kept one second longer. With the default, the stores of logged databases may overwrite them sooner:
+    /// see [`FeedSettings::short_age_ms`].
     pub snapshot_age_ms: u32,
     /// How long after its deadline a write of an invalid transaction may still reach a store, in ms. Default 300 s. Before
     /// that it is neither cleaned out of stores nor forgotten. A closed TCP connection retransmits for over 100 s.
@@ -55,7 +59,7 @@ impl Default for Options {
             limits: Limits::default(),
             outcomes_max: OUTCOMES_MAX_DEFAULT,
             invalid_max: 10_000_000,
-            snapshot_age_ms: 60_000,
+            snapshot_age_ms: SNAPSHOT_AGE_MS_DEFAULT,
             write_delay_ms: 300_000,
             replay_bytes_s: 4 << 20,
             batch_plant: None,
@@ -81,6 +85,10 @@ pub struct FeedSettings {
     pub consumer: HolderLimits,
     /// The history on disk. These settings are stored, and hold for later runs that set none.
     pub history: HistorySettings,
+    /// For how long the stores of feeds keep an overwritten value that no open transaction needs, in ms. The snapshot
+    /// age is the upper limit. Default `None`: 1 s if [`Options::snapshot_age_ms`] has its default, and otherwise the
+    /// snapshot age.
+    pub short_age_ms: Option<u32>,
 }
 
 impl FeedSettings {
@@ -95,7 +103,12 @@ impl FeedSettings {
 
 impl Default for FeedSettings {
     fn default() -> FeedSettings {
-        FeedSettings { tail_bytes_max: 256 << 20, consumer: HolderLimits::NONE, history: HistorySettings::default() }
+        FeedSettings {
+            tail_bytes_max: 256 << 20,
+            consumer: HolderLimits::NONE,
+            history: HistorySettings::default(),
+            short_age_ms: None,
+        }
     }
 }
 

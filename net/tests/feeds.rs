@@ -3,6 +3,7 @@
 #[cfg(feature = "cluster")]
 mod cluster;
 mod follows;
+mod short_bound;
 
 use std::time::Duration;
 
@@ -336,6 +337,7 @@ fn client_role_owns_its_writes_and_cannot_weaken_a_feed() {
     {
         assert!(server.feed(owner, allowed.clone()).is_ok(), "{allowed:?}");
     }
+    assert!(server.feed(owner, FeedRequest::ShortBound).is_ok());
     assert_eq!(server.feed(owner, remove("bern")), Err(FeedError::WrongKind(name("bern"))));
 
     let remap =

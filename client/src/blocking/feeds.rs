@@ -1,6 +1,6 @@
 //! Client calls for feeds: commits that carry their writes, and the requests of those who follow them.
 
-use seriatim_types::feed::{FeedId, FeedReply, FeedRequest, FeedWrites};
+use seriatim_types::feed::{FeedError, FeedId, FeedReply, FeedRequest, FeedWrites};
 use seriatim_types::{ChangeSet, CommitNumber, Submission, WritePointer};
 
 use crate::blocking::client::Client;
@@ -51,5 +51,19 @@ impl Client {
     /// [`Error::Feed`] if it was refused, or the server has no feeds. Connection and server errors.
     pub fn feed(&self, request: &FeedRequest) -> Result<FeedReply, Error> {
         poll_once(feed_calls::ask(self.link(), self.connection(), request))
+    }
+
+    /// The short bound, up to which the stores of feeds may overwrite rows. Every open transaction, and every snapshot
+    /// that was requested in the last second, sees all commits up to this bound. The role client may ask. `None` if the
+    /// server is of a release without a short bound.
+    ///
+    /// # Errors
+    /// Connection and server errors.
+    pub fn short_bound(&self) -> Result<Option<WritePointer>, Error> {
+        match self.feed(&FeedRequest::ShortBound) {
+            Ok(FeedReply::ShortBound(bound)) => Ok(Some(bound)),
+            Ok(_) | Err(Error::Feed(FeedError::Unsupported)) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 }

@@ -69,6 +69,25 @@ impl<S: Storage> Quorum<S> {
         }
     }
 
+    /// The index of the last entry in the replicated log; 0 on a standalone server.
+    pub fn last_index(&self) -> u64 {
+        match self {
+            Quorum::Solo(_) => 0,
+            #[cfg(feature = "raft")]
+            Quorum::Raft(member) => member.last_index(),
+        }
+    }
+
+    /// The index of the last entry that all voters have on disk, as far as this leader knows. `None` on a standalone
+    /// server, or if this member is the only voter.
+    pub fn last_index_of_slowest_voter(&self) -> Option<u64> {
+        match self {
+            Quorum::Solo(_) => None,
+            #[cfg(feature = "raft")]
+            Quorum::Raft(member) => member.last_index_of_slowest_voter(),
+        }
+    }
+
     /// Whether the log needs an empty closing group if it stays idle. A cluster member writes that group itself.
     pub fn wants_closing(&self) -> bool {
         match self {

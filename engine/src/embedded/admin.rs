@@ -112,6 +112,19 @@ impl Embedded {
         Ok(writer.group_commit.clean_bounds(now))
     }
 
+    /// The short bound, up to which the stores of feeds may overwrite rows. Every open transaction, and every snapshot
+    /// that was taken in the last second, sees all commits up to this bound. See [`FeedSettings::short_age_ms`].
+    ///
+    /// # Errors
+    /// If the log failed.
+    ///
+    /// [`FeedSettings::short_age_ms`]: crate::FeedSettings::short_age_ms
+    pub fn short_bound(&self) -> Result<WritePointer, Failure> {
+        let mut writer = self.inner.shared.lock_writer()?;
+        let now = writer.now();
+        Ok(writer.group_commit.short_bound(now))
+    }
+
     /// Reports that a registered store has durably removed all versions of invalid transactions at or below `bound`.
     /// Transactions that every registered store has cleaned are forgotten. A lower bound than before changes nothing.
     /// Waits until that is durable.

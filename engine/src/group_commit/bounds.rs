@@ -1,4 +1,4 @@
-//! The limits of garbage collection: the visibility bound and the clean bound.
+//! The limits of garbage collection: the visibility bound, the short bound and the clean bound.
 //!
 //! **Visibility bound**: every pointer at or below it is settled in every reader's snapshot. It is the minimum over
 //! three kinds of reader:
@@ -8,10 +8,20 @@
 //!   maximum snapshot age ago. The previous run's snapshots are unknown and may be read for as long, so the bound is 0
 //!   for that time after a start.
 //!
+//! **Short bound**: the same with a shorter age, by default one second. The stores of feeds overwrite rows up to this
+//! bound, and refuse the readers that it has passed. So a wrong clock can fail a read, but cannot falsify one.
+//!
+//! A member that is forced to continue alone takes the stores back to the last commit that its own log marks as
+//! committed, which is impossible once they have overwritten beyond that commit. So the short bound also waits until all
+//! voters have that mark. A member writes its commit index only together with an entry, so a sample counts once all
+//! voters have an entry that was proposed after it. An idle leader proposes none for this purpose: the next renewal of
+//! the pointer window serves. The short bound is never below the visibility bound, which limits this wait.
+//!
 //! **Clean bound**: no client can write under a pointer at or below it any more. All those transactions have ended, and
 //! the invalid ones are past their deadline plus a delay for writes in transit.
 //!
-//! Both bounds stay below a committed batch as long as an applier may still repeat its writes.
+//! The visibility bound and the clean bound stay below a committed batch as long as an applier may still repeat its
+//! writes. No batch writes to the store of a feed, so the short bound does not wait for appliers.
 //!
 //! If an earlier run allowed a greater snapshot age or write delay, its [terms](Terms) hold until its clients are past them.
 
@@ -29,22 +39,28 @@ use seriatim_wire::{CleanBound, CleanHolder, PruneReport, StoreRefusal};
 use super::GroupCommit;
 use crate::clock::Now;
 use crate::decide::Due;
-use crate::options::Options;
+use crate::options::{Options, SNAPSHOT_AGE_MS_DEFAULT};
 use crate::transaction_info::describe_open;
 
 /// Interval at which the settled pointer is sampled.
 const SAMPLE_EVERY: Duration = Duration::from_millis(250);
 /// Margin added to the maximum snapshot age, for clock drift.
 const AGE_MARGIN: Duration = Duration::from_secs(1);
+/// The age of the short bound, unless the snapshot age was chosen.
+const SHORT_AGE_MS_DEFAULT: u32 = 1_000;
+/// Margin added to the age of the short bound. It is small because appliers keep the later entries in memory.
+const SHORT_AGE_MARGIN: Duration = Duration::from_millis(100);
 /// With more open transactions than this, a scan takes about a millisecond and runs at most four times a second.
 const OPEN_SCAN_MAX: usize = 1 << 16;
 
 /// The state of cleaning at one moment.
 pub(crate) struct CleaningSample {
-    /// Where both bounds end up if nothing holds them.
+    /// Where the bounds end up if nothing holds them.
     pub newest: WritePointer,
     pub clean: WritePointer,
     pub visible: Option<WritePointer>,
+    /// For how long the short bound has been below a finished transaction. Sampled together with `visible`.
+    pub short_lag: Option<Duration>,
     pub write_delay_ms: u64,
     pub snapshot_age_ms: u64,
     pub invalid: u64,
@@ -69,6 +85,26 @@ impl Delays {
     }
 }
 
+/// The newest snapshot and the log at one moment.
+#[derive(Clone, Copy)]
+struct Sample {
+    at: Duration,
+    settled: WritePointer,
+    read_pointer: WritePointer,
+    /// The index of the last entry in the replicated log.
+    last_index: u64,
+}
+
+/// The result of one scan of the open transactions.
+#[derive(Clone, Copy)]
+struct Scan {
+    at: Duration,
+    /// The pointer that is settled for every open transaction and every unpublished begin.
+    settled_for_known: WritePointer,
+    /// The visibility bound.
+    visible: WritePointer,
+}
+
 /// The state from which one run computes the bounds. It does not know the snapshots of earlier runs.
 pub(super) struct Bounds {
     delays: Delays,
@@ -78,10 +114,11 @@ pub(super) struct Bounds {
     earlier: Option<Terms>,
     /// The time of this run's first sample.
     started: Option<Duration>,
-    /// Samples of the settled pointer, oldest first. Of those older than `age`, only the newest is kept.
-    settled: VecDeque<(Duration, WritePointer)>,
-    /// The cached visibility bound, and when it was computed.
-    visible: Option<(Duration, WritePointer)>,
+    /// Oldest first. Of those older than `age`, only the newest is kept.
+    samples: VecDeque<Sample>,
+    last_scan: Option<Scan>,
+    /// The highest short bound so far. A member that becomes a voter while it lags must not take the bound back.
+    short: WritePointer,
     /// The highest clean bound issued. It starts at the highest one that a store has acknowledged.
     issued: WritePointer,
     /// The names whose registration is not published yet, each with the ticket of its first request.
@@ -95,21 +132,30 @@ impl Bounds {
             age: Duration::from_millis(u64::from(delays.age_ms)) + AGE_MARGIN,
             earlier: published.earlier_terms().map(|(_, terms)| terms).reduce(Terms::max),
             started: None,
-            settled: VecDeque::new(),
-            visible: None,
+            samples: VecDeque::new(),
+            last_scan: None,
+            short: WritePointer(0),
             issued: published.stores().iter().map(|(_, store)| store.bound).max().unwrap_or_default(),
             registering: Vec::new(),
         }
     }
 
-    /// Samples the settled pointer of the newest snapshot, if a sample is due.
-    pub fn note(&mut self, now: Duration, settled: impl FnOnce() -> WritePointer) {
-        if self.settled.back().is_none_or(|(at, _)| now.saturating_sub(*at) >= SAMPLE_EVERY) {
-            self.started.get_or_insert(now);
-            self.settled.push_back((now, settled()));
-            while self.settled.get(1).is_some_and(|(at, _)| *at + self.age <= now) {
-                self.settled.pop_front();
-            }
+    #[inline]
+    pub fn is_sample_due(&self, now: Duration) -> bool {
+        self.samples.back().is_none_or(|last| now.saturating_sub(last.at) >= SAMPLE_EVERY)
+    }
+
+    /// Samples the newest snapshot, and the index of the last entry in the replicated log.
+    #[cold]
+    pub fn sample(&mut self, now: Duration, newest: &Snapshot, last_index: u64) {
+        self.note(Sample { at: now, settled: newest.settled(), read_pointer: newest.read_pointer, last_index });
+    }
+
+    fn note(&mut self, sample: Sample) {
+        self.started.get_or_insert(sample.at);
+        self.samples.push_back(sample);
+        while self.samples.get(1).is_some_and(|second| second.at + self.age <= sample.at) {
+            self.samples.pop_front();
         }
     }
 
@@ -131,36 +177,52 @@ impl Bounds {
 
     /// The pointer that is settled in every snapshot that may still be read without a transaction.
     fn settled_for_unknown(&self, now: Duration) -> WritePointer {
+        self.last_settled(now, |sample| sample.at + self.age <= now)
+    }
+
+    /// The settled pointer of the newest sample that qualifies. If a sample qualifies, all older ones must too.
+    fn last_settled(&self, now: Duration, qualifies: impl FnMut(&Sample) -> bool) -> WritePointer {
         if self.has_earlier_readers(now) {
             return WritePointer(0);
         }
-        let old_enough = self.settled.iter().take_while(|(at, _)| *at + self.age <= now);
-        old_enough.last().map_or(WritePointer(0), |(_, settled)| *settled)
+        let last = self.samples.partition_point(qualifies).checked_sub(1);
+        last.map_or(WritePointer(0), |last| self.samples[last].settled)
     }
 
-    /// The visibility bound. Tickets below `released_to` are published.
-    fn visible(
-        &mut self,
-        published: &Published,
-        publisher: &mut Publisher,
-        released_to: u64,
-        now: Now,
-    ) -> WritePointer {
+    /// Scans the open transactions, unless the last scan is recent enough. Tickets below `released_to` are published.
+    fn scan(&mut self, published: &Published, publisher: &mut Publisher, released_to: u64, now: Now) -> Scan {
         let at = now.monotonic;
-        if let Some((found, bound)) = self.visible
-            && (found == at || (published.open_len() > OPEN_SCAN_MAX && at.saturating_sub(found) < SAMPLE_EVERY))
+        if let Some(last) = self.last_scan
+            && (last.at == at || (published.open_len() > OPEN_SCAN_MAX && at.saturating_sub(last.at) < SAMPLE_EVERY))
         {
-            return bound;
+            return last;
         }
-        let open = published.iter_open().map(|open| open.settled).min();
-        let late = self.late_appliers(published, now).map(|(late, _)| late);
         let begun = publisher.settled_floor(released_to.checked_sub(1).map(Ticket));
-        let others = [begun, self.settled_for_unknown(at)];
-        let bound = open.into_iter().chain(late).chain(others).min().expect("`others` is not empty");
-        let before = self.visible.map_or(WritePointer(0), |(_, before)| before);
-        assert!(bound >= before, "the visibility bound went back from {before} to {bound}");
-        self.visible = Some((at, bound));
-        bound
+        let settled_for_known = published.iter_open().map(|open| open.settled).fold(begun, Ord::min);
+        let settled_for_all = settled_for_known.min(self.settled_for_unknown(at));
+        let visible = self.late_appliers(published, now).map_or(settled_for_all, |(late, _)| late.min(settled_for_all));
+        let before = self.last_scan.map_or(WritePointer(0), |last| last.visible);
+        assert!(visible >= before, "the visibility bound went back from {before} to {visible}");
+        *self.last_scan.insert(Scan { at, settled_for_known, visible })
+    }
+
+    /// The short bound for an age below the snapshot age. `slowest_voter` is the index of the last entry that all voters
+    /// have, or `None` if this server has the only vote.
+    fn short(&mut self, scan: Scan, age: Duration, slowest_voter: Option<u64>, now: Duration) -> WritePointer {
+        let settled_for_unknown = self.last_settled(now, |sample| {
+            let is_old_enough = sample.at + age + SHORT_AGE_MARGIN <= now;
+            let is_marked_as_committed = slowest_voter.is_none_or(|index| index > sample.last_index);
+            is_old_enough && is_marked_as_committed
+        });
+        let settled_for_all = scan.settled_for_known.min(settled_for_unknown);
+        self.short = self.short.max(settled_for_all).max(scan.visible);
+        self.short
+    }
+
+    /// For how long a transaction above `bound` has been finished, as far as the samples reach back.
+    fn lag(&self, bound: WritePointer, now: Duration) -> Duration {
+        let first_above = self.samples.partition_point(|sample| sample.read_pointer <= bound);
+        self.samples.get(first_above).map_or(Duration::ZERO, |sample| now.saturating_sub(sample.at))
     }
 
     /// The clean bound, and the transaction that holds it back.
@@ -248,7 +310,7 @@ impl Bounds {
 
     /// For an injected bug.
     pub fn forge_visible(&mut self, bound: WritePointer, now: Now) {
-        self.visible = Some((now.monotonic, bound));
+        self.last_scan = Some(Scan { at: now.monotonic, settled_for_known: bound, visible: bound });
     }
 }
 
@@ -260,16 +322,38 @@ impl<S: Storage> GroupCommit<S> {
 
     /// The visibility bound. It never decreases during a run.
     pub fn visibility_bound(&mut self, now: Now) -> WritePointer {
-        self.run.bounds.visible(&self.published, &mut self.run.publisher, self.run.writer.released_to(), now)
+        self.scan_readers(now).visible
+    }
+
+    /// The short bound. With unchanged settings it never decreases during a run.
+    pub fn short_bound(&mut self, now: Now) -> WritePointer {
+        let scan = self.scan_readers(now);
+        let Some(age) = self.short_age() else { return scan.visible };
+        self.run.bounds.short(scan, age, self.log.last_index_of_slowest_voter(), now.monotonic)
+    }
+
+    /// The age of the short bound, if it is below the snapshot age. Whoever has chosen a snapshot age expects versions
+    /// for that long.
+    fn short_age(&self) -> Option<Duration> {
+        let snapshot_age_ms = self.snapshot_age_ms();
+        let default_ms = (snapshot_age_ms == SNAPSHOT_AGE_MS_DEFAULT).then_some(SHORT_AGE_MS_DEFAULT);
+        let age_ms = self.settings.feeds.short_age_ms.or(default_ms)?;
+        (age_ms < snapshot_age_ms).then(|| Duration::from_millis(age_ms.into()))
+    }
+
+    fn scan_readers(&mut self, now: Now) -> Scan {
+        self.run.bounds.scan(&self.published, &mut self.run.publisher, self.run.writer.released_to(), now)
     }
 
     /// The state of cleaning, for metrics. Issues no bound. Finding the visibility bound scans the open transactions.
     pub(crate) fn cleaning_sample(&mut self, with_visible: bool, now: Now) -> CleaningSample {
         let (write_delay_ms, snapshot_age_ms) = self.run.bounds.longest_delays_ms();
+        let short = with_visible.then(|| self.short_bound(now));
         CleaningSample {
             newest: self.published.read_pointer(),
             clean: self.run.bounds.clean(&mut self.published, self.run.snapshots.newest(), now).0,
             visible: with_visible.then(|| self.visibility_bound(now)),
+            short_lag: short.map(|short| self.run.bounds.lag(short, now.monotonic)),
             write_delay_ms,
             snapshot_age_ms,
             invalid: self.published.invalid().len(),
@@ -277,7 +361,7 @@ impl<S: Storage> GroupCommit<S> {
         }
     }
 
-    /// Both bounds, for a store that is about to clean.
+    /// The clean bound and the visibility bound, for a store that is about to clean.
     pub fn clean_bounds(&mut self, now: Now) -> CleanBound {
         let clean = self.run.bounds.issue_clean(&mut self.published, self.run.snapshots.newest(), now);
         CleanBound { clean, visible: self.visibility_bound(now) }
@@ -402,6 +486,22 @@ enum Holder {
 mod tests {
     use super::*;
 
+    /// A sample at a time when no transaction is open.
+    fn sample(secs: u64, settled: u64) -> Sample {
+        let settled = WritePointer(settled);
+        Sample { at: Duration::from_secs(secs), settled, read_pointer: settled, last_index: 0 }
+    }
+
+    #[test]
+    fn lag_counts_from_the_first_sample_above_the_bound() {
+        let mut bounds = Bounds::new(Delays::new(&Options::default()), &Published::new(1));
+        for (secs, settled) in [(0, 10), (30, 10), (31, 20), (32, 30)] {
+            bounds.note(sample(secs, settled));
+        }
+        let lags = [0, 10, 20, 30].map(|bound| bounds.lag(WritePointer(bound), Duration::from_secs(33)).as_secs());
+        assert_eq!(lags, [33, 2, 1, 0]);
+    }
+
     /// Snapshots of the previous leader may still be in use, and the new leader does not know them.
     #[test]
     fn failover_holds_the_bound_at_0_for_one_snapshot_age() {
@@ -409,15 +509,16 @@ mod tests {
         let (mut published, name) = (Published::new(1), StoreName::new("a").unwrap());
         let delays = Delays::new(&Options { snapshot_age_ms: 60_000, ..Options::default() });
         let mut bounds = Bounds::new(delays, &published);
-        bounds.note(secs(0), || WritePointer(10));
+        bounds.note(sample(0, 10));
         assert_eq!(bounds.settled_for_unknown(secs(61)), WritePointer(10));
         published.apply(&Event::StoreRegistered { name: name.clone(), at_ms: 1 }).unwrap();
         published.apply(&Event::StoreCleaned { name, bound: WritePointer(5), at_ms: 1 }).unwrap();
         let mut bounds = Bounds::new(delays, &published);
         // Stores have acknowledged this bound; no higher one is known to have been issued.
-        assert_eq!((bounds.visible, bounds.issued), (None, WritePointer(5)));
-        bounds.note(secs(62), || WritePointer(12));
-        bounds.note(secs(90), || WritePointer(20));
+        assert_eq!(bounds.issued, WritePointer(5));
+        assert!(bounds.last_scan.is_none());
+        bounds.note(sample(62, 12));
+        bounds.note(sample(90, 20));
         assert_eq!(bounds.settled_for_unknown(secs(122)), WritePointer(0));
         assert_eq!(bounds.settled_for_unknown(secs(123)), WritePointer(12));
         assert_eq!(bounds.settled_for_unknown(secs(151)), WritePointer(20));

@@ -249,6 +249,7 @@ impl<S: Storage> GroupCommit<S> {
                 return known(info.map(|info| FeedReply::History(self.history_info(&info))));
             }
             FeedRequest::Repair { feed, holder, at } => return known(self.note_repair(feed, holder, at, now)),
+            FeedRequest::ShortBound => return known(Ok(FeedReply::ShortBound(self.short_bound(now)))),
             FeedRequest::Stage { tx, feed, index, bytes } => {
                 return self.stage(tx, &FeedWrites { feed, staged: index, bytes: &bytes }, now);
             }

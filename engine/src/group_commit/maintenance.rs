@@ -33,7 +33,9 @@ impl<S: Storage> GroupCommit<S> {
         let (is_open, run, published) = (self.is_open(), &mut self.run, &mut self.published);
         run.publisher.refuse_long(published.invalid().len() >= self.settings.invalid_max);
         run.fences.count(published, run.writer.released_to());
-        run.bounds.note(now.monotonic, || run.snapshots.newest().settled());
+        if run.bounds.is_sample_due(now.monotonic) {
+            run.bounds.sample(now.monotonic, run.snapshots.newest(), self.log.last_index());
+        }
         self.holds.maintain(run, published, is_open, now);
         self.reporter.log_statistics(published, &run.publisher, run.snapshots.newest(), self.log.log(), now);
     }

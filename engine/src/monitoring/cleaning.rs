@@ -47,6 +47,8 @@ pub struct CleaningReport {
     pub clean_held_ms: u64,
     /// The same for the visibility bound.
     pub visible_held_ms: u64,
+    /// For how long the short bound has been below a finished transaction.
+    pub short_lag_ms: u64,
 }
 
 /// The latest report, for any thread.
@@ -75,6 +77,8 @@ pub struct CleaningMonitor {
     scanned_at: Duration,
     clean: Standstill,
     visible: Standstill,
+    /// The lag of the short bound at the last sample that had it.
+    short_lag: Duration,
     /// Each store's bound, and for how long it was uncleaned before this run, in ms.
     stores: BTreeMap<StoreName, (Standstill, u64)>,
 }
@@ -128,10 +132,12 @@ impl CleaningMonitor {
         }
         let visible = sample.visible.map(|visible| visible.0).or(self.visible.0.map(|(before, _)| before));
         let visible = visible.unwrap_or(sample.newest.0);
+        self.short_lag = sample.short_lag.unwrap_or(self.short_lag);
         CleaningReport {
             uncleaned_ms,
             clean_held_ms: self.clean.note(sample.clean.0, sample.clean < sample.newest, at),
             visible_held_ms: self.visible.note(visible, visible < sample.newest.0, at),
+            short_lag_ms: self.short_lag.as_millis() as u64,
         }
     }
 

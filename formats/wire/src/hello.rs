@@ -155,6 +155,8 @@ impl Features {
     pub const TABLES: Features = Features(64);
     /// The server answers the requests about the history of a feed.
     pub const HISTORY: Features = Features(128);
+    /// The server answers the request for the short bound.
+    pub const SHORT_BOUND: Features = Features(256);
     /// All that a sequencer has.
     pub const ALL: Features = Features(
         Features::CHAINED_BEGIN.0
@@ -163,7 +165,8 @@ impl Features {
             | Features::REGISTERED_BEGIN.0
             | Features::PRIORITY.0
             | Features::FEEDS.0
-            | Features::HISTORY.0,
+            | Features::HISTORY.0
+            | Features::SHORT_BOUND.0,
     );
 
     /// Whether all of `others` are supported.

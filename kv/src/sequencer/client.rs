@@ -147,6 +147,10 @@ impl BuiltInSequencer for Client {
         Ok(self.state()?.outcomes)
     }
 
+    fn short_bound(&self) -> Result<Option<WritePointer>, TransportError> {
+        Ok(Client::short_bound(self)?)
+    }
+
     fn commit_to_feed(
         &self,
         tx: WritePointer,

@@ -176,6 +176,10 @@ impl BuiltInSequencer for Embedded {
         Ok(self.statistics().map_err(|failure| TransportError::new(failure, false))?.outcomes)
     }
 
+    fn short_bound(&self) -> Result<Option<WritePointer>, TransportError> {
+        Embedded::short_bound(self).map(Some).map_err(|failure| TransportError::new(failure, false))
+    }
+
     fn commit_to_feed(
         &self,
         tx: WritePointer,

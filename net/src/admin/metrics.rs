@@ -333,6 +333,11 @@ impl Collector for ServerMetrics {
                 "Time for which the visibility bound has stood still below the newest finished transaction",
                 seconds(cleaning.visible_held_ms),
             ),
+            (
+                "short_bound_lag",
+                "Time for which the short bound has been below a finished transaction",
+                seconds(cleaning.short_lag_ms),
+            ),
         ] {
             let gauge = ConstGauge::new(value);
             gauge.encode(out.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Gauge)?)?;

@@ -372,6 +372,7 @@ fn role_of(request: &AnyRequest<'_>) -> Role {
             | FeedRequest::Release(_)
             | FeedRequest::History(_)
             | FeedRequest::Repair { .. }
+            | FeedRequest::ShortBound
             | FeedRequest::RemoveHolder { .. },
         ) => return Role::Client,
         AnyRequest::Feed(_) => return Role::Admin,

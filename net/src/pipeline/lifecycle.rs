@@ -177,6 +177,12 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         (self.handler.group_commit.visibility_bound(self.clock.now()), self.handler.group_commit.snapshot().clone())
     }
 
+    /// The short bound, as of the last turn. For simulations.
+    #[doc(hidden)]
+    pub fn inspect_short_bound(&mut self) -> WritePointer {
+        self.handler.group_commit.short_bound(self.clock.now())
+    }
+
     /// The time of the last turn, and the connection and request ID of each begin that waits in a queue. For simulations.
     #[doc(hidden)]
     pub fn inspect_queues(&self) -> (Duration, Vec<(ConnectionId, u64)>) {

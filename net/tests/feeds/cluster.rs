@@ -4,6 +4,7 @@ use seriatim_core::FeedRecord;
 use seriatim_wal::{HistoryFiles, MemoryHistory};
 use seriatim_wire::MembersChange;
 
+use super::short_bound::{LAG_MAX, await_bound};
 use super::*;
 use crate::common::cluster::Cluster;
 
@@ -50,6 +51,34 @@ fn election_keeps_entries_and_drops_unreplicated_ones() {
     cluster.pass_ms(500);
     cluster.transfer_to(0);
     assert_eq!(cluster.entries_after(0), [b"one", b"two", b"end"]);
+}
+
+#[test]
+fn lagging_voter_holds_the_short_bound_for_the_snapshot_age() {
+    let mut cluster = Cluster::of_three();
+    let absent = cluster.id(2);
+    let client = cluster.leader().connect(2);
+    for comes_back in [true, false] {
+        cluster.links.lock().unwrap().cut(absent);
+        let tx = cluster.begin();
+        cluster.commit(tx, &change_set(&["a"])).unwrap();
+        // The entry of this begin tells the followers that the commit is on a majority.
+        let later = cluster.begin();
+        cluster.commit(later, &change_set(&["b"])).unwrap();
+        cluster.pass_ms(LAG_MAX.as_millis() as u64);
+        assert!(cluster.leader().highest_short_bound(client) < tx);
+        if comes_back {
+            cluster.links.lock().unwrap().cut_off = None;
+            cluster.pass_ms(1_000);
+        } else {
+            for _ in 0..60_000 / 20 {
+                for member in &mut cluster.members {
+                    member.clock_only(Duration::from_millis(20));
+                }
+            }
+        }
+        await_bound(tx, || cluster.leader().short_bound(client));
+    }
 }
 
 #[test]

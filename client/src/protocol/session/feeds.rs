@@ -64,6 +64,9 @@ impl Session {
             FeedRequest::History(_) | FeedRequest::Repair { .. } if !self.features.contains(Features::HISTORY) => {
                 return Err(FeedError::Unsupported);
             }
+            FeedRequest::ShortBound if !self.features.contains(Features::SHORT_BOUND) => {
+                return Err(FeedError::Unsupported);
+            }
             _ => {}
         }
         Ok(self.requests.alone(AnyOp::Feed(FeedOp::Request), |out, id| feed::request(out, id, request)))

@@ -61,6 +61,20 @@ impl<S: Storage> Raft<S> {
         self.members().iter().map(status).collect()
     }
 
+    /// The index of the last entry in this member's log.
+    pub fn last_index(&self) -> u64 {
+        self.core.raft.raft_log.last_index()
+    }
+
+    /// The index of the last entry that all voters have on disk, as far as this leader knows. `None` if this member is
+    /// the only voter.
+    pub fn last_index_of_slowest_voter(&self) -> Option<u64> {
+        if self.membership.is_sole_voter(self.id) {
+            return None;
+        }
+        self.membership.voters().iter().map(|voter| self.matched(*voter)).min()
+    }
+
     pub(super) fn is_heard(&self, id: MemberId) -> bool {
         id == self.id || self.peers.is_present(id, self.now)
     }

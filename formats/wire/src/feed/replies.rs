@@ -36,6 +36,10 @@ pub fn reply(out: &mut Vec<u8>, id: u64, reply: &Result<FeedReply, FeedError>) {
             body.extend_from_slice(&[0, 4]);
             put_history(body, history);
         }
+        Ok(FeedReply::ShortBound(bound)) => {
+            body.extend_from_slice(&[0, 5]);
+            put_u64(body, bound.0);
+        }
         Ok(other) => unreachable!("{other:?} has no encoding"),
         Err(error) => put_error(body, error),
     }
@@ -57,6 +61,7 @@ pub fn decode_reply(body: &[u8]) -> Result<Result<FeedReply, FeedError>, DecodeE
         2 => take_page(reader).map(FeedReply::Page),
         3 => take_position(reader).map(FeedReply::Held),
         4 => take_history(reader).map(FeedReply::History),
+        5 => reader.pointer().map(FeedReply::ShortBound),
         code => Err(DecodeError::UnknownNumber { what: "reply about a feed", code: code.into() }),
     })?;
     reader.finish().map(|()| reply)

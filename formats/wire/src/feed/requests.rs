@@ -80,6 +80,7 @@ pub fn put_request(body: &mut Vec<u8>, request: &FeedRequest) {
             put_holder(body, 12, *feed, holder);
             put_position(body, *at);
         }
+        FeedRequest::ShortBound => body.push(13),
         other => unreachable!("{other:?} has no encoding"),
     }
 }
@@ -151,6 +152,7 @@ pub(super) fn decode(body: &[u8]) -> Result<FeedRequest, DecodeError> {
             holder: take_store_name(reader)?,
             at: take_position(reader)?,
         },
+        13 => FeedRequest::ShortBound,
         code => return Err(DecodeError::UnknownNumber { what: "request about a feed", code: code.into() }),
     };
     reader.finish().map(|()| request)

@@ -60,6 +60,7 @@ pub fn requests(tx: WritePointer) -> Vec<FeedRequest> {
         FeedRequest::Remap(feed, Box::new(Remap { gains: Some((name("rome"), AT)), ..remap })),
         FeedRequest::History(feed),
         FeedRequest::Repair { feed, holder: name("bern"), at: AT },
+        FeedRequest::ShortBound,
         FeedRequest::Remove(feed),
     ]
 }
@@ -135,6 +136,7 @@ pub fn replies() -> Vec<Result<FeedReply, FeedError>> {
         FeedReply::Held(AT),
         FeedReply::History(HistoryInfo::default()),
         FeedReply::History(history()),
+        FeedReply::ShortBound(pointer(4)),
     ];
     replies.into_iter().map(Ok).chain(errors().into_iter().map(Err)).collect()
 }
