@@ -24,7 +24,7 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 use seriatim_core::LabelRetention;
 use seriatim_discovery::Announcer;
-use seriatim_net::{Admin, AdminThread, Server, ServerOptions, StorageKind};
+use seriatim_net::{Admin, AdminThread, FeedSettings, Server, ServerOptions, StorageKind};
 
 use disk_faults::DiskFaultArgs;
 use feeds::FeedArgs;
@@ -77,7 +77,8 @@ pub struct ServeArgs {
     /// Size of the conflict index in megabytes
     #[arg(long, value_name = "MB", default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=256 << 10))]
     conflict_index_mb: u32,
-    /// Seconds for which a client may read from a snapshot outside a transaction
+    /// Seconds for which a client may read from a snapshot outside a transaction. Unless this is set, the stores of
+    /// tables may overwrite a value after 1 s
     #[arg(long, value_name = "S", default_value_t = 60, value_parser = clap::value_parser!(u32).range(..=86_400))]
     snapshot_age_secs: u32,
     /// Seconds after an invalid transaction's deadline during which its writes may still reach a store
@@ -145,6 +146,12 @@ impl ServeArgs {
             (_, Storage::Disk) => StorageKind::Disk(self.data.clone()),
             (_, Storage::Lossy) => StorageKind::Lossy(self.data.clone()),
         }
+    }
+
+    fn feed_settings(&self) -> FeedSettings {
+        let mut settings = self.feeds.settings();
+        settings.short_age_ms = self.given.has("snapshot-age-secs").then_some(self.snapshot_age_secs * 1000);
+        settings
     }
 
     /// Builds the server options: reads all files and checks all limits, but starts nothing.
@@ -242,7 +249,7 @@ pub fn run(args: &ServeArgs) -> Outcome {
     (alarms.after, alarms.invalid_max) =
         (std::time::Duration::from_secs(args.cleaning_alarm_secs.into()), args.invalid_alarm);
     server.set_cleaning_alarms(alarms);
-    server.set_feed_settings(args.feeds.settings())?;
+    server.set_feed_settings(args.feed_settings())?;
     if args.threads > 0 {
         server.set_threads(args.threads.into());
     }

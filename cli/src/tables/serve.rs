@@ -70,7 +70,8 @@ pub struct TableServerArgs {
     /// Accept the wall clock even if it is more than 300 days ahead of the last time in the embedded database
     #[arg(long)]
     accept_clock: bool,
-    /// Seconds for which the embedded database keeps overwritten values for snapshots outside a transaction
+    /// Seconds for which the embedded database keeps overwritten values for snapshots outside a transaction. Unless this
+    /// is set, it may overwrite a value after 1 s
     #[arg(long, value_name = "S", default_value_t = 60, value_parser = value_parser!(u32).range(..=86_400))]
     snapshot_age_secs: u32,
     /// Serve the stores in this TOML file, through the sequencer at --addr. Empty stores become a logged database
@@ -180,6 +181,14 @@ impl TableServerArgs {
         }
     }
 
+    /// The settings of an embedded database's feed.
+    fn feed_settings(&self) -> seriatim_net::FeedSettings {
+        let has_chosen_age = self.directory().is_some() && self.given.has("snapshot-age-secs");
+        let mut settings = self.feeds.settings();
+        settings.short_age_ms = has_chosen_age.then_some(self.snapshot_age_secs * 1000);
+        settings
+    }
+
     fn limits(&self) -> TableLimits {
         let mut limits = TableLimits::default();
         (limits.open_max, limits.buffer_bytes_max) = (self.open_max as usize, (self.buffer_mb as usize) << 20);
@@ -207,7 +216,7 @@ fn serve(args: &TableServerArgs) -> Outcome {
 
     // A new feed must not begin a history that the flags turn off.
     let prepare_own = |db: Db| -> Result<Database, Box<dyn Error>> {
-        db.set_feed_settings(args.feeds.settings())?;
+        db.set_feed_settings(args.feed_settings())?;
         Database::prepare(db)
     };
     let (Database { db, is_logged, is_new }, place) = match (&stores, directory) {
@@ -314,10 +323,20 @@ mod tests {
 
     use super::*;
 
-    fn snapshot_age_ms(flags: &[&str]) -> u32 {
+    fn parse(flags: &[&str]) -> TableServerArgs {
         let command = TableServerArgs::augment_args(Command::new("serve").no_binary_name(true));
         let matches = command.try_get_matches_from(flags).unwrap();
-        TableServerArgs::from_arg_matches(&matches).unwrap().embedded_options().snapshot_age_ms
+        TableServerArgs::from_arg_matches(&matches).unwrap()
+    }
+
+    fn snapshot_age_ms(flags: &[&str]) -> u32 {
+        parse(flags).embedded_options().snapshot_age_ms
+    }
+
+    #[test]
+    fn snapshot_age_that_is_set_to_its_default_keeps_versions() {
+        assert_eq!(parse(&[]).feed_settings().short_age_ms, None);
+        assert_eq!(parse(&["--snapshot-age-secs", "60"]).feed_settings().short_age_ms, Some(60_000));
     }
 
     #[test]

@@ -16,6 +16,11 @@ pub const MEMBER_ONLY: [&str; 7] =
 pub struct Given(Vec<String>);
 
 impl Given {
+    /// Whether `setting` is set, even to its default.
+    pub fn has(&self, setting: &str) -> bool {
+        self.0.iter().any(|given| given == setting)
+    }
+
     /// Warns about each of `settings` that is set.
     pub fn warn_ignored(&self, settings: &[&str], why: &str) {
         for setting in self.0.iter().filter(|given| settings.contains(&given.as_str())) {
