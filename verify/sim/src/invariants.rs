@@ -22,6 +22,7 @@ pub(crate) const SNAPSHOT: &str = "a snapshot is exactly the commits up to its n
 pub(crate) const READ: &str = "a read is the newest committed value of its snapshot";
 pub(crate) const HISTORY: &str = "the observed history satisfies its isolation levels";
 pub(crate) const VISIBILITY_BOUND: &str = "the visibility bound never passes a reader";
+pub(crate) const SHORT_BOUND: &str = "the short bound passes no open transaction and no recent snapshot";
 pub(crate) const CLEAN: &str = "no write arrives at or below the clean bound";
 pub(crate) const FORGOTTEN: &str = "pruned transactions have no versions in any store";
 pub(crate) const FENCE: &str = "a fence passes only after all earlier transactions have ended";

@@ -543,8 +543,10 @@ impl World {
         })
     }
 
-    /// The visibility bound must not pass any reader, with or without a transaction.
-    pub fn check_visible(&self, bound: WritePointer) -> CheckResult {
+    /// A bound must not pass an open transaction, or a snapshot that is younger than `age_ms`.
+    fn check_readers(&self, bound: WritePointer, age_ms: u32, invariant: &'static str) -> CheckResult {
+        let snapshot_age_us = self.knobs.reliable_us(self.knobs.options.snapshot_age_ms.into());
+        let unprotected_us = snapshot_age_us - self.knobs.reliable_us(age_ms.into());
         for (tx, snapshot, reads_to_us) in self.clients.iter().flat_map(|client| client.readers()) {
             let may_be_gone = match tx {
                 // A transaction reads nothing after its batch is recorded.
@@ -552,12 +554,29 @@ impl World {
                     .reference
                     .tx_state(tx)
                     .is_none_or(|tx_state| tx_state.has_ended() || tx_state == TxState::Recorded),
-                None => self.now() >= reads_to_us,
+                None => self.now() + unprotected_us >= reads_to_us,
             };
-            ensure(may_be_gone || bound <= snapshot.settled(), invariants::VISIBILITY_BOUND, || {
+            ensure(may_be_gone || bound <= snapshot.settled(), invariant, || {
                 format!("bound {bound} passed {tx:?}, whose snapshot is settled up to {}", snapshot.settled())
             })?;
         }
+        Ok(())
+    }
+
+    /// The age of the short bound in this run. The views of a logged database expect the whole snapshot age.
+    pub fn short_age_ms(&self) -> u32 {
+        let snapshot_age_ms = self.knobs.options.snapshot_age_ms;
+        if self.logged.is_some() { snapshot_age_ms } else { snapshot_age_ms / 2 }
+    }
+
+    /// The short bound must not pass an open transaction, or a snapshot within the short age.
+    pub fn check_short(&self, bound: WritePointer) -> CheckResult {
+        self.check_readers(bound, self.short_age_ms(), invariants::SHORT_BOUND)
+    }
+
+    /// The visibility bound must not pass any reader, with or without a transaction.
+    pub fn check_visible(&self, bound: WritePointer) -> CheckResult {
+        self.check_readers(bound, self.knobs.options.snapshot_age_ms, invariants::VISIBILITY_BOUND)?;
         // Versions that supersede a batch must remain while an applier may write the batch again.
         let mut appliers = self.clients.iter().flat_map(|client| client.appliers());
         let late = appliers.find(|(tx, until_us)| *tx <= bound && self.now() < *until_us);

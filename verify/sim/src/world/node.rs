@@ -182,11 +182,11 @@ impl World {
         if options.cluster.is_some() {
             pipeline.meet(Box::new(peers.clone()), &options).expect("simulated peers have no descriptor to register");
         }
+        let mut feed_settings = self.logged.as_ref().map(|logged| logged.knobs.feed_settings()).unwrap_or_default();
+        feed_settings.short_age_ms = Some(self.short_age_ms());
         let node = &mut self.nodes[index];
         pipeline.add_workers(node.workers.count);
-        if let Some(logged) = &self.logged {
-            pipeline.set_feed_settings(logged.knobs.feed_settings()).expect("the knobs are in range");
-        }
+        pipeline.set_feed_settings(feed_settings).expect("the knobs are in range");
         if HotKeyBug::ReservationIgnored.is_injected() {
             pipeline.set_reservation_max(std::time::Duration::ZERO);
         }
@@ -334,7 +334,7 @@ impl World {
             return self.stopped(index);
         }
         if was_written && self.once_in(4) && self.leader() == Some(index) {
-            self.bounds(index).map_or(Ok(()), |(visible, _)| self.check_visible(visible))?;
+            self.check_bounds(index)?;
         }
         let Node { server: Some(server), clock, disk, busy_to_us, .. } = &mut self.nodes[index] else { return Ok(()) };
         let network = server.pipeline.network();
@@ -497,6 +497,14 @@ impl World {
     pub fn leader(&self) -> Option<usize> {
         let serves = |node: &&Node| node.server.is_some() && (node.leads.is_some() || !self.knobs.is_cluster());
         self.nodes.iter().filter(serves).max_by_key(|node| node.leads).map(|node| node.index)
+    }
+
+    /// Checks the visibility bound and the short bound of a node.
+    fn check_bounds(&mut self, node: usize) -> CheckResult {
+        let Some((visible, _)) = self.bounds(node) else { return Ok(()) };
+        self.check_visible(visible)?;
+        let short = self.nodes[node].server.as_mut().map(|server| server.pipeline.inspect_short_bound());
+        short.map_or(Ok(()), |short| self.check_short(short))
     }
 
     /// The visibility bound, and a snapshot that shows which versions below it are committed. A process that is ahead

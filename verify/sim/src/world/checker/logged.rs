@@ -206,6 +206,7 @@ impl World {
             (Some(FeedRequest::Follow(follow)), Ok(FeedReply::Page(page))) => {
                 return self.check_page(follow, page, context);
             }
+            (_, Ok(FeedReply::ShortBound(bound))) => return self.check_short(*bound),
             (Some(FeedRequest::Release(release)), Ok(_)) => {
                 let holder = feed.holders.get(release.holder.as_str());
                 // A consumer may have been dropped, removed or registered again since, and a store may have gained a partition.
