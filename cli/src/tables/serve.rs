@@ -70,8 +70,8 @@ pub struct TableServerArgs {
     /// Accept the wall clock even if it is more than 300 days ahead of the last time in the embedded database
     #[arg(long)]
     accept_clock: bool,
-    /// Seconds for which the embedded database keeps overwritten values for snapshots outside a transaction. Unless this
-    /// is set, it may overwrite a value after 1 s
+    /// Seconds for which the embedded database keeps overwritten values for snapshots outside a transaction. Unless
+    /// this is set, it may overwrite a value after 1 s
     #[arg(long, value_name = "S", default_value_t = 60, value_parser = value_parser!(u32).range(..=86_400))]
     snapshot_age_secs: u32,
     /// Serve the stores in this TOML file, through the sequencer at --addr. Empty stores become a logged database

@@ -367,7 +367,7 @@ pub enum FeedRequest {
         /// The lowest position of its partitions.
         at: FeedPosition,
     },
-    /// Asks up to which write pointer stores may overwrite rows. Answered with [`FeedReply::ShortBound`], and not logged.
+    /// Asks how far stores may overwrite rows. Answered with [`FeedReply::ShortBound`], and not logged.
     ShortBound,
 }
 
@@ -385,9 +385,9 @@ pub enum FeedReply {
     Held(FeedPosition),
     /// The history of a feed.
     History(HistoryInfo),
-    /// The *short bound*, which is the same for all feeds. Every open transaction, and every snapshot that was requested
-    /// in the last second, sees all commits up to this write pointer. It is never below the visibility bound, and
-    /// starts at 0 after a restart or an election.
+    /// The *short bound*, which is the same for all feeds. Every open transaction, and every snapshot that was
+    /// requested in the last second, sees all commits up to this write pointer. It is never below the visibility bound,
+    /// and starts at 0 after a restart or an election.
     ShortBound(WritePointer),
 }
 

@@ -12,8 +12,8 @@
 //! bound, and refuse the readers that it has passed. So a wrong clock can fail a read, but cannot falsify one.
 //!
 //! A member that is forced to continue alone takes the stores back to the last commit that its own log marks as
-//! committed, which is impossible once they have overwritten beyond that commit. So the short bound also waits until all
-//! voters have that mark. A member writes its commit index only together with an entry, so a sample counts once all
+//! committed, which is impossible once they have overwritten beyond that commit. So the short bound also waits until
+//! all voters have that mark. A member writes its commit index only together with an entry, so a sample counts once all
 //! voters have an entry that was proposed after it. An idle leader proposes none for this purpose: the next renewal of
 //! the pointer window serves. The short bound is never below the visibility bound, which limits this wait.
 //!
@@ -206,8 +206,8 @@ impl Bounds {
         *self.last_scan.insert(Scan { at, settled_for_known, visible })
     }
 
-    /// The short bound for an age below the snapshot age. `slowest_voter` is the index of the last entry that all voters
-    /// have, or `None` if this server has the only vote.
+    /// The short bound for an age below the snapshot age. `slowest_voter` is the index of the last entry that all
+    /// voters have, or `None` if this server has the only vote.
     fn short(&mut self, scan: Scan, age: Duration, slowest_voter: Option<u64>, now: Duration) -> WritePointer {
         let settled_for_unknown = self.last_settled(now, |sample| {
             let is_old_enough = sample.at + age + SHORT_AGE_MARGIN <= now;

@@ -77,8 +77,8 @@ pub(crate) trait BuiltInSequencer {
     /// implements [`Coordinator::feed`].
     fn ask_feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure>;
 
-    /// The write pointer up to which stores may overwrite rows. Every open transaction, and every snapshot that was taken
-    /// in the last second, sees all commits up to it. Returns `None` if the server is of an earlier release.
+    /// The write pointer up to which stores may overwrite rows. Every open transaction, and every snapshot that was
+    /// taken in the last second, sees all commits up to it. Returns `None` if the server is of an earlier release.
     fn short_bound(&self) -> Result<Option<WritePointer>, TransportError>;
 
     /// Whether the sequencer runs in this process.
