@@ -10,7 +10,10 @@ use seriatim_core::WritePointer;
 pub use self::coordinator::{CoordinatorInterceptor, HiddenFeatures, InterceptedCoordinator};
 pub use crate::identity::mismatch::OVERLOOKED;
 use crate::store::partitions::convertible::{Convertible, Markers, Room, Size};
-use crate::store::partitions::{AddressSource, Answer, Confirmation, Header, Partition, Partitions, Read, Step, Wait};
+use crate::store::partitions::{
+    AddressSource, Answer, Confirmation, Header, Layout, Partition, Partitions, Read, Scanned, Step, StoreScan,
+    Upgradable, UpgradeStage, Wait,
+};
 use crate::store::{Location, Page, PageLimits, Store, StoreError, Versions, Write, is_reserved};
 
 /// A call to a [`Store`].
@@ -34,6 +37,8 @@ pub enum StoreCall {
 pub enum PartitionCall<'a> {
     /// A call to `read`, with the requested reads.
     Read(&'a [Read]),
+    /// A call to `scan_partitions`.
+    Scan(&'a StoreScan<'a>),
     /// A call to `apply`, with the steps: each is one atomic change to a partition.
     Apply(&'a [Step<'a>]),
     /// A call to `replace_header`, with the partition whose header is replaced.
@@ -42,6 +47,9 @@ pub enum PartitionCall<'a> {
     Confirm(&'a [Partition]),
     /// Any call that changes the store while a direct database is converted to a logged one.
     Convert,
+    /// A call to `fence`, `drop_old` or `finish`, which upgrade the store's layout. A call to a side of the store
+    /// appears like the same call to the store.
+    Upgrade,
 }
 
 /// Test code that runs around the calls to a store. It does not see the calls for the reserved rows, which hold the
@@ -171,8 +179,18 @@ impl<S: Store, I: Interceptor> Partitions for Intercepted<S, I> {
         partitions_of(&self.store)?.check_creation()
     }
 
-    fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError> {
-        partitions_of(&self.store)?.create(manifest, partitions, header)
+    fn create(
+        &self,
+        layout: Layout,
+        manifest: &[u8],
+        partitions: &[Partition],
+        header: Header,
+    ) -> Result<Vec<u8>, StoreError> {
+        partitions_of(&self.store)?.create(layout, manifest, partitions, header)
+    }
+
+    fn layout(&self) -> Result<Option<Layout>, StoreError> {
+        partitions_of(&self.store)?.layout()
     }
 
     fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
@@ -181,6 +199,10 @@ impl<S: Store, I: Interceptor> Partitions for Intercepted<S, I> {
 
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
         self.intercept_partitions(PartitionCall::Read(reads), || partitions_of(&self.store)?.read(reads))
+    }
+
+    fn scan_partitions(&self, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
+        self.intercept_partitions(PartitionCall::Scan(scan), || partitions_of(&self.store)?.scan_partitions(scan))
     }
 
     fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
@@ -240,6 +262,88 @@ impl<S: Store, I: Interceptor> Partitions for Intercepted<S, I> {
 
     fn convertible(&self) -> Option<&dyn Convertible> {
         self.store.partitions()?.convertible().map(|_| self as _)
+    }
+
+    fn upgradable(&self) -> Option<&dyn Upgradable> {
+        self.store.partitions()?.upgradable().map(|_| self as _)
+    }
+}
+
+fn upgradable(store: &impl Store) -> &dyn Upgradable {
+    store.partitions().and_then(Partitions::upgradable).expect("the wrapper has these calls only if the store has")
+}
+
+impl<S: Store, I: Interceptor> Upgradable for Intercepted<S, I> {
+    fn stage(&self) -> Result<UpgradeStage, StoreError> {
+        upgradable(&self.store).stage()
+    }
+
+    fn fence(&self, partitions: &[Partition]) -> Result<(), StoreError> {
+        self.intercept_partitions(PartitionCall::Upgrade, || upgradable(&self.store).fence(partitions))
+    }
+
+    fn side(&self, layout: Layout) -> Box<dyn Partitions + '_> {
+        Box::new(InterceptedSide { side: upgradable(&self.store).side(layout), interceptor: &self.interceptor })
+    }
+
+    fn drop_old(&self, partition: Partition) -> Result<(), StoreError> {
+        self.intercept_partitions(PartitionCall::Upgrade, || upgradable(&self.store).drop_old(partition))
+    }
+
+    fn finish(&self) -> Result<(), StoreError> {
+        self.intercept_partitions(PartitionCall::Upgrade, || upgradable(&self.store).finish())
+    }
+}
+
+/// One side of an [`Intercepted`] store during its upgrade.
+struct InterceptedSide<'a, I> {
+    side: Box<dyn Partitions + 'a>,
+    interceptor: &'a I,
+}
+
+impl<I: Interceptor> Partitions for InterceptedSide<'_, I> {
+    fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
+        self.side.manifest()
+    }
+
+    fn check_creation(&self) -> Result<String, StoreError> {
+        self.side.check_creation()
+    }
+
+    fn create(
+        &self,
+        layout: Layout,
+        manifest: &[u8],
+        partitions: &[Partition],
+        header: Header,
+    ) -> Result<Vec<u8>, StoreError> {
+        self.side.create(layout, manifest, partitions, header)
+    }
+
+    fn layout(&self) -> Result<Option<Layout>, StoreError> {
+        self.side.layout()
+    }
+
+    fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
+        self.side.add(partition, header)
+    }
+
+    fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
+        self.interceptor.intercept_partitions(PartitionCall::Read(reads), || self.side.read(reads))
+    }
+
+    fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
+        self.interceptor.intercept_partitions(PartitionCall::Apply(steps), || self.side.apply(steps))
+    }
+
+    fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError> {
+        let forward = || self.side.replace_header(partition, old, new);
+        self.interceptor.intercept_partitions(PartitionCall::ReplaceHeader(partition), forward)
+    }
+
+    fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Wait<'_>) -> Result<Confirmation, StoreError> {
+        let forward = || self.side.confirm(partitions, replicas, wait);
+        self.interceptor.intercept_partitions(PartitionCall::Confirm(partitions), forward)
     }
 }
 

@@ -24,6 +24,7 @@
 //! | `convertible.rs` | the interface for converting a direct store into a logged store |
 //! | `layout.rs` | the two layouts of a store, and the interface for upgrading a store from the first to the second |
 //! | `scan.rs` | a scan of all partitions of a store, and its form for a store that keeps each partition apart |
+//! | `sides.rs` | which layout a call uses during an upgrade, for fjall and memory |
 //! | `in_memory.rs` | a partition in memory, for `MemoryStore` and for tests |
 //!
 //! A change belongs here if it concerns what all drivers must do. How one driver does it belongs to that driver's
@@ -38,6 +39,7 @@ mod layout;
 pub(super) mod replicas;
 mod rules;
 mod scan;
+pub(super) mod sides;
 
 use std::ops::Range;
 use std::time::Duration;
@@ -48,18 +50,15 @@ use seriatim_core::{CommitNumber, WritePointer};
 use self::convertible::Convertible;
 pub use self::in_memory::MemoryPartition;
 pub use self::layout::{Layout, StoreIsUpgrading, Upgradable, UpgradeStage};
-pub(super) use self::rules::{StepRows, check_steps};
+pub(super) use self::rules::{StepRows, check_overwrites, check_steps};
 pub use self::scan::{Scanned, StoreScan, scan_each_partition};
 use super::{Page, PageLimits, Row, StoreError, Versions};
 
 // The names of the operations, as they appear in the message of a `StoreError`.
 pub(super) const CREATE: &str = "create a logged database";
 pub(super) const APPLY: &str = "apply a step";
-#[cfg(any(feature = "fjall", feature = "redis", feature = "postgres"))]
 pub(super) const READ: &str = "read a partition";
-#[cfg(any(feature = "fjall", feature = "redis", feature = "postgres"))]
 pub(super) const ADD: &str = "add a partition";
-#[cfg(any(feature = "fjall", feature = "redis", feature = "postgres"))]
 pub(super) const REPLACE: &str = "replace a header";
 pub(crate) const CONFIRM: &str = "confirm its positions";
 
@@ -310,8 +309,8 @@ pub trait Partitions: Send + Sync {
     ) -> Result<Vec<u8>, StoreError>;
 
     /// The layout of a logged store, or `None` if the store is empty or belongs to a direct database. Once the store
-    /// has found its layout, it remembers it, and this call asks no server. The store forgets its layout when it finds a
-    /// partition missing or fenced, and at [`Partitions::reconnect`], so a running program follows an upgrade.
+    /// has found its layout, it remembers it, and this call asks no server. The store forgets its layout when it finds
+    /// a partition missing or fenced, and at [`Partitions::reconnect`], so a running program follows an upgrade.
     ///
     /// # Errors
     /// If the store cannot answer, or is being upgraded ([`StoreIsUpgrading`]).

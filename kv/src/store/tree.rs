@@ -46,6 +46,14 @@ impl Tree {
         }
     }
 
+    /// Writes a version in place of the row's newest version, if the row has any.
+    pub fn replace_newest(&mut self, row: &[u8], version: WritePointer, value: Vec<u8>) {
+        if let Some(versions) = self.rows.get_mut(row) {
+            versions.pop_first();
+        }
+        self.put(row, version, Some(value));
+    }
+
     pub fn remove(&mut self, row: &[u8], range: RangeInclusive<WritePointer>) {
         if let Some(versions) = self.rows.get_mut(row) {
             versions.extract_if(Reverse(*range.end())..=Reverse(*range.start()), |_, _| true).for_each(drop);

@@ -67,8 +67,19 @@ impl MemoryPartition {
 impl StepRows for Tree {
     type Error = Infallible;
 
-    fn put(&mut self, put: &Put<'_>) {
+    fn put(&mut self, put: &Put<'_>) -> Result<(), Infallible> {
         Tree::put(self, put.row, put.version, put.value.map(<[u8]>::to_vec));
+        Ok(())
+    }
+
+    fn overwrite(&mut self, overwrites: &[Put<'_>]) -> Result<(), Infallible> {
+        for &Put { row, version, value } in overwrites {
+            match value {
+                Some(value) => self.replace_newest(row, version, value.to_vec()),
+                None => Tree::remove(self, row, WritePointer(0)..=WritePointer::MAX),
+            }
+        }
+        Ok(())
     }
 
     fn is_tombstone(&self, row: &[u8], version: WritePointer) -> Result<Option<bool>, Infallible> {

@@ -5,15 +5,18 @@ use std::ops::RangeInclusive;
 
 use seriatim_core::WritePointer;
 
-use super::{Header, Put, Reach, Removal, Step};
-use crate::store::StoreError;
+use super::{Header, Layout, Put, Reach, Removal, Step};
+use crate::store::{StoreError, is_reserved};
 
 /// Access to the rows of a partition while a [`Step`] (an atomic set of puts and removals) changes them. Each call must
 /// see the effects of the earlier calls of the same step.
 pub(in crate::store) trait StepRows {
     type Error;
 
-    fn put(&mut self, put: &Put<'_>);
+    fn put(&mut self, put: &Put<'_>) -> Result<(), Self::Error>;
+
+    /// Makes all of the step's [overwrites](Step::overwrites). A step calls this at most once.
+    fn overwrite(&mut self, overwrites: &[Put<'_>]) -> Result<(), Self::Error>;
 
     /// Returns whether this version of the row is a tombstone, or `None` if the row lacks the version.
     fn is_tombstone(&self, row: &[u8], version: WritePointer) -> Result<Option<bool>, Self::Error>;
@@ -22,16 +25,17 @@ pub(in crate::store) trait StepRows {
 }
 
 impl Step<'_> {
-    /// Applies this step's puts and removals to the `rows` of a partition whose current header is `header`. Returns the
-    /// header that the caller must store together with the changed rows.
+    /// Applies this step's changes to the `rows` of a partition whose current header is `header`. Returns the header
+    /// that the caller must store together with the changed rows.
     pub(in crate::store) fn run<R: StepRows>(&self, header: Header, rows: &mut R) -> Result<Header, R::Error> {
         if header.timeline != self.timeline || header.position < self.from {
             return Ok(header);
         }
         if header.position < self.to || self.from == self.to {
             for put in &self.puts {
-                rows.put(put);
+                rows.put(put)?;
             }
+            rows.overwrite(&self.overwrites)?;
         }
         for &Removal { row, version, reach } in &self.removals {
             let newest = match reach {
@@ -54,12 +58,35 @@ impl Step<'_> {
 
 /// Refuses rows and versions that a store's layout cannot hold, before any of the changes in `steps` is applied.
 pub(in crate::store) fn check_steps(steps: &[Step<'_>], row_bytes_max: usize) -> Result<(), StoreError> {
-    let puts = steps.iter().flat_map(|step| &step.puts).map(|put| (put.row, put.version));
+    let puts = steps.iter().flat_map(|step| step.puts.iter().chain(&step.overwrites)).map(|put| (put.row, put.version));
     let removals = steps.iter().flat_map(|step| &step.removals).map(|removal| (removal.row, removal.version));
     let is_wrong = |(row, version): &(&[u8], WritePointer)| {
         !(1..=row_bytes_max).contains(&row.len()) || *version > WritePointer::MAX
     };
-    let Some((row, version)) = puts.chain(removals).find(is_wrong) else { return Ok(()) };
-    let why = format!("it cannot hold version {version} of a row of {} bytes", row.len());
+    if let Some((row, version)) = puts.chain(removals).find(is_wrong) {
+        return refuse(format!("it cannot hold version {version} of a row of {} bytes", row.len()));
+    }
+    for step in steps.iter().filter(|step| !step.overwrites.is_empty()) {
+        // The puts of a step that applies no entry are written whenever the step arrives. A late overwrite would then
+        // replace a newer version.
+        if step.to <= step.from {
+            return refuse("a step that applies no entry of the feed cannot overwrite".into());
+        }
+        if step.overwrites.iter().any(|put| is_reserved(put.row)) {
+            return refuse("a reserved row cannot be overwritten".into());
+        }
+    }
+    Ok(())
+}
+
+/// Refuses overwrites in a store whose layout has no place for them.
+pub(in crate::store) fn check_overwrites(steps: &[Step<'_>], layout: Layout) -> Result<(), StoreError> {
+    if layout == Layout::One && steps.iter().any(|step| !step.overwrites.is_empty()) {
+        return refuse("it has the first layout, in which no row can be overwritten".into());
+    }
+    Ok(())
+}
+
+fn refuse(why: String) -> Result<(), StoreError> {
     Err(StoreError::Refused { action: super::APPLY, source: why.into() })
 }
