@@ -315,6 +315,7 @@ impl Default for PageLimits {
 
 /// The byte limit of a page that is being filled with versions. Once a version does not fit, no later version fits
 /// either.
+#[derive(Clone)]
 struct Budget {
     /// The bytes that the page can still take.
     left: usize,

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! A *direct* database calls [`Store`], and uses these keys as they are. A *logged* database puts the number of a
-//! partition before each row.
+//! partition before each row. In its second layout, the newest version of a table's row has a key without a pointer.
 //!
 //! # The problem
 //!
@@ -22,7 +22,8 @@
 //!
 //! Opening verifies the directory without changing it, cuts off a write that a crash has torn, and only then starts
 //! fjall. A write goes to the journal without a sync. [`Store::flush`] then joins the other callers in one shared sync
-//! of the journal, which advances the mark. A read is a range scan of the keyspace.
+//! of the journal, which advances the mark. A read is a range scan of the keyspace, except that a read of a newest
+//! version in the second layout is a point lookup.
 //!
 //! # Which changes belong here
 //!
@@ -36,11 +37,16 @@
 //! | `fjall/scan.rs` | reading a page of rows |
 //! | `fjall/gaps.rs` | remembering ranges without keys, so that scans skip removed keys and large values |
 //! | `fjall/writes.rs` | writing within fjall's limits on keys, values and memtables |
-//! | `fjall/partitions.rs` | the keys, locks and calls of a logged database |
+//! | `fjall/kind.rs` | whether the open store is direct or logged, and the stage of its upgrade |
+//! | `fjall/keys.rs` | the keys of a logged database, in both layouts |
+//! | `fjall/partitions.rs` | the locks and calls of a logged database |
+//! | `fjall/changes.rs` | turning a step into inserts and removals of keys |
+//! | `fjall/newest.rs` | reading and scanning the rows of tables in the second layout |
 //! | `fjall/reclaim.rs` | deciding when to give the space of removed versions back |
 //! | `fjall/rewrite.rs` | rewriting all tables without the removed keys |
 //! | `fjall/trim.rs` | emptying the journal when a store that has shrunk closes |
 //! | `fjall/convert.rs` | turning a direct store into a logged store |
+//! | `fjall/upgrade.rs` | taking a logged store from the first layout to the second |
 //! | `fjall/fence.rs` | keeping earlier releases from opening a logged store |
 //! | `fjall/shared_sync.rs` | letting concurrent callers share one sync |
 //! | `fjall/durable.rs` | syncing the journal and advancing the sync mark |
@@ -51,6 +57,7 @@
 //! | `fjall/preview.rs` | reading a store's identity and partition headers before it is open |
 //! | `fjall/files.rs`, `fjall/error.rs` | file operations, and the errors of opening |
 
+mod changes;
 mod convert;
 #[cfg(feature = "embedded")]
 mod database;
@@ -60,8 +67,11 @@ mod fence;
 mod files;
 mod gaps;
 mod journal;
+mod keys;
 mod keyspace;
+mod kind;
 mod mark;
+mod newest;
 mod partitions;
 #[cfg(feature = "embedded")]
 mod preview;
@@ -71,6 +81,7 @@ mod rewrite;
 mod scan;
 mod shared_sync;
 mod trim;
+mod upgrade;
 mod writes;
 
 use std::ops::RangeInclusive;
@@ -87,7 +98,9 @@ use smallvec::SmallVec;
 pub(crate) use self::database::open_database;
 use self::durable::Durable;
 pub use self::error::OpenError;
-use self::partitions::{DatabaseKind, Hints, LOCKS};
+use self::gaps::Gaps;
+use self::kind::DatabaseKind;
+use self::partitions::{Hints, LOCKS};
 use self::reclaim::Reclaimer;
 use self::recovery::Verified;
 use self::rewrite::Rewriter;
@@ -141,6 +154,9 @@ pub struct FjallStore {
     /// The mutexes that let only one thread at a time change an existing partition, indexed like `locks`. A writer
     /// holds its mutex while it prepares and writes the change, and takes it before the partition's entry in `locks`.
     writers: [Mutex<()>; LOCKS],
+    /// The lock that keeps scans of the second layout out while a change is written to any partition. It also guards
+    /// the gaps among the newest versions, which all partitions share.
+    newest_lock: RwLock<Mutex<Gaps>>,
     /// Held by a writer while it replaces a full memtable with an empty memtable, so that a second writer does not
     /// replace the new, empty memtable too.
     sealing: Mutex<()>,
@@ -169,19 +185,20 @@ impl FjallStore {
         // without that file was written by an earlier release.
         let is_from_earlier_release = verified.mark.is_none() && verified.has_data();
         let (mark, fence) = verified.repair()?;
-        let was_fenced = fence.is_some();
+        let fenced_for = fence.as_ref().map(|fence| fence.layout);
         let rewriter = Arc::new(Rewriter::default());
         let database = fence::open(directory, fence, rewriter.clone())?;
         files::sync_parents(directory).map_err(error::failed_to("sync the parents of", directory))?;
         let rows = database.keyspace(KEYSPACE, keyspace_options)?;
         let kind = DatabaseKind::of(&rows)?;
         // The fence is a deliberate defect in the store's files that keeps earlier releases from opening it. A store
-        // must have the fence exactly if it is logged. The two disagree if the fence's file was changed by hand, or if
-        // a crash has interrupted the creation of a logged database.
-        if kind.is_logged() && !was_fenced {
-            fence::raise(directory)?;
-        } else if !kind.is_logged() && was_fenced {
-            fence::lower(directory)?;
+        // must have the fence of its layout, and none if it is not logged. The two disagree if the fence's file was
+        // changed by hand, or if a crash has interrupted a creation, an upgrade or an opening.
+        if kind.required_layout() != fenced_for {
+            match kind.required_layout() {
+                Some(layout) => fence::raise(directory, layout)?,
+                None => fence::lower(directory)?,
+            }
         }
         if is_from_earlier_release {
             anchor_in_tables(&database, &rows)?;
@@ -201,6 +218,7 @@ impl FjallStore {
             kind,
             writers: Default::default(),
             locks: Default::default(),
+            newest_lock: RwLock::default(),
             sealing: Mutex::default(),
             reclaimer,
             trim: None,
@@ -218,7 +236,7 @@ impl FjallStore {
         row: &[u8],
         pointers: RangeInclusive<WritePointer>,
         limit: usize,
-        mut budget: Budget,
+        budget: &mut Budget,
     ) -> Result<Versions, StoreError> {
         let mut versions = Versions::default();
         if row.len() > Self::ROW_BYTES_MAX {
@@ -319,12 +337,12 @@ impl Store for FjallStore {
 
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
         self.check_direct("read the versions of a row")?;
-        self.read_row(row, WritePointer(0)..=at_most, limit, Budget::unlimited())
+        self.read_row(row, WritePointer(0)..=at_most, limit, &mut Budget::unlimited())
     }
 
     fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
         self.check_direct("read the versions of a row")?;
-        self.read_row(row, WritePointer(0)..=at_most, limit, Budget::page())
+        self.read_row(row, WritePointer(0)..=at_most, limit, &mut Budget::page())
     }
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
@@ -363,7 +381,9 @@ fn keyspace_options() -> KeyspaceCreateOptions {
     let options = KeyspaceCreateOptions::default().data_block_compression_policy(CompressionPolicy::disabled());
     // After a restart, fjall would leave the indexes of its lower levels to the cache, where they compete with the rows
     // although every read needs them. Of the large levels' indexes, which have two layers, only the top is pinned.
-    options.index_block_pinning_policy(PinningPolicy::all(true))
+    let options = options.index_block_pinning_policy(PinningPolicy::all(true));
+    // The same holds for the Bloom filters. A filter that has left the cache is read again whole, for one point lookup.
+    options.filter_block_pinning_policy(PinningPolicy::all(true))
 }
 
 /// Writes the dummy key [`ANCHOR`] after all existing records, and waits until fjall has flushed it to a table.
@@ -409,9 +429,15 @@ fn encode(value: Option<&[u8]>) -> Vec<u8> {
 }
 
 fn decode(value: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+    Ok(value_in(value)?.map(<[u8]>::to_vec))
+}
+
+/// The caller's bytes in a stored value, or `None` for a tombstone. The other seven bits of the first byte are flags,
+/// of which this release knows none.
+fn value_in(value: &[u8]) -> Result<Option<&[u8]>, StoreError> {
     match value {
         [TOMBSTONE] => Ok(None),
-        [VALUE, bytes @ ..] => Ok(Some(bytes.to_vec())),
+        [VALUE, bytes @ ..] => Ok(Some(bytes)),
         _ => Err(StoreError::Corrupt { what: "value", bytes: value.to_vec() }),
     }
 }

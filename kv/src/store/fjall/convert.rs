@@ -12,12 +12,13 @@ use std::sync::PoisonError;
 
 use seriatim_core::WritePointer;
 
-use super::partitions::{Hints, PARTITION_ROWS, header_key, manifest_key};
+use super::keys::{PARTITION_ROWS, header_key, manifest_key};
+use super::partitions::Hints;
 use super::{ANCHOR, FjallStore, REMOVALS_PER_RECORD, doubtful, encode, fence, files};
 use crate::lock;
 use crate::store::partitions::convertible::action::{DROP_ASIDE, PUT_ASIDE, PUT_BACK, SCAN_ASIDE, SET_ASIDE};
 use crate::store::partitions::convertible::{Convertible, Room, Size};
-use crate::store::partitions::{Header, Partition};
+use crate::store::partitions::{Header, Layout, Partition, UpgradeStage};
 use crate::store::{Page, PageLimits, RESERVED, Store, StoreError, Write};
 
 /// An estimate of the bytes that one version takes in fjall's table files, in addition to its row and its value.
@@ -26,7 +27,7 @@ const VERSION_BYTES: u64 = 24;
 impl FjallStore {
     /// Removes all keys in a range, in batches. After each batch, `progress` gets the number of keys that the batch has
     /// removed.
-    fn remove_range(
+    pub(super) fn remove_range(
         &self,
         action: &'static str,
         keys: Range<Vec<u8>>,
@@ -66,9 +67,9 @@ impl Convertible for FjallStore {
     fn set_aside(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<(), StoreError> {
         self.check_process(SET_ASIDE)?;
         let _all = self.locks.each_ref().map(|lock| lock.write().unwrap_or_else(PoisonError::into_inner));
-        if !self.rows.contains_key(manifest_key()).map_err(doubtful(SET_ASIDE))? {
-            self.write_manifest(SET_ASIDE, manifest, partitions, header)?;
-            self.kind.set_logged();
+        if !self.rows.contains_key(manifest_key(Layout::One)).map_err(doubtful(SET_ASIDE))? {
+            self.write_manifest(SET_ASIDE, Layout::One, manifest, partitions, header)?;
+            self.kind.set_logged(UpgradeStage::NotBegun);
         }
         self.flush()
     }
@@ -76,18 +77,19 @@ impl Convertible for FjallStore {
     fn put_back(&self, partitions: &[Partition], header: Header) -> Result<(), StoreError> {
         let _writers = self.writers.each_ref().map(lock);
         let mut all = self.locks.each_ref().map(|lock| lock.write().unwrap_or_else(PoisonError::into_inner));
-        if self.header(PUT_BACK, partitions[0])? != Some(header) {
+        let is_unchanged = self.header(PUT_BACK, Layout::One, partitions[0])? == Some(header);
+        if !is_unchanged || self.kind.stage() != Some(UpgradeStage::NotBegun) {
             return Ok(());
         }
         for hints in &mut all {
             **hints = Hints::default();
         }
-        self.remove_range(PUT_BACK, vec![PARTITION_ROWS]..vec![PARTITION_ROWS + 1], &mut drop)?;
+        self.remove_range(PUT_BACK, vec![PARTITION_ROWS.start]..vec![PARTITION_ROWS.end], &mut drop)?;
         let mut batch = self.database.batch();
         for partition in partitions {
-            batch.remove(&self.rows, header_key(*partition));
+            batch.remove(&self.rows, header_key(Layout::One, *partition));
         }
-        batch.remove(&self.rows, manifest_key());
+        batch.remove(&self.rows, manifest_key(Layout::One));
         batch.insert(&self.rows, ANCHOR, encode(None));
         self.write_batch(PUT_BACK, batch)?;
         self.kind.set_direct();
@@ -105,8 +107,8 @@ impl Convertible for FjallStore {
         self.check_process(SCAN_ASIDE)?;
         // Direct rows sort both before and after the rows of the partitions. A page that starts before the partitions
         // ends at them, and the next page starts after them.
-        let partitions_start = &[PARTITION_ROWS][..];
-        let partitions_end = &[PARTITION_ROWS + 1][..];
+        let partitions_start = &[PARTITION_ROWS.start][..];
+        let partitions_end = &[PARTITION_ROWS.end][..];
         let rest = (start < partitions_end && partitions_end < end).then(|| partitions_end.to_vec());
         let page_end = if start < partitions_end { end.min(partitions_start) } else { end };
         let page = self.scan_rows(start, page_end, at_most, limits)?;
@@ -128,7 +130,7 @@ impl Convertible for FjallStore {
         // the store (its progress), and `t` its table kinds. The identity is removed before the progress, because a
         // store that has an identity and no progress would be refused.
         let records = b"ipt".map(|tag| reserved(tag)..reserved(tag + 1));
-        let ranges = [Vec::new()..vec![PARTITION_ROWS], vec![PARTITION_ROWS + 1]..RESERVED.to_vec()];
+        let ranges = [Vec::new()..vec![PARTITION_ROWS.start], vec![PARTITION_ROWS.end]..RESERVED.to_vec()];
         for keys in ranges.into_iter().chain(records) {
             if self.kind.is_logged() {
                 self.remove_range(DROP_ASIDE, keys, progress)?;

@@ -14,6 +14,10 @@
 //! Each fence is durable before the other is taken down, and fences change only under the lock, so no crash leaves both
 //! down.
 //!
+//! The outer fence names the store's layout. Releases that know only the first layout get past their own fence in the
+//! same way, but refuse any other bytes in `version` before they change a file. If a crash leaves only the inner fence
+//! up, the notice in the store's records stops such a release: see `keys.rs`.
+//!
 //! The bytes of `version` are overwritten in place, and such a small write cannot tear. Neither fence needs a new block
 //! of the disk, so the store also opens on a full disk.
 
@@ -28,6 +32,7 @@ use lsm_tree::compaction::Factory;
 use super::error::{OpenError, failed_to};
 use super::files::{self, if_found};
 use crate::error::boxed::BoxError;
+use crate::store::partitions::Layout;
 
 pub(super) const VERSION_FILE: &str = "version";
 /// The name of the empty file that is the inner fence. It lies among a keyspace's tables, and fjall refuses to open a
@@ -35,22 +40,37 @@ pub(super) const VERSION_FILE: &str = "version";
 pub(super) const INNER_FILE: &str = "logged";
 /// The bytes with which fjall's format 3 starts the file `version`.
 const FJALL: &[u8] = b"FJL\x03";
-/// The bytes that replace fjall's own in the file `version` of a logged store. They are the outer fence.
-const LOGGED: &[u8] = b"SRTL";
 
-/// The path of the inner fence's file. A value of this type exists while that file keeps earlier releases out.
-pub(super) struct Inner(PathBuf);
+/// The inner fence. A value of this type exists while its file keeps earlier releases out.
+pub(super) struct Inner {
+    file: PathBuf,
+    /// The layout whose outer fence will replace the file.
+    pub layout: Layout,
+}
+
+/// The bytes that replace fjall's own in the file `version` of a logged store. They are the outer fence.
+fn outer_bytes(layout: Layout) -> &'static [u8] {
+    match layout {
+        Layout::One => b"SRTL",
+        Layout::Two => b"SRT2",
+    }
+}
+
+/// The layout whose outer fence is in this content of the file `version`.
+fn fenced_layout(version: &[u8]) -> Option<Layout> {
+    [Layout::One, Layout::Two].into_iter().find(|layout| version.starts_with(outer_bytes(*layout)))
+}
 
 /// Whether this content of the file `version` belongs to a store in fjall's format 3. It has either fjall's own bytes,
 /// or the bytes that replace them in a logged store.
 pub(super) fn is_known(version: &[u8]) -> bool {
-    version.starts_with(FJALL) || version.starts_with(LOGGED)
+    version.starts_with(FJALL) || fenced_layout(version).is_some()
 }
 
-/// Raises the outer fence: durably overwrites the file `version` with bytes that fjall refuses.
-pub(super) fn raise(directory: &Path) -> Result<(), OpenError> {
+/// Raises the outer fence of a layout: durably overwrites the file `version` with bytes that fjall refuses.
+pub(super) fn raise(directory: &Path, layout: Layout) -> Result<(), OpenError> {
     let file = directory.join(VERSION_FILE);
-    overwrite(&file, LOGGED)?.sync_data().map_err(failed_to("sync", &file))
+    overwrite(&file, outer_bytes(layout))?.sync_data().map_err(failed_to("sync", &file))
 }
 
 /// Lowers the outer fence: puts fjall's own bytes back into the file `version`, without a sync.
@@ -66,8 +86,8 @@ pub(super) fn move_inside(directory: &Path, keyspace: &Path) -> Result<Option<In
     let tables = keyspace.join("tables");
     let file = tables.join(INNER_FILE);
     let version = files::read(&directory.join(VERSION_FILE))?;
-    let has_outer_fence = version.is_some_and(|version| version.starts_with(LOGGED));
-    if !has_outer_fence && files::read(&file)?.is_none() {
+    let outer_fence = version.as_deref().and_then(fenced_layout);
+    if outer_fence.is_none() && files::read(&file)?.is_none() {
         return Ok(None);
     }
     let create = || {
@@ -79,7 +99,8 @@ pub(super) fn move_inside(directory: &Path, keyspace: &Path) -> Result<Option<In
     };
     create().map_err(failed_to("create", &file))?;
     lower(directory)?;
-    Ok(Some(Inner(file)))
+    // The inner fence alone does not tell the layout. The stricter outer fence serves until the store is open.
+    Ok(Some(Inner { file, layout: outer_fence.unwrap_or(Layout::Two) }))
 }
 
 /// Lets fjall open the store. `inner` is the inner fence, a file that keeps earlier releases out by making fjall fail.
@@ -90,8 +111,8 @@ pub(super) fn open(directory: &Path, inner: Option<Inner>, filters: Arc<dyn Fact
     let directory = directory.to_owned();
     let moved = Arc::new(OnceLock::new());
     let move_outside = move || {
-        let Some(Inner(file)) = &inner else { return Ok(()) };
-        raise(&directory)?;
+        let Some(Inner { file, layout }) = &inner else { return Ok(()) };
+        raise(&directory, *layout)?;
         if_found(fs::remove_file(file)).map_err(failed_to("remove", file))?;
         Ok::<_, OpenError>(())
     };

@@ -4,8 +4,9 @@
 //! with every removal. They also cannot return a key without reading its value. A gap spares the next scan both costs:
 //! the scan jumps to the gap's end, and if a large value is stored there, learns its size without reading it.
 //!
-//! Gaps only save work, and may be forgotten at any time. They stay true because of the partition's lock. A scan notes
-//! a gap while it shares that lock, and a writer reports each key that it changes while it holds the lock exclusively.
+//! Gaps only save work, and may be forgotten at any time. They stay true because of the lock that guards them. A scan
+//! notes a gap while it shares that lock, and a writer reports each key that it changes while it holds the lock
+//! exclusively.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -13,7 +14,7 @@ use std::ops::Bound;
 /// The most memory for the gaps under one lock. All gaps are forgotten before a new gap would exceed it.
 const BYTES_MAX: usize = 64 << 10;
 
-/// The known gaps of the partitions that share a lock. No two gaps overlap.
+/// The known gaps among the keys that one lock guards. No two gaps overlap.
 #[derive(Default)]
 pub(super) struct Gaps {
     by_start: BTreeMap<Vec<u8>, Gap>,

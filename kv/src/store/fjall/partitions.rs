@@ -1,145 +1,89 @@
-//! The partitions of a logged database. They are stored in the same fjall keyspace that a direct database would use.
-//!
-//! ```text
-//! FD · partition u16 · row       the rows of a partition
-//! FF×8 "h2" · partition u16      the partition's header, as version 0
-//! FF×8 'm'                       the manifest, as version 0
-//! ```
+//! The locks and the calls of a logged database. `keys.rs` has the layouts in which its partitions are stored.
 //!
 //! A partition's header records how far the partition has applied the feed of commits. A [`Step`] is one atomic change
 //! of a partition's rows and header. It is written as one record of fjall's journal, so a crash keeps all steps up to
 //! some point and loses the later ones.
 //!
-//! fjall's readers can see a part of a record. So a step holds its partition's lock exclusively while it writes, and a
-//! read shares that lock. Before the write, the step searches for the versions to remove. That takes much longer, so it
-//! keeps only other writers out.
+//! fjall's readers can see a part of a record, so locks keep them out while a step is written. A thread takes the locks
+//! in the order of this table.
 //!
-//! An empty store becomes direct or logged by one compare-and-swap of its [`DatabaseKind`], before the first write. So
-//! the creation of a logged database and the first direct put cannot both succeed.
+//! | lock | a step | a read of a row or header | a range of one partition | a scan of layout 2 |
+//! |---|---|---|---|---|
+//! | the partition's entry in `writers` | holds it throughout | | | |
+//! | `newest_lock`, only in layout 2 | holds it to write | | shares it for table rows | shares it |
+//! | the partition's entry in `locks` | holds it to write | shares it | shares it | shares it for a moment |
+//!
+//! Before the write, a step looks up the versions that it moves or removes. That takes much longer than the write, so
+//! the step only shares the partition's lock meanwhile, and gives the lock up before it takes `newest_lock`.
 
-use std::collections::{BTreeMap, HashMap};
-use std::ops::RangeInclusive;
-use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Mutex, PoisonError, RwLockReadGuard};
 
-use fjall::Keyspace;
+use fjall::{OwnedWriteBatch, PersistMode};
 use rustc_hash::FxHashMap;
 use seriatim_core::WritePointer;
 
+use super::changes::{Changes, Floors, KeyChange, Prepared};
 use super::gaps::Gaps;
+use super::keys::{
+    FALSE_HEADER, NEWEST, PREFIX_BYTES, has_newest_key, header_key, manifest_key, older_count_key, record_key,
+    stored_row,
+};
+use super::newest::{Locked, RowRange};
 use super::scan::{Cursor, read_page};
-use super::{ANCHOR, FjallStore, ShortBytes, TOMBSTONE, decode, doubtful, encode, fence, key};
+use super::{ANCHOR, FjallStore, decode, doubtful, encode, fence};
 use crate::lock;
 use crate::store::partitions::convertible::Convertible;
+use crate::store::partitions::sides::{Access, Sided};
 use crate::store::partitions::{
-    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Put, Query, READ, REPLACE, Read,
-    Step, StepRows, StoreIsDirect, StoreIsLogged, Wait, check_steps, row_page, without_prefix,
+    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Layout, Partition, Partitions, Query, READ, REPLACE,
+    Read, Scanned, Step, StoreIsDirect, StoreScan, Upgradable, UpgradeStage, Wait, check_overwrites, check_steps,
+    row_page, scan_each_partition, without_prefix,
 };
-use crate::store::{Budget, Page, RESERVED, Store, StoreError};
+use crate::store::{Budget, Page, PageLimits, RESERVED, Store, StoreError, Versions};
 
-/// The number of locks for all partitions of a store. Partition `n` uses lock `n % LOCKS`.
+/// The number of locks for all partitions of a store.
 pub(super) const LOCKS: usize = 16;
-/// The first byte of every stored row of a partition. No row of a direct database starts with this byte, so the
-/// keyspace can hold both kinds of rows during a conversion.
-pub(super) const PARTITION_ROWS: u8 = 0xfd;
-/// The length of the prefix before each row of a partition: [`PARTITION_ROWS`] and the partition's number.
-const PREFIX_BYTES: usize = 3;
-const ROW_BYTES_MAX: usize = FjallStore::ROW_BYTES_MAX - PREFIX_BYTES;
+pub(super) const ROW_BYTES_MAX: usize = FjallStore::ROW_BYTES_MAX - PREFIX_BYTES;
 
-/// The maximum number of rows in one [`Floors`] cache. A full map is emptied before the next row is added.
-const FLOORS_MAX: usize = 256;
+/// The text that a store of layout 2 has where earlier releases look for a manifest and for headers. They meet it only
+/// if they get past the [`fence`], and quote it when they fail to decode it.
+const NOTICE: &[u8] = b"this store needs a newer release of Seriatim";
 
-/// A cache that maps a stored row to its *floor*: a write pointer below which the row has no version. A row is added
-/// when one removal takes several of its versions.
-///
-/// fjall's iterators step over each removed key until a compaction drops it. Reads and removals stop at the floor
-/// instead. Without that, a row that is written often would get slower with every removal.
-type Floors = HashMap<Arc<[u8]>, WritePointer>;
+/// What a partition stores beside its rows.
+#[derive(Clone, Copy)]
+pub(super) struct PartitionState {
+    pub header: Header,
+    /// In layout 2, the number of versions of table rows that are not the newest of their row.
+    pub older_versions: u64,
+}
 
 /// What is kept in memory about the partitions that share a lock. All of it only saves work, and may be forgotten.
 /// Readers add to the parts that have a mutex, while they share the lock.
 #[derive(Default)]
 pub(super) struct Hints {
     floors: Floors,
-    gaps: Mutex<Gaps>,
-    /// The stored headers that have been read or written. The absence of a header is not cached, so adding a partition
-    /// need not change this.
-    headers: Mutex<FxHashMap<Partition, Header>>,
+    /// The gaps among the keys that start with the number of a partition.
+    pub gaps: Mutex<Gaps>,
+    /// The stored states that have been read or written. The absence of a partition is not cached, so adding a
+    /// partition need not change this.
+    states: Mutex<FxHashMap<(u8, Partition), PartitionState>>,
 }
 
-/// Whether the store belongs to a direct or a logged database. A store that was opened without the manifest of a logged
-/// database stays undecided until its first write. Relaxed ordering is enough, because the value guards no other
-/// memory.
-pub(super) struct DatabaseKind(AtomicU8);
-
-impl DatabaseKind {
-    const UNWRITTEN: u8 = 0;
-    const DIRECT: u8 = 1;
-    const LOGGED: u8 = 2;
-
-    pub fn of(rows: &Keyspace) -> fjall::Result<DatabaseKind> {
-        let kind = if rows.contains_key(manifest_key())? { DatabaseKind::LOGGED } else { DatabaseKind::UNWRITTEN };
-        Ok(DatabaseKind(AtomicU8::new(kind)))
-    }
-
-    pub fn is_logged(&self) -> bool {
-        self.0.load(Ordering::Relaxed) == DatabaseKind::LOGGED
-    }
-
-    /// Marks an undecided store as direct, and fails if the store is logged. Every direct put calls this first.
-    pub fn claim_direct(&self, action: &'static str) -> Result<(), StoreError> {
-        if self.claim(DatabaseKind::DIRECT) { Ok(()) } else { Err(StoreIsLogged::refusal(action)) }
-    }
-
-    /// Marks the store as logged even if it was direct, when a conversion begins. A direct write may still be under way
-    /// then; the later phases of the conversion wait for such writes.
-    pub fn set_logged(&self) {
-        self.0.store(DatabaseKind::LOGGED, Ordering::Relaxed);
-    }
-
-    /// Marks a logged store as direct again, when a conversion is undone.
-    pub fn set_direct(&self) {
-        self.0.store(DatabaseKind::DIRECT, Ordering::Relaxed);
-    }
-
-    /// Gives an undecided store this kind. Returns whether the store has this kind afterwards.
-    fn claim(&self, kind: u8) -> bool {
-        if self.0.load(Ordering::Relaxed) == kind {
-            return true;
-        }
-        match self.0.compare_exchange(DatabaseKind::UNWRITTEN, kind, Ordering::Relaxed, Ordering::Relaxed) {
-            Ok(_) => true,
-            Err(found) => found == kind,
-        }
-    }
+/// The index of a partition's entries in the store's `locks` and `writers`.
+pub(super) fn lock_index(partition: Partition) -> usize {
+    usize::from(partition) % LOCKS
 }
 
-pub(super) fn manifest_key() -> Vec<u8> {
-    key(&[&RESERVED[..], b"m"].concat(), WritePointer(0))
-}
-
-pub(super) fn header_key(partition: Partition) -> Vec<u8> {
-    key(&[&RESERVED[..], b"h2", &partition.to_be_bytes()].concat(), WritePointer(0))
-}
-
-fn stored_row(partition: Partition, row: &[u8]) -> ShortBytes {
-    let mut stored = ShortBytes::with_capacity(PREFIX_BYTES + row.len());
-    stored.push(PARTITION_ROWS);
-    stored.extend_from_slice(&partition.to_be_bytes());
-    stored.extend_from_slice(row);
-    stored
-}
-
-/// Reads the headers of all partitions in a store. `scan` returns a page of the store's rows between a start and an
-/// end, so that this works both for an open store and for the preview of a closed store.
+/// Reads the headers of all partitions in a store, in both layouts. `scan` returns a page of the store's rows between a
+/// start and an end, so that this works both for an open store and for the preview of a closed store.
 #[cfg(feature = "embedded")]
 pub(super) fn headers_in(
-    scan: impl Fn(&[u8], &[u8], crate::store::PageLimits) -> Result<Page, StoreError>,
+    scan: impl Fn(&[u8], &[u8], PageLimits) -> Result<Page, StoreError>,
 ) -> Result<Vec<Header>, StoreError> {
     let mut headers = Vec::new();
     let mut next = Some([&RESERVED[..], b"h"].concat());
     while let Some(start) = next {
-        let page = scan(&start, &[&RESERVED[..], b"i"].concat(), Default::default())?;
+        let page = scan(&start, &[&RESERVED[..], FALSE_HEADER].concat(), Default::default())?;
         for version in page.rows.iter().flat_map(|found| &found.versions.newest) {
             headers.push(Header::decode(version.value.as_deref().unwrap_or_default())?);
         }
@@ -149,8 +93,15 @@ pub(super) fn headers_in(
 }
 
 impl FjallStore {
-    fn partition_lock(&self, partition: Partition) -> &RwLock<Hints> {
-        &self.locks[usize::from(partition) % LOCKS]
+    /// Shares a partition's lock.
+    pub(super) fn shared_hints(&self, partition: Partition) -> RwLockReadGuard<'_, Hints> {
+        self.locks[lock_index(partition)].read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The layout in which a call finds its partitions. Fails in a forked child, and if the upgrade rules the call out.
+    fn layout_for(&self, access: Access, action: &'static str) -> Result<Layout, StoreError> {
+        self.check_process(action)?;
+        access.layout(self.kind.stage(), action)
     }
 
     fn value(&self, action: &'static str, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
@@ -158,69 +109,155 @@ impl FjallStore {
         self.rows.get(key).map_err(doubtful(action))?.map_or(Ok(None), |value| decode(&value))
     }
 
-    pub(super) fn header(&self, action: &'static str, partition: Partition) -> Result<Option<Header>, StoreError> {
-        self.value(action, &header_key(partition))?.as_deref().map(Header::decode).transpose()
-    }
-
-    /// Like [`FjallStore::header`], but from memory if possible. `hints` come from the partition's lock.
-    fn cached_header(
+    pub(super) fn header(
         &self,
         action: &'static str,
+        layout: Layout,
         partition: Partition,
-        hints: &Hints,
     ) -> Result<Option<Header>, StoreError> {
-        if let Some(header) = lock(&hints.headers).get(&partition) {
-            return Ok(Some(*header));
-        }
-        let header = self.header(action, partition)?;
-        if let Some(header) = header {
-            lock(&hints.headers).insert(partition, header);
-        }
-        Ok(header)
+        self.value(action, &header_key(layout, partition))?.as_deref().map(Header::decode).transpose()
     }
 
-    /// Makes the store logged. It first raises the [`fence`], a deliberate defect in the store's files that keeps
-    /// earlier releases from opening the store, and then writes the manifest and the partitions' first headers as one
-    /// atomic record.
+    fn older_count(&self, action: &'static str, partition: Partition) -> Result<u64, StoreError> {
+        let Some(bytes) = self.value(action, &older_count_key(partition))? else { return Ok(0) };
+        let count = <[u8; 8]>::try_from(bytes).map(u64::from_be_bytes);
+        count.map_err(|bytes| StoreError::Corrupt { what: "number of older versions", bytes })
+    }
+
+    /// The state of a partition, from memory if possible. `hints` come from the partition's lock.
+    pub(super) fn cached_state(
+        &self,
+        action: &'static str,
+        layout: Layout,
+        partition: Partition,
+        hints: &Hints,
+    ) -> Result<Option<PartitionState>, StoreError> {
+        if let Some(state) = lock(&hints.states).get(&(layout as u8, partition)) {
+            return Ok(Some(*state));
+        }
+        let Some(header) = self.header(action, layout, partition)? else { return Ok(None) };
+        let older_versions = if layout == Layout::Two { self.older_count(action, partition)? } else { 0 };
+        let state = PartitionState { header, older_versions };
+        lock(&hints.states).insert((layout as u8, partition), state);
+        Ok(Some(state))
+    }
+
+    /// Raises the [`fence`], a deliberate defect in the store's files that keeps out the releases which do not know
+    /// this layout. Returns an unwritten batch that gives the store its manifest in this layout.
+    pub(super) fn manifest_batch(
+        &self,
+        action: &'static str,
+        layout: Layout,
+        manifest: &[u8],
+    ) -> Result<OwnedWriteBatch, StoreError> {
+        fence::raise(&self.directory, layout).map_err(doubtful(action))?;
+        let mut batch = self.database.batch();
+        batch.insert(&self.rows, manifest_key(layout), encode(Some(manifest)));
+        if layout == Layout::Two {
+            batch.insert(&self.rows, manifest_key(Layout::One), encode(Some(NOTICE)));
+            batch.insert(&self.rows, record_key(FALSE_HEADER), encode(Some(NOTICE)));
+        }
+        Ok(batch)
+    }
+
+    /// Makes the store logged. The manifest and the partitions' first headers are written as one atomic record.
     pub(super) fn write_manifest(
         &self,
         action: &'static str,
+        layout: Layout,
         manifest: &[u8],
         partitions: &[Partition],
         header: Header,
     ) -> Result<(), StoreError> {
-        fence::raise(&self.directory).map_err(doubtful(action))?;
-        let mut batch = self.database.batch();
-        batch.insert(&self.rows, manifest_key(), encode(Some(manifest)));
+        let mut batch = self.manifest_batch(action, layout, manifest)?;
         for partition in partitions {
-            batch.insert(&self.rows, header_key(*partition), encode(Some(&header.encode())));
+            batch.insert(&self.rows, header_key(layout, *partition), encode(Some(&header.encode())));
         }
         self.write_batch(action, batch)
     }
 
     /// Reads a partition's header and the rows that `query` asks for. The partition's lock is held for both, so the
     /// rows match the header.
-    fn answer(&self, action: &'static str, partition: Partition, query: &Query) -> Result<Answer, StoreError> {
-        self.check_process(action)?;
-        let hints = self.partition_lock(partition).read().unwrap_or_else(PoisonError::into_inner);
-        let Some(header) = self.cached_header(action, partition, &hints)? else { return Ok(Answer::default()) };
-        let stored = |row| stored_row(partition, row);
+    fn answer(
+        &self,
+        action: &'static str,
+        layout: Layout,
+        partition: Partition,
+        query: &Query,
+    ) -> Result<Answer, StoreError> {
+        let visits_newest = matches!(query, Query::Range { start, .. } if has_newest_key(layout, start));
+        let newest_gaps = visits_newest.then(|| self.newest_lock.read().unwrap_or_else(PoisonError::into_inner));
+        let hints = self.shared_hints(partition);
+        let Some(state) = self.cached_state(action, layout, partition, &hints)? else { return Ok(Answer::default()) };
+        let locked = Locked { partition, state, hints: &hints };
         let page = match query {
             Query::Header => Page::default(),
+            Query::Row { row, at_most, limit } if has_newest_key(layout, row) => {
+                row_page(row, self.read_table_row(locked, row, *at_most, (*limit).max(1))?)
+            }
             Query::Row { row, at_most, limit } => {
-                let stored = stored(row);
-                let at_least = hints.floors.get(&stored[..]).map_or(WritePointer(0), |floor| *floor.min(at_most));
-                row_page(row, self.read_row(&stored, at_least..=*at_most, (*limit).max(1), Budget::page())?)
+                let stored = stored_row(layout, partition, row);
+                row_page(row, self.read_versions(&hints, &stored, *at_most, (*limit).max(1), &mut Budget::page())?)
             }
             Query::Range { start, end, at_most, limits, share } => {
-                let start = stored(start);
-                let end = stored(end);
-                let cursor = Cursor::new(&self.rows, Some(&hints.gaps), &start, &end);
-                let page = read_page(cursor, *at_most, *limits, Budget::of_share(*share))?;
-                without_prefix(page, PREFIX_BYTES)
+                let range = RowRange { start, end, at_most: *at_most, limits: *limits };
+                let budget = Budget::of_share(*share);
+                match &newest_gaps {
+                    Some(gaps) => self.read_table_and_reserved_rows(gaps, locked, range, budget)?,
+                    None => self.read_version_range(layout, locked, range, budget)?,
+                }
             }
         };
-        Ok(Answer { header: Some(header), page })
+        Ok(Answer { header: Some(state.header), page })
+    }
+
+    /// Reads the newest versions of a [stored row](stored_row) from the keys that have a write pointer.
+    pub(super) fn read_versions(
+        &self,
+        hints: &Hints,
+        stored_row: &[u8],
+        at_most: WritePointer,
+        limit: usize,
+        budget: &mut Budget,
+    ) -> Result<Versions, StoreError> {
+        let at_least = hints.floors.get(stored_row).map_or(WritePointer(0), |floor| at_most.min(*floor));
+        self.read_row(stored_row, at_least..=at_most, limit, budget)
+    }
+
+    /// Reads a page of a partition's rows from the keys that have a write pointer.
+    fn read_version_range(
+        &self,
+        layout: Layout,
+        locked: Locked<'_>,
+        range: RowRange<'_>,
+        budget: Budget,
+    ) -> Result<Page, StoreError> {
+        let start = stored_row(layout, locked.partition, range.start);
+        let end = stored_row(layout, locked.partition, range.end);
+        let cursor = Cursor::new(&self.rows, Some(&locked.hints.gaps), &start, &end);
+        Ok(without_prefix(read_page(cursor, range.at_most, range.limits, budget)?, PREFIX_BYTES))
+    }
+
+    /// Reads a page of a range in layout 2 that starts among the rows of tables, and may go on into the reserved rows.
+    fn read_table_and_reserved_rows(
+        &self,
+        newest_gaps: &Mutex<Gaps>,
+        locked: Locked<'_>,
+        range: RowRange<'_>,
+        mut budget: Budget,
+    ) -> Result<Page, StoreError> {
+        let mut page = self.read_table_range(newest_gaps, locked, range, &mut budget)?;
+        if page.next.is_some() || range.end <= &RESERVED[..] {
+            return Ok(page);
+        }
+        let rows = range.limits.rows.max(1) - page.rows.len();
+        if rows == 0 {
+            return Ok(Page { next: Some(RESERVED.to_vec()), ..page });
+        }
+        let rest = RowRange { start: &RESERVED, limits: PageLimits { rows, ..range.limits }, ..range };
+        let reserved = self.read_version_range(Layout::Two, locked, rest, budget)?;
+        page.rows.extend(reserved.rows);
+        Ok(Page { next: reserved.next, ..page })
     }
 
     /// Changes a partition atomically. The closure `change` gets the current header, collects puts and removals in
@@ -230,122 +267,149 @@ impl FjallStore {
     fn change(
         &self,
         action: &'static str,
+        access: Access,
         partition: Partition,
         change: impl FnOnce(Header, &mut Changes<'_>) -> Result<Header, StoreError>,
     ) -> Result<Option<Header>, StoreError> {
         self.check_process(action)?;
-        let _writer = lock(&self.writers[usize::from(partition) % LOCKS]);
-        let hints = self.partition_lock(partition).read().unwrap_or_else(PoisonError::into_inner);
-        let Some(old) = self.cached_header(action, partition, &hints)? else { return Ok(None) };
-        let floors = hints.floors.clone();
+        let _writer = lock(&self.writers[lock_index(partition)]);
+        let layout = access.layout(self.kind.stage(), action)?;
+        let hints = self.shared_hints(partition);
+        let Some(old) = self.cached_state(action, layout, partition, &hints)? else { return Ok(None) };
+        let mut changes = Changes::new(&self.rows, layout, partition, old.older_versions, &hints.floors);
+        let header = change(old.header, &mut changes)?;
+        let prepared = changes.finish();
         drop(hints);
-        let mut changes = Changes { rows: &self.rows, partition, values: BTreeMap::new(), floors, removed_bytes: 0 };
-        let new = change(old, &mut changes)?;
-        let mut hints = self.partition_lock(partition).write().unwrap_or_else(PoisonError::into_inner);
-        // If the write below fails, it may or may not have taken effect, so the partition's header and the floors
+        if header != old.header || !prepared.keys.is_empty() {
+            self.write_change(action, layout, partition, old, header, prepared)?;
+        }
+        Ok(Some(header))
+    }
+
+    /// Writes a prepared change, and the partition's new `header`. The caller holds the partition's entry in `writers`.
+    fn write_change(
+        &self,
+        action: &'static str,
+        layout: Layout,
+        partition: Partition,
+        old: PartitionState,
+        header: Header,
+        Prepared { keys, floors, older_versions, removed_bytes }: Prepared,
+    ) -> Result<(), StoreError> {
+        // `Database::batch` has this durability too, but no capacity.
+        let batch = OwnedWriteBatch::with_capacity(self.database.clone(), keys.len() + 2);
+        let mut batch = batch.durability(Some(PersistMode::Buffer));
+        let mut newest_gaps =
+            (layout == Layout::Two).then(|| self.newest_lock.write().unwrap_or_else(PoisonError::into_inner));
+        let mut hints = self.locks[lock_index(partition)].write().unwrap_or_else(PoisonError::into_inner);
+        // If the write below fails, it may or may not have taken effect, so the partition's state and the floors
         // of its rows are unknown. They therefore stay out of the hints until the write has succeeded.
-        hints.floors.clear();
-        lock(&hints.headers).remove(&partition);
+        let old_floors = std::mem::take(&mut hints.floors);
+        lock(&hints.states).remove(&(layout as u8, partition));
         let mut written_bytes = 0;
-        if new != old || !changes.values.is_empty() {
-            let mut batch = self.database.batch();
-            let gaps = hints.gaps.get_mut().unwrap_or_else(PoisonError::into_inner);
-            for (key, value) in changes.values {
-                if let Some(value) = value {
-                    written_bytes += (key.len() + value.len()) as u64;
-                    gaps.note_put(&key);
-                    batch.insert(&self.rows, key, value);
-                } else {
-                    gaps.note_removal(&key);
-                    batch.remove(&self.rows, key);
-                }
+        for KeyChange { key, value } in keys {
+            let gaps = match &mut newest_gaps {
+                Some(gaps) if key[0] == NEWEST => gaps.get_mut(),
+                _ => hints.gaps.get_mut(),
+            };
+            let gaps = gaps.unwrap_or_else(PoisonError::into_inner);
+            if let Some(value) = value {
+                written_bytes += (key.len() + value.len()) as u64;
+                gaps.note_put(&key);
+                batch.insert(&self.rows, key, value);
+            } else {
+                gaps.note_removal(&key);
+                batch.remove(&self.rows, key);
             }
-            // The header is written even if it is unchanged. This insert keeps the record's sequence number in fjall's
-            // tables after compaction has dropped the removals. Otherwise the next opening would take the record for
-            // lost.
-            batch.insert(&self.rows, header_key(partition), encode(Some(&new.encode())));
-            self.write_batch(action, batch)?;
         }
-        hints.floors = changes.floors;
-        lock(&hints.headers).insert(partition, new);
+        if older_versions != old.older_versions {
+            batch.insert(&self.rows, older_count_key(partition), encode(Some(&older_versions.to_be_bytes())));
+        }
+        // The header is written even if it is unchanged. This insert keeps the record's sequence number in fjall's
+        // tables after compaction has dropped the removals. Otherwise the next opening would take the record for lost.
+        batch.insert(&self.rows, header_key(layout, partition), encode(Some(&header.encode())));
+        self.write_batch(action, batch)?;
+        hints.floors = floors.unwrap_or(old_floors);
+        lock(&hints.states).insert((layout as u8, partition), PartitionState { header, older_versions });
         drop(hints);
-        self.reclaimer.note_change(written_bytes, changes.removed_bytes);
-        Ok(Some(new))
-    }
-}
-
-/// The unwritten puts and removals of one [`Step`], which is one atomic change of a partition. Lookups see them on top
-/// of the stored rows.
-struct Changes<'a> {
-    rows: &'a Keyspace,
-    partition: Partition,
-    /// The new encoded value of each changed key. `None` means that the key is removed.
-    values: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
-    /// A copy of the cache that has, for some rows, the write pointer below which the row has no version. The copy is
-    /// kept up to date with these changes, and replaces the cache after the write.
-    floors: Floors,
-    /// The bytes of the stored keys and values that these changes remove.
-    removed_bytes: u64,
-}
-
-impl StepRows for Changes<'_> {
-    type Error = StoreError;
-
-    fn put(&mut self, put: &Put<'_>) {
-        let row = stored_row(self.partition, put.row);
-        if let Some(floor) = self.floors.get_mut(&row[..]) {
-            *floor = put.version.min(*floor);
-        }
-        self.values.insert(key(&row, put.version), Some(encode(put.value)));
-    }
-
-    fn is_tombstone(&self, row: &[u8], version: WritePointer) -> Result<Option<bool>, StoreError> {
-        let key = key(&stored_row(self.partition, row), version);
-        Ok(match self.values.get(&key) {
-            Some(value) => value.as_ref().map(|value| **value == [TOMBSTONE]),
-            None => self.rows.get(key).map_err(doubtful(APPLY))?.map(|value| *value == [TOMBSTONE]),
-        })
-    }
-
-    fn remove(&mut self, row: &[u8], versions: RangeInclusive<WritePointer>) -> Result<(), StoreError> {
-        let row = stored_row(self.partition, row);
-        let (oldest, newest) = versions.into_inner();
-        let floor = self.floors.get_mut(&row[..]);
-        let from = floor.as_deref().map_or(oldest, |floor| oldest.max(*floor));
-        if from > newest {
-            return Ok(());
-        }
-        let keys = key(&row, newest)..=key(&row, from);
-        for (_, value) in self.values.range_mut(keys.clone()) {
-            *value = None;
-        }
-        let mut taken = 0;
-        for entry in self.rows.range(keys) {
-            let (key, value) = entry.into_inner().map_err(doubtful(APPLY))?;
-            if self.values.insert(key.to_vec(), None).is_none() {
-                self.removed_bytes += (key.len() + value.len()) as u64;
-            }
-            taken += 1;
-        }
-        // Only a removal that reaches down to version 0 proves that the row has no version up to `newest`.
-        if oldest > WritePointer(0) {
-            return Ok(());
-        }
-        if let Some(floor) = floor {
-            *floor = WritePointer(newest.0 + 1);
-        } else if taken > 1 {
-            if self.floors.len() == FLOORS_MAX {
-                self.floors.clear();
-            }
-            self.floors.insert(Arc::from(&row[..]), WritePointer(newest.0 + 1));
-        }
+        drop(newest_gaps);
+        self.reclaimer.note_change(written_bytes, removed_bytes);
         Ok(())
+    }
+}
+
+impl Sided for FjallStore {
+    fn add_by(&self, access: Access, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
+        self.check_process(ADD)?;
+        let _writer = lock(&self.writers[lock_index(partition)]);
+        let _alone = self.locks[lock_index(partition)].write().unwrap_or_else(PoisonError::into_inner);
+        let layout = access.layout(self.kind.stage(), ADD)?;
+        if self.kind.is_logged() && self.header(ADD, layout, partition)?.is_none() {
+            self.rows.insert(header_key(layout, partition), encode(Some(&header.encode()))).map_err(doubtful(ADD))?;
+        }
+        self.header(ADD, layout, partition)
+    }
+
+    fn read_by(&self, access: Access, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
+        let layout = self.layout_for(access, READ)?;
+        let mut answers = Vec::with_capacity(reads.len());
+        for read in reads {
+            answers.push(self.answer(READ, layout, read.partition, &read.query)?);
+        }
+        let searches_all_runs = |read: &&Read| match &read.query {
+            Query::Header => false,
+            Query::Row { row, .. } => !has_newest_key(layout, row),
+            Query::Range { .. } => true,
+        };
+        let searches = reads.iter().filter(searches_all_runs).count();
+        if searches > 0 {
+            self.reclaimer.note_reads(searches as u64);
+        }
+        Ok(answers)
+    }
+
+    fn apply_by(&self, access: Access, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
+        check_steps(steps, ROW_BYTES_MAX)?;
+        let layout = self.layout_for(access, APPLY)?;
+        if self.kind.is_logged() {
+            check_overwrites(steps, layout)?;
+        }
+        let apply = |step: &Step<'_>| {
+            // This loop over atomic changes (steps) can run for long without ever blocking. Yield before each step, or
+            // other threads that are ready to run on this processor would wait for whole time slices.
+            std::thread::yield_now();
+            self.change(APPLY, access, step.partition, |header, rows| step.run(header, rows))
+        };
+        steps.iter().map(apply).collect()
+    }
+
+    fn replace_header_by(
+        &self,
+        access: Access,
+        partition: Partition,
+        old: Header,
+        new: Header,
+    ) -> Result<Option<Header>, StoreError> {
+        self.change(REPLACE, access, partition, |found, _| Ok(if found == old { new } else { found }))
+    }
+
+    fn confirm_by(&self, access: Access, partitions: &[Partition]) -> Result<Confirmation, StoreError> {
+        let layout = self.layout_for(access, CONFIRM)?;
+        let mut headers = Vec::with_capacity(partitions.len());
+        for &partition in partitions {
+            headers.push(self.answer(CONFIRM, layout, partition, &Query::Header)?.header);
+        }
+        self.flush()?;
+        Ok(Confirmation { headers, replicas: 0, confirmed: 0 })
     }
 }
 
 impl Partitions for FjallStore {
     fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        self.value(READ, &manifest_key())
+        // The notice replaces the manifest of layout 1 only after the manifest of layout 2 has been inserted. So a
+        // reader that finds the notice first also finds that manifest.
+        let first = self.value(READ, &manifest_key(Layout::One))?;
+        Ok(self.value(READ, &manifest_key(Layout::Two))?.or(first))
     }
 
     /// Returns the store's memory address as its unique name. A directory can be open only once, so no two values of
@@ -354,60 +418,59 @@ impl Partitions for FjallStore {
         Ok(format!("{self:p}"))
     }
 
-    fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError> {
-        self.check_process(CREATE)?;
+    fn create(
+        &self,
+        layout: Layout,
+        manifest: &[u8],
+        partitions: &[Partition],
+        header: Header,
+    ) -> Result<Vec<u8>, StoreError> {
+        self.layout_for(Access::InService, CREATE)?;
         let _all = self.locks.each_ref().map(|lock| lock.write().unwrap_or_else(PoisonError::into_inner));
         let earlier = self.manifest()?;
         if earlier.is_none() {
             let has_rows = self.rows.range(..ANCHOR.to_vec()).next().is_some();
-            if has_rows || !self.kind.claim(DatabaseKind::LOGGED) {
+            if has_rows || !self.kind.claim_logged(UpgradeStage::of_new_store(layout)) {
                 return Err(StoreIsDirect::refusal());
             }
-            self.write_manifest(CREATE, manifest, partitions, header)?;
+            self.write_manifest(CREATE, layout, manifest, partitions, header)?;
         }
         self.flush()?;
         Ok(earlier.unwrap_or_else(|| manifest.to_vec()))
     }
 
+    fn layout(&self) -> Result<Option<Layout>, StoreError> {
+        self.check_process(READ)?;
+        self.kind.stage().map(|stage| Access::InService.layout(Some(stage), READ)).transpose()
+    }
+
     fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
-        self.check_process(ADD)?;
-        let _alone = self.partition_lock(partition).write().unwrap_or_else(PoisonError::into_inner);
-        if self.kind.is_logged() && self.header(ADD, partition)?.is_none() {
-            self.rows.insert(header_key(partition), encode(Some(&header.encode()))).map_err(doubtful(ADD))?;
-        }
-        self.header(ADD, partition)
+        self.add_by(Access::InService, partition, header)
     }
 
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
-        let mut answers = Vec::with_capacity(reads.len());
-        for read in reads {
-            answers.push(self.answer(READ, read.partition, &read.query)?);
+        self.read_by(Access::InService, reads)
+    }
+
+    fn scan_partitions(&self, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
+        if self.layout_for(Access::InService, READ)? == Layout::One {
+            return scan_each_partition(scan, |reads| self.read(reads));
         }
-        let searches = reads.iter().filter(|read| !matches!(read.query, Query::Header)).count();
-        self.reclaimer.note_reads(searches as u64);
-        Ok(answers)
+        let scanned = self.scan_table_rows(scan)?;
+        self.reclaimer.note_reads(1);
+        Ok(scanned)
     }
 
     fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
-        check_steps(steps, ROW_BYTES_MAX)?;
-        let apply = |step: &Step<'_>| {
-            // This loop over atomic changes (steps) can run for long without ever blocking. Yield before each step, or
-            // other threads that are ready to run on this processor would wait for whole time slices.
-            std::thread::yield_now();
-            self.change(APPLY, step.partition, |header, rows| step.run(header, rows))
-        };
-        steps.iter().map(apply).collect()
+        self.apply_by(Access::InService, steps)
     }
 
     fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError> {
-        self.change(REPLACE, partition, |found, _| Ok(if found == old { new } else { found }))
+        self.replace_header_by(Access::InService, partition, old, new)
     }
 
     fn confirm(&self, partitions: &[Partition], _: u32, _: Wait<'_>) -> Result<Confirmation, StoreError> {
-        let headers = partitions.iter().map(|partition| Ok(self.answer(CONFIRM, *partition, &Query::Header)?.header));
-        let headers = headers.collect::<Result<_, StoreError>>()?;
-        self.flush()?;
-        Ok(Confirmation { headers, replicas: 0, confirmed: 0 })
+        self.confirm_by(Access::InService, partitions)
     }
 
     fn reclaim_space(&self, is_stopping: &mut dyn FnMut() -> bool) {
@@ -419,6 +482,10 @@ impl Partitions for FjallStore {
     fn convertible(&self) -> Option<&dyn Convertible> {
         Some(self)
     }
+
+    fn upgradable(&self) -> Option<&dyn Upgradable> {
+        Some(self)
+    }
 }
 
 #[cfg(test)]
@@ -427,12 +494,13 @@ mod tests {
 
     use super::*;
     use crate::store::Durability;
+    use crate::store::partitions::{Position, Put, Reach, Removal, StepRows};
 
     #[test]
     fn cached_header_follows_changes_and_an_undone_conversion() {
         let directory = tempfile::tempdir().unwrap();
         let store = FjallStore::open(&directory, Durability::Process).unwrap();
-        let header_of = |partition| store.answer(READ, partition, &Query::Header).unwrap().header;
+        let header_of = |partition| store.answer(READ, Layout::One, partition, &Query::Header).unwrap().header;
         let [old, new] = [1, 2].map(|number| Header::draft(Timeline(number)));
         store.set_aside(b"manifest", &[0], old).unwrap();
         assert_eq!([0, 16].map(header_of), [Some(old), None]);
@@ -448,8 +516,48 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let store = FjallStore::open(&directory, Durability::Process).unwrap();
         let [old, new] = [1, 2].map(|number| Header::draft(Timeline(number)));
-        store.create(b"manifest", &[0], old).unwrap();
-        let prepare = |_, _: &mut Changes<'_>| Ok(if store.partition_lock(0).try_read().is_ok() { new } else { old });
-        assert_eq!(store.change(APPLY, 0, prepare).unwrap(), Some(new));
+        store.create(Layout::Two, b"manifest", &[0], old).unwrap();
+        let can_read = || store.locks[0].try_read().is_ok() && store.newest_lock.try_read().is_ok();
+        let prepare = |_, _: &mut Changes<'_>| Ok(if can_read() { new } else { old });
+        assert_eq!(store.change(APPLY, Access::InService, 0, prepare).unwrap(), Some(new));
+    }
+
+    /// A count that is too low would hide older versions, and a count that is too high would cause needless searches.
+    #[test]
+    fn count_of_older_versions_is_exact() {
+        const ROWS: [&[u8]; 3] = [b"a", b"b", b"c"];
+        let directory = tempfile::tempdir().unwrap();
+        let store = FjallStore::open(&directory, Durability::Process).unwrap();
+        let timeline = Timeline(1);
+        store.create(Layout::Two, b"manifest", &[0], Header::draft(timeline)).unwrap();
+        let mut random = fastrand::Rng::with_seed(1);
+        let at = Position::default();
+        let bound = WritePointer(0);
+        for _ in 0..300 {
+            let mut puts = Vec::new();
+            for _ in 0..random.u8(..6) {
+                let value = random.bool().then_some(&b"value"[..]);
+                puts.push(Put { row: ROWS[random.usize(..3)], version: WritePointer(random.u64(..8)), value });
+            }
+            let mut removals = Vec::new();
+            for _ in 0..random.u8(..4) {
+                let reach = [Reach::Only, Reach::Hidden, Reach::UpTo, Reach::Below][random.usize(..4)];
+                removals.push(Removal { row: ROWS[random.usize(..3)], version: WritePointer(random.u64(..8)), reach });
+            }
+            let step = Step { partition: 0, timeline, from: at, to: at, puts, overwrites: Vec::new(), removals, bound };
+            store.apply(&[step]).unwrap();
+            let older = store.rows.prefix(stored_row(Layout::Two, 0, &[])).count();
+            assert_eq!(store.older_count(READ, 0).unwrap(), older as u64);
+        }
+    }
+
+    #[test]
+    fn overwriting_delete_of_an_absent_row_writes_no_key() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = FjallStore::open(&directory, Durability::Process).unwrap();
+        let floors = Floors::new();
+        let mut changes = Changes::new(&store.rows, Layout::Two, 0, 1, &floors);
+        changes.overwrite(&[Put { row: b"job", version: WritePointer(1), value: None }]).unwrap();
+        assert!(changes.finish().keys.is_empty());
     }
 }

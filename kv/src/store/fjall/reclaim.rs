@@ -7,6 +7,7 @@
 //!
 //! A rewrite also speeds reads up. fjall keeps its tables in several sorted *runs*, and a read of a range searches
 //! them all. So each search beyond the first counts as waste too, and a store that is mostly read ends up with one run.
+//! A point lookup counts as nothing, because Bloom filters spare it the other runs.
 //!
 //! The count is lost when the store closes, and when a rewrite gives up. A cleaning pass makes up for that: it has the
 //! thread measure how much of the files is obsolete.
@@ -209,7 +210,7 @@ mod tests {
     use super::super::writes::flush_memtable;
     use super::*;
     use crate::store::Durability;
-    use crate::store::partitions::{Header, Partitions, Position, Put, Query, Reach, Read, Removal, Step};
+    use crate::store::partitions::{Header, Layout, Partitions, Position, Put, Query, Reach, Read, Removal, Step};
 
     const TIMELINE: Timeline = Timeline(1);
     const VERSION: WritePointer = WritePointer(1);
@@ -217,13 +218,15 @@ mod tests {
 
     fn open(directory: &Path) -> FjallStore {
         let store = FjallStore::open(directory, Durability::Sync).unwrap();
-        store.create(b"manifest", &[0], Header::draft(TIMELINE)).unwrap();
+        store.create(Layout::Two, b"manifest", &[0], Header::draft(TIMELINE)).unwrap();
         store
     }
 
     fn apply(store: &FjallStore, puts: Vec<Put<'_>>, removals: Vec<Removal<'_>>) {
         let at = Position::default();
-        let step = Step { partition: 0, timeline: TIMELINE, from: at, to: at, puts, removals, bound: VERSION };
+        let overwrites = Vec::new();
+        let step =
+            Step { partition: 0, timeline: TIMELINE, from: at, to: at, puts, overwrites, removals, bound: VERSION };
         store.apply(&[step]).unwrap();
     }
 
@@ -279,6 +282,28 @@ mod tests {
     }
 
     #[test]
+    fn overwriting_deletes_shrink_the_tables() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = open(directory.path());
+        put(&store, 0..10);
+        flush_memtable(&store.database, &store.rows).unwrap();
+        let rows: Vec<[u8; 1]> = (1..10).map(|row| [row]).collect();
+        let step = Step {
+            partition: 0,
+            timeline: TIMELINE,
+            from: Position::default(),
+            to: Position { writes: 1, ..Position::default() },
+            puts: Vec::new(),
+            overwrites: rows.iter().map(|row| Put { row, version: WritePointer(2), value: None }).collect(),
+            removals: Vec::new(),
+            bound: VERSION,
+        };
+        store.apply(&[step]).unwrap();
+        store.reclaimer.wait(&mut || false);
+        assert_eq!(table_mib(&store), 1);
+    }
+
+    #[test]
     fn rows_that_are_replaced_cause_no_rewrite() {
         let directory = tempfile::tempdir().unwrap();
         let store = open(directory.path());
@@ -298,8 +323,10 @@ mod tests {
             flush_memtable(&store.database, &store.rows).unwrap();
         }
         store.reclaimer.note_reads(WASTE_BYTES_MIN / SEARCH_BYTES - 1);
-        assert_eq!(store.rows.table_count(), 2);
         assert!(has_row(&store, 0));
+        store.reclaimer.wait(&mut || false);
+        assert_eq!(store.rows.table_count(), 2, "a point lookup is no waste");
+        store.read(&[Read { partition: 0, query: Query::first_row_in(vec![0]..vec![2]) }]).unwrap();
         store.reclaimer.wait(&mut || false);
         assert_eq!(store.rows.table_count(), 1);
     }

@@ -1,9 +1,9 @@
 //! Reads a page of the rows in a range. In a partition, the scan uses and adds to the known [gaps](super::gaps).
 //!
-//! A table's rows are spread over all partitions, so a scan of large values asks every partition for each value that it
-//! returns. All but one partition only have to name their next row. With gaps they do that from memory, and a value is
-//! read twice: once to learn its key, and once to return it. Reading it only once would mean holding the next value of
-//! every partition in memory.
+//! In the first layout, a scan of a table's large values asks every partition for each value that it returns. All but
+//! one partition only have to name their next row. With gaps they do that from memory, and a value is read twice: once
+//! to learn its key, and once to return it. Reading it only once would mean holding the next value of every partition
+//! in memory.
 
 use std::ops::Bound;
 use std::sync::Mutex;
@@ -21,7 +21,7 @@ use crate::store::{Budget, Page, PageLimits, Row, StoreError, Version, Versions}
 const SCAN: &str = "scan rows";
 /// The number of unwanted versions of one row that a scan skips one by one. At that number the scan seeks past the
 /// rest, so that a row with many versions does not slow it down.
-const SKIPS_BEFORE_SEEK: usize = 16;
+pub(super) const SKIPS_BEFORE_SEEK: usize = 16;
 /// The length from which a value is large. fjall's cache holds the next few smaller values of all partitions.
 const LARGE_BYTES: usize = 128 << 10;
 /// The bytes of large values after which [`Cursor::survey`] stops. The partition's writer waits for a survey.
@@ -95,11 +95,11 @@ pub(super) fn read_page(
 }
 
 /// A key that a [`Cursor`] has found.
-struct Entry {
-    key: Slice,
-    value_bytes: usize,
+pub(super) struct Entry {
+    pub key: Slice,
+    pub value_bytes: usize,
     /// `None` if the key was known from a gap, so that its value has not been read.
-    value: Option<Slice>,
+    pub value: Option<Slice>,
 }
 
 /// The kind of value at the key that a [`Cursor`] has found last.
@@ -131,18 +131,18 @@ pub(super) struct Cursor<'a> {
 }
 
 impl<'a> Cursor<'a> {
-    /// A caller that passes `gaps` must share the lock of the range's partition for as long as the cursor lives.
+    /// A caller that passes `gaps` must share the lock that guards them for as long as the cursor lives.
     pub fn new(rows: &'a Keyspace, gaps: Option<&'a Mutex<Gaps>>, start: &'a [u8], end: &'a [u8]) -> Cursor<'a> {
         let position = start.to_vec();
         Cursor { rows, gaps, start, end, position, stretch: None, previous: Previous::NotLarge, has_jumped: false }
     }
 
-    fn seek(&mut self, position: Vec<u8>) {
+    pub fn seek(&mut self, position: Vec<u8>) {
         self.position = position;
         self.stretch = None;
     }
 
-    fn value_of(&self, entry: Entry) -> Result<Slice, StoreError> {
+    pub fn value_of(&self, entry: Entry) -> Result<Slice, StoreError> {
         if let Some(value) = entry.value {
             return Ok(value);
         }
@@ -150,7 +150,7 @@ impl<'a> Cursor<'a> {
         value.ok_or_else(|| StoreError::Corrupt { what: "key of a large value", bytes: entry.key.to_vec() })
     }
 
-    fn next_entry(&mut self) -> fjall::Result<Option<Entry>> {
+    pub fn next_entry(&mut self) -> fjall::Result<Option<Entry>> {
         if self.previous == Previous::LargeFromGap && matches!(self.ahead(&self.position), Ahead::Unknown { .. }) {
             self.survey()?;
         }

@@ -17,6 +17,7 @@ use seriatim_core::WritePointer;
 
 use super::{FjallStore, doubtful, encode, key};
 use crate::lock;
+use crate::store::partitions::Layout;
 use crate::store::{Store, StoreError};
 
 /// The longest key that fjall can hold or search for.
@@ -27,6 +28,9 @@ const VALUE_BYTES_MAX: usize = u32::MAX as usize - 1;
 /// The size above which a writer replaces the memtable with an empty memtable. It is 1 MiB below the size at which
 /// fjall would ask its worker threads to do that, which can deadlock.
 const MEMTABLE_BYTES_MAX: u64 = 63 << 20;
+/// The same limit for a store of the second layout. fjall keeps a flushed memtable in memory until it seals the next
+/// memtable, so a store takes twice this size. And a scan steps over every value that a row has had in the memtable.
+const OVERWRITTEN_MEMTABLE_BYTES_MAX: u64 = 32 << 20;
 
 impl FjallStore {
     /// Writes one version of a row as one record of the journal, without a sync. A row or a value that is too long for
@@ -52,7 +56,9 @@ impl FjallStore {
     }
 
     fn seal_full_memtable(&self) -> fjall::Result<()> {
-        let is_full = || self.rows.tree.active_memtable().size() > MEMTABLE_BYTES_MAX;
+        let is_overwritten = self.kind.required_layout() == Some(Layout::Two);
+        let bytes_max = if is_overwritten { OVERWRITTEN_MEMTABLE_BYTES_MAX } else { MEMTABLE_BYTES_MAX };
+        let is_full = || self.rows.tree.active_memtable().size() > bytes_max;
         if is_full() {
             let _sealing = lock(&self.sealing);
             // Another writer may have sealed the memtable while this writer waited for the mutex.
@@ -96,11 +102,11 @@ mod tests {
 
     /// Writes 70 MiB, and checks that no write leaves a full memtable for fjall's workers to replace, which could
     /// deadlock.
-    fn fill(store: &FjallStore, write: impl Fn(u32, &[u8])) {
+    fn fill(store: &FjallStore, bytes_max: u64, write: impl Fn(u32, &[u8])) {
         let value = vec![0; 1 << 19];
         for number in 1..=140 {
             write(number, &value);
-            assert!(store.rows.tree.active_memtable().size() <= MEMTABLE_BYTES_MAX, "after write {number}");
+            assert!(store.rows.tree.active_memtable().size() <= bytes_max, "after write {number}");
         }
     }
 
@@ -108,7 +114,9 @@ mod tests {
     fn put_that_fills_the_memtable_seals_it() {
         let directory = tempfile::tempdir().unwrap();
         let store = FjallStore::open(&directory, Durability::Process).unwrap();
-        fill(&store, |number, value| store.put(b"row", WritePointer(number.into()), Some(value)).unwrap());
+        fill(&store, MEMTABLE_BYTES_MAX, |number, value| {
+            store.put(b"row", WritePointer(number.into()), Some(value)).unwrap()
+        });
     }
 
     #[test]
@@ -118,12 +126,14 @@ mod tests {
         let timeline = Timeline(1);
         let bound = WritePointer(0);
         let at = |writes| Position { writes, ..Position::default() };
-        store.create(b"manifest", &[0], Header { timeline, position: at(0), bound, undoing: None }).unwrap();
-        fill(&store, |number, value| {
-            let puts = vec![Put { row: b"row", version: WritePointer(number.into()), value: Some(value) }];
+        let header = Header { timeline, position: at(0), bound, undoing: None };
+        store.create(Layout::Two, b"manifest", &[0], header).unwrap();
+        fill(&store, OVERWRITTEN_MEMTABLE_BYTES_MAX, |number, value| {
+            let overwrites = vec![Put { row: b"row", version: WritePointer(number.into()), value: Some(value) }];
             let from = at(number - 1);
             let to = at(number);
-            let step = Step { partition: 0, timeline, from, to, puts, removals: Vec::new(), bound };
+            let step =
+                Step { partition: 0, timeline, from, to, puts: Vec::new(), overwrites, removals: Vec::new(), bound };
             assert_eq!(store.apply(&[step]).unwrap()[0].unwrap().position, to);
         });
     }
