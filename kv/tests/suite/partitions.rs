@@ -1,16 +1,22 @@
-//! The partitions of every store: the rules of a step, pages, creation, and concurrent appliers.
+//! The partitions of every store: the rules of a step, pages, scans, creation, and concurrent appliers.
 
 #[cfg(feature = "fjall")]
 mod directory;
+mod second_layout;
 
+use std::cell::Cell;
 use std::sync::Barrier;
 use std::thread;
 use std::time::Duration;
 
 use seriatim_kv::core::feed::Timeline;
 use seriatim_kv::core::{CommitNumber, WritePointer};
-use seriatim_kv::store::partitions::{Header, Partition, Partitions, Position, Put, Query, Reach, Read, Removal, Step};
-use seriatim_kv::{MemoryStore, PageLimits, Store, VALUE_BYTES_MAX};
+use seriatim_kv::store::partitions::{
+    Header, Layout, Partition, Partitions, Position, Put, Query, Reach, Read, Removal, Step, StoreScan,
+};
+use seriatim_kv::{MemoryStore, Page, PageLimits, Store, VALUE_BYTES_MAX};
+
+use self::second_layout::*;
 
 crate::on_every_store!(;
     // The calls of `Partitions`, without a database, so once is enough.
@@ -23,7 +29,27 @@ crate::on_every_store!(;
     pages_are_bounded_and_miss_no_version,
     hot_row_is_read_and_cleared_at_any_version,
     concurrent_appliers_keep_reads_atomic,
+    layout_two_steps_follow_their_rules,
+    layout_two_random_steps_match_the_model,
+    layout_two_creation_is_once_and_ends_direct_calls,
+    layout_two_creation_refuses_a_direct_store,
+    layout_two_creation_and_first_put_exclude_each_other,
+    layout_two_pages_are_bounded_and_miss_no_version,
+    layout_two_hot_row_is_read_and_cleared_at_any_version,
+    layout_two_concurrent_appliers_keep_reads_atomic,
+    overwrites_follow_their_rules,
+    row_read_honours_its_limit_beyond_the_newest,
+    reads_pass_over_many_rows_of_other_partitions,
+    upgrade_goes_through_its_stages,
 );
+
+thread_local! {
+    /// The layout in which the cases on this thread create their stores.
+    pub static LAYOUT: Cell<Layout> = const { Cell::new(Layout::One) };
+}
+
+/// The partitions that [`create`] gives a store.
+const PARTITIONS: [Partition; 3] = [0, 1, Partition::MAX];
 
 /// Numbers from here on are not exact as floats, and soon carry into their upper half.
 const HIGH: u64 = (1 << 62) - 5;
@@ -40,10 +66,14 @@ pub fn header(csn: u64) -> Header {
     Header { timeline: TIMELINE, position: position(csn), bound: WritePointer(0), undoing: None }
 }
 
-/// Creates the partitions 0, 1 and 65535.
+/// Creates the partitions 0, 1 and 65535, in this thread's [`LAYOUT`].
 pub fn create(store: &impl Store) -> &dyn Partitions {
+    create_in(store, LAYOUT.get())
+}
+
+pub fn create_in(store: &impl Store, layout: Layout) -> &dyn Partitions {
     let partitions = store.partitions().unwrap();
-    assert_eq!(partitions.create(b"manifest", &[0, 1, Partition::MAX], header(0)).unwrap(), b"manifest");
+    assert_eq!(partitions.create(layout, b"manifest", &PARTITIONS, header(0)).unwrap(), b"manifest");
     partitions
 }
 
@@ -58,7 +88,16 @@ pub fn removal(row: &[u8], version: u64, reach: Reach) -> Removal<'_> {
 /// A step of partition 0.
 pub fn step<'a>(from: u64, to: u64, puts: &[Put<'a>], removals: &[Removal<'a>]) -> Step<'a> {
     let (from, to, bound) = (position(from), position(to), WritePointer(0));
-    Step { partition: 0, timeline: TIMELINE, from, to, puts: puts.into(), removals: removals.into(), bound }
+    Step {
+        partition: 0,
+        timeline: TIMELINE,
+        from,
+        to,
+        puts: puts.into(),
+        overwrites: Vec::new(),
+        removals: removals.into(),
+        bound,
+    }
 }
 
 /// The step that writes version `csn` of one row.
@@ -75,15 +114,50 @@ pub fn pointers(partitions: &dyn Partitions) -> Vec<u64> {
     walk(partitions, 0, WritePointer::MAX, PageLimits::default()).iter().map(|stored| stored.1).collect()
 }
 
+/// The bytes of each version in a page. Checks the page's numbers of rows and versions.
+fn sizes_in(page: &Page, limits: PageLimits) -> Vec<usize> {
+    assert!(page.rows.len() <= limits.rows);
+    let mut sizes = Vec::new();
+    for found in &page.rows {
+        assert!((1..=limits.versions).contains(&found.versions.newest.len()));
+        for version in &found.versions.newest {
+            sizes.push(found.row.len() + version.value.as_ref().map_or(0, Vec::len));
+        }
+    }
+    sizes
+}
+
+/// A scan of all table rows of these partitions.
+fn whole_scan(partitions: &[Partition]) -> StoreScan<'_> {
+    let limits = PageLimits { rows: 1024, versions: 4 };
+    StoreScan { partitions, start: b"", end: &[0xff], at_most: WritePointer::MAX, limits, bytes: 1 << 20 }
+}
+
+/// The newest version of each row in all pages of a scan. Checks the limits and the headers of each page on the way.
+fn newest_versions(partitions: &dyn Partitions, scan: StoreScan<'_>) -> Vec<Stored> {
+    let headers = Vec::from_iter(scan.partitions.iter().map(|partition| header_of(partitions, *partition)));
+    let mut all = Vec::new();
+    let mut next = Some(scan.start.to_vec());
+    while let Some(start) = next {
+        let scanned = partitions.scan_partitions(&StoreScan { start: &start, ..scan }).unwrap();
+        assert_eq!(scanned.headers, headers);
+        assert!(sizes_in(&scanned.page, scan.limits).iter().skip(1).sum::<usize>() <= scan.bytes);
+        assert!(scanned.page.next.as_ref().is_none_or(|next| *next > start));
+        for mut found in scanned.page.rows {
+            let newest = found.versions.newest.remove(0);
+            all.push((found.row, newest.pointer.0, newest.value));
+        }
+        next = scanned.page.next;
+    }
+    all
+}
+
 /// Every version up to a pointer. Checks the limits of each page on the way.
 fn walk(partitions: &dyn Partitions, partition: Partition, at_most: WritePointer, limits: PageLimits) -> Vec<Stored> {
     let read = |query| {
         let page = partitions.read(&[Read { partition, query }]).unwrap().remove(0).page;
-        let sizes = page.rows.iter().flat_map(|found| {
-            assert!((1..=limits.versions).contains(&found.versions.newest.len()));
-            found.versions.newest.iter().map(|version| found.row.len() + version.value.as_ref().map_or(0, Vec::len))
-        });
-        assert!(page.rows.len() <= limits.rows && (sizes.clone().sum::<usize>() <= 1 << 20 || sizes.count() == 1));
+        let sizes = sizes_in(&page, limits);
+        assert!(sizes.iter().sum::<usize>() <= 1 << 20 || sizes.len() == 1);
         page
     };
     let (mut all, mut next) = (Vec::<Stored>::new(), Some(Vec::new()));
@@ -140,11 +214,21 @@ fn steps_follow_their_rules(store: impl Store) {
 pub fn random_steps_match_the_model(store: impl Store) {
     const ROWS: [&[u8]; 5] = [b"\0\0", b"a\0\x01", b"a\0\xff", b"\xff\xff\xff\xff\xff\xff\xff\xffg", b"[z"];
     const NUMBERS: [Partition; 4] = [0, 1, Partition::MAX, 7];
+    const RESERVED_ROW: usize = 3;
+    // A table's row belongs to one partition, so it ends with that partition's index. All have the reserved row.
+    let row_of = |index: u8, at: usize| [ROWS[at], &[if at == RESERVED_ROW { 0 } else { index }]].concat();
+    let rows = [0, 1, 2, 3].map(|index| [0, 1, 2, 3, 4].map(|at| row_of(index, at)));
+    let rows = &rows;
+    let is_second_layout = LAYOUT.get() == Layout::Two;
+    // The versions rise slowly. An overwrite takes the highest version so far, because it never replaces a newer one.
+    let highest = Cell::new(HIGH + 9);
     let (memory, mut rng) = (MemoryStore::new(), fastrand::Rng::with_seed(1));
     let (partitions, model) = (create(&store), create(&memory));
-    let version = |rng: &mut fastrand::Rng| if rng.u8(..20) == 0 { 0 } else { HIGH + rng.u64(..10) };
+    let version = |rng: &mut fastrand::Rng| if rng.u8(..20) == 0 { 0 } else { highest.get() - rng.u64(..10) };
     let any_step = |rng: &mut fastrand::Rng| {
-        let partition = NUMBERS[rng.usize(..4)];
+        let index = rng.usize(..4);
+        let partition = NUMBERS[index];
+        let rows = &rows[index];
         let now = header_of(model, partition).unwrap_or(header(0));
         let mut near = |below: u64| {
             let csn = (now.position.csn.0 + rng.u64(..3)).saturating_sub(below);
@@ -152,14 +236,23 @@ pub fn random_steps_match_the_model(store: impl Store) {
         };
         let (from, to) = (near(2), near(0));
         let values = [None, Some(&b""[..]), Some(b"\0"), Some(b"\xff\xff")];
-        let puts = (0..rng.u8(..8)).map(|_| put(ROWS[rng.usize(..5)], version(rng), values[rng.usize(..4)])).collect();
+        let puts = (0..rng.u8(..8)).map(|_| put(&rows[rng.usize(..5)], version(rng), values[rng.usize(..4)]));
+        let puts: Vec<_> = puts.collect();
+        let mut overwrites = Vec::new();
+        for (at, row) in rows.iter().enumerate().rev() {
+            let is_allowed = at != RESERVED_ROW && to > from && puts.iter().all(|put| put.row != &row[..]);
+            if is_second_layout && is_allowed && rng.bool() {
+                overwrites.push(put(row, highest.get(), values[rng.usize(..4)]));
+            }
+        }
         let reaches = [Reach::Only, Reach::Only, Reach::Hidden, Reach::Hidden, Reach::UpTo];
-        let removals = (0..rng.u8(..5)).map(|_| removal(ROWS[rng.usize(..5)], version(rng), reaches[rng.usize(..5)]));
+        let removals = (0..rng.u8(..5)).map(|_| removal(&rows[rng.usize(..5)], version(rng), reaches[rng.usize(..5)]));
         let removals = removals.collect();
         let timeline = if rng.u8(..10) == 0 { Timeline(now.timeline.0 ^ 1) } else { now.timeline };
-        Step { partition, timeline, from, to, puts, removals, bound: WritePointer(version(rng)) }
+        Step { partition, timeline, from, to, puts, overwrites, removals, bound: WritePointer(version(rng)) }
     };
     for round in 0..150 {
+        highest.set(HIGH + 9 + round / 5);
         let steps: Vec<_> = (0..rng.u8(1..6)).map(|_| any_step(&mut rng)).collect();
         assert_eq!(partitions.apply(&steps).unwrap(), model.apply(&steps).unwrap(), "{steps:?}");
         let partition = steps[0].partition;
@@ -181,14 +274,23 @@ pub fn random_steps_match_the_model(store: impl Store) {
                 "{steps:?}"
             );
         }
+        let scan = StoreScan {
+            start: [&b""[..], &rows[1][1][..]][rng.usize(..2)],
+            end: [&[0xff_u8][..], &rows[2][2][..]][rng.usize(..2)],
+            at_most: WritePointer(version(&mut rng)),
+            limits: PageLimits { rows: 2 * limits.rows, ..limits },
+            ..whole_scan(&NUMBERS[rng.usize(..2)..])
+        };
+        assert_eq!(newest_versions(partitions, scan), newest_versions(model, scan), "{scan:?}");
         let any_read = |_| {
-            let (row, end) = (ROWS[rng.usize(..5)].to_vec(), ROWS[rng.usize(..5)].to_vec());
+            let index = rng.usize(..4);
+            let (row, end) = (rows[index][rng.usize(..5)].clone(), rows[index][rng.usize(..5)].clone());
             let query = match rng.u8(..4) {
                 0 => Query::Header,
                 1 => Query::Range { start: row, end, at_most: WritePointer::MAX, limits, share: None },
                 _ => Query::Row { row, at_most: WritePointer(version(&mut rng)), limit: limits.versions },
             };
-            Read { partition: NUMBERS[rng.usize(..4)], query }
+            Read { partition: NUMBERS[index], query }
         };
         let reads: Vec<_> = (0..6).map(any_read).collect();
         let (found, mut expected) = (partitions.read(&reads).unwrap(), model.read(&reads).unwrap());
@@ -201,6 +303,14 @@ pub fn random_steps_match_the_model(store: impl Store) {
                 expected.versions.newest.truncate(found.versions.newest.len().max(1));
                 expected.versions.more = true;
             }
+            // In the second layout, a page of a range may end early too, and at a row of another partition.
+            if let (Query::Range { start, .. }, Some(next)) = (&read.query, &found.page.next)
+                && is_second_layout
+            {
+                assert!(next > start && expected.page.next.as_ref().is_none_or(|expected| next <= expected));
+                expected.page.rows.retain(|expected| expected.row < *next);
+                expected.page.next = Some(next.clone());
+            }
         }
         assert_eq!(found, expected, "{reads:?}");
     }
@@ -211,14 +321,17 @@ pub fn random_steps_match_the_model(store: impl Store) {
 fn creation_is_once_and_ends_direct_calls(store: impl Store) {
     let (partitions, start) = (store.partitions().unwrap(), Barrier::new(3));
     assert_eq!((partitions.manifest().unwrap(), header_of(partitions, 0)), (None, None));
+    assert_eq!(partitions.layout().unwrap(), None);
     assert_eq!(partitions.apply(&entry(1)).unwrap(), [None]);
     assert_eq!(partitions.confirm(&[0], 0, &|| Duration::ZERO).unwrap().headers, [None]);
+    let layout = LAYOUT.get();
     let create = |own: u8| {
         start.wait();
-        partitions.create(&[own, 0xff, b'\''], &[own.into()], header(own.into())).unwrap()
+        partitions.create(layout, &[own, 0xff, b'\''], &[own.into()], header(own.into())).unwrap()
     };
     let all = thread::scope(|scope| [0, 1, 2].map(|own| scope.spawn(move || create(own))).map(|it| it.join().unwrap()));
     assert!(all.iter().all(|manifest| partitions.manifest().unwrap().as_ref() == Some(manifest)));
+    assert_eq!(partitions.layout().unwrap(), Some(layout));
     for own in 0..3 {
         assert_eq!(header_of(partitions, own.into()), (own == all[0][0]).then(|| header(own.into())));
     }
@@ -236,7 +349,7 @@ fn creation_is_once_and_ends_direct_calls(store: impl Store) {
 fn creation_refuses_a_direct_store(store: impl Store) {
     store.put_and_flush(&[0xff; 9], WritePointer(1), b"").unwrap();
     let partitions = store.partitions().unwrap();
-    let error = partitions.create(b"manifest", &[0], header(0)).unwrap_err();
+    let error = partitions.create(LAYOUT.get(), b"manifest", &[0], header(0)).unwrap_err();
     assert!(error.is_direct() && error.is_definite(), "{error}");
     assert_eq!((partitions.manifest().unwrap(), header_of(partitions, 0)), (None, None));
     store.put(b"row", WritePointer(1), None).unwrap();
@@ -246,7 +359,7 @@ fn creation_and_first_put_exclude_each_other(store: impl Store) {
     let start = Barrier::new(2);
     let (written, created) = thread::scope(|scope| {
         let writer = scope.spawn(|| (start.wait(), store.put(b"row", WritePointer(1), None)).1);
-        let created = (start.wait(), store.partitions().unwrap().create(b"manifest", &[0], header(0))).1;
+        let created = (start.wait(), store.partitions().unwrap().create(LAYOUT.get(), b"manifest", &[0], header(0))).1;
         (writer.join().unwrap(), created)
     });
     match (written, created) {
@@ -270,6 +383,10 @@ fn pages_are_bounded_and_miss_no_version(store: impl Store) {
         let found = walk(partitions, 0, at_most, PageLimits { rows: 1024, versions: 16 });
         let found = found.iter().map(|(row, version, value)| put(row, *version, value.as_deref()));
         assert!(found.eq(puts.iter().copied().filter(|put| put.version <= at_most)));
+        let mut newest = Vec::from_iter(puts.iter().copied().filter(|put| put.version <= at_most));
+        newest.dedup_by_key(|put| put.row);
+        let found = newest_versions(partitions, StoreScan { at_most, bytes: 700_000, ..whole_scan(&PARTITIONS) });
+        assert!(found.iter().map(|(row, version, value)| put(row, *version, value.as_deref())).eq(newest));
     }
 }
 
@@ -290,14 +407,22 @@ fn hot_row_is_read_and_cleared_at_any_version(store: impl Store) {
 /// Each step replaces the only version of two rows. The appliers name the partitions in opposite orders.
 pub fn concurrent_appliers_keep_reads_atomic(store: impl Store) {
     const LAST: u64 = 100;
+    const ROWS: [[&[u8]; 2]; 2] = [[b"a", b"b"], [b"c", b"d"]];
     let partitions = create(&store);
+    let layout = LAYOUT.get();
+    let step_of = |partition: Partition, csn: u64| {
+        let [first, second] = ROWS[usize::from(partition)];
+        let puts = [first, second].map(|row| put(row, csn, Some(b"")));
+        let removals = [removal(first, csn, Reach::Hidden), removal(second, csn, Reach::Below)];
+        if layout == Layout::Two && csn.is_multiple_of(2) {
+            Step { partition, ..overwrite(csn - 1, csn, &puts) }
+        } else {
+            Step { partition, ..step(csn - 1, csn, &puts, &removals) }
+        }
+    };
     let apply = |order: [Partition; 2]| {
         for csn in 1..=LAST {
-            let (puts, removals) = (
-                [b"a", b"b"].map(|row| put(row, csn, Some(b""))),
-                [removal(b"a", csn, Reach::Hidden), removal(b"b", csn, Reach::Below)],
-            );
-            let steps = order.map(|partition| Step { partition, ..step(csn - 1, csn, &puts, &removals) });
+            let steps = order.map(|partition| step_of(partition, csn));
             assert!(partitions.apply(&steps).unwrap().iter().all(|after| after.unwrap().position >= position(csn)));
         }
     };
@@ -326,6 +451,15 @@ pub fn concurrent_appliers_keep_reads_atomic(store: impl Store) {
                     vec![csn; rows * usize::from(csn > 0)]
                 );
             }
+            let scanned = partitions.scan_partitions(&whole_scan(&[0, 1])).unwrap();
+            let mut expected = Vec::new();
+            for (header, rows) in scanned.headers.iter().zip(ROWS) {
+                let csn = header.unwrap().position.csn.0;
+                let is_in_page = |row: &&[u8]| scanned.page.next.as_deref().is_none_or(|next| *row < next);
+                expected.extend(rows.into_iter().filter(is_in_page).filter(|_| csn > 0).map(|row| (row, csn)));
+            }
+            let found = scanned.page.rows.iter().map(|found| (&found.row[..], found.versions.newest[0].pointer.0));
+            assert_eq!(Vec::from_iter(found), expected);
             thread::yield_now();
         }
     });

@@ -5,9 +5,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use seriatim_kv::store::partitions::{Layout, UpgradeStage};
 use seriatim_kv::{Durability, FjallStore, Store};
 
-use super::{create, entry, header, header_of, pointers};
+use super::{PARTITIONS, create, create_in, entry, header, header_of, pointers};
 
 fn open(directory: &Path) -> FjallStore {
     FjallStore::open(directory, Durability::Sync).unwrap()
@@ -25,7 +26,7 @@ fn crash_keeps_whole_steps_and_all_that_were_confirmed() {
     let parent = tempfile::tempdir().unwrap();
     let directory = parent.path().join("store");
     let store = open(&directory);
-    let partitions = create(&store);
+    let partitions = create_in(&store, Layout::Two);
     partitions.apply(&entry(1)).unwrap();
     assert_eq!(partitions.confirm(&[0], 0, &|| Duration::ZERO).unwrap().headers, [Some(header(1))]);
     let confirmed = journal_len(&directory);
@@ -58,6 +59,34 @@ fn earlier_releases_cannot_open_a_logged_store() {
     fs::write(directory.path().join("version"), b"FJL\x03").unwrap();
     drop(open(directory.path()));
     assert!(is_fenced());
+}
+
+/// The releases that know only the first layout verify the file `version` before they change anything. They accept
+/// fjall's own bytes there, and the bytes `SRTL`.
+#[test]
+fn file_version_follows_the_layout_and_the_upgrade() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("version");
+    let version = || fs::read(&file).unwrap();
+    create_in(&open(directory.path()), Layout::One).apply(&entry(1)).unwrap();
+    assert_eq!(version(), b"SRTL");
+    // As a crash leaves the file, just before the store is fenced.
+    fs::write(&file, b"SRT2").unwrap();
+    let store = open(directory.path());
+    assert_eq!(version(), b"SRTL");
+    store.partitions().unwrap().upgradable().unwrap().fence(&PARTITIONS).unwrap();
+    assert_eq!(version(), b"SRT2");
+    drop(store);
+    fs::write(&file, b"SRTL").unwrap();
+    let store = open(directory.path());
+    assert_eq!(version(), b"SRT2");
+    let upgrade = store.partitions().unwrap().upgradable().unwrap();
+    assert_eq!(upgrade.stage().unwrap(), UpgradeStage::Fenced);
+    assert_eq!(pointers(&*upgrade.side(Layout::One)), [1]);
+    upgrade.finish().unwrap();
+    drop(store);
+    assert_eq!(open(directory.path()).partitions().unwrap().layout().unwrap(), Some(Layout::Two));
+    assert_eq!(version(), b"SRT2");
 }
 
 /// fjall panics at a journal that is a directory, before it opens any keyspace.

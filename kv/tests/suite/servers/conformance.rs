@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 
 use seriatim_kit::wait_until;
+use seriatim_kv::store::partitions::Step;
 use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall, StoreCall};
 use seriatim_kv::{Durability, RedisStore, Store, StoreError};
 
@@ -53,7 +54,8 @@ impl Interceptor for Exclusive {
         forward: impl FnOnce() -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let mut hook = self.0.lock().unwrap();
-        hook(matches!(call, PartitionCall::Apply(steps) if steps.iter().any(|step| !step.puts.is_empty())));
+        let writes = |step: &Step<'_>| !step.puts.is_empty() || !step.overwrites.is_empty();
+        hook(matches!(call, PartitionCall::Apply(steps) if steps.iter().any(writes)));
         forward()
     }
 }
