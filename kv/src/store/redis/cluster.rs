@@ -369,9 +369,15 @@ impl Cluster {
                     let slot = calls[at].slot;
                     attempts.in_doubt |= request != Request::Read && code(&answer).is_none();
                     // If an earlier call for the same hash slot was redirected, this call is sent again behind it, so
-                    // that the calls for one slot keep their order.
-                    if let Some(earlier) = left[first..].iter().find(|earlier| calls[earlier.at].slot == slot) {
-                        left.push(Pending { at, asked: earlier.asked.clone() });
+                    // that the calls for one slot keep their order. Reads do not wait for a key that has migrated.
+                    let comes_first = |earlier: &&Pending| {
+                        calls[earlier.at].slot == slot && (request != Request::Read || earlier.asked.is_none())
+                    };
+                    if let Some(earlier) = left[first..].iter().find(comes_first) {
+                        // Only a call that was itself answered with `ASK` may go to the target of a migration. That
+                        // node would take a single key that has not arrived yet for a key that does not exist.
+                        let asked = earlier.asked.clone().filter(|_| code(&answer) == Some("ASK"));
+                        left.push(Pending { at, asked });
                         continue;
                     }
                     match self.redirect(&node, slot, &answer) {

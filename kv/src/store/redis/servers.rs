@@ -84,7 +84,7 @@ impl Servers {
         }
     }
 
-    /// Runs calls, in one round trip where possible, and fails if any call fails. Calls for the same hash slot run in
+    /// Runs calls, in one round trip where possible, and fails if any call fails. Calls for the same keys run in
     /// their order.
     pub fn run<T: FromRedisValue>(
         &self,
