@@ -10,8 +10,8 @@
 //!   rows      sorted set   every row, once                            for scans
 //!   v:<row>   sorted set   inverted version · tombstone flag · value  for reading a row, newest version first
 //! ```
-//! All scores are equal, so the members of a set sort by their bytes. `redis/partitions.rs` describes the keys of a
-//! logged database.
+//! All scores are equal, so the members of a set sort by their bytes. `redis/partitions.rs` and `redis/chunks.rs`
+//! describe the keys of a logged database, in the first and in the second layout.
 //!
 //! A call of a direct database starts in this file, and a call of a logged database in `partitions.rs`. Both build
 //! commands. `servers.rs` picks a connection to the right primary. `session.rs` asks in the same round trip whether the
@@ -25,7 +25,10 @@
 //! | `transport.rs`, `reply.rs` | connecting, TLS, logging in, and the Redis protocol |
 //! | `scan.rs` | scans of a direct database |
 //! | `keys.rs` | the key names and hash slots of a logged database |
-//! | `partitions.rs`, `partitions.lua`, `read.rs` | writing and reading the partitions of a logged database |
+//! | `manifest.rs` | the manifest of a logged database, and finding out which layout the store has |
+//! | `partitions.rs`, `partitions.lua`, `read.rs` | a logged database's calls, and their work in the first layout |
+//! | `chunks.rs`, `chunks/` | their work in the second layout, which cuts each partition into keys of a limited size |
+//! | `upgrade.rs` | upgrading a store from the first layout to the second |
 //! | `create.rs`, `convert.rs` | creating a logged database, in an empty store or from a direct database |
 //! | `confirm.rs`, `rounds.rs`, `replication.rs` | proving that a write is durable on the primary and its replicas |
 //! | `source.rs` | reading other programs' keys, for `seriatim tables import` |
@@ -35,11 +38,13 @@
 //! checks of certificates are shared with PostgreSQL, and belong to the parent folder.
 
 mod address;
+mod chunks;
 mod cluster;
 mod confirm;
 mod convert;
 mod create;
 mod keys;
+mod manifest;
 mod partitions;
 #[doc(hidden)]
 pub mod plain;
@@ -54,9 +59,10 @@ mod session;
 mod settings;
 mod source;
 mod transport;
+mod upgrade;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU8};
 use std::time::Instant;
 
 use arc_swap::ArcSwapOption;
@@ -65,13 +71,14 @@ use seriatim_core::WritePointer;
 
 use self::address::Address;
 pub(super) use self::address::is_scheme;
+use self::chunks::Chunks;
 use self::keys::Keys;
 use self::rounds::Round;
 use self::servers::Servers;
 #[doc(hidden)]
 pub use self::source::{Content, Field, PlainKey, plain_keys};
 use super::connections::{Request, put_in_chunks, remove_in_chunks};
-use super::partitions::{Partition, Partitions, StoreIsLogged};
+use super::partitions::{Layout, Partition, Partitions, StoreIsLogged};
 use super::{
     Durability, Location, Page, PageLimits, RequiredVersionMissing, RowVersion, Store, StoreError, Version, Versions,
     Write, scan_row,
@@ -117,10 +124,16 @@ pub struct RedisStore {
     unproved: ArcSwapOption<UnprovedWrite>,
     /// The message for [`Partitions::why_unconfirmed`]. Each wait for the replicas to have a write replaces it.
     why_unconfirmed: ArcSwapOption<String>,
+    /// The number of the store's [`Layout`], or 0 while the manifest has to be read for it. Relaxed ordering is enough,
+    /// because the number guards no other memory.
+    layout: AtomicU8,
+    /// What this process knows of the partitions in the second layout.
+    chunks: Chunks,
 }
 
 /// A write to the headers of some partitions, which the server may not have synced yet.
 struct UnprovedWrite {
+    layout: Layout,
     partitions: Vec<Partition>,
     round: Arc<Round>,
 }
@@ -156,7 +169,16 @@ impl RedisStore {
             denies_scripts: AtomicBool::new(false),
             unproved: ArcSwapOption::empty(),
             why_unconfirmed: ArcSwapOption::empty(),
+            layout: AtomicU8::new(0),
+            chunks: Chunks::new(chunks::WEIGHT_MAX),
         })
+    }
+
+    /// Sets the memory in bytes above which this process splits a key of a partition, so that a test can force splits
+    /// with few rows. Processes with different limits can share a store.
+    #[doc(hidden)]
+    pub fn with_chunk_bytes(self, bytes: usize) -> RedisStore {
+        RedisStore { chunks: Chunks::new(bytes), ..self }
     }
 
     fn keys(&self) -> &Keys {

@@ -1,21 +1,20 @@
 //! Finds out which stores this process can read, and whether a store needs repair.
 
-use seriatim_core::{CommitNumber, StoreName, WritePointer};
+use seriatim_core::{CommitNumber, StoreName};
 
 use super::{Driver, Process};
 use crate::error::Error;
-use crate::identity::{Mismatch, records};
+use crate::identity::Mismatch;
 use crate::logged::Io;
 use crate::read::ready;
+use crate::store::RESERVED;
 use crate::store::partitions::{Answer, Partition, Query, Read};
-
-/// The tag of a reserved row that is never written. A light probe reads this row for the header that comes with it.
-const ABSENT_TAG: u8 = b'?';
 
 /// How much of a store a probe reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Depth {
-    /// One row of one partition, which is one command on Redis. Consecutive turns read different partitions.
+    /// An empty range of one partition, for the header that comes with it. That is one command on Redis.
+    /// Consecutive turns read different partitions.
     Light { turn: usize },
     /// The headers of all partitions. Redis then also checks that it is a primary, and has all keys of each partition.
     Thorough,
@@ -25,7 +24,7 @@ impl Depth {
     fn reads(self, partitions: &[Partition]) -> Vec<Read> {
         match self {
             Depth::Light { turn } => {
-                let query = Query::Row { row: records::row(ABSENT_TAG, &[]), at_most: WritePointer::MAX, limit: 1 };
+                let query = Query::first_row_in(RESERVED.to_vec()..RESERVED.to_vec());
                 vec![Read { partition: partitions[turn % partitions.len()], query }]
             }
             Depth::Thorough => partitions.iter().map(|&partition| Read { partition, query: Query::Header }).collect(),

@@ -23,7 +23,7 @@ use super::{CHUNK_LEN, ROWS, RedisStore, member, range_of, scan};
 use crate::store::connections::{Request, put_in_chunks};
 use crate::store::partitions::convertible::action::{DROP_ASIDE, PUT_ASIDE, PUT_BACK, SCAN_ASIDE, SET_ASIDE};
 use crate::store::partitions::convertible::{Convertible, INSPECT, Markers, Room, Size};
-use crate::store::partitions::{Header, Partition, Partitions, StoreIsLogged};
+use crate::store::partitions::{Header, Layout, Partition, Partitions, StoreIsLogged};
 use crate::store::{Page, PageLimits, RESERVED, StoreError, Write};
 
 /// The key under which the index of the direct rows is kept during a conversion.
@@ -157,17 +157,20 @@ impl Convertible for RedisStore {
             redis.call('RENAMENX', '{ASIDE}', KEYS[1]) \
             return redis.error_reply(type(made) == 'table' and made.err or tostring(made))"
         );
-        self.ask_aside(SET_ASIDE, Request::Put(Instant::now()), &make(self, &script, manifest, partitions, header))
+        let make = make(self, &script, Layout::One, manifest, partitions, header);
+        self.ask_aside(SET_ASIDE, Request::Put(Instant::now()), &make)
     }
 
     fn put_back(&self, partitions: &[Partition], header: Header) -> Result<(), StoreError> {
         let mut script = cmd("EVAL");
         script.arg(PUT_BACK_SCRIPT).arg(2 + 3 * partitions.len()).arg(ROWS).arg(ASIDE);
         for partition in partitions {
-            self.keys().add_all(&mut script, *partition);
+            self.keys().add_all(&mut script, Layout::One, *partition);
         }
         script.arg(header.encode());
-        self.ask_aside(PUT_BACK, Request::Remove, &script)
+        let result = self.ask_aside(PUT_BACK, Request::Remove, &script);
+        self.forget_layout();
+        result
     }
 
     fn scan_aside(

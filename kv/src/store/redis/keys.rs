@@ -9,11 +9,16 @@
 use redis::Cmd;
 
 use super::ROWS;
-use crate::store::partitions::Partition;
+use crate::store::partitions::{Layout, Partition};
 
 const PREFIX_DEFAULT: &str = "seriatim:";
-/// The last parts of the names of a partition's three keys.
-const NAMES: [&str; 3] = ["newest", "older", "index"];
+/// The last parts of the names of a partition's three keys in the first layout.
+const FIRST_NAMES: [&str; 3] = ["newest", "older", "index"];
+/// The last parts of the names of the keys that every partition has in the second layout. Further chunks have other
+/// numbers behind the dot.
+const SECOND_NAMES: [&str; 4] = [HEAD, "older.0", "index.0", "newest.0"];
+/// The last part of the name of the key with a partition's header in the second layout.
+pub(super) const HEAD: &str = "head";
 /// The number of hash slots in a Redis Cluster.
 pub(super) const SLOTS: usize = 16384;
 /// The hash slots of a cluster are divided into this many equal ranges, and [`TAGS`] has one hash tag for each range.
@@ -74,6 +79,13 @@ fn tag_of(partition: Partition) -> Tag {
     TAGS[usize::from(partition.wrapping_mul(40_183).wrapping_add(63_488)) / (65_536 / RANGES)]
 }
 
+fn names_in(layout: Layout) -> &'static [&'static str] {
+    match layout {
+        Layout::One => &FIRST_NAMES,
+        Layout::Two => &SECOND_NAMES,
+    }
+}
+
 /// Builds the names of the keys of one logged store.
 #[derive(Clone)]
 pub(super) struct Keys {
@@ -104,7 +116,12 @@ impl Keys {
         }
         let (prefix, rest) = str::from_utf8(key).ok()?.split_once('{')?;
         let is_of_partition = rest.split_once("}:").is_some_and(|(tag, name)| {
-            tag.parse::<u16>().is_ok() && NAMES.contains(&name.rsplit(':').next().unwrap_or(name))
+            let name = name.rsplit(':').next().unwrap_or(name);
+            let is_known = match name.split_once('.') {
+                Some((kind, chunk)) => FIRST_NAMES.contains(&kind) && chunk.parse::<u32>().is_ok(),
+                None => name == HEAD || FIRST_NAMES.contains(&name),
+            };
+            tag.parse::<u16>().is_ok() && is_known
         });
         (is_of_partition || rest == "manifest}").then_some(prefix)
     }
@@ -128,12 +145,26 @@ impl Keys {
         tag_of(partition).slot
     }
 
-    /// Adds the three keys of a partition to a command.
-    pub fn add_all<'c>(&self, command: &'c mut Cmd, partition: Partition) -> &'c mut Cmd {
-        NAMES.into_iter().fold(command, |command, name| self.add(command, partition, name))
+    /// The number of keys that [`Keys::add_all`] adds.
+    pub fn count(layout: Layout) -> usize {
+        names_in(layout).len()
     }
 
-    /// Adds one key of a partition to a command. `name` is one of [`NAMES`].
+    /// Adds the keys of an empty partition to a command. The first of them holds the header.
+    pub fn add_all<'c>(&self, command: &'c mut Cmd, layout: Layout, partition: Partition) -> &'c mut Cmd {
+        names_in(layout).iter().fold(command, |command, name| self.add(command, partition, name))
+    }
+
+    /// The number of keys that [`Keys::add_both`] adds.
+    pub const COUNT_OF_BOTH: usize = FIRST_NAMES.len() + SECOND_NAMES.len();
+
+    /// Adds the keys that an empty partition has in `layout`, and then those that it has in the other layout.
+    pub fn add_both<'c>(&self, command: &'c mut Cmd, layout: Layout, partition: Partition) -> &'c mut Cmd {
+        let other = if layout == Layout::One { Layout::Two } else { Layout::One };
+        self.add_all(self.add_all(command, layout, partition), other, partition)
+    }
+
+    /// Adds one key of a partition to a command. `name` is the last part of the key.
     pub fn add<'c>(&self, command: &'c mut Cmd, partition: Partition, name: &str) -> &'c mut Cmd {
         let prefix = &self.prefix;
         match self.is_cluster.then(|| tag_of(partition).number) {
@@ -149,6 +180,17 @@ impl Keys {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn keys_of_both_layouts_are_recognised() {
+        let prefix_of = |key: &'static str| Keys::new(None, false).prefix_of(key.as_bytes());
+        for key in ["a{3}:newest", "a{3}:head", "a{3}:older.0", "a{10007}:3:index.4294967295"] {
+            assert_eq!(prefix_of(key), Some("a"), "{key}");
+        }
+        for key in ["a{3}:head.1", "a{3}:index.html", "a{x}:head"] {
+            assert_eq!(prefix_of(key), None, "{key}");
+        }
+    }
 
     #[test]
     fn partitions_spread_evenly_over_equal_ranges_of_slots() {

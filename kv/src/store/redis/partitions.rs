@@ -1,14 +1,12 @@
-//! The partitions of a logged database in Redis. `keys.rs` builds the full names of these keys:
+//! The partitions of a logged database in Redis. Each call goes to the code of the store's layout (`manifest.rs` finds
+//! out which that is). `chunks.rs` describes the second layout. The first layout has these keys for each partition,
+//! whose full names `keys.rs` builds:
 //!
 //! ```text
-//!   once for the store:
-//!     manifest   hash         the description of the database
-//!   for each partition:
-//!     newest     hash         row → its newest version; "" → the header; FF → the mark
-//!     older      sorted set   row · version, for all other versions; the mark
-//!     index      sorted set   every row, for scans; the mark
+//!   newest     hash         row → its newest version; "" → the header; FF → the mark
+//!   older      sorted set   row · version, for all other versions; the mark
+//!   index      sorted set   every row, for scans; the mark
 //! ```
-//! Where a direct database is possible, the manifest has the key `rows`, and its type makes direct calls fail.
 //!
 //! A version is encoded as in a direct store: the inverted write pointer, a tombstone flag and the value. Most rows
 //! have only one version, and cost one field in `newest` and one member in `index`. Access to further versions takes
@@ -29,53 +27,113 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::Instant;
 
-use redis::{Cmd, RedisWrite, Value, cmd};
+use redis::{Cmd, RedisWrite, Value};
 
-use super::create::{self, MANIFEST};
 use super::read::{self, header};
 use super::rounds::{Plan, Proof, Round};
-use super::session::{Call, Checks, Session, is_fenced, probe};
-use super::{RedisStore, TOMBSTONE, UnprovedWrite, VALUE, place};
+use super::session::{Call, Script};
+use super::{RedisStore, TOMBSTONE, UnprovedWrite, VALUE, chunks, create, place};
 use crate::store::connections::Request;
 use crate::store::partitions::convertible::Convertible;
 use crate::store::partitions::{
-    APPLY, AddressSource, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Query, READ, REPLACE,
-    Reach, Read, Step, Wait, check_steps,
+    ADD, APPLY, AddressSource, Answer, CONFIRM, CREATE, Confirmation, Header, Layout, Partition, Partitions, Query,
+    READ, REPLACE, Reach, Read, Scanned, Step, StoreScan, Upgradable, Wait, check_overwrites, check_steps,
+    scan_each_partition,
 };
 use crate::store::{Store, StoreError};
 
 /// Appended to a row, these bytes sort behind all versions of the row. Appended to a row and an inverted write pointer,
 /// the first byte alone sorts behind that version. `partitions.lua` calls the two suffixes `END` and `AFTER`.
-const END: [u8; 9] = [0xff; 9];
+pub(super) const END: [u8; 9] = [0xff; 9];
 
 impl RedisStore {
+    pub(super) fn add_in(
+        &self,
+        layout: Layout,
+        partition: Partition,
+        header: Header,
+    ) -> Result<Option<Header>, StoreError> {
+        create::add(self, layout, partition, header)?;
+        Ok(self.read_in(layout, &[Read { partition, query: Query::Header }])?.remove(0).header)
+    }
+
+    pub(super) fn read_in(&self, layout: Layout, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
+        match layout {
+            Layout::One => read::read(self, reads, header),
+            Layout::Two => chunks::read(self, reads),
+        }
+    }
+
+    pub(super) fn apply_in(&self, layout: Layout, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
+        check_steps(steps, Self::ROW_BYTES_MAX)?;
+        check_overwrites(steps, layout)?;
+        if layout == Layout::Two {
+            return chunks::apply(self, steps);
+        }
+        let calls: Vec<_> = steps.iter().map(|step| self.step(step)).collect();
+        headers(&self.servers.run(APPLY, Request::Remove, &calls)?)
+    }
+
+    pub(super) fn replace_header_in(
+        &self,
+        layout: Layout,
+        partition: Partition,
+        old: Header,
+        new: Header,
+    ) -> Result<Option<Header>, StoreError> {
+        let is_damaged = self.damaged(layout, &[partition]).map_err(|error| match error {
+            StoreError::Doubtful { source, .. } => StoreError::Refused { action: REPLACE, source },
+            other => other,
+        })?;
+        if is_damaged[0] {
+            return Ok(None);
+        }
+        let calls = [self.replacement(layout, partition, &old.encode(), &new.encode())];
+        Ok(headers(&self.servers.run(REPLACE, Request::Put(Instant::now()), &calls)?)?.remove(0))
+    }
+
     /// Rewrites the headers of the partitions unchanged, and waits until that write is durable. On a server that syncs
     /// only once a second, the proof takes a second write. That write is returned too, so that the next such proof can
     /// start from it (see [`Proof::next`]).
-    fn confirm_by(
+    pub(super) fn confirm_in(
         &self,
+        layout: Layout,
         partitions: &[Partition],
         plan: Plan<'_>,
     ) -> Result<(Confirmation, Option<Arc<Round>>), StoreError> {
-        let calls: Vec<_> = partitions.iter().map(|partition| self.replacement(*partition, &[], &[])).collect();
+        let calls: Vec<_> = partitions.iter().map(|partition| self.replacement(layout, *partition, &[], &[])).collect();
         let Proof { replies, counts, next } = self.servers.confirm(CONFIRM, &calls, plan)?;
         self.why_unconfirmed.store(counts.why.map(Arc::new));
-        let headers = headers(&replies)?;
+        let checked = headers(&replies)?.into_iter().zip(self.damaged(layout, partitions)?);
+        let headers = checked.map(|(header, is_damaged)| header.filter(|_| !is_damaged)).collect();
         Ok((Confirmation { headers, replicas: counts.replicas, confirmed: counts.confirmed }, next))
+    }
+
+    /// For each partition, whether it has lost a key that [`RedisStore::replacement`] does not look at. In the second
+    /// layout that call names only the key with the header, so that no split of a chunk can make it fail.
+    fn damaged(&self, layout: Layout, partitions: &[Partition]) -> Result<Vec<bool>, StoreError> {
+        if layout == Layout::One {
+            return Ok(vec![false; partitions.len()]);
+        }
+        let reads: Vec<_> = partitions.iter().map(|&partition| Read { partition, query: Query::Header }).collect();
+        Ok(chunks::read(self, &reads)?.iter().map(|answer| answer.header.is_none()).collect())
     }
 
     /// Builds a call of `partitions.lua` for one partition. `operation` is `read`, `step` or `replace`, and the closure
     /// `arguments` appends the arguments of that operation.
     pub(super) fn script(&self, partition: Partition, operation: &str, arguments: impl FnOnce(&mut Cmd)) -> Call {
         let mut command = Cmd::with_capacity(16, 256);
-        self.keys().add_all(command.arg(3), partition).arg(operation);
+        self.keys().add_all(command.arg(3), Layout::One, partition).arg(operation);
         arguments(&mut command);
-        Call::script(self.keys().slot(partition), command)
+        Call::script(Script::Whole, self.keys().slot(partition), command)
     }
 
     /// Builds the call that replaces a partition's header with `new` if the header equals `old`. Otherwise the call
     /// writes the header back unchanged, so that a caller that checks durability always has a write to wait for.
-    fn replacement(&self, partition: Partition, old: &[u8], new: &[u8]) -> Call {
+    fn replacement(&self, layout: Layout, partition: Partition, old: &[u8], new: &[u8]) -> Call {
+        if layout == Layout::Two {
+            return chunks::replacement(self, partition, old, new);
+        }
         self.script(partition, "replace", |command| {
             command.arg(old).arg(new);
         })
@@ -114,7 +172,7 @@ impl RedisStore {
 }
 
 /// Adds the concatenation of `parts` to a command as one argument, without a temporary buffer.
-fn add_joined(command: &mut Cmd, parts: &[&[u8]]) {
+pub(super) fn add_joined(command: &mut Cmd, parts: &[&[u8]]) {
     let mut argument = command.writer_for_next_arg();
     for part in parts {
         argument.write_all(part).expect("it writes to memory");
@@ -125,25 +183,13 @@ fn headers(replies: &[Vec<Value>]) -> Result<Vec<Option<Header>>, StoreError> {
     replies.iter().map(|reply| header(reply)).collect()
 }
 
+fn has_all_headers(confirmation: &Confirmation) -> bool {
+    !confirmation.headers.contains(&None)
+}
+
 impl Partitions for RedisStore {
-    /// First tests with a command of a direct database whether the store is logged at all. The Redis user of a direct
-    /// database may lack the right to run `HGET`, which reads the manifest.
     fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        let is_direct_or_empty = |session: &mut Session| {
-            let replies = session.exchange(Request::Read, Checks::Role, &[probe()])?;
-            if is_fenced(&replies[0]) {
-                return Ok(false);
-            }
-            Session::answers::<Value>(Request::Read, replies)?;
-            Ok(true)
-        };
-        if let Some(direct) = self.servers.direct()
-            && direct.ask(READ, Request::Read, is_direct_or_empty)?
-        {
-            return Ok(None);
-        }
-        let get = cmd("HGET").arg(self.keys().manifest()).arg(MANIFEST).clone();
-        Ok(self.servers.run(READ, Request::Read, &[Call::command(self.keys().manifest_slot(), get)])?.remove(0))
+        Ok(self.read_manifest()?.map(|stored| stored.manifest))
     }
 
     fn check_creation(&self) -> Result<String, StoreError> {
@@ -151,23 +197,49 @@ impl Partitions for RedisStore {
         Ok(format!("{}/{database}/{}", self.servers.check(CREATE)?, self.keys().own_prefix()))
     }
 
-    fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError> {
-        create::create(self, manifest, partitions, header)
+    fn create(
+        &self,
+        layout: Layout,
+        manifest: &[u8],
+        partitions: &[Partition],
+        header: Header,
+    ) -> Result<Vec<u8>, StoreError> {
+        create::create(self, layout, manifest, partitions, header)
+    }
+
+    fn layout(&self) -> Result<Option<Layout>, StoreError> {
+        self.known_layout(READ)
     }
 
     fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
-        create::add(self, partition, header)?;
-        Ok(self.read(&[Read { partition, query: Query::Header }])?.remove(0).header)
+        // This call would succeed in an outdated layout too, so it does not trust the layout that the store remembers.
+        self.forget_layout();
+        self.add_in(self.known_layout(ADD)?.unwrap_or(Layout::One), partition, header)
     }
 
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
-        read::read(self, reads)
+        if reads.iter().any(|read| read.query == Query::Header) {
+            self.servers.look_again();
+        }
+        let is_complete = |answers: &Vec<Answer>| answers.iter().all(|answer| answer.header.is_some());
+        self.in_layout(READ, is_complete, |layout| self.read_in(layout, reads))
+    }
+
+    fn scan_partitions(&self, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
+        let is_complete = |scanned: &Scanned| !scanned.headers.contains(&None);
+        self.in_layout(READ, is_complete, |layout| match layout {
+            Layout::One => scan_each_partition(scan, |reads| self.read_in(layout, reads)),
+            Layout::Two => chunks::scan(self, scan),
+        })
     }
 
     fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
-        check_steps(steps, Self::ROW_BYTES_MAX)?;
-        let calls: Vec<_> = steps.iter().map(|step| self.step(step)).collect();
-        headers(&self.servers.run(APPLY, Request::Remove, &calls)?)
+        // Only the second layout takes overwrites, so their sender may know of an upgrade that this store has missed.
+        if steps.iter().any(|step| !step.overwrites.is_empty()) && self.known_layout(APPLY)? == Some(Layout::One) {
+            self.forget_layout();
+        }
+        let is_complete = |headers: &Vec<Option<Header>>| !headers.contains(&None);
+        self.in_layout(APPLY, is_complete, |layout| self.apply_in(layout, steps))
     }
 
     fn follow_login(&self, source: AddressSource) {
@@ -176,6 +248,7 @@ impl Partitions for RedisStore {
 
     fn reconnect(&self) {
         self.servers.reconnect();
+        self.forget_layout();
     }
 
     fn is_remote(&self) -> bool {
@@ -183,12 +256,13 @@ impl Partitions for RedisStore {
     }
 
     fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError> {
-        let calls = [self.replacement(partition, &old.encode(), &new.encode())];
-        Ok(headers(&self.servers.run(REPLACE, Request::Put(Instant::now()), &calls)?)?.remove(0))
+        self.in_layout(REPLACE, Option::is_some, |layout| self.replace_header_in(layout, partition, old, new))
     }
 
     fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Wait<'_>) -> Result<Confirmation, StoreError> {
-        self.confirm_by(partitions, Plan::fresh(replicas, wait)).map(|(confirmation, _)| confirmation)
+        self.in_layout(CONFIRM, has_all_headers, |layout| {
+            Ok(self.confirm_in(layout, partitions, Plan::fresh(replicas, wait))?.0)
+        })
     }
 
     fn confirm_routinely(
@@ -198,11 +272,16 @@ impl Partitions for RedisStore {
         wait: Wait<'_>,
         is_closing: &dyn Fn() -> bool,
     ) -> Result<Confirmation, StoreError> {
-        let last_write = self.unproved.swap(None).filter(|last| last.partitions == partitions);
-        let earlier = last_write.map(|last| Arc::clone(&last.round));
-        let (confirmation, next) = self.confirm_by(partitions, Plan { replicas, wait, earlier, is_closing })?;
-        self.unproved.store(next.map(|round| Arc::new(UnprovedWrite { partitions: partitions.to_vec(), round })));
-        Ok(confirmation)
+        self.in_layout(CONFIRM, has_all_headers, |layout| {
+            let last_write =
+                self.unproved.swap(None).filter(|last| last.layout == layout && last.partitions == partitions);
+            let earlier = last_write.map(|last| Arc::clone(&last.round));
+            let (confirmation, next) =
+                self.confirm_in(layout, partitions, Plan { replicas, wait, earlier, is_closing })?;
+            let unproved = next.map(|round| UnprovedWrite { layout, partitions: partitions.to_vec(), round });
+            self.unproved.store(unproved.map(Arc::new));
+            Ok(confirmation)
+        })
     }
 
     fn why_unconfirmed(&self) -> Option<String> {
@@ -219,5 +298,9 @@ impl Partitions for RedisStore {
 
     fn convertible(&self) -> Option<&dyn Convertible> {
         self.keys().has_rows().then_some(self)
+    }
+
+    fn upgradable(&self) -> Option<&dyn Upgradable> {
+        Some(self)
     }
 }

@@ -1,4 +1,4 @@
-//! Reads rows from the partitions of a logged database in Redis.
+//! Reads rows from the partitions of a logged database in Redis, in the first layout.
 //!
 //! Most reads want the newest version of a row. One `HMGET` on the partition's hash `newest` gets the newest versions
 //! of several rows together with the header, at a fraction of a script's cost. The rows in that hash always match the
@@ -9,6 +9,7 @@
 use redis::{Cmd, Value};
 
 use super::session::Call;
+use super::upgrade::{FENCE, upgrading};
 use super::{RedisStore, place, scan, version_of};
 use crate::store::connections::Request;
 use crate::store::partitions::{Answer, Header, Query, READ, Read, row_page};
@@ -16,7 +17,7 @@ use crate::store::{Budget, StoreError, VERSIONS_FIRST, Versions};
 
 /// The maximum number of rows in a page, and of versions of one row. The limit keeps a script short, because Redis
 /// serves no other client while a script runs.
-const PAGE_LEN_MAX: usize = 4096;
+pub(super) const PAGE_LEN_MAX: usize = 4096;
 
 /// A read that has no answer yet.
 #[derive(Clone, Copy)]
@@ -28,12 +29,13 @@ struct Pending {
 }
 
 /// Answers the reads in one round trip. If the newest version of a row turns out to be too new for its reader, a second
-/// round trip reads that row's older versions.
-pub(super) fn read(store: &RedisStore, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
-    if reads.iter().any(|read| read.query == Query::Header) {
-        store.servers.look_again();
-    }
-    let wants_newest = |read: &Read| matches!(read.query, Query::Row { limit, .. } if limit <= VERSIONS_FIRST);
+/// round trip reads that row's older versions. `decode_header` is [`header`] or [`header_behind_fence`].
+pub(super) fn read(
+    store: &RedisStore,
+    reads: &[Read],
+    decode_header: fn(&[Value]) -> Result<Option<Header>, StoreError>,
+) -> Result<Vec<Answer>, StoreError> {
+    let wants_newest = |read: &Read| wants_newest(&read.query) || is_empty_range(&read.query);
     let mut left: Vec<_> =
         reads.iter().enumerate().map(|(at, read)| Pending { at, is_newest_only: wants_newest(read) }).collect();
     let mut answers = vec![Answer::default(); reads.len()];
@@ -45,13 +47,13 @@ pub(super) fn read(store: &RedisStore, reads: &[Read]) -> Result<Vec<Answer>, St
         let mut too_new = Vec::new();
         for (group, reply) in groups().zip(store.servers.run(READ, Request::Read, &calls)?) {
             let Value::Array(reply) = reply else { return Err(corrupt()) };
-            let Some(header) = header(&reply)? else { continue };
+            let Some(header) = decode_header(&reply)? else { continue };
             // After the header, the reply has one part for each query that asks for rows.
             let mut parts = reply.into_iter().skip(1);
             for &Pending { at, is_newest_only } in group {
                 answers[at].header = Some(header);
                 let query = &reads[at].query;
-                if *query == Query::Header {
+                if *query == Query::Header || is_empty_range(query) {
                     continue;
                 }
                 match (query, parts.next()) {
@@ -77,6 +79,16 @@ pub(super) fn read(store: &RedisStore, reads: &[Read]) -> Result<Vec<Answer>, St
     Ok(answers)
 }
 
+/// Whether the newest version of a row is enough for this query, unless that version is too new.
+pub(super) fn wants_newest(query: &Query) -> bool {
+    matches!(query, Query::Row { limit, .. } if *limit <= VERSIONS_FIRST)
+}
+
+/// Whether the query is for a range that can have no rows. Its answer takes one plain command, which reads the header.
+pub(super) fn is_empty_range(query: &Query) -> bool {
+    matches!(query, Query::Range { start, end, .. } if start >= end)
+}
+
 /// Builds the one command that answers a group of reads. All reads of the group are from the same partition, and either
 /// all use `HMGET` or all use the script.
 fn call(store: &RedisStore, reads: &[Read], group: &[Pending]) -> Call {
@@ -100,21 +112,31 @@ fn call(store: &RedisStore, reads: &[Read], group: &[Pending]) -> Call {
     Call::on_any_copy(store.keys().slot(partition), command)
 }
 
-fn corrupt() -> StoreError {
+pub(super) fn corrupt() -> StoreError {
     StoreError::Corrupt { what: "partition", bytes: Vec::new() }
 }
 
 /// Decodes the header with which each reply about a partition starts. Returns `None` if the partition is missing.
+/// Fails if an upgrade has fenced the partition.
 pub(super) fn header(reply: &[Value]) -> Result<Option<Header>, StoreError> {
     match reply.first() {
         None | Some(Value::Nil) => Ok(None),
+        Some(Value::BulkString(bytes)) if bytes.starts_with(FENCE) => Err(upgrading(READ)),
         Some(Value::BulkString(bytes)) => Header::decode(bytes).map(Some),
         Some(_) => Err(corrupt()),
     }
 }
 
+/// Like [`header`], but for a fenced partition it returns the header that the partition had at the fence.
+pub(super) fn header_behind_fence(reply: &[Value]) -> Result<Option<Header>, StoreError> {
+    match reply.first() {
+        Some(Value::BulkString(bytes)) => Header::decode(bytes.strip_prefix(FENCE).unwrap_or(bytes)).map(Some),
+        _ => header(reply),
+    }
+}
+
 /// Adds the seven arguments that the function `read` in `partitions.lua` takes for one query.
-fn add_query(command: &mut Cmd, query: &Query) {
+pub(super) fn add_query(command: &mut Cmd, query: &Query) {
     let (at_most, rows, versions, budget) = match query {
         Query::Header => return,
         Query::Row { row, at_most, limit } => {

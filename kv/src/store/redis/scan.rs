@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering;
 use redis::{Cmd, RedisError, Value, cmd, pipe};
 use seriatim_core::WritePointer;
 
-use super::{ROWS, RedisStore, newest, place, versions_of};
+use super::{ROWS, RedisStore, newest, place, version_of, versions_of};
 use crate::store::connections::Request;
-use crate::store::{PAGE_BYTES_MAX, Page, PageLimits, Row, StoreError, Versions};
+use crate::store::{PAGE_BYTES_MAX, Page, PageLimits, Row, StoreError, Version, Versions};
 
 const ACTION: &str = "scan rows";
 
@@ -91,6 +91,14 @@ pub(super) fn page(
 
 /// Decodes a page in the format that [`SCAN`] describes. `partitions.lua` returns its pages in the same format.
 pub(super) fn decode(reply: Vec<Value>) -> Result<Page, StoreError> {
+    decode_with(reply, version_of)
+}
+
+/// Like [`decode`], for versions that `decode_version` understands.
+pub(super) fn decode_with(
+    reply: Vec<Value>,
+    decode_version: impl Fn(Vec<u8>) -> Result<Version, StoreError>,
+) -> Result<Page, StoreError> {
     let corrupt = || StoreError::Corrupt { what: "page", bytes: Vec::new() };
     let bytes = |value| if let Value::BulkString(bytes) = value { Ok(bytes) } else { Err(corrupt()) };
     let mut reply = reply.into_iter();
@@ -98,11 +106,9 @@ pub(super) fn decode(reply: Vec<Value>) -> Result<Page, StoreError> {
     let mut rows = Vec::new();
     while let Some(row) = reply.next() {
         let Some(Value::Int(count)) = reply.next() else { return Err(corrupt()) };
-        let members = reply.by_ref().take(count.unsigned_abs() as usize).map(bytes).collect::<Result<_, _>>()?;
-        rows.push(Row {
-            row: bytes(row)?,
-            versions: Versions { more: count < 0, ..versions_of(members, usize::MAX)? },
-        });
+        let members = reply.by_ref().take(count.unsigned_abs() as usize);
+        let newest = members.map(|member| decode_version(bytes(member)?)).collect::<Result<_, _>>()?;
+        rows.push(Row { row: bytes(row)?, versions: Versions { newest, more: count < 0 } });
     }
     Ok(Page { rows, next })
 }

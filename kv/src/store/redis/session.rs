@@ -23,7 +23,6 @@ use crate::store::partitions::StoreIsLogged;
 /// The number of idle connections to one server that a store keeps open indefinitely. It is low because the small plans
 /// of hosting providers allow only 20 connections in all.
 pub(super) const SPARE_MAX: usize = 8;
-const SCRIPT: &str = include_str!("partitions.lua");
 /// Error codes that only a cluster sends.
 const CLUSTER: [&str; 5] = ["CROSSSLOT", "MOVED", "ASK", "CLUSTERDOWN", "TRYAGAIN"];
 /// The error codes, apart from those of a cluster, that prove that a command had no effect. The server sends them
@@ -41,7 +40,31 @@ const ANY_SCRIPT: ScriptCommands = ScriptCommands { by_digest: "EVALSHA", by_tex
 /// The commands for a script that only reads. They need no right to write, and exist from Redis 7 on.
 const READING_SCRIPT: ScriptCommands = ScriptCommands { by_digest: "EVALSHA_RO", by_text: "EVAL_RO" };
 
-/// How a request names the script of a logged store.
+/// A script that is run so often that calls name it by its digest.
+#[derive(Clone, Copy)]
+pub(super) enum Script {
+    /// All operations on a partition of the first layout.
+    Whole,
+    ReadChunks,
+    StepChunks,
+    ShiftChunks,
+}
+
+impl Script {
+    /// The text of each script, in the order of the variants.
+    const TEXTS: [&str; 4] = [
+        include_str!("partitions.lua"),
+        concat!(include_str!("chunks/head.lua"), include_str!("chunks/read.lua")),
+        concat!(include_str!("chunks/head.lua"), include_str!("chunks/change.lua"), include_str!("chunks/step.lua")),
+        concat!(include_str!("chunks/head.lua"), include_str!("chunks/change.lua"), include_str!("chunks/shift.lua")),
+    ];
+
+    fn text(self) -> &'static str {
+        Script::TEXTS[self as usize]
+    }
+}
+
+/// How a request names a script of a logged store.
 #[derive(Clone, Copy)]
 enum ScriptBy {
     Digest,
@@ -83,19 +106,19 @@ pub(super) struct IsCluster;
 pub(super) struct Call {
     pub slot: u16,
     command: Cmd,
-    is_script: bool,
+    script: Option<Script>,
     needs_primary: bool,
 }
 
 impl Call {
     pub fn command(slot: u16, command: Cmd) -> Call {
-        Call { slot, command, is_script: false, needs_primary: true }
+        Call { slot, command, script: None, needs_primary: true }
     }
 
-    /// A call that runs `partitions.lua`. `arguments` starts with the number of keys. The session puts the command's
+    /// A call that runs `script`. `arguments` starts with the number of keys. The session puts the command's
     /// name and the script's digest before the arguments.
-    pub fn script(slot: u16, arguments: Cmd) -> Call {
-        Call { is_script: true, ..Call::command(slot, arguments) }
+    pub fn script(script: Script, slot: u16, arguments: Cmd) -> Call {
+        Call { script: Some(script), ..Call::command(slot, arguments) }
     }
 
     /// A read whose answer is right even if the server has become a replica, so that the server's role need not be
@@ -144,9 +167,9 @@ pub(super) struct Session {
     /// Whether the server has the command `WAITAOF` and allows it. `None` until [`Session::has_waitaof`] first asks the
     /// server.
     has_waitaof: Option<bool>,
-    /// The SHA-1 digest of `partitions.lua`, by which calls name the script. The server computes the digest before this
-    /// connection first runs the script.
-    digest: Option<String>,
+    /// The SHA-1 digest of each [`Script`], by which calls name the script. It is empty until this connection first
+    /// runs the script, and has the server compute it.
+    digests: [String; Script::TEXTS.len()],
     /// Whether reads run the script with `EVALSHA_RO`. This is set once the server has denied `EVALSHA`, which needs
     /// the right to write the keys even if the script only reads.
     is_reader: bool,
@@ -211,7 +234,7 @@ impl Session {
             replicas_sync: dialer.address.replicas_sync,
             is_retired: None,
             has_waitaof: None,
-            digest: None,
+            digests: Default::default(),
             is_reader: false,
             _counted: None,
         };
@@ -327,15 +350,18 @@ impl Session {
     /// Sends a batch without waiting for the replies, which [`Session::receive`] reads. A cluster uses the two methods
     /// to send to all its nodes before it waits for any.
     pub fn send(&mut self, batch: &Batch<'_>) -> Result<(), Failure> {
-        if self.digest.is_none() && batch.calls.iter().any(|call| call.is_script) {
-            let reply = self.transport.call(cmd("EVAL").arg("return redis.sha1hex(ARGV[1])").arg(0).arg(SCRIPT));
+        for script in batch.calls.iter().filter_map(|call| call.script) {
+            if !self.digests[script as usize].is_empty() {
+                continue;
+            }
+            let reply = self.transport.call(cmd("EVAL").arg("return redis.sha1hex(ARGV[1])").arg(0).arg(script.text()));
             let digest = reply.and_then(|reply| Session::answers(Request::Read, vec![reply]));
             // If the connection is lost here, none of the calls has been sent, so the batch is not in doubt.
             let mut digest = digest.map_err(|failure| match failure.fault {
                 Fault::Lost => Failure::unavailable(failure.source),
                 _ => failure,
             })?;
-            self.digest = Some(digest.remove(0));
+            self.digests[script as usize] = digest.remove(0);
         }
         let as_reader = self.is_reader && batch.request == Request::Read;
         self.send_as(batch, as_reader, ScriptBy::Digest)
@@ -348,7 +374,7 @@ impl Session {
         let replies = self.receive_or_load(batch, was_reader)?;
         if batch.request == Request::Read
             && has_code(&replies, "NOPERM")
-            && batch.calls.iter().any(|call| call.is_script)
+            && batch.calls.iter().any(|call| call.script.is_some())
         {
             self.send_as(batch, !was_reader, ScriptBy::Digest)?;
             let again = self.receive_or_load(batch, !was_reader)?;
@@ -380,15 +406,19 @@ impl Session {
             self.transport.queue(&[], role);
         }
         let commands = if as_reader { READING_SCRIPT } else { ANY_SCRIPT };
-        let script = match script_by {
-            ScriptBy::Digest => [commands.by_digest, self.digest.as_deref().unwrap_or_default()],
-            ScriptBy::Text => [commands.by_text, SCRIPT],
-        };
         for call in &batch.calls {
             if batch.is_asking {
                 self.transport.queue(&["ASKING"], &Cmd::new());
             }
-            self.transport.queue(if call.is_script { &script } else { &[] }, &call.command);
+            let Some(script) = call.script else {
+                self.transport.queue(&[], &call.command);
+                continue;
+            };
+            let first_words = match script_by {
+                ScriptBy::Digest => [commands.by_digest, self.digests[script as usize].as_str()],
+                ScriptBy::Text => [commands.by_text, script.text()],
+            };
+            self.transport.queue(&first_words, &call.command);
         }
         self.transport.send()
     }

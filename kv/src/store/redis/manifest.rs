@@ -1,0 +1,159 @@
+//! The manifest of a logged store, and the layout that is recorded with it.
+//!
+//! The manifest is a field of a hash. Where a direct database is possible, that hash has the key `rows`, and its type
+//! makes direct calls fail. In the first layout the field holds just the manifest. From the start of an upgrade on, and
+//! in the second layout, a *notice* precedes the manifest. A notice has the form of the start of a manifest of format
+//! 2, so programs that know only the first layout say that a newer release has written the store.
+
+use std::sync::atomic::Ordering;
+
+use redis::{Value, cmd};
+
+use super::RedisStore;
+use super::session::{Call, Checks, Session, is_fenced, probe};
+use super::upgrade::upgrading;
+use crate::store::StoreError;
+use crate::store::connections::Request;
+use crate::store::partitions::{Layout, READ, StoreIsUpgrading, UpgradeStage};
+
+/// The name of the field with the manifest.
+pub(super) const FIELD: &str = "manifest";
+
+// Each notice is a list of names and values, which have their lengths before them.
+const FENCED: &[u8] = b"\x06format\x022\x05stage\x07fenced";
+const DONE: &[u8] = b"\x06format\x022\x05stage\x05done";
+/// The notice without a manifest, while a store of the second layout is being created in a cluster.
+pub(super) const PLANNED: &[u8] = b"\x06format\x022\x05stage\x08planned";
+
+/// The content of the manifest's field.
+pub(super) struct Stored {
+    pub stage: UpgradeStage,
+    pub manifest: Vec<u8>,
+}
+
+impl Stored {
+    pub fn new(layout: Layout, manifest: &[u8]) -> Stored {
+        let stage = if layout == Layout::One { UpgradeStage::NotBegun } else { UpgradeStage::Done };
+        Stored { stage, manifest: manifest.to_vec() }
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let notice: &[u8] = match self.stage {
+            UpgradeStage::NotBegun => &[],
+            UpgradeStage::Fenced => FENCED,
+            UpgradeStage::Done => DONE,
+        };
+        [notice, &self.manifest[..]].concat()
+    }
+
+    /// Returns `None` if the store has no manifest yet.
+    pub fn decode(bytes: &[u8]) -> Option<Stored> {
+        let (stage, manifest) = match (bytes.strip_prefix(FENCED), bytes.strip_prefix(DONE)) {
+            (Some(manifest), _) => (UpgradeStage::Fenced, manifest),
+            (_, Some(manifest)) => (UpgradeStage::Done, manifest),
+            _ if bytes == PLANNED => return None,
+            _ => (UpgradeStage::NotBegun, bytes),
+        };
+        Some(Stored { stage, manifest: manifest.to_vec() })
+    }
+}
+
+/// The layout in which a store at this stage is in service, if it is in service.
+fn layout_at(stage: UpgradeStage) -> Option<Layout> {
+    match stage {
+        UpgradeStage::NotBegun => Some(Layout::One),
+        UpgradeStage::Fenced => None,
+        UpgradeStage::Done => Some(Layout::Two),
+    }
+}
+
+impl RedisStore {
+    /// Reads the manifest's field, and remembers the layout.
+    ///
+    /// It first tests with a command of a direct database whether the store is logged at all. The Redis user of a
+    /// direct database may lack the right to run `HGET`, which reads the manifest.
+    pub(super) fn read_manifest(&self) -> Result<Option<Stored>, StoreError> {
+        let is_direct_or_empty = |session: &mut Session| {
+            let replies = session.exchange(Request::Read, Checks::Role, &[probe()])?;
+            if is_fenced(&replies[0]) {
+                return Ok(false);
+            }
+            Session::answers::<Value>(Request::Read, replies)?;
+            Ok(true)
+        };
+        if let Some(direct) = self.servers.direct()
+            && direct.ask(READ, Request::Read, is_direct_or_empty)?
+        {
+            self.forget_layout();
+            return Ok(None);
+        }
+        let get = cmd("HGET").arg(self.keys().manifest()).arg(FIELD).clone();
+        let call = Call::command(self.keys().manifest_slot(), get);
+        let bytes: Option<Vec<u8>> = self.servers.run(READ, Request::Read, &[call])?.remove(0);
+        let stored = bytes.as_deref().and_then(Stored::decode);
+        self.note_stage(stored.as_ref().map(|stored| stored.stage));
+        Ok(stored)
+    }
+
+    /// Remembers the layout of a store at this stage. `None` stands for a store without a manifest.
+    pub(super) fn note_stage(&self, stage: Option<UpgradeStage>) {
+        self.layout.store(stage.and_then(layout_at).map_or(0, |layout| layout as u8), Ordering::Relaxed);
+    }
+
+    pub(super) fn forget_layout(&self) {
+        self.note_stage(None);
+    }
+
+    /// The layout that the store remembers, or else that which the manifest records.
+    pub(super) fn known_layout(&self, action: &'static str) -> Result<Option<Layout>, StoreError> {
+        match self.layout.load(Ordering::Relaxed) {
+            1 => Ok(Some(Layout::One)),
+            2 => Ok(Some(Layout::Two)),
+            _ => match self.read_manifest()? {
+                Some(stored) => layout_at(stored.stage).map(Some).ok_or_else(|| upgrading(action)),
+                None => Ok(None),
+            },
+        }
+    }
+
+    /// Makes a call in the store's layout. If the call meets a partition that is fenced or missing, the store may have
+    /// been upgraded or replaced. The layout is then looked up again, and if it has changed, the call is repeated.
+    /// `is_complete` tells whether a result has all its partitions.
+    pub(super) fn in_layout<T>(
+        &self,
+        action: &'static str,
+        is_complete: impl Fn(&T) -> bool,
+        call: impl Fn(Layout) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        // A store without a manifest has no partitions, and the calls of either layout report that.
+        let assumed = self.known_layout(action)?.unwrap_or(Layout::Two);
+        let result = call(assumed);
+        let may_be_outdated = match &result {
+            Ok(answer) => !is_complete(answer),
+            Err(error) => error.cause_as::<StoreIsUpgrading>().is_some(),
+        };
+        if !may_be_outdated {
+            return result;
+        }
+        self.forget_layout();
+        match self.known_layout(action)? {
+            Some(layout) if layout != assumed => call(layout),
+            _ => result,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use seriatim_wire::Writes;
+
+    use super::*;
+
+    #[test]
+    fn notices_read_as_the_start_of_a_later_format() {
+        for notice in [FENCED, DONE, PLANNED] {
+            let fields: Vec<_> = Writes::new(notice).unwrap().collect();
+            assert_eq!((fields.len(), fields[0]), (2, (&b"format"[..], Some(&b"2"[..]))));
+        }
+    }
+}

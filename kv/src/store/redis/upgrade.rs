@@ -1,0 +1,189 @@
+//! Upgrades a Redis store from the first layout to the second. The keys of the two layouts have different names, so a
+//! partition can be in both, and in a cluster both copies are in the same hash slot.
+//!
+//! Running programs of earlier releases do not read the manifest again, so each partition is fenced by itself: a text
+//! is put before its header. No step matches such a header, and every read fails to decode it and quotes the text. The
+//! manifest gets its notice only once the fences of the partitions are durable. So a store that records the stage
+//! [`UpgradeStage::Fenced`] has no partition that can still change.
+
+use redis::{Value, cmd};
+
+use super::create::confirmed;
+use super::manifest::{FIELD, Stored};
+use super::rounds::Plan;
+use super::session::Call;
+use super::{RedisStore, read};
+use crate::store::StoreError;
+use crate::store::connections::Request;
+use crate::store::partitions::{
+    Answer, Confirmation, Header, Layout, Partition, Partitions, Read, Step, StoreIsUpgrading, Upgradable,
+    UpgradeStage, Wait,
+};
+
+const UPGRADE: &str = "upgrade its layout";
+
+/// The text before the header of a fenced partition. It is longer than any header.
+pub(super) const FENCE: &[u8] = b"upgraded by `seriatim tables upgrade`: this program needs a newer release ";
+
+/// The script that puts `ARGV[1]` before the header in the hash `KEYS[1]`, unless it is there already. It first makes
+/// sure that the user will be allowed to drop the partition later. The `HDEL` lets it run on a full server.
+const FENCE_ONE: &str = "if redis.acl_check_cmd and not redis.acl_check_cmd('UNLINK', KEYS[1]) then \
+        return redis.error_reply('NOPERM the user may not run UNLINK, which an upgrade needs') \
+    end \
+    local header = redis.call('HGET', KEYS[1], '') \
+    if not header then return end \
+    redis.call('HDEL', KEYS[1], string.rep(string.char(255), 9)) \
+    redis.call('HSET', KEYS[1], '', header:sub(1, #ARGV[1]) == ARGV[1] and header or ARGV[1] .. header)";
+
+/// The script that sets the field `ARGV[1]` of a hash to `ARGV[3]` if it equals `ARGV[2]`. It returns a list with the
+/// field's value afterwards, which is empty if there is no such field. The field is written even if it stays the same,
+/// because a confirmation needs a write to wait for. The `HDEL` lets the script run on a full server.
+pub(super) const REPLACE_FIELD: &str = "local value = redis.call('HGET', KEYS[1], ARGV[1]) \
+    if not value then return {} end \
+    if value == ARGV[2] then value = ARGV[3] end \
+    redis.call('HDEL', KEYS[1], string.rep(string.char(255), 9)) \
+    redis.call('HSET', KEYS[1], ARGV[1], value) \
+    return {value}";
+
+/// The error of a call that meets a fenced store or partition.
+pub(super) fn upgrading(action: &'static str) -> StoreError {
+    StoreError::Refused { action, source: StoreIsUpgrading.into() }
+}
+
+fn refusal(why: &'static str) -> StoreError {
+    StoreError::Refused { action: UPGRADE, source: why.into() }
+}
+
+impl RedisStore {
+    fn logged_manifest(&self) -> Result<Stored, StoreError> {
+        self.read_manifest()?.ok_or_else(|| refusal("it holds no logged database"))
+    }
+
+    /// Fails unless the upgrade has begun, and returns the manifest.
+    fn fenced_manifest(&self) -> Result<Vec<u8>, StoreError> {
+        let Stored { stage, manifest } = self.logged_manifest()?;
+        if stage == UpgradeStage::NotBegun { Err(refusal("it is not fenced")) } else { Ok(manifest) }
+    }
+
+    /// Records the stage `to` if the store is at the stage `from`, and waits until the store's stage is durable.
+    /// Returns that stage.
+    fn advance(&self, manifest: Vec<u8>, from: UpgradeStage, to: UpgradeStage) -> Result<UpgradeStage, StoreError> {
+        let old = Stored { stage: from, manifest };
+        let mut replace = cmd("EVAL");
+        replace.arg(REPLACE_FIELD).arg(1).arg(self.keys().manifest()).arg(FIELD);
+        replace.arg(old.encode()).arg(Stored { stage: to, ..old }.encode());
+        self.forget_layout();
+        let call = Call::command(self.keys().manifest_slot(), replace);
+        let reply: Vec<Vec<u8>> = confirmed(self, UPGRADE, &[call])?.remove(0);
+        let stored = reply.first().and_then(|bytes| Stored::decode(bytes));
+        let stage = stored.ok_or_else(|| refusal("its manifest was deleted meanwhile"))?.stage;
+        self.note_stage(Some(stage));
+        Ok(stage)
+    }
+}
+
+impl Upgradable for RedisStore {
+    fn stage(&self) -> Result<UpgradeStage, StoreError> {
+        Ok(self.logged_manifest()?.stage)
+    }
+
+    fn fence(&self, partitions: &[Partition]) -> Result<(), StoreError> {
+        let Stored { stage, manifest } = self.logged_manifest()?;
+        if stage == UpgradeStage::Done {
+            return Ok(());
+        }
+        let fence_one = |&partition: &Partition| {
+            let mut fence = cmd("EVAL");
+            self.keys().add(fence.arg(FENCE_ONE).arg(1), partition, "newest").arg(FENCE);
+            Call::command(self.keys().slot(partition), fence)
+        };
+        confirmed::<Value>(self, UPGRADE, &Vec::from_iter(partitions.iter().map(fence_one)))?;
+        self.advance(manifest, UpgradeStage::NotBegun, UpgradeStage::Fenced).map(drop)
+    }
+
+    fn side(&self, layout: Layout) -> Box<dyn Partitions + '_> {
+        Box::new(Side { store: self, layout })
+    }
+
+    /// `UNLINK` removes the keys at once, and frees their memory on another thread of the server.
+    fn drop_old(&self, partition: Partition) -> Result<(), StoreError> {
+        self.fenced_manifest()?;
+        let mut unlink = cmd("UNLINK");
+        self.keys().add_all(&mut unlink, Layout::One, partition);
+        self.servers.run::<Value>(UPGRADE, Request::Remove, &[Call::command(self.keys().slot(partition), unlink)])?;
+        Ok(())
+    }
+
+    fn finish(&self) -> Result<(), StoreError> {
+        match self.advance(self.fenced_manifest()?, UpgradeStage::Fenced, UpgradeStage::Done)? {
+            UpgradeStage::Done => Ok(()),
+            _ => Err(refusal("it is not fenced")),
+        }
+    }
+}
+
+/// The partitions of a fenced store in one layout.
+struct Side<'s> {
+    store: &'s RedisStore,
+    layout: Layout,
+}
+
+impl Side<'_> {
+    /// The layout of a side that may be changed.
+    fn writable(&self) -> Result<Layout, StoreError> {
+        if self.layout == Layout::One { Err(upgrading(UPGRADE)) } else { Ok(self.layout) }
+    }
+}
+
+impl Partitions for Side<'_> {
+    fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
+        self.store.manifest()
+    }
+
+    fn check_creation(&self) -> Result<String, StoreError> {
+        self.store.check_creation()
+    }
+
+    fn create(&self, _: Layout, _: &[u8], _: &[Partition], _: Header) -> Result<Vec<u8>, StoreError> {
+        Err(upgrading(UPGRADE))
+    }
+
+    fn layout(&self) -> Result<Option<Layout>, StoreError> {
+        Ok(Some(self.layout))
+    }
+
+    fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
+        self.store.add_in(self.writable()?, partition, header)
+    }
+
+    fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
+        match self.layout {
+            Layout::One => read::read(self.store, reads, read::header_behind_fence),
+            Layout::Two => self.store.read_in(Layout::Two, reads),
+        }
+    }
+
+    fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
+        self.store.apply_in(self.writable()?, steps)
+    }
+
+    fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError> {
+        self.store.replace_header_in(self.writable()?, partition, old, new)
+    }
+
+    fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Wait<'_>) -> Result<Confirmation, StoreError> {
+        Ok(self.store.confirm_in(self.writable()?, partitions, Plan::fresh(replicas, wait))?.0)
+    }
+
+    fn why_unconfirmed(&self) -> Option<String> {
+        self.store.why_unconfirmed()
+    }
+
+    fn is_remote(&self) -> bool {
+        true
+    }
+
+    fn syncs_slowly(&self) -> bool {
+        self.store.syncs_slowly()
+    }
+}
