@@ -258,15 +258,16 @@ fn verify_finds_partitions_that_are_behind_missing_or_foreign() {
 
     let first = &report["stores"][0]["partitions"][0]["partition"];
     let key = |name| format!("seriatim:{{{first}}}:{name}");
-    site.redis.run(&["DEL", &key("newest")]).unwrap();
+    site.redis.run(&["DEL", &key("newest.0")]).unwrap();
     assert_eq!(states(&verify(3, "its rows are gone")), ["missing, current", "current"]);
 
     // Another database has a partition of the same number, on a timeline of its own.
     site.list("shop.toml", "redis", &[("bern", 2), ("rome", 3)]);
     site.run(&format!("init {}", at.replace("bank", "shop"))).ok();
-    site.redis
-        .run(&["EVAL", "redis.call('SELECT', 2) redis.call('COPY', ARGV[1], ARGV[1], 'DB', 0)", "0", &key("newest")])
-        .unwrap();
+    let copy = "redis.call('SELECT', 2) redis.call('COPY', ARGV[1], ARGV[1], 'DB', 0, 'REPLACE')";
+    for name in ["head", "newest.0", "index.0", "older.0"] {
+        site.redis.run(&["EVAL", copy, "0", &key(name)]).unwrap();
+    }
     assert_eq!(states(&verify(3, "of another database")), ["on another timeline, current", "current"]);
 }
 

@@ -61,7 +61,7 @@ fn dry_run_of_a_move_finds_a_lost_partition() {
     let served = Served::start(&STEADY);
     let (_, at) = bank(&site, &served);
     site.list("bank.toml", "redis", ALL);
-    site.redis.run(&["EVAL", "redis.call('DEL', redis.call('KEYS', '*:index')[1])", "0"]).unwrap();
+    site.redis.run(&["EVAL", "redis.call('DEL', redis.call('KEYS', '*:index.0')[1])", "0"]).unwrap();
     site.run(&format!("add-store oslo {at} --dry-run")).fails(3, "partition");
 }
 

@@ -202,6 +202,7 @@ fn cluster_keeps_partitions_through_moves_and_failovers() {
     let Some(mut cluster) = group(&directory, Some(3), Some(&certificates)) else { return };
     partitions_spread_over_all_primaries(&cluster);
     migration_is_followed_and_not_confirmed(&cluster);
+    super::redis_chunks::rows_are_read_while_their_chunks_move(&cluster);
     partitions_conform(&cluster);
     creation_goes_on_after_any_step(&cluster);
     keys_of_different_times_are_missing(&cluster);
@@ -226,7 +227,7 @@ fn partitions_spread_over_all_primaries(cluster: &RedisGroup) {
     );
     store.create(b"manifest", &Vec::from_iter(0..16), header(0)).unwrap();
     for node in 0..3 {
-        assert!((5..=6).contains(&cluster.slots_on(node, "seriatim:*:newest").unwrap().len()));
+        assert!((5..=6).contains(&cluster.slots_on(node, "seriatim:*:newest*").unwrap().len()));
         assert_eq!(cluster.ask(node, "KEYS rows").unwrap(), "");
     }
 }

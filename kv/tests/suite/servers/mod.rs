@@ -9,6 +9,7 @@ mod postgres_access;
 mod postgres_tls;
 mod reconnects;
 mod redis;
+mod redis_chunks;
 mod traffic;
 
 use std::fmt::Debug;
