@@ -56,6 +56,7 @@ use crate::read::Lifetime;
 use crate::read::row::Table;
 use crate::sequencer::Coordinator;
 use crate::store::AnyStore;
+use crate::store::partitions::Layout;
 use crate::tx::Tx;
 use crate::tx::attempt::{Beginning, Origin};
 use crate::tx::finish::{End, changes_of};
@@ -210,7 +211,7 @@ impl Db {
     /// [`Mismatch::ListedTwice`](crate::Mismatch::ListedTwice) and [`Error::CannotBeLogged`]. After these errors
     /// nothing has changed. The call can also fail as [`Db::verify`] does, and should then be repeated.
     pub fn init_logged(&self) -> Result<Identity, Error> {
-        self.backend.init_logged(PARTITIONS_DEFAULT)
+        self.backend.init_logged(Layout::Two, PARTITIONS_DEFAULT)
     }
 
     /// Makes empty stores a logged database as [`Db::init_logged`] does, with the given number of partitions. An
@@ -219,7 +220,17 @@ impl Db {
     /// # Errors
     /// As for [`Db::init_logged`], and [`Error::Partitions`].
     pub fn init_logged_with(&self, partitions: u16) -> Result<Identity, Error> {
-        self.backend.init_logged(partitions.into())
+        self.backend.init_logged(Layout::Two, partitions.into())
+    }
+
+    /// Makes empty stores a logged database as [`Db::init_logged_with`] does, but in the stores' first layout, which is
+    /// slower. Use it while programs of release `d59a2388` have to share the database, and call
+    /// [`Db::upgrade_stores`] once they are gone. An existing database keeps its layout.
+    ///
+    /// # Errors
+    /// As for [`Db::init_logged_with`].
+    pub fn init_logged_in_first_layout(&self, partitions: u16) -> Result<Identity, Error> {
+        self.backend.init_logged(Layout::One, partitions.into())
     }
 
     /// Whether the database is logged. Empty stores are not.

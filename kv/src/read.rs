@@ -319,7 +319,10 @@ impl<S: Source> Reader<'_, S> {
             let versions = self.source.versions(row, at_most, limit).await?;
             self.source.check()?;
             let has_visible = versions.newest.iter().any(|version| self.snapshot.is_visible(version.pointer));
-            if has_visible || !versions.more || versions.newest.len() < limit {
+            // A store may answer the first call with only the row's newest version. A later answer is short only if
+            // further versions would not fit into it.
+            let is_full = limit > VERSIONS_FIRST && versions.newest.len() < limit;
+            if has_visible || !versions.more || is_full {
                 return self.choose(row, versions, WritePointer(0)).await;
             }
             limit = VERSIONS_MORE.max(2 * limit);

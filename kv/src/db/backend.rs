@@ -24,6 +24,7 @@ use crate::read::row::Table;
 use crate::read::source::Stores;
 use crate::read::{Lifetime, ready};
 use crate::sequencer::Coordinator;
+use crate::store::partitions::Layout;
 use crate::tx::finish::{End, Open};
 use crate::tx::hot_keys::HotKeys;
 use crate::tx::options::RunOptions;
@@ -151,7 +152,7 @@ impl Backend {
 
     /// Makes the stores a logged database, unless they already are one. Nothing is written unless every store can be a
     /// part of that database.
-    pub fn init_logged(&self, partitions: usize) -> Result<Identity, Error> {
+    pub fn init_logged(&self, layout: Layout, partitions: usize) -> Result<Identity, Error> {
         // The database is new if no store is logged yet.
         let mut is_new = true;
         let mut has_empty = false;
@@ -185,7 +186,8 @@ impl Backend {
         if has_empty {
             self.store.check_creation()?;
         }
-        Driver::create(&self.store, &self.coordinator, partitions).map_err(|error| self.explain_missing_feed(error))?;
+        Driver::create(&self.store, &self.coordinator, layout, partitions)
+            .map_err(|error| self.explain_missing_feed(error))?;
         let driver = self.logged("create a logged database")?;
         let snapshot = self.coordinator.snapshot().map_err(Error::Transport)?;
         driver.admit(&snapshot, Instant::now())?;

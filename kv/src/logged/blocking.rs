@@ -72,6 +72,7 @@ use crate::read::row::Table;
 use crate::sequencer::Coordinator;
 use crate::sequencer::registry::briefly;
 use crate::store::Location;
+use crate::store::partitions::Layout;
 
 /// An open logged database, with blocking methods for a [`Db`](crate::Db) to call.
 pub(crate) struct Driver {
@@ -128,10 +129,15 @@ impl Process {
 
 impl Driver {
     /// Creates a logged database in these stores, or completes a creation that was interrupted.
-    pub fn create(shards: &Shards, sequencer: &Arc<dyn Coordinator>, partitions: usize) -> Result<(), Error> {
+    pub fn create(
+        shards: &Shards,
+        sequencer: &Arc<dyn Coordinator>,
+        layout: Layout,
+        partitions: usize,
+    ) -> Result<(), Error> {
         let proposal = Manifest::of(shards.new_identity(), partitions)?;
         let io = Blocking::of(shards, sequencer);
-        ready(logged::create(&io, &proposal)).map_err(|error| io.explain(error))?;
+        ready(logged::create(&io, layout, &proposal)).map_err(|error| io.explain(error))?;
         Ok(())
     }
 

@@ -30,7 +30,7 @@ use crate::sequencer::registry::{BRIEFLY, Entries};
 use crate::sequencer::{Begun, CommitFailure, Coordinator, TransportError, WritesFailure};
 use crate::store::StoreError;
 use crate::store::partitions::{
-    Answer, CONFIRM, Confirmation, Header, Partition, Partitions, Read, Step, Unconfirmable,
+    Answer, CONFIRM, Confirmation, Header, Layout, Partition, Partitions, Read, Scanned, Step, StoreScan, Unconfirmable,
 };
 
 /// Readers take turns to fetch new commits from the sequencer's feed. A reader that has waited this long for its turn
@@ -309,11 +309,16 @@ impl Io for Blocking {
     async fn create(
         &self,
         store: usize,
+        layout: Layout,
         manifest: &[u8],
         partitions: &[Partition],
         header: Header,
     ) -> Result<Vec<u8>, StoreError> {
-        self.store(store)?.call_logged(|store| store.create(manifest, partitions, header))
+        self.store(store)?.call_logged(|store| store.create(layout, manifest, partitions, header))
+    }
+
+    async fn layout(&self, store: usize) -> Result<Option<Layout>, StoreError> {
+        self.store(store)?.call_logged(|store| store.layout())
     }
 
     async fn add(&self, store: usize, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
@@ -328,6 +333,10 @@ impl Io for Blocking {
                 partitions.read(reads)
             }
         })
+    }
+
+    async fn scan(&self, store: usize, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
+        self.store(store)?.call_logged(|store| store.scan_partitions(scan))
     }
 
     async fn apply(&self, store: usize, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {

@@ -6,6 +6,7 @@
 //! under one lock. Each call thus returns all versions that the snapshot needs, even if a store fails over or falls
 //! back between two calls.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 use std::{mem, slice};
@@ -28,7 +29,7 @@ use crate::logged::io::{Io, advance_expiry_time};
 use crate::logged::{ATTEMPTS_MAX, Logged, unsteady};
 use crate::read::row::Table;
 use crate::read::{Choice, Had, Reader, Source};
-use crate::store::partitions::{Answer, Partition, Query, Read};
+use crate::store::partitions::{Answer, Partition, Query, Read, Scanned, StoreScan};
 use crate::store::{PAGE_BYTES_MAX, Page, PageLimits, Row, VERSIONS_FIRST, Version, Versions, is_reserved};
 
 /// The size of a scan's first page, from all partitions together. Later pages grow with the amount that the caller has
@@ -128,6 +129,31 @@ impl Logged {
             answers_by_store.push(answers.into_iter());
         }
         Ok(stores.into_iter().map(|store| answers_by_store[store].next().expect("an answer for each read")).collect())
+    }
+
+    /// Asks each store once for its share of a scan of all partitions. Returns an answer for each partition, in the
+    /// order of their numbers. Each answer has the partition's header, and one answer of each store has the store's page.
+    async fn scan_all(&self, io: &impl Io, whole: StoreScan<'_>) -> Result<Vec<Answer>, Error> {
+        let count = whole.partitions.len();
+        let mut by_store: BTreeMap<usize, Vec<Partition>> = BTreeMap::new();
+        for &partition in whole.partitions {
+            by_store.entry(self.store_of(partition)).or_default().push(partition);
+        }
+        let mut answers = vec![Answer::default(); count];
+        for (&store, partitions) in &by_store {
+            // The merged page ends where the shortest of the stores' pages ends. Rows are spread by their hashes, so a
+            // store's number of rows seldom exceeds its even share by more than the square root of that share.
+            let even_share = whole.limits.rows.saturating_mul(partitions.len()).div_ceil(count);
+            let rows = whole.limits.rows.min(even_share + even_share.isqrt() + 1);
+            let limits = PageLimits { rows, ..whole.limits };
+            let share = StoreScan { partitions, limits, bytes: whole.bytes / count * partitions.len(), ..whole };
+            let Scanned { headers, page } = io.scan(store, &share).await?;
+            for (&partition, header) in partitions.iter().zip(headers) {
+                answers[usize::from(partition)].header = header;
+            }
+            answers[usize::from(partitions[0])].page = page;
+        }
+        Ok(answers)
     }
 }
 
@@ -288,9 +314,16 @@ impl<I: Io> Merged<'_, I> {
     /// read. If a partition lacks entries that the mirror (the in-memory copy of the feed) lacks too, or looks wrong,
     /// this function deals with that and tries again.
     ///
-    /// Either all reads are of single rows, or all are of the same range. For a single row, the mirror's version is
-    /// inserted into the row's page. For a range, the mirror's rows follow as one additional page.
+    /// Either all reads are of single rows, or the first is of a range and any others are of headers. For a single row,
+    /// the mirror's version is inserted into the row's page. For a range, the mirror's rows follow as one additional
+    /// page.
     async fn fetch(&self, reads: &[Read]) -> Result<Vec<Page>, Error> {
+        self.fetch_by(reads, None).await
+    }
+
+    /// Does the work of [`Merged::fetch`]. If there is a `scan`, the stores get that scan in place of the reads, which
+    /// must then name each partition in turn.
+    async fn fetch_by(&self, reads: &[Read], scan: Option<StoreScan<'_>>) -> Result<Vec<Page>, Error> {
         let Merged { logged, io, snapshot, .. } = *self;
         // When an attempt has only fetched older entries of the feed into memory, the next attempt uses the same
         // answers from the stores.
@@ -302,7 +335,11 @@ impl<I: Io> Merged<'_, I> {
                     logged.cover(io, snapshot).await?;
                     let forged_start = logged.hooks().start_at_request(|| logged.mirror().start);
                     let routing = logged.routing();
-                    match logged.read_all(io, reads).await {
+                    let answered = match scan {
+                        Some(scan) => logged.scan_all(io, scan).await,
+                        None => logged.read_all(io, reads).await,
+                    };
+                    match answered {
                         Ok(answers) => (forged_start, answers),
                         Err(error) => {
                             logged.reroute(io, routing, error).await?;
@@ -442,10 +479,10 @@ impl<I: Io> Merged<'_, I> {
             }
         }
         if let Some(Query::Range { start, end, at_most, limits, .. }) = reads.first().map(|read| &read.query) {
-            // The search of the mirror ends where the shortest page from a partition ends. Without that bound, every
+            // The search of the mirror ends where the shortest page from a store ends. Without that bound, every
             // page of a scan would pass over all later rows in the mirror that the snapshot does not see.
             let end = pages.iter().filter_map(|page| page.next.as_ref()).fold(end, Ord::min);
-            pages.push(mirror.page(start, end.max(start), *at_most, limits.rows * reads.len(), self.snapshot));
+            pages.push(mirror.page(start, end.max(start), *at_most, limits.rows, self.snapshot));
         }
         pages
     }
@@ -476,7 +513,8 @@ impl<I: Io> Merged<'_, I> {
     }
 
     /// Reads the first page of the rows from `start` up to but not including `end`. If the range spans all partitions,
-    /// they together send at most `bytes`, apart from a single larger value.
+    /// the stores together send at most `bytes`, apart from a single larger value from each. The page may be empty and
+    /// still be followed by another.
     async fn page(
         &self,
         start: &[u8],
@@ -490,30 +528,24 @@ impl<I: Io> Merged<'_, I> {
         }
         let manifest = &self.logged.manifest;
         let rows_max = limits.rows.max(1);
-        let query = |rows, share| Query::Range {
-            start: start.to_vec(),
-            end: end.to_vec(),
-            at_most,
-            limits: PageLimits { rows, ..limits },
-            share,
-        };
+        let limits = PageLimits { rows: rows_max, ..limits };
+        let query = Query::Range { start: start.to_vec(), end: end.to_vec(), at_most, limits, share: None };
         let pages = if is_reserved(start) {
-            self.fetch_reserved(query(rows_max, None)).await?
+            self.fetch_reserved(query).await?
         } else if let Some(counter) = key_row(start).filter(|counter| end <= &all_of(counter).end[..]) {
             // The range lies within the rows of one counter: its adds, and the cached totals of these adds. The adds
             // are all in the counter's partition, and the totals are in this process's memory.
-            let read = Read { partition: manifest.partition_of(&counter), query: query(rows_max, None) };
+            let read = Read { partition: manifest.partition_of(&counter), query };
             let mut pages = self.fetch(&[read]).await?;
             pages.push(lock(&self.logged.totals).page(start, end));
             pages
         } else {
-            // The rows of a table are spread over all partitions. The merged page ends where the shortest of their
-            // pages ends, so each partition is asked for somewhat more than its even share of the rows.
-            let count = manifest.places.len();
-            let rows = rows_max.min(rows_max.div_ceil(count) * 3 / 2 + 2);
-            let reads =
-                (0..count as Partition).map(|partition| Read { partition, query: query(rows, Some(bytes / count)) });
-            self.fetch(&reads.collect::<Vec<_>>()).await?
+            // The rows of a table are spread over all partitions, so the headers of all of them have to be checked.
+            let partitions = &Vec::from_iter(0..manifest.places.len() as Partition);
+            let mut reads =
+                Vec::from_iter(partitions.iter().map(|&partition| Read { partition, query: Query::Header }));
+            reads[0].query = query;
+            self.fetch_by(&reads, Some(StoreScan { partitions, start, end, at_most, limits, bytes })).await?
         };
         Ok(merge(pages, rows_max))
     }
@@ -676,7 +708,7 @@ fn insert(versions: &mut Versions, version: Version) {
 }
 
 /// Merges several pages of the same range into one sorted page of at most `rows_max` rows. The result ends where the
-/// shortest page ends, because rows beyond that point may be missing. In `pages`, the partitions' pages must come
+/// shortest page ends, because rows beyond that point may be missing. In `pages`, the stores' pages must come
 /// before the page of rows from the feed.
 fn merge(pages: Vec<Page>, rows_max: usize) -> Page {
     let mut next = pages.iter().filter_map(|page| page.next.as_ref()).min().cloned();

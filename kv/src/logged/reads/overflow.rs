@@ -123,7 +123,7 @@ fn bytes_of(row: &[u8], version: &Version) -> usize {
 }
 
 impl<'a> Found<'a> {
-    /// Starts a search for `reads`. Either each read asks for a different single row, or all reads ask for the same
+    /// Starts a search for `reads`. Either each read asks for a different single row, or one read asks for a
     /// range. If the stores' pages of that range end early at the row `next`, the search ends there too.
     pub fn new(reads: &'a [Read], next: Option<&[u8]>, snapshot: &'a Snapshot) -> Found<'a> {
         let mut found = Found { snapshot, wanted: BTreeMap::new(), range: None, versions: BTreeMap::new(), bytes: 0 };
@@ -135,8 +135,7 @@ impl<'a> Found<'a> {
                 }
                 Query::Range { start, end, at_most, limits, .. } => {
                     let end = next.map_or(&end[..], |next| next.min(end)).to_vec();
-                    let rows_max = limits.rows.saturating_mul(reads.len());
-                    found.range = Some(Range { start, end, is_cut: false, at_most: *at_most, rows_max });
+                    found.range = Some(Range { start, end, is_cut: false, at_most: *at_most, rows_max: limits.rows });
                 }
             }
         }

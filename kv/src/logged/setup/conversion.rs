@@ -31,7 +31,7 @@ use crate::error::Error;
 use crate::identity::shards::kinds;
 use crate::identity::{Mismatch, records};
 use crate::logged::io::{Io, feed_info};
-use crate::store::partitions::{Header, Partition, Query, Read};
+use crate::store::partitions::{Header, Layout, Partition, Query, Read};
 use crate::store::{PageLimits, Version, is_reserved};
 
 /// The value of a header's `bound` that marks a partition as being filled by a conversion. The next higher value,
@@ -348,7 +348,7 @@ pub(crate) async fn open(io: &impl Io, manifest: &Manifest) -> Result<(), Error>
         // written to the partition since.
         io.replace_header(manifest.first_store_of(partition), partition, header, manifest.first_header()).await?;
     }
-    create(io, manifest).await?;
+    create(io, Layout::One, manifest).await?;
     // The sequencer must learn how many replicas each store has. `create` normally reports that, but skips it if the
     // database has a feed and is in the registry of stores. A converted database is in that registry from the start, so
     // a repetition of an interrupted `create` would skip the report. So the `Release` requests below, which free no

@@ -21,7 +21,7 @@ use crate::store::partitions::{Header, Partition, Position};
 
 /// The default number of partitions.
 pub const PARTITIONS_DEFAULT: usize = 16;
-/// The maximum number of partitions. It is limited because every scan reads from all partitions.
+/// The maximum number of partitions. It is limited because every scan reads the headers of all partitions.
 pub const PARTITIONS_MAX: usize = 1024;
 
 const PARTITION: &[u8] = b"partition";

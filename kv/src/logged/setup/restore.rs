@@ -23,6 +23,7 @@ use seriatim_core::{CommitNumber, WritePointer};
 
 use super::manifest::Manifest;
 use super::{create, create_store};
+use crate::admin::catalog;
 use crate::error::Error;
 use crate::identity::shards::kinds;
 use crate::identity::{Mismatch, records};
@@ -31,8 +32,10 @@ use crate::logged::feed::entry::{Kind, Write};
 use crate::logged::garbage::{Encoded, Garbage};
 use crate::logged::io::{Io, feed_info};
 use crate::read::row::Table;
-use crate::store::partitions::{Confirmation, Header, Partition, Position, Put, Query, Reach, Read, Removal, Step};
-use crate::store::{PageLimits, Version, is_reserved};
+use crate::store::partitions::{
+    Confirmation, Header, Layout, Partition, Position, Put, Query, Reach, Read, Removal, Step, StoreScan,
+};
+use crate::store::{PAGE_BYTES_MAX, PageLimits, Row, Version, is_reserved};
 
 /// A key that sorts after every row, including the reserved rows. It ends a range that covers a whole partition.
 const END: [u8; 9] = [0xff; 9];
@@ -59,13 +62,18 @@ pub(crate) async fn confirm_store(io: &impl Io, manifest: &Manifest, store: usiz
     Ok(found)
 }
 
+/// The removal of all versions of a row.
+fn removal_of(found: &Row) -> Option<Removal<'_>> {
+    Some(Removal { row: &found.row, version: found.versions.newest.first()?.pointer, reach: Reach::UpTo })
+}
+
 impl Restore {
     /// Begins a restore. It gives each empty store the manifest (the record of its database) and its partitions, and
     /// removes any rows that an earlier attempt has left.
     pub async fn start(io: &impl Io, manifest: Manifest) -> Result<Restore, Error> {
         let draft = Header::draft(Timeline(io.random()));
         for store in 0..manifest.stores().len() {
-            create_store(io, &manifest, manifest.stores(), store, draft).await?;
+            create_store(io, Layout::Two, &manifest, manifest.stores(), store, draft).await?;
         }
         let mut restore = Restore::over(manifest.clone(), draft);
         for partition in 0..restore.steps.len() as Partition {
@@ -93,6 +101,13 @@ impl Restore {
 
     /// Removes all rows from all partitions.
     pub(crate) async fn empty(&mut self, io: &impl Io) -> Result<(), Error> {
+        // A store of the second layout keeps the rows of all partitions in one order. Reading its tables partition by
+        // partition would pass over each row many times, so the loop below is left with only the reserved rows.
+        for store in 0..self.manifest.stores().len() {
+            if io.layout(store).await? == Some(Layout::Two) {
+                self.empty_tables(io, store).await?;
+            }
+        }
         let limits = PageLimits { versions: 1, ..PageLimits::default() };
         for partition in 0..self.steps.len() as Partition {
             let mut next = Some(Vec::new());
@@ -100,16 +115,31 @@ impl Restore {
                 let query = Query::Range { start, end: END.to_vec(), at_most: WritePointer::MAX, limits, share: None };
                 let store = self.manifest.first_store_of(partition);
                 let answer = io.read(store, &[Read { partition, query }]).await?.remove(0);
-                let removals = answer.page.rows.iter().filter_map(|found| {
-                    Some(Removal {
-                        row: &found.row,
-                        version: found.versions.newest.first()?.pointer,
-                        reach: Reach::UpTo,
-                    })
-                });
-                self.step(io, partition, Vec::new(), removals.collect()).await?;
+                let removals = answer.page.rows.iter().filter_map(removal_of).collect();
+                self.step(io, partition, Vec::new(), removals).await?;
                 next = answer.page.next;
             }
+        }
+        Ok(())
+    }
+
+    /// Removes the rows of tables from all partitions of a store, in one pass over the store.
+    async fn empty_tables(&mut self, io: &impl Io, store: usize) -> Result<(), Error> {
+        let partitions = &self.manifest.partitions_in(store);
+        let limits = PageLimits { rows: Settings::default().step_rows, versions: 1 };
+        let mut next = Some(Vec::new());
+        while let Some(start) = &next {
+            let at_most = WritePointer::MAX;
+            let scan = StoreScan { partitions, start, end: &catalog::END, at_most, limits, bytes: PAGE_BYTES_MAX };
+            let page = io.scan(store, &scan).await?.page;
+            let mut by_partition: BTreeMap<Partition, Vec<Removal<'_>>> = BTreeMap::new();
+            for removal in page.rows.iter().filter_map(removal_of) {
+                by_partition.entry(self.manifest.partition_of(removal.row)).or_default().push(removal);
+            }
+            for (partition, removals) in by_partition {
+                self.step(io, partition, Vec::new(), removals).await?;
+            }
+            next = page.next;
         }
         Ok(())
     }
@@ -184,7 +214,7 @@ impl Restore {
             self.check(partition, after, first)?;
         }
         self.confirm(io, |_| first).await?;
-        create(io, &self.manifest).await?;
+        create(io, Layout::Two, &self.manifest).await?;
         Ok(())
     }
 
@@ -218,7 +248,8 @@ impl Restore {
         let Header { timeline, position: from, bound, .. } = self.header(partition);
         self.steps[usize::from(partition)] += 1;
         let expected = self.header(partition);
-        let step = Step { partition, timeline, from, to: expected.position, puts, removals, bound };
+        let step =
+            Step { partition, timeline, from, to: expected.position, puts, overwrites: Vec::new(), removals, bound };
         let after = io.apply(self.manifest.first_store_of(partition), &[step]).await?.remove(0);
         self.check(partition, after, expected)
     }

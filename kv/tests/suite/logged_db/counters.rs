@@ -65,6 +65,7 @@ impl Counters {
             from: header.position,
             to: header.position,
             puts: vec![Put { row, version, value: Some(value) }],
+            overwrites: Vec::new(),
             removals: Vec::new(),
             bound: header.bound,
         };

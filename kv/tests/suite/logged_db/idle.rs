@@ -7,7 +7,7 @@ use std::time::Duration;
 use seriatim_core::feed::{FeedReply, FeedRequest, FeedWrites};
 use seriatim_core::{CleanBound, CommitNumber, Snapshot, StoreName, WritePointer};
 use seriatim_kv::logged::{Io, Logged, Settings, ready};
-use seriatim_kv::store::partitions::{Answer, Confirmation, Header, Partition, Partitions, Query, Read, Step};
+use seriatim_kv::store::partitions::{Answer, Confirmation, Header, Layout, Partition, Partitions, Query, Read, Step};
 use seriatim_kv::{Begun, Coordinator, Db, Error, StoreError, Table};
 
 use super::{Node, set};
@@ -80,6 +80,10 @@ impl Io for Observer {
         self.node.manifest()
     }
 
+    async fn layout(&self, _: usize) -> Result<Option<Layout>, StoreError> {
+        self.node.layout()
+    }
+
     async fn read(&self, _: usize, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
         self.calls.borrow_mut().push(reads.to_vec());
         self.node.read(reads)
@@ -133,7 +137,7 @@ impl Io for Observer {
         unreachable!()
     }
 
-    async fn create(&self, _: usize, _: &[u8], _: &[Partition], _: Header) -> Result<Vec<u8>, StoreError> {
+    async fn create(&self, _: usize, _: Layout, _: &[u8], _: &[Partition], _: Header) -> Result<Vec<u8>, StoreError> {
         unreachable!()
     }
 

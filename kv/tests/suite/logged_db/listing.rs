@@ -43,7 +43,16 @@ fn list_has_the_tables_of_earlier_releases() {
     let puts = rows.iter().map(|row| Put { row, version: WritePointer(1), value: Some(b"old") }).collect();
     let header = node.read(&[Read { partition: 0, query: Query::Header }]).unwrap()[0].header.unwrap();
     let (timeline, at) = (header.timeline, header.position);
-    let step = Step { partition: 0, timeline, from: at, to: at, puts, removals: Vec::new(), bound: header.bound };
+    let step = Step {
+        partition: 0,
+        timeline,
+        from: at,
+        to: at,
+        puts,
+        overwrites: Vec::new(),
+        removals: Vec::new(),
+        bound: header.bound,
+    };
     node.apply(&[step]).unwrap();
     tables.extend(old);
     tables.sort_by(|left, right| left.name().cmp(right.name()));

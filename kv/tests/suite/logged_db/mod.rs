@@ -16,6 +16,7 @@ mod programs;
 mod recognition;
 mod replicas;
 mod restores;
+mod scans;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -24,7 +25,8 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::WritePointer;
 use seriatim_kv::store::partitions::{
-    Answer, Confirmation, Header, Partition, Partitions, Position, Put, Query, Read, Step, Wait,
+    Answer, Confirmation, Header, Layout, Partition, Partitions, Position, Put, Query, Read, Scanned, Step, StoreScan,
+    Wait,
 };
 use seriatim_kv::{Db, Location, MemoryStore, Page, PageLimits, Store, StoreError, Versions};
 use seriatim_net::{Embedded, FeedSettings};
@@ -60,6 +62,8 @@ struct NodeState {
     largest_read: AtomicUsize,
     /// The calls that have read outside the background threads.
     read_calls: AtomicUsize,
+    /// A scan that does not start at a row gets an empty page, which ends at the store's next row.
+    scans_haltingly: AtomicBool,
     removals: AtomicUsize,
     syncs_slowly: AtomicBool,
     /// A replica that takes over just before the next confirmation.
@@ -105,6 +109,15 @@ impl Node {
         call(rival.unwrap_or(self.rows()?).partitions().unwrap())
     }
 
+    /// Counts one call that has returned these pages.
+    fn count_read<'a>(&self, pages: impl Iterator<Item = &'a Page>) {
+        let versions = pages.flat_map(|page| &page.rows).flat_map(|row| &row.versions.newest);
+        let bytes = versions.filter(|_| !is_applier()).flat_map(|version| &version.value).map(Vec::len).sum();
+        self.0.read_calls.fetch_add(usize::from(!is_applier()), Ordering::SeqCst);
+        self.0.bytes_read.fetch_add(bytes, Ordering::SeqCst);
+        self.0.largest_read.fetch_max(bytes, Ordering::SeqCst);
+    }
+
     fn set_down(&self, is_down: bool) {
         self.0.is_down.store(is_down, Ordering::SeqCst);
     }
@@ -133,13 +146,23 @@ impl Node {
         let (replica, numbers) = (MemoryStore::new(), held.iter().map(|(number, ..)| *number).collect::<Vec<_>>());
         let empty = Header { position: Position::default(), bound: WritePointer(0), ..held[0].1 };
         let partitions = replica.partitions().unwrap();
-        partitions.create(&self.manifest().unwrap().unwrap(), &numbers, empty).unwrap();
+        let layout = self.layout().unwrap().unwrap();
+        partitions.create(layout, &self.manifest().unwrap().unwrap(), &numbers, empty).unwrap();
         for (partition, Header { timeline, position, bound, .. }, page) in held {
             assert_eq!(page.next, None);
             let versions =
                 page.rows.iter().flat_map(|row| row.versions.newest.iter().map(|version| (&row.row, version)));
             let puts = versions.map(|(row, it)| Put { row, version: it.pointer, value: it.value.as_deref() }).collect();
-            let step = Step { partition, timeline, from: empty.position, to: position, puts, removals: vec![], bound };
+            let step = Step {
+                partition,
+                timeline,
+                from: empty.position,
+                to: position,
+                puts,
+                overwrites: vec![],
+                removals: vec![],
+                bound,
+            };
             partitions.apply(&[step]).unwrap();
         }
         Arc::new(replica)
@@ -187,8 +210,18 @@ impl Partitions for Node {
         self.call(|rows| rows.check_creation())
     }
 
-    fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError> {
-        self.call(|rows| rows.create(manifest, partitions, header))
+    fn create(
+        &self,
+        layout: Layout,
+        manifest: &[u8],
+        partitions: &[Partition],
+        header: Header,
+    ) -> Result<Vec<u8>, StoreError> {
+        self.call(|rows| rows.create(layout, manifest, partitions, header))
+    }
+
+    fn layout(&self) -> Result<Option<Layout>, StoreError> {
+        self.call(|rows| rows.layout())
     }
 
     fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
@@ -201,12 +234,21 @@ impl Partitions for Node {
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
         run_hook(&self.0.before_read);
         let answers = self.call(|rows| rows.read(reads))?;
-        let versions = answers.iter().flat_map(|answer| &answer.page.rows).flat_map(|row| &row.versions.newest);
-        let bytes = versions.filter(|_| !is_applier()).flat_map(|version| &version.value).map(Vec::len).sum();
-        self.0.read_calls.fetch_add(usize::from(!is_applier()), Ordering::SeqCst);
-        self.0.bytes_read.fetch_add(bytes, Ordering::SeqCst);
-        self.0.largest_read.fetch_max(bytes, Ordering::SeqCst);
+        self.count_read(answers.iter().map(|answer| &answer.page));
         Ok(answers)
+    }
+
+    fn scan_partitions(&self, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
+        run_hook(&self.0.before_read);
+        let mut scanned = self.call(|rows| rows.scan_partitions(scan))?;
+        if self.0.scans_haltingly.load(Ordering::SeqCst)
+            && let Some(first) = scanned.page.rows.first()
+            && first.row != scan.start
+        {
+            scanned.page = Page { rows: Vec::new(), next: Some(first.row.clone()) };
+        }
+        self.count_read([&scanned.page].into_iter());
+        Ok(scanned)
     }
 
     fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {

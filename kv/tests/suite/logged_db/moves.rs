@@ -234,7 +234,9 @@ fn copy_that_differs_or_lacks_a_replica_stays_out_of_service() {
             let to = seriatim_kv::store::partitions::Position { writes: 1, ..header.position };
             let puts = vec![Put { row: &found.row, version: found.versions.newest[0].pointer, value: Some(&[9]) }];
             let (timeline, from, bound) = (header.timeline, header.position, header.bound);
-            let after = c.apply(&[Step { partition, timeline, from, to, puts, removals: vec![], bound }]).unwrap();
+            let after = c
+                .apply(&[Step { partition, timeline, from, to, puts, overwrites: vec![], removals: vec![], bound }])
+                .unwrap();
             c.replace_header(partition, after[0].unwrap(), header).unwrap();
         }
         true

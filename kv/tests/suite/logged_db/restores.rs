@@ -9,7 +9,7 @@ use seriatim_core::{BeginOptions, ChangeSet, WritePointer};
 use seriatim_kit::wait_until;
 use seriatim_kv::backup::{self, LoggedRestore};
 use seriatim_kv::store::fjall::OpenError;
-use seriatim_kv::store::partitions::{Header, Partitions, Position, Query, Read};
+use seriatim_kv::store::partitions::{Header, Layout, Partitions, Position, Query, Read};
 use seriatim_kv::{Db, Error, MemoryStore, Mismatch, Store, Table, Version};
 use seriatim_net::{Embedded, Options, SavedState};
 use seriatim_wal::{DiskOptions, DiskStorage};
@@ -112,7 +112,7 @@ fn restore_notices_a_failover_to_a_replica_without_any_row() {
     let (restore, replica) = (loaded(), MemoryStore::new());
     let header = node.read(&[Read { partition: 0, query: Query::Header }]).unwrap()[0].header.unwrap();
     let (manifest, first) = (node.manifest().unwrap().unwrap(), Header { position: Position::default(), ..header });
-    replica.partitions().unwrap().create(&manifest, &[0], first).unwrap();
+    replica.partitions().unwrap().create(Layout::Two, &manifest, &[0], first).unwrap();
     *node.0.successor.lock().unwrap() = Some(Arc::new(replica));
     assert_mismatch!(restore.finish(), Mismatch::PartitionMissing { .. });
     loaded().finish().unwrap();

@@ -65,9 +65,22 @@ pub fn version_count(store: &impl Store) -> usize {
     let (limits, at_most) = (PageLimits { rows: 1 << 30, versions: 1 << 30 }, WritePointer::MAX);
     let pages = match store.partitions().filter(|partitions| partitions.manifest().unwrap().is_some()) {
         Some(partitions) => {
-            let query = Query::Range { start: Vec::new(), end: vec![0xff], at_most, limits, share: None };
-            let reads: Vec<_> = (0..16).map(|partition| Read { partition, query: query.clone() }).collect();
-            partitions.read(&reads).unwrap().into_iter().map(|answer| answer.page).collect()
+            let from = |partition, start| Read {
+                partition,
+                query: Query::Range { start, end: vec![0xff], at_most, limits, share: None },
+            };
+            let mut reads: Vec<_> = (0..16).map(|partition| from(partition, Vec::new())).collect();
+            let mut pages = Vec::new();
+            while !reads.is_empty() {
+                let answers = partitions.read(&reads).unwrap();
+                let unfinished = reads
+                    .iter()
+                    .zip(&answers)
+                    .filter_map(|(read, answer)| Some(from(read.partition, answer.page.next.clone()?)));
+                reads = unfinished.collect();
+                pages.extend(answers.into_iter().map(|answer| answer.page));
+            }
+            pages
         }
         None => vec![store.scan(b"", &[0xff; 8], at_most, limits).unwrap()],
     };
