@@ -10,6 +10,10 @@
 //! | `admin/backup.rs` | copies one snapshot out of the stores, and loads such a copy into stores |
 //! | `admin/convert.rs` | the plan and the steps that turn a direct database into a logged one |
 //! | `admin/convert/direct.rs` | reads the direct rows during a conversion |
+//! | `admin/upgrade.rs` | the plan and the steps that take stores from the first layout to the second |
+//! | `admin/upgrade/partition.rs` | copies, compares and drops one partition during an upgrade |
+//! | `admin/upgrade/walk.rs` | reads every version in a partition |
+//! | `admin/upgrade/error.rs` | the errors of an upgrade |
 //! | `admin/change_stores.rs` | the methods of `Db` that add and remove stores |
 //! | `admin/transfer.rs` | what import and export need beyond transactions |
 //! | `admin/catalog.rs` | finds all tables by scanning the rows |
@@ -26,3 +30,4 @@ pub mod convert;
 #[cfg(feature = "_servers")]
 pub mod stores_file;
 pub mod transfer;
+pub mod upgrade;

@@ -7,8 +7,8 @@
 //!
 //! Change this file to add a variant, to reword its message, or to change which errors are retried. A message must name
 //! the next step, or have a row in the handbook's pages about errors. The messages of wrapped errors are kept with
-//! their types: [`StoreError`] in `store.rs`, [`Mismatch`] in `identity/`, [`TransportError`] in `sequencer.rs`, and
-//! [`MoveError`] in `logged/moves/`.
+//! their types: [`StoreError`] in `store.rs`, [`Mismatch`] in `identity/`, [`TransportError`] in `sequencer.rs`,
+//! [`MoveError`] in `logged/moves/`, and [`UpgradeError`] in `admin/upgrade/`.
 //!
 //! | file | job |
 //! |---|---|
@@ -24,6 +24,7 @@ use seriatim_core::feed::FeedError;
 use seriatim_core::text::{conflict_winner, escape, invalid_reason, quote, with_causes};
 use seriatim_core::{BeginError, CommitError, CommitNumber, InvalidCause, StoreName, StoreRefusal, WritePointer};
 
+use crate::admin::upgrade::error::UpgradeError;
 pub use crate::error::boxed::BoxError;
 use crate::identity::mismatch::Mismatch;
 use crate::logged::moves::change::MoveError;
@@ -266,6 +267,9 @@ pub enum Error {
     /// A store could not be added to a logged database, or removed from it.
     #[error(transparent)]
     Move(Box<MoveError>),
+    /// The stores of a logged database could not be upgraded to the second layout.
+    #[error(transparent)]
+    Upgrade(Box<UpgradeError>),
     /// A key is too long.
     #[error("a key of {len} bytes for table {table:?} is over the limit of {max}")]
     KeyTooLong {
@@ -363,6 +367,12 @@ impl From<Mismatch> for Error {
 impl From<MoveError> for Error {
     fn from(refusal: MoveError) -> Error {
         Error::Move(Box::new(refusal))
+    }
+}
+
+impl From<UpgradeError> for Error {
+    fn from(refusal: UpgradeError) -> Error {
+        Error::Upgrade(Box::new(refusal))
     }
 }
 
@@ -471,6 +481,7 @@ impl Error {
             Error::Begin(BeginError::Overloaded(_)) => true,
             Error::Feed(FeedError::TailFull { .. } | FeedError::Overloaded(_)) | Error::SnapshotUndone => true,
             Error::Transport(transport) => transport.transient,
+            Error::Store(failure) => failure.is_upgrading(),
             Error::RetriesExhausted { .. } | Error::SnapshotTooOld { .. } => true,
             Error::StoreRefused(refusal) => !matches!(refusal, StoreRefusal::TooMany { .. }),
             _ => false,
@@ -487,7 +498,7 @@ impl Error {
         }
     }
 
-    /// The minimum pause before a retry, if the sequencer was overloaded.
+    /// The minimum pause before a retry, if the sequencer was overloaded or a store is being upgraded.
     pub fn retry_after(&self) -> Option<Duration> {
         match self {
             Error::Refused(CommitError::Overloaded(full))
@@ -496,6 +507,7 @@ impl Error {
             // The sequencer's buffer of commits that the stores still lack is full. The pause gives a store time to
             // sync, which frees space in that buffer.
             Error::Feed(FeedError::TailFull { .. }) => Some(Duration::from_millis(250)),
+            Error::Store(failure) if failure.is_upgrading() => Some(Duration::from_millis(250)),
             _ => None,
         }
     }

@@ -70,7 +70,7 @@
 //! | `store/` | the [`Store`] trait, and the drivers for fjall, Redis, PostgreSQL and memory |
 //! | `sequencer/` | the [`Coordinator`] trait, for a server and for an embedded sequencer |
 //! | `hosted/` | the transactions that a table server runs for its remote clients |
-//! | `admin/` | the work behind operators' commands: backup, conversion, transfer, adding and removing stores |
+//! | `admin/` | the work behind operators' commands: backup, conversion, upgrade, transfer, changes of the stores |
 //! | `error/` | [`Error`], its messages, and which errors are retried |
 #![forbid(unsafe_code)]
 
@@ -91,6 +91,7 @@ pub mod store;
 pub mod testing;
 mod tx;
 
+pub use admin::upgrade::error::UpgradeError;
 pub use counter::stock::Stock;
 pub use db::cleaned::Cleaned;
 pub use db::{Db, Done};
@@ -133,7 +134,7 @@ pub use tx::{Checkpoint, TOPIC_BYTES_MAX, Tx, VALUE_BYTES_MAX};
 #[doc(hidden)]
 pub use admin::stores_file;
 #[doc(hidden)]
-pub use admin::{backup, convert, transfer};
+pub use admin::{backup, convert, transfer, upgrade};
 #[doc(hidden)]
 pub use db::cleaner;
 

@@ -434,6 +434,12 @@ impl StoreError {
         self.cause_as::<partitions::StoreIsLogged>().is_some()
     }
 
+    /// True if the store is out of service because it is being upgraded to another layout, or because that upgrade was
+    /// interrupted. The call may be repeated once [`Db::upgrade_stores`](crate::Db::upgrade_stores) has ended.
+    pub fn is_upgrading(&self) -> bool {
+        self.cause_as::<partitions::StoreIsUpgrading>().is_some()
+    }
+
     /// True if a logged database could not be created because the store already holds the rows of a direct database.
     #[doc(hidden)]
     pub fn is_direct(&self) -> bool {

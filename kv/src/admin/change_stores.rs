@@ -11,6 +11,7 @@ use crate::logged::blocking::io::Blocking;
 use crate::logged::moves::change::{MoveError, Moved, PartitionMove, StoreChange};
 use crate::logged::{CheckedChange, Settings};
 use crate::read::ready;
+use crate::store::partitions::{StoreIsUpgrading, UpgradeStage};
 use crate::store::{AnyStore, StoreError};
 
 impl Db {
@@ -100,10 +101,10 @@ impl Db {
         Ok(checked.plan)
     }
 
-    /// Plans the moves for a change of stores. Fails if the database is not logged, if a store to add has other data or
-    /// would get no partition, or if a store to remove is the last one or no part of the database. The database is
-    /// opened afresh, without this `Db`'s state, because a change must also work on a database that this `Db` refuses
-    /// to use.
+    /// Plans the moves for a change of stores. Fails if the database is not logged, if a store is being upgraded, if a
+    /// store to add has other data or would get no partition, or if a store to remove is the last one or no part of the
+    /// database. The database is opened afresh, without this `Db`'s state, because a change must also work on a
+    /// database that this `Db` refuses to use.
     fn check_change(&self, change: &StoreChange) -> Result<(CheckedChange, Blocking), Error> {
         let io = Blocking::of(self.shards(), &self.backend().coordinator);
         let Some(checked) =
@@ -111,6 +112,15 @@ impl Db {
         else {
             return Err(Error::NotLogged { action: "change the stores" });
         };
+        let (changed_store, other_stores) = checked.stores(&io);
+        for store in other_stores.into_iter().chain([changed_store]) {
+            // A store that is merely down is no reason to refuse, because the change may not need that store.
+            let Ok(store) = io.store(store) else { continue };
+            if matches!(store.upgradable().and_then(|store| store.stage()), Ok(UpgradeStage::Fenced)) {
+                let refusal = StoreError::Refused { action: "move partitions", source: StoreIsUpgrading.into() };
+                return Err(store.named(refusal).into());
+            }
+        }
         if let StoreChange::Add(name) = change {
             let store = io.named(name)?;
             if store.unguarded().partitions().is_none() {

@@ -25,8 +25,8 @@ use super::{Identity, Mismatch, Progress, StoreIdentity};
 use crate::error::Error;
 use crate::sequencer::registry::{self, Entries};
 use crate::sequencer::{Coordinator, TransportError};
-use crate::store::partitions::Partitions;
 use crate::store::partitions::convertible::Convertible;
+use crate::store::partitions::{Partitions, Upgradable};
 use crate::store::{
     AnyStore, DynStore, Location, Page, PageLimits, RowVersion, StoreError, Versions, Write, first_rows,
 };
@@ -232,6 +232,13 @@ impl Guarded {
         let refused =
             || self.named(StoreError::Refused { action: "be converted", source: "it has no partitions".into() });
         self.unguarded().partitions().and_then(Partitions::convertible).ok_or_else(refused)
+    }
+
+    /// The store's calls for upgrading its layout. Fails if the store does not offer them.
+    pub fn upgradable(&self) -> Result<&dyn Upgradable, StoreError> {
+        let refused =
+            || self.named(StoreError::Refused { action: "be upgraded", source: "it has only one layout".into() });
+        self.unguarded().partitions().and_then(Partitions::upgradable).ok_or_else(refused)
     }
 
     /// Reads the store's manifest, the record that names its logged database. Returns `None` if the store is not part

@@ -19,8 +19,9 @@
 //! is added and after a store is removed. Each store with partitions must have the manifest under its own name. Each
 //! other store must have either that manifest or none.
 //!
-//! Each store has its own [`Layout`]. All stores of a new database get the layout of the first store, so that concurrent
-//! creators agree. A store that joins later gets the lowest layout of the others, so that it shuts out no program.
+//! Each store has its own [`Layout`]. All stores of a new database get the layout of the first store, so that
+//! concurrent creators agree. A store that joins later gets the lowest layout of the others, so that it shuts out no
+//! program.
 //!
 //! Change this folder to alter what a store records about its database, the checks at opening, or how new partitions
 //! are filled. Adding and removing stores later belongs to `moves/`, and judging a partition's position to `applier/`.

@@ -132,7 +132,8 @@ impl Logged {
     }
 
     /// Asks each store once for its share of a scan of all partitions. Returns an answer for each partition, in the
-    /// order of their numbers. Each answer has the partition's header, and one answer of each store has the store's page.
+    /// order of their numbers. Each answer has the partition's header, and one answer of each store has the store's
+    /// page.
     async fn scan_all(&self, io: &impl Io, whole: StoreScan<'_>) -> Result<Vec<Answer>, Error> {
         let count = whole.partitions.len();
         let mut by_store: BTreeMap<usize, Vec<Partition>> = BTreeMap::new();

@@ -17,6 +17,7 @@ mod recognition;
 mod replicas;
 mod restores;
 mod scans;
+mod upgrades;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};

@@ -1,0 +1,244 @@
+//! Takes one partition of a fenced store from the old layout to the new layout.
+//!
+//! The old side no longer changes, so the new copy must equal it exactly: every version, every garbage record, and the
+//! header. The headers of the two sides say how far an upgrade has come:
+//!
+//! | old side | new side | next step |
+//! |---|---|---|
+//! | there | none | add an empty draft |
+//! | there | a draft | take the draft over, copy, compare, and give the copy the old header |
+//! | there | the old header | wait until all replicas have the copy, and drop the old side |
+//! | no header | the old header | drop the rest of the old side |
+//!
+//! **Concurrency and durability.** A draft is as in a move between stores: its header has a random number that only one
+//! command knows, and counts that command's writes. So the store refuses the writes of a command that has been
+//! replaced, and a failover that loses a write makes the next write fail, or else the last change of the header. Only a
+//! draft is ever taken over, so a command that wakes after the store is back in service cannot change the store.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use seriatim_core::feed::{FeedError, Timeline};
+use seriatim_core::{CommitNumber, StoreName};
+
+use super::Phase;
+use super::error::UpgradeError;
+use super::walk::{Stored, Walk};
+use crate::error::Error;
+use crate::identity::{Mismatch, records};
+use crate::logged::Settings;
+use crate::store::partitions::{
+    Confirmation, Header, Partition, Partitions, Position, Put, Query, Reach, Read, Removal, Step, Upgradable,
+};
+
+/// The value of `position.writes` in the drafts of an upgrade. It tells them from the drafts that a move has left in
+/// the store, which are copied like any other partition.
+const UPGRADING: u32 = 1 << 30;
+/// The pause between two looks at the draft of another command.
+const WATCH_PAUSE: Duration = Duration::from_millis(50);
+
+/// A store's name at the sequencer, with the number of replicas that the sequencer has recorded for the store.
+pub(super) struct Member {
+    pub name: StoreName,
+    pub replicas: u32,
+}
+
+impl Member {
+    /// Makes these partitions durable, and returns their headers. Fails unless all replicas of the store have them.
+    pub fn confirm(&self, store: &dyn Partitions, partitions: &[Partition]) -> Result<Vec<Option<Header>>, Error> {
+        let wait = || Settings::default().confirm_wait;
+        let Confirmation { headers, replicas, confirmed } = store.confirm(partitions, self.replicas, &wait)?;
+        let replicas = replicas.max(self.replicas);
+        if confirmed < replicas {
+            return Err(FeedError::ReplicasAbsent { holder: self.name.clone(), confirmed, replicas }.into());
+        }
+        Ok(headers)
+    }
+}
+
+/// The upgrade of one partition.
+pub(super) struct PartitionUpgrade<'a> {
+    pub member: &'a Member,
+    pub store: &'a dyn Upgradable,
+    pub old: &'a dyn Partitions,
+    pub new: &'a dyn Partitions,
+    pub partition: Partition,
+    /// Whether the map assigns the partition to this store. If not, the store need not have the partition.
+    pub is_assigned: bool,
+    /// How long the draft of another command must stay unchanged before this command takes the draft over.
+    pub patience: Duration,
+    /// Is called with the current phase, and the number of versions that the phase has handled since the last call.
+    pub progress: &'a mut dyn FnMut(Phase, u64),
+}
+
+fn new_draft() -> Header {
+    let position = Position { csn: CommitNumber(0), writes: UPGRADING };
+    Header { position, ..Header::draft(Timeline(records::random())) }
+}
+
+fn is_unfinished(header: &Header) -> bool {
+    header.is_draft() && header.position.writes == UPGRADING
+}
+
+impl PartitionUpgrade<'_> {
+    /// Takes the steps that are left. Returns whether the store has the partition.
+    pub fn run(&mut self) -> Result<bool, Error> {
+        // The old side is read first. It loses its header only after the new side is complete.
+        let is_present = match self.header_in(self.old)? {
+            Some(original) => {
+                self.complete_copy(original)?;
+                let confirmed = self.member.confirm(self.new, &[self.partition])?;
+                self.require(confirmed[0], original)?;
+                true
+            }
+            None => self.header_in(self.new)?.is_some_and(|header| !is_unfinished(&header)),
+        };
+        if self.is_assigned && !is_present {
+            let store = self.member.name.clone();
+            return Err(Mismatch::PartitionMissing { store, partition: self.partition }.into());
+        }
+        (self.progress)(Phase::Dropping, 0);
+        self.store.drop_old(self.partition)?;
+        Ok(is_present)
+    }
+
+    /// Returns once the new side has a copy with the header `original`, whichever command has made that copy.
+    fn complete_copy(&mut self, original: Header) -> Result<(), Error> {
+        let mut draft = new_draft();
+        let found = self.new.add(self.partition, draft)?.ok_or_else(|| self.interrupted())?;
+        if found != draft {
+            let found = self.watch(found)?;
+            if found == original {
+                return Ok(());
+            } else if !is_unfinished(&found) {
+                return Err(self.differs());
+            }
+            self.replace(found, draft)?;
+            self.empty(&mut draft)?;
+            // A store makes the removals of a step again if the step arrives twice. A new number keeps a late
+            // repetition from removing the rows that are copied next.
+            let emptied = std::mem::replace(&mut draft, new_draft());
+            self.replace(emptied, draft)?;
+        }
+        self.fill(original, &mut draft)?;
+        self.compare(original, &mut draft)?;
+        self.replace(draft, original)
+    }
+
+    /// Waits while another command works on the new side, and returns the header that the new side has then. Two
+    /// commands that kept taking a draft from each other would never finish.
+    fn watch(&mut self, mut found: Header) -> Result<Header, Error> {
+        let mut changed_at = Instant::now();
+        while is_unfinished(&found) && changed_at.elapsed() < self.patience {
+            (self.progress)(Phase::Waiting, 0);
+            thread::sleep(WATCH_PAUSE);
+            let current = self.header_in(self.new)?.ok_or_else(|| self.interrupted())?;
+            if current != found {
+                changed_at = Instant::now();
+                found = current;
+            }
+        }
+        Ok(found)
+    }
+
+    /// Removes all rows of a draft.
+    fn empty(&mut self, draft: &mut Header) -> Result<(), Error> {
+        let mut walk = Walk::new(self.new, self.partition);
+        loop {
+            let batch = self.next_batch(&mut walk, *draft)?;
+            if batch.is_empty() {
+                return Ok(());
+            }
+            let removals = batch.iter().map(|Stored { row, version }| Removal {
+                row,
+                version: version.pointer,
+                reach: Reach::Only,
+            });
+            self.write(draft, Vec::new(), removals.collect())?;
+        }
+    }
+
+    /// Copies all versions of the old side into an empty draft.
+    fn fill(&mut self, original: Header, draft: &mut Header) -> Result<(), Error> {
+        let mut walk = Walk::new(self.old, self.partition);
+        loop {
+            let batch = self.next_batch(&mut walk, original)?;
+            if batch.is_empty() {
+                return Ok(());
+            }
+            let puts = batch.iter().map(|Stored { row, version }| Put {
+                row,
+                version: version.pointer,
+                value: version.value.as_deref(),
+            });
+            self.write(draft, puts.collect(), Vec::new())?;
+            (self.progress)(Phase::Copying, batch.len() as u64);
+        }
+    }
+
+    /// Reads both sides again, and fails unless they have the same versions with the same values.
+    fn compare(&mut self, original: Header, draft: &mut Header) -> Result<(), Error> {
+        let mut old = Walk::new(self.old, self.partition);
+        let mut new = Walk::new(self.new, self.partition);
+        loop {
+            let batch = self.next_batch(&mut old, original)?;
+            if batch != self.next_batch(&mut new, *draft)? {
+                return Err(self.differs());
+            }
+            (self.progress)(Phase::Comparing, batch.len() as u64);
+            if batch.is_empty() {
+                return Ok(());
+            }
+            // An empty write changes the header, which shows another command that this command is still at work.
+            self.write(draft, Vec::new(), Vec::new())?;
+        }
+    }
+
+    /// The next versions of a walk, as many as one step may write, and none at the end. Fails if a read finds another
+    /// header than `expected`.
+    fn next_batch(&self, walk: &mut Walk<'_>, expected: Header) -> Result<Vec<Stored>, Error> {
+        let Settings { step_rows, step_bytes, .. } = Settings::default();
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        walk.expected = Some(expected);
+        while batch.len() < step_rows
+            && bytes < step_bytes
+            && let Some(stored) = walk.advance()?
+        {
+            bytes += stored.row.len() + stored.version.value.as_ref().map_or(0, Vec::len);
+            batch.push(stored);
+        }
+        if walk.is_cut { Err(self.interrupted()) } else { Ok(batch) }
+    }
+
+    /// Makes one atomic write to a draft, and counts the write in the draft's header.
+    fn write(&self, draft: &mut Header, puts: Vec<Put<'_>>, removals: Vec<Removal<'_>>) -> Result<(), Error> {
+        let Header { timeline, position: from, bound, .. } = *draft;
+        let to = Position { csn: CommitNumber(from.csn.0 + 1), ..from };
+        let step =
+            Step { partition: self.partition, timeline, from, to, puts, overwrites: Vec::new(), removals, bound };
+        let after = self.new.apply(&[step])?.remove(0);
+        draft.position = to;
+        self.require(after, *draft)
+    }
+
+    fn replace(&self, old: Header, new: Header) -> Result<(), Error> {
+        self.require(self.new.replace_header(self.partition, old, new)?, new)
+    }
+
+    fn header_in(&self, side: &dyn Partitions) -> Result<Option<Header>, Error> {
+        Ok(side.read(&[Read { partition: self.partition, query: Query::Header }])?.remove(0).header)
+    }
+
+    fn require(&self, found: Option<Header>, expected: Header) -> Result<(), Error> {
+        if found == Some(expected) { Ok(()) } else { Err(self.interrupted()) }
+    }
+
+    fn interrupted(&self) -> Error {
+        UpgradeError::Interrupted { store: self.member.name.clone() }.into()
+    }
+
+    fn differs(&self) -> Error {
+        UpgradeError::Differs { store: self.member.name.clone(), partition: self.partition }.into()
+    }
+}
