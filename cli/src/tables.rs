@@ -17,6 +17,7 @@ mod rows;
 pub mod serve;
 mod status;
 pub mod stores;
+mod upgrade;
 mod verify;
 
 use clap::Subcommand;
@@ -38,10 +39,17 @@ pub enum TablesCommand {
     #[command(after_help = "Examples:\n  seriatim tables convert --stores bank.toml --dry-run\n  \
         seriatim tables convert --stores bank.toml --yes\n  seriatim tables convert --data bank --yes")]
     Convert(convert::ConvertArgs),
+    /// Take a logged database's stores to layout 2, which is faster. Reads from one store at a time fail meanwhile. It
+    /// can be killed and repeated; exit code 3 if a check stops it
+    #[command(after_help = "First stop all programs of earlier releases: they cannot use layout 2.\n\n\
+        Examples:\n  seriatim tables upgrade --stores bank.toml --dry-run\n  \
+        seriatim tables upgrade --stores bank.toml --yes\n  seriatim tables upgrade --data bank --yes")]
+    Upgrade(upgrade::UpgradeArgs),
     /// Compare the positions of a logged database's stores with its feed, without reading rows; exit code 3 if a store needs an operator
     #[command(after_help = "Example: seriatim tables verify --stores bank.toml")]
     Verify(verify::VerifyArgs),
-    /// Show each store's identity record and the kinds of tables; exit code 3 if stores and sequencer do not match
+    /// Show each store's identity record and layout, and the kinds of tables; exit code 3 if stores and sequencer do
+    /// not match
     #[command(after_help = "Example: seriatim tables status --stores bank.toml")]
     Status(status::StatusArgs),
     /// Remove obsolete versions, so that the sequencer can forget invalid transactions; exit code 3 if stores and
@@ -87,6 +95,7 @@ pub fn run(command: &TablesCommand) -> Outcome {
         TablesCommand::Entries(command) => entries::run(command),
         TablesCommand::Init(args) => init::run(args),
         TablesCommand::Convert(args) => convert::run(args),
+        TablesCommand::Upgrade(args) => upgrade::run(args),
         TablesCommand::Verify(args) => verify::run(args),
         TablesCommand::Status(args) => status::run(args),
         TablesCommand::Clean(args) => clean::run(args),

@@ -12,6 +12,7 @@ mod pauses;
 mod restores;
 mod server;
 mod transfers;
+mod upgrades;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

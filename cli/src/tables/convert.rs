@@ -278,6 +278,10 @@ fn print_result(args: &ConvertArgs, db: &Db, sequencer: &Sequencer, converted: C
             Stage::Sealed => writeln!(out, "completed the conversion to {logged}"),
             Stage::Logged => return writeln!(out, "nothing was left to do: this is {logged}"),
         }?;
+        writeln!(
+            out,
+            "next:  once no program of an earlier release is left, `seriatim tables upgrade` makes it faster"
+        )?;
         if !marked.is_empty() {
             writeln!(
                 out,

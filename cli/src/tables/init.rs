@@ -3,7 +3,9 @@
 use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{Outcome, OutputArgs, escape};
-use seriatim_kv::logged::PARTITIONS_MAX;
+use seriatim_kv::StoreName;
+use seriatim_kv::logged::{PARTITIONS_DEFAULT, PARTITIONS_MAX};
+use seriatim_kv::upgrade::{self, UpgradeStage};
 use seriatim_net::Options;
 
 use super::stores::{DatabaseArgs, Place, fail_on_mismatch, open_or_create};
@@ -15,6 +17,9 @@ pub struct InitArgs {
     /// Number of partitions, which is permanent [default: 16, and at least one for each store]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=PARTITIONS_MAX as i64))]
     partitions: Option<u16>,
+    /// Layout of new stores. Layout 1 is slower, but programs of release d59a2388 can use it
+    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=2))]
+    layout: u8,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -41,7 +46,13 @@ fn init(args: &InitArgs) -> Outcome {
         served => served.open()?,
     };
     let changed = db.feed_report().is_err();
-    let identity = args.partitions.map_or_else(|| db.init_logged(), |count| db.init_logged_with(count))?;
+    let partitions = args.partitions.unwrap_or(PARTITIONS_DEFAULT as u16);
+    let identity =
+        if args.layout == 1 { db.init_logged_in_first_layout(partitions)? } else { db.init_logged_with(partitions)? };
+    let is_upgraded = |store: &StoreName| matches!(upgrade::stage(&db, store), Ok(Some(UpgradeStage::Done)));
+    if args.layout == 1 && identity.shards.iter().any(is_upgraded) {
+        tracing::warn!("--layout 1 has no effect: the database has layout 2 already");
+    }
     db.warn_of_risks();
     let report = Report {
         changed,

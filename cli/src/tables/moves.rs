@@ -18,7 +18,7 @@ use seriatim_kv::{Db, MoveError, Moved, PartitionMove, StoreChange, StoreName};
 use super::progress::{Progress, bar};
 use super::stores::{EXIT_INTERRUPTED, StoresArgs, fail_on_mismatch, stop_on_signals};
 
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+pub const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Args)]
 pub struct MoveArgs {
@@ -146,7 +146,7 @@ fn keep_moving(
 }
 
 /// Whether a failover may have caused it.
-fn is_passing(error: &seriatim_kv::Error) -> bool {
+pub fn is_passing(error: &seriatim_kv::Error) -> bool {
     use seriatim_kv::Error::{Feed, Store};
     error.is_retryable() || matches!(error, Store(_) | Feed(FeedError::ReplicasAbsent { .. }))
 }

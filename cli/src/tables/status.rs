@@ -7,9 +7,10 @@ use std::process::ExitCode;
 use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, escape, quoted};
-use seriatim_kv::{Db, Mismatch, StoreIdentity, StoreName};
+use seriatim_kv::{Db, Mismatch, StoreIdentity, StoreName, upgrade};
 
 use super::stores::{DatabaseArgs, Sequencer};
+use super::upgrade::StoreLayout;
 use crate::format::utc;
 
 #[derive(Args)]
@@ -40,6 +41,8 @@ struct Store {
     name: String,
     /// False for a listed store that is yet to be added to a logged database, or was removed.
     member: bool,
+    #[serde(flatten)]
+    layout: StoreLayout,
     record: Option<Record>,
 }
 
@@ -76,6 +79,7 @@ impl Status {
         let (identity, mismatch) = match db.examine() {
             Ok(identity) => (identity, None),
             Err(seriatim_kv::Error::Mismatch(mismatch)) => (None, Some(*mismatch)),
+            Err(seriatim_kv::Error::Store(error)) if error.is_upgrading() => (None, None),
             Err(error) => return Err(error.into()),
         };
         let entries = seriatim_kv::backup::registry(db)?;
@@ -108,15 +112,17 @@ impl Status {
         let stores = records.into_iter().map(|(name, found)| Store {
             name: name.to_string(),
             member: is_member(&found),
+            layout: upgrade::stage(db, &name).ok().flatten().map(StoreLayout::at).unwrap_or_default(),
             record: found.map(record),
         });
+        let stores: Vec<Store> = stores.collect();
         let tables = if identity.is_some() { db.tables()? } else { Vec::new() };
         Ok(Status {
-            ok: mismatch.is_none(),
+            ok: mismatch.is_none() && !stores.iter().any(|store| store.layout.upgrading),
             mismatch: mismatch.map(|mismatch| mismatch.to_string()),
             sequencer_id: sequencer.id(),
             feed,
-            stores: stores.collect(),
+            stores,
             tables: tables.iter().map(|table| Table { name: table.name().to_owned(), kind: table.kind() }).collect(),
             registrations,
         })
@@ -124,7 +130,7 @@ impl Status {
 
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         writeln!(out, "sequencer ID {}", self.sequencer_id)?;
-        for Store { name, member, record } in &self.stores {
+        for Store { name, member, layout, record } in &self.stores {
             if !member {
                 writeln!(out, "store {}: not a part of the database", quoted(name))?;
                 continue;
@@ -141,6 +147,11 @@ impl Status {
             writeln!(out, "  sequencer  {}", record.sequencer_id.as_deref().unwrap_or("not recorded"))?;
             if let Some(feed) = &self.feed {
                 writeln!(out, "  feed       {feed}; `seriatim tables verify` compares the store with it")?;
+                match layout.layout {
+                    Some(_) if layout.upgrading => writeln!(out, "  layout     being upgraded, and out of service")?,
+                    Some(number) => writeln!(out, "  layout     {number}")?,
+                    None => {}
+                }
                 continue;
             }
             for (what, stored, expected) in
@@ -152,6 +163,9 @@ impl Status {
         self.tables.iter().try_for_each(|Table { name, kind }| writeln!(out, "table {}: {kind}", quoted(name)))?;
         match &self.mismatch {
             Some(mismatch) => writeln!(out, "MISMATCH: {}", escape(mismatch)),
+            None if !self.ok => {
+                writeln!(out, "`seriatim tables upgrade` has not ended: repeat it unless it is running")
+            }
             None if self.stores.iter().any(|store| store.member && store.record.is_none()) => {
                 writeln!(out, "no mismatch found; the first client that uses the stores writes their records")
             }

@@ -30,6 +30,7 @@ const OPENING_A_LOG: Readers = These(&[
     "tables serve",
     "tables init",
     "tables convert",
+    "tables upgrade",
     "tables verify",
     "tables status",
     "tables clean",

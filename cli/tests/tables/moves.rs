@@ -15,7 +15,7 @@ fn shares(site: &Site, at: &str) -> Vec<usize> {
 }
 
 /// The last object of a command that has succeeded.
-fn last(ended: Ended) -> Value {
+pub fn last(ended: Ended) -> Value {
     serde_json::from_str(ended.prints(0, r#""done":true"#).lines().last().unwrap()).unwrap()
 }
 
