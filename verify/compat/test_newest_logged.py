@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
+
 from cluster import Cluster
 from direct import NEW_PROGRAM, OLD_PROGRAM, Database, Program
 from logged import Shop
 from processes import NEW, OLD, RELEASE, Case, run, run_json, wait_until
+
+import seriatim
 
 
 class TableServers(Case):
@@ -26,10 +30,47 @@ class TableServers(Case):
         writers: list[Program] = [NEW_PROGRAM, OLD_PROGRAM, NEW_PROGRAM]
         for url in (self.box.start_redis(), self.box.start_postgres()):
             db = Database(sequencer.data, {"store": url}, sequencer.address)
-            run(NEW, "tables", "init", *db.options())
+            run(NEW, "tables", "init", "--layout", 1, *db.options())
             for number, program in enumerate(writers):
                 db.write(program, number)
                 db.assert_whole(OLD_PROGRAM, NEW_PROGRAM)
+
+
+class SecondLayout(Case):
+    def assert_old_program_fails(self, db: Database) -> None:
+        for command in (["init"], ["export"], ["clean", "--once"]):
+            with self.assertRaises(RuntimeError):
+                run(OLD, "tables", *command, *db.options())
+
+    def test_old_program_refuses_it_without_harm(self) -> None:
+        address = self.box.serve(NEW, "data").address
+        urls = (self.box.start_redis(), self.box.start_postgres())
+        databases = [Database(self.box.directory, {"store": url}, address) for url in urls]
+        for db in (*databases, Database(self.box.new_path())):
+            run(NEW, "tables", "init", *db.options())
+            db.write(NEW_PROGRAM, 1)
+            self.assert_old_program_fails(db)
+            db.assert_continues()
+
+    def test_old_sequencer_serves_it(self) -> None:
+        stores, sequencer = {"bern": self.box.start_redis(), "oslo": self.box.start_postgres()}, self.box.serve(OLD, "data")
+        shop = Shop().fill(self.box.serve_stores(NEW, stores, sequencer.address))
+        shop.assert_continues(self.box.serve_stores(NEW, stores, sequencer.address))
+
+    def test_upgrade_beside_running_servers_keeps_every_round(self) -> None:
+        stores, sequencer = {"bern": self.box.start_redis(), "oslo": self.box.start_postgres()}, self.box.serve(OLD, "data")
+        db = Database(sequencer.data, stores, sequencer.address)
+        old_server = self.box.serve_stores(OLD, stores, sequencer.address)
+        shop = Shop().fill(old_server)
+        new_server = self.box.serve_stores(NEW, stores, sequencer.address)
+        shop.assert_continues(new_server)
+        run(NEW, "tables", "upgrade", "--yes", *db.options())
+        self.assert_old_program_fails(db)
+        # A server that was left running gets all rows or an error. A wrong row would be an AssertionError.
+        with contextlib.suppress(seriatim.SeriatimError):
+            shop.assert_whole(old_server)
+        shop.assert_continues(new_server)
+        shop.assert_consumer_gets_every_round(new_server)
 
 
 class RollingUpgrade(Case):

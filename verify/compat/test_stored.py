@@ -134,6 +134,31 @@ class LoggedTables(Case):
         shop.assert_continues(server)
         shop.assert_consumer_gets_every_round(server)
 
+    def assert_upgrades_to_the_same_rows(self, db: Database) -> None:
+        def layouts() -> set[int]:
+            return {store["layout"] for store in run_json(NEW, "tables", "status", *db.options())["stores"]}
+
+        rows = run(NEW, "tables", "export", *db.options())
+        self.assertEqual(layouts(), {1})
+        run(NEW, "tables", "upgrade", "--yes", *db.options())
+        self.assertEqual(layouts(), {2})
+        self.assertEqual(run(NEW, "tables", "export", *db.options()), rows)
+
+    def test_old_embedded_database_is_upgraded_whole(self) -> None:
+        directory, shop = self.unpack("logged/embedded")
+        self.assert_upgrades_to_the_same_rows(Database(directory / "data"))
+        server = self.box.serve_tables(NEW, directory / "data")
+        shop.assert_continues(server)
+        shop.assert_consumer_gets_every_round(server)
+
+    def test_old_redis_and_postgres_stores_are_upgraded_whole(self) -> None:
+        directory, shop = self.unpack("logged/servers")
+        db = Database(directory, self.box.load_stores(directory), self.box.serve(NEW, directory / "data").address)
+        self.assert_upgrades_to_the_same_rows(db)
+        server = self.box.serve_stores(NEW, db.stores, db.address)
+        shop.assert_continues(server)
+        shop.assert_consumer_gets_every_round(server)
+
     def test_old_backup_of_tables_restores_whole(self) -> None:
         directory, shop = self.unpack("logged/servers")
         empty, restored = {"bern": self.box.start_redis(), "oslo": self.box.start_postgres()}, self.box.new_path()

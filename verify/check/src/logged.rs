@@ -15,6 +15,7 @@ mod failover;
 mod group;
 mod growth;
 mod maintenance;
+mod upgrade;
 
 use std::fmt;
 use std::sync::Arc;
@@ -67,6 +68,9 @@ pub struct LoggedArgs {
     /// Use a direct database, which overlooks that a store went back; the check must then fail
     #[arg(long)]
     direct: bool,
+    /// Create the database in layout 1, and upgrade it under load and with kills before the failovers begin
+    #[arg(long, conflicts_with = "direct")]
+    upgraded: bool,
     /// Accounts in the bank
     #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u32).range(i64::from(ACCOUNTS_MIN)..=10_000))]
     accounts: u32,
@@ -108,6 +112,8 @@ struct Results {
     after_release: u64,
     /// The partitions of the store that was added.
     partitions_moved: u64,
+    /// Kills of `tables upgrade` that left a store out of service.
+    upgrades_killed: u64,
     leaders_killed: u64,
     clients_killed: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -134,7 +140,9 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
         |shards| open_shards(shards, args.direct, connect(harness.servers.addresses(), ClientOptions::default())?);
     // All programs list the store that will be added.
     let (founders, added) = shards.split_at(shards.len() - usize::from(args.stores.add_store));
-    if !args.direct {
+    if args.upgraded {
+        open(founders)?.init_logged_in_first_layout(PARTITIONS).map_err(running("create the database"))?;
+    } else if !args.direct {
         open(founders)?.init_logged_with(PARTITIONS).map_err(running("create the database"))?;
     }
     let (db, record) = (open(&shards)?, Arc::new(HistoryFile::create(&harness.directory.join("history.jsonl"))?));
@@ -177,6 +185,9 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
         auditor
     };
     let faults = || {
+        if args.upgraded {
+            results.upgrades_killed = upgrade::run(harness, &db, founders, &mut pool)?;
+        }
         if args.stores.maintenance {
             results.maintenance = Some(maintenance::run(args, harness, &watched, &db, &mut stores, &mut pool)?);
             return pool.end();
@@ -217,6 +228,9 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
     }
     if violations.count() == 0 && growth.is_some() && results.failovers.during_move == 0 {
         return Err(CheckError::Inconclusive("no store failed over during the move"));
+    }
+    if violations.count() == 0 && args.upgraded && results.upgrades_killed == 0 {
+        return Err(CheckError::Inconclusive("no kill has interrupted the upgrade of a store"));
     }
     if violations.count() == 0 && results.transactions < results.acknowledged {
         return Err(CheckError::Inconclusive("the history lacks acknowledged transfers"));
@@ -338,6 +352,7 @@ impl fmt::Display for Results {
             ("balances that stores lost", self.failovers.rows_lost),
             ("slots migrated", self.failovers.slots_migrated),
             ("partitions moved to an added store", self.partitions_moved),
+            ("upgrades killed", self.upgrades_killed),
             ("leaders killed", self.leaders_killed),
             ("clients killed", self.clients_killed),
         ];
