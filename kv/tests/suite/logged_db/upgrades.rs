@@ -5,15 +5,15 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use seriatim_core::WritePointer;
-use seriatim_core::feed::FeedError;
+use seriatim_core::feed::{FeedError, FeedPosition, FeedRequest, Release};
+use seriatim_core::{CommitNumber, WritePointer};
 use seriatim_kv::store::partitions::{
-    Answer, Confirmation, Header, Layout, Partition, Partitions, Put, Query, Read, Step, Upgradable, UpgradeStage, Wait,
+    Answer, Header, Layout, Partition, Partitions, Put, Query, Reach, Read, Removal, Step,
 };
+use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall, StoreCall};
 use seriatim_kv::upgrade::{self, Options};
 use seriatim_kv::{
-    Db, Error, Location, MemoryStore, Moved, Page, PageLimits, Row, Store, StoreChange, StoreError, StoreName, Table,
-    UpgradeError, Versions,
+    Db, Error, MemoryStore, Moved, PageLimits, Row, StoreChange, StoreError, StoreName, Table, UpgradeError,
 };
 use seriatim_net::Embedded;
 
@@ -24,186 +24,55 @@ use crate::support::{is_applier, last_error, name, once};
 const PARTITIONS: u16 = 4;
 const IMPATIENT: Options = Options { force: false, patience: Duration::ZERO };
 
-/// The faults of one process. They strike only the calls that an upgrade makes.
-#[derive(Default)]
+/// Runs after each call to a store. If it breaks, that reply is lost and no further call arrives.
+type Hook = Box<dyn FnMut(PartitionCall<'_>) -> ControlFlow<()> + Send>;
+
+/// The faults of one process. Its background threads reach no store, so a store changes only when a test says so.
+#[derive(Clone, Default)]
 struct Faults {
-    calls: AtomicUsize,
-    /// Runs after the call with this number, from 1. If it breaks, that reply is lost and no further call arrives.
-    after_call: Mutex<Option<(usize, Hook)>>,
-    is_dead: AtomicBool,
-    /// The new side has a replica that confirms nothing.
-    lacks_replica: AtomicBool,
-    /// The new side writes another value for one version of each step.
-    garbles: AtomicBool,
-    /// A failover undoes the next step on the new side, after the store has answered.
-    loses_step: AtomicBool,
+    hook: Arc<Mutex<Option<Hook>>>,
+    is_dead: Arc<AtomicBool>,
 }
 
-type Hook = Box<dyn FnOnce() -> ControlFlow<()> + Send>;
-
 impl Faults {
-    fn after(call: usize, hook: impl FnOnce() -> ControlFlow<()> + Send + 'static) -> Arc<Faults> {
-        Arc::new(Faults { after_call: Mutex::new(Some((call, Box::new(hook)))), ..Faults::default() })
+    fn new(hook: impl FnMut(PartitionCall<'_>) -> ControlFlow<()> + Send + 'static) -> Faults {
+        let hook: Hook = Box::new(hook);
+        Faults { hook: Arc::new(Mutex::new(Some(hook))), ..Faults::default() }
     }
 
-    fn has_struck(&self) -> bool {
-        self.after_call.lock().unwrap().is_none()
+    /// Runs `act` once, after the first step that copies versions.
+    fn after_first_copy(act: impl FnOnce(&Step<'_>) + Send + 'static) -> Faults {
+        let mut act = Some(act);
+        Faults::new(move |call| {
+            if let PartitionCall::Apply([step]) = call
+                && !step.puts.is_empty()
+                && let Some(act) = act.take()
+            {
+                act(step);
+            }
+            ControlFlow::Continue(())
+        })
+    }
+}
+
+impl Interceptor for Faults {
+    fn intercept<T>(&self, _: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
+        forward()
     }
 
-    fn call<T>(&self, call: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
-        if !self.is_dead.load(Ordering::SeqCst) {
-            let answer = call();
-            let number = self.calls.fetch_add(1, Ordering::SeqCst) + 1;
-            let due = self.after_call.lock().unwrap().take_if(|(at, _)| *at == number);
-            if due.is_none_or(|(_, hook)| hook().is_continue()) {
+    fn intercept_partitions<T>(
+        &self,
+        call: PartitionCall<'_>,
+        forward: impl FnOnce() -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        if !is_applier() && !self.is_dead.load(Ordering::SeqCst) {
+            let answer = forward();
+            if self.hook.lock().unwrap().as_mut().is_none_or(|hook| hook(call).is_continue()) {
                 return answer;
             }
             self.is_dead.store(true, Ordering::SeqCst);
         }
         Err(StoreError::Doubtful { action: "answer", source: "injected".into() })
-    }
-}
-
-/// One process's handle of a store, or of one side of a fenced store. Background threads cannot write through it, so
-/// the store changes only when a test says so.
-#[derive(Clone)]
-struct Handle {
-    rows: Arc<MemoryStore>,
-    side: Option<Layout>,
-    faults: Arc<Faults>,
-}
-
-impl Handle {
-    fn steps(&self) -> &dyn Upgradable {
-        self.rows.upgradable().unwrap()
-    }
-
-    fn call<T>(&self, call: impl FnOnce(&dyn Partitions) -> Result<T, StoreError>) -> Result<T, StoreError> {
-        match self.side {
-            Some(layout) => self.faults.call(|| call(&*self.steps().side(layout))),
-            None => call(&*self.rows),
-        }
-    }
-
-    fn is_new_side_and(&self, fault: &AtomicBool) -> bool {
-        self.side == Some(Layout::Two) && fault.load(Ordering::SeqCst)
-    }
-}
-
-impl Store for Handle {
-    const VERSIONED: bool = true;
-
-    fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
-        self.rows.put(row, version, value)
-    }
-
-    fn remove(&self, row: &[u8], version: WritePointer) -> Result<(), StoreError> {
-        self.rows.remove(row, version)
-    }
-
-    fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        self.rows.versions(row, at_most, limit)
-    }
-
-    fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
-        self.rows.scan(start, end, at_most, limits)
-    }
-
-    fn flush(&self) -> Result<(), StoreError> {
-        Ok(())
-    }
-
-    fn store_location(&self) -> Location {
-        Location::At(format!("{:p}", self.rows))
-    }
-
-    fn partitions(&self) -> Option<&dyn Partitions> {
-        Some(self)
-    }
-}
-
-impl Partitions for Handle {
-    fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        self.call(|rows| rows.manifest())
-    }
-
-    fn check_creation(&self) -> Result<String, StoreError> {
-        self.call(|rows| rows.check_creation())
-    }
-
-    fn create(
-        &self,
-        layout: Layout,
-        manifest: &[u8],
-        all: &[Partition],
-        header: Header,
-    ) -> Result<Vec<u8>, StoreError> {
-        self.call(|rows| rows.create(layout, manifest, all, header))
-    }
-
-    fn layout(&self) -> Result<Option<Layout>, StoreError> {
-        self.call(|rows| rows.layout())
-    }
-
-    fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
-        self.call(|rows| rows.add(partition, header))
-    }
-
-    fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
-        self.call(|rows| rows.read(reads))
-    }
-
-    fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
-        if is_applier() {
-            return Err(StoreError::Refused { action: "write", source: "injected".into() });
-        }
-        if self.is_new_side_and(&self.faults.loses_step) {
-            self.faults.loses_step.store(false, Ordering::SeqCst);
-            let answers = self.read(&[Read { partition: steps[0].partition, query: Query::Header }])?;
-            return Ok(vec![answers[0].header.map(|header| Header { position: steps[0].to, ..header })]);
-        }
-        let mut steps = steps.to_vec();
-        if self.is_new_side_and(&self.faults.garbles)
-            && let Some(put) = steps[0].puts.first_mut()
-        {
-            *put = Put { value: Some(b"garbled"), ..*put };
-        }
-        self.call(|rows| rows.apply(&steps))
-    }
-
-    fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError> {
-        self.call(|rows| rows.replace_header(partition, old, new))
-    }
-
-    fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Wait<'_>) -> Result<Confirmation, StoreError> {
-        let confirmation = self.call(|rows| rows.confirm(partitions, replicas, wait))?;
-        Ok(Confirmation { replicas: self.is_new_side_and(&self.faults.lacks_replica).into(), ..confirmation })
-    }
-
-    fn upgradable(&self) -> Option<&dyn Upgradable> {
-        Some(self)
-    }
-}
-
-impl Upgradable for Handle {
-    fn stage(&self) -> Result<UpgradeStage, StoreError> {
-        self.faults.call(|| self.steps().stage())
-    }
-
-    fn fence(&self, partitions: &[Partition]) -> Result<(), StoreError> {
-        self.faults.call(|| self.steps().fence(partitions))
-    }
-
-    fn side(&self, layout: Layout) -> Box<dyn Partitions + '_> {
-        Box::new(Handle { side: Some(layout), ..self.clone() })
-    }
-
-    fn drop_old(&self, partition: Partition) -> Result<(), StoreError> {
-        self.faults.call(|| self.steps().drop_old(partition))
-    }
-
-    fn finish(&self) -> Result<(), StoreError> {
-        self.faults.call(|| self.steps().finish())
     }
 }
 
@@ -245,17 +114,18 @@ impl Site {
         site
     }
 
-    fn open_with(&self, count: usize, faults: &Arc<Faults>) -> Db {
-        let handles =
-            self.stores.iter().map(|rows| Handle { rows: Arc::clone(rows), side: None, faults: Arc::clone(faults) });
-        Db::sharded(["a", "b", "c"].map(name).into_iter().zip(handles).take(count), self.sequencer.clone())
+    /// Opens the database with the first `count` stores.
+    fn open_with(&self, count: usize, faults: &Faults) -> Db {
+        let intercepted = |rows: &Arc<MemoryStore>| Intercepted::<_, Faults>::new(Arc::clone(rows), faults.clone());
+        let stores = ["a", "b", "c"].map(name).into_iter().zip(self.stores.iter().map(intercepted));
+        Db::sharded(stores.take(count), self.sequencer.clone())
     }
 
     fn open(&self) -> Db {
-        self.open_with(2, &Arc::default())
+        self.open_with(2, &Faults::default())
     }
 
-    fn upgrade(&self, faults: &Arc<Faults>) -> Result<Vec<StoreName>, Error> {
+    fn upgrade(&self, faults: &Faults) -> Result<Vec<StoreName>, Error> {
         upgrade::upgrade(&self.open_with(2, faults), &IMPATIENT, &mut |_| {})
     }
 
@@ -269,80 +139,114 @@ impl Site {
         (0..2).flat_map(of_store).collect()
     }
 
-    /// Whether partition 0, the first that an upgrade takes, is still on the old side of its fenced store.
-    fn keeps_first_original(&self, expected: &[Contents]) -> bool {
-        contents_of(&*self.stores[0].upgradable().unwrap().side(Layout::One), 0) == expected[0]
+    /// One side of the store `a`, which an upgrade takes first.
+    fn side(&self, layout: Layout) -> Box<dyn Partitions + '_> {
+        self.stores[0].upgradable().unwrap().side(layout)
     }
 }
 
-/// Upgrades a new database once for each call of an upgrade, with the faults that `faults_at` gives for that call.
-/// `then` gets the result of the upgrade.
-fn at_every_call(faults_at: impl Fn(usize, &Site) -> Arc<Faults>, then: impl Fn(&Site, Result<Vec<StoreName>, Error>)) {
-    for call in 1.. {
+/// For each call that an upgrade makes, upgrades a new database and runs `act` after that call. `then` gets the result
+/// of the upgrade, and has to leave the database upgraded.
+fn at_every_call(act: fn(&Site) -> ControlFlow<()>, then: impl Fn(&Site, Result<Vec<StoreName>, Error>)) {
+    for chosen in 1.. {
         let site = Site::filled();
         let expected = site.contents();
-        let faults = faults_at(call, &site);
-        let result = site.upgrade(&faults);
-        if !faults.has_struck() {
-            assert!(call > 50, "an upgrade makes only {call} calls");
+        let calls = Arc::new(AtomicUsize::new(0));
+        let (counted, same_site) = (Arc::clone(&calls), site.clone());
+        let result = site.upgrade(&Faults::new(move |_| {
+            let number = counted.fetch_add(1, Ordering::SeqCst) + 1;
+            if number == chosen { act(&same_site) } else { ControlFlow::Continue(()) }
+        }));
+        if calls.load(Ordering::SeqCst) < chosen {
+            assert!(chosen > 50, "an upgrade makes fewer than {chosen} calls: {result:?}");
             return;
         }
         then(&site, result);
-        assert_eq!(site.layouts(), [Layout::Two; 2], "after call {call}");
-        assert!(site.contents() == expected, "after call {call}");
+        assert_eq!(site.layouts(), [Layout::Two; 2], "after call {chosen}");
+        assert!(site.contents() == expected, "after call {chosen}");
     }
 }
 
 #[test]
 fn upgrade_that_is_killed_at_any_call_can_be_repeated() {
     at_every_call(
-        |call, _| Faults::after(call, || ControlFlow::Break(())),
+        |_| ControlFlow::Break(()),
         |site, result| {
             result.unwrap_err();
-            site.upgrade(&Arc::default()).unwrap();
+            site.upgrade(&Faults::default()).unwrap();
         },
     );
 }
 
 #[test]
 fn upgrade_that_stalls_at_any_call_does_no_harm_to_a_rival() {
-    let with_rival = |call, site: &Site| {
-        let site = site.clone();
-        Faults::after(call, move || {
-            site.upgrade(&Arc::default()).unwrap();
-            ControlFlow::Continue(())
-        })
+    let rival = |site: &Site| {
+        site.upgrade(&Faults::default()).unwrap();
+        ControlFlow::Continue(())
     };
-    at_every_call(with_rival, |_, result| drop(result.unwrap()));
+    at_every_call(rival, |_, result| drop(result.unwrap()));
 }
 
 #[test]
-fn original_stays_until_the_copy_is_equal_and_replicated() {
+fn original_stays_if_its_copy_differs() {
     let site = Site::filled();
     let expected = site.contents();
-    let garbling = Arc::new(Faults { garbles: true.into(), ..Faults::default() });
+    let same_site = site.clone();
+    let garbling = Faults::after_first_copy(move |step| {
+        let puts = vec![Put { value: Some(b"garbled"), ..step.puts[0] }];
+        same_site.side(Layout::Two).apply(&[Step { from: step.to, puts, ..step.clone() }]).unwrap();
+    });
     let error = site.upgrade(&garbling).unwrap_err();
-    assert!(
-        matches!(&error, Error::Upgrade(why) if matches!(**why, UpgradeError::Differs { partition: 0, .. })),
-        "{error}"
-    );
-    assert!(site.keeps_first_original(&expected));
+    let differs = UpgradeError::Differs { store: name("a"), partition: 0 };
+    assert!(matches!(&error, Error::Upgrade(why) if **why == differs), "{error}");
+    assert!(contents_of(&*site.side(Layout::One), 0) == expected[0]);
 
-    let unreplicated = Arc::new(Faults { lacks_replica: true.into(), ..Faults::default() });
-    let error = site.upgrade(&unreplicated).unwrap_err();
-    assert!(matches!(error, Error::Feed(FeedError::ReplicasAbsent { .. })), "{error}");
-    assert!(site.keeps_first_original(&expected));
-
-    let failing_over = Arc::new(Faults { loses_step: true.into(), ..Faults::default() });
-    assert_eq!(site.upgrade(&failing_over).unwrap(), ["a", "b"].map(name));
+    assert_eq!(site.upgrade(&Faults::default()).unwrap(), ["a", "b"].map(name));
     assert!(site.contents() == expected);
     assert!(site.open().upgrade_stores().unwrap().is_empty());
 }
 
 #[test]
+fn original_stays_while_a_replica_is_absent() {
+    let site = Site::filled();
+    let expected = site.contents();
+    let info = site.open().feed_report().unwrap().feed;
+    let sequencer = site.sequencer.clone();
+    let losing_replica = Faults::after_first_copy(move |_| {
+        let to = FeedPosition { timeline: info.timeline, csn: CommitNumber(0) };
+        let release = Release { feed: info.feed, holder: name("b"), to, replicas: 1, confirmed: 1, map: 0 };
+        sequencer.feed(FeedRequest::Release(release)).unwrap();
+    });
+    let is_absent = |error: Error| matches!(error, Error::Feed(FeedError::ReplicasAbsent { .. }));
+    assert!(is_absent(site.upgrade(&losing_replica).unwrap_err()));
+    assert_eq!(site.layouts(), [Layout::Two, Layout::One], "the store without its replica stays in service");
+
+    let steps = site.stores[1].upgradable().unwrap();
+    steps.fence(&[0, 1, 2, 3]).unwrap();
+    assert!(is_absent(site.upgrade(&Faults::default()).unwrap_err()));
+    assert!(contents_of(&*steps.side(Layout::One), 1) == expected[usize::from(PARTITIONS) + 1]);
+}
+
+#[test]
+fn upgrade_copies_again_if_a_failover_loses_a_step() {
+    let site = Site::filled();
+    let expected = site.contents();
+    let same_site = site.clone();
+    let failing_over = Faults::after_first_copy(move |step| {
+        let new = same_site.side(Layout::Two);
+        let removals = step.puts.iter().map(|put| Removal { row: put.row, version: put.version, reach: Reach::Only });
+        let undoing = Step { puts: Vec::new(), removals: removals.collect(), ..step.clone() };
+        let header = new.apply(&[undoing]).unwrap()[0].unwrap();
+        new.replace_header(step.partition, header, Header { position: step.from, ..header }).unwrap();
+    });
+    site.upgrade(&failing_over).unwrap();
+    assert!(site.contents() == expected);
+}
+
+#[test]
 fn fenced_store_takes_commits_and_refuses_reads_and_moves() {
     let site = Site::filled();
-    let db = site.open_with(3, &Arc::default());
+    let db = site.open_with(3, &Faults::default());
     site.stores[0].upgradable().unwrap().fence(&[0, 1, 2, 3]).unwrap();
     assert_eq!(upgrade::fenced(&db), [name("a")]);
 
@@ -360,7 +264,7 @@ fn fenced_store_takes_commits_and_refuses_reads_and_moves() {
 #[test]
 fn upgrade_waits_for_a_move_whose_store_gets_the_old_layout() {
     let site = Site::filled();
-    let db = site.open_with(3, &Arc::default());
+    let db = site.open_with(3, &Faults::default());
     let change = StoreChange::Add(name("c"));
     let mut until_copying =
         |moved: &Moved| if moved.copied > 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
@@ -373,7 +277,7 @@ fn upgrade_waits_for_a_move_whose_store_gets_the_old_layout() {
 #[test]
 fn upgrade_keeps_the_remains_of_a_move() {
     let site = Site::filled();
-    let db = site.open_with(3, &Arc::default());
+    let db = site.open_with(3, &Faults::default());
     db.add_store(&name("c")).unwrap();
     db.catch_up().unwrap();
     let expected = site.contents();
@@ -381,7 +285,7 @@ fn upgrade_keeps_the_remains_of_a_move() {
     db.upgrade_stores().unwrap();
     assert_eq!(site.layouts(), [Layout::Two; 3]);
     assert!(site.contents() == expected);
-    assert_eq!(sum(&site.open_with(3, &Arc::default())).unwrap(), 120);
+    assert_eq!(sum(&site.open_with(3, &Faults::default())).unwrap(), 120);
 }
 
 #[test]
@@ -389,6 +293,6 @@ fn new_database_and_its_added_store_get_the_second_layout() {
     let site = Site { sequencer: embedded(), stores: Default::default() };
     site.open().init_logged_with(PARTITIONS).unwrap();
     site.open().init_logged_in_first_layout(PARTITIONS).unwrap();
-    site.open_with(3, &Arc::default()).add_store(&name("c")).unwrap();
+    site.open_with(3, &Faults::default()).add_store(&name("c")).unwrap();
     assert_eq!(site.layouts(), [Layout::Two; 3]);
 }
