@@ -41,9 +41,7 @@ impl Interceptor for Metered {
             PartitionCall::Read([Read { query: Query::Row { row, .. }, .. }, ..]) if row[0] == b't' => {
                 &self.0.row_calls
             }
-            PartitionCall::Read([Read { query: Query::Range { start, .. }, .. }, ..]) if start[0] == b't' => {
-                &self.0.range_calls
-            }
+            PartitionCall::Scan(scan) if scan.start.starts_with(b"t") => &self.0.range_calls,
             _ => return forward(),
         };
         calls.fetch_add(1, Ordering::SeqCst);

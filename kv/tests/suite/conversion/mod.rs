@@ -85,7 +85,7 @@ impl Interceptor for Trap {
         forward: impl FnOnce() -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let kind = match call {
-            PartitionCall::Read(_) => Call::Read,
+            PartitionCall::Read(_) | PartitionCall::Scan(_) => Call::Read,
             PartitionCall::Confirm(_) => Call::Confirm,
             _ => Call::Change,
         };

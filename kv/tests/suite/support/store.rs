@@ -106,7 +106,7 @@ impl Interceptor for Hooks {
     ) -> Result<T, StoreError> {
         match call {
             _ if super::is_applier() => forward(),
-            PartitionCall::Read(_) => self.intercept(StoreCall::Versions, forward),
+            PartitionCall::Read(_) | PartitionCall::Scan(_) => self.intercept(StoreCall::Versions, forward),
             PartitionCall::Confirm(_) => self.intercept(StoreCall::Flush, forward),
             _ => self.intercept(StoreCall::Put(WritePointer(0)), forward),
         }
