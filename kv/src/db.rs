@@ -50,6 +50,7 @@ use crate::error::boxed::BoxError;
 use crate::identity::guard::Guarded;
 use crate::identity::shards::Shards;
 use crate::identity::{Identity, StoreIdentity};
+use crate::logged::blocking::holds::HeldSnapshot;
 use crate::logged::blocking::report::{self, FeedReport};
 use crate::logged::{Manifest, Map, PARTITIONS_DEFAULT};
 use crate::read::Lifetime;
@@ -92,6 +93,15 @@ pub struct Done<T> {
     /// True for an [atomic batch](RunOptions::recorded) that a store failed to write, or for which the sequencer did
     /// not answer that it has committed. The batch commits and becomes visible once [`Db::replay`] has applied it.
     pub pending: bool,
+}
+
+/// What a view is to read.
+#[derive(Clone, Copy)]
+enum Purpose {
+    /// The rows of tables, which a logged database overwrites unless a transaction needs them.
+    Rows,
+    /// At most the kinds of the tables, which are never overwritten.
+    Settings,
 }
 
 impl Db {
@@ -163,7 +173,7 @@ impl Db {
             shards.owns_sequencer = true;
             shards
         });
-        db.snapshot().map_err(|error| failed(error.into()))?;
+        db.check_snapshot().map_err(|error| failed(error.into()))?;
         Ok(db)
     }
 
@@ -227,7 +237,7 @@ impl Db {
     /// # Errors
     /// As for [`Db::snapshot`].
     pub fn is_logged(&self) -> Result<bool, Error> {
-        self.snapshot()?;
+        self.check_snapshot()?;
         Ok(self.backend.known_mode().is_logged())
     }
 
@@ -246,6 +256,14 @@ impl Db {
     /// counters and tables with a time to live are not cached, and neither is a direct database.
     pub fn set_cache_bytes(&self, bytes: usize) {
         self.backend.set_cache_bytes(bytes);
+    }
+
+    /// Sets the most memory in which this process keeps a logged database's recent commits. It is meant for tests, and
+    /// is not a stable API.
+    #[doc(hidden)]
+    pub fn set_mirror_bytes(&self, bytes: usize) -> Result<(), Error> {
+        self.backend.logged("limit the mirror")?.set_mirror_bytes(bytes);
+        Ok(())
     }
 
     /// The table of this name; see [`Table::new`].
@@ -339,17 +357,29 @@ impl Db {
     /// # Errors
     /// If the sequencer does not answer, or does not [belong](Error::Mismatch) to the stores.
     pub fn snapshot(&self) -> Result<View, Error> {
+        self.view(Purpose::Rows)
+    }
+
+    /// Fails as [`Db::snapshot`] does, and begins no transaction.
+    pub(crate) fn check_snapshot(&self) -> Result<(), Error> {
+        self.view(Purpose::Settings).map(drop)
+    }
+
+    fn view(&self, purpose: Purpose) -> Result<View, Error> {
         let mode = self.backend.mode()?;
         let taken = Instant::now();
-        let snapshot = self.backend.coordinator.snapshot().map_err(Error::Transport)?;
+        let held = match (mode, purpose) {
+            (Mode::Logged(driver), Purpose::Rows) => driver.held_snapshot()?,
+            _ => HeldSnapshot::without_hold(&*self.backend.coordinator)?,
+        };
         let lifetime = Lifetime { taken, age_max: self.backend.coordinator.snapshot_age_max(), holder: None };
-        match mode.admit(&snapshot, taken) {
+        match mode.admit(&held.snapshot, taken) {
             Ok(()) => {
                 let is_direct = !mode.is_logged();
-                Ok(View::new(Arc::clone(&self.backend), snapshot, lifetime, is_direct))
+                Ok(View::new(Arc::clone(&self.backend), held, lifetime, is_direct))
             }
             // Another client has just made the stores a logged database, so the view must be taken in that mode.
-            Err(error) if !mode.is_logged() && self.backend.has_become_logged(&error) => self.snapshot(),
+            Err(error) if !mode.is_logged() && self.backend.has_become_logged(&error) => self.view(purpose),
             Err(error) => Err(error),
         }
     }
@@ -364,7 +394,7 @@ impl Db {
     /// is set to keep each commit until all replicas have it (`strict_replicas`).
     pub fn catch_up(&self) -> Result<(), Error> {
         let driver = self.backend.logged("apply the feed")?;
-        self.snapshot()?;
+        self.check_snapshot()?;
         driver.catch_up()
     }
 
@@ -554,14 +584,14 @@ impl Db {
     /// # Errors
     /// If the first store does not answer, or as for [`Db::snapshot`].
     pub fn tables(&self) -> Result<Vec<Table>, Error> {
-        let view = self.snapshot()?;
+        let view = self.view(Purpose::Settings)?;
         self.backend.known_mode().tables(view.snapshot())
     }
 
     /// Changes the stored kind of a table to the kind of `table`: its time to live, or whether it has adds. Clients
     /// that still use the old table kind fail from then on. The call waits a second for those clients to notice, and up
-    /// to 40 s for open transactions to end. A longer time to live brings back expired values that were not cleaned
-    /// yet.
+    /// to 40 s for open transactions to end. In a logged database it also waits for the views of other programs, which
+    /// last up to a minute. A longer time to live brings back expired values that were not cleaned yet.
     ///
     /// # Errors
     /// [`Error::UnfoldedAdds`] and [`Error::TableInUse`], which leave the old kind; or as for [`Db::verify`].

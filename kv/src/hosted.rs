@@ -148,7 +148,7 @@ impl Host {
     /// sequencer must be the built-in client of a server or an embedded sequencer, because other coordinators lack the
     /// calls that begin or commit many transactions in one round trip.
     pub fn new(db: Db) -> Result<Host, Error> {
-        db.snapshot()?;
+        db.check_snapshot()?;
         let identity = match db.backend().known_mode() {
             // A table server has to start even while a store is down, so this does not verify that all stores answer.
             Mode::Logged(driver) => {

@@ -10,9 +10,11 @@
 //! 1. Each process follows the feed, and keeps the recent entries in memory, in its *mirror* (`feed/`).
 //! 2. A read merges the versions in a partition with the newer versions in the mirror (`reads/`).
 //! 3. Any process *applies* the entry to the partitions, in commit order, in atomic writes called *steps* (`applier/`).
+//!    If the store has the second layout, that waits for about a second, until no reader needs the values that the
+//!    entry replaces. The step then *overwrites* them. Otherwise the step adds versions.
 //! 4. Once a store has the entry durably, a process *releases* the entry for that store (`applier/`). When all stores
 //!    have released the entry, it leaves the sequencer's memory, the *tail*. It may stay in the *history* on disk.
-//! 5. When no snapshot needs the versions that the entry has overwritten, they are removed (`garbage/`).
+//! 5. When no snapshot needs the versions that the entry has hidden, they are removed (`garbage/`).
 //!
 //! A restore of the sequencer from a backup undoes the last entries, and begins a new *timeline* that uses their commit
 //! numbers again. So a position in the feed is a timeline and a commit number.
@@ -103,13 +105,14 @@ const ATTEMPTS_MAX: usize = 16;
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     /// The most memory for the process's mirror of recent entries of the feed, not counting the newest entry. Default
-    /// 32 MiB.
+    /// 128 MiB, of which half holds more than a second of 100 000 small transactions a second.
     pub mirror_bytes: usize,
     /// The most memory for the cache of rows that were read from the stores. Default 64 MiB.
     pub cache_bytes: usize,
     /// One atomic write to a partition takes no further rows once it has this many bytes. Default 256 KiB.
     pub step_bytes: usize,
-    /// One atomic write to a partition takes no further rows once it has this many rows. Default 1024.
+    /// One atomic write to a partition takes no further rows once it has this many rows. Default 1024. A write with
+    /// overwrites finishes its last entry, and so may have up to twice as many rows or bytes.
     pub step_rows: usize,
     /// The most bytes of entries that one request fetches from the sequencer. Default 1 MiB.
     pub page_bytes: usize,
@@ -122,6 +125,9 @@ pub struct Settings {
     /// How long the process keeps an entry in memory after the stores have it. A read that is under way may have got
     /// its answer from the store before that, and still needs the entry. Default 100 ms.
     pub trim_after: Duration,
+    /// The longest time that an entry waits until it can be applied as overwrites. While the sequencer's short bound is
+    /// further behind, the stores get all entries at once, as versions. Default 2 s.
+    pub hold_back_max: Duration,
     /// If the process has not followed the feed for this long, it skips the entries that it has missed, and starts its
     /// mirror again at the end of the feed. Default 5 s.
     pub idle_after: Duration,
@@ -134,10 +140,6 @@ pub struct Settings {
     pub idle_pause_max: Duration,
     /// How long a store that is asked to sync waits for its replicas to catch up. Default 3 s.
     pub confirm_wait: Duration,
-    /// Whether garbage collection removes the empty values that deleted counters leave. This is safe only if no program
-    /// of an earlier release can read the database, because such a program may then see a deleted counter's old value.
-    /// Default false.
-    pub removes_deleted_counters: bool,
     /// A deliberate bug to switch on, so that the simulator can show that its checks find it. Default `None`.
     pub bug: Option<LoggedBug>,
 }
@@ -145,7 +147,7 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Settings {
         Settings {
-            mirror_bytes: 32 << 20,
+            mirror_bytes: 128 << 20,
             cache_bytes: 64 << 20,
             step_bytes: 256 << 10,
             step_rows: 1024,
@@ -153,12 +155,12 @@ impl Default for Settings {
             piece_bytes: PIECE_BYTES_MAX,
             backlog_bytes: 2 << 20,
             trim_after: Duration::from_millis(100),
+            hold_back_max: Duration::from_secs(2),
             idle_after: Duration::from_secs(5),
             release_every: Duration::from_secs(1),
             collect_every: Duration::from_secs(2),
             idle_pause_max: Duration::from_secs(30 * 60),
             confirm_wait: Duration::from_secs(3),
-            removes_deleted_counters: false,
             bug: None,
         }
     }
@@ -235,6 +237,11 @@ impl Logged {
         self.mirror().cache.resize(bytes);
     }
 
+    /// Sets the most memory that the mirror may take from now on.
+    pub fn set_mirror_bytes(&self, bytes: usize) {
+        self.mirror().set_bytes_max(bytes);
+    }
+
     /// Prepares the commit of an entry that may be too large for one request. Sends all pieces of `bytes` but the last
     /// to the sequencer in advance, and returns the last piece, which the commit itself has to carry.
     pub async fn stage<'a>(&self, io: &impl Io, tx: WritePointer, bytes: &'a [u8]) -> Result<FeedWrites<'a>, Error> {
@@ -301,14 +308,15 @@ impl Logged {
     }
 
     /// One turn of a background thread: writes new entries to the stores, syncs the stores so that the sequencer can
-    /// drop these entries, and removes old versions, each where it is due. Returns whether the feed had new entries. A
-    /// sync can take seconds, during which a second thread that calls this function goes on writing entries.
+    /// drop these entries, and removes old versions, each where it is due. Returns whether the feed had new entries or
+    /// some are held back. A sync can take seconds, during which a second thread that calls this function goes on
+    /// writing entries.
     pub async fn maintain(&self, io: &impl Io) -> Result<bool, Error> {
         Turn::new(self, io, Cause::Clock).do_all().await
     }
 
     /// The part of [`Logged::maintain`] that only applies entries, and so waits for no sync. Returns whether the feed
-    /// had new entries.
+    /// had new entries or some are held back.
     pub async fn keep_applied(&self, io: &impl Io) -> Result<bool, Error> {
         Turn::new(self, io, Cause::Clock).apply().await
     }

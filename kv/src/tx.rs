@@ -26,7 +26,7 @@
 //! | `predicate.rs` | represents scanned ranges as key prefixes, for the serializable conflict check |
 //! | `scan.rs` | the iterator that a scan returns |
 //! | `touched.rs` | the read set, and the bundle of reads and writes that goes to the commit |
-//! | `view.rs` | reads at a snapshot without a transaction |
+//! | `view.rs` | reads at a snapshot, with no commit |
 
 pub(crate) mod attempt;
 pub(crate) mod finish;

@@ -55,6 +55,11 @@ pub(crate) fn kind(row: &[u8]) -> Kind {
     if row.last() == Some(&(Kind::Total as u8)) { Kind::Total } else { Kind::Add }
 }
 
+/// Whether a well-formed row is that of an add or a running total. Unlike [`key_row`], this allocates nothing.
+pub(crate) fn is_beside(row: &[u8]) -> bool {
+    table_end(row).is_some_and(|at| row[at] == 1 + SHIFT)
+}
+
 /// Maps the row of an add or a running total to the row of its counter's key. Returns `None` for any other row.
 pub(crate) fn key_row(row: &[u8]) -> Option<Vec<u8>> {
     let at = table_end(row).filter(|at| row[*at] == 1 + SHIFT)?;

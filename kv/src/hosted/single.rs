@@ -2,7 +2,8 @@
 //!
 //! A client's `get` outside a transaction only has to see every commit that was acknowledged before the call. Any
 //! snapshot that was requested after the request arrived will do, so all waiting single reads share one, and the
-//! sequencer logs nothing. A read that does not fit this path begins a transaction after all.
+//! sequencer logs nothing. A read that does not fit this path begins a transaction after all. So does a read
+//! that has taken so long that a store may have overwritten its values.
 //!
 //! Tables with a time to live do not take this path. A snapshot judges expiry by a time that advances only when a
 //! transaction ends. If no read ended a transaction, the values of a database that is only read would never expire.

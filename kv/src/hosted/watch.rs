@@ -90,7 +90,7 @@ impl StoreWatch {
         };
         // Taking a snapshot fails if a store or the sequencer is the wrong one or an older copy, as every begin of a
         // transaction then would.
-        let snapshot_error = host.db.snapshot().err();
+        let snapshot_error = host.db.check_snapshot().err();
         match (snapshot_error, probed) {
             (Some(error @ Error::Transport(_)), _) | (_, Err(error @ Error::Transport(_))) => Err(error),
             (Some(error @ Error::Mismatch(_)), _) | (_, Err(error)) => Ok(Reach::Lost(error)),

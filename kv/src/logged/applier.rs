@@ -18,7 +18,8 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `applier.rs` | builds steps, and brings the partitions of a store up to date |
+//! | `applier.rs` | brings the partitions of a store up to date |
+//! | `applier/steps.rs` | builds steps, and decides which writes become versions and which overwrite |
 //! | `applier/release.rs` | makes a store's progress durable, waits for its replicas, and releases entries |
 //! | `applier/standing.rs` | examines partitions that look wrong, and removes the writes that a restore has undone |
 //! | `applier/repair.rs` | notices that a store has lost released entries, and reports the progress of its repair |
@@ -31,20 +32,20 @@
 pub(crate) mod release;
 pub(crate) mod repair;
 pub(crate) mod standing;
-
-use std::sync::Arc;
+pub(crate) mod steps;
 
 use seriatim_core::feed::FeedPosition;
 use seriatim_core::{CommitNumber, WritePointer};
 
 use self::repair::Repairs;
 use self::standing::Examiner;
-use super::feed::entry::{Decoded, Kind};
-use super::garbage::{Encoded, Garbage};
+use self::steps::{NextStep, Terms, next_steps};
+use super::feed::entry::Decoded;
+use super::garbage::Encoded;
 use super::io::Io;
 use super::{ATTEMPTS_MAX, Logged, unsteady};
 use crate::error::Error;
-use crate::store::partitions::{Header, Partition, Position, Put, Query, Read, Step};
+use crate::store::partitions::{Header, Layout, Partition, Query, Read};
 
 /// One store's copy of a partition. A partition has copies in two stores while it is moved from one to the other.
 #[derive(Clone, Copy)]
@@ -62,14 +63,6 @@ pub(crate) struct Applied {
     pub undone: u64,
 }
 
-/// The next atomic write to a partition, before its garbage records are added to its puts. The puts only borrow their
-/// bytes, so the caller must keep the records somewhere and add them itself.
-pub(crate) struct NextStep<'a> {
-    pub step: Step<'a>,
-    /// The records that list the versions which the step writes, so that old versions can be found and removed later.
-    pub garbage: Vec<Encoded>,
-}
-
 /// Writes the entries of the feed to the partitions in the stores. An applier is made for one call, and costs nothing
 /// to make.
 pub(crate) struct Applier<'a, I> {
@@ -78,6 +71,8 @@ pub(crate) struct Applier<'a, I> {
     /// The state that outlives the call: up to which entry each store was reported as durable, and which stores are
     /// being repaired.
     repairs: &'a Repairs,
+    /// The entries up to this write pointer may be applied as overwrites. With `None`, every write becomes a version.
+    short_bound: Option<WritePointer>,
 }
 
 /// The state of one call of [`Applier::apply_to`], which brings some partitions of one store up to date.
@@ -87,9 +82,11 @@ struct CatchUp<'a> {
     /// For each of `partitions`, the header in the store's latest answer. `None` if the partition was missing.
     answered: Vec<Option<Header>>,
     /// Consecutive entries of the feed. They are kept between writes to the store, because a large entry takes many.
-    entries: Vec<Arc<Decoded>>,
+    entries: Vec<Decoded>,
     /// The commit number that the first of `entries` follows.
     entries_after: CommitNumber,
+    /// The way in which `entries` are to be written.
+    terms: Terms,
     /// The number of versions removed so far because a restore of the sequencer has undone their commits.
     undone: u64,
 }
@@ -103,7 +100,20 @@ impl CatchUp<'_> {
 
 impl<'a, I: Io> Applier<'a, I> {
     pub fn new(db: &'a Logged, io: &'a I) -> Applier<'a, I> {
-        Applier { db, io, repairs: &db.repairs }
+        Applier { db, io, repairs: &db.repairs, short_bound: None }
+    }
+
+    /// Lets this applier overwrite with the entries up to the sequencer's short bound. The caller must have asked for
+    /// the bound before it learned the timeline of the entries, because the bound of a later timeline passes commits
+    /// that a restore has undone.
+    pub fn overwriting_up_to(self, short_bound: Option<WritePointer>) -> Applier<'a, I> {
+        Applier { short_bound, ..self }
+    }
+
+    /// The layout of a store. A store that is not logged counts as of the first layout, and is refused for its missing
+    /// partitions.
+    pub async fn layout_of(&self, store: usize) -> Result<Layout, Error> {
+        Ok(self.io.layout(store).await?.unwrap_or(Layout::One))
     }
 
     /// Brings all partitions of a store up to the position `end`. If the call fails because a partition has moved to
@@ -158,17 +168,17 @@ impl<'a, I: Io> Applier<'a, I> {
             if lowest >= end.csn || leaves_repair || has_other_applier {
                 return Ok(Applied { lowest, undone: catch_up.undone });
             }
+            let furthest_behind = headers.iter().position(|header| header.position.csn == lowest).expect("it is one");
+            let copy = PartitionCopy { store, partition: partitions[furthest_behind] };
             if !catch_up.has_entry_after(lowest) {
-                catch_up.entries = self.entries_after(reached).await?;
-                catch_up.entries_after = lowest;
+                self.fetch_entries(&mut catch_up, copy, reached, end.csn).await?;
             }
             if catch_up.entries.is_empty() {
                 // The feed does not continue from the position of the partition that is furthest behind. Either that
                 // partition's header is out of date, or the examination fails because the sequencer no longer has the
                 // entries that the partition lacks.
-                let at = headers.iter().position(|header| header.position.csn == lowest).expect("it is one of them");
-                let examiner = Examiner::new(self.db, self.io, PartitionCopy { store, partition: partitions[at] });
-                catch_up.answered[at] = Some(examiner.examine(&mut catch_up.undone).await?);
+                let examiner = Examiner::new(self.db, self.io, copy);
+                catch_up.answered[furthest_behind] = Some(examiner.examine(&mut catch_up.undone).await?);
                 failed_rounds += 1;
                 continue;
             }
@@ -178,6 +188,30 @@ impl<'a, I: Io> Applier<'a, I> {
             }
         }
         Err(unsteady())
+    }
+
+    /// Gives `catch_up` the next entries after the position `reached` of the partition `copy`, and the terms for
+    /// writing them.
+    async fn fetch_entries(
+        &self,
+        catch_up: &mut CatchUp<'_>,
+        copy: PartitionCopy,
+        reached: FeedPosition,
+        end: CommitNumber,
+    ) -> Result<(), Error> {
+        let mut entries = self.entries_after(reached).await?;
+        let layout = self.layout_of(copy.store).await?;
+        catch_up.terms = match self.short_bound.filter(|_| layout >= Layout::Two) {
+            Some(bound) => {
+                // The entries after `end` are held back, or have come since. They can be overwrites in a later call.
+                entries.truncate(entries.partition_point(|entry| entry.csn < end) + 1);
+                Terms::overwriting(self.io, copy, reached, &entries, bound).await?
+            }
+            None => Terms::versions_only(layout),
+        };
+        catch_up.entries = entries;
+        catch_up.entries_after = reached.csn;
+        Ok(())
     }
 
     /// The position below which these partitions must have lost data, because the sequencer was told that their store
@@ -194,7 +228,16 @@ impl<'a, I: Io> Applier<'a, I> {
         let reads: Vec<_> = partitions.iter().map(|&partition| Read { partition, query: Query::Header }).collect();
         let answers = self.io.read(store, &reads).await?;
         let answered = answers.into_iter().map(|answer| answer.header).collect();
-        Ok(CatchUp { store, partitions, answered, entries: Vec::new(), entries_after: CommitNumber(0), undone: 0 })
+        let terms = Terms::versions_only(Layout::One);
+        Ok(CatchUp {
+            store,
+            partitions,
+            answered,
+            entries: Vec::new(),
+            entries_after: CommitNumber(0),
+            terms,
+            undone: 0,
+        })
     }
 
     /// Returns a trustworthy header for each partition. The header in the store's latest answer is used if it is on the
@@ -224,8 +267,8 @@ impl<'a, I: Io> Applier<'a, I> {
         let mut indexes = Vec::new();
         let mut steps = Vec::new();
         let mut records = Vec::new();
-        for (index, header) in headers.iter().enumerate() {
-            let NextStep { step, garbage } = self.next_step(catch_up.partitions[index], header, &catch_up.entries);
+        let built = next_steps(self.db, &catch_up.terms, catch_up.partitions, headers, &catch_up.entries);
+        for (index, NextStep { step, garbage }) in built.into_iter().enumerate() {
             if step.to > step.from {
                 indexes.push(index);
                 steps.push(step);
@@ -250,7 +293,7 @@ impl<'a, I: Io> Applier<'a, I> {
 
     /// The next entries of the feed after a position: from this process's in-memory mirror if it has them, or else from
     /// the sequencer. The result is empty if neither continues from that position.
-    pub async fn entries_after(&self, after: FeedPosition) -> Result<Vec<Arc<Decoded>>, Error> {
+    pub async fn entries_after(&self, after: FeedPosition) -> Result<Vec<Decoded>, Error> {
         let bytes = self.db.settings.step_bytes.saturating_mul(self.db.manifest.places.len());
         let mirrored = self.db.mirror().entries_after(after, bytes);
         if !mirrored.is_empty() {
@@ -258,40 +301,6 @@ impl<'a, I: Io> Applier<'a, I> {
         }
         let fetched = self.db.fetch(self.io, after, None).await?;
         Ok(fetched.map(|(entries, _)| entries).unwrap_or_default())
-    }
-
-    /// Builds the next atomic write for a partition that has this header. `entries` must start at or before the
-    /// partition's position. The write ends in the middle of an entry if it reaches its limit of rows or bytes there.
-    pub fn next_step<'e>(&self, partition: Partition, header: &Header, entries: &'e [Arc<Decoded>]) -> NextStep<'e> {
-        let settings = &self.db.settings;
-        let hooks = self.db.hooks();
-        let from = header.position;
-        let mut to = from;
-        let mut puts = Vec::new();
-        let mut bytes = 0;
-        let mut bound = WritePointer(0);
-        let mut garbage = Garbage::new(settings);
-        let first_missing = entries.partition_point(|entry| entry.csn <= from.csn);
-        'entries: for entry in &entries[first_missing..] {
-            for (index, write) in entry.writes.iter().enumerate().skip(to.writes as usize) {
-                if write.partition.is_some_and(|own| own != partition) {
-                    continue;
-                }
-                if !puts.is_empty() && (puts.len() >= settings.step_rows || bytes >= settings.step_bytes) {
-                    to = hooks.within(entry, Position { writes: index as u32, ..to });
-                    break 'entries;
-                }
-                if let Kind::Fold(version) = write.kind {
-                    bound = bound.max(version);
-                }
-                puts.push(Put { row: &write.row, version: write.version, value: write.value.as_deref() });
-                garbage.list(write, hooks.writer(entry, write), entry.csn);
-                bytes += write.bytes();
-            }
-            to = Position { csn: entry.csn, writes: 0 };
-        }
-        let step = Step { partition, timeline: header.timeline, from, to, puts, removals: Vec::new(), bound };
-        NextStep { step, garbage: garbage.encode(from, to) }
     }
 
     /// Runs [`Examiner::examine`] on a partition in the store that the map assigns it to: fails if the feed cannot

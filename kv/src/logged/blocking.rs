@@ -23,6 +23,7 @@
 //! | `blocking/threads.rs` | the two background threads, and their pauses |
 //! | `blocking/shared_reads.rs` | lets concurrent readers share round trips to a store |
 //! | `blocking/own_commits.rs` | lets a reader wait briefly for this process's commits to reach the mirror |
+//! | `blocking/holds.rs` | the transactions that keep the values of views from being overwritten |
 //! | `blocking/batches.rs` | atomic batches that arrive after a direct database was converted |
 //! | `blocking/failures.rs` | warnings about background work, and the check after a store has looked wrong |
 //! | `blocking/unlisted.rs` | connects to stores that the program did not pass to its `Db`, such as new ones |
@@ -37,6 +38,7 @@
 mod batches;
 mod commit;
 mod failures;
+pub(crate) mod holds;
 pub(crate) mod io;
 mod listing;
 mod memory;
@@ -57,6 +59,7 @@ use seriatim_core::feed::{FeedId, FeedRequest, Timeline};
 use seriatim_core::{Snapshot, StoreName};
 
 pub(crate) use self::commit::ToCommit;
+use self::holds::Holds;
 use self::io::Blocking;
 use self::report::Glance;
 use self::threads::BackgroundThreads;
@@ -71,7 +74,6 @@ use crate::read::ready;
 use crate::read::row::Table;
 use crate::sequencer::Coordinator;
 use crate::sequencer::registry::briefly;
-use crate::store::Location;
 
 /// An open logged database, with blocking methods for a [`Db`](crate::Db) to call.
 pub(crate) struct Driver {
@@ -110,6 +112,7 @@ struct Process {
     core: Arc<Logged>,
     io: Blocking,
     threads: BackgroundThreads,
+    holds: Holds,
     /// The state of a forked child. Only the child sets this field, in its own copy of the parent's memory.
     child: OnceLock<Box<Process>>,
 }
@@ -121,6 +124,7 @@ impl Process {
             core: Arc::new(core),
             io,
             threads: BackgroundThreads::default(),
+            holds: Holds::default(),
             child: OnceLock::new(),
         })
     }
@@ -142,10 +146,7 @@ impl Driver {
         cache_bytes: usize,
     ) -> Result<Option<Driver>, Error> {
         let io = Blocking::of(shards, sequencer);
-        // Stores in this process's memory are the only ones that a program of an earlier release can never read.
-        let removes_deleted_counters =
-            shards.all().iter().all(|shard| matches!(shard.unguarded().location(), Location::Memory { .. }));
-        let settings = Settings { cache_bytes, removes_deleted_counters, ..Settings::default() };
+        let settings = Settings { cache_bytes, ..Settings::default() };
         let core = ready(Logged::open(&io, &io.names(), io.sequencer_id(), settings))?;
         Ok(core.map(|core| Driver {
             first: Some(Process::new(core, io)),
@@ -187,6 +188,10 @@ impl Driver {
     pub fn set_cache_bytes(&self, bytes: usize) {
         self.cache_bytes.store(bytes, Ordering::Relaxed);
         self.process().core.set_cache_bytes(bytes);
+    }
+
+    pub fn set_mirror_bytes(&self, bytes: usize) {
+        self.process().core.set_mirror_bytes(bytes);
     }
 
     /// The database's identity, with its current list of stores. The list is fetched from the sequencer, because stores

@@ -4,7 +4,8 @@
 //! entries to a partition, also writes a *garbage record*: a reserved row that lists the versions which the step has
 //! written. The sequencer's *visibility bound* is the write pointer up to which every snapshot sees all commits. A
 //! record is *due* once that bound has reached its newest writer. From then on, no reader needs the versions that the
-//! listed versions hide.
+//! listed versions hide. A value that a step writes as an overwrite hides nothing, and no record lists it
+//! (`applier/steps.rs`).
 //!
 //! Every few seconds `maintenance.rs` calls the [`Collector`](collector::Collector) for each store. The collector asks
 //! the sequencer for the visibility bound, reads the records that are due, and deletes each record in the step that
@@ -59,12 +60,11 @@ use std::ops::Range;
 use seriatim_core::{CommitNumber, WritePointer};
 use seriatim_wire::{Writes, put_write};
 
-use super::Settings;
 use super::feed::entry::{Kind, Write};
-use crate::counter::rows::{self, key_row};
+use crate::counter::rows;
 use crate::identity::records;
 use crate::read::row::table_end;
-use crate::store::partitions::{Position, Put, Reach, Removal};
+use crate::store::partitions::{Layout, Position, Put, Reach, Removal};
 use crate::store::{Page, StoreError};
 
 /// The tag in the rows of ordinary garbage records, which list all versions that were written.
@@ -193,27 +193,28 @@ impl Encoded {
 }
 
 impl<'a> Garbage<'a> {
-    pub fn new(settings: &Settings) -> Garbage<'a> {
-        Garbage { records: BTreeMap::new(), marks_deletions: settings.removes_deleted_counters }
+    /// Begins the records for a store of this layout. Deleted counters stay in a store of the first layout.
+    pub fn new(layout: Layout) -> Garbage<'a> {
+        Garbage { records: BTreeMap::new(), marks_deletions: layout >= Layout::Two }
     }
 
     /// Adds a version to the records. `writer` is the transaction that wrote the version, and `csn` its commit number.
-    pub fn list(&mut self, write: &'a Write, writer: WritePointer, csn: CommitNumber) {
+    pub fn list(&mut self, write: &Write<'a>, writer: WritePointer, csn: CommitNumber) {
         let kind = match write.kind {
             Kind::Fold(_) => Listed::Fold,
             Kind::Counter => Listed::Counter,
             _ if write.value.is_none() => Listed::Tombstone,
-            Kind::Plain if key_row(&write.row).is_some() => Listed::Add,
+            Kind::Plain if rows::is_beside(write.row) => Listed::Add,
             _ => Listed::Value,
         };
         let is_deletion = self.marks_deletions
             && matches!(kind, Listed::Fold | Listed::Counter)
-            && write.value.as_ref().is_some_and(|value| value.is_empty());
+            && write.value.is_some_and(<[u8]>::is_empty);
         let fields = ItemFields { kind, csn, version: write.version, writer, is_deletion };
-        self.list_in(None, &write.row, fields);
+        self.list_in(None, write.row, fields);
         if write.kind == Kind::Expiring {
-            let table_prefix = table_end(&write.row).map(|end| &write.row[..=end]);
-            self.list_in(table_prefix, &write.row, fields);
+            let table_prefix = table_end(write.row).map(|end| &write.row[..=end]);
+            self.list_in(table_prefix, write.row, fields);
         }
     }
 
@@ -316,8 +317,7 @@ mod tests {
         let table = Table::new("t");
         let [old, new] = [3, 8].map(WritePointer);
         let row = table.row(b"k").unwrap();
-        let write =
-            |kind| Write { kind, row: row[..].into(), version: old, value: Some([][..].into()), partition: None };
+        let write = |kind| Write { kind, row: &row, version: old, value: Some(&[]), partition: None };
         let expiring = write(Kind::Expiring);
         let fold = write(Kind::Fold(old));
         let mut garbage = Garbage::default();
@@ -338,9 +338,9 @@ mod tests {
     fn undone_restatement_is_listed_as_its_delete() {
         let [version, writer] = [3, 8].map(WritePointer);
         let row = Table::new("t").row(b"k").unwrap();
-        let value = Some(Default::default());
-        let restatement = Write { kind: Kind::Fold(version), row: row[..].into(), version, value, partition: None };
-        let mut garbage = Garbage::new(&Settings { removes_deleted_counters: true, ..Settings::default() });
+        let value = Some(&[][..]);
+        let restatement = Write { kind: Kind::Fold(version), row: &row, version, value, partition: None };
+        let mut garbage = Garbage::new(Layout::Two);
         let to = Position { csn: CommitNumber(2), writes: 0 };
         garbage.list(&restatement, writer, to.csn);
         let decode = |encoded: &Encoded| decode_record(&encoded.row, encoded.due, &encoded.value).unwrap();

@@ -70,6 +70,12 @@ pub enum LoggedBug {
     /// A full store frees space by removing rows whose delete it has not applied yet, and does not record that it now
     /// depends on the entry with that delete.
     DependencyUnrecorded,
+    /// An applier overwrites with every entry, even if an open transaction does not see the entry.
+    OverwritesBeyondBound,
+    /// A step overwrites rows, and does not raise the bound in the partition's header.
+    OverwriteKeepsBound,
+    /// A read accepts a partition's answer even if the header says that versions of its snapshot may be overwritten.
+    ReaderIgnoresBound,
 }
 
 /// The injected bug, if there is one, with a method for each place at which a bug can change the behaviour.
@@ -123,8 +129,21 @@ impl Hooks {
     /// Returns the transaction that all snapshots must see before the versions that `write` hides may be removed. That
     /// is the entry's own transaction. The bug returns the write's version, which is older if the write is the sum of a
     /// counter's adds.
-    pub fn writer(self, entry: &Decoded, write: &Write) -> WritePointer {
+    pub fn writer(self, entry: &Decoded, write: Write<'_>) -> WritePointer {
         if self.has(LoggedBug::AddsRemovedWithFold) { write.version } else { entry.tx }
+    }
+
+    /// Returns the pointer up to which entries may be applied as overwrites, normally the sequencer's short `bound`.
+    pub fn short_bound(self, bound: WritePointer) -> WritePointer {
+        if self.has(LoggedBug::OverwritesBeyondBound) { WritePointer::MAX } else { bound }
+    }
+
+    pub fn overwrite_raises_bound(self) -> bool {
+        !self.has(LoggedBug::OverwriteKeepsBound)
+    }
+
+    pub fn reader_checks_bound(self) -> bool {
+        !self.has(LoggedBug::ReaderIgnoresBound)
     }
 
     pub fn ranges_take_deletes(self) -> bool {

@@ -46,6 +46,15 @@ pub trait Io {
     async fn abort(&self, tx: WritePointer) -> Result<(), Error>;
     /// Asks the sequencer for the write pointers up to which garbage collection may remove old versions.
     async fn clean_bound(&self) -> Result<CleanBound, Error>;
+    /// Asks the sequencer for the *short bound*: the write pointer up to which every open transaction, and every
+    /// snapshot of the last second, sees all commits. `None` if the sequencer has no such bound.
+    async fn short_bound(&self) -> Result<Option<WritePointer>, Error> {
+        Ok(None)
+    }
+    /// Whether a transaction is still open. Returns false if the sequencer cannot tell.
+    async fn is_open(&self, _tx: WritePointer) -> Result<bool, Error> {
+        Ok(false)
+    }
     /// Enters the database under `name` in the sequencer's registry of stores. Programs refuse to open a database that
     /// is not in this registry.
     async fn register(&self, name: &StoreName) -> Result<(), Error>;

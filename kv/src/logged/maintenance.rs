@@ -13,6 +13,10 @@
 //! thread. If the feed needs all replicas and one is absent, the background thread goes on asking, and committing
 //! threads leave that store to the background thread.
 //!
+//! **Holding back.** Routine work leaves the newest entries out for a store of the second layout, until they can be
+//! applied as overwrites (`feed/holdback.rs`). A committing thread neither applies these entries nor waits for them. A
+//! request of the program, a full tail and the end of the process hold nothing back.
+//!
 //! **Idle stores.** Some providers bill each command, so a turn asks only the sequencer, unless a store has work. The
 //! sequencer shows the commits of all processes, including those that have died since. It cannot show that a store has
 //! lost data, so the store's positions are still read now and then, with growing pauses ([`IdleCheck`]).
@@ -28,17 +32,19 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use seriatim_core::CommitNumber;
 use seriatim_core::feed::{FeedError, FeedInfo, FeedPosition, HolderKind, PIECE_OVERHEAD_BYTES};
+use seriatim_core::{CommitNumber, WritePointer};
 
 use self::attendance::Attendance;
 use super::applier::Applier;
 use super::applier::release::{ReleaseTerms, Releaser};
+use super::feed::holdback::Limits;
 use super::io::Io;
 use super::{Logged, Settings};
 use crate::db::cleaned::Cleaned;
 use crate::error::Error;
 use crate::lock;
+use crate::store::partitions::Layout;
 
 /// A committing thread applies entries to the stores at a backlog of `Settings::backlog_bytes`. At this multiple of
 /// that backlog it also syncs the stores and releases the entries at the sequencer.
@@ -73,12 +79,30 @@ const AWAIT_POLL: Duration = Duration::from_millis(1);
 /// A recurring maintenance task that is done for each store.
 #[derive(Clone, Copy)]
 enum Duty {
-    /// Write the entries of the feed up to `end` to the store.
-    Apply { end: FeedPosition },
+    /// Write entries of the feed to the store.
+    Apply(Goal),
     /// Sync the store, and tell the sequencer which entries the store no longer needs.
     Release,
     /// Remove old versions from the store.
     Collect,
+}
+
+/// How far one turn brings the stores.
+#[derive(Clone, Copy)]
+struct Goal {
+    /// The end of the feed.
+    end: FeedPosition,
+    /// The last entry that is not held back from a store that takes overwrites.
+    due: CommitNumber,
+    /// The write pointer up to which entries may be applied as overwrites, if the sequencer has such a bound.
+    short_bound: Option<WritePointer>,
+}
+
+impl Goal {
+    /// The position that a store has to reach.
+    fn target(self, takes_overwrites: bool) -> FeedPosition {
+        if takes_overwrites { FeedPosition { csn: self.due, ..self.end } } else { self.end }
+    }
 }
 
 /// The reason for doing a maintenance task (a `Duty`) now. The reason decides which stores are skipped.
@@ -100,6 +124,11 @@ impl Cause {
     /// Whether a commit or the end of the process waits for the maintenance task.
     fn is_awaited(self) -> bool {
         matches!(self, Cause::Urgency | Cause::Backlog)
+    }
+
+    /// Whether the newest entries may wait until they can be applied as overwrites.
+    fn may_hold_back(self) -> bool {
+        matches!(self, Cause::Backlog | Cause::Clock)
     }
 }
 
@@ -167,6 +196,8 @@ struct StoreSchedule {
     /// The lowest position of the store's partitions when this process last applied entries to the store, or tried to
     /// and found nothing to do.
     last_seen: Option<CommitNumber>,
+    /// Whether the store had the second layout when entries were last held back.
+    takes_overwrites: bool,
     /// When the feed last grew, or the store last seemed to lack entries.
     active_at: Duration,
     /// When a background thread reads the store's positions even if the store seems to have every entry.
@@ -184,7 +215,7 @@ struct StoreSchedule {
 impl StoreSchedule {
     fn times_of(&mut self, duty: Duty) -> &mut Times {
         match duty {
-            Duty::Apply { .. } => &mut self.apply,
+            Duty::Apply(_) => &mut self.apply,
             Duty::Release => &mut self.release,
             Duty::Collect => &mut self.collect,
         }
@@ -198,7 +229,7 @@ impl StoreSchedule {
             (Cause::Request | Cause::Urgency, _) => false,
             (Cause::Backlog, _) => is_silent || self.apply.was_slow || self.times_of(duty).was_slow,
             // The other thread may only be waiting for a replica, which must not hold up the applying of entries.
-            (Cause::Clock, Duty::Apply { .. }) => false,
+            (Cause::Clock, Duty::Apply(_)) => false,
             // If both background threads waited for this store, no thread would be left for the other stores. A store
             // that was merely slow to refuse may be full, and its other duties are due only during the next attempt.
             (Cause::Clock, _) => is_silent || (self.apply.has_hung && self.attendance.is_attended()),
@@ -295,11 +326,12 @@ impl Maintenance {
         Visit { maintenance: self, store }
     }
 
-    /// Whether a store lacks entries up to `end`, and answers the background threads that are working on it.
-    fn is_worth_awaiting(&self, store: usize, end: FeedPosition, now: Duration) -> bool {
+    /// Whether a store has not reached its goal, and answers the background threads that are working on it.
+    fn is_worth_awaiting(&self, store: usize, goal: Goal, now: Duration) -> bool {
         let mut schedule = lock(&self.schedule);
-        let StoreSchedule { last_seen, attendance, .. } = schedule.of(store);
-        *last_seen < Some(end.csn) && attendance.is_attended() && !attendance.is_silent(now)
+        let StoreSchedule { last_seen, takes_overwrites, attendance, .. } = schedule.of(store);
+        let is_behind = *last_seen < Some(goal.target(*takes_overwrites).csn);
+        is_behind && attendance.is_attended() && !attendance.is_silent(now)
     }
 
     /// Notes that a store has answered a write of entries that was sent at `sent`.
@@ -347,8 +379,13 @@ impl Maintenance {
     /// The backlog in bytes above which a committing thread itself syncs the stores and lets the sequencer drop
     /// entries. It is at most a quarter of the size at which the sequencer refuses commits.
     fn unreleased_max(&self, settings: &Settings) -> u64 {
-        let tail_share = self.tail_bytes_max.load(Ordering::Relaxed) / 4;
-        settings.backlog_bytes.saturating_mul(RELEASE_FACTOR).min(tail_share)
+        settings.backlog_bytes.saturating_mul(RELEASE_FACTOR).min(self.tail_share())
+    }
+
+    /// A quarter of the size at which the sequencer refuses commits. The entries that are held back may take as much,
+    /// and so may those that wait for a release.
+    fn tail_share(&self) -> u64 {
+        self.tail_bytes_max.load(Ordering::Relaxed) / 4
     }
 
     /// Chooses up to which entry a store may let the sequencer drop entries (a release), and how long that may take.
@@ -402,7 +439,7 @@ impl Maintenance {
         // A store that took long to fail at writing entries would take as long to fail at syncing and at garbage
         // collection, so these pause too. A full store fails at once, and they do not pause for it, because it needs
         // them to get room again.
-        if matches!(duty, Duty::Apply { .. }) && times.was_slow {
+        if matches!(duty, Duty::Apply(_)) && times.was_slow {
             schedule.release = times;
             schedule.collect = times;
         }
@@ -446,7 +483,7 @@ impl<'a, I: Io> Turn<'a, I> {
     }
 
     /// Writes new entries to the stores, lets the sequencer drop the durable ones, and collects garbage. Returns
-    /// whether the feed had new entries. If the sequencer does not answer in the first part, the rest is skipped.
+    /// what [`Turn::apply`] returns. If the sequencer does not answer in the first part, the rest is skipped.
     pub async fn do_all(&self) -> Result<bool, Error> {
         let applied = self.apply().await;
         if matches!(applied, Err(Error::Transport(_))) {
@@ -454,10 +491,10 @@ impl<'a, I: Io> Turn<'a, I> {
         }
         let released = self.release().await;
         let collected = self.collect().await;
-        let has_new_entries = applied?;
+        let is_busy = applied?;
         released?;
         collected?;
-        Ok(has_new_entries)
+        Ok(is_busy)
     }
 
     /// Writes new entries to the stores, and then lets the sequencer drop the durable ones. If the sequencer does not
@@ -472,16 +509,36 @@ impl<'a, I: Io> Turn<'a, I> {
         released
     }
 
-    /// Writes the entries up to the current end of the feed to the stores. Returns whether that end has changed since
-    /// this process last applied.
+    /// Writes the entries that are not held back to the stores. Returns whether the next turn should follow soon,
+    /// because the end of the feed has changed since this process last applied, or because entries are held back.
     pub async fn apply(&self) -> Result<bool, Error> {
         self.maintenance.unapplied.store(0, Ordering::Relaxed);
-        let end = self.db.refresh(self.io).await?;
-        let has_new_entries = lock(&self.maintenance.schedule).note_end(end, self.io.now());
-        let applied = self.for_each_store(Duty::Apply { end }).await;
+        let goal = self.choose_goal().await?;
+        let has_new_entries = lock(&self.maintenance.schedule).note_end(goal.end, self.io.now());
+        let applied = self.for_each_store(Duty::Apply(goal)).await;
         self.db.mirror().trim(self.io.now(), self.db.settings.trim_after);
         applied?;
-        Ok(has_new_entries)
+        let has_overwriting_store = lock(&self.maintenance.schedule).stores.iter().any(|store| store.takes_overwrites);
+        Ok(has_new_entries || (has_overwriting_store && goal.due < goal.end.csn))
+    }
+
+    /// Brings the mirror up to the end of the feed, and decides which of its entries the stores are to get now.
+    async fn choose_goal(&self) -> Result<Goal, Error> {
+        let Turn { db, io, maintenance, cause } = *self;
+        let earlier_timeline = db.mirror().timeline;
+        let offered = io.short_bound().await?;
+        let end = db.refresh(io).await?;
+        // If a restore has begun a new timeline, the bound may belong to the old one.
+        let is_restored = earlier_timeline.is_some_and(|earlier| earlier != end.timeline);
+        let short_bound = offered.filter(|_| !is_restored).map(|bound| db.hooks().short_bound(bound));
+        let Some(bound) = short_bound else { return Ok(Goal { end, due: end.csn, short_bound }) };
+        let room = if cause.may_hold_back() { maintenance.tail_share() } else { 0 };
+        let bytes_max = room.try_into().unwrap_or(usize::MAX);
+        let limits = Limits { bound, time_max: db.settings.hold_back_max, bytes_max };
+        let mut mirror = db.mirror();
+        let due = mirror.due(limits, io.now());
+        let holds_back = cause.may_hold_back() && mirror.timeline == Some(end.timeline);
+        Ok(Goal { end, due: if holds_back { due.min(end.csn) } else { end.csn }, short_bound })
     }
 
     /// Syncs the stores, and tells the sequencer which entries they no longer need.
@@ -533,19 +590,19 @@ impl<'a, I: Io> Turn<'a, I> {
                 continue;
             }
             if cause == Cause::Backlog
-                && let Duty::Apply { end } = duty
-                && self.await_background(store, end).await
+                && let Duty::Apply(goal) = duty
+                && self.await_background(store, goal).await
             {
                 continue;
             }
             let _visit = (cause == Cause::Clock).then(|| maintenance.visit(store, began));
             let result = match duty {
-                Duty::Apply { end } => self.apply_store(store, end).await,
+                Duty::Apply(goal) => self.apply_store(store, goal).await,
                 Duty::Release => self.release_store(store, began).await,
                 Duty::Collect => self.collect_store(store, &mut cleaned).await,
             };
             let times = Times::after(&result, self.period_of(duty), began, io.now());
-            if matches!(duty, Duty::Apply { .. }) && result.is_err() {
+            if matches!(duty, Duty::Apply(_)) && result.is_err() {
                 // The in-memory mirror of the feed stops keeping entries for a store that does not take them.
                 db.mirror().forget(&db.partitions_in(store));
             }
@@ -561,10 +618,10 @@ impl<'a, I: Io> Turn<'a, I> {
         }
     }
 
-    /// If a background thread is working on a store, waits until the store has the entries up to `end`, the background
+    /// If a background thread is working on a store, waits until the store has reached its goal, the background
     /// threads have left it, it is silent, or they begin to repair it. Returns false at once if no background thread is
     /// there.
-    async fn await_background(&self, store: usize, end: FeedPosition) -> bool {
+    async fn await_background(&self, store: usize, goal: Goal) -> bool {
         let Turn { db, io, maintenance, .. } = *self;
         let is_attended = lock(&maintenance.schedule).of(store).attendance.is_attended();
         if !is_attended || !maintenance.has_background_threads() {
@@ -573,7 +630,7 @@ impl<'a, I: Io> Turn<'a, I> {
         // This turn has reset the backlog, although it applies nothing. The applying thread must not take the load for
         // light, or it would make a long pause.
         maintenance.unapplied.fetch_max(db.settings.backlog_bytes / 2, Ordering::Relaxed);
-        while maintenance.is_worth_awaiting(store, end, io.now()) && !db.repairs.is_under_way(store) {
+        while maintenance.is_worth_awaiting(store, goal, io.now()) && !db.repairs.is_under_way(store) {
             io.pause(AWAIT_POLL).await;
         }
         true
@@ -582,17 +639,18 @@ impl<'a, I: Io> Turn<'a, I> {
     /// The time after which a background thread repeats a maintenance task that has succeeded.
     fn period_of(&self, duty: Duty) -> Duration {
         match duty {
-            Duty::Apply { .. } => Duration::ZERO,
+            Duty::Apply(_) => Duration::ZERO,
             Duty::Release => self.db.settings.release_every,
             Duty::Collect => self.db.settings.collect_every,
         }
     }
 
-    async fn apply_store(&self, store: usize, end: FeedPosition) -> Result<(), Error> {
+    async fn apply_store(&self, store: usize, goal: Goal) -> Result<(), Error> {
         let Turn { db, io, maintenance, cause } = *self;
+        let partitions = db.partitions_in(store);
         let mut last_seen = None;
         if cause == Cause::Clock {
-            let is_applied = db.mirror().is_applied(&db.partitions_in(store));
+            let is_applied = db.mirror().is_applied(&partitions, goal.end.csn);
             let now = io.now();
             let schedule = &mut lock(&maintenance.schedule).stores[store];
             if !is_applied {
@@ -606,7 +664,20 @@ impl<'a, I: Io> Turn<'a, I> {
             // that process, which will go on. So one process does nearly all the work.
             last_seen = schedule.last_seen;
         }
-        let applied = Applier::new(db, io).apply_store(store, end, last_seen).await;
+        let applier = Applier::new(db, io).overwriting_up_to(goal.short_bound);
+        let mut target = goal.end;
+        if goal.due < goal.end.csn && !partitions.is_empty() {
+            // If the store cannot tell its layout, the applier meets the same failure, and looks for a newer map.
+            let takes_overwrites = applier.layout_of(store).await.is_ok_and(|layout| layout >= Layout::Two);
+            lock(&maintenance.schedule).stores[store].takes_overwrites = takes_overwrites;
+            target = goal.target(takes_overwrites);
+            if takes_overwrites && db.mirror().is_applied(&partitions, target.csn) {
+                let schedule = &mut lock(&maintenance.schedule).stores[store];
+                schedule.last_seen = schedule.last_seen.max(Some(target.csn));
+                return Ok(());
+            }
+        }
+        let applied = applier.apply_store(store, target, last_seen).await;
         db.collector.note_applied(store, &applied);
         let lowest = applied?.lowest;
         let schedule = &mut lock(&maintenance.schedule).stores[store];
@@ -639,32 +710,47 @@ mod tests {
 
     use super::*;
 
+    const END: FeedPosition = FeedPosition { timeline: Timeline(1), csn: CommitNumber(9) };
+    const GOAL: Goal = Goal { end: END, due: CommitNumber(5), short_bound: Some(WritePointer(1)) };
+
+    #[test]
+    fn committer_does_not_wait_for_entries_that_are_held_back() {
+        let maintenance = Maintenance::new();
+        let _visit = maintenance.visit(0, Duration::ZERO);
+        for takes_overwrites in [false, true] {
+            let mut schedule = lock(&maintenance.schedule);
+            schedule.of(0).last_seen = Some(GOAL.due);
+            schedule.of(0).takes_overwrites = takes_overwrites;
+            drop(schedule);
+            assert_eq!(maintenance.is_worth_awaiting(0, GOAL, Duration::ZERO), !takes_overwrites);
+        }
+    }
+
     #[test]
     fn threads_wait_for_a_busy_store_and_avoid_a_silent_one() {
         let ms = Duration::from_millis;
         let maintenance = Maintenance::new();
-        let end = FeedPosition { timeline: Timeline(1), csn: CommitNumber(9) };
         let running = maintenance.enter_background();
         let _visit = maintenance.visit(0, ms(0));
         for answered in (1..=10).map(|write| ms(100 * write)) {
-            assert!(maintenance.is_worth_awaiting(0, end, answered));
+            assert!(maintenance.is_worth_awaiting(0, GOAL, answered));
             maintenance.note_write(0, answered - ms(100), answered);
         }
 
         let later = ms(1_500);
         let may = |store, duty, cause| maintenance.claim(store, duty, cause, later);
-        assert!(!maintenance.is_worth_awaiting(0, end, later));
-        assert!(!may(0, Duty::Apply { end }, Cause::Backlog) && !may(0, Duty::Release, Cause::Clock));
-        assert!(may(1, Duty::Apply { end }, Cause::Backlog) && may(1, Duty::Release, Cause::Clock));
-        assert!(may(0, Duty::Apply { end }, Cause::Urgency));
+        assert!(!maintenance.is_worth_awaiting(0, GOAL, later));
+        assert!(!may(0, Duty::Apply(GOAL), Cause::Backlog) && !may(0, Duty::Release, Cause::Clock));
+        assert!(may(1, Duty::Apply(GOAL), Cause::Backlog) && may(1, Duty::Release, Cause::Clock));
+        assert!(may(0, Duty::Apply(GOAL), Cause::Urgency));
         drop(running);
-        assert!(may(0, Duty::Apply { end }, Cause::Backlog));
+        assert!(may(0, Duty::Apply(GOAL), Cause::Backlog));
     }
 
     #[test]
     fn store_that_is_slow_to_refuse_is_collected_during_the_next_attempt() {
         let ms = Duration::from_millis;
-        let apply = Duty::Apply { end: FeedPosition { timeline: Timeline(1), csn: CommitNumber(9) } };
+        let apply = Duty::Apply(GOAL);
         for (took, is_collected) in [(200, true), (5_000, false)] {
             let maintenance = Maintenance::new();
             let _running = maintenance.enter_background();

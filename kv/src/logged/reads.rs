@@ -26,6 +26,7 @@
 //! | `spans.rs` | the ranges of rows in the cache, which answer scans |
 //! | `catalog.rs` | a table server's copy of the kinds of all tables, which the mirror also keeps up to date |
 //! | `overflow.rs` | the search of the feed for a store that lacks more entries than the mirror can hold |
+//! | `overwritten.rs` | the check that a store has not overwritten the values of a snapshot |
 //! | `totals.rs` | a cache of the running totals of counters |
 
 pub(crate) mod cache;
@@ -33,5 +34,6 @@ pub(crate) mod catalog;
 pub(crate) mod gather;
 pub(crate) mod merged;
 pub(crate) mod overflow;
+mod overwritten;
 pub(crate) mod spans;
 pub(crate) mod totals;

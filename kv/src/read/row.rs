@@ -94,8 +94,9 @@ impl Table {
     /// Makes the table's values counters, to which transactions can [add](crate::Tx::add) without conflicts. A counter
     /// is a big-endian `i64`. The database stores that the table has adds, and using the table without them then fails.
     ///
-    /// A read then takes two calls to the store instead of one. A deleted counter keeps an empty row, except in a
-    /// logged database in memory. The table cannot have a time to live.
+    /// A read then takes two calls to the store instead of one. A deleted counter leaves an empty row. A logged
+    /// database removes that row after a few minutes, unless its stores still have the first layout. The table cannot
+    /// have a time to live.
     pub fn with_adds(self) -> Table {
         Table { has_adds: true, ..self }.fingerprinted()
     }

@@ -4,7 +4,9 @@
 use seriatim_core::{Snapshot, WritePointer};
 
 use crate::error::Error;
+use crate::logged::Merged;
 use crate::logged::blocking::Driver;
+use crate::logged::blocking::io::Blocking;
 use crate::read::row::Table;
 use crate::read::{Had, Lifetime, Source, ready};
 use crate::store::{DynStore, Page, PageLimits, Version, Versions};
@@ -15,6 +17,8 @@ use crate::store::{DynStore, Page, PageLimits, Version, Versions};
 pub(crate) struct Stores<'a> {
     rows: Rows<'a>,
     lifetime: Lifetime<'a>,
+    /// The transaction that keeps a logged database from overwriting the snapshot's values.
+    holder: Option<WritePointer>,
 }
 
 /// The place from which the rows are read, which depends on the kind of database.
@@ -28,11 +32,21 @@ enum Rows<'a> {
 
 impl<'a> Stores<'a> {
     pub fn direct(store: &'a dyn DynStore, lifetime: Lifetime<'a>) -> Stores<'a> {
-        Stores { rows: Rows::Direct(store), lifetime }
+        Stores { rows: Rows::Direct(store), lifetime, holder: None }
     }
 
     pub fn logged(driver: &'a Driver, snapshot: &'a Snapshot, lifetime: Lifetime<'a>) -> Stores<'a> {
-        Stores { rows: Rows::Logged(driver, snapshot), lifetime }
+        Stores { rows: Rows::Logged(driver, snapshot), lifetime, holder: lifetime.holder.map(|holder| holder.tx) }
+    }
+
+    /// Names the transaction that protects the snapshot of a view. The view's lifetime does not depend on it.
+    pub fn held_by(self, holder: Option<WritePointer>) -> Stores<'a> {
+        Stores { holder, ..self }
+    }
+
+    #[inline]
+    fn merged(&self, driver: &'a Driver, snapshot: &'a Snapshot) -> Merged<'a, Blocking> {
+        driver.view(snapshot).held_by(self.holder)
     }
 }
 
@@ -41,41 +55,43 @@ impl<'a> Stores<'a> {
 impl Source for Stores<'_> {
     async fn visible(&self, table: &Table, rows: &[&[u8]]) -> Option<Result<Vec<Option<Version>>, Error>> {
         let Rows::Logged(driver, snapshot) = self.rows else { return None };
-        ready(driver.view(snapshot).visible(table, rows))
+        ready(self.merged(driver, snapshot).visible(table, rows))
     }
 
     async fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error> {
         match self.rows {
             Rows::Direct(store) => Ok(store.versions(row, at_most, limit)?),
-            Rows::Logged(driver, snapshot) => ready(driver.view(snapshot).versions(row, at_most, limit)),
+            Rows::Logged(driver, snapshot) => ready(self.merged(driver, snapshot).versions(row, at_most, limit)),
         }
     }
 
     async fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error> {
         match self.rows {
             Rows::Direct(store) => Ok(store.versions_page(row, at_most, limit)?),
-            Rows::Logged(driver, snapshot) => ready(driver.view(snapshot).versions_page(row, at_most, limit)),
+            Rows::Logged(driver, snapshot) => ready(self.merged(driver, snapshot).versions_page(row, at_most, limit)),
         }
     }
 
     async fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, Error> {
         match self.rows {
             Rows::Direct(store) => Ok(store.scan(start, end, at_most, limits)?),
-            Rows::Logged(driver, snapshot) => ready(driver.view(snapshot).scan(start, end, at_most, limits)),
+            Rows::Logged(driver, snapshot) => ready(self.merged(driver, snapshot).scan(start, end, at_most, limits)),
         }
     }
 
     async fn read_ahead(&self, start: &[u8], end: &[u8], at_most: WritePointer, had: Had) -> Result<Page, Error> {
         match self.rows {
             Rows::Direct(store) => Ok(store.scan(start, end, at_most, PageLimits::default())?),
-            Rows::Logged(driver, snapshot) => ready(driver.view(snapshot).read_ahead(start, end, at_most, had)),
+            Rows::Logged(driver, snapshot) => ready(self.merged(driver, snapshot).read_ahead(start, end, at_most, had)),
         }
     }
 
     async fn read_ahead_plain(&self, start: &[u8], end: &[u8], at_most: WritePointer, had: Had) -> Result<Page, Error> {
         match self.rows {
             Rows::Direct(_) => self.read_ahead(start, end, at_most, had).await,
-            Rows::Logged(driver, snapshot) => ready(driver.view(snapshot).read_ahead_plain(start, end, at_most, had)),
+            Rows::Logged(driver, snapshot) => {
+                ready(self.merged(driver, snapshot).read_ahead_plain(start, end, at_most, had))
+            }
         }
     }
 
@@ -89,7 +105,7 @@ impl Source for Stores<'_> {
         match self.rows {
             Rows::Direct(_) => self.read_ahead(start, end, at_most, had).await,
             Rows::Logged(driver, snapshot) => {
-                ready(driver.view(snapshot).read_ahead_expiring(start, end, at_most, had))
+                ready(self.merged(driver, snapshot).read_ahead_expiring(start, end, at_most, had))
             }
         }
     }
@@ -99,14 +115,14 @@ impl Source for Stores<'_> {
             // A failure is ignored. A running total is only a cache, and a reader need not have the right to write to
             // the store.
             Rows::Direct(store) => drop(store.put_all(pointer, &[(row, Some(value))])),
-            Rows::Logged(driver, snapshot) => ready(driver.view(snapshot).keep_total(row, pointer, value)),
+            Rows::Logged(driver, snapshot) => ready(self.merged(driver, snapshot).keep_total(row, pointer, value)),
         }
     }
 
     async fn horizon(&self, row: &[u8]) -> Result<WritePointer, Error> {
         match self.rows {
             Rows::Direct(_) => Ok(WritePointer(0)),
-            Rows::Logged(driver, snapshot) => ready(driver.view(snapshot).horizon(row)),
+            Rows::Logged(driver, snapshot) => ready(self.merged(driver, snapshot).horizon(row)),
         }
     }
 

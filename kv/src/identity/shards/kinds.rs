@@ -78,6 +78,16 @@ pub(crate) trait KindStore {
     /// Whether the table has adds (stored increments of counters) that have not yet been summed up into the rows of the
     /// counters' keys.
     fn has_unfolded_adds(&self, table: &Table) -> Result<bool, Error>;
+
+    /// Whether this transaction only protects views of this process, and so never writes.
+    fn holds_own_views(&self, _tx: WritePointer) -> bool {
+        false
+    }
+
+    /// The longest time that a view of any process keeps a transaction open.
+    fn view_hold_max(&self) -> Duration {
+        Duration::ZERO
+    }
 }
 
 impl Default for Kinds {
@@ -311,20 +321,23 @@ impl Shards {
         kinds.replace_kind(table)?;
         let Some(old) = old.filter(|old| old != table) else { return Ok(()) };
         thread::sleep(NOTICED_AFTER);
-        let outcome = self.wait_for_earlier(table).and_then(|()| check_no_adds_are_lost());
+        let outcome = self.wait_for_earlier(kinds, table).and_then(|()| check_no_adds_are_lost());
         if outcome.is_err() {
             kinds.replace_kind(&old)?;
         }
         outcome
     }
 
-    /// Waits until all transactions that began before this call have ended, for at most [`EARLIER_END_WITHIN`]. `table`
-    /// is used only in the error.
-    fn wait_for_earlier(&self, table: &Table) -> Result<(), Error> {
+    /// Waits until all transactions that began before this call have ended, apart from those of this process's views.
+    /// The wait lasts at most [`EARLIER_END_WITHIN`], or as long as another process's view may. `table` is used only in
+    /// the error.
+    fn wait_for_earlier(&self, kinds: &dyn KindStore, table: &Table) -> Result<(), Error> {
         let now = self.new_pointer()?;
-        let give_up = Instant::now() + EARLIER_END_WITHIN;
+        let give_up = Instant::now() + EARLIER_END_WITHIN.max(kinds.view_hold_max());
         loop {
-            let settled = self.sequencer().snapshot().map_err(Error::Transport)?.settled();
+            let snapshot = self.sequencer().snapshot().map_err(Error::Transport)?;
+            let oldest = snapshot.in_progress.iter().find(|tx| !kinds.holds_own_views(*tx));
+            let settled = oldest.map_or(snapshot.read_pointer, |tx| snapshot.read_pointer.min(WritePointer(tx.0 - 1)));
             if settled >= now {
                 return Ok(());
             } else if Instant::now() >= give_up {

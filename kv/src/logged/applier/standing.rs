@@ -11,6 +11,10 @@
 //! read uses the partition before that, so nothing depends on the sequencer's set of invalid transactions, which the
 //! sequencer may forget at any time.
 //!
+//! No record lists an overwrite, and the version that it has replaced is gone. But the header's bound is at least the
+//! pointer of each overwritten entry, and the partition's position includes that entry whole. So a partition is refused
+//! if the restore has undone such an entry.
+//!
 //! During this removal the partition's header has a random number in place of a timeline, so the store refuses all
 //! other writes, and the header's position counts the garbage records that are done, in their order. Only one primary
 //! gets that number. So all nodes of the store that have the number began with the same records, and nodes with the
@@ -271,7 +275,8 @@ impl<'a, I: Io> Examiner<'a, I> {
             let puts = shortened_records.iter().map(Encoded::put).collect();
             let from = header.position;
             let to = Position { writes: from.writes + records.len() as u32, ..from };
-            let step = Step { partition, timeline, from, to, puts, removals, bound: WritePointer(0) };
+            let step =
+                Step { partition, timeline, from, to, puts, overwrites: Vec::new(), removals, bound: WritePointer(0) };
             header = match self.io.apply(store, &[step]).await?.pop().flatten() {
                 Some(found) if has_reached(&found, timeline, to) => found,
                 other => return Ok(other),

@@ -9,10 +9,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use seriatim_core::feed::{FeedError, FeedWrites};
-use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitNumber, Snapshot};
+use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitNumber, Snapshot, WritePointer};
 
+use super::holds::HeldSnapshot;
 use super::io::marker_id;
 use super::{Driver, Process};
 use crate::counter::rows::{self, Kind, beside, key_row};
@@ -313,9 +315,10 @@ impl KindStore for Driver {
     /// counter's main row. The row of an add stays for a while after its fold, so only an add that is newer than that
     /// value counts.
     fn has_unfolded_adds(&self, table: &Table) -> Result<bool, Error> {
-        let snapshot = self.sequencer().snapshot().map_err(Error::Transport)?;
+        let HeldSnapshot { snapshot, hold } = self.held_snapshot()?;
         let (start, end) = table.rows(&..)?;
-        let reader = Reader { source: self.view(&snapshot), snapshot: &snapshot };
+        let reader =
+            Reader { source: self.view(&snapshot).held_by(hold.as_ref().map(|hold| hold.tx)), snapshot: &snapshot };
         let top = snapshot.read_pointer;
         let mut next = Some(beside(&start));
         while let Some(start) = next {
@@ -331,6 +334,14 @@ impl KindStore for Driver {
             next = page.next;
         }
         Ok(false)
+    }
+
+    fn holds_own_views(&self, tx: WritePointer) -> bool {
+        self.process().holds.has(tx)
+    }
+
+    fn view_hold_max(&self) -> Duration {
+        self.hold_timeout()
     }
 }
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::feed::{FeedError, FeedReply, FeedRequest, FeedWrites};
 use seriatim_core::{
-    BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot, StoreName, WritePointer,
+    BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot, Status, StoreName, WritePointer,
 };
 use seriatim_wire::SequencerId;
 
@@ -282,6 +282,16 @@ impl Io for Blocking {
 
     async fn clean_bound(&self) -> Result<CleanBound, Error> {
         self.sequencer.clean_bound().map_err(Error::Transport)
+    }
+
+    async fn short_bound(&self) -> Result<Option<WritePointer>, Error> {
+        let Some(built_in) = self.sequencer.built_in() else { return Ok(None) };
+        built_in.short_bound().map_err(Error::Transport)
+    }
+
+    async fn is_open(&self, tx: WritePointer) -> Result<bool, Error> {
+        let Some(built_in) = self.sequencer.built_in() else { return Ok(false) };
+        Ok(built_in.status(tx).map_err(Error::Transport)? == Status::Open)
     }
 
     async fn register(&self, name: &StoreName) -> Result<(), Error> {

@@ -145,7 +145,8 @@ fn run(job: Job, core: &Logged, io: &Blocking, has_commit: &AtomicBool) {
         }
         let pause_max = if began < failing_until { RETRY_MAX } else { PAUSE_MAX };
         pause = match round {
-            Ok(had_entries) if had_entries || had_commit => job.pause_min(),
+            // A round also counts as busy while entries are held back, so the stores get them without a long pause.
+            Ok(is_busy) if is_busy || had_commit => job.pause_min(),
             _ => (2 * pause).min(pause_max),
         };
     }

@@ -15,6 +15,7 @@
 //! No row starts with one of these tag bytes, because the names of tables are UTF-8.
 
 use std::collections::BTreeMap;
+use std::iter;
 use std::sync::Arc;
 
 use seriatim_core::feed::FeedPiece;
@@ -29,7 +30,7 @@ use crate::identity::shards::kinds;
 use crate::logged::setup::manifest::Manifest;
 use crate::read::Buffer;
 use crate::read::row::{Table, split};
-use crate::store::partitions::Partition;
+use crate::store::partitions::{Partition, Put};
 use crate::store::{StoreError, Version, is_reserved};
 
 const FORMAT: u8 = 1;
@@ -38,8 +39,11 @@ const EXPIRING: u8 = 0xfc;
 const FOLD: u8 = 0xfd;
 const MESSAGE: u8 = 0xfe;
 
-/// An estimate of the memory that each entry and each write takes when decoded, in addition to its rows and values.
-const OVERHEAD_BYTES: usize = 192;
+/// An estimate of the memory that an entry takes in the mirror besides its own bytes: its place in the queue, and the
+/// bookkeeping of its allocation.
+const ENTRY_OVERHEAD_BYTES: usize = 72;
+/// An estimate of the memory that each write takes in the mirror's index.
+const WRITE_OVERHEAD_BYTES: usize = 88;
 
 /// One effect of a committed transaction, as a consumer of the feed sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -239,12 +243,13 @@ pub fn changes(bytes: &[u8]) -> Result<Vec<Change>, Error> {
 /// causes no further CPU cache miss.
 pub(crate) type ShortRow = SmallVec<[u8; 32]>;
 
-/// One decoded write of an entry, which gives a row a new version.
-pub(crate) struct Write {
+/// One write of an entry, which gives a row a new version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Write<'a> {
     pub kind: Kind,
-    pub row: ShortRow,
+    pub row: &'a [u8],
     pub version: WritePointer,
-    pub value: Option<SmallVec<[u8; 16]>>,
+    pub value: Option<&'a [u8]>,
     /// The partition that stores the row. `None` for a reserved row (the database's own data), because every partition
     /// has a copy of such a row.
     pub partition: Option<Partition>,
@@ -267,33 +272,62 @@ impl VersionRef<'_> {
     }
 }
 
-impl Write {
-    pub fn version(&self) -> VersionRef<'_> {
-        VersionRef { pointer: self.version, value: self.value.as_deref() }
+impl<'a> Write<'a> {
+    pub fn version(self) -> VersionRef<'a> {
+        VersionRef { pointer: self.version, value: self.value }
     }
 
-    pub fn to_version(&self) -> Version {
+    pub fn to_version(self) -> Version {
         self.version().to_version()
     }
 
-    pub fn bytes(&self) -> usize {
-        self.row.len() + self.value.as_ref().map_or(0, |value| value.len())
+    pub fn to_put(self) -> Put<'a> {
+        Put { row: self.row, version: self.version, value: self.value }
+    }
+
+    pub fn bytes(self) -> usize {
+        self.row.len() + self.value.map_or(0, <[u8]>::len)
+    }
+
+    /// Whether this is a put or a delete of a key, as opposed to the writes of counters, the puts of values with a time
+    /// to live, and the database's own data. Such writes of one row conflict with each other, so they commit in the
+    /// order of their versions.
+    pub fn is_ordinary(self) -> bool {
+        self.kind == Kind::Plain && self.partition.is_some() && !rows::is_beside(self.row)
+    }
+
+    /// The bytes that the write takes in a [`Decoded`], besides its slot.
+    fn packed_bytes(self) -> usize {
+        let own_version = if matches!(self.kind, Kind::Fold(_)) { size_of::<u64>() } else { 0 };
+        own_version + self.bytes()
     }
 }
 
-/// A decoded entry of the feed, without its messages. A partition that has applied only a part of a large entry records
-/// its progress as a count of the elements of `writes`.
+/// The size of a write's *slot* in a [`Decoded`]. The numbers are in the processor's byte order.
+///
+/// ```text
+/// start of the row u32 · end of the row u32 · end of the value u32 · partition u16 · tag u8 · flags u8
+/// ```
+const SLOT_BYTES: usize = 16;
+const HAS_VALUE: u8 = 1;
+const HAS_PARTITION: u8 = 2;
+
+/// A decoded entry of the feed, without its messages. Clones share their bytes. A partition that has applied only a
+/// part of a large entry records its progress as a count of the entry's [writes](Decoded::writes).
+///
+/// The mirror holds seconds of entries, so an entry takes only one allocation.
+#[derive(Clone)]
 pub(crate) struct Decoded {
     pub csn: CommitNumber,
     pub tx: WritePointer,
-    pub writes: SmallVec<[Write; 2]>,
-    /// An estimate of the memory that this entry takes in the mirror, the in-memory copy of the feed.
-    pub bytes: usize,
+    write_count: usize,
+    /// A slot for each write, and then each write's row and value. The row of a fold is preceded by its version.
+    packed: Arc<[u8]>,
 }
 
 impl Decoded {
-    pub fn new(manifest: &Manifest, csn: CommitNumber, tx: WritePointer, bytes: &[u8]) -> Result<Arc<Decoded>, Error> {
-        let mut writes = SmallVec::<[Write; 2]>::new();
+    pub fn new(manifest: &Manifest, csn: CommitNumber, tx: WritePointer, bytes: &[u8]) -> Result<Decoded, Error> {
+        let mut writes = SmallVec::<[Write<'_>; 8]>::new();
         for item in items(bytes)? {
             let Item { kind, row, value } = item?;
             let version = match kind {
@@ -302,14 +336,90 @@ impl Decoded {
                 _ => tx,
             };
             let partition = (!is_reserved(row)).then(|| manifest.partition_of(row));
-            let row = SmallVec::from_slice(row);
-            let value = value.map(SmallVec::from_slice);
             writes.push(Write { kind, row, version, value, partition });
         }
-        // Each row counts twice, because the in-memory index of recent entries keeps its own copy of the row.
-        let sizes = writes.iter().map(|write| write.bytes() + write.row.len() + OVERHEAD_BYTES);
-        let bytes = OVERHEAD_BYTES + sizes.sum::<usize>();
-        Ok(Arc::new(Decoded { csn, tx, writes, bytes }))
+        Decoded::of(csn, tx, &writes).ok_or_else(|| corrupt(bytes))
+    }
+
+    /// Packs the writes of the transaction `tx`. Returns `None` if they take 4 GiB, which no transaction may write.
+    pub fn of(csn: CommitNumber, tx: WritePointer, writes: &[Write<'_>]) -> Option<Decoded> {
+        let slots_end = SLOT_BYTES * writes.len();
+        let size = slots_end + writes.iter().map(|write| write.packed_bytes()).sum::<usize>();
+        u32::try_from(size).ok()?;
+        let mut packed: Arc<[u8]> = iter::repeat_n(0, size).collect();
+        let out = Arc::get_mut(&mut packed).expect("it has no clone yet");
+        let mut end = slots_end;
+        for (place, write) in writes.iter().enumerate() {
+            let mut append = |bytes: &[u8]| {
+                out[end..end + bytes.len()].copy_from_slice(bytes);
+                end += bytes.len();
+                end as u32
+            };
+            let tag = match write.kind {
+                Kind::Plain | Kind::Message => 0,
+                Kind::Counter => COUNTER,
+                Kind::Expiring => EXPIRING,
+                Kind::Fold(version) => {
+                    append(&version.0.to_ne_bytes());
+                    FOLD
+                }
+            };
+            let row_end = append(write.row);
+            let value_end = append(write.value.unwrap_or_default());
+            let slot = &mut out[SLOT_BYTES * place..][..SLOT_BYTES];
+            slot[..4].copy_from_slice(&(row_end - write.row.len() as u32).to_ne_bytes());
+            slot[4..8].copy_from_slice(&row_end.to_ne_bytes());
+            slot[8..12].copy_from_slice(&value_end.to_ne_bytes());
+            slot[12..14].copy_from_slice(&write.partition.unwrap_or(0).to_ne_bytes());
+            slot[14] = tag;
+            slot[15] = write.value.map_or(0, |_| HAS_VALUE) | write.partition.map_or(0, |_| HAS_PARTITION);
+        }
+        Some(Decoded { csn, tx, write_count: writes.len(), packed })
+    }
+
+    pub fn write_count(&self) -> usize {
+        self.write_count
+    }
+
+    /// The write at this place among the entry's writes.
+    #[inline]
+    pub fn write(&self, place: usize) -> Write<'_> {
+        let packed = &*self.packed;
+        let slot: &[u8; SLOT_BYTES] = packed[SLOT_BYTES * place..].first_chunk().expect("each write has a slot");
+        let offset = |at: usize| u32::from_ne_bytes([slot[at], slot[at + 1], slot[at + 2], slot[at + 3]]) as usize;
+        let [row_start, row_end, value_end] = [offset(0), offset(4), offset(8)];
+        let (kind, version) = match slot[14] {
+            COUNTER => (Kind::Counter, self.tx),
+            EXPIRING => (Kind::Expiring, self.tx),
+            FOLD => {
+                let bytes = packed[..row_start].last_chunk().expect("a fold has its version");
+                let version = WritePointer(u64::from_ne_bytes(*bytes));
+                (Kind::Fold(version), version)
+            }
+            _ => (Kind::Plain, self.tx),
+        };
+        let flags = slot[15];
+        Write {
+            kind,
+            row: &packed[row_start..row_end],
+            version,
+            value: (flags & HAS_VALUE != 0).then(|| &packed[row_end..value_end]),
+            partition: (flags & HAS_PARTITION != 0).then_some(u16::from_ne_bytes([slot[12], slot[13]])),
+        }
+    }
+
+    pub fn writes(&self) -> impl Iterator<Item = Write<'_>> + Clone {
+        (0..self.write_count).map(move |place| self.write(place))
+    }
+
+    /// The bytes of all rows and values, and of the version of each fold.
+    pub fn written_bytes(&self) -> usize {
+        self.packed.len() - SLOT_BYTES * self.write_count
+    }
+
+    /// An estimate of the memory that this entry takes in the mirror, the in-memory copy of the feed.
+    pub fn bytes(&self) -> usize {
+        ENTRY_OVERHEAD_BYTES + self.packed.len() + WRITE_OVERHEAD_BYTES * self.write_count
     }
 }
 
@@ -390,6 +500,32 @@ mod tests {
         {
             assert!(changes(bytes).is_err(), "{bytes:?}");
         }
+    }
+
+    #[test]
+    fn decoded_entry_returns_the_writes_that_it_was_given() {
+        let write = |kind, value, partition| Write { kind, row: b"row", version: TX, value, partition };
+        let folded = WritePointer(3);
+        let writes = [
+            write(Kind::Plain, None, Some(0)),
+            write(Kind::Plain, Some(&b""[..]), None),
+            Write { version: folded, ..write(Kind::Fold(folded), Some(&b"sum"[..]), Some(300)) },
+            write(Kind::Counter, Some(&b"counter"[..]), Some(1)),
+            write(Kind::Expiring, Some(&b"expiring"[..]), Some(2)),
+        ];
+        let entry = Decoded::of(CommitNumber(1), TX, &writes).unwrap();
+        assert_eq!(Vec::from_iter(entry.writes()), writes);
+    }
+
+    #[test]
+    fn mirror_holds_two_seconds_of_a_fast_load() {
+        let bytes_of = |writes, value: &[u8]| {
+            let write = Write { kind: Kind::Plain, row: &[1; 32], version: TX, value: Some(value), partition: Some(0) };
+            Decoded::of(CommitNumber(1), TX, &vec![write; writes]).unwrap().bytes()
+        };
+        let mirror_bytes = crate::logged::Settings::default().mirror_bytes;
+        assert!(2 * 100_000 * bytes_of(2, &[0; 8]) <= mirror_bytes);
+        assert!(2 * 40_000 * bytes_of(1, &[0; 400]) <= mirror_bytes);
     }
 
     #[test]

@@ -8,7 +8,6 @@
 //! has started a new timeline, all runs on one timeline have the same [`Timeline::BOOT_BITS`] in their boot tokens.
 
 use std::mem;
-use std::sync::Arc;
 
 use seriatim_core::feed::{FeedError, FeedPage, FeedPosition, Follow, Timeline};
 use seriatim_core::{CommitNumber, Snapshot};
@@ -25,7 +24,7 @@ const WAIT_MS: u32 = 500;
 
 /// The result of [`Logged::fetch`]: the decoded entries, and the sequencer's last page. The entries' bytes have been
 /// taken out of the page, so it only tells how far the feed and these entries reach.
-type Fetched = (Vec<Arc<Decoded>>, FeedPage);
+type Fetched = (Vec<Decoded>, FeedPage);
 
 /// The outcome of an attempt to add older entries to the front of the mirror, the in-memory copy of the feed.
 pub(crate) enum Extension {
@@ -210,7 +209,7 @@ impl Logged {
     /// the position `after`. A read needs this when a partition has not applied entries that the mirror has dropped or
     /// never had.
     pub(crate) async fn extend(&self, io: &impl Io, after: FeedPosition) -> Result<Extension, Error> {
-        let mut older = Vec::<Arc<Decoded>>::new();
+        let mut older = Vec::<Decoded>::new();
         let mut reached = after.csn;
         loop {
             {
@@ -218,7 +217,7 @@ impl Logged {
                 let needed = older.iter().take_while(|entry| entry.csn <= mirror.start);
                 if mirror.timeline != Some(after.timeline) {
                     return Ok(Extension::Refused);
-                } else if needed.map(|entry| entry.bytes).sum::<usize>() > mirror.room() {
+                } else if needed.map(Decoded::bytes).sum::<usize>() > mirror.room() {
                     return Ok(Extension::TooLarge);
                 } else if reached >= mirror.start {
                     mirror.prepend(after.csn, older);

@@ -17,6 +17,7 @@ use seriatim_core::feed::{FeedPage, FeedPosition, Timeline};
 use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 
 use super::entry::{Decoded, Kind, VersionRef};
+use super::holdback::{Holdback, Limits};
 use super::recent::{Found, Recent};
 use crate::counter::horizon::Horizon;
 use crate::logged::Settings;
@@ -91,10 +92,11 @@ pub(crate) struct Mirror {
     /// election of the sequencer begins a new run.
     boots: VecDeque<u64>,
     recent: Recent,
+    holdback: Holdback,
     bytes: usize,
     bytes_max: usize,
     /// Commits of this process that cannot be appended yet, because the mirror lacks a lower commit number.
-    waiting: BTreeMap<CommitNumber, Arc<Decoded>>,
+    waiting: BTreeMap<CommitNumber, Decoded>,
     partitions: Vec<KnownPartition>,
     /// The partitions' progress as [`Mirror::trim`] last noted it. After a delay, the entries up to there are dropped.
     applied: AppliedMark,
@@ -158,6 +160,7 @@ impl Mirror {
         }
         if self.last() != page.last {
             self.recent = Recent::default();
+            self.holdback = Holdback::after(page.last);
             self.bytes = 0;
             self.start = page.last;
             self.cache.clear(page.last);
@@ -170,7 +173,7 @@ impl Mirror {
     /// Appends fetched entries, which must be all entries after `after` and up to `complete_to`. Entries that the
     /// mirror has already are skipped. Nothing is appended if the entries would leave a gap, or are of another
     /// timeline.
-    pub fn append(&mut self, after: FeedPosition, entries: Vec<Arc<Decoded>>, complete_to: CommitNumber) {
+    pub fn append(&mut self, after: FeedPosition, entries: Vec<Decoded>, complete_to: CommitNumber) {
         if self.timeline != Some(after.timeline) || after.csn > self.complete_to {
             return;
         }
@@ -186,10 +189,10 @@ impl Mirror {
 
     /// Adds older entries at the front. `entries` must have every entry after `after` and up to the mirror's `start`.
     /// Any later entries in the list are ignored.
-    pub fn prepend(&mut self, after: CommitNumber, mut entries: Vec<Arc<Decoded>>) {
+    pub fn prepend(&mut self, after: CommitNumber, mut entries: Vec<Decoded>) {
         let start = self.start;
         entries.retain(|entry| entry.csn <= start);
-        self.bytes += entries.iter().map(|entry| entry.bytes).sum::<usize>();
+        self.bytes += entries.iter().map(Decoded::bytes).sum::<usize>();
         self.recent.prepend(entries);
         self.start = start.min(after);
         self.applied.csn = self.applied.csn.min(after);
@@ -200,8 +203,8 @@ impl Mirror {
     /// sequencer's last start or election before the transaction began. The entry is appended as soon as the mirror is
     /// complete up to the preceding commit number. Until then it waits. If it is large or too many entries wait
     /// already, it is dropped instead, and fetched later.
-    pub fn note(&mut self, boot: u64, entry: Arc<Decoded>) {
-        let may_wait = self.waiting.len() < WAITING_MAX && entry.bytes <= self.bytes_max / WAITING_MAX;
+    pub fn note(&mut self, boot: u64, entry: Decoded) {
+        let may_wait = self.waiting.len() < WAITING_MAX && entry.bytes() <= self.bytes_max / WAITING_MAX;
         let is_next = entry.csn.0 == self.complete_to.0 + 1;
         if !self.boots.contains(&boot) {
             return;
@@ -226,12 +229,13 @@ impl Mirror {
         }
     }
 
-    fn push(&mut self, entry: Arc<Decoded>) {
+    fn push(&mut self, entry: Decoded) {
         self.pop_unneeded(POPS_PER_PUSH);
-        self.make_room(entry.bytes);
-        self.bytes += entry.bytes;
+        self.make_room(entry.bytes());
+        self.bytes += entry.bytes();
         self.note_reserved_rows(&entry);
         self.cache.update(&entry);
+        self.holdback.add(&entry);
         self.recent.push_back(entry);
     }
 
@@ -246,7 +250,7 @@ impl Mirror {
     /// may concern it.
     fn note_reserved_rows(&mut self, entry: &Decoded) {
         // A horizon of a table of counters changes no value.
-        for write in entry.writes.iter().filter(|write| write.partition.is_none() && !Horizon::is_row(&write.row)) {
+        for write in entry.writes().filter(|write| write.partition.is_none() && !Horizon::is_row(write.row)) {
             match self.catalog.as_ref().map(|catalog| catalog.note(write)) {
                 Some(Ok(true)) => continue,
                 // The kind cannot be decoded. Without a catalog, the next use of the table reports that.
@@ -262,7 +266,8 @@ impl Mirror {
     fn pop(&mut self) {
         let Some(entry) = self.recent.pop_front() else { return };
         self.start = entry.csn;
-        self.bytes -= entry.bytes;
+        self.holdback.let_go(&entry);
+        self.bytes -= entry.bytes();
     }
 
     /// Drops up to `count` of the oldest entries, but only entries that [`Mirror::trim`] has marked as unneeded.
@@ -324,14 +329,26 @@ impl Mirror {
         }
     }
 
-    /// Whether each of these partitions, when it last answered, had applied the newest entry that the mirror knows of.
-    pub fn is_applied(&self, partitions: &[Partition]) -> bool {
-        partitions.iter().all(|partition| self.partitions[usize::from(*partition)].position >= Some(self.last()))
+    /// Whether each of these partitions, when it last answered, had applied the entries up to `csn`.
+    pub fn is_applied(&self, partitions: &[Partition], csn: CommitNumber) -> bool {
+        partitions.iter().all(|partition| self.partitions[usize::from(*partition)].position >= Some(csn))
+    }
+
+    /// Returns the last entry that is not held back from the stores any more. The held entries take at most half of the
+    /// mirror, whatever `limits` allows, so that the mirror need not drop an entry before the stores have it.
+    pub fn due(&mut self, limits: Limits, now: Duration) -> CommitNumber {
+        let bytes_max = limits.bytes_max.min(self.bytes_max / 2);
+        self.holdback.advance(&self.recent, Limits { bytes_max, ..limits }, now)
+    }
+
+    /// Sets the memory limit, which takes effect with the next entry.
+    pub fn set_bytes_max(&mut self, bytes: usize) {
+        self.bytes_max = bytes;
     }
 
     /// The entries that follow the position `after`, up to and including the entry with which their total size exceeds
     /// `bytes`. The result is empty if the mirror is on another timeline, or does not reach back to `after`.
-    pub fn entries_after(&self, after: FeedPosition, bytes: usize) -> Vec<Arc<Decoded>> {
+    pub fn entries_after(&self, after: FeedPosition, bytes: usize) -> Vec<Decoded> {
         if self.timeline != Some(after.timeline) || after.csn < self.start {
             return Vec::new();
         }
@@ -341,8 +358,8 @@ impl Mirror {
             if taken_bytes > bytes {
                 break;
             }
-            taken_bytes += entry.bytes;
-            taken.push(Arc::clone(entry));
+            taken_bytes += entry.bytes();
+            taken.push(entry.clone());
         }
         taken
     }
@@ -402,7 +419,7 @@ impl Mirror {
     /// Takes the kinds of all tables, which were read at `snapshot`, and keeps them up to date from now on. Does nothing
     /// if the mirror has dropped entries that follow the snapshot.
     pub fn keep_catalog(&mut self, catalog: Catalog, snapshot: &Snapshot) {
-        let later = self.recent.after(snapshot.csn).flat_map(|entry| &entry.writes);
+        let later = self.recent.after(snapshot.csn).flat_map(Decoded::writes);
         let mut reserved = later.filter(|write| write.partition.is_none());
         if self.has_all_after(snapshot) && reserved.all(|write| catalog.note(write).is_ok()) {
             self.catalog = Some(Arc::new(catalog));
@@ -455,11 +472,11 @@ mod tests {
     const FIRST: Timeline = Timeline(1);
     const BOOT: u64 = 5;
 
-    /// An entry of 100 bytes that writes the row `r`. The write's version is ten times the commit number.
-    fn entry(csn: u64) -> Arc<Decoded> {
+    /// An entry that writes the row `r`. The write's version is ten times the commit number.
+    fn entry(csn: u64) -> Decoded {
         let tx = WritePointer(10 * csn);
-        let write = Write { kind: Kind::Plain, row: b"r"[..].into(), version: tx, value: None, partition: Some(0) };
-        Arc::new(Decoded { csn: CommitNumber(csn), tx, writes: [write].into_iter().collect(), bytes: 100 })
+        let write = Write { kind: Kind::Plain, row: b"r", version: tx, value: None, partition: Some(0) };
+        Decoded::of(CommitNumber(csn), tx, &[write]).unwrap()
     }
 
     fn end(timeline: Timeline, last: u64) -> FeedPage {
@@ -509,7 +526,7 @@ mod tests {
 
     #[test]
     fn memory_is_bounded_and_follows_the_answering_stores() {
-        let mut mirror = mirror(0, 300);
+        let mut mirror = mirror(0, 3 * entry(1).bytes());
         append(&mut mirror, 0, 5);
         assert_eq!(shape(&mut mirror), (2, 5, vec![30, 40, 50]));
         assert!(mirror.hear(0, header(4)).is_some() && mirror.hear(1, header(3)).is_some());
@@ -537,6 +554,22 @@ mod tests {
     }
 
     #[test]
+    fn entries_wait_for_the_bound_within_limits() {
+        let second = Duration::from_secs(1);
+        let limits = |bound| Limits { bound: WritePointer(bound), time_max: 2 * second, bytes_max: usize::MAX };
+        let mut mirror = mirror(1, 10 * entry(1).bytes());
+        append(&mut mirror, 1, 4);
+        assert_eq!([0, 25].map(|bound| mirror.due(limits(bound), Duration::ZERO).0), [1, 2]);
+        append(&mut mirror, 4, 5);
+        assert_eq!([1, 2].map(|now| mirror.due(limits(25), now * second).0), [2, 5], "the bound is too far behind");
+        append(&mut mirror, 5, 6);
+        assert_eq!(mirror.due(limits(40), 2 * second).0, 5, "it is near again");
+        append(&mut mirror, 6, 30);
+        assert_eq!(mirror.due(limits(40), 2 * second).0, 25, "half of the mirror");
+        assert_eq!(mirror.due(Limits { bytes_max: entry(1).bytes(), ..limits(40) }, 2 * second).0, 29);
+    }
+
+    #[test]
     fn cached_row_outlives_entries_but_not_a_gap() {
         let at = |csn| Snapshot {
             id: SnapshotId { boot: BOOT, ..SnapshotId::default() },
@@ -546,7 +579,7 @@ mod tests {
         };
         let cached =
             |mirror: &mut Mirror| [0, 1, 2, 3].map(|csn| Some(mirror.cached(b"r", &at(csn))?.map(|v| v.pointer.0)));
-        let mut mirror = mirror(0, 200);
+        let mut mirror = mirror(0, 2 * entry(1).bytes());
         append(&mut mirror, 0, 1);
         mirror.keep(b"r", &at(0), None);
         assert_eq!(cached(&mut mirror)[..2], [None, Some(Some(10))]);

@@ -9,7 +9,6 @@
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, VecDeque, vec_deque};
 use std::ops::Bound;
-use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 use seriatim_core::{ChangeId, CommitNumber, WritePointer};
@@ -38,13 +37,13 @@ struct Link {
 pub(crate) struct Found<'a> {
     /// The commit number of the entry that contains the write.
     pub csn: CommitNumber,
-    pub write: &'a Write,
+    pub write: Write<'a>,
 }
 
 /// Consecutive entries of the feed, oldest first.
 #[derive(Default)]
 pub(crate) struct Recent {
-    entries: VecDeque<Arc<Decoded>>,
+    entries: VecDeque<Decoded>,
     /// The writes of `entries`, in their order.
     links: VecDeque<Link>,
     /// The numbers of the first entry and of the first write.
@@ -59,31 +58,31 @@ pub(crate) struct Recent {
 }
 
 impl Recent {
-    pub fn entries(&self) -> &VecDeque<Arc<Decoded>> {
+    pub fn entries(&self) -> &VecDeque<Decoded> {
         &self.entries
     }
 
     /// The entries with a commit number above `csn`, oldest first.
-    pub fn after(&self, csn: CommitNumber) -> vec_deque::Iter<'_, Arc<Decoded>> {
+    pub fn after(&self, csn: CommitNumber) -> vec_deque::Iter<'_, Decoded> {
         self.entries.range(self.entries.partition_point(|entry| entry.csn <= csn)..)
     }
 
-    pub fn push_back(&mut self, decoded: Arc<Decoded>) {
+    pub fn push_back(&mut self, decoded: Decoded) {
         let entry = self.first_entry + self.entries.len();
-        for (place, write) in decoded.writes.iter().enumerate() {
-            let hash = ChangeId::of(&write.row);
+        for (place, write) in decoded.writes().enumerate() {
+            let hash = ChangeId::of(write.row);
             let previous = self.latest.insert(hash, self.first_link + self.links.len());
             let earlier_max = self.link(previous).map_or(WritePointer(0), |link| link.version.max(link.earlier_max));
             self.links.push_back(Link { hash, entry, place, version: write.version, previous, earlier_max });
             if write.partition.is_none() {
-                self.ordered.insert(write.row.clone());
+                self.ordered.insert(ShortRow::from_slice(write.row));
             }
         }
         self.entries.push_back(decoded);
     }
 
     /// Adds entries that precede all others. This is rare, and builds the index anew.
-    pub fn prepend(&mut self, older: Vec<Arc<Decoded>>) {
+    pub fn prepend(&mut self, older: Vec<Decoded>) {
         if older.is_empty() {
             return;
         }
@@ -93,10 +92,10 @@ impl Recent {
         }
     }
 
-    pub fn pop_front(&mut self) -> Option<Arc<Decoded>> {
+    pub fn pop_front(&mut self) -> Option<Decoded> {
         let entry = self.entries.pop_front()?;
         self.first_entry += 1;
-        for _ in &entry.writes {
+        for _ in 0..entry.write_count() {
             let link = self.links.pop_front().expect("every write has a link");
             if let Entry::Occupied(latest) = self.latest.entry(link.hash)
                 && *latest.get() == self.first_link
@@ -105,10 +104,9 @@ impl Recent {
             }
             self.first_link += 1;
         }
-        for write in &entry.writes {
-            if self.ordered.contains(&write.row) && self.newest(&write.row, WritePointer(u64::MAX), |_| true).is_none()
-            {
-                self.ordered.remove(&write.row);
+        for write in entry.writes() {
+            if self.ordered.contains(write.row) && self.newest(write.row, WritePointer(u64::MAX), |_| true).is_none() {
+                self.ordered.remove(write.row);
             }
         }
         Some(entry)
@@ -133,8 +131,8 @@ impl Recent {
             let is_better = link.version <= at_most && best.is_none_or(|best| best.write.version < link.version);
             if is_better && is_wanted(link.version) {
                 let entry = &self.entries[link.entry - self.first_entry];
-                let write = &entry.writes[link.place];
-                if *write.row == *row {
+                let write = entry.write(link.place);
+                if write.row == row {
                     best = Some(Found { csn: entry.csn, write });
                 }
             }
@@ -157,7 +155,7 @@ impl Recent {
     ) -> impl Iterator<Item = (&[u8], Option<Found<'_>>)> {
         if !is_reserved(start) {
             let unordered = self.entries.range(self.ordered_to.saturating_sub(self.first_entry)..);
-            self.ordered.extend(unordered.flat_map(|entry| &entry.writes).map(|write| write.row.clone()));
+            self.ordered.extend(unordered.flat_map(Decoded::writes).map(|write| ShortRow::from_slice(write.row)));
             self.ordered_to = self.first_entry + self.entries.len();
         }
         let recent = &*self;
@@ -179,10 +177,10 @@ mod tests {
             let tx = WritePointer(random.u64(..500));
             let count = random.u8(..4);
             let first = random.u8(..30);
-            let write =
-                |row| Write { kind: Kind::Plain, row: [row][..].into(), version: tx, value: None, partition: Some(0) };
-            let writes = (first..first + count).map(write).collect();
-            recent.push_back(Arc::new(Decoded { csn: CommitNumber(csn), tx, writes, bytes: 0 }));
+            let rows = Vec::from_iter(first..first + count);
+            let write = |row| Write { kind: Kind::Plain, row, version: tx, value: None, partition: Some(0) };
+            let writes = Vec::from_iter(rows.chunks(1).map(write));
+            recent.push_back(Decoded::of(CommitNumber(csn), tx, &writes).unwrap());
             while recent.entries.len() > random.usize(100..200) {
                 recent.pop_front();
             }
@@ -193,13 +191,13 @@ mod tests {
             let row = [random.u8(..30)];
             let at_most = WritePointer(random.u64(..500));
             let is_wanted = |version: WritePointer| !version.0.is_multiple_of(3);
-            let all = recent.entries.iter().filter(|entry| entry.writes.iter().any(|write| *write.row == row));
+            let all = recent.entries.iter().filter(|entry| entry.writes().any(|write| *write.row == row));
             let wanted = all.filter(|entry| entry.tx <= at_most && is_wanted(entry.tx));
             let expected = wanted.map(|entry| (entry.tx, entry.csn)).max();
             let found = recent.newest(&row, at_most, is_wanted).map(|found| (found.write.version, found.csn));
             assert_eq!(found, expected, "entry {csn}");
             if csn % 7 == 0 {
-                let writes = recent.entries.iter().flat_map(|entry| &entry.writes);
+                let writes = recent.entries.iter().flat_map(Decoded::writes);
                 let written = BTreeSet::from_iter(writes.map(|write| write.row.to_vec()));
                 assert!(recent.range(&[0], &[40], at_most, is_wanted).map(|(row, _)| row.to_vec()).eq(written));
             }

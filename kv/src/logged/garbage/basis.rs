@@ -43,7 +43,16 @@ impl Basis {
         removals: Vec<Removal<'a>>,
         bound: WritePointer,
     ) -> Step<'a> {
-        Step { partition, timeline: self.timeline, from, to: from, puts: Vec::new(), removals, bound }
+        Step {
+            partition,
+            timeline: self.timeline,
+            from,
+            to: from,
+            puts: Vec::new(),
+            overwrites: Vec::new(),
+            removals,
+            bound,
+        }
     }
 
     /// Whether a partition with this header accepts a write from [`Basis::removal_step`] that names the position

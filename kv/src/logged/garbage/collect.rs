@@ -381,6 +381,8 @@ impl<'a, I: Io> Collection<'a, I> {
                         // ever removed together with all versions below it.
                         Reach::Below
                     }
+                    // An overwrite may have replaced the tombstone. `Hidden` would then leave the older versions.
+                    Purpose::Hidden if item.kind == Listed::Tombstone => self.db.hooks().reach(item, Reach::UpTo),
                     Purpose::Hidden => match job.horizons.releasing(item) {
                         Some(horizon_writer) => {
                             bound = bound.max(horizon_writer);

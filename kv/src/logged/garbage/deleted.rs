@@ -42,8 +42,9 @@
 //!
 //! **Earlier releases** handle these entries and records like those of any fold. But they know no horizon, and keep a
 //! running total until the sequencer restarts. Once the deletion is gone, such a program would read the counter's old
-//! value, and no stored row could prevent that except one for each deleted counter. So nothing in this file runs unless
-//! [`Settings::removes_deleted_counters`](crate::logged::Settings::removes_deleted_counters) is set.
+//! value, and no stored row could prevent that except one for each deleted counter. So a deletion enters its first
+//! round only if all stores have the second layout, which these releases refuse. A deletion that was passed over
+//! before then waits for a sweep.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,14 +60,24 @@ use crate::error::Error;
 use crate::identity::shards::kinds;
 use crate::logged::feed::entry::encode_put;
 use crate::logged::io::Io;
-use crate::logged::{Logged, unsteady};
+use crate::logged::{ATTEMPTS_MAX, Logged, unsteady};
 use crate::read::row::Table;
 use crate::sequencer::Begun;
-use crate::store::partitions::{Answer, Partition, Position, Query, Read};
+use crate::store::partitions::{Answer, Layout, Partition, Position, Query, Read};
 use crate::store::{PageLimits, Row, Version};
 
 /// Deletions of counters: for the main row of each counter, the version of its deletion.
 pub(super) type Deletions = BTreeMap<Vec<u8>, WritePointer>;
+
+/// Whether deletions may be removed, because no program that knows no horizons can open any store of the database.
+pub(super) async fn may_remove_deletions(db: &Logged, io: &impl Io) -> Result<bool, Error> {
+    for store in db.members() {
+        if !db.partitions_in(store).is_empty() && io.layout(store).await? < Some(Layout::Two) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
 
 /// The horizons of some tables of counters that every snapshot sees, as one partition has them.
 #[derive(Default)]
@@ -147,6 +158,9 @@ impl<'a, I: Io> DeletedCounters<'a, I> {
     /// Takes deletions that are due, but may not be removed yet, to their next round. The garbage records that list
     /// `items` may be deleted only if this call succeeds.
     pub async fn advance(&self, items: &[&Item]) -> Result<(), Error> {
+        if items.is_empty() || !may_remove_deletions(self.db, self.io).await? {
+            return Ok(());
+        }
         let mut deletions = Deletions::new();
         let mut waiting = BTreeMap::<Vec<u8>, Waiting>::new();
         for item in items {
@@ -201,7 +215,7 @@ impl<'a, I: Io> DeletedCounters<'a, I> {
         if current.pointer >= waiting.newest || current.writer > self.basis.bounds.visible {
             return Ok(());
         }
-        let pointer = self.adds_removed_up_to(&snapshot, table, current.pointer, waiting).await?;
+        let pointer = self.adds_removed_up_to(table, current.pointer, waiting).await?;
         if pointer == current.pointer {
             return Ok(());
         }
@@ -214,7 +228,6 @@ impl<'a, I: Io> DeletedCounters<'a, I> {
     /// of the table above `horizon`. The adds that are in the way are folded, in case no garbage record lists them.
     async fn adds_removed_up_to(
         &self,
-        snapshot: &Snapshot,
         table: &Table,
         horizon: WritePointer,
         waiting: &Waiting,
@@ -237,7 +250,7 @@ impl<'a, I: Io> DeletedCounters<'a, I> {
                 for (counter, oldest) in oldest_adds(&page.rows, horizon) {
                     // The adds to a value that is not a number are never folded, and never count either. Waiting for
                     // them would keep all deletions of the table for ever.
-                    let plain = db.reader(io, snapshot).newest_version(&counter, snapshot.read_pointer).await?;
+                    let plain = self.main_row(&counter).await?;
                     if counter::decode(&counter, plain.and_then(|plain| plain.value).as_deref()).is_ok() {
                         removed_up_to = removed_up_to.min(WritePointer(oldest.0 - 1));
                         counters.insert(counter);
@@ -248,6 +261,19 @@ impl<'a, I: Io> DeletedCounters<'a, I> {
             }
         }
         Ok(removed_up_to)
+    }
+
+    /// Reads the present version of a counter's main row. The search for adds may outlast a snapshot without a
+    /// transaction, so each read takes a snapshot of its own.
+    async fn main_row(&self, counter: &[u8]) -> Result<Option<Version>, Error> {
+        for _ in 0..ATTEMPTS_MAX {
+            let snapshot = self.io.snapshot().await?;
+            match self.db.reader(self.io, &snapshot).newest_version(counter, snapshot.read_pointer).await {
+                Err(Error::SnapshotTooOld { .. }) => {}
+                read => return read,
+            }
+        }
+        Err(unsteady())
     }
 
     /// Returns false, and leaves the transaction open, if another collector has come first.

@@ -70,7 +70,7 @@ async fn commit_folds(
     counters: &[&Vec<u8>],
     visible: WritePointer,
 ) -> Result<bool, Error> {
-    let mut source = db.view(io, snapshot);
+    let mut source = db.view(io, snapshot).held_by(Some(tx));
     source.uses_mirror = db.hooks().fold_uses_mirror();
     let reader = Reader { source, snapshot };
     let visible = visible.min(snapshot.settled());

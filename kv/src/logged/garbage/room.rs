@@ -9,7 +9,6 @@
 //! A refused put may be of a row that a later entry deletes. That row takes room again when the put is applied, and is
 //! removed in the next pass.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::CommitNumber;
@@ -176,11 +175,11 @@ impl<'a, I: Io> RoomMaker<'a, I> {
 }
 
 /// The deletes of a partition's rows in the entries after the commit number `position`, in commit order.
-fn deletes(entries: &[Arc<Decoded>], partition: Partition, position: CommitNumber) -> Vec<Delete<'_>> {
+fn deletes(entries: &[Decoded], partition: Partition, position: CommitNumber) -> Vec<Delete<'_>> {
     let mut deletes = Vec::new();
     for entry in entries.iter().filter(|entry| entry.csn > position) {
-        for write in entry.writes.iter().filter(|write| write.partition == Some(partition) && write.value.is_none()) {
-            let removal = Removal { row: &write.row, version: write.version, reach: Reach::UpTo };
+        for write in entry.writes().filter(|write| write.partition == Some(partition) && write.value.is_none()) {
+            let removal = Removal { row: write.row, version: write.version, reach: Reach::UpTo };
             deletes.push(Delete { entry: entry.csn, removal });
         }
     }

@@ -12,7 +12,7 @@ use seriatim_core::{CleanBound, WritePointer};
 
 use super::basis::Basis;
 use super::collect::{Collection, Extent};
-use super::deleted::{DeletedCounters, Deletions};
+use super::deleted::{DeletedCounters, Deletions, may_remove_deletions};
 use super::fold::fold_counters;
 use super::room::RoomMaker;
 use crate::counter::rows::key_row;
@@ -52,9 +52,11 @@ pub(crate) async fn run(
     for &store in &stores {
         cleaned.invalid += RoomMaker::new(db, io, &basis, store).apply_with_room(end).await?.undone;
     }
+    let removes_deletions = may_remove_deletions(db, io).await?;
     let last_partition = db.manifest.places.len() as Partition - 1;
     for partition in 0..=last_partition {
-        let sweep = PartitionSweep { db, io, basis: &basis, partition, from: Position { csn: end.csn, writes: 0 } };
+        let from = Position { csn: end.csn, writes: 0 };
+        let sweep = PartitionSweep { db, io, basis: &basis, partition, from, removes_deletions };
         let mut next = Some(Vec::new());
         while let Some(start) = next {
             next = sweep.clean_page(start, &mut cleaned).await?;
@@ -103,13 +105,15 @@ struct PartitionSweep<'a, I> {
     partition: Partition,
     /// The position to which the sweep has brought the partition. The sweep fails if a read finds the partition below.
     from: Position,
+    /// Whether the empty values of deleted counters are to be removed.
+    removes_deletions: bool,
 }
 
 impl<I: Io> PartitionSweep<'_, I> {
     /// Removes the obsolete versions in the page of rows that begins at `start`, and commits the sums of the counters
     /// that have adds in that page. Returns the start of the next page, or `None` at the end of the partition.
     async fn clean_page(&self, start: Vec<u8>, cleaned: &mut Cleaned) -> Result<Option<Vec<u8>>, Error> {
-        let PartitionSweep { db, io, basis, partition, from } = *self;
+        let PartitionSweep { db, io, basis, partition, from, .. } = *self;
         let visible = basis.bounds.visible;
         // The rows of tables start with the table's name in UTF-8, so they all sort before the byte 0xff.
         let end = vec![0xff];
@@ -168,7 +172,7 @@ impl<I: Io> PartitionSweep<'_, I> {
     /// Whether `row` is in a table of counters whose deletions are to be removed.
     fn removes_deletion_of(&self, row: &[u8]) -> bool {
         let holds_counter = |kind: &StoredKind| kind.table.is_counters() && kind.table.holds(row);
-        self.db.settings.removes_deleted_counters && self.basis.kinds.iter().any(holds_counter)
+        self.removes_deletions && self.basis.kinds.iter().any(holds_counter)
     }
 
     /// The removals of the adds in `page` that their table's horizon has passed. Such an add is left if a failover has

@@ -2,7 +2,8 @@
 //!
 //! The two copies keep different old versions, so their rows cannot be compared directly. The comparison checks what a
 //! snapshot reads from each copy: every key with its value and its version, every counter, and the table kinds. It
-//! continues with a new snapshot each second, so that garbage collection need not wait for its end.
+//! continues with a new snapshot each second, so that garbage collection need not wait for its end. Each snapshot
+//! belongs to an open transaction, because appliers would otherwise overwrite what it reads within a second.
 //!
 //! A source whose store is full cannot take the newest entries. It has nothing to compare for the keys that these
 //! entries write, so these keys are left out.
@@ -22,6 +23,7 @@ use crate::error::Error;
 use crate::identity::shards::kinds;
 use crate::logged::ATTEMPTS_MAX;
 use crate::logged::applier::{Applier, PartitionCopy};
+use crate::logged::feed::entry::Decoded;
 use crate::logged::io::Io;
 use crate::logged::moves::change::{MoveError, PartitionMove};
 use crate::logged::reads::merged::stored_tables;
@@ -40,7 +42,7 @@ struct Side<'a, I> {
 }
 
 impl<I: Io> Side<'_, I> {
-    /// Reads from the copy. Fails if garbage collection may have removed versions there that the snapshot needs.
+    /// Reads from the copy. Fails if versions that the snapshot needs may have been removed or overwritten there.
     async fn read(&self, query: Query) -> Result<Page, Error> {
         let (header, page) = self.copy.read_reached(self.end, &query).await?;
         if header.bound > self.snapshot.settled() {
@@ -137,16 +139,31 @@ impl<I: Io> Mover<'_, I> {
         Err(Halt::Setback)
     }
 
-    /// Takes a new snapshot, brings both copies up to it, and compares them from the cursor on for a limited time.
+    /// Begins a transaction, and compares the copies at its snapshot from the cursor on, for a limited time.
     async fn compare_round(
         &mut self,
         source: PartitionCopy,
         destination: PartitionCopy,
         cursor: &mut Cursor,
     ) -> Result<Found, Halt> {
+        let begun = self.io.begin().await?;
+        let found = self.compare_at(&begun.snapshot, source, destination, cursor).await;
+        let aborted = self.io.abort(begun.tx).await;
+        let found = found?;
+        aborted?;
+        Ok(found)
+    }
+
+    /// Brings both copies up to a snapshot, and does the work of [`Mover::compare_round`].
+    async fn compare_at(
+        &mut self,
+        snapshot: &Snapshot,
+        source: PartitionCopy,
+        destination: PartitionCopy,
+        cursor: &mut Cursor,
+    ) -> Result<Found, Halt> {
         let Mover { db, io, .. } = *self;
         let compared_before = self.moved.compared;
-        let snapshot = &*io.snapshot().await?;
         let timeline = db.cover(io, snapshot).await?;
         let end = db.refresh(io).await?;
         if timeline != end.timeline {
@@ -231,9 +248,9 @@ impl<I: Io> Mover<'_, I> {
         while after.csn < end.csn {
             let entries = Applier::new(self.db, self.io).entries_after(after).await?;
             after.csn = entries.last().ok_or(Halt::Setback)?.csn;
-            let writes = entries.iter().flat_map(|entry| &entry.writes);
+            let writes = entries.iter().flat_map(Decoded::writes);
             let own_writes = writes.filter(|write| write.partition.is_none_or(|own| own == partition));
-            rows.extend(own_writes.map(|write| key_row(&write.row).unwrap_or_else(|| write.row.to_vec())));
+            rows.extend(own_writes.map(|write| key_row(write.row).unwrap_or_else(|| write.row.to_vec())));
         }
         Ok(rows)
     }

@@ -11,6 +11,10 @@
 //! the source has removed that version. In that case the draft has the version that made it obsolete, and its header
 //! gets the source's `bound`, the write pointer up to which old versions may be gone. Garbage records are copied before
 //! the rows that they list, so that no record is missed.
+//!
+//! To a draft, an overwrite in the source is a put and a removal like any other: the draft gets the new version from
+//! the feed, and the source's bound covers the version that is gone. The draft itself takes no overwrites, because a
+//! page may have given it a newer version than the entry has.
 
 use seriatim_core::feed::{FeedPosition, Timeline};
 use seriatim_core::{CommitNumber, WritePointer};
@@ -19,7 +23,8 @@ use super::mover::{Halt, Mover};
 use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::logged::applier::release::Releaser;
-use crate::logged::applier::{Applier, NextStep, PartitionCopy};
+use crate::logged::applier::steps::{NextStep, Terms, next_steps};
+use crate::logged::applier::{Applier, PartitionCopy};
 use crate::logged::garbage::Encoded;
 use crate::logged::io::Io;
 use crate::logged::{ATTEMPTS_MAX, Logged, unsteady};
@@ -183,7 +188,7 @@ impl<'a, I: Io> Mover<'a, I> {
         let PartitionCopy { store, partition } = draft.copy;
         let Header { timeline, position: from, bound, .. } = draft.header;
         let to = Position { csn: CommitNumber(from.csn.0 + u64::from(draft.header.is_draft())), ..from };
-        let steps = [Step { partition, timeline, from, to, puts, removals, bound }];
+        let steps = [Step { partition, timeline, from, to, puts, overwrites: Vec::new(), removals, bound }];
         let after = retried(async || self.io.apply(store, &steps).await).await?;
         draft.header.position = to;
         if after == [Some(draft.header)] { Ok(()) } else { Err(Halt::Setback) }
@@ -274,11 +279,13 @@ impl<'a, I: Io> Mover<'a, I> {
             return Err(Halt::Setback);
         }
         let applier = Applier::new(self.db, self.io);
+        let terms = Terms::versions_only(applier.layout_of(draft.copy.store).await?);
         while whole.position.csn < end.csn {
             let entries = applier.entries_after(FeedPosition { csn: whole.position.csn, ..end }).await?;
             let last = entries.last().ok_or(Halt::Setback)?.csn;
             while whole.position.csn < last {
-                let NextStep { mut step, garbage } = applier.next_step(draft.copy.partition, whole, &entries);
+                let mut steps = next_steps(self.db, &terms, &[draft.copy.partition], &[*whole], &entries);
+                let NextStep { mut step, garbage } = steps.pop().expect("a step for each partition");
                 whole.position = step.to;
                 whole.bound = whole.bound.max(step.bound);
                 step.puts.extend(garbage.iter().map(Encoded::put));

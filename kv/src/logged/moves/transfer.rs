@@ -129,6 +129,7 @@ impl<I: Io> Mover<'_, I> {
             from: header.position,
             to: header.position,
             puts: Vec::new(),
+            overwrites: Vec::new(),
             removals: Vec::new(),
             bound: WritePointer(header.bound.0 + 1),
         };

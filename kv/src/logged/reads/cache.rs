@@ -10,7 +10,6 @@
 //! of the two parts may take half of the memory, and whatever the other part leaves unused.
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use quick_cache::{Weighter, unsync};
 use seriatim_core::CommitNumber;
@@ -112,7 +111,7 @@ impl Cache {
         mut rows: Range<&'e [u8]>,
         since: CommitNumber,
         found: &'e [Row],
-        later: impl Iterator<Item = &'e Arc<Decoded>>,
+        later: impl Iterator<Item = &'e Decoded>,
     ) {
         let items = found.iter().filter_map(|Row { row, versions }| {
             let version = versions.newest.first().map(VersionRef::of).filter(|version| version.value.is_some())?;
@@ -126,7 +125,7 @@ impl Cache {
         }
         let Some(added) = self.spans.fill(rows, since, items) else { return };
         for entry in later {
-            for write in entry.writes.iter().filter(|write| added.contains(&write.row)) {
+            for write in entry.writes().filter(|write| *added.start <= *write.row && *write.row < *added.end) {
                 self.update_spans(entry.csn, write);
             }
         }
@@ -135,14 +134,14 @@ impl Cache {
         self.share_memory();
     }
 
-    fn update_spans(&mut self, csn: CommitNumber, write: &Write) {
+    fn update_spans(&mut self, csn: CommitNumber, write: Write<'_>) {
         if write.value.is_none() && !self.hooks.ranges_take_deletes() {
             return;
         }
-        if write.kind == Kind::Plain && self.fits_span(&write.row, write.value.as_deref()) {
-            self.spans.write(Item { row: &write.row, since: csn, version: write.version() });
+        if write.kind == Kind::Plain && self.fits_span(write.row, write.value) {
+            self.spans.write(Item { row: write.row, since: csn, version: write.version() });
         } else {
-            self.spans.forget(&write.row);
+            self.spans.forget(write.row);
         }
     }
 
@@ -162,7 +161,7 @@ impl Cache {
     pub fn update(&mut self, entry: &Decoded) {
         self.update_rows(entry);
         if self.spans.memory() > 0 {
-            for write in &entry.writes {
+            for write in entry.writes() {
                 self.update_spans(entry.csn, write);
             }
             self.share_memory();
@@ -170,13 +169,13 @@ impl Cache {
     }
 
     fn update_rows(&mut self, entry: &Decoded) {
-        for write @ Write { row, value, .. } in &entry.writes {
-            let Some(mut cached) = self.rows.peek_mut(&row[..]) else { continue };
+        for write @ Write { row, value, .. } in entry.writes() {
+            let Some(mut cached) = self.rows.peek_mut(row) else { continue };
             let is_newest =
                 write.kind == Kind::Plain && cached.version.as_ref().is_none_or(|old| old.pointer < write.version);
             // A new value of the same length overwrites the old value in place, which needs no allocation.
             if let Cached { since, version: Some(Version { pointer, value: Some(old) }) } = &mut *cached
-                && let Some(new) = value.as_deref().filter(|new| is_newest && new.len() == old.len())
+                && let Some(new) = value.filter(|new| is_newest && new.len() == old.len())
             {
                 old.copy_from_slice(new);
                 *since = entry.csn;
@@ -184,12 +183,12 @@ impl Cache {
                 continue;
             }
             drop(cached);
-            if is_newest && self.fits(row, value.as_deref()) {
+            if is_newest && self.fits(row, value) {
                 let updated = Cached { since: entry.csn, version: Some(write.to_version()) };
                 let keeps_eviction_order = true;
-                let _ = self.rows.replace(row[..].into(), updated, keeps_eviction_order);
+                let _ = self.rows.replace(row.into(), updated, keeps_eviction_order);
             } else {
-                self.rows.remove(&row[..]);
+                self.rows.remove(row);
             }
         }
     }

@@ -98,11 +98,11 @@ impl Catalog {
 
     /// Enters a write of a reserved row from the feed. Returns true if the cache of rows may stay as it is, because
     /// the write only stores the kind of a new table whose values do not expire. After false, the caller clears the cache.
-    pub fn note(&self, write: &Write) -> Result<bool, StoreError> {
+    pub fn note(&self, write: Write<'_>) -> Result<bool, StoreError> {
         let Some(prefix) = write.row.strip_prefix(&records::row(kinds::TAG, &[])[..]) else { return Ok(false) };
         let named = Table::of_prefix(prefix)?;
         let mut by_name = self.by_name.write().unwrap_or_else(PoisonError::into_inner);
-        let Some(kind) = &write.value else {
+        let Some(kind) = write.value else {
             by_name.remove(named.name());
             return Ok(false);
         };

@@ -5,6 +5,8 @@
 //! the snapshot. The mirror may drop entries whenever it is unlocked, so this check and the search of the mirror happen
 //! under one lock. Each call thus returns all versions that the snapshot needs, even if a store fails over or falls
 //! back between two calls.
+//!
+//! An answer is also refused if the partition may have overwritten values of the snapshot (`overwritten.rs`).
 
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
@@ -14,6 +16,7 @@ use seriatim_core::feed::FeedPosition;
 use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 
 use super::overflow::Found;
+use super::overwritten;
 use super::spans::Reached;
 use crate::counter::horizon::Horizon;
 use crate::counter::rows::{all_of, key_row};
@@ -54,6 +57,10 @@ pub struct Merged<'a, I> {
     pub(crate) uses_mirror: bool,
     /// Whether the rows that are read belong to a table with a time to live.
     reads_expiring_rows: bool,
+    /// A transaction that began no later than the snapshot was taken, and keeps its values from being overwritten.
+    holder: Option<WritePointer>,
+    /// Whether `holder` was found open after the answers that are being checked had arrived.
+    is_vouched_for: bool,
 }
 
 impl<I> Clone for Merged<'_, I> {
@@ -76,12 +83,22 @@ enum Obstacle {
     Lagging(Partition, FeedPosition),
     /// A partition may have removed values as expired that the snapshot takes for alive.
     ExpiredLater,
+    /// A partition may have overwritten values that the snapshot sees, with the commits up to this pointer.
+    Overwritten(WritePointer),
 }
 
 impl Logged {
     /// The source of versions for reads at `snapshot`.
     pub fn view<'a, I: Io>(&'a self, io: &'a I, snapshot: &'a Snapshot) -> Merged<'a, I> {
-        Merged { logged: self, io, snapshot, uses_mirror: true, reads_expiring_rows: false }
+        Merged {
+            logged: self,
+            io,
+            snapshot,
+            uses_mirror: true,
+            reads_expiring_rows: false,
+            holder: None,
+            is_vouched_for: false,
+        }
     }
 
     /// A reader that returns the keys and values that `snapshot` sees.
@@ -132,6 +149,13 @@ impl Logged {
 }
 
 impl<I: Io> Merged<'_, I> {
+    /// Names the transaction that protects the snapshot, if there is one. No read is refused as too old while that
+    /// transaction is open.
+    #[must_use]
+    pub fn held_by(self, holder: Option<WritePointer>) -> Self {
+        Merged { holder, ..self }
+    }
+
     /// Reads the newest visible version of a reserved row through the row cache.
     async fn read_reserved(&self, row: &[u8]) -> Result<Option<Version>, Error> {
         let Merged { logged, io, snapshot, .. } = *self;
@@ -295,7 +319,9 @@ impl<I: Io> Merged<'_, I> {
         // When an attempt has only fetched older entries of the feed into memory, the next attempt uses the same
         // answers from the stores.
         let mut reusable = None;
+        let mut is_vouched_for = false;
         for _ in 0..2 * ATTEMPTS_MAX {
+            is_vouched_for &= reusable.is_some();
             let (forged_start, answers) = match reusable.take() {
                 Some(kept) => kept,
                 None => {
@@ -313,7 +339,7 @@ impl<I: Io> Merged<'_, I> {
             };
             let obstacle = {
                 let mut mirror = logged.mirror();
-                match self.obstacle(&mut mirror, forged_start, reads, &answers) {
+                match (Merged { is_vouched_for, ..*self }).obstacle(&mut mirror, forged_start, reads, &answers) {
                     None => return Ok(self.join(&mut mirror, reads, answers)),
                     Some(obstacle) => obstacle,
                 }
@@ -323,6 +349,11 @@ impl<I: Io> Merged<'_, I> {
                 Obstacle::ExpiredLater => {
                     advance_expiry_time(io).await;
                     return Err(Error::SnapshotUndone);
+                }
+                Obstacle::Overwritten(bound) => {
+                    overwritten::check_holder(io, snapshot, self.holder, bound).await?;
+                    is_vouched_for = true;
+                    reusable = Some((forged_start, answers));
                 }
                 Obstacle::Doubtful(partitions) => {
                     for partition in partitions {
@@ -418,6 +449,12 @@ impl<I: Io> Merged<'_, I> {
             if headers.any(|header| header.bound > self.snapshot.settled()) {
                 return Some(Obstacle::ExpiredLater);
             }
+        }
+        if let Some(bound) = overwritten::suspect_bound(self.snapshot, reads, answers)
+            && !self.is_vouched_for
+            && self.logged.hooks().reader_checks_bound()
+        {
+            return Some(Obstacle::Overwritten(bound));
         }
         match most_lagging {
             Some(partition) if self.uses_mirror => {

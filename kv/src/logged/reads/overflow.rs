@@ -6,7 +6,6 @@
 //! fetch only the pages that may have their rows.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use seriatim_core::feed::{FeedPosition, Timeline};
 use seriatim_core::{ChangeId, CommitNumber, Snapshot, WritePointer};
@@ -59,8 +58,8 @@ fn hash(row: &[u8]) -> u32 {
 }
 
 impl Summary {
-    fn of(entries: &[Arc<Decoded>], complete_to: CommitNumber) -> Summary {
-        let rows = entries.iter().flat_map(|entry| &entry.writes).map(|write| &write.row[..]);
+    fn of(entries: &[Decoded], complete_to: CommitNumber) -> Summary {
+        let rows = entries.iter().flat_map(Decoded::writes).map(|write| write.row);
         let mut hashes = Vec::from_iter(rows.clone().map(hash));
         hashes.sort_unstable();
         let extent = |are_reserved: bool| {
@@ -153,8 +152,8 @@ impl<'a> Found<'a> {
     }
 
     /// Keeps a write if the search asks for its row, and the write is the newest visible version of that row so far.
-    fn add(&mut self, write: &Write) {
-        let row = &write.row[..];
+    fn add(&mut self, write: Write<'_>) {
+        let row = write.row;
         let range = self.range.as_ref().filter(|range| range.start <= row && row < &range.end[..]);
         let Some(at_most) = range.map(|range| range.at_most).or_else(|| self.wanted.get(row).copied()) else { return };
         let is_newest = self.versions.get(row).is_none_or(|known| known.pointer <= write.version);
@@ -213,7 +212,7 @@ impl Logged {
             let Some((entries, page)) = fetched.filter(|(_, page)| page.complete_to > after.csn) else {
                 return Ok(false);
             };
-            for write in entries.iter().flat_map(|entry| &entry.writes) {
+            for write in entries.iter().flat_map(Decoded::writes) {
                 found.add(write);
             }
             if !has_summary {

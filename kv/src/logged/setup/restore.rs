@@ -127,7 +127,7 @@ impl Restore {
     /// Writes rows, each with one version, to their partitions. The row that records a table's kind must be loaded
     /// before the table's rows, because the kind tells whether these rows expire.
     pub async fn load(&mut self, io: &impl Io, versions: &[(Vec<u8>, Version)]) -> Result<(), Error> {
-        let mut writes: BTreeMap<Partition, Vec<Write>> = BTreeMap::new();
+        let mut writes: BTreeMap<Partition, Vec<Write<'_>>> = BTreeMap::new();
         let kind_rows = records::row(kinds::TAG, &[]);
         for (row, Version { pointer, value }) in versions {
             if let Some(table_prefix) = row.strip_prefix(&kind_rows[..])
@@ -142,9 +142,9 @@ impl Restore {
             for partition in Restore::partitions_for(&self.manifest, row) {
                 writes.entry(partition).or_default().push(Write {
                     kind: if expires { Kind::Expiring } else { Kind::Plain },
-                    row: row[..].into(),
+                    row,
                     version: *pointer,
-                    value: value.as_deref().map(Into::into),
+                    value: value.as_deref(),
                     partition: None,
                 });
             }
@@ -158,11 +158,7 @@ impl Restore {
                     garbage.list(write, write.version, CommitNumber(0));
                 }
                 let records = garbage.encode(self.header(partition).position, Position::default());
-                let rows = batch.iter().map(|write| Put {
-                    row: &write.row,
-                    version: write.version,
-                    value: write.value.as_deref(),
-                });
+                let rows = batch.iter().map(|write| write.to_put());
                 let puts = rows.chain(records.iter().map(Encoded::put)).collect();
                 self.step(io, partition, puts, Vec::new()).await?;
             }

@@ -1,0 +1,51 @@
+//! Notices that a store may have overwritten values that a snapshot sees.
+//!
+//! An applier may overwrite a value a second after the commit that replaces it, unless an open transaction does not see
+//! that commit. The header then has a bound at or above the commit's pointer, and a position at or after its entry. So
+//! an answer is suspect if the bound is above the snapshot's settled pointer, and the position is beyond the snapshot.
+//! No clock is involved. A suspect answer fails the read before anything of it reaches the cache. Reserved rows are
+//! never overwritten, so the readers of table kinds, catalogs and horizons need no transaction.
+//!
+//! A bound can also be that high for harmless reasons: a restore takes the sequencer's pointers back and leaves the
+//! bounds, and a mover may add 1 to a bound. A reader that has a transaction therefore asks the sequencer before it
+//! gives up. If the transaction is still open, nothing that it needs was overwritten before the answer.
+
+use seriatim_core::{POINTERS_PER_MS, Snapshot, WritePointer};
+
+use crate::error::Error;
+use crate::logged::io::Io;
+use crate::store::is_reserved;
+use crate::store::partitions::{Answer, Query, Read};
+
+/// The age in milliseconds up to which appliers by default spare a snapshot that has no transaction.
+const UNHELD_AGE_MS: u64 = 1_000;
+
+/// The bound of an answer whose partition may have overwritten values that the snapshot sees, if there is such an
+/// answer. All headers must be of the snapshot's timeline.
+pub(super) fn suspect_bound(snapshot: &Snapshot, reads: &[Read], answers: &[Answer]) -> Option<WritePointer> {
+    let mut headers = answers.iter().filter_map(|answer| answer.header);
+    let suspect = headers.find(|header| header.position.csn > snapshot.csn && header.bound > snapshot.settled())?;
+    let are_all_reserved = reads.iter().all(|read| match &read.query {
+        Query::Header => false,
+        Query::Row { row: first, .. } | Query::Range { start: first, .. } => is_reserved(first),
+    });
+    (!are_all_reserved).then_some(suspect.bound)
+}
+
+/// Fails unless `holder`, the transaction that protects the snapshot, is still open. Call it after the suspect answer
+/// with this `bound` has arrived.
+pub(super) async fn check_holder(
+    io: &impl Io,
+    snapshot: &Snapshot,
+    holder: Option<WritePointer>,
+    bound: WritePointer,
+) -> Result<(), Error> {
+    if let Some(holder) = holder
+        && io.is_open(holder).await?
+    {
+        return Ok(());
+    }
+    // Pointers follow the clock, so their distance gives an estimate of the snapshot's age.
+    let excess_ms = (bound.0 - snapshot.settled().0).div_ceil(POINTERS_PER_MS);
+    Err(Error::SnapshotTooOld { age_ms: UNHELD_AGE_MS + excess_ms, max_ms: UNHELD_AGE_MS })
+}
