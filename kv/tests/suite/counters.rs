@@ -5,9 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
-use seriatim_kv::{
-    Db, Error, Isolation, Location, MemoryStore, RunOptions, Stock, Store, StoreError, StoreName, Table, Tx,
-};
+use seriatim_kv::{Db, Error, Isolation, MemoryStore, RunOptions, Stock, Store, StoreError, StoreName, Table, Tx};
 
 use crate::support::{Harness, IS_LOGGED, Op, Sequencer, hooked, once};
 
@@ -157,8 +155,8 @@ fn adds_stay_until_their_fold_is_durable(store: impl Store) {
 }
 
 fn deleted_counter_stays_deleted_after_cleaning(store: impl Store) {
-    // Where a program of an earlier release might read, the deletion has to stay.
-    let is_removed = IS_LOGGED.get() && matches!(store.store_location(), Location::Memory { .. });
+    // A program of an earlier release might read a direct database, so the deletion has to stay there.
+    let is_removed = IS_LOGGED.get();
     let harness = Harness::new(store);
     add(&harness.db, b"n", 7);
     harness.db.run(|tx| tx.delete(&table(), b"n")).unwrap();

@@ -12,6 +12,7 @@ use seriatim_kv::{Db, Error, FollowOptions, Mismatch, Outcome, PartitionState};
 use seriatim_net::{Embedded, SavedState};
 use seriatim_wal::{DiskOptions, DiskStorage};
 
+use super::restores::bank_keeping_versions;
 use super::{Bank, accounts, assert_mismatch, set, sum, tail_bytes};
 use crate::support::serving::small;
 use crate::support::{last_error, name, once, version_count, warnings_of};
@@ -175,6 +176,8 @@ fn full_tail_is_an_overload_that_a_committer_ends() {
 fn committer_leaves_a_store_that_hangs_to_the_threads() {
     let bank = Bank::new();
     let db = bank.open();
+    // The large commits below do not fit into the mirror, so they are not held back from the stores.
+    db.set_mirror_bytes(1 << 20).unwrap();
     let (has_arrived, arrival) = mpsc::channel();
     let (_keeps_hanging, hanging) = mpsc::channel::<()>();
     let hang = move || {
@@ -236,7 +239,7 @@ pub(super) fn image_of(sequencer: &Embedded) -> SavedState {
 
 #[test]
 fn restore_undoes_commits_in_the_stores_and_tells_consumers() {
-    let (bank, directory) = (Bank::new(), tempfile::tempdir().unwrap());
+    let (bank, directory) = (bank_keeping_versions(), tempfile::tempdir().unwrap());
     let (db, held) = (bank.open(), FollowOptions { holder: Some(name("consumer")), ..FollowOptions::default() });
     let mut follower = db.follow(held.clone()).unwrap();
     let mut commit = |coins| {

@@ -65,6 +65,10 @@ fn full_store_is_read_with_more_entries_than_a_mirror_holds() {
     let db = Db::new(node.clone(), sequencer.clone());
     let visit = || db.run(|tx| tx.add(&visits, b"home", 1)).unwrap();
     db.init_logged_with(2).unwrap();
+    let second = Db::new(node.clone(), sequencer);
+    for db in [&db, &second] {
+        db.set_mirror_bytes(32 << 20).unwrap();
+    }
     put_all(&db, &table, 0..1_000, &[1]);
     visit();
     db.catch_up().unwrap();
@@ -81,7 +85,7 @@ fn full_store_is_read_with_more_entries_than_a_mirror_holds() {
     let mut model = BTreeMap::from_iter((0..400).map(|key| (key, 1)).chain((600..2_000).map(|key| (key, 2))));
     assert_eq!(contents(&earlier, &table), model);
     model.extend((3_000..3_034).map(|key| (key, 3)).chain((590..610).map(|key| (key, 4))));
-    for view in [db.snapshot().unwrap(), Db::new(node.clone(), sequencer).snapshot().unwrap()] {
+    for view in [db.snapshot().unwrap(), second.snapshot().unwrap()] {
         for key in [0u16, 450, 550, 595, 1_999, 2_000, 3_033] {
             assert_eq!(view.get(&table, &key.to_be_bytes()).unwrap().map(|value| value[0]), model.get(&key).copied());
         }

@@ -12,6 +12,7 @@ mod history;
 mod idle;
 mod listing;
 mod moves;
+mod overwrites;
 mod programs;
 mod recognition;
 mod replicas;

@@ -156,9 +156,14 @@ fn forget_invalid(bank: &Bank) {
     assert!(bank.sequencer.snapshot().invalid.is_empty());
 }
 
+/// A bank whose stores overwrite nothing during a test, so that its sequencer can be restored alone.
+pub(super) fn bank_keeping_versions() -> Bank {
+    Bank::on(Embedded::in_memory(&Options { snapshot_age_ms: 120_000, ..small() }).unwrap())
+}
+
 /// A bank with two coins in each account, and the image from when it had one.
 fn bank_and_image() -> (Bank, SavedState) {
-    let bank = Bank::new();
+    let bank = bank_keeping_versions();
     set(&bank.open(), 1).unwrap();
     let image = image_of(&bank.sequencer);
     set(&bank.open(), 2).unwrap();

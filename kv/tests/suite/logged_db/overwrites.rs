@@ -1,0 +1,126 @@
+//! Stores that overwrite values in place, and the readers that must not suffer from that.
+
+use std::sync::atomic::Ordering;
+
+use seriatim_core::{BeginOptions, WritePointer};
+use seriatim_kit::wait_until;
+use seriatim_kv::{Db, Error, Mismatch, Table, backup};
+use seriatim_net::FeedSettings;
+
+use super::failures::image_of;
+use super::restores::restore;
+use super::{Bank, accounts, assert_mismatch, set, sum, tail_bytes};
+use crate::support::version_count;
+
+/// A bank whose short bound follows the commits closely, and whose stores get entries only from `catch_up`.
+fn hasty_bank() -> Bank {
+    let bank = Bank::new();
+    let mut settings = FeedSettings::default();
+    settings.short_age_ms = Some(0);
+    bank.sequencer.set_feed_settings(settings).unwrap();
+    bank.stop_appliers();
+    bank
+}
+
+fn short_bound(bank: &Bank) -> WritePointer {
+    bank.sequencer.short_bound().unwrap()
+}
+
+/// Applies all commits once the short bound has reached them.
+fn overwrite(bank: &Bank, db: &Db) {
+    let newest = bank.sequencer.snapshot().read_pointer;
+    wait_until("the short bound has passed the commits", || short_bound(bank) >= newest);
+    db.catch_up().unwrap();
+}
+
+fn versions(bank: &Bank) -> usize {
+    version_count(&bank.a) + version_count(&bank.b)
+}
+
+#[test]
+fn overwrites_leave_one_version_and_deletes_none() {
+    let bank = hasty_bank();
+    let db = bank.open();
+    (1..=3).for_each(|coins| set(&db, coins).unwrap());
+    db.run(|tx| tx.delete(&accounts(), &[0])).unwrap();
+    overwrite(&bank, &db);
+    assert_eq!((versions(&bank), sum(&bank.open()).unwrap()), (59, 59 * 3));
+    assert_eq!(bank.a.0.removals.load(Ordering::SeqCst) + bank.b.0.removals.load(Ordering::SeqCst), 0);
+}
+
+#[test]
+fn view_keeps_its_values_and_a_bare_snapshot_is_refused() {
+    let bank = hasty_bank();
+    let db = bank.open();
+    set(&db, 1).unwrap();
+    let (view, bare) = (bank.open().snapshot().unwrap(), bank.sequencer.snapshot());
+    set(&db, 2).unwrap();
+    wait_until("the short bound has reached the view", || short_bound(&bank) >= view.snapshot().settled());
+    db.catch_up().unwrap();
+    assert!(view.scan(&accounts(), ..).unwrap().map(|entry| entry.unwrap().value).eq(vec![vec![1]; 60]));
+
+    drop(view);
+    set(&db, 3).unwrap();
+    overwrite(&bank, &db);
+    let reader = bank.open();
+    let copied = backup::copy(&reader, &bare, |_, _| Ok::<_, Error>(()));
+    assert!(matches!(copied, Err(Error::SnapshotTooOld { .. })), "{copied:?}");
+    assert_eq!(sum(&reader).unwrap(), 180);
+}
+
+#[test]
+fn views_share_transactions_and_the_last_clone_ends_them() {
+    let bank = Bank::new();
+    let db = bank.open();
+    let views = Vec::from_iter((0..1_000).map(|_| db.snapshot().unwrap()));
+    let kept = views[0].clone();
+    // A snapshot lists an open transaction only once a later one has ended.
+    let open_count = |coins| set(&db, coins).map(|()| bank.sequencer.snapshot().in_progress.len()).unwrap();
+    assert!((1..100).contains(&open_count(1)));
+    drop(views);
+    wait_until("one transaction is left", || open_count(2) == 1);
+    assert_eq!(kept.get(&accounts(), &[0]).unwrap(), None);
+    drop(kept);
+    wait_until("no transaction is left", || open_count(3) == 0);
+}
+
+#[test]
+fn long_transaction_does_not_keep_commits_from_the_stores() {
+    let bank = Bank::new();
+    let db = bank.open();
+    bank.sequencer.begin(&BeginOptions::default()).unwrap();
+    (1..=2).for_each(|coins| set(&db, coins).unwrap());
+    wait_until("the commits are applied and released", || tail_bytes(&db) == 0);
+    assert_eq!(versions(&bank), 120);
+}
+
+#[test]
+fn restore_behind_an_overwrite_is_refused() {
+    let bank = hasty_bank();
+    let db = bank.open();
+    set(&db, 1).unwrap();
+    let image = image_of(&bank.sequencer);
+    set(&db, 2).unwrap();
+    overwrite(&bank, &db);
+    drop(db);
+    let (bank, _directory) = restore(bank, &image);
+    assert_mismatch!(sum(&bank.open()), Mismatch::CleanedBeyondRestore { .. });
+}
+
+/// Without its tombstone, a collector would fold the key's old add into a new value. The change of the kind does not
+/// wait for the program's own view either.
+#[test]
+fn delete_in_a_former_table_of_counters_leaves_a_tombstone() {
+    let bank = hasty_bank();
+    let db = bank.open();
+    let (plain, counters) = (Table::new("t"), Table::new("t").with_adds());
+    db.run(|tx| tx.add(&counters, b"n", 1)).unwrap();
+    db.run(|tx| tx.put(&counters, b"n", &[0; 8])).unwrap();
+    let view = db.snapshot().unwrap();
+    db.alter_table(&plain).unwrap();
+    drop(view);
+    db.catch_up().unwrap();
+    db.run(|tx| tx.delete(&plain, b"n")).unwrap();
+    overwrite(&bank, &db);
+    assert_eq!(versions(&bank), 3, "the add, the put and the tombstone");
+}
