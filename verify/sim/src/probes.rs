@@ -239,6 +239,8 @@ logged_probes! {
     ReplicasLeftBehind: "a release passed without all replicas",
     RepairReported: "a store that had lost released entries was repaired",
     StoreFull: "a full store refused a step",
+    Overwritten: "a step overwrote rows",
+    ReadOverwritten: "a read was refused because its values may have been overwritten",
     RemovedAhead: "a store removed rows for an entry that it lacked",
     ReplicaReplaced: "a replica was replaced by a new one",
     OldCopyPutBack: "an old copy of a store was put back",

@@ -55,6 +55,14 @@ logged_bugs! {
         "a partition goes on after a restore, whatever it has removed",
     DependencyUnrecorded, "dependency-unrecorded", core = DependencyUnrecorded:
         "a full store removes rows for a delete that it has not applied, and does not record that",
+    OverwritesBeyondBound, "overwrites-beyond-bound", core = OverwritesBeyondBound:
+        "an applier overwrites with entries that the short bound has not reached",
+    OverwriteKeepsBound, "overwrite-keeps-bound", core = OverwriteKeepsBound:
+        "a step overwrites rows without raising the header's bound",
+    ReaderIgnoresBound, "reader-ignores-bound", core = ReaderIgnoresBound:
+        "a read accepts an answer whose bound is above its snapshot",
+    DeleteKeepsOlder, "delete-keeps-older": "an overwriting delete leaves the row's older versions",
+    LateOverwrite, "late-overwrite": "the overwrites of a step are made in a partition that is beyond its end",
     CacheIgnoresMirror, "cache-ignores-mirror", core = CacheIgnoresMirror:
         "the cache takes a row as it was read, although the mirror has a later version",
     CacheFromOld, "cache-from-old", core = CacheTakesOldSnapshots:
@@ -105,6 +113,12 @@ impl LoggedBug {
 
     pub(crate) fn needs_cache(self) -> bool {
         matches!(self, LoggedBug::CacheIgnoresMirror | LoggedBug::CacheFromOld | LoggedBug::RangeKeepsDeleted)
+    }
+
+    pub(crate) fn needs_overwrites(self) -> bool {
+        use LoggedBug::*;
+        let is_of_stores = matches!(self, DeleteKeepsOlder | LateOverwrite);
+        is_of_stores || matches!(self, OverwritesBeyondBound | OverwriteKeepsBound | ReaderIgnoresBound)
     }
 
     pub(crate) fn needs_history(self) -> bool {

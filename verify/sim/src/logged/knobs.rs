@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use seriatim_core::feed::HolderLimits;
 use seriatim_kv::logged::Settings;
+use seriatim_kv::store::partitions::Layout;
 use seriatim_net::FeedSettings;
 
 use super::bugs::{self, LoggedBug};
@@ -51,6 +52,10 @@ pub(crate) struct LoggedKnobs {
     pub restores_late: bool,
     /// Stores are sometimes too full to take entries, and always from a backup until its restore.
     pub stores_fill: bool,
+    /// The stores with a lower number than this have the first layout, and the others the second.
+    pub old_stores: usize,
+    /// Entries can usually wait for the short bound, and some views outlast it.
+    pub mostly_overwrites: bool,
 }
 
 /// What a caller does next.
@@ -126,11 +131,15 @@ impl LoggedKnobs {
                 matches!(bug, LoggedBug::BoundUnrecorded | LoggedBug::DependencyUnrecorded)
             }),
             stores_fill: bug.map_or(seed % 5 == 2, |bug| bug == LoggedBug::DependencyUnrecorded),
+            old_stores: draw_old_stores(seed, bug),
+            mostly_overwrites: false,
         };
         if bug.map_or(rng.u8(..4) == 0, |bug| matches!(bug, LoggedBug::AddsRemovedEarly | LoggedBug::FoldReadsStore)) {
             logged.focus_on_counters(rng);
         } else if bug.map_or(seed % 9 == 4, |bug| bug == LoggedBug::DeletionRemovedEarly) {
             logged.focus_on_deleted_counters();
+        } else if bug.map_or(!seed.is_multiple_of(3), LoggedBug::needs_overwrites) {
+            logged.focus_on_overwrites();
         }
         logged.adapt(knobs, rng);
         logged.founders = logged.replicas.len();
@@ -159,6 +168,26 @@ impl LoggedKnobs {
         settings
     }
 
+    pub fn layout_of(&self, store: usize) -> Layout {
+        if store < self.old_stores { Layout::One } else { Layout::Two }
+    }
+
+    /// An entry is overwritten only if it has waited for over a second, which a small mirror or tail does not allow.
+    fn focus_on_overwrites(&mut self) {
+        self.mostly_overwrites = true;
+        self.think_us = self.think_us.max(30_000);
+        self.tail_bytes_max = 1 << 20;
+        self.settings.mirror_bytes <<= 7;
+        self.settings.hold_back_max = Duration::from_secs(4);
+        self.settings.idle_after = Duration::from_secs(4);
+        // Versions have to stay for a while, so that overwrites meet them.
+        self.settings.collect_every = (8 * self.settings.collect_every).min(Duration::from_secs(2));
+        if LoggedBug::injected().is_some() {
+            self.work = vec![(Work::Put, 6), (Work::PutAll, 1), (Work::Transfer, 2), (Work::View, 3)];
+            self.settings.step_rows = self.settings.step_rows.min(4);
+        }
+    }
+
     /// A fold can go wrong only if nodes that are far apart answer in turn, which few runs of mixed work would reach.
     fn focus_on_counters(&mut self, rng: &mut fastrand::Rng) {
         (self.watches_folds, self.work) = (true, vec![(Work::Add, 1)]);
@@ -179,6 +208,8 @@ impl LoggedKnobs {
         self.work = vec![(Work::Add, 3), (Work::Set, 3), (Work::Watch, 2), (Work::View, 1)];
         self.think_us = 60_000;
         self.unlucky_one_in = 15;
+        self.old_stores = 0;
+        self.settings.hold_back_max = Duration::ZERO;
         self.settings.mirror_bytes = self.settings.mirror_bytes.min(1_200);
         self.settings.collect_every = Duration::from_micros(self.think_us);
     }
@@ -216,6 +247,20 @@ impl LoggedKnobs {
     }
 }
 
+/// Most runs have the second layout, some the first, and some are in the middle of an upgrade. Most injected bugs need
+/// versions, which the first layout gives them.
+fn draw_old_stores(seed: u64, bug: Option<LoggedBug>) -> usize {
+    match bug {
+        Some(bug) if bug.needs_overwrites() => 0,
+        Some(_) => usize::MAX,
+        None => match seed % 7 {
+            0 => usize::MAX,
+            1 => 1,
+            _ => 0,
+        },
+    }
+}
+
 fn draw_settings(rng: &mut fastrand::Rng, think_us: u64, bug: Option<LoggedBug>) -> Settings {
     let mut time = |shifts| Duration::from_micros(think_us << rng.u32(..shifts));
     let (trim_after, idle_after, release_every, collect_every) = (time(6), time(5), time(5), time(5));
@@ -235,7 +280,6 @@ fn draw_settings(rng: &mut fastrand::Rng, think_us: u64, bug: Option<LoggedBug>)
         // Short enough that a run which drains still finds what a late failover has undone.
         idle_pause_max: Duration::from_secs(2),
         bug: bug.and_then(LoggedBug::in_core),
-        removes_deleted_counters: true,
         ..Settings::default()
     }
 }

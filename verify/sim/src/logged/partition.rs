@@ -1,15 +1,18 @@
 //! One partition of a logged store, written from the contract of `seriatim_kv::store::partitions` alone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::rc::Rc;
 
 use seriatim_core::WritePointer;
 use seriatim_core::feed::Timeline;
-use seriatim_kv::store::partitions::{Answer, Header, Partition, Position, Query, Reach, Step};
+use seriatim_kv::store::partitions::{Answer, Header, Layout, Partition, Position, Put, Query, Reach, Step};
 use seriatim_kv::store::{Page, PageLimits, Row, Version, Versions};
 
 use super::bugs::LoggedBug;
+
+/// In the second layout, a read of one row that asks for no more versions than this may get just the newest.
+const VERSIONS_FIRST: usize = 4;
 
 pub(crate) type Bytes = Rc<[u8]>;
 pub(crate) type RowVersions = BTreeMap<WritePointer, Option<Bytes>>;
@@ -29,6 +32,7 @@ pub(crate) struct SentStep {
     pub from: Position,
     pub to: Position,
     puts: Vec<(Bytes, WritePointer, Option<Bytes>)>,
+    overwrites: Vec<(Bytes, WritePointer, Option<Bytes>)>,
     removals: Vec<(Bytes, WritePointer, Reach)>,
     pub bound: WritePointer,
 }
@@ -36,18 +40,31 @@ pub(crate) struct SentStep {
 impl SentStep {
     pub fn of(step: &Step<'_>) -> SentStep {
         let Step { partition, timeline, from, to, bound, .. } = *step;
-        let puts = step.puts.iter().map(|put| (put.row.into(), put.version, put.value.map(Bytes::from))).collect();
+        let owned = |put: &Put<'_>| (Bytes::from(put.row), put.version, put.value.map(Bytes::from));
+        let puts = step.puts.iter().map(owned).collect();
+        let overwrites = step.overwrites.iter().map(owned).collect();
         let removals = step.removals.iter().map(|gone| (gone.row.into(), gone.version, gone.reach)).collect();
-        SentStep { partition, timeline, from, to, puts, removals, bound }
+        SentStep { partition, timeline, from, to, puts, overwrites, removals, bound }
     }
 
     pub fn has_puts(&self) -> bool {
         !self.puts.is_empty()
     }
 
+    pub fn has_overwrites(&self) -> bool {
+        !self.overwrites.is_empty()
+    }
+
+    /// Whether the overwrites are as the contract asks: in a step that advances, of distinct rows of tables, and of no row that is also put.
+    pub fn has_valid_overwrites(&self) -> bool {
+        let rows = BTreeSet::from_iter(self.overwrites.iter().map(|(row, ..)| row));
+        let are_distinct = rows.len() == self.overwrites.len() && self.puts.iter().all(|(row, ..)| !rows.contains(row));
+        self.from < self.to && are_distinct && rows.iter().all(|row| row[0] < 0xff)
+    }
+
     /// Whether a full store refuses it.
     pub fn needs_room(&self) -> bool {
-        self.from < self.to && self.has_puts()
+        self.from < self.to && (self.has_puts() || self.has_overwrites())
     }
 }
 
@@ -65,9 +82,12 @@ impl Contents {
         }
         if self.header.position < step.to || (LoggedBug::ToUnchecked.is_injected() && step.from < step.to) {
             self.put_all(step);
+            self.overwrite_all(step);
             self.header.position = step.to;
         } else if step.from == step.to {
             self.put_all(step);
+        } else if LoggedBug::LateOverwrite.is_injected() {
+            self.overwrite_all(step);
         }
         step.removals.iter().for_each(|(row, version, reach)| self.remove(row, *version, *reach));
         self.header.bound = self.header.bound.max(step.bound);
@@ -77,6 +97,19 @@ impl Contents {
     fn put_all(&mut self, step: &SentStep) {
         for (row, version, value) in &step.puts {
             Rc::make_mut(&mut self.rows).entry(row.clone()).or_default().insert(*version, value.clone());
+        }
+    }
+
+    fn overwrite_all(&mut self, step: &SentStep) {
+        for (row, version, value) in &step.overwrites {
+            let rows = Rc::make_mut(&mut self.rows);
+            let versions = rows.entry(row.clone()).or_default();
+            versions.pop_last();
+            if value.is_some() {
+                versions.insert(*version, value.clone());
+            } else if versions.is_empty() || !LoggedBug::DeleteKeepsOlder.is_injected() {
+                rows.remove(row);
+            }
         }
     }
 
@@ -97,11 +130,13 @@ impl Contents {
     }
 
     /// Answers with at most `most` rows, and as many versions of each: a store may end a page early.
-    pub fn read(&self, query: &Query, most: usize) -> Answer {
+    pub fn read(&self, query: &Query, most: usize, layout: Layout) -> Answer {
         let page = match query {
             Query::Header => Page::default(),
             Query::Row { row, at_most, limit } => {
-                let limits = PageLimits { rows: 1, versions: most.min(*limit) };
+                let newest = self.rows.get(&row[..]).and_then(|versions| versions.keys().next_back());
+                let is_brief = layout == Layout::Two && *limit <= VERSIONS_FIRST && newest <= Some(at_most);
+                let limits = PageLimits { rows: 1, versions: if is_brief { 1 } else { most.min(*limit) } };
                 self.page(row, &[row, &[0][..]].concat(), *at_most, limits)
             }
             Query::Range { start, end, at_most, limits, .. } => {

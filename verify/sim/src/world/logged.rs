@@ -247,7 +247,12 @@ async fn maintain(world: Handle, client: usize, db: Rc<Logged>) -> CheckResult {
     let io = SimIo::new(world, client).await;
     loop {
         let work = async {
-            match io.world.with(|world| world.rng.u8(..16)).await {
+            // Applying on request holds no entry back, so it has to be rare if entries are to be overwritten.
+            let draw = |world: &mut World| {
+                let choices = if world.logged().knobs.mostly_overwrites { 255 } else { 16 };
+                world.rng.u8(..choices)
+            };
+            match io.world.with(draw).await {
                 0..=3 => db.apply(&io).await,
                 4..=5 => db.release(&io).await,
                 6..=8 => db.collect(&io).await.map(drop),

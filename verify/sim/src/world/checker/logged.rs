@@ -57,6 +57,17 @@ impl World {
         Expected { tx, forks: self.reference.feed.forks.len(), csn, oldest, until_us, values }
     }
 
+    pub fn is_still_open(&self, tx: Option<WritePointer>) -> bool {
+        matches!(tx.and_then(|tx| self.reference.tx_state(tx)), Some(TxState::Issued | TxState::Open))
+    }
+
+    /// A read may be refused as too old only if no open transaction protects its snapshot.
+    pub fn check_too_old(&mut self, expected: &Expected) -> CheckResult {
+        self.probes.hit_logged(LoggedProbe::ReadOverwritten, true);
+        let is_protected = self.is_still_open(expected.tx) && expected.forks == self.reference.feed.forks.len();
+        ensure(!is_protected, invariants::UNREFUSED, || format!("the open transaction {:?} was too old", expected.tx))
+    }
+
     /// A read of `keys` must return those that exist in its snapshot, in that order. Returns the reads for the history, or
     /// `None` if the snapshot has expired: a `Db` then fails the read.
     pub fn check_entries(
@@ -65,9 +76,11 @@ impl World {
         keys: &[Key],
         found: &[Entry],
     ) -> Result<Option<Observed>, Violation> {
-        let is_open =
-            matches!(expected.tx.and_then(|tx| self.reference.tx_state(tx)), Some(TxState::Issued | TxState::Open));
-        if !is_open && self.now() >= expected.until_us {
+        // The headers alone tell whether plain values were overwritten or removed, whatever the snapshot's age. Only a
+        // full store removes values ahead of its position.
+        let knobs = &self.logged().knobs;
+        let is_guarded_by_headers = knobs.mostly_overwrites && !knobs.stores_fill && keys[0] < ITEMS.end;
+        if !is_guarded_by_headers && !self.is_still_open(expected.tx) && self.now() >= expected.until_us {
             return Ok(None);
         }
         let is_counter = COUNTERS.contains(&keys[0]);
@@ -129,6 +142,8 @@ impl World {
                 true
             }
             Error::Feed(FeedError::OverLimit { .. } | FeedError::Forked { .. }) => true,
+            // A collector's transaction may have timed out. The reads of callers are judged by `check_too_old`.
+            Error::SnapshotTooOld { .. } => true,
             Error::SnapshotUndone => forks.is_some_and(|forks| forks < self.reference.feed.forks.len()),
             Error::Mismatch(mismatch) if matches!(**mismatch, Mismatch::CleanedBeyondRestore { .. }) => {
                 let logged = self.logged();
@@ -345,7 +360,7 @@ impl World {
     }
 
     /// Describes something that keeps the database from being at rest, with just the values of the model.
-    /// Any row of a deleted key or counter is such a leftover.
+    /// Any row of a deleted key or counter is such a leftover, except a counter's deletion in a database with the first layout.
     pub fn find_leftover(&self, expected: &Expected) -> Option<String> {
         let feed = &self.reference.feed;
         if feed.start != feed.last() {
@@ -356,6 +371,7 @@ impl World {
         let primaries =
             members.iter().map(|name| &stores[store_named(name)]).map(|store| store.nodes[store.primary].state());
         let rows = primaries.flat_map(|state| state.partitions.values()).flat_map(Contents::table_rows);
+        let keeps_deletions = self.logged.as_ref()?.knobs.old_stores > 0;
         let mut missing = expected.values.clone();
         // Expired values are removed with the others of their step, and pointers do not advance while the clock is behind them.
         let may_linger =
@@ -363,6 +379,11 @@ impl World {
         for (row, versions) in rows {
             let key = TABLES.iter().find_map(|keys| table_of(keys.start).key_of(row)).map(|key| Key::from(key[0]));
             if may_linger && key.is_some_and(|key| EXPIRING.contains(&key) && !missing.contains_key(&key)) {
+                continue;
+            }
+            let is_deletion = key.is_some_and(|key| COUNTERS.contains(&key) && !missing.contains_key(&key))
+                && versions.values().map(Option::as_deref).eq([Some(&[][..])]);
+            if is_deletion && keeps_deletions {
                 continue;
             }
             let value = key.and_then(|key| value_bytes(key, missing.remove(&key)?.value));

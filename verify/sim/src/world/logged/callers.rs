@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use seriatim_core::feed::{FeedError, FeedRequest};
 use seriatim_core::{ChangeId, ChangeSet, Snapshot, StoreName, WritePointer};
-use seriatim_kv::logged::{self, Buffer, Change, Gathered, Io, Logged, Wanted};
+use seriatim_kv::logged::{self, Buffer, Change, Gathered, Io, Logged, Merged, Reader, Wanted};
 use seriatim_kv::{Begun, Entry, Error, Table};
 
 use super::consumer::holder_name;
@@ -52,6 +52,10 @@ impl<'a> View<'a> {
         Ok(Some(View { io, db, expected: io.world.with(expect).await, snapshot, observed }))
     }
 
+    fn reader(&self) -> Reader<'_, Merged<'_, SimIo>> {
+        Reader { source: self.db.view(self.io, &self.snapshot).held_by(self.expected.tx), snapshot: &self.snapshot }
+    }
+
     /// Checks what was read of some keys. Returns their numbers, or `None` if the read failed or its snapshot had expired.
     async fn check(&mut self, keys: Vec<Key>, read: Result<Vec<Entry>, Error>) -> Result<Option<Vec<i64>>, Violation> {
         let expected = self.expected.clone();
@@ -60,6 +64,9 @@ impl<'a> View<'a> {
             if self.io.world.with(move |world| world.has_expired_beyond(settled)).await {
                 return Ok(None);
             }
+        }
+        if matches!(read, Err(Error::SnapshotTooOld { .. })) {
+            return self.io.world.with(move |world| world.check_too_old(&expected)).await.map(|()| None);
         }
         let Some(entries) = self.io.judge_since(Some(expected.forks), read).await? else { return Ok(None) };
         let checked = self.io.world.with(move |world| world.check_entries(&expected, &keys, &entries)).await?;
@@ -75,7 +82,7 @@ impl<'a> View<'a> {
     async fn get(&mut self, keys: Vec<Key>, is_batch: bool) -> Result<Option<Vec<i64>>, Violation> {
         let owned: Vec<_> = keys.iter().map(|key| (table_of(*key), key_bytes(*key))).collect();
         let read = async {
-            let (reader, mut entries) = (self.db.reader(self.io, &self.snapshot), Vec::new());
+            let (reader, mut entries) = (self.reader(), Vec::new());
             for some in owned.chunk_by(|one, other| is_batch && one.0 == other.0) {
                 let (table, keys) = (&some[0].0, Vec::from_iter(some.iter().map(|(_, key)| key)));
                 match is_batch {
@@ -112,8 +119,7 @@ impl<'a> View<'a> {
     async fn scan(&mut self, keys: Range<Key>) -> Result<bool, Violation> {
         let (table, own, bounds) = (table_of(keys.start), Buffer::new(), vec![keys.start as u8]..vec![keys.end as u8]);
         let read = async {
-            let (mut scan, mut entries) =
-                (self.db.reader(self.io, &self.snapshot).range(&table, bounds, &own)?, Vec::new());
+            let (mut scan, mut entries) = (self.reader().range(&table, bounds, &own)?, Vec::new());
             while let Some(entry) = scan.advance().await? {
                 entries.push(entry);
             }
@@ -162,7 +168,13 @@ pub(super) async fn call(world: Handle, client: usize, db: Rc<Logged>, only: Opt
 }
 
 async fn view(io: &SimIo, db: &Logged, rng: &mut fastrand::Rng) -> CheckResult {
-    let Some(mut view) = View::take(io, db, None).await? else { return Ok(()) };
+    let may_be_overwritten = io.world.with(|world| world.logged().knobs.mostly_overwrites).await;
+    let has_transaction = may_be_overwritten && rng.u8(..8) == 0;
+    let Some(mut view) = View::take(io, db, has_transaction.then_some("logged")).await? else { return Ok(()) };
+    if may_be_overwritten && rng.u8(..3) == 0 {
+        // The short bound passes the snapshot meanwhile, unless its transaction stays open.
+        io.world.sleep(|world| world.rng.u64(1_000_000..3_500_000)).await;
+    }
     for _ in 0..rng.usize(1..6) {
         let table = [ACCOUNTS, ITEMS, HOT_ITEMS, EXPIRING, COUNTERS, COUNTERS][rng.usize(..6)].clone();
         let mut keys: Vec<Key> = readable(table.clone()).collect();
@@ -176,6 +188,9 @@ async fn view(io: &SimIo, db: &Logged, rng: &mut fastrand::Rng) -> CheckResult {
         if rng.u8(..4) == 0 {
             io.world.sleep(|world| world.stall_us() / 2).await;
         }
+    }
+    if has_transaction {
+        return view.end().await;
     }
     view.record().await;
     Ok(())

@@ -9,7 +9,7 @@ use seriatim_core::{
     BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber, Snapshot, Status, StoreName, WritePointer,
 };
 use seriatim_kv::logged::Io;
-use seriatim_kv::store::partitions::{Answer, Confirmation, Header, Partition, Read, Step};
+use seriatim_kv::store::partitions::{Answer, Confirmation, Header, Layout, Partition, Read, Step};
 use seriatim_kv::{Begun, Error, StoreError, TransportError};
 use seriatim_wire::{CleanBound, StoreReply, StoreRequest};
 
@@ -250,6 +250,20 @@ impl Io for SimIo {
         }
     }
 
+    async fn short_bound(&self) -> Result<Option<WritePointer>, Error> {
+        match self.feed(FeedRequest::ShortBound).await? {
+            FeedReply::ShortBound(bound) => Ok(Some(bound)),
+            other => panic!("unexpected reply: {other:?}"),
+        }
+    }
+
+    /// The model answers in the sequencer's place. Other checks compare the sequencer's statuses with the model.
+    async fn is_open(&self, tx: WritePointer) -> Result<bool, Error> {
+        let is_open = self.world.with(move |world| world.is_still_open(Some(tx))).await;
+        self.stall().await;
+        Ok(is_open)
+    }
+
     async fn register(&self, name: &StoreName) -> Result<(), Error> {
         match self.call(Call::Store(StoreRequest::Register { name: registration(name) })).await {
             Some(CallResult::Store(StoreReply::Registered(registered))) => Ok(registered.map(drop)?),
@@ -282,9 +296,15 @@ impl Io for SimIo {
         self.store(store, async |link| link.manifest().await).await
     }
 
+    async fn layout(&self, store: usize) -> Result<Option<Layout>, StoreError> {
+        Ok(Some(self.world.with(move |world| world.logged().knobs.layout_of(store)).await))
+    }
+
+    /// The run's parameters choose the layout, so that a store can be as an earlier release has created it.
     async fn create(
         &self,
         store: usize,
+        _: Layout,
         manifest: &[u8],
         partitions: &[Partition],
         header: Header,
