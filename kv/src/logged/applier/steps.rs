@@ -5,8 +5,8 @@
 //! step sends only the last. A write is an overwrite if all of this holds:
 //!
 //! - **The short bound has reached its transaction.** Every open transaction then sees the write. The step raises the
-//!   header's bound to that transaction, so an older snapshot notices (`reads/overwritten.rs`), and so does a restore of
-//!   the sequencer (`standing.rs`).
+//!   header's bound to that transaction, so an older snapshot notices (`reads/overwritten.rs`), and so does a
+//!   restore of the sequencer (`standing.rs`).
 //! - **It is an ordinary put or delete.** These commit in the order of their versions, so the store's version is never
 //!   newer. Counters and values with a time to live need their garbage records. Reserved rows are read without a
 //!   transaction.
