@@ -7,7 +7,7 @@
 //!
 //! A missing table is created in the first schema of the search path. Other programs may read the table, but only the
 //! sequencer knows which versions are committed. A *direct* database calls [`Store`], and uses the table as shown. A
-//! *logged* database puts the number of a partition before each key.
+//! *logged* database arranges the same three columns in its own way, which `postgres/partitions/lines.rs` shows.
 //!
 //! In this folder a *row* is a row of Seriatim, which has many versions. A row of the SQL table or of a query's result
 //! is called a *line*.
@@ -41,7 +41,7 @@
 //! | file | job |
 //! |---|---|
 //! | `postgres.rs` | connecting; the statements and calls of a direct database |
-//! | `postgres/partitions.rs` | the layout, statements and calls of a logged database |
+//! | `postgres/partitions.rs`, `postgres/partitions/` | the layouts, statements and calls of a logged database |
 //! | `postgres/confirm.rs` | waiting until the primary and its standbys have synced |
 //! | `postgres/convert.rs` | turning a direct store into a logged store |
 //! | `postgres/table.rs` | creating the table, and the advice for a role that lacks a right |
@@ -68,7 +68,7 @@ mod syntax;
 mod table;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use arc_swap::ArcSwapOption;
 use seriatim_core::WritePointer;
@@ -155,11 +155,14 @@ pub struct PostgresStore {
     /// A version that the table must still have. Without it the table has lost rows, and calls fail. It is set by
     /// [`Store::require_version`].
     required: ArcSwapOption<RequiredVersion>,
-    /// The text of the statement that scans a partition of a logged database. It is built once, from [`SCAN`].
+    /// The text of the statement that scans a partition in layout 1. It is built once, from [`SCAN`].
     logged_scan: String,
     /// True if the table was missing when the store connected, and this store has not created it since. Relaxed
     /// ordering is enough, because a second attempt to create the table does no harm.
     lacks_table: AtomicBool,
+    /// The number of the layout that the store was last seen to have, or 0 if that has to be looked up. Relaxed
+    /// ordering is enough, because a call in an outdated layout changes nothing and corrects the number.
+    known_layout: AtomicU8,
     /// The reason why some standby was not seen to sync the write of the last call of [`Partitions::confirm`], as
     /// advice for the operator.
     why_unconfirmed: ArcSwapOption<String>,
@@ -196,6 +199,7 @@ impl PostgresStore {
         let location = Location::of(&format!("{hosts}/{}", first.place().map_err(refused)?));
         Ok(PostgresStore {
             lacks_table: AtomicBool::new(!first.has_table),
+            known_layout: AtomicU8::new(0),
             connections: Connections::new(SPARE_MAX, first, open).limited(limit),
             logins,
             location,

@@ -2,7 +2,7 @@
 //!
 //! One transaction sets the direct rows *aside*: it renames their table to `seriatim_direct`, and puts a table for the
 //! logged database in its place, with the same owner and rights. The transaction holds the table's exclusive lock, so a
-//! statement of a direct store either ends before it or fails.
+//! statement of a direct store either ends before it or fails. The new table has layout 1.
 
 use std::time::Instant;
 
@@ -17,7 +17,7 @@ use super::{CHUNK_LEN, PUT, PostgresStore, SCAN, Scan, number};
 use crate::store::connections::{Request, put_in_chunks};
 use crate::store::partitions::convertible::action::{DROP_ASIDE, PUT_ASIDE, PUT_BACK, SCAN_ASIDE, SET_ASIDE};
 use crate::store::partitions::convertible::{Convertible, INSPECT, Room, Size};
-use crate::store::partitions::{Header, Partition};
+use crate::store::partitions::{Header, Layout, Partition};
 use crate::store::{Budget, Page, PageLimits, StoreError, Write};
 
 /// An estimate of the bytes that one version takes in the table and its index, in addition to its key and its value.
@@ -111,7 +111,7 @@ impl Convertible for PostgresStore {
                 ALTER TABLE seriatim_versions SET ({VACUUM});
                 INSERT INTO seriatim_versions (logged_key, version, value) VALUES {};
             END $$",
-            first_lines(Some(manifest), partitions, header)
+            first_lines(Layout::One, Some(manifest), partitions, header)
         );
         self.ask_aside(SET_ASIDE, Request::Put(Instant::now()), &block, &[])?;
         Ok(())
@@ -127,9 +127,10 @@ impl Convertible for PostgresStore {
                 DROP TABLE seriatim_versions;
                 ALTER TABLE seriatim_direct RENAME TO seriatim_versions;
             END $$",
-            first_lines(None, &partitions[..1], header)
+            first_lines(Layout::One, None, &partitions[..1], header)
         );
         self.ask_aside(PUT_BACK, Request::Remove, &block, &[])?;
+        self.remember(None);
         Ok(())
     }
 

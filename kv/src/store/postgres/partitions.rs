@@ -1,11 +1,5 @@
-//! The partitions of a logged database. They are stored in the same table that a direct database would use.
-//!
-//! ```text
-//!  logged_key                version   value
-//!  partition u16 · row       pointer   the value, or NULL for a tombstone
-//!  partition u16             0         the header
-//!  empty                     0         the manifest
-//! ```
+//! The partitions of a logged database. In both layouts they are stored in the same table that a direct database would
+//! use, so one set of rights covers them, and a truncation wipes all of them.
 //!
 //! A partition's header records how far the partition has applied the feed of commits. Headers and rows are in one
 //! table, so a header cannot outlive its rows.
@@ -20,37 +14,52 @@
 //! one statement, and so from one snapshot.
 //!
 //! A query plan that was cached while the table was small must still be fast when the table is large. So no statement
-//! lets the planner choose how to join with the table: each statement reaches the table through a lateral subquery with
-//! a limit or an offset.
+//! lets the planner choose how to join with the table: each statement reaches the table through a subquery that the
+//! planner cannot merge, or reads one range or one list of keys from the index.
+//!
+//! The store remembers its layout. Another program may upgrade or replace the store at any time, but a statement for
+//! the wrong layout finds its partitions missing or fenced, and changes nothing. The store then looks its layout up
+//! again, and repeats the call.
+//!
+//! | file in `partitions/` | job |
+//! |---|---|
+//! | `lines.rs` | the keys and values of the table's lines in each layout |
+//! | `side.rs` | the partitions in one layout; adding, replacing and confirming headers |
+//! | `first_reads.rs` | reads in layout 1 |
+//! | `second_reads.rs` | reads and scans in layout 2 |
+//! | `steps.rs` | applying steps |
+//! | `upgrade.rs` | upgrading from layout 1 to layout 2 |
 
-use std::collections::{BTreeMap, HashMap, HashSet};
-use std::time::Instant;
+mod first_reads;
+mod lines;
+mod second_reads;
+mod side;
+mod steps;
+mod upgrade;
 
-use seriatim_core::WritePointer;
+use std::sync::atomic::Ordering;
+
 use tokio_postgres::Row as SqlRow;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
-use super::session::{Parameters, Session, first};
-use super::table::VACUUM;
-use super::{PostgresStore, SCAN, Scan, confirm, has_code, number, one_more, version};
-use crate::store::connections::{Failure, Fault, Request, chunks};
+pub(super) use self::first_reads::scan_statement;
+use self::lines::{LATER_FORMAT, MANIFEST_KEY, OLD_MANIFEST_KEY, UPGRADING_KEY, head};
+use self::side::{HEADERS, Side};
+use super::session::{IS_OWNER, Session, first};
+use super::table::{FILL, VACUUM};
+use super::{PostgresStore, confirm, has_code};
+use crate::store::StoreError;
+use crate::store::connections::{Failure, Fault, Request};
 use crate::store::partitions::convertible::Convertible;
 use crate::store::partitions::{
-    ADD, APPLY, AddressSource, Answer, CONFIRM, CREATE, Confirmation, Header, Partition, Partitions, Query, READ,
-    REPLACE, Reach, Read, Step, StoreIsDirect, Wait, check_steps, confirm_creation, row_page, without_prefix,
+    ADD, APPLY, AddressSource, Answer, CONFIRM, CREATE, Confirmation, Header, Layout, Partition, Partitions, READ,
+    REPLACE, Read, Scanned, Step, StoreIsDirect, StoreIsUpgrading, StoreScan, Upgradable, UpgradeStage, Wait,
+    confirm_creation,
 };
-use crate::store::{Budget, PAGE_BYTES_MAX, PageLimits, Store, StoreError, Versions};
 
 /// The maximum number of versions that a read of one row returns.
 const VERSIONS_MAX: usize = 1024;
-
-/// The bytes that each put or removal counts towards the size of a request, in addition to its row and value. This
-/// keeps a request from holding a huge number of tiny changes.
-const CHANGE_OVERHEAD_BYTES: usize = 64;
-
-/// The length of the partition's number at the start of each key. A header's key has nothing else.
-const PREFIX_BYTES: usize = size_of::<Partition>();
 
 /// Returns a line if the table belongs to a logged database, which shows in the name of the column `logged_key`.
 pub(super) const IS_LOGGED: &str =
@@ -61,365 +70,75 @@ const TABLE: &str = "SELECT concat_ws('/', extract(epoch FROM pg_postmaster_star
         relkind = 'r'
     FROM pg_class WHERE oid = 'seriatim_versions'::regclass";
 const ANY_ROW: &str = "SELECT version FROM seriatim_versions LIMIT 1";
-/// Selects the keys and values of the headers whose keys are in `$1`. The empty key selects the manifest.
-const HEADERS: &str = "SELECT logged_key, value FROM seriatim_versions WHERE logged_key = ANY($1) AND version = 0";
-/// Lets the current transaction commit without waiting for a sync or for a standby.
-const UNSYNCED: &str = "SELECT set_config('synchronous_commit', 'off', true)";
-const ADD_HEADER: &str =
-    "INSERT INTO seriatim_versions (logged_key, version, value) VALUES ($1, 0, $2) ON CONFLICT DO NOTHING";
-/// Locks the headers whose keys are in `$1`, in the order of their keys.
-///
-/// Like [`UNSYNCED`], it also lets the transaction commit without a sync. That setting is not made if no header is
-/// found, but then the transaction writes nothing.
-const LOCK: &str = "SELECT set_config('synchronous_commit', 'off', true) FROM seriatim_versions
-    WHERE logged_key = ANY($1) AND version = 0 ORDER BY logged_key FOR UPDATE";
-/// Replaces the header with the key `$1` by `$3`, if its value is `$2`.
-const SWAP: &str = "UPDATE seriatim_versions SET value = $3 WHERE logged_key = $1 AND version = 0 AND value = $2";
 
-/// Builds a statement that reads the newest versions of many rows and headers. The arrays `$1`, `$2` and `$3` give each
-/// lookup's key, its newest acceptable version, and its maximum number of result lines.
-///
-/// Each result line has the number of its lookup, counted from 1, the version, the value, and whether the version has a
-/// value. A value that is larger than an equal share of `$4` bytes among the lookup's lines is *withheld*, that is
-/// replaced by NULL, unless the SQL `$condition` holds.
-macro_rules! rows_unless {
-    ($condition:literal) => {
-        concat!(
-            "SELECT number, version, CASE WHEN octet_length(value) <= $4::integer / lines OR ",
-            $condition,
-            " THEN value END AS value, value IS NOT NULL AS has_value
-            FROM (SELECT unnest($1::bytea[]) AS key, unnest($2::bigint[]) AS at_most, unnest($3::bigint[]) AS lines,
-                generate_series(1, cardinality($1)) AS number) AS asked,
-            LATERAL (SELECT version, value FROM seriatim_versions
-                WHERE logged_key = key AND version <= at_most ORDER BY version DESC LIMIT lines) AS newest"
-        )
-    };
-}
+/// The keys of the lines from which [`Content::of`] learns what the table holds.
+const STATE_KEYS: [&[u8]; 3] = [OLD_MANIFEST_KEY, MANIFEST_KEY, UPGRADING_KEY];
 
-/// Reads many rows and headers, and leaves out every value that is larger than its share of a page.
-const ROWS: &str = rows_unless!("false");
-/// Like [`ROWS`], but always returns the newest value of each row, however large. The subquery for that adds a fifth to
-/// the cost of a small read even if it never runs. So this statement is used only as a second attempt, after `ROWS` has
-/// left out such a value.
-const LARGE_ROWS: &str = rows_unless!(
-    "version = (SELECT version FROM seriatim_versions WHERE logged_key = key AND version <= at_most \
-     ORDER BY version DESC LIMIT 1)"
-);
-/// A cheaper form of [`ROWS`] for the read of a single row, which needs neither arrays nor a join. It returns the
-/// partition's header as lookup 1, and the row's versions as lookup 2.
-const ROW: &str = "SELECT 1 AS number, version, value, true AS has_value FROM seriatim_versions
-    WHERE logged_key = substr($1::bytea, 1, 2) AND version = 0
-    UNION ALL (SELECT 2, version, CASE WHEN octet_length(value) <= $4::integer / $3::bigint THEN value END, \
-            value IS NOT NULL
-        FROM seriatim_versions WHERE logged_key = $1 AND version <= $2::bigint ORDER BY version DESC LIMIT $3)";
-
-/// Starts a statement with the subquery `admitted`, which has the [`Step`]s (atomic changes of one partition) that
-/// their partitions accept. A partition accepts a step if it is on the step's timeline, and has reached the step's
-/// `from` position. `is_new` tells that the partition has not reached the step's `to` position yet.
-///
-/// `$1` has the keys of the headers, and `$2` each step's *terms*: its timeline, its positions in the feed, and its
-/// bound, the write pointer below which snapshots may lose versions. `store/partitions/encoding.rs` defines the bytes
-/// that `substr` picks:
-///
-/// ```text
-/// header   timeline 1-8 · position 9-20 · bound 21-28
-/// terms    timeline 1-8 · from 9-20 · to 21-32 · bound 33-40
-/// ```
-///
-/// Running [`PUT`] does not change which steps are accepted, so [`REMOVE`] can make the same test afterwards.
-macro_rules! with_admitted {
-    ($rest:literal) => {
-        concat!(
-            "WITH admitted AS (
-                SELECT head, terms, header, substr(header, 9, 12) < substr(terms, 21, 12) AS is_new
-                FROM unnest((SELECT $1::bytea[]), (SELECT $2::bytea[])) AS step (head, terms),
-                LATERAL (SELECT value FROM seriatim_versions \
-                    WHERE logged_key = head AND version = 0 LIMIT 1) AS found (header)
-                WHERE substr(header, 1, 8) = substr(terms, 1, 8) AND substr(header, 9, 12) >= substr(terms, 9, 12)
-            ), ",
-            $rest
-        )
-    };
-}
-
-/// Writes the puts of each step (atomic change) whose partition is on its timeline and has reached its start. It also
-/// advances the header's position in the feed, and its bound, below which snapshots may have lost versions. `$3`, `$4`
-/// and `$5` are the arrays of [`Puts`]. The puts of a step are skipped if its partition has applied the step before.
-const PUT: &str = with_admitted!(
-    "put (key, version, value) AS (
-        SELECT * FROM unnest((SELECT $3::bytea[]), (SELECT $4::bigint[]), (SELECT $5::bytea[]))
-    )
-    INSERT INTO seriatim_versions (logged_key, version, value)
-    SELECT * FROM put WHERE substr(key, 1, 2) = ANY(ARRAY(
-        SELECT head FROM admitted WHERE is_new OR substr(terms, 9, 12) = substr(terms, 21, 12)
-    ))
-    UNION ALL
-    SELECT head, 0, substr(header, 1, 8) || greatest(substr(header, 9, 12), substr(terms, 21, 12))
-        || greatest(substr(header, 21, 8), substr(terms, 33, 8)) || substr(header, 29)
-    FROM admitted WHERE is_new OR substr(header, 21, 8) < substr(terms, 33, 8)
-    ON CONFLICT (logged_key, version) DO UPDATE SET value = excluded.value"
-);
-
-/// Makes the removals of each step (atomic change) whose partition is on its timeline and has reached its start. `$3`
-/// to `$6` are the arrays of [`Removals`].
-///
-/// Each removal deletes the versions of a row from `oldest` to `newest`. With `is_hidden`, it deletes nothing unless
-/// the version `newest` exists, and deletes that version itself only if it is a tombstone.
-const REMOVE: &str = with_admitted!(
-    "gone AS (
-        SELECT key, oldest, max(CASE WHEN NOT is_hidden THEN newest ELSE (
-            SELECT version - (value IS NOT NULL)::integer FROM seriatim_versions \
-                WHERE logged_key = key AND version = newest
-        ) END) AS newest
-        FROM unnest((SELECT $3::bytea[]), (SELECT $4::bigint[]), (SELECT $5::bigint[]), (SELECT $6::boolean[]))
-            AS removal (key, oldest, newest, is_hidden)
-        WHERE substr(key, 1, 2) = ANY(ARRAY(SELECT head FROM admitted)) GROUP BY key, oldest
-    )
-    DELETE FROM ONLY seriatim_versions WHERE ctid = ANY(ARRAY(SELECT found.ctid FROM gone, LATERAL (
-        SELECT ctid FROM ONLY seriatim_versions WHERE logged_key = key AND version BETWEEN oldest AND newest OFFSET 0
-    ) AS found))"
-);
-
-/// Builds the statement that scans a partition. Its first result line is the header of the partition in which the scan
-/// starts. The other lines are those of [`SCAN`], the scan of a direct store.
-pub(super) fn scan_statement() -> String {
-    format!(
-        "SELECT logged_key, version, value, false AS is_withheld FROM seriatim_versions
-        WHERE logged_key = substr($1::bytea, 1, 2) AND version = 0 UNION ALL ({})",
-        SCAN.replace("key", "logged_key")
-    )
-}
-
-fn key(partition: Partition, row: &[u8]) -> Vec<u8> {
-    [&partition.to_be_bytes()[..], row].concat()
-}
-
-/// The keys under which the headers of these partitions are stored.
-fn heads(partitions: impl IntoIterator<Item = Partition>) -> Vec<Vec<u8>> {
-    partitions.into_iter().map(|partition| key(partition, &[])).collect()
+/// The SQL for a string of bytes. A `DO` block takes no parameters, so its bytes are written out.
+fn literal(bytes: &[u8]) -> String {
+    format!("decode('{}', 'hex')", bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
 }
 
 /// The SQL `VALUES` for the first header of each partition, and for the manifest if it is given.
 ///
-/// The bytes are written out as literals, because they are used in a `DO` block, which takes no parameters. A block is
-/// needed because only there can a statement be planned after the column `key` was renamed.
-pub(super) fn first_lines(manifest: Option<&[u8]>, partitions: &[Partition], header: Header) -> String {
-    let text = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let line =
-        |key: &[u8], value: &[u8]| format!("(decode('{}', 'hex'), 0, decode('{}', 'hex'))", text(key), text(value));
-    let lines = heads(partitions.iter().copied()).into_iter().map(|head| line(&head, &header.encode()));
-    lines.chain(manifest.map(|manifest| line(&[], manifest))).collect::<Vec<_>>().join(", ")
-}
-
-fn header_in(line: &SqlRow, at: usize) -> Result<Header, StoreError> {
-    Header::decode(line.try_get(at).unwrap_or_default())
-}
-
-/// Decodes the result of [`HEADERS`] into one header for each key in `heads`. A missing partition gives `None`.
-fn headers(heads: &[Vec<u8>], lines: &[SqlRow]) -> Result<Vec<Option<Header>>, StoreError> {
-    let lines: HashMap<&[u8], _> = lines.iter().map(|line| (line.get(0), line)).collect();
-    heads.iter().map(|head| lines.get(&head[..]).map(|line| header_in(line, 1)).transpose()).collect()
-}
-
-/// Splits the result of [`ROWS`] into groups of lines, one group for each row or header that was found.
-fn by_row(lines: &[SqlRow]) -> impl Iterator<Item = &[SqlRow]> {
-    lines.chunk_by(|line, next| line.get::<_, i32>(0) == next.get::<_, i32>(0))
-}
-
-/// Whether a result line of [`ROWS`] lacks its value because the value is too large, and not because the version is a
-/// tombstone.
-fn is_withheld(line: &SqlRow) -> bool {
-    let value: Option<&[u8]> = line.get(2);
-    let has_value = || line.get::<_, bool>(3);
-    value.is_none() && has_value()
-}
-
-/// Decodes at most `limit` versions from the lines that [`ROWS`] has returned for one row. It stops at a value that the
-/// server has left out, or that does not fit in a page.
-fn versions_within(row: &[u8], lines: &[SqlRow], limit: usize) -> Result<Versions, StoreError> {
-    let mut newest = Vec::new();
-    let mut budget = Budget::page();
-    for line in lines.iter().take(limit) {
-        let version = version(line, 1)?;
-        if is_withheld(line) || !budget.take(row, version.value.as_ref().map_or(0, Vec::len)) {
-            break;
-        }
-        newest.push(version);
-    }
-    Ok(Versions { more: lines.len() > newest.len(), newest })
-}
-
-/// Decodes the result of [`scan_statement`]. If the first line is not a header, the partition is missing, and the
-/// answer is empty.
-fn range_answer(scan: &Scan<'_>, lines: &[SqlRow]) -> Result<Answer, StoreError> {
-    let Some((first, row_lines)) = lines.split_first() else { return Ok(Answer::default()) };
-    let is_header = first.get::<_, &[u8]>(0).len() == PREFIX_BYTES;
-    if !is_header {
-        return Ok(Answer::default());
-    }
-    let header = header_in(first, 2)?;
-    let page = without_prefix(scan.page(row_lines)?, PREFIX_BYTES);
-    Ok(Answer { header: Some(header), page })
-}
-
-/// The versions to write, as the parallel arrays that [`PUT`] takes.
-#[derive(Default)]
-struct Puts<'a> {
-    keys: Vec<Vec<u8>>,
-    versions: Vec<i64>,
-    values: Vec<Option<&'a [u8]>>,
-}
-
-/// The ranges of versions to remove, as the parallel arrays that [`REMOVE`] takes.
-#[derive(Default)]
-struct Removals {
-    keys: Vec<Vec<u8>>,
-    oldest: Vec<i64>,
-    newest: Vec<i64>,
-    /// Whether the removal has [`Reach::Hidden`], and so depends on the stored version `newest`.
-    is_hidden: Vec<bool>,
-}
-
-/// A group of [`Step`]s (atomic changes of one partition) that one [`PUT`] and one [`REMOVE`] statement apply together.
-/// It has at most one step for each partition, because a statement does not see its own changes to a header.
-#[derive(Default)]
-struct Round<'a> {
-    /// The key of the header of each step's partition.
-    heads: Vec<Vec<u8>>,
-    /// For each step, in encoded form: its timeline, its positions in the feed, and the write pointer below which
-    /// snapshots may lose versions.
-    terms: Vec<Vec<u8>>,
-    puts: Puts<'a>,
-    removals: Removals,
-}
-
-impl<'a> Round<'a> {
-    /// Splits steps, in order, into rounds that can each be applied together. A new round starts at each step whose
-    /// partition is already in the current round.
-    fn all(steps: &[Step<'a>]) -> Vec<Round<'a>> {
-        let mut rounds: Vec<Round<'a>> = Vec::new();
-        let mut partitions_in_round = HashSet::new();
-        for step in steps {
-            let is_repeated = !partitions_in_round.insert(step.partition);
-            if is_repeated || rounds.is_empty() {
-                partitions_in_round.retain(|partition| *partition == step.partition);
-                rounds.push(Round::default());
-            }
-            rounds.last_mut().expect("pushed for the first step").add(step);
-        }
-        rounds
-    }
-
-    fn add(&mut self, step: &Step<'a>) {
-        self.heads.push(key(step.partition, &[]));
-        self.terms.push(step.terms());
-        // One SQL statement may write each version only once. If the step puts a version several times, the map keeps
-        // the last value.
-        let mut puts = BTreeMap::new();
-        for put in &step.puts {
-            puts.insert((put.row, put.version), put.value);
-        }
-        for ((row, version), value) in puts {
-            self.puts.keys.push(key(step.partition, row));
-            self.puts.versions.push(number(version));
-            self.puts.values.push(value);
-        }
-        // A step's removals must act in order, but one SQL statement does not see its own deletions. That matters only
-        // if a `Reach::Only` removal deletes the version that a later `Reach::Hidden` removal looks for. The later
-        // removal would find nothing, so it is left out here.
-        let mut removed = HashSet::new();
-        for removal in &step.removals {
-            let reach = removal.reach;
-            let newest = number(removal.version) - i64::from(reach == Reach::Below);
-            if reach == Reach::Only {
-                removed.insert((removal.row, newest));
-            }
-            if reach != Reach::Hidden || !removed.contains(&(removal.row, newest)) {
-                self.removals.keys.push(key(step.partition, removal.row));
-                self.removals.oldest.push(if reach == Reach::Only { newest } else { 0 });
-                self.removals.newest.push(newest);
-                self.removals.is_hidden.push(reach == Reach::Hidden);
-            }
+/// They are used in a `DO` block, because only there can a statement be planned after the column `key` was renamed.
+pub(super) fn first_lines(layout: Layout, manifest: Option<&[u8]>, partitions: &[Partition], header: Header) -> String {
+    let line = |key: &[u8], value: &[u8]| format!("({}, 0, {})", literal(key), literal(value));
+    let mut all = Vec::from_iter(partitions.iter().map(|&partition| line(&head(layout, partition), &header.encode())));
+    if let Some(manifest) = manifest {
+        match layout {
+            Layout::One => all.push(line(OLD_MANIFEST_KEY, manifest)),
+            Layout::Two => all.extend([line(OLD_MANIFEST_KEY, LATER_FORMAT), line(MANIFEST_KEY, manifest)]),
         }
     }
+    all.join(", ")
 }
 
-/// The single rows and headers that a read looks up, as the parallel arrays that [`ROWS`] takes.
-#[derive(Default)]
-struct Lookups {
-    keys: Vec<Vec<u8>>,
-    at_most: Vec<i64>,
-    line_limits: Vec<i64>,
+/// The PL/pgSQL that gives the table the fill factor of layout 2. Only the table's owner may do that. The setting only
+/// makes overwrites faster, so another role goes on without it.
+fn leave_room_in_pages() -> String {
+    format!("IF EXISTS ({IS_OWNER}) THEN ALTER TABLE seriatim_versions SET ({FILL}); END IF")
 }
 
-impl Lookups {
-    /// Adds a lookup, and returns the number that its result lines will have. Numbers start at 1.
-    fn add(&mut self, key: Vec<u8>, at_most: WritePointer, line_limit: i64) -> usize {
-        self.keys.push(key);
-        self.at_most.push(number(at_most));
-        self.line_limits.push(line_limit);
-        self.keys.len()
+fn upgrading(action: &'static str) -> StoreError {
+    StoreError::Refused { action, source: StoreIsUpgrading.into() }
+}
+
+fn is_upgrading(error: &StoreError) -> bool {
+    error.cause_as::<StoreIsUpgrading>().is_some()
+}
+
+/// What the table of a logged database holds.
+struct Content {
+    manifest: Vec<u8>,
+    stage: UpgradeStage,
+}
+
+impl Content {
+    /// Decodes the result of [`HEADERS`] for [`STATE_KEYS`]. Returns `None` if the table has no manifest.
+    fn of(lines: &[SqlRow]) -> Option<Content> {
+        let value_of = |key: &[u8]| {
+            let line = lines.iter().find(|line| line.get::<_, &[u8]>(0) == key)?;
+            Some(line.try_get::<_, Vec<u8>>(1).unwrap_or_default())
+        };
+        let Some(manifest) = value_of(MANIFEST_KEY) else {
+            return Some(Content { manifest: value_of(OLD_MANIFEST_KEY)?, stage: UpgradeStage::NotBegun });
+        };
+        let stage = if value_of(UPGRADING_KEY).is_some() { UpgradeStage::Fenced } else { UpgradeStage::Done };
+        Some(Content { manifest, stage })
     }
-}
 
-/// A [`Query::Range`] whose bounds are keys of the table, which start with the partition's number.
-struct RangeRead {
-    start: Vec<u8>,
-    end: Vec<u8>,
-    at_most: WritePointer,
-    limits: PageLimits,
-    share: Option<usize>,
-}
-
-impl RangeRead {
-    fn scan(&self) -> Scan<'_> {
-        Scan::new(&self.start, &self.end, self.at_most, self.limits, Budget::of_share(self.share))
+    /// The layout in which the store is in service, or `None` during its upgrade.
+    fn layout(&self) -> Option<Layout> {
+        match self.stage {
+            UpgradeStage::NotBegun => Some(Layout::One),
+            UpgradeStage::Fenced => None,
+            UpgradeStage::Done => Some(Layout::Two),
+        }
     }
-}
-
-/// The bytes that one atomic change of a partition counts towards the size of a request.
-fn size(step: &Step<'_>) -> usize {
-    let puts = step.puts.iter().map(|put| put.row.len() + put.value.map_or(0, <[u8]>::len));
-    puts.chain(step.removals.iter().map(|removal| removal.row.len())).map(|len| len + CHANGE_OVERHEAD_BYTES).sum()
 }
 
 impl PostgresStore {
-    /// Applies steps, each an atomic change of one partition, in one transaction and one round trip. Returns the header
-    /// of each step's partition after that step.
-    fn apply_at_once(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
-        let all_heads = heads(steps.iter().map(|step| step.partition));
-        let rounds = Round::all(steps);
-        let mut statements: Vec<(&str, Vec<_>)> = vec![(LOCK, vec![(&all_heads as _, Type::BYTEA_ARRAY)])];
-        // For each round, the index of the statement that reads the headers after that round.
-        let mut headers_at = Vec::new();
-        for Round { heads, terms, puts, removals } in &rounds {
-            let steps: &Parameters<'_> = &[(heads, Type::BYTEA_ARRAY), (terms, Type::BYTEA_ARRAY)];
-            let puts: &Parameters<'_> = &[
-                (&puts.keys, Type::BYTEA_ARRAY),
-                (&puts.versions, Type::INT8_ARRAY),
-                (&puts.values, Type::BYTEA_ARRAY),
-            ];
-            statements.push((PUT, [steps, puts].concat()));
-            if !removals.keys.is_empty() {
-                let removals: &Parameters<'_> = &[
-                    (&removals.keys, Type::BYTEA_ARRAY),
-                    (&removals.oldest, Type::INT8_ARRAY),
-                    (&removals.newest, Type::INT8_ARRAY),
-                    (&removals.is_hidden, Type::BOOL_ARRAY),
-                ];
-                statements.push((REMOVE, [steps, removals].concat()));
-            }
-            headers_at.push(statements.len());
-            statements.push((HEADERS, steps[..1].to_vec()));
-        }
-        let statements: Vec<_> = statements.iter().map(|(text, with)| (*text, &with[..])).collect();
-        let results =
-            self.ask_logged(APPLY, Request::Remove, |session| session.query_all(Request::Remove, &statements))?;
-        let Some(results) = results else { return Ok(vec![None; steps.len()]) };
-        let after = rounds.iter().zip(headers_at).map(|(round, at)| headers(&round.heads, &results[at]));
-        Ok(after.collect::<Result<Vec<_>, _>>()?.concat())
-    }
-
     /// Runs `ask` on a pooled connection, with the planner settings for a logged database. Returns `None` if the table
     /// is missing or belongs to a direct database, in which case the store has no partitions.
     fn ask_logged<T>(
@@ -438,17 +157,67 @@ impl PostgresStore {
             answer => answer.map(Some),
         }
     }
+
+    /// Notes the store's layout. `None` makes the next call look the layout up.
+    pub(super) fn remember(&self, layout: Option<Layout>) {
+        self.known_layout.store(layout.map_or(0, |layout| layout as u8), Ordering::Relaxed);
+    }
+
+    fn remembered(&self) -> Option<Layout> {
+        let known = self.known_layout.load(Ordering::Relaxed);
+        [Layout::One, Layout::Two].into_iter().find(|layout| *layout as u8 == known)
+    }
+
+    /// Asks the server what the table holds, and remembers its layout. Returns `None` unless the store is logged.
+    fn content(&self, action: &'static str) -> Result<Option<Content>, StoreError> {
+        let content = self.connections.ask(action, Request::Read, |session| {
+            if session.query(Request::Read, IS_LOGGED, &[], None)?.is_empty() {
+                return Ok(None);
+            }
+            session.avoid_table_scans()?;
+            let keys = STATE_KEYS.to_vec();
+            Ok(Content::of(&session.query(Request::Read, HEADERS, &[(&keys, Type::BYTEA_ARRAY)], None)?))
+        })?;
+        self.remember(content.as_ref().and_then(Content::layout));
+        Ok(content)
+    }
+
+    /// Like [`Partitions::layout`], for a call whose errors name `action`.
+    fn layout_for(&self, action: &'static str) -> Result<Option<Layout>, StoreError> {
+        if let Some(layout) = self.remembered() {
+            return Ok(Some(layout));
+        }
+        self.content(action)?.map(|content| content.layout().ok_or_else(|| upgrading(action))).transpose()
+    }
+
+    /// Makes a call in the store's layout, and makes it again if the remembered layout turns out to be outdated.
+    /// `lacks_partition` tells whether an answer shows a missing partition. Returns `None` if the store is not logged.
+    fn in_service<T>(
+        &self,
+        action: &'static str,
+        call: impl Fn(Side<'_>) -> Result<T, StoreError>,
+        lacks_partition: impl Fn(&T) -> bool,
+    ) -> Result<Option<T>, StoreError> {
+        let call_in = |layout| call(Side { store: self, layout, is_old: false });
+        let Some(layout) = self.layout_for(action)? else { return Ok(None) };
+        let answer = call_in(layout);
+        let may_be_outdated = answer.as_ref().map_or_else(is_upgrading, lacks_partition);
+        if !may_be_outdated {
+            return answer.map(Some);
+        }
+        self.remember(None);
+        match self.layout_for(action) {
+            Ok(Some(current)) if current != layout => call_in(current).map(Some),
+            Err(error) if is_upgrading(&error) => Err(error),
+            // The call may have changed other partitions, so a failure of the lookup must not replace its answer.
+            _ => answer.map(Some),
+        }
+    }
 }
 
 impl Partitions for PostgresStore {
     fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        self.connections.ask(READ, Request::Read, |session| {
-            if session.query(Request::Read, IS_LOGGED, &[], None)?.is_empty() {
-                return Ok(None);
-            }
-            let lines = session.query(Request::Read, HEADERS, &[(&vec![&b""[..]], Type::BYTEA_ARRAY)], None)?;
-            Ok(lines.first().map(|line| line.try_get(1)).transpose()?)
-        })
+        Ok(self.content(READ)?.map(|content| content.manifest))
     }
 
     fn check_creation(&self) -> Result<String, StoreError> {
@@ -469,12 +238,19 @@ impl Partitions for PostgresStore {
         })
     }
 
-    fn create(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<Vec<u8>, StoreError> {
+    fn create(
+        &self,
+        layout: Layout,
+        manifest: &[u8],
+        partitions: &[Partition],
+        header: Header,
+    ) -> Result<Vec<u8>, StoreError> {
         self.create_table(CREATE)?;
         // The creation takes the table's exclusive lock, which would stall a database that is in use. So first look
         // without the lock, and skip the creation if the table has any row.
         let any_row = |session: &mut Session| session.query(Request::Read, ANY_ROW, &[], None);
         if self.connections.ask(CREATE, Request::Read, any_row)?.is_empty() {
+            let leave_room = if layout == Layout::Two { leave_room_in_pages() } else { "NULL".into() };
             let make = format!(
                 "DO $$ BEGIN
                     LOCK TABLE seriatim_versions;
@@ -483,9 +259,10 @@ impl Partitions for PostgresStore {
                         ALTER TABLE seriatim_versions RENAME key TO logged_key;
                         ALTER TABLE seriatim_versions SET ({VACUUM});
                     END IF;
+                    {leave_room};
                     INSERT INTO seriatim_versions (logged_key, version, value) VALUES {} ON CONFLICT DO NOTHING;
                 END $$",
-                first_lines(Some(manifest), partitions, header)
+                first_lines(layout, Some(manifest), partitions, header)
             );
             self.check_creation()?;
             self.connections
@@ -496,116 +273,36 @@ impl Partitions for PostgresStore {
         Ok(stored)
     }
 
+    fn layout(&self) -> Result<Option<Layout>, StoreError> {
+        self.layout_for(READ)
+    }
+
     fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
-        let heads = heads([partition]);
-        let header = header.encode();
-        let statements: [(&str, &Parameters<'_>); 3] = [
-            (UNSYNCED, &[]),
-            (ADD_HEADER, &[(&heads[0], Type::BYTEA), (&header, Type::BYTEA)]),
-            (HEADERS, &[(&heads, Type::BYTEA_ARRAY)]),
-        ];
-        let results =
-            self.ask_logged(ADD, Request::Remove, |session| session.query_all(Request::Remove, &statements))?;
-        let Some(results) = results else { return Ok(None) };
-        Ok(headers(&heads, &results[2])?[0])
+        // Adding a header is the only write that would succeed in a layout that the store does not have.
+        self.remember(None);
+        Ok(self.in_service(ADD, |side| side.add(partition, header), Option::is_none)?.flatten())
     }
 
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
-        // Each range gets a statement of its own. One further statement looks up all single rows, and the headers of
-        // their partitions.
-        let mut ranges = Vec::new();
-        let mut lookups = Lookups::default();
-        // The number of the lookup for each partition's header, and for each read's row. A read without a row keeps the
-        // number 0, which has no result lines.
-        let mut header_numbers = HashMap::new();
-        let mut row_numbers = vec![0; reads.len()];
-        for (Read { partition, query }, row_number) in reads.iter().zip(&mut row_numbers) {
-            if let Query::Range { start, end, at_most, limits, share } = query {
-                // The key of the empty row holds the partition's header, so a scan from the very start begins just
-                // after that key.
-                let start = key(*partition, if start.is_empty() { &[0] } else { start });
-                let end = key(*partition, end);
-                ranges.push(RangeRead { start, end, at_most: *at_most, limits: *limits, share: *share });
-                continue;
-            }
-            header_numbers.entry(*partition).or_insert_with(|| lookups.add(key(*partition, &[]), WritePointer(0), 1));
-            if let Query::Row { row, at_most, limit } = query
-                && !row.is_empty()
-            {
-                let line_limit = one_more((*limit).clamp(1, VERSIONS_MAX));
-                *row_number = lookups.add(key(*partition, row), *at_most, line_limit);
-            }
-        }
+        let lacks_partition = |answers: &Vec<Answer>| answers.iter().any(|answer| answer.header.is_none());
+        let answers = self.in_service(READ, |side| side.read(reads), lacks_partition)?;
+        Ok(answers.unwrap_or_else(|| vec![Answer::default(); reads.len()]))
+    }
 
-        let scans: Vec<_> = ranges.iter().map(RangeRead::scan).collect();
-        let scan_parameters: Vec<_> = scans.iter().map(Scan::parameters).collect();
-        let page_bytes = (&(PAGE_BYTES_MAX as i32) as _, Type::INT4);
-        let Lookups { keys, at_most, line_limits } = &lookups;
-        let lookup_parameters: &Parameters<'_> = &[
-            (keys, Type::BYTEA_ARRAY),
-            (at_most, Type::INT8_ARRAY),
-            (line_limits, Type::INT8_ARRAY),
-            page_bytes.clone(),
-        ];
-        // With one header and one row, the header is the first lookup and the row is the second.
-        let is_single_row = header_numbers.len() == 1 && keys.len() == 2;
-        let lookup_statement: (&str, &Parameters<'_>) = if is_single_row {
-            (ROW, &[(&keys[1], Type::BYTEA), (&at_most[1], Type::INT8), (&line_limits[1], Type::INT8), page_bytes])
-        } else {
-            (ROWS, lookup_parameters)
-        };
-        let mut statements: Vec<_> = scan_parameters.iter().map(|with| (&*self.logged_scan, &with[..])).collect();
-        if !header_numbers.is_empty() {
-            statements.push(lookup_statement);
-        }
-
-        let ask = |session: &mut Session| {
-            let mut results = session.read_partitions(&statements)?;
-            // If the newest value of some row was too large for its share of a page, repeat the lookups with the
-            // statement that always returns that value.
-            if let Some(lines) = results.get_mut(scans.len())
-                && by_row(lines).any(|lines| is_withheld(&lines[0]))
-            {
-                *lines = session.query(Request::Read, LARGE_ROWS, lookup_parameters, None)?;
-            }
-            Ok(results)
-        };
-        let Some(results) = self.ask_logged(READ, Request::Read, ask)? else {
-            return Ok(vec![Answer::default(); reads.len()]);
-        };
-
-        let mut lines_by_number = vec![&[][..]; keys.len() + 1];
-        if let Some(lookup_lines) = results.get(scans.len()) {
-            for lines in by_row(lookup_lines) {
-                let lookup_number: i32 = lines[0].get(0);
-                lines_by_number[lookup_number as usize] = lines;
-            }
-        }
-        let mut scanned = scans.iter().zip(&results);
-        let answer = |(read, row_number): (&Read, usize)| {
-            if matches!(read.query, Query::Range { .. }) {
-                let (scan, lines) = scanned.next().expect("each range has a result");
-                return range_answer(scan, lines);
-            }
-            let header_lines = lines_by_number[header_numbers[&read.partition]];
-            let Some(header) = header_lines.first() else { return Ok(Answer::default()) };
-            let mut answer = Answer { header: Some(header_in(header, 2)?), ..Answer::default() };
-            if let Query::Row { row, limit, .. } = &read.query {
-                let versions = versions_within(row, lines_by_number[row_number], (*limit).clamp(1, VERSIONS_MAX))?;
-                answer.page = row_page(row, versions);
-            }
-            Ok(answer)
-        };
-        reads.iter().zip(row_numbers).map(answer).collect()
+    fn scan_partitions(&self, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
+        let lacks_partition = |scanned: &Scanned| scanned.headers.contains(&None);
+        let scanned = self.in_service(READ, |side| side.scan_partitions(scan), lacks_partition)?;
+        Ok(scanned.unwrap_or_else(|| Scanned { headers: vec![None; scan.partitions.len()], ..Scanned::default() }))
     }
 
     fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
-        check_steps(steps, Self::ROW_BYTES_MAX)?;
-        // Split the steps (atomic changes of one partition) into requests of about one page, 1 MiB. A request that is
-        // too large to end within its time limit would fail at every attempt, and no later commit would ever be
-        // applied.
-        let requests = chunks(steps, usize::MAX, |budget, step| budget.take(&[], size(step)));
-        Ok(requests.map(|steps| self.apply_at_once(steps)).collect::<Result<Vec<_>, _>>()?.concat())
+        // Layout 1 refuses overwrites without asking the server, so it would not notice that the store was upgraded.
+        if self.remembered() == Some(Layout::One) && steps.iter().any(|step| !step.overwrites.is_empty()) {
+            self.remember(None);
+        }
+        let lacks_partition = |headers: &Vec<Option<Header>>| headers.contains(&None);
+        let headers = self.in_service(APPLY, |side| side.apply(steps), lacks_partition)?;
+        Ok(headers.unwrap_or_else(|| vec![None; steps.len()]))
     }
 
     fn follow_login(&self, source: AddressSource) {
@@ -614,6 +311,7 @@ impl Partitions for PostgresStore {
 
     fn reconnect(&self) {
         self.connections.clear();
+        self.remember(None);
     }
 
     fn is_remote(&self) -> bool {
@@ -621,31 +319,15 @@ impl Partitions for PostgresStore {
     }
 
     fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError> {
-        let heads = heads([partition]);
-        let old = old.encode();
-        let new = new.encode();
-        let statements: [(&str, &Parameters<'_>); 3] = [
-            (UNSYNCED, &[]),
-            (SWAP, &[(&heads[0], Type::BYTEA), (&old, Type::BYTEA), (&new, Type::BYTEA)]),
-            (HEADERS, &[(&heads, Type::BYTEA_ARRAY)]),
-        ];
-        // The pool never repeats a `Request::Put` that may have taken effect. So one call changes at most one primary,
-        // even during a failover.
-        let results = self.ask_logged(REPLACE, Request::Put(Instant::now()), |session| {
-            session.query_all(Request::Remove, &statements)
-        })?;
-        let Some(results) = results else { return Ok(None) };
-        Ok(headers(&heads, &results[2])?[0])
+        Ok(self.in_service(REPLACE, |side| side.replace_header(partition, old, new), Option::is_none)?.flatten())
     }
 
     fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Wait<'_>) -> Result<Confirmation, StoreError> {
-        let heads = heads(partitions.iter().copied());
-        let read: (&str, &Parameters<'_>) = (HEADERS, &[(&heads, Type::BYTEA_ARRAY)]);
-        let confirmed =
-            self.ask_logged(CONFIRM, Request::Remove, |session| confirm::run(session, read, replicas, wait))?;
-        let (lines, counts) = confirmed.unwrap_or_default();
-        self.why_unconfirmed.store(counts.why.map(Into::into));
-        Ok(Confirmation { headers: headers(&heads, &lines)?, replicas: counts.replicas, confirmed: counts.confirmed })
+        let lacks_partition = |confirmation: &Confirmation| confirmation.headers.contains(&None);
+        let confirmation =
+            self.in_service(CONFIRM, |side| side.confirm(partitions, replicas, wait), lacks_partition)?;
+        let missing = || Confirmation { headers: vec![None; partitions.len()], replicas: 0, confirmed: 0 };
+        Ok(confirmation.unwrap_or_else(missing))
     }
 
     fn why_unconfirmed(&self) -> Option<String> {
@@ -653,6 +335,10 @@ impl Partitions for PostgresStore {
     }
 
     fn convertible(&self) -> Option<&dyn Convertible> {
+        Some(self)
+    }
+
+    fn upgradable(&self) -> Option<&dyn Upgradable> {
         Some(self)
     }
 }

@@ -52,7 +52,8 @@ const PLACE: &str = "SELECT concat(current_database(), '/', coalesce(coalesce(
         (SELECT relnamespace FROM pg_class WHERE oid = to_regclass('seriatim_versions')),
         (SELECT oid FROM pg_namespace WHERE nspname = current_schema()))::regnamespace::text, quote_ident($1))),
     has_any_column_privilege(to_regclass('seriatim_versions')::oid, 'SELECT') IS FALSE, current_schema() IS NULL";
-const IS_OWNER: &str =
+/// Returns a line if the role owns the table, or has the rights of its owner.
+pub(super) const IS_OWNER: &str =
     "SELECT FROM pg_class WHERE oid = to_regclass('seriatim_versions') AND pg_has_role(relowner, 'USAGE')";
 
 /// The parameters of an SQL statement, each with its type.
@@ -99,7 +100,7 @@ pub(super) struct Session {
     pub expires: Option<Instant>,
     /// True from sending a request until the server has ended its transaction.
     in_flight: bool,
-    /// Whether [`Session::avoid_table_scans`] has already made its settings on this connection.
+    /// Whether [`Session::avoid_table_scans`] has been called for this connection.
     avoids_table_scans: bool,
     /// The time at which [`Session::read_partitions`] last checked that the server is still a usable primary.
     checked: Option<Instant>,
@@ -212,21 +213,20 @@ impl Session {
         table::refusal(need, first(&who)?, first(&rights)?)
     }
 
-    /// Sets the planner up so that prepared statements use the table's index, even if the table is tiny when they are
-    /// planned. It does nothing behind a connection pooler, where no statement is prepared.
+    /// Sets the planner up so that statements use the table's index, even if the table is tiny when they are planned,
+    /// or has never been analysed. Behind a connection pooler, each later transaction makes the settings itself.
     ///
-    /// Disabling the other kinds of scans adds a large penalty to a plan's cost, which must not start the JIT compiler,
-    /// so JIT is turned off too. Generic plans are forced, so that no execution is planned again for its own
-    /// parameters. Memoization, which caches the results of index lookups, is turned off if the server has it.
+    /// Memoization, which caches the results of index lookups, is also turned off for a session whose server has it.
     pub fn avoid_table_scans(&mut self) -> Result<(), Failure> {
         if self.prepared.is_some() && !self.avoids_table_scans {
-            let settings = "SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off;
-                SET plan_cache_mode = force_generic_plan;
-                SELECT set_config('enable_memoize', 'off', false) \
-                    WHERE current_setting('enable_memoize', true) IS NOT NULL";
-            self.driver.run(self.client.batch_execute(settings))??;
-            self.avoids_table_scans = true;
+            let settings = format!(
+                "SELECT set_config('enable_memoize', 'off', false) \
+                    WHERE current_setting('enable_memoize', true) IS NOT NULL{}",
+                planner_settings("SESSION")
+            );
+            self.driver.run(self.client.batch_execute(&settings))??;
         }
+        self.avoids_table_scans = true;
         Ok(())
     }
 
@@ -405,7 +405,11 @@ impl Session {
     /// The SQL that starts a transaction. Behind a connection pooler it includes the settings, because settings of the
     /// session would not follow the client to another backend.
     fn begin(&self, access: Access) -> String {
-        if self.prepared.is_some() { BEGIN.into() } else { format!("{BEGIN}{}", self.settings("LOCAL", access)) }
+        if self.prepared.is_some() {
+            return BEGIN.into();
+        }
+        let planner = if self.avoids_table_scans { planner_settings("LOCAL") } else { String::new() };
+        format!("{BEGIN}{}{planner}", self.settings("LOCAL", access))
     }
 
     /// The `SET` statements for a transaction or a session, each with a leading `;`. `scope` is `LOCAL` or `SESSION`.
@@ -504,6 +508,22 @@ impl Drop for Session {
             self.socket.set_linger(None).ok();
         }
     }
+}
+
+/// The `SET` statements of [`Session::avoid_table_scans`], each with a leading `;`. `scope` is `LOCAL` or `SESSION`.
+///
+/// Disabling the other kinds of scans adds a large penalty to a plan's cost, which must start neither the JIT compiler
+/// nor parallel workers. Generic plans are forced, so that no execution is planned again for its own parameters, and so
+/// that planning takes no longer for a long list of keys.
+fn planner_settings(scope: &str) -> String {
+    let settings = [
+        "enable_seqscan = off",
+        "enable_bitmapscan = off",
+        "jit = off",
+        "max_parallel_workers_per_gather = 0",
+        "plan_cache_mode = force_generic_plan",
+    ];
+    settings.map(|setting| format!("; SET {scope} {setting}")).concat()
 }
 
 /// Runs a statement: as the `prepared` statement if there is one, and otherwise as an unnamed statement from `text`.

@@ -14,6 +14,10 @@ const COLUMNS: &str = "(key bytea NOT NULL, version bigint NOT NULL, value bytea
 pub(super) const VACUUM: &str =
     "autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 5000, autovacuum_vacuum_cost_limit = 2000";
 
+/// The table's fill factor in layout 2. An update leaves the index alone only if the line's page has room for the new
+/// line, so inserts leave a part of each page free.
+pub(super) const FILL: &str = "fillfactor = 80";
+
 /// Selects the facts for a message about a missing right. The columns are: the quoted role, the quoted database, the
 /// search path, the schema that has the table or would get it, and the role without quotes.
 pub(super) const WHO: &str =
