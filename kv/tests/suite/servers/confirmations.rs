@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use seriatim_kit::{Link, Proxy, Redis, Unit, Way, wait_until};
 use seriatim_kv::Durability::{Process, Sync};
-use seriatim_kv::store::partitions::Partitions;
+use seriatim_kv::store::partitions::{Layout, Partitions};
 use seriatim_kv::{Durability, RedisStore};
 
 use super::partitions::{BRIEFLY, PATIENTLY, counts, replicated_redis};
@@ -109,7 +109,7 @@ fn redis_that_hides_its_replicas_is_served_if_volatile() {
     let [strict, lenient] = [Sync, Process].map(|durability| disguised.store(durability));
     assert_eq!([strict.risk(), lenient.risk()], [None, None]);
     disguised.replace(Some(["master_replid", "hidden_field_"]));
-    assert_refused(strict.create(b"manifest", &[0], header(0)), "--accept-volatile");
+    assert_refused(strict.create(Layout::Two, b"manifest", &[0], header(0)), "--accept-volatile");
     assert_eq!(strict.manifest().unwrap(), None);
     assert_eq!(counts(create(&lenient), 0, PATIENTLY), (0, 0));
     assert!(lenient.risk().unwrap().contains("does not list its replicas"));

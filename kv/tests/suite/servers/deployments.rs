@@ -10,7 +10,7 @@ use seriatim_kit::{
 };
 use seriatim_kv::Durability::{Process, Sync};
 use seriatim_kv::core::WritePointer;
-use seriatim_kv::store::partitions::{Partitions, Query, Reach, Read};
+use seriatim_kv::store::partitions::{Layout, Partitions, Query, Reach, Read};
 use seriatim_kv::{RedisStore, Store, StoreError};
 
 use super::{assert_refused, connect, put, read};
@@ -224,7 +224,7 @@ fn partitions_spread_over_all_primaries(cluster: &RedisGroup) {
         store.check_creation().unwrap(),
         with_prefix(&cluster.address_of(4), "seriatim:").check_creation().unwrap()
     );
-    store.create(b"manifest", &Vec::from_iter(0..16), header(0)).unwrap();
+    store.create(Layout::One, b"manifest", &Vec::from_iter(0..16), header(0)).unwrap();
     for node in 0..3 {
         assert!((5..=6).contains(&cluster.slots_on(node, "seriatim:*:newest").unwrap().len()));
         assert_eq!(cluster.ask(node, "KEYS rows").unwrap(), "");
@@ -242,10 +242,10 @@ fn creation_goes_on_after_any_step(cluster: &RedisGroup) {
     for node in 0..3 {
         let (store, all) = (with_prefix(&cluster.address(), &format!("cut{node}")), Vec::from_iter(0..8));
         cluster.ask(node, "ACL SETUSER default -zadd").unwrap();
-        store.create(b"first", &all, header(1)).unwrap_err();
+        store.create(Layout::One, b"first", &all, header(1)).unwrap_err();
         cluster.ask(node, "ACL SETUSER default +zadd").unwrap();
         assert_eq!(store.manifest().unwrap(), None);
-        assert_eq!(store.create(b"second", &[9], header(2)).unwrap(), b"first");
+        assert_eq!(store.create(Layout::One, b"second", &[9], header(2)).unwrap(), b"first");
         assert!(all.iter().all(|partition| header_of(&store, *partition) == Some(header(1))));
         assert_eq!(header_of(&store, 9), None);
     }
@@ -257,9 +257,12 @@ fn creation_goes_on_after_any_step(cluster: &RedisGroup) {
         }
     };
     delete("cut0*:3:*");
-    assert_eq!((store.create(b"first", &[3], header(1)).unwrap(), header_of(&store, 3)), (b"first".to_vec(), None));
+    assert_eq!(
+        (store.create(Layout::One, b"first", &[3], header(1)).unwrap(), header_of(&store, 3)),
+        (b"first".to_vec(), None)
+    );
     delete("cut0{manifest}");
-    assert_refused(store.create(b"third", &[0, 3], header(1)), "has no manifest");
+    assert_refused(store.create(Layout::One, b"third", &[0, 3], header(1)), "has no manifest");
 }
 
 fn migration_is_followed_and_not_confirmed(cluster: &RedisGroup) {

@@ -6,6 +6,7 @@ mod deployments;
 mod partitions;
 mod postgres;
 mod postgres_access;
+mod postgres_layout;
 mod postgres_tls;
 mod reconnects;
 mod redis;

@@ -6,11 +6,11 @@ use std::time::Duration;
 use seriatim_kit::{Redis, Replicated, installed, wait_until};
 use seriatim_kv::Durability::{Process, Sync};
 use seriatim_kv::core::WritePointer;
-use seriatim_kv::store::partitions::{Header, Partitions, Query, Reach, Read, Step};
+use seriatim_kv::store::partitions::{Header, Layout, Partitions, Query, Reach, Read, Step};
 use seriatim_kv::{PostgresStore, RedisStore, Store};
 
 use super::{assert_doubtful, assert_refused, connect};
-use crate::partitions::{self, create, entry, header, header_of, pointers, put, removal, step};
+use crate::partitions::{self, create, create_in, entry, header, header_of, pointers, put, removal, step};
 use crate::support::documented;
 use crate::support::postgres::Server;
 use crate::support::redis::{RedisServer, command};
@@ -129,7 +129,7 @@ fn redis_replica_that_may_not_sync_confirms_nothing() {
     let [strict, lenient] =
         [Sync, Process].map(|durability| RedisStore::connect(&nodes.address(), durability).unwrap());
     if !Redis::has_waitaof() {
-        assert_refused(strict.create(b"manifest", &[0], header(0)), "replica-appendfsync=always");
+        assert_refused(strict.create(Layout::Two, b"manifest", &[0], header(0)), "replica-appendfsync=always");
         assert_eq!(strict.manifest().unwrap(), None);
     }
     assert_eq!(counts(create(&lenient), 0, PATIENTLY), (1, 1));
@@ -183,7 +183,7 @@ fn redis_partition_without_one_of_its_keys_is_missing() {
         assert_eq!((header_of(&store, 0), pointers(&store)), (Some(header(1)), vec![1]));
     }
     server.run("DEL rows");
-    assert!(store.create(b"other", &[0], header(0)).unwrap_err().to_string().contains("has no manifest"));
+    assert!(store.create(Layout::One, b"other", &[0], header(0)).unwrap_err().to_string().contains("has no manifest"));
     assert_eq!(pointers(&store), [1]);
 }
 
@@ -300,10 +300,10 @@ fn wiped_postgres_has_no_partitions() {
     let Some(server) = Server::shared() else { return };
     let role = server.new_role();
     let store = server.store(&role);
-    for wipe in ["TRUNCATE", "DROP TABLE"] {
-        create(&store).apply(&entry(1)).unwrap();
+    for (layout, wipe) in [(Layout::Two, "TRUNCATE"), (Layout::One, "TRUNCATE"), (Layout::Two, "DROP TABLE")] {
+        create_in(&store, layout).apply(&entry(1)).unwrap();
         server.run(&format!("{wipe} {role}.seriatim_versions"));
-        assert_eq!((store.manifest().unwrap(), header_of(&store, 0)), (None, None));
+        assert_eq!((header_of(&store, 0), store.layout().unwrap(), store.manifest().unwrap()), (None, None, None));
         assert_eq!(store.apply(&entry(2)).unwrap(), [None]);
     }
 }
@@ -347,10 +347,16 @@ fn postgres_gets_large_steps_in_requests_of_their_own() {
 /// The server caches a statement's plan after five runs.
 #[test]
 fn plans_from_a_small_table_do_not_scan_it_later() {
+    for layout in [Layout::One, Layout::Two] {
+        use_table_that_grows(layout);
+    }
+}
+
+fn use_table_that_grows(layout: Layout) {
     let Some(server) = Server::shared() else { return };
     let role = server.new_role();
     let store = server.store(&role);
-    create(&store);
+    create_in(&store, layout);
     server.run(&format!("VACUUM ANALYZE {role}.seriatim_versions"));
     let row = [Read { partition: 0, query: Query::Row { row: b"row".into(), at_most: WritePointer::MAX, limit: 4 } }];
     let use_row = |csn| {
@@ -374,9 +380,12 @@ fn plans_from_a_small_table_do_not_scan_it_later() {
 fn partitions_work_behind_a_pooler() {
     let Some(server) = Server::shared() else { return };
     for case in [partitions::random_steps_match_the_model, partitions::concurrent_appliers_keep_reads_atomic] {
-        let role = server.new_role();
-        let Some(pooler) = server.pooler(&role) else { return };
-        case(pooler.store(&role));
+        for layout in [Layout::One, Layout::Two] {
+            let role = server.new_role();
+            let Some(pooler) = server.pooler(&role) else { return };
+            partitions::LAYOUT.set(layout);
+            case(pooler.store(&role));
+        }
     }
 }
 

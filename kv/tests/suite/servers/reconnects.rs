@@ -10,7 +10,7 @@ use std::{fs, thread};
 
 use seriatim_kit::{Certificates, Fault, GroupPlan, Link, Port, Proxy, Redis, RedisGroup, Unit, installed, wait_until};
 use seriatim_kv::Durability::Process;
-use seriatim_kv::store::partitions::{Partitions, Query, Read};
+use seriatim_kv::store::partitions::{Layout, Partitions, Query, Read};
 use seriatim_kv::{Db, PostgresStore, RedisStore, Store, StoreError};
 
 use crate::partitions::header;
@@ -87,7 +87,7 @@ fn behind_balancers(cluster: &RedisGroup) -> [Balancer; 2] {
 }
 
 fn filled<S: Store>(store: S) -> S {
-    store.partitions().unwrap().create(b"manifest", &Vec::from_iter(0..PARTITIONS), header(1)).unwrap();
+    store.partitions().unwrap().create(Layout::Two, b"manifest", &Vec::from_iter(0..PARTITIONS), header(1)).unwrap();
     store
 }
 

@@ -1,0 +1,142 @@
+//! The second layout in PostgreSQL: its costs, its flags, and what an upgrade does to programs that are running.
+
+use seriatim_kit::wait_until;
+use seriatim_kv::core::WritePointer;
+use seriatim_kv::store::partitions::{
+    Header, Layout, Partition, Partitions, Put, Query, Read, Step, StoreScan, Upgradable,
+};
+use seriatim_kv::{PageLimits, PostgresStore, StoreError};
+
+use super::assert_refused;
+use crate::partitions::{create_in, entry, header, header_of, pointers, put, step};
+use crate::support::postgres::Server;
+
+const PARTITIONS: [Partition; 3] = [0, 1, Partition::MAX];
+
+/// The step that takes partition 0 to the position `csn`, and only overwrites.
+fn overwrite<'a>(csn: u64, overwrites: &[Put<'a>]) -> [Step<'a>; 1] {
+    [Step { overwrites: overwrites.into(), ..step(csn - 1, csn, &[], &[]) }]
+}
+
+fn read_of(row: &[u8], at_most: u64) -> Read {
+    Read { partition: 0, query: Query::Row { row: row.into(), at_most: WritePointer(at_most), limit: 4 } }
+}
+
+fn scan_up_to(at_most: u64) -> StoreScan<'static> {
+    let limits = PageLimits { rows: 50, versions: 4 };
+    let at_most = WritePointer(at_most);
+    StoreScan { partitions: &PARTITIONS, start: b"", end: &[0xff], at_most, limits, bytes: 1 << 20 }
+}
+
+/// Upgrades a store whose partition 0 has applied the first entry, and leaves the other partitions out.
+fn finish_upgrade(store: &PostgresStore) {
+    let new = store.side(Layout::Two);
+    new.add(0, header(0)).unwrap();
+    new.apply(&entry(1)).unwrap();
+    store.drop_old(0).unwrap();
+    store.finish().unwrap();
+}
+
+#[test]
+fn newest_versions_are_read_with_one_statement() {
+    let Some(server) = Server::start() else { return };
+    server.set("log_statement", "all");
+    let store = server.store("tester");
+    let partitions = create_in(&store, Layout::Two);
+    let rows = Vec::from_iter((0..128_u8).map(|number| [number]));
+    for csn in 1..=2 {
+        let puts = Vec::from_iter(rows.iter().map(|row| put(row, csn, Some(b"value"))));
+        partitions.apply(&[step(csn - 1, csn, &puts, &[])]).unwrap();
+    }
+    // A version that is too new takes a second statement, which serves all rows of the call.
+    for (at_most, statements) in [(2, 1), (1, 2)] {
+        let before = server.log().len();
+        let answers = partitions.read(&Vec::from_iter(rows.iter().map(|row| read_of(row, at_most)))).unwrap();
+        let page = partitions.scan_partitions(&scan_up_to(at_most)).unwrap().page;
+        assert_eq!(server.log()[before..].matches(" LOG: ").count(), 2 * statements);
+        let found = answers.iter().flat_map(|answer| &answer.page.rows).chain(&page.rows);
+        assert_eq!(Vec::from_iter(found.map(|found| found.versions.newest[0].pointer.0)), [at_most; 128 + 50]);
+    }
+}
+
+#[test]
+fn overwrite_spares_the_index_and_delete_leaves_no_line() {
+    let Some(server) = Server::shared() else { return };
+    let role = server.new_role();
+    let store = server.store(&role);
+    let partitions = create_in(&store, Layout::Two);
+    let count_lines = || server.run(&format!("SELECT count(*) FROM {role}.seriatim_versions"));
+    let lines_when_empty = count_lines();
+    let rows = Vec::from_iter((0..1_000_u16).map(u16::to_be_bytes));
+    let value = [7; 100];
+    partitions.apply(&overwrite(1, &Vec::from_iter(rows.iter().map(|row| put(row, 1, Some(&value)))))).unwrap();
+    let every_tenth = Vec::from_iter(rows.iter().step_by(10).map(|row| put(row, 2, Some(&value))));
+    partitions.apply(&overwrite(2, &every_tenth)).unwrap();
+    partitions.apply(&[step(2, 3, &[put(&rows[0], 3, None)], &[])]).unwrap();
+    partitions.apply(&overwrite(4, &Vec::from_iter(rows.iter().map(|row| put(row, 4, None))))).unwrap();
+    assert_eq!(count_lines(), lines_when_empty);
+    // A backend reports its counts when it ends.
+    drop(store);
+    let count = |columns| server.run(&format!("SELECT {columns} FROM pg_stat_user_tables WHERE schemaname = '{role}'"));
+    wait_until("the counts are reported", || count("n_tup_del") == "1001");
+    assert_eq!(count("n_tup_upd - n_tup_hot_upd"), "0");
+}
+
+#[test]
+fn version_with_an_unknown_flag_is_corrupt() {
+    let Some(server) = Server::shared() else { return };
+    let role = server.new_role();
+    let store = server.store(&role);
+    let partitions = create_in(&store, Layout::Two);
+    partitions.apply(&[entry(1), entry(2)].concat()).unwrap();
+    for (key, at_most) in [(r"'o\000\000nrow'", 1), ("'nrow'", 2)] {
+        let table = format!("{role}.seriatim_versions");
+        server.run(&format!("UPDATE {table} SET value = set_byte(value, 0, 1) WHERE logged_key = {key}"));
+        let read = partitions.read(&[read_of(b"row", at_most)]).unwrap_err();
+        let scan = partitions.scan_partitions(&scan_up_to(at_most)).unwrap_err();
+        assert!(matches!((&read, &scan), (StoreError::Corrupt { .. }, StoreError::Corrupt { .. })), "{read}, {scan}");
+    }
+}
+
+#[test]
+fn running_store_follows_an_upgrade_by_another_role() {
+    let Some(server) = Server::shared() else { return };
+    let (owner, user) = (server.new_role(), server.new_role());
+    let running = [(); 3].map(|()| server.store(&owner));
+    create_in(&running[0], Layout::One).apply(&entry(1)).unwrap();
+    assert!(running.iter().all(|store| store.layout().unwrap() == Some(Layout::One)));
+    server.run(&format!(
+        "GRANT USAGE ON SCHEMA {owner} TO {user}; ALTER ROLE {user} SET search_path = {owner}; \
+         GRANT SELECT, INSERT, UPDATE, DELETE ON {owner}.seriatim_versions TO {user}"
+    ));
+    let command = server.store(&user);
+    command.fence(&PARTITIONS).unwrap();
+    assert_refused(running[0].apply(&entry(2)), "being upgraded");
+    assert_refused(running[0].add(7, header(0)), "being upgraded");
+    finish_upgrade(&command);
+    assert_eq!(header_of(&running[1], 0), Some(header(1)));
+    running[2].apply(&overwrite(2, &[put(b"row", 2, Some(b"new"))])).unwrap();
+    assert!(running.iter().all(|store| pointers(store) == [2] && store.layout().unwrap() == Some(Layout::Two)));
+}
+
+/// A release that knows only the first layout writes only where it finds a header that it can decode, or none at all.
+#[test]
+fn upgrade_leaves_earlier_releases_no_header_to_use() {
+    let Some(server) = Server::shared() else { return };
+    let role = server.new_role();
+    let store = server.store(&role);
+    create_in(&store, Layout::One).apply(&entry(1)).unwrap();
+    store.add(7, Header::draft(header(0).timeline)).unwrap();
+    let count =
+        |condition: &str| server.run(&format!("SELECT count(*) FROM {role}.seriatim_versions WHERE {condition}"));
+    let check = || {
+        let is_fenced = "position('use a newer release' IN value) > 0 AND length(value) NOT IN (28, 36)";
+        assert_eq!(count(&format!(r"length(logged_key) = 2 AND logged_key < '\x0400' AND {is_fenced}")), "1024");
+        assert_eq!(count(r"logged_key = '' AND value = '\006format\0022'"), "1");
+    };
+    store.fence(&PARTITIONS).unwrap();
+    check();
+    finish_upgrade(&store);
+    check();
+    assert_eq!(count(r"logged_key > '\x0000' AND logged_key < '\x0001'"), "0");
+}
