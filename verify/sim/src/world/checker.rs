@@ -563,10 +563,9 @@ impl World {
         Ok(())
     }
 
-    /// The age of the short bound in this run. The views of a logged database expect the whole snapshot age.
+    /// The age of the short bound in this run.
     pub fn short_age_ms(&self) -> u32 {
-        let snapshot_age_ms = self.knobs.options.snapshot_age_ms;
-        if self.logged.is_some() { snapshot_age_ms } else { snapshot_age_ms / 2 }
+        self.knobs.options.snapshot_age_ms / 2
     }
 
     /// The short bound must not pass an open transaction, or a snapshot within the short age.

@@ -226,7 +226,7 @@ async fn open(io: &SimIo) -> Result<Logged, Violation> {
                 for (name, _) in STORES {
                     io.register(&StoreName::new(name).expect("a valid name")).await?;
                 }
-                logged::create(io, &manifest).await?;
+                logged::create(io, seriatim_kv::store::partitions::Layout::Two, &manifest).await?;
             }
             let db = Logged::open(io, &names, None, settings).await?.expect("the database was created");
             if !is_created {
