@@ -98,6 +98,9 @@ use crate::store::partitions::{Header, Partition};
 /// How often a call starts over because the feed or a partition has changed while the call was running. After that the
 /// call fails with the error of [`unsteady`].
 const ATTEMPTS_MAX: usize = 16;
+/// A process fetches even its own commit from the sequencer if the entry is larger than this. Decoding such an entry
+/// takes so long that another thread would fetch it meanwhile, and the entry would then be in memory four times.
+const NOTED_BYTES_MAX: usize = 8 << 20;
 
 /// The limits and periods with which one process works on a logged database.
 #[derive(Clone, Copy, Debug)]
@@ -245,7 +248,9 @@ impl Logged {
     /// again. `snapshot` is the snapshot at which the transaction `tx` has read.
     pub fn note_commit(&self, snapshot: &Snapshot, tx: WritePointer, csn: CommitNumber, bytes: &[u8]) {
         self.maintenance.add_backlog(bytes.len());
-        if let Ok(entry) = Decoded::new(&self.manifest, csn, tx, bytes) {
+        if bytes.len() <= NOTED_BYTES_MAX
+            && let Ok(entry) = Decoded::new(&self.manifest, csn, tx, bytes)
+        {
             self.mirror().note(snapshot.id.boot, entry);
         }
     }

@@ -121,7 +121,7 @@ pub trait Io {
         false
     }
 
-    /// Runs `follow`, a reader's request for entries of the feed. A driver may run only one such future at a time. The
+    /// Runs `follow`, a request for entries of the feed. A driver may run only one such future at a time. The
     /// entries that one reader fetches then also serve the readers that have waited for their turn. Calls of this
     /// method are never nested.
     async fn in_turn<T>(&self, follow: impl Future<Output = T>) -> T {

@@ -132,7 +132,8 @@ impl Logged {
     /// Brings the mirror, the in-memory copy of the feed, up to the newest entry, and returns the position of that
     /// entry.
     pub(crate) async fn refresh(&self, io: &impl Io) -> Result<FeedPosition, Error> {
-        let mut page = self.advance(io, None).await?;
+        // The threads take turns, because each would otherwise hold a copy of the same large entry.
+        let mut page = io.in_turn(self.advance(io, None)).await?;
         let end = FeedPosition { timeline: page.timeline, csn: page.last };
         // The number of pages is limited. If the mirror is still behind after them, the caller, which applies entries
         // to the stores, fetches the remaining entries itself.
@@ -140,7 +141,7 @@ impl Logged {
             if page.timeline != end.timeline || page.complete_to >= end.csn {
                 break;
             }
-            page = self.advance(io, None).await?;
+            page = io.in_turn(self.advance(io, None)).await?;
         }
         Ok(FeedPosition { timeline: page.timeline, csn: page.last })
     }

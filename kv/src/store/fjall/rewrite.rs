@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_rewrite_deletes_nothing_if_another_manifest_is_on_disk() {
+    fn failed_rewrite_keeps_the_tables_of_another_manifest() {
         let directory = tempfile::tempdir().unwrap();
         let store = FjallStore::open(&directory, Durability::Process).unwrap();
         let watch = watch(&store.rows);
