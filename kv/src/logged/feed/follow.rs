@@ -121,6 +121,7 @@ impl Logged {
             && let Some((entries, page)) = self.fetch(io, after, needs).await?
         {
             let mut mirror = self.mirror();
+            mirror.trim_as_reader(io.now());
             mirror.append(after, entries, page.complete_to);
             mirror.followed_at = io.now();
             return Ok(page);

@@ -41,6 +41,9 @@ const POPS_PER_PUSH: usize = 2;
 /// A scanned range is not cached if its snapshot is more than this many entries old, because each of these entries has
 /// to be searched for writes into the range.
 const REPLAYED_MAX: usize = 4096;
+/// A process that applies no entries keeps each entry for one or two of these periods, unless a read finds a partition
+/// that lacks the entry. The period is longer than the usual wait of an entry that is held back from the stores.
+const READING_PERIOD: Duration = Duration::from_secs(2);
 
 /// The reason why a read at a snapshot cannot use the mirror yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +69,14 @@ struct KnownPartition {
 struct AppliedMark {
     csn: CommitNumber,
     noted_at: Duration,
+}
+
+/// A span of time in which this process has followed the feed, but has applied nothing.
+#[derive(Clone, Copy)]
+struct ReadingPeriod {
+    began: Duration,
+    /// The mirror's last entry when the period began, or the lowest position that a store has shown since.
+    unneeded_to: CommitNumber,
 }
 
 /// This process's copy of the recent entries of the feed, and the row cache that these entries keep up to date.
@@ -102,6 +113,8 @@ pub(crate) struct Mirror {
     applied: AppliedMark,
     /// The entries up to this commit number may be dropped, because all answering partitions have applied them.
     unneeded_to: CommitNumber,
+    /// The period that [`Mirror::trim_as_reader`] has begun, unless [`Mirror::trim`] was called since.
+    reading: Option<ReadingPeriod>,
     hooks: Hooks,
 }
 
@@ -197,6 +210,7 @@ impl Mirror {
         self.start = start.min(after);
         self.applied.csn = self.applied.csn.min(after);
         self.unneeded_to = self.unneeded_to.min(after);
+        self.note_need(after);
     }
 
     /// Takes the entry of a commit that this process has made, which saves fetching the entry. `boot` identifies the
@@ -284,12 +298,32 @@ impl Mirror {
     /// drops the first few of them. The rest are dropped as new entries arrive, or by the next trim. Dropping many
     /// entries at once would hold the mirror's lock, and so stop all readers, for milliseconds.
     pub fn trim(&mut self, now: Duration, delay: Duration) {
+        self.reading = None;
         let Some(lowest) = self.partitions.iter().filter_map(|known| known.position).min() else { return };
         if now.saturating_sub(self.applied.noted_at) >= delay {
             self.pop_unneeded(usize::MAX);
             self.unneeded_to = if delay.is_zero() { lowest } else { lowest.min(self.applied.csn) };
             self.pop_unneeded(POPS_PER_TRIM);
             self.applied = AppliedMark { csn: lowest, noted_at: now };
+        }
+    }
+
+    /// Marks old entries as unneeded in a process that never calls [`Mirror::trim`], because it only reads. Such a
+    /// process may get all its rows from the cache, and then learns no positions. So it goes by the entries' age, and
+    /// keeps an old entry only while its reads find a partition that lacks the entry.
+    pub fn trim_as_reader(&mut self, now: Duration) {
+        match self.reading {
+            Some(period) if now < period.began + READING_PERIOD => return,
+            Some(period) => self.unneeded_to = period.unneeded_to,
+            None => {}
+        }
+        self.reading = Some(ReadingPeriod { began: now, unneeded_to: self.last() });
+    }
+
+    /// Keeps [`Mirror::trim_as_reader`] from giving up the entries after `csn` at the end of the current period.
+    fn note_need(&mut self, csn: CommitNumber) {
+        if let Some(period) = &mut self.reading {
+            period.unneeded_to = period.unneeded_to.min(csn);
         }
     }
 
@@ -309,6 +343,7 @@ impl Mirror {
             return None;
         }
         *known = KnownPartition { position: Some(csn), is_checked: true };
+        self.note_need(csn);
         Some(header)
     }
 
@@ -551,6 +586,22 @@ mod tests {
         assert_eq!(mirror.start.0, (POPS_PER_TRIM + 10 * POPS_PER_PUSH) as u64);
         mirror.trim(Duration::ZERO, Duration::ZERO);
         assert_eq!(mirror.start.0, 200);
+    }
+
+    #[test]
+    fn reader_drops_old_entries_that_no_read_has_needed() {
+        let mut mirror = mirror(0, 1 << 20);
+        let mut start_after = |period: u32, heard: Option<u64>| {
+            if let Some(csn) = heard {
+                assert!(mirror.hear(0, header(csn)).is_some());
+            }
+            mirror.trim_as_reader(period * READING_PERIOD);
+            append(&mut mirror, (10 * period).into(), (10 * period + 10).into());
+            mirror.start.0
+        };
+        assert_eq!([0, 1, 2].map(|period| start_after(period, None)), [0, 0, 10]);
+        assert_eq!([3, 4].map(|period| start_after(period, Some(15))), [15, 15]);
+        assert_eq!(start_after(5, None), 35, "each new entry takes two old ones away");
     }
 
     #[test]
