@@ -475,6 +475,9 @@ impl<'a, I: Io> Turn<'a, I> {
     pub async fn reduce_backlog(&self) -> Result<(), Error> {
         let settings = &self.db.settings;
         if take_if_over(&self.maintenance.unreleased, self.maintenance.unreleased_max(settings)) {
+            // The backlog may be inherited. If its entries waited, one short-lived process after the other would sync
+            // the stores and free next to nothing.
+            self.db.mirror().make_older_due();
             self.do_all().await?;
         } else if take_if_over(&self.maintenance.unapplied, settings.backlog_bytes) {
             self.apply().await?;

@@ -42,6 +42,8 @@ struct Sighting {
 pub(super) struct Holdback {
     /// The last entry that is due. Entries from before the mirror's start never wait, as reads would not find them.
     due: CommitNumber,
+    /// The end of the feed when the mirror began to follow it.
+    followed_from: CommitNumber,
     /// The memory of the waiting entries.
     bytes: usize,
     /// The highest transaction of all entries so far.
@@ -55,13 +57,34 @@ pub(super) struct Holdback {
 impl Holdback {
     /// The state of a mirror that is empty, and starts after the entry `start`.
     pub fn after(start: CommitNumber) -> Holdback {
-        Holdback { due: start, ..Holdback::default() }
+        Holdback { due: start, followed_from: start, ..Holdback::default() }
     }
 
-    /// Makes the mirror's new last entry wait.
+    /// Makes an entry wait that is new in the mirror.
     pub fn add(&mut self, entry: &Decoded) {
         self.bytes += entry.bytes();
         self.highest_tx = self.highest_tx.max(entry.tx);
+    }
+
+    /// Makes the entries wait that the mirror has put before all its others, so that it now starts after `start`. A new
+    /// process gets the entries that other processes are holding back in this way.
+    ///
+    /// Once there is a sighting, the older entries stay due. No sighting would cover them, so nothing would limit their
+    /// wait.
+    pub fn add_older(&mut self, start: CommitNumber, entries: &[Decoded]) {
+        let has_sighting = !self.sightings.is_empty() || self.overdue.csn > CommitNumber(0);
+        if !has_sighting {
+            self.due = self.due.min(start);
+            entries.iter().for_each(|entry| self.add(entry));
+        }
+    }
+
+    /// Makes the entries due that [`Holdback::add_older`] has made wait.
+    pub fn let_older_go(&mut self, recent: &Recent) {
+        let followed_from = self.followed_from;
+        for entry in recent.after(self.due).take_while(|entry| entry.csn <= followed_from) {
+            self.let_go(entry);
+        }
     }
 
     /// Makes an entry due, unless it is due already. No earlier entry may be waiting.

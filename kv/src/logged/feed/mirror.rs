@@ -206,6 +206,7 @@ impl Mirror {
         let start = self.start;
         entries.retain(|entry| entry.csn <= start);
         self.bytes += entries.iter().map(Decoded::bytes).sum::<usize>();
+        self.holdback.add_older(after, &entries);
         self.recent.prepend(entries);
         self.start = start.min(after);
         self.applied.csn = self.applied.csn.min(after);
@@ -374,6 +375,11 @@ impl Mirror {
     pub fn due(&mut self, limits: Limits, now: Duration) -> CommitNumber {
         let bytes_max = limits.bytes_max.min(self.bytes_max / 2);
         self.holdback.advance(&self.recent, Limits { bytes_max, ..limits }, now)
+    }
+
+    /// Stops holding back the entries that were committed before the mirror began to follow the feed.
+    pub fn make_older_due(&mut self) {
+        self.holdback.let_older_go(&self.recent);
     }
 
     /// Sets the memory limit, which takes effect with the next entry.
@@ -618,6 +624,17 @@ mod tests {
         append(&mut mirror, 6, 30);
         assert_eq!(mirror.due(limits(40), 2 * second).0, 25, "half of the mirror");
         assert_eq!(mirror.due(Limits { bytes_max: entry(1).bytes(), ..limits(40) }, 2 * second).0, 29);
+    }
+
+    #[test]
+    fn new_process_holds_back_the_entries_that_it_finds() {
+        let second = Duration::from_secs(1);
+        let limits = Limits { bound: WritePointer(30), time_max: 2 * second, bytes_max: usize::MAX };
+        let mut mirror = mirror(5, 1 << 20);
+        mirror.prepend(CommitNumber(2), (3..=5).map(entry).collect());
+        assert_eq!(mirror.due(limits, Duration::ZERO).0, 3);
+        mirror.prepend(CommitNumber(0), (1..=5).map(entry).collect());
+        assert_eq!([1, 2].map(|now| mirror.due(limits, now * second).0), [3, 5]);
     }
 
     #[test]
