@@ -144,13 +144,21 @@ impl<'a, I: Io> Mover<'a, I> {
             return Ok(partitions);
         }
         Releaser::new(self.db, self.io).confirm(store, &partitions, 0).await?;
-        let query = range(&[], &END, PageLimits { rows: 1, versions: 1 });
-        let reads: Vec<_> = partitions.iter().map(|&partition| Read { partition, query: query.clone() }).collect();
-        let answers = retried(async || self.io.read(store, &reads).await).await?;
+        let limits = PageLimits { rows: self.db.settings.step_rows, versions: 1 };
+        let read_from = |partition, start: &[u8]| Read { partition, query: range(start, &END, limits) };
+        let mut reads = Vec::from_iter(partitions.into_iter().map(|partition| read_from(partition, &[])));
         let mut copies = Vec::new();
-        for (partition, answer) in partitions.into_iter().zip(answers) {
-            if answer.header.is_some_and(|header| !header.is_draft() || answer.page != Page::default()) {
-                copies.push(partition);
+        while !reads.is_empty() {
+            let answers = retried(async || self.io.read(store, &reads).await).await?;
+            for (Read { partition, .. }, Answer { header, page }) in std::mem::take(&mut reads).into_iter().zip(answers)
+            {
+                let Some(header) = header else { continue };
+                if !header.is_draft() || !page.rows.is_empty() {
+                    copies.push(partition);
+                } else if let Some(next) = page.next {
+                    // The store has ended the page after passing over the rows of other partitions.
+                    reads.push(read_from(partition, &next));
+                }
             }
         }
         Ok(copies)

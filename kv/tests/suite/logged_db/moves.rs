@@ -371,6 +371,27 @@ fn contents(db: &Db, tables: &[Table]) -> BTreeMap<(String, Vec<u8>), Vec<u8>> {
     tables.iter().flat_map(of).collect()
 }
 
+/// fjall ends the page of one partition after it has passed over 2 MiB of the others. So the first page of an emptied
+/// copy is not its last.
+#[test]
+fn move_ends_although_the_source_keeps_many_rows() {
+    let (directory, sequencer) = (tempfile::tempdir().unwrap(), embedded());
+    let fjall = Arc::new(FjallStore::open(directory.path(), Durability::Sync).unwrap());
+    let first = Db::sharded([(name("a"), Arc::clone(&fjall))], sequencer.clone());
+    first.init_logged_with(2).unwrap();
+    first.run(|tx| (0..120).try_for_each(|key| tx.put(&accounts(), &[key], &[0; 64 << 10]))).unwrap();
+    drop(first);
+    let stores: [(_, AnyStore); 2] = [(name("a"), fjall.into()), (name("c"), MemoryStore::new().into())];
+    let db = Db::sharded(stores, sequencer);
+    let mut reports = 0;
+    let moved = add_c(&db, |_| {
+        reports += 1;
+        reports < 200
+    });
+    assert!(moved.unwrap().is_done);
+    assert_eq!(shares(&db), [("a".to_owned(), 1), ("c".to_owned(), 1)]);
+}
+
 #[test]
 fn partitions_pass_through_every_kind_of_store_under_load() {
     let (Some(redis), Some(postgres)) = (RedisServer::start(), postgres::store()) else { return };
