@@ -171,7 +171,7 @@ impl<'a, I: Io> Applier<'a, I> {
             let furthest_behind = headers.iter().position(|header| header.position.csn == lowest).expect("it is one");
             let copy = PartitionCopy { store, partition: partitions[furthest_behind] };
             if !catch_up.has_entry_after(lowest) {
-                self.fetch_entries(&mut catch_up, copy, reached, end.csn).await?;
+                self.fetch_entries(&mut catch_up, reached, end.csn).await?;
             }
             if catch_up.entries.is_empty() {
                 // The feed does not continue from the position of the partition that is furthest behind. Either that
@@ -190,22 +190,21 @@ impl<'a, I: Io> Applier<'a, I> {
         Err(unsteady())
     }
 
-    /// Gives `catch_up` the next entries after the position `reached` of the partition `copy`, and the terms for
+    /// Gives `catch_up` the next entries after `reached`, the lowest position of its partitions, and the terms for
     /// writing them.
     async fn fetch_entries(
         &self,
         catch_up: &mut CatchUp<'_>,
-        copy: PartitionCopy,
         reached: FeedPosition,
         end: CommitNumber,
     ) -> Result<(), Error> {
         let mut entries = self.entries_after(reached).await?;
-        let layout = self.layout_of(copy.store).await?;
+        let layout = self.layout_of(catch_up.store).await?;
         catch_up.terms = match self.short_bound.filter(|_| layout >= Layout::Two) {
             Some(bound) => {
                 // The entries after `end` are held back, or have come since. They can be overwrites in a later call.
                 entries.truncate(entries.partition_point(|entry| entry.csn < end) + 1);
-                Terms::overwriting(self.io, copy, reached, &entries, bound).await?
+                Terms::overwriting(self.io, catch_up.store, catch_up.partitions, reached, &entries, bound).await?
             }
             None => Terms::versions_only(layout),
         };

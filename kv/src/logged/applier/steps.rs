@@ -15,7 +15,8 @@
 //! - **The step writes no version of the same row.** If it does, the row's last overwrite becomes a version too.
 //! - **For a delete: all stored versions of the table's kind are plain.** A delete has no tag that tells the kind. An
 //!   overwriting delete leaves no tombstone, and in a table that lately had counters, a collector would then fold the
-//!   key's old adds into a new value. The old kind is collected no earlier than these adds.
+//!   key's old adds into a new value. A partition collects the old kind no earlier than its own adds. Another
+//!   partition may be ahead of it, so the kinds are read from the partition of each deleted key.
 //!
 //! **Concurrency.** Appliers with different bounds may work on one partition. A step takes effect only if it ends
 //! beyond the partition's position, and it has the last write of each row up to there. So an overwrite never replaces a
@@ -26,12 +27,11 @@
 //! record, whose removal takes the older versions whether or not the listed version is there.
 
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use seriatim_core::feed::FeedPosition;
 use seriatim_core::{CommitNumber, WritePointer};
 
-use super::PartitionCopy;
 use crate::error::Error;
 use crate::identity::shards::kinds;
 use crate::logged::feed::entry::{Decoded, Kind, Write};
@@ -40,7 +40,7 @@ use crate::logged::injected_bugs::Hooks;
 use crate::logged::io::Io;
 use crate::logged::{Logged, Settings};
 use crate::read::row::{Table, table_end};
-use crate::store::partitions::{Header, Layout, Partition, Position, Put, Query, Read, Step};
+use crate::store::partitions::{Answer, Header, Layout, Partition, Position, Put, Query, Read, Step};
 
 /// The most versions of a table's kind that are read. If there are more, the table's deletes leave tombstones.
 const KIND_VERSIONS_MAX: usize = 64;
@@ -67,45 +67,57 @@ impl Terms {
         Terms { layout, bound: None, plain_tables: Vec::new() }
     }
 
-    /// The terms for a store of the second layout. `entries` follow the position `after` of the partition `copy`. If
-    /// they delete keys, the call reads the kinds of these tables from that partition.
+    /// The terms for these partitions of a store of the second layout. `entries` follow `after`, the lowest position of
+    /// the partitions. If they delete keys, the call reads the tables' kinds from the partitions of these keys.
     pub async fn overwriting(
         io: &impl Io,
-        copy: PartitionCopy,
+        store: usize,
+        partitions: &[Partition],
         after: FeedPosition,
         entries: &[Decoded],
         bound: WritePointer,
     ) -> Result<Terms, Error> {
         let mut terms = Terms { layout: Layout::Two, bound: Some(bound), plain_tables: Vec::new() };
-        let mut deleting = BTreeMap::new();
+        let mut deleting = BTreeMap::<&[u8], BTreeSet<Partition>>::new();
         let mut reserved = Vec::new();
         for write in entries.iter().flat_map(Decoded::writes) {
-            if write.partition.is_none() {
+            let Some(partition) = write.partition else {
                 reserved.push(write);
-            } else if write.value.is_none() && write.version <= bound {
-                let prefix = table_prefix(write.row);
-                deleting.entry(prefix).or_insert_with(|| Table::of_prefix(prefix).ok());
+                continue;
+            };
+            if write.value.is_none() && write.version <= bound && partitions.contains(&partition) {
+                deleting.entry(table_prefix(write.row)).or_default().insert(partition);
             }
         }
-        let tables = Vec::from_iter(deleting.into_values().flatten());
-        if tables.is_empty() {
+        let mut tables = Vec::new();
+        let mut reads = Vec::new();
+        for (prefix, partitions) in deleting {
+            let Ok(table) = Table::of_prefix(prefix) else { continue };
+            let query = Query::Row { row: kinds::row_of(&table), at_most: WritePointer::MAX, limit: KIND_VERSIONS_MAX };
+            reads.extend(partitions.iter().map(|&partition| Read { partition, query: query.clone() }));
+            tables.push((table, partitions.len()));
+        }
+        if reads.is_empty() {
             return Ok(terms);
         }
-        let read_of = |table: &Table| {
-            let query = Query::Row { row: kinds::row_of(table), at_most: WritePointer::MAX, limit: KIND_VERSIONS_MAX };
-            Read { partition: copy.partition, query }
-        };
-        let answers = io.read(copy.store, &Vec::from_iter(tables.iter().map(read_of))).await?;
-        for (table, answer) in tables.iter().zip(answers) {
+        let answers = io.read(store, &reads).await?;
+        let shows_only_plain_kinds = |table: &Table, answer: &Answer| {
             // After a failover, the partition may lack a change of the kind that precedes the entries.
             let is_current = |header: Header| header.timeline == after.timeline && header.position.csn >= after.csn;
-            let stored = answer.page.rows.into_iter().next().map(|found| found.versions).unwrap_or_default();
+            let stored = answer.page.rows.first().map(|found| &found.versions);
+            let applied = stored.into_iter().flat_map(|stored| &stored.newest).map(|version| version.value.as_deref());
             let kind_row = kinds::row_of(table);
             let unapplied = reserved.iter().filter(|write| *write.row == *kind_row).map(|write| write.value);
-            let known = Vec::from_iter(stored.newest.iter().map(|version| version.value.as_deref()).chain(unapplied));
+            let known = Vec::from_iter(applied.chain(unapplied));
             let plain = table.encode_kind();
             let are_all_plain = !known.is_empty() && known.iter().all(|kind| *kind == Some(&plain[..]));
-            if are_all_plain && !stored.more && answer.header.is_some_and(is_current) {
+            are_all_plain && stored.is_none_or(|stored| !stored.more) && answer.header.is_some_and(is_current)
+        };
+        let mut unchecked = &answers[..];
+        for (table, count) in tables {
+            let (of_table, rest) = unchecked.split_at(count);
+            unchecked = rest;
+            if of_table.iter().all(|answer| shows_only_plain_kinds(&table, answer)) {
                 terms.plain_tables.push(table.prefix().to_vec());
             }
         }

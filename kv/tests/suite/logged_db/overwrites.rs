@@ -4,12 +4,13 @@ use std::sync::atomic::Ordering;
 
 use seriatim_core::{BeginOptions, WritePointer};
 use seriatim_kit::wait_until;
-use seriatim_kv::{Db, Error, Mismatch, Table, backup};
+use seriatim_kv::store::partitions::{Answer, Partitions, Query, Reach, Read, Removal, Step};
+use seriatim_kv::{Db, Error, Mismatch, PageLimits, Table, backup};
 use seriatim_net::FeedSettings;
 
 use super::failures::image_of;
 use super::restores::restore;
-use super::{Bank, accounts, assert_mismatch, set, sum, tail_bytes};
+use super::{Bank, Node, accounts, assert_mismatch, set, sum, tail_bytes};
 use crate::support::version_count;
 
 /// A bank whose short bound follows the commits closely, and whose stores get entries only from `catch_up`.
@@ -114,13 +115,43 @@ fn delete_in_a_former_table_of_counters_leaves_a_tombstone() {
     let bank = hasty_bank();
     let db = bank.open();
     let (plain, counters) = (Table::new("t"), Table::new("t").with_adds());
-    db.run(|tx| tx.add(&counters, b"n", 1)).unwrap();
-    db.run(|tx| tx.put(&counters, b"n", &[0; 8])).unwrap();
+    db.run(|tx| (0..60).try_for_each(|key| tx.add(&counters, &[key], 1))).unwrap();
+    db.run(|tx| (0..60).try_for_each(|key| tx.put(&counters, &[key], &[0; 8]))).unwrap();
     let view = db.snapshot().unwrap();
     db.alter_table(&plain).unwrap();
     drop(view);
     db.catch_up().unwrap();
-    db.run(|tx| tx.delete(&plain, b"n")).unwrap();
+    // The other partitions are behind with their collection, and still have the adds.
+    collect_old_kinds_of_first_partition(&bank.a);
+    collect_old_kinds_of_first_partition(&bank.b);
+    db.run(|tx| (0..60).try_for_each(|key| tx.delete(&plain, &[key]))).unwrap();
     overwrite(&bank, &db);
-    assert_eq!(versions(&bank), 3, "the add, the put and the tombstone");
+    assert_eq!(versions(&bank), 3 * 60, "the add, the put and the tombstone of each key");
+}
+
+/// Removes the old versions of the tables' kinds from a store's first partition, as its collector would.
+fn collect_old_kinds_of_first_partition(node: &Node) {
+    let kinds = |tag: u8| [&[0xff; 8][..], &[tag]].concat();
+    let (at_most, limits) = (WritePointer::MAX, PageLimits::default());
+    let query = Query::Range { start: kinds(b't'), end: kinds(b'u'), at_most, limits, share: None };
+    let reads = Vec::from_iter((0..16).map(|partition| Read { partition, query: query.clone() }));
+    let mut answers = (0..).zip(node.read(&reads).unwrap());
+    let (partition, Answer { header, page }) = answers.find(|(_, answer)| answer.header.is_some()).unwrap();
+    let header = header.unwrap();
+    let removals = page.rows.iter().map(|kind| Removal {
+        row: &kind.row,
+        version: kind.versions.newest[0].pointer,
+        reach: Reach::Below,
+    });
+    let step = Step {
+        partition,
+        timeline: header.timeline,
+        from: header.position,
+        to: header.position,
+        puts: Vec::new(),
+        overwrites: Vec::new(),
+        removals: removals.collect(),
+        bound: header.bound,
+    };
+    node.apply(&[step]).unwrap();
 }
