@@ -528,11 +528,15 @@ impl<'a, I: Io> Turn<'a, I> {
     /// Brings the mirror up to the end of the feed, and decides which of its entries the stores are to get now.
     async fn choose_goal(&self) -> Result<Goal, Error> {
         let Turn { db, io, maintenance, cause } = *self;
-        let earlier_timeline = db.mirror().timeline;
+        let known_timeline = db.mirror().timeline;
+        let earlier_timeline = match known_timeline {
+            Some(timeline) => timeline,
+            None => db.end(io).await?.timeline,
+        };
         let offered = io.short_bound().await?;
         let end = db.refresh(io).await?;
         // If a restore has begun a new timeline, the bound may belong to the old one.
-        let is_restored = earlier_timeline.is_some_and(|earlier| earlier != end.timeline);
+        let is_restored = earlier_timeline != end.timeline;
         let short_bound = offered.filter(|_| !is_restored).map(|bound| db.hooks().short_bound(bound));
         let Some(bound) = short_bound else { return Ok(Goal { end, due: end.csn, short_bound }) };
         let room = if cause.may_hold_back() { maintenance.tail_share() } else { 0 };
