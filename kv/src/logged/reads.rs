@@ -21,6 +21,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `merged.rs` | the path of a read, through all the stages above |
+//! | `stores.rs` | the division of reads and scans among the stores |
 //! | `gather.rs` | the reading of many readers' rows with one call to each store |
 //! | `cache.rs` | the cache, which the mirror keeps up to date; its single rows, and its memory limit |
 //! | `spans.rs` | the ranges of rows in the cache, which answer scans |
@@ -36,4 +37,5 @@ pub(crate) mod merged;
 pub(crate) mod overflow;
 mod overwritten;
 pub(crate) mod spans;
+mod stores;
 pub(crate) mod totals;

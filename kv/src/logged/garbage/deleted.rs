@@ -63,7 +63,7 @@ use crate::logged::io::Io;
 use crate::logged::{ATTEMPTS_MAX, Logged, unsteady};
 use crate::read::row::Table;
 use crate::sequencer::Begun;
-use crate::store::partitions::{Answer, Layout, Partition, Position, Query, Read};
+use crate::store::partitions::{Answer, Layout, Partition, Position, Query, Read, Scanned};
 use crate::store::{PageLimits, Row, Version};
 
 /// Deletions of counters: for the main row of each counter, the version of its deletion.
@@ -236,29 +236,26 @@ impl<'a, I: Io> DeletedCounters<'a, I> {
         let (first, end) = table.rows(&..)?;
         let limits = PageLimits { versions: 1, ..PageLimits::default() };
         let mut removed_up_to = waiting.newest;
-        for partition in 0..db.manifest.places.len() as Partition {
-            let mut next = Some(beside(&first));
-            while let Some(start) = next {
-                let query = Query::Range { start, end: beside(&end), at_most: waiting.newest, limits, share: None };
-                let mut answers = io.read(db.store_of(partition), &[Read { partition, query }]).await?;
-                let Answer { header, page } = answers.pop().expect("an answer for each read");
-                // A partition that is behind may lack an add only because it has not applied the add yet.
-                if !basis.accepts(header, Position { csn: waiting.restated_in, writes: 0 }) {
-                    return Ok(horizon);
-                }
-                let mut counters = BTreeSet::new();
-                for (counter, oldest) in oldest_adds(&page.rows, horizon) {
-                    // The adds to a value that is not a number are never folded, and never count either. Waiting for
-                    // them would keep all deletions of the table for ever.
-                    let plain = self.main_row(&counter).await?;
-                    if counter::decode(&counter, plain.and_then(|plain| plain.value).as_deref()).is_ok() {
-                        removed_up_to = removed_up_to.min(WritePointer(oldest.0 - 1));
-                        counters.insert(counter);
-                    }
-                }
-                fold_counters(db, io, &counters, basis.bounds.visible).await?;
-                next = page.next;
+        let restated = Position { csn: waiting.restated_in, writes: 0 };
+        let mut next = Some(beside(&first));
+        while let Some(start) = next {
+            let Scanned { headers, page } = db.scan_stores(io, &start, &beside(&end), waiting.newest, limits).await?;
+            // A partition that is behind may lack an add only because it has not applied the add yet.
+            if !headers.into_iter().all(|header| basis.accepts(header, restated)) {
+                return Ok(horizon);
             }
+            let mut counters = BTreeSet::new();
+            for (counter, oldest) in oldest_adds(&page.rows, horizon) {
+                // The adds to a value that is not a number are never folded, and never count either. Waiting for them
+                // would keep all deletions of the table for ever.
+                let plain = self.main_row(&counter).await?;
+                if counter::decode(&counter, plain.and_then(|plain| plain.value).as_deref()).is_ok() {
+                    removed_up_to = removed_up_to.min(WritePointer(oldest.0 - 1));
+                    counters.insert(counter);
+                }
+            }
+            fold_counters(db, io, &counters, basis.bounds.visible).await?;
+            next = page.next;
         }
         Ok(removed_up_to)
     }

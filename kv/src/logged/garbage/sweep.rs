@@ -5,7 +5,7 @@
 //! that an earlier release has deleted. The sweep starts the rounds that remove such a counter (`deleted.rs`), and
 //! routine collection or later sweeps finish them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use seriatim_core::{CleanBound, WritePointer};
@@ -22,13 +22,15 @@ use crate::logged::applier::Applier;
 use crate::logged::io::Io;
 use crate::logged::reads::merged::StoredKind;
 use crate::logged::{Logged, unsteady};
-use crate::store::partitions::{Partition, Position, Query, Reach, Read, Removal};
+use crate::store::partitions::{Header, Partition, Position, Query, Reach, Read, Removal, Scanned, Step};
 use crate::store::{Page, PageLimits, Row, Versions};
 
-/// The most rows that a sweep reads with one call to a store, and the most versions of each row.
-const PAGE: PageLimits = PageLimits { rows: 256, versions: 16 };
+/// The most rows in one page of a sweep, from all stores together, and the most versions of each row.
+const PAGE: PageLimits = PageLimits { rows: 1024, versions: 16 };
 /// If a row has more versions than a page holds, each further call reads at most this many versions of that row.
 const VERSIONS_MORE: usize = 1024;
+/// The most rows whose further versions are read with one call to a store.
+const ROWS_PER_READ: usize = 64;
 
 /// Removes every obsolete version from all stores, and tells the sequencer how far the database is clean. `progress` is
 /// called after each page of rows. If `progress` stops the sweep, nothing is reported, and the result's `bounds`, the
@@ -53,17 +55,12 @@ pub(crate) async fn run(
         cleaned.invalid += RoomMaker::new(db, io, &basis, store).apply_with_room(end).await?.undone;
     }
     let removes_deletions = may_remove_deletions(db, io).await?;
-    let last_partition = db.manifest.places.len() as Partition - 1;
-    for partition in 0..=last_partition {
-        let from = Position { csn: end.csn, writes: 0 };
-        let sweep = PartitionSweep { db, io, basis: &basis, partition, from, removes_deletions };
-        let mut next = Some(Vec::new());
-        while let Some(start) = next {
-            next = sweep.clean_page(start, &mut cleaned).await?;
-            let has_more_rows = next.is_some() || partition < last_partition;
-            if progress(&cleaned).is_break() && has_more_rows {
-                return Ok(Cleaned { bounds: CleanBound::default(), ..cleaned });
-            }
+    let sweep = Sweep { db, io, basis: &basis, from: Position { csn: end.csn, writes: 0 }, removes_deletions };
+    let mut next = Some(Vec::new());
+    while let Some(start) = next {
+        next = sweep.clean_page(&start, &mut cleaned).await?;
+        if progress(&cleaned).is_break() && next.is_some() {
+            return Ok(Cleaned { bounds: CleanBound::default(), ..cleaned });
         }
     }
     for &store in &stores {
@@ -97,33 +94,44 @@ struct NewestVisible {
     hidden: u64,
 }
 
-/// The part of a sweep that goes through the rows of one partition.
-struct PartitionSweep<'a, I> {
+/// The versions of a row that a sweep has still to read.
+struct Unread {
+    /// The row's index in its page.
+    index: usize,
+    at_most: WritePointer,
+}
+
+/// The step of each partition that has something to remove in one page of rows.
+type Removals<'p> = BTreeMap<Partition, Step<'p>>;
+
+/// The part of a sweep that goes through the rows, once for all partitions.
+struct Sweep<'a, I> {
     db: &'a Logged,
     io: &'a I,
     basis: &'a Basis,
-    partition: Partition,
-    /// The position to which the sweep has brought the partition. The sweep fails if a read finds the partition below.
+    /// The position to which the sweep has brought all partitions. The sweep fails if a read finds a partition below.
     from: Position,
     /// Whether the empty values of deleted counters are to be removed.
     removes_deletions: bool,
 }
 
-impl<I: Io> PartitionSweep<'_, I> {
+impl<I: Io> Sweep<'_, I> {
     /// Removes the obsolete versions in the page of rows that begins at `start`, and commits the sums of the counters
-    /// that have adds in that page. Returns the start of the next page, or `None` at the end of the partition.
-    async fn clean_page(&self, start: Vec<u8>, cleaned: &mut Cleaned) -> Result<Option<Vec<u8>>, Error> {
-        let PartitionSweep { db, io, basis, partition, from, .. } = *self;
+    /// that have adds in that page. Returns the start of the next page, or `None` after the last row.
+    async fn clean_page(&self, start: &[u8], cleaned: &mut Cleaned) -> Result<Option<Vec<u8>>, Error> {
+        let Sweep { db, io, basis, .. } = *self;
         let visible = basis.bounds.visible;
         // The rows of tables start with the table's name in UTF-8, so they all sort before the byte 0xff.
-        let end = vec![0xff];
-        let at_most = basis.bounds.clean.max(visible);
-        let page = self.read(Query::Range { start, end, at_most, limits: PAGE, share: None }).await?;
-        let mut removals = Vec::new();
+        let Scanned { headers, page } =
+            db.scan_stores(io, start, &[0xff], basis.bounds.clean.max(visible), PAGE).await?;
+        for header in headers {
+            self.check(header)?;
+        }
+        let all_newest = self.newest_visible(&page.rows).await?;
+        let mut removals = Removals::new();
         let mut counters = BTreeSet::new();
         let mut deletions = Deletions::new();
-        let mut bound = WritePointer(0);
-        for Row { row, versions } in &page.rows {
+        for (Row { row, versions }, newest) in page.rows.iter().zip(all_newest) {
             cleaned.rows += 1;
             if let Some(counter) = key_row(row) {
                 if versions.newest.iter().any(|add| add.pointer <= visible) {
@@ -131,42 +139,49 @@ impl<I: Io> PartitionSweep<'_, I> {
                 }
                 continue;
             }
-            let Some(NewestVisible { version, is_tombstone, is_empty, hidden }) =
-                self.newest_visible(row, versions).await?
-            else {
-                continue;
-            };
+            let Some(NewestVisible { version, is_tombstone, is_empty, hidden }) = newest else { continue };
             if is_empty && self.removes_deletion_of(row) {
                 deletions.insert(row.clone(), version);
             }
             if self.has_expired(row, version) {
-                removals.push(Removal { row, version, reach: Reach::UpTo });
-                bound = bound.max(visible);
+                self.add_removal(&mut removals, Removal { row, version, reach: Reach::UpTo }, visible);
                 cleaned.outdated += hidden + 1;
             } else if hidden > 0 || is_tombstone {
-                removals.push(Removal { row, version, reach: Reach::Hidden });
-                bound = bound.max(version);
+                self.add_removal(&mut removals, Removal { row, version, reach: Reach::Hidden }, version);
                 cleaned.outdated += hidden + u64::from(is_tombstone);
             }
         }
-        let leftovers = self.leftover_adds(&page, &counters).await?;
-        if !leftovers.is_empty() {
-            bound = bound.max(visible);
-            cleaned.outdated += leftovers.len() as u64;
-            removals.extend(leftovers);
+        for leftover in self.leftover_adds(&page, &counters).await? {
+            self.add_removal(&mut removals, leftover, visible);
+            cleaned.outdated += 1;
         }
-        if !removals.is_empty() {
-            io.apply(db.store_of(partition), &[basis.removal_step(partition, from, removals, bound)]).await?;
+        let mut by_store = BTreeMap::<usize, Vec<Step<'_>>>::new();
+        for step in removals.into_values() {
+            by_store.entry(db.store_of(step.partition)).or_default().push(step);
+        }
+        for (store, steps) in by_store {
+            io.apply(store, &steps).await?;
         }
         fold_counters(db, io, &counters, visible).await?;
         if !deletions.is_empty() {
             DeletedCounters::new(db, io, basis).restate(&deletions).await?;
-            // The sweep's collection may remove these deletions in their last round. If the partition got the new
+            // The sweep's collection may remove these deletions in their last round. If a partition got the new
             // restatements only after that, they would bring the deletions back, in every sweep anew.
             let end = db.refresh(io).await?;
-            Applier::new(db, io).apply_store(db.store_of(partition), end, None).await?;
+            for store in db.members() {
+                Applier::new(db, io).apply_store(store, end, None).await?;
+            }
         }
-        Ok(page.next)
+        Ok(page.next.clone())
+    }
+
+    /// Adds a removal, which relies on every snapshot seeing all commits up to `bound`, to the step of its partition.
+    fn add_removal<'p>(&self, removals: &mut Removals<'p>, removal: Removal<'p>, bound: WritePointer) {
+        let partition = self.db.manifest.partition_of(removal.row);
+        let new_step = || self.basis.removal_step(partition, self.from, Vec::new(), bound);
+        let step = removals.entry(partition).or_insert_with(new_step);
+        step.removals.push(removal);
+        step.bound = step.bound.max(bound);
     }
 
     /// Whether `row` is in a table of counters whose deletions are to be removed.
@@ -180,8 +195,9 @@ impl<I: Io> PartitionSweep<'_, I> {
     /// away. `counters` are the main rows of the counters that have adds in the page.
     async fn leftover_adds<'p>(&self, page: &'p Page, counters: &BTreeSet<Vec<u8>>) -> Result<Vec<Removal<'p>>, Error> {
         let counters = Vec::from_iter(counters.iter().map(Vec::as_slice).filter(|row| self.removes_deletion_of(row)));
-        // The sweep's position includes every horizon that all snapshots saw when the sweep began.
-        let horizons = DeletedCounters::new(self.db, self.io, self.basis).horizons(self.partition, &counters).await?;
+        // The sweep's position includes every horizon that all snapshots saw when the sweep began. Each partition has a
+        // copy of the horizons, so the first one answers for all.
+        let horizons = DeletedCounters::new(self.db, self.io, self.basis).horizons(0, &counters).await?;
         let mut removals = Vec::new();
         for Row { row, versions } in &page.rows {
             if let Some((counter, add)) = key_row(row).zip(versions.newest.first())
@@ -193,33 +209,33 @@ impl<I: Io> PartitionSweep<'_, I> {
         Ok(removals)
     }
 
-    /// Finds the newest version of a row that every snapshot sees, and counts the versions below it. `first_versions`
-    /// are the row's versions from the page of rows. If the row has more, they are read from the store.
-    async fn newest_visible(&self, row: &[u8], first_versions: &Versions) -> Result<Option<NewestVisible>, Error> {
+    /// For each of these rows, finds the newest version that every snapshot sees, and counts the versions below it. The
+    /// versions that the page has left out are read for many rows together. The row of an add gets `None`.
+    async fn newest_visible(&self, rows: &[Row]) -> Result<Vec<Option<NewestVisible>>, Error> {
         let visible = self.basis.bounds.visible;
-        let mut newest: Option<NewestVisible> = None;
-        let mut older_versions = None;
-        loop {
-            let versions = older_versions.as_ref().unwrap_or(first_versions);
-            for version in versions.newest.iter().filter(|version| version.pointer <= visible) {
-                match &mut newest {
-                    Some(newest) => newest.hidden += 1,
-                    None => {
-                        let is_tombstone = version.value.is_none();
-                        let is_empty = version.value.as_ref().is_some_and(Vec::is_empty);
-                        newest = Some(NewestVisible { version: version.pointer, is_tombstone, is_empty, hidden: 0 });
-                    }
-                }
-            }
-            let at_most = match versions.newest.last() {
-                Some(oldest) if versions.more && oldest.pointer.0 > 0 => {
-                    visible.min(WritePointer(oldest.pointer.0 - 1))
-                }
-                _ => return Ok(newest),
-            };
-            let mut page = self.read(Query::Row { row: row.to_vec(), at_most, limit: VERSIONS_MORE }).await?;
-            older_versions = Some(page.rows.pop().map(|found| found.versions).unwrap_or_default());
+        let mut all_newest = Vec::from_iter(rows.iter().map(|_| None));
+        let mut unread = Vec::new();
+        for (index, found) in rows.iter().enumerate().filter(|(_, found)| key_row(&found.row).is_none()) {
+            let rest = tally(&mut all_newest[index], &found.versions, visible);
+            unread.extend(rest.map(|at_most| Unread { index, at_most }));
         }
+        while !unread.is_empty() {
+            let batch = unread.split_off(unread.len().saturating_sub(ROWS_PER_READ));
+            let read_of = |&Unread { index, at_most }: &Unread| {
+                let row = rows[index].row.clone();
+                let partition = self.db.manifest.partition_of(&row);
+                Read { partition, query: Query::Row { row, at_most, limit: VERSIONS_MORE } }
+            };
+            let reads = Vec::from_iter(batch.iter().map(read_of));
+            let answers = self.db.read_all(self.io, &reads).await?;
+            for (Unread { index, .. }, answer) in batch.into_iter().zip(answers) {
+                self.check(answer.header)?;
+                let Some(found) = answer.page.rows.first() else { continue };
+                let rest = tally(&mut all_newest[index], &found.versions, visible);
+                unread.extend(rest.map(|at_most| Unread { index, at_most }));
+            }
+        }
+        Ok(all_newest)
     }
 
     /// Whether this version of a row is older than its table's time to live, and may be removed for that reason.
@@ -228,14 +244,25 @@ impl<I: Io> PartitionSweep<'_, I> {
         self.basis.may_expire_by(kind) && version < kind.table.oldest_unexpired(self.basis.bounds.visible)
     }
 
-    /// Reads from the partition. Fails if a failover or a restore has taken the partition back since the sweep began.
-    async fn read(&self, query: Query) -> Result<Page, Error> {
-        let store = self.db.store_of(self.partition);
-        let mut answers = self.io.read(store, &[Read { partition: self.partition, query }]).await?;
-        let answer = answers.pop().expect("an answer for each read");
-        if !self.basis.accepts(answer.header, self.from) {
-            return Err(unsteady());
-        }
-        Ok(answer.page)
+    /// Fails if a failover or a restore has taken the partition with this header back since the sweep began.
+    fn check(&self, header: Option<Header>) -> Result<(), Error> {
+        if self.basis.accepts(header, self.from) { Ok(()) } else { Err(unsteady()) }
     }
+}
+
+/// Adds a row's next versions to `newest`, as far as they are at most `visible`. If the row may have further versions,
+/// returns the pointer at which they are to be read.
+fn tally(newest: &mut Option<NewestVisible>, versions: &Versions, visible: WritePointer) -> Option<WritePointer> {
+    for version in versions.newest.iter().filter(|version| version.pointer <= visible) {
+        match newest {
+            Some(known) => known.hidden += 1,
+            None => {
+                let is_tombstone = version.value.is_none();
+                let is_empty = version.value.as_ref().is_some_and(Vec::is_empty);
+                *newest = Some(NewestVisible { version: version.pointer, is_tombstone, is_empty, hidden: 0 });
+            }
+        }
+    }
+    let oldest = versions.newest.last().filter(|_| versions.more)?;
+    Some(visible.min(WritePointer(oldest.pointer.0.checked_sub(1)?)))
 }

@@ -8,7 +8,6 @@
 //!
 //! An answer is also refused if the partition may have overwritten values of the snapshot (`overwritten.rs`).
 
-use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 use std::{mem, slice};
@@ -33,14 +32,14 @@ use crate::logged::io::{Io, advance_expiry_time};
 use crate::logged::{ATTEMPTS_MAX, Logged, unsteady};
 use crate::read::row::Table;
 use crate::read::{Choice, Had, Reader, Source};
-use crate::store::partitions::{Answer, Partition, Query, Read, Scanned, StoreScan};
+use crate::store::partitions::{Answer, Partition, Query, Read, StoreScan};
 use crate::store::{PAGE_BYTES_MAX, Page, PageLimits, Row, VERSIONS_FIRST, Version, Versions, is_reserved};
 
 /// The size of a scan's first page, from all partitions together. Later pages grow with the amount that the caller has
 /// already taken, so that a scan that stops early reads little.
 const SCAN_FIRST: Had = Had { rows: 32, bytes: 1 << 20, expected: 0 };
 /// One page of a scan takes at most this many bytes from all partitions together, apart from a single larger value.
-const SCAN_BYTES_MAX: usize = 16 << 20;
+pub(super) const SCAN_BYTES_MAX: usize = 16 << 20;
 /// A read of many single rows asks the stores for at most this many rows in one call.
 const ROWS_PER_CALL: usize = 512;
 /// A scan stops caching its pages once it has read `1 / SCAN_SHARE_MAX` of the cache's memory, so that an export does
@@ -136,55 +135,6 @@ impl Logged {
         let catalog = Catalog::of(stored_tables(self.reader(io, &snapshot)).await?);
         self.mirror().keep_catalog(catalog, &snapshot);
         Ok(())
-    }
-
-    /// Sends the reads to the stores of their partitions, with one call to each store. The answers have the order of
-    /// `reads`.
-    pub(super) async fn read_all(&self, io: &impl Io, reads: &[Read]) -> Result<Vec<Answer>, Error> {
-        if let [read] = reads {
-            return Ok(io.read(self.store_of(read.partition), reads).await?);
-        }
-        // A partition may move to another store at any time. The store of each read is therefore looked up only once,
-        // so that sending the reads and ordering the answers agree.
-        let stores: Vec<_> = reads.iter().map(|read| self.store_of(read.partition)).collect();
-        if let Some(store) = stores.first().filter(|first| stores.iter().all(|store| store == *first)) {
-            return Ok(io.read(*store, reads).await?);
-        }
-        let store_count = stores.iter().max().map_or(0, |highest| highest + 1);
-        let mut answers_by_store = Vec::new();
-        for store in 0..store_count {
-            let routed_here = reads.iter().zip(&stores).filter(|(_, target)| **target == store);
-            let store_reads: Vec<_> = routed_here.map(|(read, _)| read.clone()).collect();
-            let answers = if store_reads.is_empty() { Vec::new() } else { io.read(store, &store_reads).await? };
-            answers_by_store.push(answers.into_iter());
-        }
-        Ok(stores.into_iter().map(|store| answers_by_store[store].next().expect("an answer for each read")).collect())
-    }
-
-    /// Asks each store once for its share of a scan of all partitions. Returns an answer for each partition, in the
-    /// order of their numbers. Each answer has the partition's header, and one answer of each store has the store's
-    /// page.
-    async fn scan_all(&self, io: &impl Io, whole: StoreScan<'_>) -> Result<Vec<Answer>, Error> {
-        let count = whole.partitions.len();
-        let mut by_store: BTreeMap<usize, Vec<Partition>> = BTreeMap::new();
-        for &partition in whole.partitions {
-            by_store.entry(self.store_of(partition)).or_default().push(partition);
-        }
-        let mut answers = vec![Answer::default(); count];
-        for (&store, partitions) in &by_store {
-            // The merged page ends where the shortest of the stores' pages ends. Rows are spread by their hashes, so a
-            // store's number of rows seldom exceeds its even share by more than the square root of that share.
-            let even_share = whole.limits.rows.saturating_mul(partitions.len()).div_ceil(count);
-            let rows = whole.limits.rows.min(even_share + even_share.isqrt() + 1);
-            let limits = PageLimits { rows, ..whole.limits };
-            let share = StoreScan { partitions, limits, bytes: whole.bytes / count * partitions.len(), ..whole };
-            let Scanned { headers, page } = io.scan(store, &share).await?;
-            for (&partition, header) in partitions.iter().zip(headers) {
-                answers[usize::from(partition)].header = header;
-            }
-            answers[usize::from(partitions[0])].page = page;
-        }
-        Ok(answers)
     }
 }
 
@@ -761,7 +711,7 @@ fn insert(versions: &mut Versions, version: Version) {
 /// Merges several pages of the same range into one sorted page of at most `rows_max` rows. The result ends where the
 /// shortest page ends, because rows beyond that point may be missing. In `pages`, the stores' pages must come
 /// before the page of rows from the feed.
-fn merge(pages: Vec<Page>, rows_max: usize) -> Page {
+pub(super) fn merge(pages: Vec<Page>, rows_max: usize) -> Page {
     let mut next = pages.iter().filter_map(|page| page.next.as_ref()).min().cloned();
     let all = pages.into_iter().flat_map(|page| page.rows);
     let mut rows: Vec<_> = all.filter(|found| next.as_ref().is_none_or(|next| found.row < *next)).collect();

@@ -1,9 +1,10 @@
 //! Features of tables that a logged database provides in another way than a direct one.
 
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use seriatim_kit::wait_until;
-use seriatim_kv::{ChangeKind, Db, Error, FollowOptions, Mismatch, Replayed, RunOptions, Table};
+use seriatim_kv::{ChangeKind, Coordinator, Db, Error, FollowOptions, Mismatch, Replayed, RunOptions, Table};
 use seriatim_kv::{TX_BYTES_MAX, VALUE_BYTES_MAX};
 use seriatim_net::{Embedded, Options};
 
@@ -62,6 +63,27 @@ fn old_versions_adds_and_expired_values_go_by_themselves() {
     });
     let (sum, count) = (sum(&db).unwrap(), db.run(|tx| tx.counter(&counters, b"n")).unwrap());
     assert_eq!((sum, count), (59 * 3, 3));
+}
+
+#[test]
+fn cleaning_reads_all_partitions_together_and_counts_exactly() {
+    let bank = forgetful_bank();
+    bank.stop_appliers();
+    let db = bank.open();
+    // The short bound is over a second behind, so the stores get more versions of each row than a page holds.
+    (1..=20).for_each(|coins| set(&db, coins).unwrap());
+    db.catch_up().unwrap();
+    let (obsolete, newest) = (version_count(&bank.a) + version_count(&bank.b) - 60, bank.sequencer.snapshot());
+    wait_until("every snapshot sees the commits", || {
+        Coordinator::clean_bound(&bank.sequencer).unwrap().visible >= newest.read_pointer
+    });
+    let mut pages = 0;
+    let cleaned = db.clean_pass(&mut |_| {
+        pages += 1;
+        ControlFlow::Continue(())
+    });
+    assert_eq!((pages, cleaned.unwrap().outdated), (1, obsolete as u64));
+    assert_eq!((version_count(&bank.a) + version_count(&bank.b), sum(&db).unwrap()), (60, 60 * 20));
 }
 
 #[test]
