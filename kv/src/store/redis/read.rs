@@ -127,9 +127,10 @@ pub(super) fn header(reply: &[Value]) -> Result<Option<Header>, StoreError> {
     }
 }
 
-/// Like [`header`], but for a fenced partition it returns the header that the partition had at the fence.
+/// Like [`header`], but for a fenced partition it returns the header that the partition had at the fence, if any.
 pub(super) fn header_behind_fence(reply: &[Value]) -> Result<Option<Header>, StoreError> {
     match reply.first() {
+        Some(Value::BulkString(bytes)) if bytes.as_slice() == FENCE => Ok(None),
         Some(Value::BulkString(bytes)) => Header::decode(bytes.strip_prefix(FENCE).unwrap_or(bytes)).map(Some),
         _ => header(reply),
     }

@@ -5,10 +5,14 @@
 //! is put before its header. No step matches such a header, and every read fails to decode it and quotes the text. The
 //! manifest gets its notice only once the fences of the partitions are durable. So a store that records the stage
 //! [`UpgradeStage::Fenced`] has no partition that can still change.
+//!
+//! The text alone takes the header's place in each partition that the store lacks or has dropped, and stays for good.
+//! Otherwise a running program could add that partition in the first layout, and move rows to where no reader looks.
 
 use redis::{Value, cmd};
 
 use super::create::confirmed;
+use super::keys::Keys;
 use super::manifest::{FIELD, Stored};
 use super::rounds::Plan;
 use super::session::Call;
@@ -30,10 +34,13 @@ pub(super) const FENCE: &[u8] = b"upgraded by `seriatim tables upgrade`: this pr
 const FENCE_ONE: &str = "if redis.acl_check_cmd and not redis.acl_check_cmd('UNLINK', KEYS[1]) then \
         return redis.error_reply('NOPERM the user may not run UNLINK, which an upgrade needs') \
     end \
-    local header = redis.call('HGET', KEYS[1], '') \
-    if not header then return end \
+    local header = redis.call('HGET', KEYS[1], '') or '' \
     redis.call('HDEL', KEYS[1], string.rep(string.char(255), 9)) \
     redis.call('HSET', KEYS[1], '', header:sub(1, #ARGV[1]) == ARGV[1] and header or ARGV[1] .. header)";
+
+/// The script that removes the keys of a partition, and leaves only the text `ARGV[1]` in the place of its header.
+/// `UNLINK` removes the keys at once, and frees their memory on another thread of the server.
+const DROP_ONE: &str = "redis.call('UNLINK', unpack(KEYS)) redis.call('HSET', KEYS[1], '', ARGV[1])";
 
 /// The script that sets the field `ARGV[1]` of a hash to `ARGV[3]` if it equals `ARGV[2]`. It returns a list with the
 /// field's value afterwards, which is empty if there is no such field. The field is written even if it stays the same,
@@ -105,12 +112,12 @@ impl Upgradable for RedisStore {
         Box::new(Side { store: self, layout })
     }
 
-    /// `UNLINK` removes the keys at once, and frees their memory on another thread of the server.
     fn drop_old(&self, partition: Partition) -> Result<(), StoreError> {
         self.fenced_manifest()?;
-        let mut unlink = cmd("UNLINK");
-        self.keys().add_all(&mut unlink, Layout::One, partition);
-        self.servers.run::<Value>(UPGRADE, Request::Remove, &[Call::command(self.keys().slot(partition), unlink)])?;
+        let mut script = cmd("EVAL");
+        script.arg(DROP_ONE).arg(Keys::count(Layout::One));
+        self.keys().add_all(&mut script, Layout::One, partition).arg(FENCE);
+        self.servers.run::<Value>(UPGRADE, Request::Remove, &[Call::command(self.keys().slot(partition), script)])?;
         Ok(())
     }
 

@@ -218,6 +218,25 @@ fn running_program_follows_an_upgrade_by_another() {
     assert_eq!((pointers(&reader), reader.layout().unwrap()), (vec![1], Some(Layout::Two)));
 }
 
+/// A running program of an earlier release adds a partition to a store unless one of the partition's keys exists.
+#[test]
+fn absent_and_dropped_partitions_stay_fenced() {
+    let Some(server) = RedisServer::start() else { return };
+    let store = server.store();
+    create_in(&store, Layout::One).apply(&entry(1)).unwrap();
+    server.run("CONFIG SET maxmemory 1");
+    store.fence(&[0, 7]).unwrap();
+    store.drop_old(0).unwrap();
+    assert_eq!(keys(&server, "*"), ["seriatim:{0}:newest"]);
+    for partition in [0, 7] {
+        let fields: Vec<String> = server.query(&format!("HVALS seriatim:{{{partition}}}:newest")).unwrap();
+        assert_eq!(fields, ["upgraded by `seriatim tables upgrade`: this program needs a newer release "]);
+        let queries = [Query::Header, Query::Row { row: b"row".to_vec(), at_most: WritePointer::MAX, limit: 1 }];
+        let answers = store.side(Layout::One).read(&queries.map(|query| Read { partition, query })).unwrap();
+        assert!(answers.iter().all(|answer| answer.header.is_none()));
+    }
+}
+
 /// A case of the test that shares one cluster. Each reader starts without the partition's directory.
 pub fn rows_are_read_while_their_chunks_move(cluster: &RedisGroup) {
     const PARTITION: Partition = 77;
