@@ -14,7 +14,8 @@
 //! [`Partitions::confirm`] proves which positions are durable. No call waits for a sync, except [`Partitions::confirm`]
 //! and [`Partitions::create`].
 //!
-//! Rows are not empty, and no row is a prefix of another. Versions are at most [`WritePointer::MAX`].
+//! Rows are not empty, no row is a prefix of another, and all rows sort before nine bytes `0xff`, behind which a store
+//! may keep its own data. Versions are at most [`WritePointer::MAX`].
 //!
 //! | file in `partitions/` | job |
 //! |---|---|

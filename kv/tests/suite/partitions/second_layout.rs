@@ -118,7 +118,7 @@ fn assert_upgrading<T: std::fmt::Debug>(result: Result<T, StoreError>) {
 pub fn upgrade_goes_through_its_stages(store: impl Store) {
     let partitions = create_in(&store, Layout::One);
     let upgrade = partitions.upgradable().unwrap();
-    let reserved = put(&[0xff; 9], 2, Some(b"record"));
+    let reserved = put(b"\xff\xff\xff\xff\xff\xff\xff\xffg", 2, Some(b"record"));
     let other = Step { partition: Partition::MAX, ..step(0, 2, &[put(b"other", 2, None), reserved], &[]) };
     partitions.apply(&[entry(1), entry(2), [other]].concat()).unwrap();
     let rows = PARTITIONS.map(|partition| all_versions(partitions, partition));
