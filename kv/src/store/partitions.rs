@@ -50,6 +50,8 @@ use seriatim_core::{CommitNumber, WritePointer};
 
 use self::convertible::Convertible;
 pub use self::in_memory::MemoryPartition;
+#[cfg(any(feature = "redis", feature = "postgres"))]
+pub(super) use self::layout::LATER_FORMAT;
 pub use self::layout::{Layout, StoreIsUpgrading, Upgradable, UpgradeStage};
 pub(super) use self::rules::{StepRows, check_overwrites, check_steps};
 pub use self::scan::{Scanned, StoreScan, scan_each_partition};

@@ -15,6 +15,12 @@ pub enum Layout {
     Two = 2,
 }
 
+/// What a server's store has in the place of the manifest of [`Layout::One`], from the start of its upgrade on and in
+/// [`Layout::Two`]: an identity record whose first field says that it has format 2. A release that knows only the first
+/// layout then refuses the store, and tells the operator to upgrade the program.
+#[cfg(any(feature = "redis", feature = "postgres"))]
+pub(in crate::store) const LATER_FORMAT: &[u8] = b"\x06format\x02\x32";
+
 /// How far the upgrade of a store has come. Each stage is recorded in the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UpgradeStage {

@@ -44,7 +44,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
 pub(super) use self::first_reads::scan_statement;
-use self::lines::{LATER_FORMAT, MANIFEST_KEY, OLD_MANIFEST_KEY, UPGRADING_KEY, head};
+use self::lines::{MANIFEST_KEY, OLD_MANIFEST_KEY, UPGRADING_KEY, head};
 use self::side::{HEADERS, Side};
 use super::session::{IS_OWNER, Session, first};
 use super::table::{FILL, VACUUM};
@@ -53,9 +53,9 @@ use crate::store::StoreError;
 use crate::store::connections::{Failure, Fault, Request};
 use crate::store::partitions::convertible::Convertible;
 use crate::store::partitions::{
-    ADD, APPLY, AddressSource, Answer, CONFIRM, CREATE, Confirmation, Header, Layout, Partition, Partitions, READ,
-    REPLACE, Read, Scanned, Step, StoreIsDirect, StoreIsUpgrading, StoreScan, Upgradable, UpgradeStage, Wait,
-    confirm_creation,
+    ADD, APPLY, AddressSource, Answer, CONFIRM, CREATE, Confirmation, Header, LATER_FORMAT, Layout, Partition,
+    Partitions, READ, REPLACE, Read, Scanned, Step, StoreIsDirect, StoreIsUpgrading, StoreScan, Upgradable,
+    UpgradeStage, Wait, confirm_creation,
 };
 
 /// The maximum number of versions that a read of one row returns.

@@ -13,7 +13,7 @@ use redis::{Cmd, cmd};
 
 use super::RedisStore;
 use super::keys::Keys;
-use super::manifest::{FIELD, PLANNED, Stored};
+use super::manifest::{FIELD, PLANNED, Stored, notice};
 use super::rounds::{Plan, Proof};
 use super::session::Call;
 use crate::store::StoreError;
@@ -72,8 +72,8 @@ pub(super) const MAKE: &str = concat!(
 
 /// The script for the first and last phases of a creation in a cluster. If `ARGV[2]` is `plan`, it stores the proposed
 /// plan (the future manifest, first header and partition numbers), unless a plan exists. If `ARGV[2]` is `manifest`, it
-/// turns the plan into the manifest. `ARGV[1]` is [`PLANNED`], which takes the manifest's place beside a plan of the
-/// second layout, so that no earlier release carries that plan out in the first layout.
+/// turns the plan into the manifest. `ARGV[1]` is the notice [`PLANNED`], which takes the manifest's place beside a
+/// plan of the second layout, so that no earlier release carries that plan out in the first layout.
 ///
 /// It returns the manifest if the store has one, otherwise the plan's manifest, header and partitions, and otherwise
 /// nothing. It always writes what it returns, so that the caller can wait for the replicas to acknowledge that write.
@@ -166,7 +166,7 @@ fn create_in_cluster(
 ) -> Result<Vec<u8>, StoreError> {
     let keys = store.keys();
     let plan = |arguments: &[&[u8]]| {
-        let script = cmd("EVAL").arg(PLAN).arg(1).arg(keys.manifest()).arg(PLANNED).arg(arguments).clone();
+        let script = cmd("EVAL").arg(PLAN).arg(1).arg(keys.manifest()).arg(notice(PLANNED)).arg(arguments).clone();
         let call = Call::command(keys.manifest_slot(), script);
         confirmed::<Vec<Vec<u8>>>(store, CREATE, &[call]).map(|mut replies| replies.remove(0))
     };

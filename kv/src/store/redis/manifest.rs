@@ -8,22 +8,29 @@
 use std::sync::atomic::Ordering;
 
 use redis::{Value, cmd};
+use seriatim_wire::put_write;
 
 use super::RedisStore;
 use super::session::{Call, Checks, Session, is_fenced, probe};
 use super::upgrade::upgrading;
 use crate::store::StoreError;
 use crate::store::connections::Request;
-use crate::store::partitions::{Layout, READ, StoreIsUpgrading, UpgradeStage};
+use crate::store::partitions::{LATER_FORMAT, Layout, READ, StoreIsUpgrading, UpgradeStage};
 
 /// The name of the field with the manifest.
 pub(super) const FIELD: &str = "manifest";
 
-// Each notice is a list of names and values, which have their lengths before them.
-const FENCED: &[u8] = b"\x06format\x022\x05stage\x07fenced";
-const DONE: &[u8] = b"\x06format\x022\x05stage\x05done";
-/// The notice without a manifest, while a store of the second layout is being created in a cluster.
-pub(super) const PLANNED: &[u8] = b"\x06format\x022\x05stage\x08planned";
+// The stages that a notice can name.
+const FENCED: &str = "fenced";
+const DONE: &str = "done";
+/// A store of the second layout is being created in a cluster. No manifest follows this notice.
+pub(super) const PLANNED: &str = "planned";
+
+pub(super) fn notice(stage: &str) -> Vec<u8> {
+    let mut bytes = LATER_FORMAT.to_vec();
+    put_write(&mut bytes, b"stage", Some(stage.as_bytes()));
+    bytes
+}
 
 /// The content of the manifest's field.
 pub(super) struct Stored {
@@ -38,20 +45,22 @@ impl Stored {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let notice: &[u8] = match self.stage {
-            UpgradeStage::NotBegun => &[],
-            UpgradeStage::Fenced => FENCED,
-            UpgradeStage::Done => DONE,
+        let mut bytes = match self.stage {
+            UpgradeStage::NotBegun => Vec::new(),
+            UpgradeStage::Fenced => notice(FENCED),
+            UpgradeStage::Done => notice(DONE),
         };
-        [notice, &self.manifest[..]].concat()
+        bytes.extend_from_slice(&self.manifest);
+        bytes
     }
 
     /// Returns `None` if the store has no manifest yet.
     pub fn decode(bytes: &[u8]) -> Option<Stored> {
-        let (stage, manifest) = match (bytes.strip_prefix(FENCED), bytes.strip_prefix(DONE)) {
+        let behind = |stage: &str| bytes.strip_prefix(notice(stage).as_slice());
+        let (stage, manifest) = match (behind(FENCED), behind(DONE)) {
             (Some(manifest), _) => (UpgradeStage::Fenced, manifest),
             (_, Some(manifest)) => (UpgradeStage::Done, manifest),
-            _ if bytes == PLANNED => return None,
+            _ if behind(PLANNED).is_some() => return None,
             _ => (UpgradeStage::NotBegun, bytes),
         };
         Some(Stored { stage, manifest: manifest.to_vec() })
@@ -151,8 +160,9 @@ mod tests {
 
     #[test]
     fn notices_read_as_the_start_of_a_later_format() {
-        for notice in [FENCED, DONE, PLANNED] {
-            let fields: Vec<_> = Writes::new(notice).unwrap().collect();
+        assert_eq!(notice(DONE), b"\x06format\x022\x05stage\x05done");
+        for bytes in [FENCED, DONE, PLANNED].map(notice) {
+            let fields: Vec<_> = Writes::new(&bytes).unwrap().collect();
             assert_eq!((fields.len(), fields[0]), (2, (&b"format"[..], Some(&b"2"[..]))));
         }
     }

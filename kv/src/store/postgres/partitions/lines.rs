@@ -38,10 +38,6 @@ pub(super) const MANIFEST_KEY: &[u8] = b"m";
 /// The key of the line that marks a store as being upgraded.
 pub(super) const UPGRADING_KEY: &[u8] = b"u";
 
-/// What layout 2 keeps under [`OLD_MANIFEST_KEY`]: an identity record whose only field says that it has format 2. A
-/// release that knows only layout 1 then refuses the store, and tells the operator to upgrade the program.
-pub(super) const LATER_FORMAT: &[u8] = b"\x06format\x02\x32";
-
 /// The text that an upgrade puts before each header of layout 1. No step matches such a header. A running program of an
 /// earlier release cannot decode the header, and quotes the text in its error.
 pub(super) const FENCE: &[u8] = b"not corrupt, but upgraded to layout 2: use a newer release of Seriatim. ";

@@ -10,11 +10,13 @@
 
 use tokio_postgres::types::Type;
 
-use super::lines::{FENCE, LATER_FORMAT, head};
+use super::lines::{FENCE, head};
 use super::side::{HEADERS, Side, UNSYNCED};
 use super::{Content, STATE_KEYS, leave_room_in_pages, literal};
 use crate::store::connections::Request;
-use crate::store::partitions::{Layout, Partition, Partitions, Upgradable, UpgradeStage, require_replicas};
+use crate::store::partitions::{
+    LATER_FORMAT, Layout, Partition, Partitions, Upgradable, UpgradeStage, require_replicas,
+};
 use crate::store::postgres::session::{Parameters, first};
 use crate::store::postgres::{PostgresStore, confirm};
 use crate::store::socket::TIMEOUT;
