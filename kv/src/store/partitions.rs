@@ -14,7 +14,8 @@
 //! [`Partitions::confirm`] proves which positions are durable. No call waits for a sync, except [`Partitions::confirm`]
 //! and [`Partitions::create`].
 //!
-//! Rows are not empty, and no row is a prefix of another. Versions are at most [`WritePointer::MAX`].
+//! Rows are not empty, no row is a prefix of another, and all rows sort before nine bytes `0xff`, behind which a store
+//! may keep its own data. Versions are at most [`WritePointer::MAX`].
 //!
 //! | file in `partitions/` | job |
 //! |---|---|
@@ -49,6 +50,8 @@ use seriatim_core::{CommitNumber, WritePointer};
 
 use self::convertible::Convertible;
 pub use self::in_memory::MemoryPartition;
+#[cfg(any(feature = "redis", feature = "postgres"))]
+pub(super) use self::layout::LATER_FORMAT;
 pub use self::layout::{Layout, StoreIsUpgrading, Upgradable, UpgradeStage};
 pub(super) use self::rules::{StepRows, check_overwrites, check_steps};
 pub use self::scan::{Scanned, StoreScan, scan_each_partition};
