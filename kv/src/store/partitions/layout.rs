@@ -20,7 +20,8 @@ pub enum Layout {
 pub enum UpgradeStage {
     /// The store has [`Layout::One`], and is in service.
     NotBegun,
-    /// The store is out of service. Each partition is in the old layout, in the new layout, or in both.
+    /// The store is out of service. Each partition is in the old layout, in the new layout, or in both. The call of
+    /// [`Upgradable::fence`] may have been interrupted, so each command repeats that call.
     Fenced,
     /// The store has [`Layout::Two`], and is in service.
     Done,
@@ -47,7 +48,8 @@ pub trait Upgradable {
     fn fence(&self, partitions: &[Partition]) -> Result<(), StoreError>;
 
     /// The partitions of a fenced store in one layout. The old side takes only `read`, and shows the headers that it
-    /// had at the fence. The new side takes `add`, `read`, `apply`, `replace_header` and `confirm`.
+    /// had at the fence. It refuses to read a partition that is not fenced. The new side takes `add`, `read`, `apply`,
+    /// `replace_header` and `confirm`.
     fn side(&self, layout: Layout) -> Box<dyn Partitions + '_>;
 
     /// Removes a partition from the old side, the header first, in portions that do not block the server for long.

@@ -127,10 +127,15 @@ pub(super) fn header(reply: &[Value]) -> Result<Option<Header>, StoreError> {
     }
 }
 
-/// Like [`header`], but for a fenced partition it returns the header that the partition had at the fence.
+/// Like [`header`], but returns the header that a fenced partition had at the fence. Fails for a partition that is not
+/// fenced, as after a failover, so that the upgrade starts over instead of copying rows that can still change.
 pub(super) fn header_behind_fence(reply: &[Value]) -> Result<Option<Header>, StoreError> {
     match reply.first() {
-        Some(Value::BulkString(bytes)) => Header::decode(bytes.strip_prefix(FENCE).unwrap_or(bytes)).map(Some),
+        Some(Value::BulkString(bytes)) => match bytes.strip_prefix(FENCE) {
+            None => Err(upgrading(READ)),
+            Some([]) => Ok(None),
+            Some(fenced) => Header::decode(fenced).map(Some),
+        },
         _ => header(reply),
     }
 }

@@ -2,13 +2,17 @@
 //! partition can be in both, and in a cluster both copies are in the same hash slot.
 //!
 //! Running programs of earlier releases do not read the manifest again, so each partition is fenced by itself: a text
-//! is put before its header. No step matches such a header, and every read fails to decode it and quotes the text. The
-//! manifest gets its notice only once the fences of the partitions are durable. So a store that records the stage
-//! [`UpgradeStage::Fenced`] has no partition that can still change.
+//! is put before its header. No step matches such a header, and every read fails to decode it and quotes the text. A
+//! partition that the store lacks or has dropped keeps that text alone, for good. Otherwise a running move could add
+//! the partition in the first layout, where nobody would look for its rows.
+//!
+//! The manifest records [`UpgradeStage::Fenced`] durably before any partition is fenced, so the next command knows to
+//! finish a store whose fencing was interrupted. The old side shows only fenced partitions, which cannot change.
 
 use redis::{Value, cmd};
 
 use super::create::confirmed;
+use super::keys::Keys;
 use super::manifest::{FIELD, Stored};
 use super::rounds::Plan;
 use super::session::Call;
@@ -25,13 +29,18 @@ const UPGRADE: &str = "upgrade its layout";
 /// The text before the header of a fenced partition. It is longer than any header.
 pub(super) const FENCE: &[u8] = b"upgraded by `seriatim tables upgrade`: this program needs a newer release ";
 
-/// The script that puts `ARGV[1]` before the header in the hash `KEYS[1]`, unless it is there already. It first makes
-/// sure that the user will be allowed to drop the partition later. The `HDEL` lets it run on a full server.
-const FENCE_ONE: &str = "if redis.acl_check_cmd and not redis.acl_check_cmd('UNLINK', KEYS[1]) then \
+/// The script that fails if the user will not be allowed to drop the key `KEYS[1]`.
+const MAY_DROP: &str = "if redis.acl_check_cmd and not redis.acl_check_cmd('UNLINK', KEYS[1]) then \
         return redis.error_reply('NOPERM the user may not run UNLINK, which an upgrade needs') \
-    end \
-    local header = redis.call('HGET', KEYS[1], '') \
-    if not header then return end \
+    end";
+
+/// The script that drops the keys of a partition, and leaves the text `ARGV[1]` in place of its header. `UNLINK` frees
+/// the memory on another thread of the server, and as the first write it lets the script run on a full server.
+const DROP_ONE: &str = "redis.call('UNLINK', unpack(KEYS)) redis.call('HSET', KEYS[1], '', ARGV[1])";
+
+/// The script that puts `ARGV[1]` before the header in the hash `KEYS[1]`, unless it is there already. The `HDEL` lets
+/// it run on a full server.
+const FENCE_ONE: &str = "local header = redis.call('HGET', KEYS[1], '') or '' \
     redis.call('HDEL', KEYS[1], string.rep(string.char(255), 9)) \
     redis.call('HSET', KEYS[1], '', header:sub(1, #ARGV[1]) == ARGV[1] and header or ARGV[1] .. header)";
 
@@ -92,24 +101,27 @@ impl Upgradable for RedisStore {
         if stage == UpgradeStage::Done {
             return Ok(());
         }
-        let fence_one = |&partition: &Partition| {
-            let mut fence = cmd("EVAL");
-            self.keys().add(fence.arg(FENCE_ONE).arg(1), partition, "newest").arg(FENCE);
-            Call::command(self.keys().slot(partition), fence)
+        let for_each_partition = |script: &str| {
+            let call = |&partition: &Partition| {
+                let mut eval = cmd("EVAL");
+                self.keys().add(eval.arg(script).arg(1), partition, "newest").arg(FENCE);
+                Call::command(self.keys().slot(partition), eval)
+            };
+            Vec::from_iter(partitions.iter().map(call))
         };
-        confirmed::<Value>(self, UPGRADE, &Vec::from_iter(partitions.iter().map(fence_one)))?;
-        self.advance(manifest, UpgradeStage::NotBegun, UpgradeStage::Fenced).map(drop)
+        self.servers.run::<Value>(UPGRADE, Request::Remove, &for_each_partition(MAY_DROP))?;
+        self.advance(manifest, UpgradeStage::NotBegun, UpgradeStage::Fenced)?;
+        confirmed::<Value>(self, UPGRADE, &for_each_partition(FENCE_ONE)).map(drop)
     }
 
     fn side(&self, layout: Layout) -> Box<dyn Partitions + '_> {
         Box::new(Side { store: self, layout })
     }
 
-    /// `UNLINK` removes the keys at once, and frees their memory on another thread of the server.
     fn drop_old(&self, partition: Partition) -> Result<(), StoreError> {
         self.fenced_manifest()?;
-        let mut unlink = cmd("UNLINK");
-        self.keys().add_all(&mut unlink, Layout::One, partition);
+        let mut unlink = cmd("EVAL");
+        self.keys().add_all(unlink.arg(DROP_ONE).arg(Keys::count(Layout::One)), Layout::One, partition).arg(FENCE);
         self.servers.run::<Value>(UPGRADE, Request::Remove, &[Call::command(self.keys().slot(partition), unlink)])?;
         Ok(())
     }

@@ -126,6 +126,7 @@ pub fn upgrade_goes_through_its_stages(store: impl Store) {
 
     assert!(partitions.apply(&[overwrite(2, 3, &[put(b"row", 3, None)])]).unwrap_err().is_definite());
     upgrade.drop_old(0).unwrap_err();
+    upgrade.side(Layout::One).read(&[Read { partition: 0, query: Query::Header }]).unwrap_err();
     assert_eq!(upgrade.stage().unwrap(), UpgradeStage::NotBegun);
 
     for _ in 0..2 {

@@ -6,7 +6,7 @@ use seriatim_kit::RedisGroup;
 use seriatim_kv::Durability::Process;
 use seriatim_kv::core::WritePointer;
 use seriatim_kv::store::partitions::{
-    Header, Layout, Partition, Partitions, Put, Query, Reach, Read, Step, StoreScan, Upgradable,
+    Header, Layout, Partition, Partitions, Put, Query, Reach, Read, Step, StoreScan, Upgradable, UpgradeStage,
 };
 use seriatim_kv::{PageLimits, RedisStore, StoreError};
 
@@ -216,6 +216,31 @@ fn running_program_follows_an_upgrade_by_another() {
     upgrader.finish().unwrap();
     assert_eq!(writer.apply(&[overwrite(1, &[put(b"row", 1, Some(b""))])]).unwrap(), [Some(header(1))]);
     assert_eq!((pointers(&reader), reader.layout().unwrap()), (vec![1], Some(Layout::Two)));
+}
+
+#[test]
+fn interrupted_fence_is_recorded_in_the_manifest() {
+    let Some(server) = RedisServer::start() else { return };
+    let store = server.store();
+    create_in(&store, Layout::One);
+    // The script for this partition fails, after that for partition 0 has run.
+    server.run("SET seriatim:{7}:newest text");
+    store.fence(&[0, 7]).unwrap_err();
+    assert_eq!(store.stage().unwrap(), UpgradeStage::Fenced);
+}
+
+#[test]
+fn running_move_adds_no_partition_in_the_old_layout() {
+    let Some(server) = RedisServer::start() else { return };
+    let [upgrader, early_mover, late_mover] = [(); 3].map(|()| server.store());
+    create_in(&upgrader, Layout::One);
+    assert_eq!([&early_mover, &late_mover].map(|store| store.layout().unwrap()), [Some(Layout::One); 2]);
+    upgrader.fence(&[7]).unwrap();
+    assert_refused(early_mover.add(7, header(0)), "being upgraded");
+    upgrader.drop_old(7).unwrap();
+    upgrader.finish().unwrap();
+    assert_eq!(late_mover.add(7, header(0)).unwrap(), Some(header(0)));
+    assert_eq!(header_of(&server.store(), 7), Some(header(0)));
 }
 
 /// A case of the test that shares one cluster. Each reader starts without the partition's directory.

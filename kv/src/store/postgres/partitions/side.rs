@@ -47,6 +47,8 @@ impl Side<'_> {
     pub fn header_in(&self, action: &'static str, line: &SqlRow, at: usize) -> Result<Option<Header>, StoreError> {
         let bytes: &[u8] = line.try_get(at).unwrap_or_default();
         match bytes.strip_prefix(FENCE) {
+            // A failover has lost the fence. The upgrade must start over, instead of copying rows that can change.
+            None if self.is_old => Err(upgrading(action)),
             None => Header::decode(bytes).map(Some),
             Some(_) if !self.is_old => Err(upgrading(action)),
             Some([]) => Ok(None),
