@@ -278,6 +278,10 @@ impl<S: Store, I: Interceptor> Upgradable for Intercepted<S, I> {
         upgradable(&self.store).stage()
     }
 
+    fn room(&self, largest: Size, all: Size) -> Result<Room, StoreError> {
+        upgradable(&self.store).room(largest, all)
+    }
+
     fn fence(&self, partitions: &[Partition]) -> Result<(), StoreError> {
         self.intercept_partitions(PartitionCall::Upgrade, || upgradable(&self.store).fence(partitions))
     }

@@ -98,7 +98,7 @@ pub struct StorePlan {
     pub stage: UpgradeStage,
     /// The size of all versions in the store's partitions. Each version counts as a row.
     pub size: Size,
-    /// The space that a second copy of the store's largest partition needs, and the space that is free.
+    /// The space that the upgrade needs beside the store's rows, and the space that is free.
     pub room: Room,
 }
 
@@ -304,10 +304,7 @@ impl Upgrade<'_> {
                 largest = size;
             }
         }
-        // A conversion needs the same estimate. It also needs rights that an upgrade does not, so a store's refusal
-        // here means only that its room is unknown.
-        let room = guarded.convertible().and_then(|store| store.inspect(largest));
-        plan.room = room.unwrap_or(Room { needed_bytes: largest.key_bytes + largest.value_bytes, free_bytes: None });
+        plan.room = guarded.upgradable()?.room(largest, plan.size).map_err(|error| guarded.named(error))?;
         Ok(())
     }
 

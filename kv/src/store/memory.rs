@@ -254,6 +254,10 @@ impl Upgradable for MemoryStore {
         require_logged(self.shared().stage)
     }
 
+    fn room(&self, largest: Size, _: Size) -> Result<Room, StoreError> {
+        self.inspect(largest)
+    }
+
     fn fence(&self, _: &[Partition]) -> Result<(), StoreError> {
         let mut content = self.exclusive();
         if require_logged(content.stage)? == UpgradeStage::NotBegun {

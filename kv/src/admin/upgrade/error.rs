@@ -12,7 +12,7 @@ pub enum UpgradeError {
     /// A store is being added or removed, or that was interrupted.
     #[error("`seriatim tables {0}` has not ended: wait for it or repeat it, and then run the upgrade again")]
     Moving(StoreChange),
-    /// A store seems to lack the space for a second copy of its largest partition. That store is still in service.
+    /// A store seems to lack the space for the new copy of its rows. That store is still in service.
     #[error(
         "store {} has {free_bytes} bytes free, and its upgrade needs about {needed_bytes}: make room",
         quote(store.as_str())

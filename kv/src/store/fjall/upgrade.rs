@@ -13,6 +13,7 @@ use super::keys::{first_layout_keys, header_key, upgrading_key};
 use super::partitions::{Hints, lock_index};
 use super::{ANCHOR, FjallStore, encode};
 use crate::lock;
+use crate::store::partitions::convertible::{Convertible, Room, Size};
 use crate::store::partitions::sides::{Side, UPGRADING, require_begun, require_logged};
 use crate::store::partitions::{Layout, Partition, Partitions, Upgradable, UpgradeStage};
 use crate::store::{Store, StoreError};
@@ -21,6 +22,11 @@ impl Upgradable for FjallStore {
     fn stage(&self) -> Result<UpgradeStage, StoreError> {
         self.check_process(UPGRADING)?;
         require_logged(self.kind.stage())
+    }
+
+    /// Dropped partitions may keep their space until the store rewrites its files, at the end of the upgrade.
+    fn room(&self, _: Size, all: Size) -> Result<Room, StoreError> {
+        self.inspect(all)
     }
 
     fn fence(&self, _: &[Partition]) -> Result<(), StoreError> {

@@ -1,6 +1,7 @@
 //! The two layouts in which a store keeps the partitions of a logged database, and the upgrade from the first to the
 //! second. `kv/FORMAT.md` has the bytes of each.
 
+use super::convertible::{Room, Size};
 use super::{Partition, Partitions};
 use crate::store::StoreError;
 
@@ -30,14 +31,21 @@ pub enum UpgradeStage {
 /// The calls with which one command upgrades a store from [`Layout::One`] to [`Layout::Two`].
 ///
 /// The command fences the store. It then copies each partition from the old side to the new side, compares the two,
-/// and drops the old one. So the store needs room for only one more partition. Every call may be repeated, also after a
-/// crash or a failover of the store, and also by two commands at once.
+/// and drops the old one. Every call may be repeated, also after a crash or a failover of the store, and also by two
+/// commands at once.
 pub trait Upgradable {
     /// The stage that the store has recorded.
     ///
     /// # Errors
     /// If the store cannot answer, or is not logged.
     fn stage(&self) -> Result<UpgradeStage, StoreError>;
+
+    /// The space that the upgrade needs, and the space that is free, if the store's partitions have the size `all`
+    /// together. A store that frees a dropped partition at once needs room for a second copy of only the `largest`.
+    ///
+    /// # Errors
+    /// If the store cannot answer.
+    fn room(&self, largest: Size, all: Size) -> Result<Room, StoreError>;
 
     /// Takes a store out of service, unless its upgrade is done, and waits until that is durable. Afterwards no step
     /// changes the old side, and every read of these partitions fails, also in running programs of earlier releases.

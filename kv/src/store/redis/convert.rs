@@ -100,6 +100,20 @@ impl RedisStore {
         Ok(self.servers.run(action, request, &[Call::command(0, command.clone())])?.remove(0))
     }
 
+    /// The memory that rows of this size take in partitions, and the memory that the server has free.
+    pub(super) fn room_for(&self, action: &'static str, size: Size) -> Result<Room, StoreError> {
+        let Size { rows, key_bytes, value_bytes } = size;
+        let info: String = self.ask_aside(action, Request::Read, cmd("INFO").arg("memory"))?;
+        let number = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok());
+        let limit = number("maxmemory:").filter(|limit| *limit > 0);
+        Ok(Room {
+            // Each key is stored twice, in the hash of newest versions and in the index. Redis's allocator rounds a
+            // size up by at most a quarter.
+            needed_bytes: rows * ROW_BYTES + (2 * key_bytes + value_bytes) * 5 / 4,
+            free_bytes: limit.zip(number("used_memory:")).map(|(limit, used)| limit.saturating_sub(used)),
+        })
+    }
+
     /// Improves the error of a direct call. Redis reports only `WRONGTYPE` when the call meets a key whose type a
     /// conversion has changed: the index `rows`, or the key of a deleted row. If the store is indeed logged, the error
     /// is replaced by an error that says so.
@@ -127,20 +141,12 @@ fn unnamed_clients(list: &str, database: i64) -> Vec<String> {
 }
 
 impl Convertible for RedisStore {
-    fn inspect(&self, Size { rows, key_bytes, value_bytes }: Size) -> Result<Room, StoreError> {
+    fn inspect(&self, copy: Size) -> Result<Room, StoreError> {
         let script = cmd("EVAL").arg(OBSTACLE).arg(2).arg(ROWS).arg(ASIDE).clone();
         if let Some(why) = self.ask_aside::<Option<String>>(INSPECT, Request::Read, &script)? {
             return Err(StoreError::Refused { action: INSPECT, source: why.into() });
         }
-        let info: String = self.ask_aside(INSPECT, Request::Read, cmd("INFO").arg("memory"))?;
-        let number = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok());
-        let limit = number("maxmemory:").filter(|limit| *limit > 0);
-        Ok(Room {
-            // Each key is stored twice, in the hash of newest versions and in the index. Redis's allocator rounds a
-            // size up by at most a quarter.
-            needed_bytes: rows * ROW_BYTES + (2 * key_bytes + value_bytes) * 5 / 4,
-            free_bytes: limit.zip(number("used_memory:")).map(|(limit, used)| limit.saturating_sub(used)),
-        })
+        self.room_for(INSPECT, copy)
     }
 
     fn set_aside(&self, manifest: &[u8], partitions: &[Partition], header: Header) -> Result<(), StoreError> {

@@ -19,12 +19,15 @@ use super::session::Call;
 use super::{RedisStore, read};
 use crate::store::StoreError;
 use crate::store::connections::Request;
+use crate::store::partitions::convertible::{Room, Size};
 use crate::store::partitions::{
     Answer, Confirmation, Header, Layout, Partition, Partitions, Read, Step, StoreIsUpgrading, Upgradable,
     UpgradeStage, Wait,
 };
 
 const UPGRADE: &str = "upgrade its layout";
+/// An estimate of the memory that a version takes more in the second layout: its flags, as the allocator rounds them.
+const GROWTH_BYTES: u64 = 16;
 
 /// The text before the header of a fenced partition. It is longer than any header.
 pub(super) const FENCE: &[u8] = b"upgraded by `seriatim tables upgrade`: this program needs a newer release ";
@@ -94,6 +97,13 @@ impl RedisStore {
 impl Upgradable for RedisStore {
     fn stage(&self) -> Result<UpgradeStage, StoreError> {
         Ok(self.logged_manifest()?.stage)
+    }
+
+    fn room(&self, largest: Size, all: Size) -> Result<Room, StoreError> {
+        let Room { needed_bytes, free_bytes } = self.room_for(UPGRADE, largest)?;
+        // Each node of a cluster has a limit of its own.
+        let free_bytes = free_bytes.filter(|_| !self.keys().is_cluster);
+        Ok(Room { needed_bytes: needed_bytes + all.rows * GROWTH_BYTES, free_bytes })
     }
 
     fn fence(&self, partitions: &[Partition]) -> Result<(), StoreError> {

@@ -14,6 +14,7 @@ use super::lines::{FENCE, LATER_FORMAT, head};
 use super::side::{HEADERS, Side, UNSYNCED};
 use super::{Content, STATE_KEYS, leave_room_in_pages, literal};
 use crate::store::connections::Request;
+use crate::store::partitions::convertible::{Convertible, Room, Size};
 use crate::store::partitions::{Layout, Partition, Partitions, Upgradable, UpgradeStage, require_replicas};
 use crate::store::postgres::session::{Parameters, first};
 use crate::store::postgres::{PostgresStore, confirm};
@@ -109,6 +110,12 @@ impl Upgradable for PostgresStore {
     fn stage(&self) -> Result<UpgradeStage, StoreError> {
         let content = self.content(STAGE)?.ok_or_else(|| refused(STAGE, "it is not part of a logged database"))?;
         Ok(content.stage)
+    }
+
+    /// Dropped partitions keep their space until a vacuum, and the new lines leave a fifth of each page free.
+    fn room(&self, _: Size, all: Size) -> Result<Room, StoreError> {
+        let dense = self.inspect(all)?;
+        Ok(Room { needed_bytes: dense.needed_bytes * 5 / 4, ..dense })
     }
 
     fn fence(&self, partitions: &[Partition]) -> Result<(), StoreError> {
