@@ -8,8 +8,9 @@
 //!   maximum snapshot age ago. The previous run's snapshots are unknown and may be read for as long, so the bound is 0
 //!   for that time after a start.
 //!
-//! **Short bound**: the same with a shorter age, by default one second. The stores of feeds overwrite rows up to this
-//! bound, and refuse the readers that it has passed. So a wrong clock can fail a read, but cannot falsify one.
+//! **Short bound**: the same with an age of one second, or with the snapshot age if that was chosen. The stores of
+//! feeds overwrite rows up to this bound, and refuse the readers that it has passed. So a wrong clock can fail a read,
+//! but cannot falsify one, and a much smaller margin for clocks is enough.
 //!
 //! A member that is forced to continue alone takes the stores back to the last commit that its own log marks as
 //! committed, which is impossible once they have overwritten beyond that commit. So the short bound also waits until
@@ -206,7 +207,7 @@ impl Bounds {
         *self.last_scan.insert(Scan { at, settled_for_known, visible })
     }
 
-    /// The short bound for an age below the snapshot age. `slowest_voter` is the index of the last entry that all
+    /// The short bound for an age up to the snapshot age. `slowest_voter` is the index of the last entry that all
     /// voters have, or `None` if this server has the only vote.
     fn short(&mut self, scan: Scan, age: Duration, slowest_voter: Option<u64>, now: Duration) -> WritePointer {
         let settled_for_unknown = self.last_settled(now, |sample| {
@@ -328,17 +329,18 @@ impl<S: Storage> GroupCommit<S> {
     /// The short bound. With unchanged settings it never decreases during a run.
     pub fn short_bound(&mut self, now: Now) -> WritePointer {
         let scan = self.scan_readers(now);
-        let Some(age) = self.short_age() else { return scan.visible };
+        let age = self.short_age();
         self.run.bounds.short(scan, age, self.log.last_index_of_slowest_voter(), now.monotonic)
     }
 
-    /// The age of the short bound, if it is below the snapshot age. Whoever has chosen a snapshot age expects versions
+    /// The age of the short bound, which is at most the snapshot age. Whoever has chosen a snapshot age expects versions
     /// for that long.
-    fn short_age(&self) -> Option<Duration> {
+    fn short_age(&self) -> Duration {
         let snapshot_age_ms = self.snapshot_age_ms();
-        let default_ms = (snapshot_age_ms == SNAPSHOT_AGE_MS_DEFAULT).then_some(SHORT_AGE_MS_DEFAULT);
-        let age_ms = self.settings.feeds.short_age_ms.or(default_ms)?;
-        (age_ms < snapshot_age_ms).then(|| Duration::from_millis(age_ms.into()))
+        let is_default = snapshot_age_ms == SNAPSHOT_AGE_MS_DEFAULT;
+        let default_ms = if is_default { SHORT_AGE_MS_DEFAULT } else { snapshot_age_ms };
+        let age_ms = self.settings.feeds.short_age_ms.unwrap_or(default_ms);
+        Duration::from_millis(age_ms.min(snapshot_age_ms).into())
     }
 
     fn scan_readers(&mut self, now: Now) -> Scan {

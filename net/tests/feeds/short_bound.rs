@@ -81,7 +81,7 @@ fn restart_holds_the_short_bound_whatever_the_wall_clock() {
 
 #[test]
 fn chosen_snapshot_age_is_also_that_of_the_short_bound() {
-    for (snapshot_age_ms, short_age_ms) in [(5_000, None), (60_000, Some(60_000))] {
+    for (snapshot_age_ms, short_age_ms) in [(1_000, None), (5_000, None), (60_000, Some(60_000))] {
         let mut machine = Machine::new();
         machine.options.snapshot_age_ms = snapshot_age_ms;
         let (mut server, client) = machine.start_connected();
@@ -91,7 +91,8 @@ fn chosen_snapshot_age_is_also_that_of_the_short_bound() {
         let tx = server.finish(client, &["a"]);
         server.pass(Duration::from_millis(snapshot_age_ms.into()));
         assert!(server.highest_short_bound(client) < tx);
-        server.pass(LAG_MAX);
+        server.pass(LAG_MAX - Duration::from_secs(1));
         await_bound(tx, || server.short_bound(client));
+        assert!(server.clean_bound(client).visible < tx, "only the visibility bound has a margin of a second");
     }
 }
