@@ -229,18 +229,19 @@ fn interrupted_fence_is_recorded_in_the_manifest() {
     assert_eq!(store.stage().unwrap(), UpgradeStage::Fenced);
 }
 
+/// A program adds a partition only if none of its keys exists. It may have read the manifest before the fence.
 #[test]
-fn running_move_adds_no_partition_in_the_old_layout() {
+fn upgrade_leaves_no_place_for_a_partition_of_the_old_layout() {
     let Some(server) = RedisServer::start() else { return };
-    let [upgrader, early_mover, late_mover] = [(); 3].map(|()| server.store());
-    create_in(&upgrader, Layout::One);
-    assert_eq!([&early_mover, &late_mover].map(|store| store.layout().unwrap()), [Some(Layout::One); 2]);
-    upgrader.fence(&[7]).unwrap();
-    assert_refused(early_mover.add(7, header(0)), "being upgraded");
-    upgrader.drop_old(7).unwrap();
-    upgrader.finish().unwrap();
-    assert_eq!(late_mover.add(7, header(0)).unwrap(), Some(header(0)));
-    assert_eq!(header_of(&server.store(), 7), Some(header(0)));
+    let store = server.store();
+    create_in(&store, Layout::One);
+    store.fence(&[0, 7]).unwrap();
+    store.drop_old(0).unwrap();
+    for partition in [0, 7] {
+        let keys: Vec<String> = server.query(&format!("KEYS seriatim:{{{partition}}}:*")).unwrap();
+        assert_eq!(keys, [format!("seriatim:{{{partition}}}:newest")]);
+        assert_eq!(header_of(&*store.side(Layout::One), partition), None);
+    }
 }
 
 /// A case of the test that shares one cluster. Each reader starts without the partition's directory.
