@@ -115,10 +115,10 @@ logged() {
     local -x SERIATIM_REDIS_SERVER
     SERIATIM_REDIS_SERVER=$(.ci/redis-server)
     "$seriatim" check logged --secs 15 --kill-every 2 --rate 200 -o json
-    # This mostly waits for replicas that are away.
+    # This mostly waits for replicas that are away. The run beside it has time for an upgrade meanwhile.
     "$seriatim" check logged --secs 1 --kill-every 1 --rate 100 --shards 1 --nodes 1 --maintenance -o json &
     local maintenance=$!
-    "$seriatim" check logged --secs 4 --kill-every 2 --rate 200 --store postgres -o json
+    "$seriatim" check logged --secs 4 --kill-every 2 --rate 200 --store postgres --upgraded -o json
     wait "$maintenance"
     # These mostly wait for elections.
     "$seriatim" check logged --secs 2 --kill-every 1 --rate 200 --store cluster --tls --add-store -o json &

@@ -81,6 +81,10 @@ pub struct ServeArgs {
     /// tables may overwrite a value after 1 s
     #[arg(long, value_name = "S", default_value_t = 60, value_parser = clap::value_parser!(u32).range(..=86_400))]
     snapshot_age_secs: u32,
+    /// Let the stores of tables overwrite a value this soon, whatever the snapshot age, so that a check reaches both ways
+    /// of writing
+    #[arg(long, hide = true, value_name = "MS")]
+    short_age_ms: Option<u32>,
     /// Seconds after an invalid transaction's deadline during which its writes may still reach a store
     #[arg(long, value_name = "S", default_value_t = 300, value_parser = clap::value_parser!(u32).range(..=86_400))]
     write_delay_secs: u32,
@@ -150,7 +154,8 @@ impl ServeArgs {
 
     fn feed_settings(&self) -> FeedSettings {
         let mut settings = self.feeds.settings();
-        settings.short_age_ms = self.given.has("snapshot-age-secs").then_some(self.snapshot_age_secs * 1000);
+        let chosen_age_ms = self.given.has("snapshot-age-secs").then_some(self.snapshot_age_secs * 1000);
+        settings.short_age_ms = self.short_age_ms.or(chosen_age_ms);
         settings
     }
 

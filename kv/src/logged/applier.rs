@@ -34,6 +34,8 @@ pub(crate) mod repair;
 pub(crate) mod standing;
 pub(crate) mod steps;
 
+use std::sync::OnceLock;
+
 use seriatim_core::feed::FeedPosition;
 use seriatim_core::{CommitNumber, WritePointer};
 
@@ -45,7 +47,10 @@ use super::garbage::Encoded;
 use super::io::Io;
 use super::{ATTEMPTS_MAX, Logged, unsteady};
 use crate::error::Error;
-use crate::store::partitions::{Header, Layout, Partition, Query, Read};
+use crate::store::partitions::{Header, Layout, Partition, Query, Read, Step};
+
+/// For checks: a function that is called with the steps of each write of entries that a store has accepted whole.
+pub static ON_APPLIED: OnceLock<fn(&[Step<'_>])> = OnceLock::new();
 
 /// One store's copy of a partition. A partition has copies in two stores while it is moved from one to the other.
 #[derive(Clone, Copy)]
@@ -287,6 +292,9 @@ impl<'a, I: Io> Applier<'a, I> {
                 are_all_accepted = false;
             }
             catch_up.answered[index] = header;
+        }
+        if are_all_accepted && let Some(on_applied) = ON_APPLIED.get() {
+            on_applied(&steps);
         }
         Ok(are_all_accepted)
     }

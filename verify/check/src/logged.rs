@@ -16,6 +16,7 @@ mod group;
 mod growth;
 mod maintenance;
 mod upgrade;
+mod writes;
 
 use std::fmt;
 use std::sync::Arc;
@@ -36,6 +37,7 @@ use self::counts::Failovers;
 use self::failover::{PARTITIONS, StoreArgs, StoreKind, Stores};
 use self::growth::Growth;
 use self::maintenance::Maintenance;
+use self::writes::Writes;
 use crate::bank::accounts::{ACCOUNTS_MIN, Bank};
 use crate::bank::audit::{Auditor, Findings};
 use crate::bank::coupons::Coupons;
@@ -49,10 +51,11 @@ use crate::harness::stores::open_shards;
 use crate::harness::threads::{alongside, lock};
 use crate::harness::{self, Harness, HarnessArgs, Requirements};
 
-/// Old versions are removed, and adds folded, within seconds.
-const SERVER_FLAGS: &[&str] = &["--snapshot-age-secs", "3", "--conflict-index-mb", "16"];
+/// Old versions are removed, and adds folded, within seconds. Values are overwritten between any two faults.
+const SERVER_FLAGS: &[&str] = &["--snapshot-age-secs", "3", "--short-age-ms", "200", "--conflict-index-mb", "16"];
 /// With a tail that the clients fill in two minutes.
-const MAINTENANCE_FLAGS: &[&str] = &["--snapshot-age-secs", "3", "--conflict-index-mb", "16", "--feed-tail-mb", "16"];
+const MAINTENANCE_FLAGS: &[&str] =
+    &["--snapshot-age-secs", "3", "--short-age-ms", "200", "--conflict-index-mb", "16", "--feed-tail-mb", "16"];
 /// Nothing is removed for one snapshot age after an election, so leaders live for several.
 const LEADER_LIFE: Duration = Duration::from_secs(9);
 /// The promotions that a run may take for each one that has to lose rows. On a busy machine a short lag may see no write.
@@ -106,6 +109,9 @@ struct Results {
     audits: u64,
     /// Transactions in the history, including audits and refused ones.
     transactions: u64,
+    /// Counted while the faults go on.
+    #[serde(flatten)]
+    writes: Writes,
     #[serde(flatten)]
     failovers: Failovers,
     /// Failovers before which the tail had been released further, so that it could not repair everything.
@@ -161,7 +167,7 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
         servers: vec![harness.servers.addresses().into()],
         run: (**harness).clone(),
         seed: harness.seed,
-        on_message: findings.listener(),
+        on_message: writes::count(findings.listener()),
         record: Some(record.clone()),
     };
     let mut pool = ClientPool::start(setup, args.clients)?;
@@ -188,16 +194,24 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
         if args.upgraded {
             results.upgrades_killed = upgrade::run(harness, &db, founders, &mut pool)?;
         }
+        Writes::restart();
         if args.stores.maintenance {
             results.maintenance = Some(maintenance::run(args, harness, &watched, &db, &mut stores, &mut pool)?);
-            return pool.end();
+        } else {
+            let add = |growth: &Growth, is_over: &AtomicBool| {
+                growth.add(&db, is_over).unwrap_or_else(|why| violations.add(why));
+            };
+            alongside(&growth, add, || inject_faults(args, harness, &watched, &mut stores, &mut pool, &mut results))?;
         }
-        let add =
-            |growth: &Growth, is_over: &AtomicBool| growth.add(&db, is_over).unwrap_or_else(|why| violations.add(why));
-        alongside(&growth, add, || inject_faults(args, harness, &watched, &mut stores, &mut pool, &mut results))?;
+        results.writes = Writes::so_far();
         pool.end()
     };
-    let (auditors, ()) = alongside([()], watch, faults)?;
+    let long_reader = if args.direct { None } else { Some(open(&shards)?) };
+    let read_long = |uncached: Db, is_over: &AtomicBool| {
+        uncached.set_cache_bytes(0);
+        writes::keep_long_views(&uncached, &bank, violations, is_over);
+    };
+    let (_, (auditors, ())) = alongside(long_reader, read_long, || alongside([()], watch, faults))?;
 
     if !args.direct {
         release_tail(harness, &db)?;
@@ -228,6 +242,9 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
     }
     if violations.count() == 0 && growth.is_some() && results.failovers.during_move == 0 {
         return Err(CheckError::Inconclusive("no store failed over during the move"));
+    }
+    if violations.count() == 0 && !args.direct && !results.writes.has_both() {
+        return Err(CheckError::Inconclusive("the stores did not take both overwrites and versions"));
     }
     if violations.count() == 0 && args.upgraded && results.upgrades_killed == 0 {
         return Err(CheckError::Inconclusive("no kill has interrupted the upgrade of a store"));
@@ -278,7 +295,8 @@ fn inject_faults(
     let (growth, progress) = (watched.growth, || watched.progress());
     // The last failover comes after the move, so that clients are seen to go on.
     let mut is_growing = growth.is_some();
-    while due < end || needs_more(results.failovers) || is_growing && due < end + 3 * TIMEOUT {
+    let lacks_writes = || !args.direct && !Writes::so_far().has_both() && Instant::now() < end + TIMEOUT;
+    while due < end || needs_more(results.failovers) || lacks_writes() || is_growing && due < end + 3 * TIMEOUT {
         pool.poll_for(due.saturating_duration_since(Instant::now()))?;
         if let Some(growth) = growth.filter(|_| due >= end && results.failovers.during_move > 0) {
             // On a slow machine, further failovers could keep the move from ever ending.
@@ -343,6 +361,8 @@ impl fmt::Display for Results {
             ("  of these lost", self.acknowledged_lost),
             ("snapshots audited", self.audits),
             ("transactions in the history", self.transactions),
+            ("balances stored as overwrites", self.writes.overwrites),
+            ("balances stored as versions", self.writes.versions),
             ("replicas promoted", self.failovers.promotions),
             ("  beside a primary that still ran", self.failovers.deposed),
             ("  that lacked rows of a killed primary", self.failovers.with_loss),
@@ -358,7 +378,7 @@ impl fmt::Display for Results {
         ];
         match &self.maintenance {
             Some(maintenance) => {
-                write_counts::<4>(f, std::array::from_fn(|line| counts[line])).and_then(|()| maintenance.fmt(f))
+                write_counts::<6>(f, std::array::from_fn(|line| counts[line])).and_then(|()| maintenance.fmt(f))
             }
             None => write_counts(f, counts),
         }

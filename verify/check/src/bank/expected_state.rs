@@ -40,6 +40,7 @@ impl ExpectedState {
             }
             Message::Settled => self.unknown_settled += 1,
             Message::Unknown => self.unknown += 1,
+            Message::Applied { .. } => {}
             Message::Opened(_) | Message::Closed(_) | Message::Halted | Message::Failed(_) => {}
         }
         None

@@ -16,6 +16,8 @@ pub enum Message {
     Acknowledged { sequence: u64, tx: u64, csn: u64 },
     /// An in-doubt commit was settled.
     Settled,
+    /// A store of a logged database has taken this many balances as overwrites, and this many as versions.
+    Applied { overwrites: u64, versions: u64 },
     /// The outcome of a transfer is unknown.
     Unknown,
     /// The client has halted between the two writes of a transfer, as ordered.

@@ -30,6 +30,7 @@ pub struct LoggedClientArgs {
 /// Moves money until told to quit.
 pub fn run(args: &LoggedClientArgs) -> Outcome {
     let BankClientArgs { client, accounts } = &args.bank;
+    super::writes::report_to_run();
     let (bank, branches, coupons) = (Bank::new(*accounts), Branches::new(), Coupons::new());
     let (mut random, mut worker) = (fastrand::Rng::with_seed(client.seed), Worker::new(client, "logged")?);
     worker.options.timeout_ms = Some(TIMEOUT_MS);
