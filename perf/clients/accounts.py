@@ -31,6 +31,11 @@ CHUNK_ROWS = 1000
 COPY_ROWS = 100_000
 DUE_MARGIN_SECONDS = 1.3
 """Old versions become due for removal after the snapshot age and this time: a margin for clocks, and the sequencer's sampling."""
+HELD_SECONDS = 1.7
+"""A table server holds a commit back from its stores until it may overwrite the old values. That takes the snapshot age of 1 s, a margin of
+0.1 s, and up to 0.25 s each for the sequencer's sampling and the server's next round."""
+SAMPLED_SECONDS = 0.3
+"""Within this time a sequencer has noted when the last commit was made. The wait for that commit's deferred work begins only then."""
 WAKE_SECONDS, WAKES = 0.5, 5
 """A table server that commits this often looks for old versions within these wakes. An idle one looks only every 10 s."""
 DEFAULT_AGE_SECONDS = 60
@@ -146,6 +151,8 @@ class Accounts(ABC):
     address: str
     due_seconds = 0.0
     """After a write, the time until the servers may do the last of the work that they have deferred."""
+    drain_seconds = 0.0
+    """After a write, the time before the servers may be stopped. A stop before then would change the work that they have to do."""
     _processes: dict[str, list[kit.Process]]
     """By kind. Each kind calls only the kinds that follow it."""
 
@@ -269,6 +276,9 @@ class InTables(Accounts):
         self.server = stack.enter_context(kit.TableServer(binary, directory / "tables", *options).start())
         self.address, self._processes = self.server.address, {"tables": [self.server]}
         self._db = stack.enter_context(seriatim.open_tables(self.address, timeout=60))
+        # Programs from before the second layout of stores hold no commits back.
+        has_layouts = subprocess.run([binary, "tables", "upgrade", "--help"], capture_output=True, check=False).returncode == 0
+        self.drain_seconds = HELD_SECONDS if has_layouts else SAMPLED_SECONDS
 
     def _write(self, table: Table, rows: Rows) -> None:
         def put_all(tx: Any) -> None:
@@ -294,6 +304,7 @@ class InTables(Accounts):
             return used["servers"] < used["time"] / 10
 
         kit.wait_until("the old versions are removed", is_idle_although_awake, 600)
+        time.sleep(max(0, self.drain_seconds - WAKE_SECONDS))  # The last wake is held back like any other commit.
 
 
 class Embedded(InTables):
@@ -307,7 +318,7 @@ class Embedded(InTables):
 
 
 class OnStores(InTables):
-    """A table server with a sequencer and these stores."""
+    """A table server with a sequencer and these stores. A snapshot age of None leaves the sequencer its default."""
 
     def __init__(
         self,
@@ -315,12 +326,14 @@ class OnStores(InTables):
         directory: Path,
         binary: Path,
         stores: Sequence[Redis | Postgres],
-        snapshot_age_secs: int = 1,
+        snapshot_age_secs: int | None = 1,
     ) -> None:
         self._stores = stores
-        self.due_seconds = snapshot_age_secs + DUE_MARGIN_SECONDS
+        self.due_seconds = (DEFAULT_AGE_SECONDS if snapshot_age_secs is None else snapshot_age_secs) + DUE_MARGIN_SECONDS
         directory.mkdir(exist_ok=True)
-        options = "--admin", "off", "--snapshot-age-secs", str(snapshot_age_secs)
+        options = ["--admin", "off"]
+        if snapshot_age_secs is not None:
+            options += ["--snapshot-age-secs", str(snapshot_age_secs)]
         self._sequencer = stack.enter_context(kit.Server(binary, directory / "sequencer", *options).start())
         file = directory / "stores.toml"
         file.write_text("".join(f'store-{number} = "{store.url()}"\n' for number, store in enumerate(stores)))
@@ -343,7 +356,7 @@ class OnStores(InTables):
             store.finish()
 
 
-def on_three_redis(stack: contextlib.ExitStack, directory: Path, binary: Path, snapshot_age_secs: int = 1) -> OnStores:
+def on_three_redis(stack: contextlib.ExitStack, directory: Path, binary: Path, snapshot_age_secs: int | None = 1) -> OnStores:
     stores = [started(stack, Redis(directory / f"store-{number}")) for number in range(3)]
     return OnStores(stack, directory, binary, stores, snapshot_age_secs)
 

@@ -80,7 +80,7 @@ def main() -> int:
         parser.error(f"the limit of {files_max} open files is too low: raise `ulimit -Hn`")
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     with tempfile.TemporaryDirectory(prefix="seriatim-bench-", dir=arguments.dir) as data, contextlib.ExitStack() as stack:
-        accounts = on_three_redis(stack, Path(data), arguments.seriatim, snapshot_age_secs=60)
+        accounts = on_three_redis(stack, Path(data), arguments.seriatim, snapshot_age_secs=None)
         accounts.load(ACCOUNTS)
         was_right = accounts.has_right_sum(ACCOUNTS)
         peak = asyncio.run(measure(accounts, arguments))

@@ -1,10 +1,13 @@
 """The turns of `seriatim bench tables`: keeps the sides apart, and charges each for the work that it defers.
 
-A server does a part of the work for a write seconds after its reply: it applies the write to a store, and removes the old version.
-Waiting for that after every turn would take ten times as long as the turns. So a side's processes are stopped whenever it is not that
+A server does a part of the work for a write seconds after its reply: it applies the write to a store, and removes any old version.
+A table server holds a write back for a second, so that the write can overwrite the old value. A stop within that time could make the
+server write a version instead, so a turn that writes ends only when those writes have *drained* into the stores.
+
+Waiting for all further work after every turn would take several times as long. So a side's processes are stopped whenever it is not that
 side's turn, and the waiting time passes while the other sides run:
 
-    resume | work that has become due | load | work that follows at once | stop     ...     after the last round: all remaining work
+    resume | work that has become due | load | draining | stop     ...     after the last round: all remaining work
 
 Work during the load slows the load down. The CPU time of all other parts, beyond that of idle servers, is deferred work. Its sum is
 divided evenly among the operations of all rounds, so that a median cannot drop a compaction that only one round has had.
@@ -25,13 +28,11 @@ from dataclasses import dataclass, field
 from typing import Callable, TypeVar
 
 import kit
-from accounts import DEFAULT_AGE_SECONDS, Accounts, InTables
+from accounts import DEFAULT_AGE_SECONDS, Accounts
 from perf.rounds import Figures, alternate, charged, steal_since
 
 QUIET_SECONDS = 0.02
 """Servers that are idle for this long have no work in hand."""
-SAMPLED_SECONDS = 0.3
-"""Within this time a sequencer has noted when the last commit was made. The wait for that commit's deferred work begins only then."""
 WARMUP_SECONDS = 0.2
 
 Result = TypeVar("Result")
@@ -140,7 +141,7 @@ class Side:
             ended, steal = self.accounts.clocks(), steal_since(ticks)
             if rows_written:
                 self._written_at = time.monotonic()
-                time.sleep(SAMPLED_SECONDS if isinstance(self.accounts, InTables) else 0)
+                time.sleep(self.accounts.drain_seconds)
             self.accounts.wait_until_idle(QUIET_SECONDS)
         self._add_work_since(ended, debt)
         if self._written_at is not None:

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fmt, fs, io};
 
 use clap::{Args, ValueEnum};
@@ -153,7 +153,9 @@ impl Database {
                 }
                 None => {
                     require_disk(&run.directory)?;
-                    let arguments = vec![format!("--snapshot-age-secs={age_secs}")];
+                    // The flag would keep the stores from overwriting, even with the default age.
+                    let is_default = age_secs * 1_000 == Options::default().snapshot_age_ms;
+                    let arguments = Vec::from_iter((!is_default).then(|| format!("--snapshot-age-secs={age_secs}")));
                     let started = Server::start(ServerSetup { arguments, ..ServerSetup::within(&run.directory) })?;
                     connect(server.insert(started).address(), ClientOptions::default())?
                 }
@@ -207,9 +209,9 @@ impl Database {
             return Ok(());
         }
         if self.is_logged {
-            let due = Instant::now() + self.snapshot_age + AGE_MARGIN;
+            // Catching up at once would write the entries that are still held back as versions, instead of overwrites.
+            run.wait(self.snapshot_age + AGE_MARGIN)?;
             self.db.catch_up().map_err(running("apply the feed"))?;
-            run.wait(due.saturating_duration_since(Instant::now()))?;
             let is_collected = || {
                 let cleaned = self.db.collect_due().map_err(running("collect garbage"))?;
                 Ok(cleaned.bounds.visible >= pointer && cleaned.rows == 0)
