@@ -9,7 +9,8 @@ use super::logged::bank;
 use super::*;
 use crate::common::{changes, run};
 
-const MEMBER: [&str; 4] = ["--admin", "off", "--conflict-index-mb", "4"];
+/// The stores keep the values that a restore goes back to, however slowly a test runs.
+const MEMBER: [&str; 6] = ["--admin", "off", "--conflict-index-mb", "4", "--snapshot-age-secs", "60"];
 
 fn member(directory: tempfile::TempDir, arguments: &[&str]) -> Served {
     Served::start_in(directory, &[&MEMBER, arguments].concat())

@@ -194,7 +194,8 @@ fn servers_share_one_creation_and_outlast_their_sequencer() {
 #[test]
 fn server_ends_for_a_restart_when_its_sequencer_is_restored() {
     let Some(site) = Site::start() else { return };
-    let sequencer = Served::start(&["--conflict-index-mb", "4", "--admin", "off"]);
+    // The stores must keep the value that the restore goes back to, however slowly the test runs.
+    let sequencer = Served::start(&["--conflict-index-mb", "4", "--admin", "off", "--snapshot-age-secs", "60"]);
     let (address, archive, restored) = (sequencer.address.clone(), site.path("archive"), tempfile::tempdir().unwrap());
     site.list("bank.toml", "redis", BANK);
     let start = || serve(&site.directory, &format!("--stores bank.toml --addr {address}"));
