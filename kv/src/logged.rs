@@ -46,7 +46,7 @@
 //! lacks or a sync has not kept. If the feed does not rely on a history for that, entries are released only up to
 //! positions that all replicas have.
 
-mod applier;
+pub(crate) mod applier;
 pub(crate) mod blocking;
 pub(crate) mod feed;
 pub(crate) mod follower;

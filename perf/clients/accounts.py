@@ -32,8 +32,8 @@ COPY_ROWS = 100_000
 DUE_MARGIN_SECONDS = 1.3
 """Old versions become due for removal after the snapshot age and this time: a margin for clocks, and the sequencer's sampling."""
 HELD_SECONDS = 1.7
-"""A table server holds a commit back from its stores until it may overwrite the old values. That takes the snapshot age of 1 s, a margin of
-0.1 s, and up to 0.25 s each for the sequencer's sampling and the server's next round."""
+"""A table server holds a commit back from its stores until it may overwrite the old values. That takes the snapshot age
+of 1 s, a margin of 0.1 s, and up to 0.25 s each for the sequencer's sampling and the server's next round."""
 SAMPLED_SECONDS = 0.3
 """Within this time a sequencer has noted when the last commit was made. The wait for that commit's deferred work begins only then."""
 WAKE_SECONDS, WAKES = 0.5, 5
@@ -152,7 +152,7 @@ class Accounts(ABC):
     due_seconds = 0.0
     """After a write, the time until the servers may do the last of the work that they have deferred."""
     drain_seconds = 0.0
-    """After a write, the time before the servers may be stopped. A stop before then would change the work that they have to do."""
+    """After a write, the time before the servers may be stopped. An earlier stop would change their work."""
     _processes: dict[str, list[kit.Process]]
     """By kind. Each kind calls only the kinds that follow it."""
 
@@ -277,8 +277,8 @@ class InTables(Accounts):
         self.address, self._processes = self.server.address, {"tables": [self.server]}
         self._db = stack.enter_context(seriatim.open_tables(self.address, timeout=60))
         # Programs from before the second layout of stores hold no commits back.
-        has_layouts = subprocess.run([binary, "tables", "upgrade", "--help"], capture_output=True, check=False).returncode == 0
-        self.drain_seconds = HELD_SECONDS if has_layouts else SAMPLED_SECONDS
+        asked = subprocess.run([binary, "tables", "upgrade", "--help"], capture_output=True, check=False)
+        self.drain_seconds = HELD_SECONDS if asked.returncode == 0 else SAMPLED_SECONDS
 
     def _write(self, table: Table, rows: Rows) -> None:
         def put_all(tx: Any) -> None:

@@ -81,8 +81,8 @@ pub struct ServeArgs {
     /// tables may overwrite a value after 1 s
     #[arg(long, value_name = "S", default_value_t = 60, value_parser = clap::value_parser!(u32).range(..=86_400))]
     snapshot_age_secs: u32,
-    /// Let the stores of tables overwrite a value this soon, whatever the snapshot age, so that a check reaches both ways
-    /// of writing
+    /// Let the stores of tables overwrite a value this soon, whatever the snapshot age, so that a check reaches both
+    /// ways of writing
     #[arg(long, hide = true, value_name = "MS")]
     short_age_ms: Option<u32>,
     /// Seconds after an invalid transaction's deadline during which its writes may still reach a store

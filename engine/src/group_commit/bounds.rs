@@ -333,8 +333,8 @@ impl<S: Storage> GroupCommit<S> {
         self.run.bounds.short(scan, age, self.log.last_index_of_slowest_voter(), now.monotonic)
     }
 
-    /// The age of the short bound, which is at most the snapshot age. Whoever has chosen a snapshot age expects versions
-    /// for that long.
+    /// The age of the short bound, which is at most the snapshot age. Whoever has chosen a snapshot age expects
+    /// versions for that long.
     fn short_age(&self) -> Duration {
         let snapshot_age_ms = self.snapshot_age_ms();
         let is_default = snapshot_age_ms == SNAPSHOT_AGE_MS_DEFAULT;
