@@ -9,6 +9,7 @@ use seriatim_core::WritePointer;
 
 pub use self::coordinator::{CoordinatorInterceptor, HiddenFeatures, InterceptedCoordinator};
 pub use crate::identity::mismatch::OVERLOOKED;
+pub use crate::logged::applier::ON_APPLIED;
 use crate::store::partitions::convertible::{Convertible, Markers, Room, Size};
 use crate::store::partitions::{
     AddressSource, Answer, Confirmation, Header, Layout, Partition, Partitions, Read, Scanned, Step, StoreScan,
@@ -276,6 +277,10 @@ fn upgradable(store: &impl Store) -> &dyn Upgradable {
 impl<S: Store, I: Interceptor> Upgradable for Intercepted<S, I> {
     fn stage(&self) -> Result<UpgradeStage, StoreError> {
         upgradable(&self.store).stage()
+    }
+
+    fn room(&self, largest: Size, all: Size) -> Result<Room, StoreError> {
+        upgradable(&self.store).room(largest, all)
     }
 
     fn fence(&self, partitions: &[Partition]) -> Result<(), StoreError> {

@@ -1,6 +1,7 @@
 //! The two layouts in which a store keeps the partitions of a logged database, and the upgrade from the first to the
 //! second. `kv/FORMAT.md` has the bytes of each.
 
+use super::convertible::{Room, Size};
 use super::{Partition, Partitions};
 use crate::store::StoreError;
 
@@ -26,7 +27,8 @@ pub(in crate::store) const LATER_FORMAT: &[u8] = b"\x06format\x02\x32";
 pub enum UpgradeStage {
     /// The store has [`Layout::One`], and is in service.
     NotBegun,
-    /// The store is out of service. Each partition is in the old layout, in the new layout, or in both.
+    /// The store is out of service. Each partition is in the old layout, in the new layout, or in both. The call of
+    /// [`Upgradable::fence`] may have been interrupted, so each command repeats that call.
     Fenced,
     /// The store has [`Layout::Two`], and is in service.
     Done,
@@ -35,14 +37,21 @@ pub enum UpgradeStage {
 /// The calls with which one command upgrades a store from [`Layout::One`] to [`Layout::Two`].
 ///
 /// The command fences the store. It then copies each partition from the old side to the new side, compares the two,
-/// and drops the old one. So the store needs room for only one more partition. Every call may be repeated, also after a
-/// crash or a failover of the store, and also by two commands at once.
+/// and drops the old one. Every call may be repeated, also after a crash or a failover of the store, and also by two
+/// commands at once.
 pub trait Upgradable {
     /// The stage that the store has recorded.
     ///
     /// # Errors
     /// If the store cannot answer, or is not logged.
     fn stage(&self) -> Result<UpgradeStage, StoreError>;
+
+    /// The space that the upgrade needs, and the space that is free, if the store's partitions have the size `all`
+    /// together. A store that frees a dropped partition at once needs room for a second copy of only the `largest`.
+    ///
+    /// # Errors
+    /// If the store cannot answer.
+    fn room(&self, largest: Size, all: Size) -> Result<Room, StoreError>;
 
     /// Takes a store out of service, unless its upgrade is done, and waits until that is durable. Afterwards no step
     /// changes the old side, and every read of these partitions fails, also in running programs of earlier releases.
@@ -53,7 +62,8 @@ pub trait Upgradable {
     fn fence(&self, partitions: &[Partition]) -> Result<(), StoreError>;
 
     /// The partitions of a fenced store in one layout. The old side takes only `read`, and shows the headers that it
-    /// had at the fence. The new side takes `add`, `read`, `apply`, `replace_header` and `confirm`.
+    /// had at the fence. It refuses to read a partition that is not fenced. The new side takes `add`, `read`, `apply`,
+    /// `replace_header` and `confirm`.
     fn side(&self, layout: Layout) -> Box<dyn Partitions + '_>;
 
     /// Removes a partition from the old side, the header first, in portions that do not block the server for long.

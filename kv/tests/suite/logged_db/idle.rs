@@ -117,6 +117,15 @@ impl Io for Observer {
         unreachable!()
     }
 
+    async fn commit_write(
+        &self,
+        _: WritePointer,
+        _: seriatim_core::ChangeId,
+        _: FeedWrites<'_>,
+    ) -> Result<CommitNumber, Error> {
+        unreachable!()
+    }
+
     async fn commit_marker(&self, _: WritePointer, _: FeedWrites<'_>) -> Result<CommitNumber, Error> {
         unreachable!()
     }

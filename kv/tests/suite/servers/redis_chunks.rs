@@ -6,7 +6,7 @@ use seriatim_kit::RedisGroup;
 use seriatim_kv::Durability::Process;
 use seriatim_kv::core::WritePointer;
 use seriatim_kv::store::partitions::{
-    Header, Layout, Partition, Partitions, Put, Query, Reach, Read, Step, StoreScan, Upgradable,
+    Header, Layout, Partition, Partitions, Put, Query, Reach, Read, Step, StoreScan, Upgradable, UpgradeStage,
 };
 use seriatim_kv::{PageLimits, RedisStore, StoreError};
 
@@ -235,6 +235,17 @@ fn absent_and_dropped_partitions_stay_fenced() {
         let answers = store.side(Layout::One).read(&queries.map(|query| Read { partition, query })).unwrap();
         assert!(answers.iter().all(|answer| answer.header.is_none()));
     }
+}
+
+#[test]
+fn interrupted_fence_is_recorded_in_the_manifest() {
+    let Some(server) = RedisServer::start() else { return };
+    let store = server.store();
+    create_in(&store, Layout::One);
+    // The script for this partition fails, after that for partition 0 has run.
+    server.run("SET seriatim:{7}:newest text");
+    store.fence(&[0, 7]).unwrap_err();
+    assert_eq!(store.stage().unwrap(), UpgradeStage::Fenced);
 }
 
 /// A case of the test that shares one cluster. Each reader starts without the partition's directory.
