@@ -207,7 +207,11 @@ impl Replicated {
             Node::Redis(server) => {
                 server.restart().map_err(io::Error::other)?;
                 server.run(&["REPLICAOF", &upstream.ip().to_string(), &upstream.port().to_string()])?;
-                wait_until_redis_follows(server)
+                wait_until_redis_follows(server)?;
+                // The primary counts a replica without a port only once it has noticed the end of the initial copy.
+                let Node::Redis(primary) = &self.nodes[self.primary] else { unreachable!("all nodes are of one kind") };
+                let is_copying = |info: String| info.contains("state=wait_bgsave") || info.contains("state=send_bulk");
+                wait_for("the primary to end its copy", || primary.ask(&["INFO"]).is_ok_and(|info| !is_copying(info)))
             }
             Node::Postgres(server) => {
                 server.take().into_iter().for_each(Supervised::stop);
