@@ -207,7 +207,12 @@ class Tables(Driver):
     def _commit(self, tx: TableTransaction, run: Run) -> Steps[None]:
         link = self._link
         spares = link.spares if link is not None and link.lost is None else None
-        return tx._commit(run.spare_begin, spares, lambda: link and _expire_spares(link))
+
+        def expire_later() -> None:
+            if link is not None:
+                _expire_spares(link)
+
+        return tx._commit(run.spare_begin, spares, expire_later)
 
     async def close(self) -> None:
         link, until = self._link, time.monotonic() + CLOSE_SECONDS

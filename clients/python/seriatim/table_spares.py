@@ -64,7 +64,7 @@ class Spares:
             return 0, False
         oldest = time.monotonic() - AGE_SECONDS
         for pointer, spare in reversed(self._ready.copy().items()):
-            if spare.begin == begin and spare.arrived_at > oldest and self._ready.pop(pointer, None):
+            if spare.begin == begin and spare.arrived_at > oldest and self._ready.pop(pointer, None) is not None:
                 return pointer, True
         return 0, self._committed_at.get(begin, -math.inf) > oldest
 
@@ -125,5 +125,5 @@ class Spares:
 
     def _abort_older(self, moment: float, post: Callable[[Ask], None]) -> None:
         for pointer, spare in self._ready.copy().items():
-            if spare.arrived_at <= moment and self._ready.pop(pointer, None):
+            if spare.arrived_at <= moment and self._ready.pop(pointer, None) is not None:
                 post(abort(pointer))

@@ -272,10 +272,10 @@ final class HostedTransaction {
     private void commitOnlyWrites(Spares spares) {
         List<Encoder> writes = new ArrayList<>(unsent);
         Spares.Plan plan = spares.take(options);
-        boolean usedSpare = plan.pointer != 0;
-        pointer = plan.pointer;
+        boolean usedSpare = plan.pointer() != 0;
+        pointer = plan.pointer();
         try {
-            sendCommit(plan.wantsNext);
+            sendCommit(plan.wantsNext());
         } catch (SeriatimException e) {
             if (!usedSpare || failed == null || !failed.hasEndedTransaction()) {
                 throw e;

@@ -35,9 +35,9 @@ final class Spares {
     private int skips;
 
     private static final class Spare {
-        final List<?> options;
-        final long pointer;
-        final long arrivedAt = Time.now();
+        private final List<?> options;
+        private final long pointer;
+        private final long arrivedAt = Time.now();
 
         Spare(List<?> options, long pointer) {
             this.options = options;
@@ -47,15 +47,22 @@ final class Spares {
 
     /** How one transaction commits. */
     static final class Plan {
-        /** The spare to commit in, or 0. */
-        final long pointer;
-
-        /** Whether the commit should have a begin beside it. */
-        final boolean wantsNext;
+        private final long pointer;
+        private final boolean wantsNext;
 
         Plan(long pointer, boolean wantsNext) {
             this.pointer = pointer;
             this.wantsNext = wantsNext;
+        }
+
+        /** The spare to commit in, or 0. */
+        long pointer() {
+            return pointer;
+        }
+
+        /** Whether the commit should have a begin beside it. */
+        boolean wantsNext() {
+            return wantsNext;
         }
     }
 

@@ -67,6 +67,7 @@ public final class TablesTest {
         assertThrows(IllegalArgumentException.class, call);
     }
 
+    /** Rewriting one key makes a spare lose its conflict, which the caller must not notice. */
     @Test
     public void sparesThatLoseCostNoAttemptAndRepeatNoWrite() {
         TableOptions once = TableOptions.defaults().withAttempts(1);
