@@ -38,7 +38,7 @@ type sparePool struct {
 	closed    bool
 }
 
-// spareOptions returns the begin of a spare that can stand in for this begin, and whether there may be one.
+// spareOptions returns the begin of a spare that can replace this begin, and whether there may be one.
 func (o tableBegin) spareOptions() (tableBegin, bool) {
 	o.run, o.site = 0, 0
 	return o, o.lifetime == 0 || spareLifetimeMin <= o.lifetime && o.lifetime <= spareLifetimeMax
