@@ -25,8 +25,8 @@ const ROW_LOAD: usize = 512;
 const LOAD_MAX: usize = 64 << 10;
 /// Two adjoining spans are joined if they have at most this load together.
 const JOINED_LOAD_MAX: usize = LOAD_MAX / 4;
-/// The number of writes for which a span keeps the replaced versions. Each time that the span has taken so many writes,
-/// it is rebuilt without the older versions.
+/// A span keeps the versions that its last writes have replaced, for this number of writes. After every such number of
+/// new writes, the span is rebuilt without the older versions.
 const RECENT_WRITES: usize = 64;
 /// The same limit in bytes, for writes of large values.
 const RECENT_BYTES: usize = 32 << 10;
