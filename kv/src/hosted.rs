@@ -132,7 +132,8 @@ impl Run {
 
     /// Takes the current attempt apart for its commit. If the attempt has waited in the queue of a contended key, its
     /// hashed keys are kept, so that a later attempt can reserve them if the commit fails.
-    fn prepare_commit<'h>(&mut self, held: Held<'h>) -> ToCommit<'h> {
+    #[inline]
+    fn prepare_commit<'h>(&mut self, held: Box<Held<'h>>) -> ToCommit<'h> {
         let commit = held.into_commit();
         if self.queue.is_some() {
             let no_marks = BTreeSet::new();
@@ -326,13 +327,13 @@ impl Host {
 
     /// Begins several transactions in one round trip to the sequencer. None of them waits in the queue of a hot key.
     /// The results are in the order of `starts`.
-    pub fn begin_all(&self, starts: &[Start]) -> Vec<Result<Held<'_>, Error>> {
+    pub fn begin_all(&self, starts: &[Start]) -> Vec<Result<Box<Held<'_>>, Error>> {
         if starts.is_empty() {
             return Vec::new();
         }
         let Ok(mode) = self.db.backend().mode() else {
             // An error cannot be cloned, so each transaction tries on its own and gets its own error.
-            return starts.iter().map(|start| self.begin_unqueued(start)).collect();
+            return starts.iter().map(|start| self.begin_unqueued(start).map(Box::new)).collect();
         };
         let requests: Vec<_> =
             starts.iter().map(|start| (self.beginning(mode, start).options, start.label.clone())).collect();
@@ -341,10 +342,10 @@ impl Host {
         let transactions = starts.iter().zip(answers).map(|(start, answer)| {
             let is_queued = false;
             let begun = self.beginning(mode, start).start(answer?, sent_at, is_queued)?;
-            Ok(Held::new(self, mode, begun, start.isolation))
+            Ok(Box::new(Held::new(self, mode, begun, start.isolation)))
         });
         let mut transactions: Vec<_> = transactions.collect();
-        Held::prepare_reads(transactions.iter_mut().flatten());
+        Held::prepare_reads(transactions.iter_mut().flatten().map(Box::as_mut));
         transactions
     }
 
@@ -398,18 +399,18 @@ impl Host {
     /// If every transaction [can share](Held::can_share_commit) a round trip to the sequencer, all go in one round
     /// trip. Otherwise they commit one after the other. This call does not wait to resolve a commit in doubt: use
     /// [`Host::settle`] for that.
-    pub fn commit_all(&self, all: Vec<(Held<'_>, &mut Run)>) -> Vec<Result<CommitNumber, Error>> {
+    pub fn commit_all(&self, all: Vec<(Box<Held<'_>>, &mut Run)>) -> Vec<Result<CommitNumber, Error>> {
         let can_share = all.iter().all(|(held, _)| held.can_share_commit());
         let first_mode = all.first().map(|(held, _)| held.mode());
         let retry = RetryPolicy { settle_for: Duration::ZERO, ..RetryPolicy::default() };
         let options = RunOptions { retry, ..RunOptions::default() };
         let ends: Vec<Result<End, Error>> = match first_mode {
             Some(Mode::Logged(driver)) if can_share => {
-                let commits = all.into_iter().map(|(held, run)| run.prepare_commit(held)).collect();
+                let commits = all.into_iter().map(|(held, run)| run.prepare_commit(held));
                 driver.commit_all(self.built_in(), commits)
             }
             _ => {
-                let commit_alone = |(held, run): (Held<'_>, &mut Run)| {
+                let commit_alone = |(held, run): (Box<Held<'_>>, &mut Run)| {
                     let mode = held.mode();
                     let ToCommit { open, snapshot, touched } = run.prepare_commit(held);
                     mode.commit(open, &snapshot, touched, &options)

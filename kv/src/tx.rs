@@ -57,7 +57,7 @@ use crate::store::DynStore;
 use crate::tx::attempt::{Origin, Started};
 use crate::tx::predicate::{Predicate, mark};
 use crate::tx::scan::Scan;
-use crate::tx::touched::{Reads, TX_BYTES_MAX, Touched};
+use crate::tx::touched::{Reads, TX_BYTES_MAX, Touched, WrittenTables};
 
 /// The longest value: 16 MiB.
 pub const VALUE_BYTES_MAX: usize = 16 << 20;
@@ -113,7 +113,7 @@ pub struct Tx<'a> {
     reads: RefCell<Reads>,
     /// The written tables whose table kind (plain, with adds, or with a time to live) the commit has to store, or
     /// compare with the stored kind. The commit fails if they differ. The list is sorted by [`Table::identity`].
-    tables: Vec<Table>,
+    tables: WrittenTables,
 }
 
 /// A savepoint in a transaction. See [`Tx::checkpoint`].
@@ -139,7 +139,7 @@ impl<'a> Tx<'a> {
             last_checkpoint: 0,
             marks: BTreeSet::new(),
             reads: RefCell::default(),
-            tables: Vec::new(),
+            tables: WrittenTables::new(),
         }
     }
 
@@ -323,7 +323,7 @@ impl<'a> Tx<'a> {
             row = rows::of(&row, self.write_pointer(), Kind::Add);
         }
         let before = counter::decode(&row, self.writes.get(&row).flatten())?.unwrap_or(0);
-        self.buffer(table, key, row, Some(&before.wrapping_add(amount).to_be_bytes()))
+        self.buffer(table, key, &row, Some(&before.wrapping_add(amount).to_be_bytes()))
     }
 
     /// Deletes a key, whether it is there or not.
@@ -419,19 +419,19 @@ impl<'a> Tx<'a> {
     /// Buffers a put or a deletion of a key. Overwriting a counter also makes the commit conflict with concurrent adds
     /// to that counter.
     fn write(&mut self, table: &Table, key: &[u8], value: Option<&[u8]>) -> Result<(), Error> {
-        let row = table.row(key)?;
+        let row = table.transient_row(key)?;
         if table.has_adds()? {
             self.reads.get_mut().check_adds(&row)?;
         }
-        self.buffer(table, key, row, value)
+        self.buffer(table, key, &row, value)
     }
 
     /// Enters a write into the buffer. Fails without effect if the row is too long for the stores, or the transaction
     /// would exceed its size limit. `row` is the row of `key`, or the row of an add to `key`.
-    fn buffer(&mut self, table: &Table, key: &[u8], row: Vec<u8>, value: Option<&[u8]>) -> Result<(), Error> {
-        table.check_row(key, &row, self.store.row_bytes_max())?;
-        let replaced = entry_bytes(&row, self.writes.get(&row));
-        let writes_bytes = self.writes_bytes - replaced + entry_bytes(&row, Some(value));
+    fn buffer(&mut self, table: &Table, key: &[u8], row: &[u8], value: Option<&[u8]>) -> Result<(), Error> {
+        table.check_row(key, row, self.store.row_bytes_max())?;
+        let replaced = entry_bytes(row, self.writes.get(row));
+        let writes_bytes = self.writes_bytes - replaced + entry_bytes(row, Some(value));
         let undo_bytes = if self.checkpoints.is_empty() { 0 } else { self.undo_bytes + replaced.max(row.len()) };
         check_size(writes_bytes + undo_bytes)?;
         if self.isolation == Isolation::Serializable {
@@ -445,16 +445,17 @@ impl<'a> Tx<'a> {
         self.writes_bytes = writes_bytes;
         self.undo_bytes = undo_bytes;
         if self.checkpoints.is_empty() {
-            self.writes.insert(&row, value);
+            self.writes.insert(row, value);
         } else {
-            let before = self.writes.get(&row).map(|before| before.map(<[u8]>::to_vec));
-            self.writes.insert(&row, value);
-            self.undo.push(Undo { row, before });
+            let before = self.writes.get(row).map(|before| before.map(<[u8]>::to_vec));
+            self.writes.insert(row, value);
+            self.undo.push(Undo { row: row.to_vec(), before });
         }
         Ok(())
     }
 
     /// Ends the reading and writing, and returns everything that the commit needs.
+    #[inline]
     pub(crate) fn into_touched(self) -> Touched {
         let mut reads = self.reads.into_inner();
         if !reads.counters.is_empty() {

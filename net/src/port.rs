@@ -162,13 +162,18 @@ impl Port {
 
     /// Appends the reply to a request that the service has kept.
     pub fn reply(&mut self, id: ConnectionId, mut reply: Vec<u8>) {
+        self.reply_from(id, &mut reply);
+    }
+
+    /// Like [`Port::reply`], for a caller that uses its buffer again. A small reply is copied, and a large one is taken.
+    pub fn reply_from(&mut self, id: ConnectionId, reply: &mut Vec<u8>) {
         // The limit counts allocations.
         reply.shrink_to(OUTPUT_BYTES_MAX);
         if let Some(connection) = self.connections.for_reply(id) {
             connection.waiting -= 1;
             match connection.output.is_empty() && reply.len() > connection.output.capacity() {
-                true => connection.output = reply,
-                false => connection.output.extend_from_slice(&reply),
+                true => connection.output = std::mem::take(reply),
+                false => connection.output.extend_from_slice(reply),
             }
         }
     }

@@ -12,7 +12,7 @@ use seriatim_kv::hosted::{Host, ReadContext, SingleRead};
 use seriatim_kv::{Error, Table};
 use seriatim_wire::Role;
 use seriatim_wire::tables::replies::{Found, Reply, TableInfo};
-use seriatim_wire::tables::{Call, Failure, FailureKind, Step, Target};
+use seriatim_wire::tables::{Call, Failure, FailureKind, SpareKeys, Step, Target};
 
 use crate::failure::{self, again, lost};
 use crate::follow;
@@ -48,8 +48,9 @@ pub(crate) fn run<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], con
 /// request whose begin fails gets that failure as its reply. Returns the snapshot of one of the transactions, if single
 /// reads can share it.
 fn begin<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>]) -> Option<SingleRead<'h>> {
-    let mut starts = Vec::new();
-    let mut beginning_jobs = Vec::new();
+    let begins = jobs.iter().filter(|job| !job.work.is_single && job.work.start.is_some()).count();
+    let mut starts = Vec::with_capacity(begins);
+    let mut beginning_jobs = Vec::with_capacity(begins);
     for job in jobs.iter_mut().filter(|job| !job.work.is_single) {
         if let Some(start) = job.work.start.take() {
             // A single read that needs a transaction after all has no run (series of attempts) yet.
@@ -61,7 +62,7 @@ fn begin<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>]) -> Option<Si
     let results = match beginning_jobs.first_mut().and_then(|job| job.work.run.as_mut()) {
         // A batch from `Lane::Queue` has only one request, whose begin waits at the sequencer for its turn at a hot
         // key.
-        Some(run) if lane == Lane::Queue => vec![host.begin(&starts[0], &mut run.attempts)],
+        Some(run) if lane == Lane::Queue => vec![host.begin(&starts[0], &mut run.attempts).map(Box::new)],
         _ => host.begin_all(&starts),
     };
     let shared_snapshot = results.iter().flatten().next().and_then(|held| held.share_snapshot());
@@ -69,7 +70,7 @@ fn begin<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>]) -> Option<Si
         match result {
             Ok(held) => {
                 job.request.counts.begun.add(1);
-                job.work.held = Some(Box::new(held));
+                job.work.held = Some(held);
             }
             Err(error) => fail(host, &job.request, &mut job.work, &error),
         }
@@ -107,15 +108,18 @@ fn fetch(host: &Host, store: usize, jobs: &mut [Box<Job<'_>>]) {
 
 /// Goes on with each request that has its transaction or its snapshot, and has not failed.
 fn go_on<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], context: &mut ReadContext) {
+    let mut spare_keys = SpareKeys::default();
     for job in jobs {
         let Job { request, work } = &mut **job;
         if !work.reply.is_empty() || (work.held.is_none() && work.single.is_none()) {
             continue;
         }
-        let Call::Transaction(step) = request.call() else { continue };
-        let mut reply = Vec::new();
-        let progress = Stepper { host, request, lane: Some(lane), context, out: &mut reply }.advance(&step, work);
+        let call = request.call_reusing(&mut spare_keys);
+        let Call::Transaction(step) = &call else { continue };
+        let mut reply = mem::take(&mut work.reply);
+        let progress = Stepper { host, request, lane: Some(lane), context, out: &mut reply }.advance(step, work);
         work.reply = reply;
+        spare_keys.reclaim(call);
         if progress == Progress::MayCommit {
             commit(host, vec![&mut **job]);
         }
@@ -132,7 +136,7 @@ fn commit(host: &Host, mut jobs: Vec<&mut Job<'_>>) {
         let held = work.held.take().expect("a commit has its transaction");
         let run = work.run.as_mut().expect("a commit has its transaction");
         pointers.push(held.tx());
-        transactions.push((*held, &mut run.attempts));
+        transactions.push((held, &mut run.attempts));
     }
     let outcomes = host.commit_all(transactions);
     for ((Job { request, work }, tx), outcome) in jobs.into_iter().zip(pointers).zip(outcomes) {

@@ -21,7 +21,7 @@ use seriatim_wire::{DecodeError, Frame, Hello, Role};
 use crate::counts::TableCounts;
 use crate::detours::Detours;
 use crate::failure::{again, invalid, lost, unavailable};
-use crate::job::{ClientRun, Job, Request, Work, memory_for};
+use crate::job::{ClientRun, Job, Request, SpareJobs, Work, memory_for};
 use crate::lanes::{Lane, Lanes, Running};
 use crate::step::{Progress, Stepper};
 
@@ -131,6 +131,7 @@ pub(crate) struct Dispatcher<'h> {
     detours: Detours,
     context: ReadContext,
     spare_keys: SpareKeys,
+    spare_jobs: SpareJobs<'h>,
     /// The number of requests that have arrived since the server started.
     requests: u64,
     /// The number of open transactions of all clients.
@@ -224,6 +225,7 @@ impl<'h> Dispatcher<'h> {
             detours: Detours::default(),
             context: ReadContext::for_loop(),
             spare_keys: SpareKeys::default(),
+            spare_jobs: SpareJobs::default(),
             requests: 0,
             open: 0,
             pending: 0,
@@ -264,15 +266,14 @@ impl<'h> Dispatcher<'h> {
             && work.lane == Lane::Begin
             && self.answer_at_once(&request, step, &mut work, out)
         {
-            return self.take_back(&request, work);
-        }
-        if work.lane != Lane::Commit {
-            request.body = body.to_vec();
+            return self.take_back(&request, &mut work);
         }
         self.client(connection).pending += 1;
         self.pending += 1;
         self.add_bytes(connection, request.bytes);
-        self.push(Box::new(Job { request, work }));
+        let needed_body = if work.lane == Lane::Commit { &[] } else { body };
+        let job = self.spare_jobs.job(request, needed_body, work);
+        self.push(job);
     }
 
     /// Whether a request is a read that may do without a transaction.
@@ -546,7 +547,7 @@ impl<'h> Dispatcher<'h> {
     pub fn finish(&mut self, batch: Running, jobs: impl IntoIterator<Item = Box<Job<'h>>>, port: &mut Port) {
         self.lanes.finish(batch);
         for job in jobs {
-            if job.work.reply.is_empty() { self.push(job) } else { self.reply(*job, port) }
+            if job.work.reply.is_empty() { self.push(job) } else { self.reply(job, port) }
         }
     }
 
@@ -558,27 +559,31 @@ impl<'h> Dispatcher<'h> {
         let has_transaction = job.work.run.is_some() || job.work.start.is_some();
         let failure = if has_transaction { unavailable(why) } else { again(why) };
         job.request.fail(failure, &mut job.work.reply);
-        self.reply(*job, port);
+        self.reply(job, port);
     }
 
     /// Sends the reply to a finished job.
-    fn reply(&mut self, Job { request, mut work }: Job<'h>, port: &mut Port) {
+    fn reply(&mut self, mut job: Box<Job<'h>>, port: &mut Port) {
+        let Job { request, work } = &mut *job;
         let connection = request.connection;
         match work.store_failure.take() {
             Some(why) if self.begin_detour(connection) => port.send_away(connection, request.id, &why, self),
-            _ => port.reply(connection, std::mem::take(&mut work.reply)),
+            _ => port.reply_from(connection, &mut work.reply),
         }
         self.pending -= 1;
         if let Some(client) = self.clients.get_mut(&connection) {
             client.pending -= 1;
         }
         self.subtract_bytes(connection, request.bytes);
-        self.take_back(&request, work);
+        self.take_back(request, work);
+        self.spare_jobs.keep(job);
     }
 
     /// Takes back the transaction of a request that has its reply. If the transaction stays open, it returns to its
     /// connection. Otherwise the transaction is aborted, unless it has committed.
-    fn take_back(&mut self, request: &Request<'h>, Work { mut held, run, stays_open, .. }: Work<'h>) {
+    fn take_back(&mut self, request: &Request<'h>, work: &mut Work<'h>) {
+        let mut held = work.held.take();
+        let run = work.run.take();
         let connection = request.connection;
         // If the connection no longer has the transaction, it was ended while this request was under way, for example
         // by the client's abort.
@@ -587,7 +592,7 @@ impl<'h> Dispatcher<'h> {
             None => true,
         };
         if let Some(client) = self.clients.get_mut(&connection) {
-            if stays_open
+            if work.stays_open
                 && is_wanted
                 && let Some(held) = held.take()
             {

@@ -3,6 +3,7 @@
 //! Most requests are answered as soon as they are read, and only a request that has to wait becomes a job. A job has one
 //! owner at a time, which is either the queue in which it waits or the thread that works on it.
 
+use std::mem;
 use std::time::Instant;
 
 use seriatim_core::WritePointer;
@@ -10,7 +11,7 @@ use seriatim_core::feed::FeedPosition;
 use seriatim_kv::hosted::{Held, Misses, Run, SingleRead, Start};
 use seriatim_net::{ConnectionId, Histogram};
 use seriatim_wire::tables::replies::Reply;
-use seriatim_wire::tables::{Call, Failure, TableOp};
+use seriatim_wire::tables::{Call, Failure, SpareKeys, TableOp};
 use seriatim_wire::{Frame, Role};
 
 use crate::counts::TableCounts;
@@ -100,6 +101,49 @@ pub(crate) struct Awaited {
     pub until: Instant,
 }
 
+/// The allocations of answered jobs, which later jobs use again. A batch frees hundreds of them at a time, which is more
+/// than the allocator keeps at hand.
+#[derive(Default)]
+pub(crate) struct SpareJobs<'h> {
+    #[expect(clippy::vec_box, reason = "the boxes are what is kept")]
+    jobs: Vec<Box<Job<'h>>>,
+}
+
+impl<'h> SpareJobs<'h> {
+    const JOBS_MAX: usize = 1024;
+    /// A larger buffer for a request's body or its reply is freed. The server's limit on memory does not count spares.
+    const BUFFER_BYTES_MAX: usize = 1 << 10;
+
+    /// Makes a job of a request that has no reply yet, with a copy of `body`.
+    #[inline]
+    pub fn job(&mut self, request: Request<'h>, body: &[u8], work: Work<'h>) -> Box<Job<'h>> {
+        let Some(mut job) = self.jobs.pop() else {
+            return Box::new(Job { request: Request { body: body.to_vec(), ..request }, work });
+        };
+        job.request = Request { body: mem::take(&mut job.request.body), ..request };
+        job.request.body.extend_from_slice(body);
+        job.work = Work { reply: mem::take(&mut job.work.reply), ..work };
+        job
+    }
+
+    /// Takes a job whose reply has been sent, and whose transaction has been taken out.
+    pub fn keep(&mut self, mut job: Box<Job<'h>>) {
+        if self.jobs.len() >= Self::JOBS_MAX {
+            return;
+        }
+        for buffer in [&mut job.request.body, &mut job.work.reply] {
+            buffer.clear();
+            if buffer.capacity() > Self::BUFFER_BYTES_MAX {
+                *buffer = Vec::new();
+            }
+        }
+        // A spare must keep no snapshot and no fetched rows.
+        job.work.single = None;
+        job.work.misses = Misses::default();
+        self.jobs.push(job);
+    }
+}
+
 /// Estimates the bytes of memory that a request needs: its `Job`, its body, and the bookkeeping that its reads and
 /// writes may add to its transaction.
 pub(crate) fn memory_for(call: &Call<'_>, body_bytes: usize) -> usize {
@@ -110,8 +154,13 @@ pub(crate) fn memory_for(call: &Call<'_>, body_bytes: usize) -> usize {
 impl Request<'_> {
     /// Decodes the request again. The decoded form borrows from `body`, and so cannot be stored beside it.
     pub fn call(&self) -> Call<'_> {
-        Call::decode(&Frame { op: self.op as u8, flags: 0, id: self.id, body: &self.body })
-            .expect("it was checked on arrival")
+        self.call_reusing(&mut SpareKeys::default())
+    }
+
+    /// Like [`Request::call`], with the allocation of an earlier request's keys.
+    pub fn call_reusing(&self, spare_keys: &mut SpareKeys) -> Call<'_> {
+        let frame = Frame { op: self.op as u8, flags: 0, id: self.id, body: &self.body };
+        Call::decode_reusing(&frame, spare_keys).expect("it was checked on arrival")
     }
 
     /// Encodes the reply to this request at the end of `out`, and records its latency and any failure in the metrics.

@@ -13,6 +13,7 @@ use std::time::Duration;
 use seriatim_core::{CommitNumber, Isolation, WritePointer};
 use seriatim_wire::tables::replies::{Found, ResultWriter};
 use seriatim_wire::tables::{Action, ITEMS_MAX, Keys, PAGE_BYTES, Range, Step, Write, Writes};
+use smallvec::SmallVec;
 
 use super::Host;
 use super::memory::{Memory, Misses, ReadContext, Recalled, SHARED_BYTES_MAX};
@@ -62,7 +63,7 @@ pub struct Held<'h> {
     memory: Option<Memory<'h>>,
     /// The tables that the transaction has written, in the order of their names, each with the table kind that the
     /// first write used. Later reads and writes of the transaction use the same table kind.
-    written: Vec<Arc<Known>>,
+    written: SmallVec<[Arc<Known>; 2]>,
     /// The tables in which the transaction has added to, set or read a counter. If such a table is new, the first write
     /// to it makes it a table of counters.
     counted: BTreeSet<Box<str>>,
@@ -76,7 +77,7 @@ impl<'h> Held<'h> {
         isolation: Isolation,
     ) -> Held<'h> {
         let tx = Tx::new(host.db.shards(), mode, Origin::Owned(started), isolation);
-        Held { host, mode, tx, open, memory: None, written: Vec::new(), counted: BTreeSet::new() }
+        Held { host, mode, tx, open, memory: None, written: SmallVec::new(), counted: BTreeSet::new() }
     }
 
     /// Lets transactions that have just begun read from memory. May wait for the sequencer, to fetch the commits that
@@ -157,22 +158,23 @@ impl<'h> Held<'h> {
     /// After an error the buffer may have only some of the writes, so the transaction must not commit.
     pub fn write(&mut self, writes: Writes<'_>, patience: Patience) -> Result<bool, Error> {
         self.open.check_deadline()?;
+        let writes: SmallVec<[Write<'_>; 4]> = writes.iter().collect();
         // All counters are noted first, because an add anywhere in the request makes a new table one of counters.
         let mut has_new_table = false;
-        for write in writes.iter() {
+        for &write in &writes {
             if let Write::Add(table, ..) | Write::Set(table, ..) = write {
                 self.note_counted(table);
             }
             has_new_table = has_new_table || !self.note_written(write, Patience::None)?;
         }
         if has_new_table {
-            for write in writes.iter() {
+            for &write in &writes {
                 if !self.note_written(write, patience)? {
                     return Ok(false);
                 }
             }
         }
-        for write in writes.iter() {
+        for &write in &writes {
             self.buffer(write)?;
         }
         Ok(true)
@@ -361,6 +363,7 @@ impl<'h> Held<'h> {
     }
 
     /// Takes the transaction apart into the pieces that its commit needs.
+    #[inline]
     pub(super) fn into_commit(self) -> ToCommit<'h> {
         let snapshot = Arc::clone(&self.tx.started().snapshot);
         ToCommit { open: self.open, snapshot, touched: self.tx.into_touched() }

@@ -5,6 +5,8 @@
 
 use std::ops::Range;
 
+use smallvec::SmallVec;
+
 /// The index is cut into leaves of at most this many slots, so that an insertion into a large buffer moves few slots.
 const LEAF_SLOTS_MAX: usize = 512;
 /// The capacity of the first allocation, which is enough for a few small writes.
@@ -18,11 +20,14 @@ pub struct Buffer {
     /// The row and then the value of each write, in the order in which the writes were made.
     bytes: Vec<u8>,
     /// The places of the current writes, in the order of their rows. No leaf is empty.
-    leaves: Vec<Vec<Slot>>,
+    leaves: SmallVec<[Leaf; 1]>,
     len: usize,
     /// The part of `bytes` that belongs to writes which have been replaced or removed.
     dead_bytes: usize,
 }
+
+/// A piece of the index. The index of a few writes needs no allocation.
+type Leaf = SmallVec<[Slot; 4]>;
 
 /// The place of one write in [`Buffer::bytes`]. The size limit of a transaction keeps all places far below 4 GiB.
 #[derive(Clone, Copy, Debug)]
@@ -73,7 +78,7 @@ struct Place {
 impl Buffer {
     /// An empty buffer, which has allocated nothing.
     pub const fn new() -> Buffer {
-        Buffer { bytes: Vec::new(), leaves: Vec::new(), len: 0, dead_bytes: 0 }
+        Buffer { bytes: Vec::new(), leaves: SmallVec::new_const(), len: 0, dead_bytes: 0 }
     }
 
     /// The number of written rows.
@@ -137,7 +142,7 @@ impl Buffer {
         let slot = Slot::append(&mut self.bytes, row, value);
         self.len += 1;
         if self.leaves.is_empty() {
-            self.leaves.push(Vec::new());
+            self.leaves.push(Leaf::new());
         } else if place.leaf == self.leaves.len() {
             // The row is above all others, and goes to the end of the last leaf.
             place.leaf -= 1;
@@ -146,7 +151,7 @@ impl Buffer {
         let leaf = &mut self.leaves[place.leaf];
         leaf.insert(place.slot, slot);
         if leaf.len() >= LEAF_SLOTS_MAX {
-            let upper_half = leaf.split_off(LEAF_SLOTS_MAX / 2);
+            let upper_half = leaf.drain(LEAF_SLOTS_MAX / 2..).collect();
             self.leaves.insert(place.leaf + 1, upper_half);
         }
     }
@@ -222,6 +227,7 @@ pub struct BufferedWrites<'a> {
 impl<'a> Iterator for BufferedWrites<'a> {
     type Item = (&'a [u8], Option<&'a [u8]>);
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         if self.next >= self.end {
             return None;

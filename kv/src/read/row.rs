@@ -63,7 +63,7 @@ impl Table {
             name.len()
         );
         let mut prefix = Vec::with_capacity(name.len() + 2);
-        escape(name.as_bytes(), &mut prefix);
+        escape(name.as_bytes(), |piece| prefix.extend_from_slice(piece));
         prefix.extend_from_slice(&END);
         let fingerprint = ChangeId::of(&prefix).0;
         Table { name: name.into(), prefix: prefix.into(), time_to_live: None, has_adds: false, fingerprint }
@@ -240,13 +240,14 @@ fn corrupt(row: &[u8]) -> StoreError {
     StoreError::Corrupt { what: "row", bytes: row.to_vec() }
 }
 
-fn escape(bytes: &[u8], out: &mut Vec<u8>) {
-    let mut parts = bytes.split(|byte| *byte == 0);
-    out.extend_from_slice(parts.next().unwrap_or_default());
-    for part in parts {
-        out.extend_from_slice(&ZERO);
-        out.extend_from_slice(part);
+#[inline]
+fn escape(mut bytes: &[u8], mut append: impl FnMut(&[u8])) {
+    while let Some(zero) = bytes.iter().position(|byte| *byte == 0) {
+        append(&bytes[..zero]);
+        append(&ZERO);
+        bytes = &bytes[zero + 1..];
     }
+    append(bytes);
 }
 
 /// Decodes the escaped table name or key at the start of `row`. Returns the decoded bytes and the rest of the row after

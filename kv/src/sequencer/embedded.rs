@@ -1,12 +1,13 @@
 //! A sequencer in the same process, durable or in memory, as a [`Coordinator`].
 
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::feed::{FeedError, FeedId, FeedLimit, FeedReply, FeedRequest, FeedWrites, PIECE_BYTES_MAX};
 use seriatim_core::{
     BATCH_LEASE_MS_MAX, BatchPart, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Priority,
-    RegisteredStore, Snapshot, Status, StoreName, WritePointer, Writer,
+    RegisteredStore, Scratch, Snapshot, Status, StoreName, WritePointer, Writer,
 };
 use seriatim_engine::{Embedded, EmbeddedError, StoreReportError};
 use seriatim_wire::{BatchInfo, BatchReply, BatchRequest, RecordRequest, SequencerId};
@@ -226,7 +227,11 @@ impl BuiltInSequencer for Embedded {
         &self,
         all: &[(WritePointer, &ChangeSet, FeedWrites<'_>)],
     ) -> Vec<Result<CommitNumber, WritesFailure>> {
-        match self.commit_many_with_writes(all.iter().copied(), &mut Default::default()) {
+        thread_local! {
+            /// The lists of the thread's last call, whose memory the next call uses again.
+            static SCRATCH: RefCell<Scratch> = RefCell::default();
+        }
+        match SCRATCH.with_borrow_mut(|scratch| self.commit_many_with_writes(all.iter().copied(), scratch)) {
             Ok(outcomes) => outcomes.into_iter().map(|outcome| Ok(outcome?)).collect(),
             Err(failure) => {
                 let unknown = |_| Err(CommitFailure::Unknown(TransportError::new(failure.clone(), false)).into());

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use seriatim_core::ChangeId;
+use smallvec::SmallVec;
 
 use crate::error::Error;
 use crate::read::Buffer;
@@ -13,6 +14,9 @@ use crate::tx::predicate::Predicate;
 /// The buffer limit of a transaction: 64 MiB of written keys, values and messages. A serializable transaction may also
 /// read 64 MiB of keys.
 pub const TX_BYTES_MAX: usize = 64 << 20;
+
+/// The tables that a transaction has written. Most transactions write one table, which takes no allocation.
+pub(crate) type WrittenTables = SmallVec<[Table; 1]>;
 
 /// The reads that a commit has to check for conflicts. Keys and ranges are noted only by serializable transactions, and
 /// counters at every isolation level.
@@ -44,7 +48,7 @@ pub(crate) struct Touched {
     /// The written tables whose table kind (plain, with adds, or with a time to live) the commit has to store, or
     /// compare with the stored kind. The commit fails if they differ.
     /// [`Mode::needs_table`](crate::db::backend::Mode::needs_table) selects them.
-    pub tables: Vec<Table>,
+    pub tables: WrittenTables,
     /// The topic and the payload of each message that the transaction has emitted for the feed.
     pub messages: Vec<(String, Vec<u8>)>,
 }

@@ -81,6 +81,6 @@ impl<'a> Writes<'a> {
     /// Each write, in order.
     pub fn iter(self) -> impl Iterator<Item = Write<'a>> {
         let mut reader = Reader(self.0);
-        std::iter::from_fn(move || Write::take(&mut reader).ok())
+        std::iter::from_fn(move || if reader.is_empty() { None } else { Write::take(&mut reader).ok() })
     }
 }

@@ -27,8 +27,9 @@
 //! record, whose removal takes the older versions whether or not the listed version is there.
 
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 
+use foldhash::{HashMap, HashMapExt};
 use seriatim_core::feed::FeedPosition;
 use seriatim_core::{CommitNumber, WritePointer};
 
@@ -215,7 +216,8 @@ struct Builder<'e> {
 }
 
 impl<'e> Builder<'e> {
-    fn new(partition: Partition, header: &Header, layout: Layout, hooks: Hooks) -> Builder<'e> {
+    /// `overwrites` is the number of overwritten rows that the step is expected to have.
+    fn new(partition: Partition, header: &Header, layout: Layout, overwrites: usize, hooks: Hooks) -> Builder<'e> {
         let step = Step {
             partition,
             timeline: header.timeline,
@@ -232,8 +234,8 @@ impl<'e> Builder<'e> {
             last_entry: CommitNumber(0),
             size: Size::default(),
             garbage: Garbage::new(layout),
-            overwrites: Vec::new(),
-            overwritten_rows: HashMap::new(),
+            overwrites: Vec::with_capacity(overwrites),
+            overwritten_rows: HashMap::with_capacity(overwrites),
             hooks,
         }
     }
@@ -305,7 +307,8 @@ impl<'e> Builder<'e> {
             }
         }
         let Builder { mut step, garbage, overwrites, .. } = self;
-        step.overwrites = overwrites.into_iter().flatten().map(|written| written.write.to_put()).collect();
+        step.overwrites.reserve_exact(overwrites.len());
+        step.overwrites.extend(overwrites.into_iter().flatten().map(|written| written.write.to_put()));
         let garbage = garbage.encode(step.from, step.to);
         NextStep { step, garbage }
     }
@@ -324,9 +327,12 @@ pub(crate) fn next_steps<'e>(
     let last = entries.last().map_or(CommitNumber(0), |entry| entry.csn);
     let mut index_of = vec![None; db.manifest.places.len()];
     let mut builders = Vec::with_capacity(partitions.len());
+    // Most entries have one or two writes.
+    let share = (2 * entries.len() / db.manifest.places.len()).min(db.settings.step_rows);
+    let expected_overwrites = if terms.bound.is_some() { share } else { 0 };
     for (&partition, header) in partitions.iter().zip(headers) {
         index_of[usize::from(partition)] = Some(builders.len());
-        builders.push(Builder::new(partition, header, terms.layout, db.hooks()));
+        builders.push(Builder::new(partition, header, terms.layout, expected_overwrites, db.hooks()));
     }
     let mut open_count = headers.iter().filter(|header| header.position.csn < last).count();
     let lowest = headers.iter().map(|header| header.position).min().unwrap_or_default();

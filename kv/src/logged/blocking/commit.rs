@@ -95,16 +95,21 @@ impl Driver {
     ///
     /// No transaction may delay the others. So unlike [`Driver::commit`], this call does not resolve a commit in doubt,
     /// and does not make room and try again if the sequencer's buffer of unapplied writes (the tail) is full.
-    pub fn commit_all(&self, built_in: &dyn BuiltInSequencer, all: Vec<ToCommit<'_>>) -> Vec<Result<End, Error>> {
+    pub fn commit_all<'a>(
+        &self,
+        built_in: &dyn BuiltInSequencer,
+        all: impl Iterator<Item = ToCommit<'a>>,
+    ) -> Vec<Result<End, Error>> {
         let Process { core, io, .. } = self.process();
         let feed = self.feed();
-        let batch: Vec<_> = all.into_iter().map(|commit| self.prepare_for_batch(commit)).collect();
+        let batch: Vec<_> = all.map(|commit| self.prepare_for_batch(commit)).collect();
         // A transaction whose preparation has failed is not sent, and keeps its error as its result.
-        let requests = batch.iter().flatten().map(|InBatch { open, prepared, .. }| {
-            (open.tx(), &prepared.changes, FeedWrites { feed, staged: 0, bytes: &prepared.entry })
-        });
+        let mut requests = Vec::with_capacity(batch.len());
+        for InBatch { open, prepared, .. } in batch.iter().flatten() {
+            requests.push((open.tx(), &prepared.changes, FeedWrites { feed, staged: 0, bytes: &prepared.entry }));
+        }
         let under_way = io.own_commits.enter();
-        let mut outcomes = built_in.commit_all(&requests.collect::<Vec<_>>()).into_iter();
+        let mut outcomes = built_in.commit_all(&requests).into_iter();
         let ends = Vec::from_iter(batch.into_iter().map(|commit| {
             let InBatch { open, snapshot, prepared } = commit?;
             let Prepared { changes, entry, writes, reads } = prepared;
@@ -129,6 +134,7 @@ impl Driver {
         ends
     }
 
+    #[inline]
     fn prepare_for_batch<'a>(&self, commit: ToCommit<'a>) -> Result<InBatch<'a>, Error> {
         let ToCommit { mut open, snapshot, touched } = commit;
         // If the commit is refused, its abort may be sent later, because no transaction waits for that abort. The
@@ -241,6 +247,9 @@ impl Driver {
     /// Fails if the key of one of these rows is too long for a store of the database. For a very long key, it also adds
     /// a read to `changes`, as [`Driver::check_long_row`] explains.
     pub(super) fn check_rows(&self, writes: &Buffer, changes: &mut ChangeSet) -> Result<(), Error> {
+        if writes.bytes() <= ROW_BYTES_ANYWHERE {
+            return Ok(());
+        }
         let long_rows = writes.rows().filter(|row| row.len() > ROW_BYTES_ANYWHERE);
         match long_rows.max_by_key(|row| row.len()) {
             Some(longest) => self.check_long_row(longest, changes),

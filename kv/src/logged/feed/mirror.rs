@@ -144,8 +144,14 @@ impl Mirror {
     /// on that timeline and has received all entries up to `csn`. Otherwise the error says what the caller must first
     /// get from the sequencer.
     pub fn covers(&self, boot: u64, csn: CommitNumber) -> Result<Timeline, Lack> {
-        let timeline = self.timeline.filter(|_| self.boots.contains(&boot)).ok_or(Lack::Timeline)?;
+        let timeline = self.timeline.filter(|_| self.has_boot(boot)).ok_or(Lack::Timeline)?;
         if csn <= self.complete_to { Ok(timeline) } else { Err(Lack::Entries) }
+    }
+
+    /// Whether a run of the sequencer is known to be on the mirror's timeline. It is nearly always the latest run.
+    #[inline]
+    fn has_boot(&self, boot: u64) -> bool {
+        self.boots.front() == Some(&boot) || self.boots.contains(&boot)
     }
 
     /// Records that the sequencer's run `boot` (the period since one start or election) is on `timeline`, so that reads
@@ -221,7 +227,7 @@ impl Mirror {
     pub fn note(&mut self, boot: u64, entry: Decoded) {
         let may_wait = self.waiting.len() < WAITING_MAX && entry.bytes() <= self.bytes_max / WAITING_MAX;
         let is_next = entry.csn.0 == self.complete_to.0 + 1;
-        if !self.boots.contains(&boot) {
+        if !self.has_boot(boot) {
             return;
         }
         if is_next {

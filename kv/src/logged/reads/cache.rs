@@ -11,7 +11,9 @@
 
 use std::ops::Range;
 
-use quick_cache::{Weighter, unsync};
+use foldhash::fast::RandomState;
+use quick_cache::Weighter;
+use quick_cache::unsync::{self, DefaultLifecycle};
 use seriatim_core::CommitNumber;
 
 use super::spans::{Item, Spans};
@@ -51,7 +53,7 @@ fn size(row: &[u8], value: Option<&[u8]>) -> usize {
 }
 
 pub(crate) struct Cache {
-    rows: unsync::Cache<ShortRow, Cached, WeightInBytes>,
+    rows: unsync::Cache<ShortRow, Cached, WeightInBytes, RandomState>,
     pub spans: Spans,
     bytes_max: usize,
     /// The cache refuses rows that were read at a snapshot before this commit number. The cache was cleared at this
@@ -68,7 +70,10 @@ impl Default for Cache {
 
 impl Cache {
     pub fn new(bytes_max: usize, hooks: Hooks) -> Cache {
-        let rows = unsync::Cache::with_weighter(bytes_max / (2 * OVERHEAD_BYTES), bytes_max as u64, WeightInBytes);
+        let expected_rows = bytes_max / (2 * OVERHEAD_BYTES);
+        let hasher = RandomState::default();
+        let rows =
+            unsync::Cache::with(expected_rows, bytes_max as u64, WeightInBytes, hasher, DefaultLifecycle::default());
         Cache { rows, spans: Spans::default(), bytes_max, floor: CommitNumber(0), hooks }
     }
 

@@ -88,7 +88,7 @@ fn committer_leaves_a_store_in_repair_alone() {
     bank.b.0.is_full.store(false, Ordering::SeqCst);
 
     // More than the backlog at which a committer applies, and than a mirror of this size holds back.
-    db.set_mirror_bytes(4 << 20);
+    db.set_mirror_bytes(4 << 20).unwrap();
     let (files, value) = (db.table("files"), vec![7; 30_000]);
     db.run_with(once(), |tx| (0..80).try_for_each(|key| tx.put(&files, &[key], &value))).unwrap();
     assert!(position_of(&bank.a) > released, "the committer applies to the other store");
