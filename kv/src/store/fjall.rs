@@ -40,6 +40,7 @@
 //! | `fjall/kind.rs` | whether the open store is direct or logged, and the stage of its upgrade |
 //! | `fjall/keys.rs` | the keys of a logged database, in both layouts |
 //! | `fjall/partitions.rs` | the locks and calls of a logged database |
+//! | `fjall/hints.rs` | what is kept in memory about partitions, under their locks |
 //! | `fjall/changes.rs` | turning a step into inserts and removals of keys |
 //! | `fjall/newest.rs` | reading and scanning the rows of tables in the second layout |
 //! | `fjall/reclaim.rs` | deciding when to give the space of removed versions back |
@@ -66,6 +67,7 @@ mod error;
 mod fence;
 mod files;
 mod gaps;
+mod hints;
 mod journal;
 mod keys;
 mod keyspace;
@@ -99,8 +101,8 @@ pub(crate) use self::database::open_database;
 use self::durable::Durable;
 pub use self::error::OpenError;
 use self::gaps::Gaps;
+use self::hints::{Hints, LOCKS};
 use self::kind::DatabaseKind;
-use self::partitions::{Hints, LOCKS};
 use self::reclaim::Reclaimer;
 use self::recovery::Verified;
 use self::rewrite::Rewriter;

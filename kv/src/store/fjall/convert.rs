@@ -12,8 +12,8 @@ use std::sync::PoisonError;
 
 use seriatim_core::WritePointer;
 
+use super::hints::Hints;
 use super::keys::{PARTITION_ROWS, header_key, manifest_key};
-use super::partitions::Hints;
 use super::{ANCHOR, FjallStore, REMOVALS_PER_RECORD, doubtful, encode, fence, files};
 use crate::lock;
 use crate::store::partitions::convertible::action::{DROP_ASIDE, PUT_ASIDE, PUT_BACK, SCAN_ASIDE, SET_ASIDE};

@@ -11,8 +11,8 @@ use std::sync::{Mutex, PoisonError};
 use seriatim_core::WritePointer;
 
 use super::gaps::Gaps;
-use super::keys::{Newest, newest_key, stored_row};
-use super::partitions::{Hints, PartitionState, ROW_BYTES_MAX};
+use super::hints::{Hints, PartitionState};
+use super::keys::{Newest, ROW_BYTES_MAX, newest_key, stored_row};
 use super::scan::{Cursor, Entry, SKIPS_BEFORE_SEEK};
 use super::{FjallStore, decode, doubtful, short_key, split};
 use crate::store::partitions::{Layout, Partition, READ, Scanned, StoreScan};

@@ -19,14 +19,14 @@
 use std::sync::{Mutex, PoisonError, RwLockReadGuard};
 
 use fjall::{OwnedWriteBatch, PersistMode};
-use rustc_hash::FxHashMap;
 use seriatim_core::WritePointer;
 
-use super::changes::{Changes, Floors, KeyChange, Prepared};
+use super::changes::{Changes, KeyChange, Prepared};
 use super::gaps::Gaps;
+use super::hints::{Hints, PartitionState, lock_index};
 use super::keys::{
-    FALSE_HEADER, NEWEST, PREFIX_BYTES, has_newest_key, header_key, manifest_key, older_count_key, record_key,
-    stored_row,
+    FALSE_HEADER, NEWEST, PREFIX_BYTES, ROW_BYTES_MAX, has_newest_key, header_key, manifest_key, older_count_key,
+    record_key, stored_row,
 };
 use super::newest::{Locked, RowRange};
 use super::scan::{Cursor, read_page};
@@ -41,38 +41,9 @@ use crate::store::partitions::{
 };
 use crate::store::{Budget, Page, PageLimits, RESERVED, Store, StoreError, Versions};
 
-/// The number of locks for all partitions of a store.
-pub(super) const LOCKS: usize = 16;
-pub(super) const ROW_BYTES_MAX: usize = FjallStore::ROW_BYTES_MAX - PREFIX_BYTES;
-
 /// The text that a store of layout 2 has where earlier releases look for a manifest and for headers. They meet it only
 /// if they get past the [`fence`], and quote it when they fail to decode it.
 const NOTICE: &[u8] = b"this store needs a newer release of Seriatim";
-
-/// What a partition stores beside its rows.
-#[derive(Clone, Copy)]
-pub(super) struct PartitionState {
-    pub header: Header,
-    /// In layout 2, the number of versions of table rows that are not the newest of their row.
-    pub older_versions: u64,
-}
-
-/// What is kept in memory about the partitions that share a lock. All of it only saves work, and may be forgotten.
-/// Readers add to the parts that have a mutex, while they share the lock.
-#[derive(Default)]
-pub(super) struct Hints {
-    floors: Floors,
-    /// The gaps among the keys that start with the number of a partition.
-    pub gaps: Mutex<Gaps>,
-    /// The stored states that have been read or written. The absence of a partition is not cached, so adding a
-    /// partition need not change this.
-    states: Mutex<FxHashMap<(u8, Partition), PartitionState>>,
-}
-
-/// The index of a partition's entries in the store's `locks` and `writers`.
-pub(super) fn lock_index(partition: Partition) -> usize {
-    usize::from(partition) % LOCKS
-}
 
 /// Reads the headers of all partitions in a store, in both layouts. `scan` returns a page of the store's rows between a
 /// start and an end, so that this works both for an open store and for the preview of a closed store.
@@ -492,6 +463,7 @@ impl Partitions for FjallStore {
 mod tests {
     use seriatim_core::feed::Timeline;
 
+    use super::super::changes::Floors;
     use super::*;
     use crate::store::Durability;
     use crate::store::partitions::{Position, Put, Reach, Removal, StepRows};

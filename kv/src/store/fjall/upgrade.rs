@@ -9,8 +9,8 @@
 
 use std::sync::PoisonError;
 
+use super::hints::{Hints, lock_index};
 use super::keys::{first_layout_keys, header_key, upgrading_key};
-use super::partitions::{Hints, lock_index};
 use super::{ANCHOR, FjallStore, encode};
 use crate::lock;
 use crate::store::partitions::convertible::{Convertible, Room, Size};
