@@ -330,3 +330,103 @@ fn verify_keyspaces(directory: &Path, journals: &[Journal]) -> Result<(Vec<PathB
     }
     Ok((paths, flushed_to))
 }
+
+#[cfg(test)]
+mod tests {
+    use fjall::{AbstractTree, SeqNo};
+    use seriatim_core::WritePointer;
+    use xxhash_rust::xxh3::xxh3_128;
+
+    use super::super::FjallStore;
+    use super::*;
+    use crate::store::{Durability, Store};
+
+    const VERSION: WritePointer = WritePointer(1);
+
+    fn manifest_path(store: &FjallStore, number: u64) -> PathBuf {
+        store.rows.path().join(format!("v{number}"))
+    }
+
+    /// Puts a row, and flushes it to a table. fjall's workers do not learn of that, so they start no compaction and
+    /// delete no manifest. Returns the path of the new manifest.
+    fn put_into_table(store: &FjallStore, row: &[u8]) -> PathBuf {
+        store.put(row, VERSION, Some(b"value")).unwrap();
+        store.rows.tree.flush_active_memtable(0).unwrap();
+        manifest_path(store, store.rows.tree.current_version().id())
+    }
+
+    fn assert_refused_for(directory: &Path, manifest: &Path) {
+        let Err(OpenError::Damaged { file, .. }) = Verified::new(directory) else { panic!("no damage was reported") };
+        assert_eq!(file.file_name(), manifest.file_name());
+    }
+
+    #[test]
+    fn store_opens_after_fjall_has_overwritten_its_manifest() {
+        for written_bytes in [0, 100, usize::MAX] {
+            let directory = tempfile::tempdir().unwrap();
+            let store = FjallStore::open(&directory, Durability::Sync).unwrap();
+            put_into_table(&store, b"flushed");
+            let number = store.rows.tree.current_version().id() + 1;
+            let manifest = manifest_path(&store, number);
+            // With a directory in place of `current`, each change of the tables fails after writing its manifest.
+            let current = store.rows.path().join(CURRENT_FILE);
+            fs::remove_file(&current).unwrap();
+            fs::create_dir(&current).unwrap();
+            store.rows.tree.major_compact(1 << 20, SeqNo::MAX).unwrap_err();
+            let of_compaction = fs::read(&manifest).unwrap();
+            store.put(b"in journal", VERSION, Some(b"value")).and_then(|()| store.flush()).unwrap();
+            store.rows.tree.flush_active_memtable(0).unwrap_err();
+            let of_flush = fs::read(&manifest).unwrap();
+            assert_ne!(of_flush, of_compaction);
+            drop(store);
+
+            // Imitate that the compaction failed only after it had replaced `current`, and the flush while it wrote.
+            fs::remove_dir(&current).unwrap();
+            let checksum = xxh3_128(&of_compaction).to_le_bytes();
+            fs::write(&current, [&number.to_le_bytes()[..], &checksum[..], &[0][..]].concat()).unwrap();
+            fs::write(&manifest, &of_flush[..written_bytes.min(of_flush.len())]).unwrap();
+            for _opening in 0..2 {
+                let store = FjallStore::open(&directory, Durability::Sync).unwrap();
+                for row in [&b"flushed"[..], &b"in journal"[..]] {
+                    assert_eq!(store.versions(row, VERSION, 1).unwrap().newest.len(), 1, "{written_bytes}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn earlier_manifest_is_refused_if_it_loses_synced_records() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = FjallStore::open(&directory, Durability::Sync).unwrap();
+        store.put(b"row", VERSION, None).and_then(|()| store.flush()).unwrap();
+        store.rows.tree.flush_active_memtable(0).unwrap();
+        let manifest = manifest_path(&store, store.rows.tree.current_version().id());
+        drop(store);
+        fs::write(journal_path(directory.path(), 0), b"").unwrap();
+        assert!(Verified::new(directory.path()).is_ok());
+        fs::write(&manifest, b"").unwrap();
+        assert_refused_for(directory.path(), &manifest);
+    }
+
+    #[test]
+    fn earlier_manifest_is_refused_if_it_may_leave_a_hole() {
+        let directory = tempfile::tempdir().unwrap();
+        let first_journal = journal_path(directory.path(), 0);
+        let journal_end = || Journal::read(0, first_journal.clone(), None).unwrap().end as usize;
+        let store = FjallStore::open(&directory, Durability::Process).unwrap();
+        let unsynced_mark = Mark::read(directory.path()).unwrap().unwrap();
+        let manifest = put_into_table(&store, b"flushed");
+        let flushed_end = journal_end();
+        store.put(b"later", VERSION, None).unwrap();
+        let later_record = fs::read(&first_journal).unwrap()[flushed_end..journal_end()].to_vec();
+        drop(store);
+
+        // Imitate that fjall went on to its next journal and deleted the first, and that nothing was ever synced.
+        fs::write(journal_path(directory.path(), 1), later_record).unwrap();
+        fs::remove_file(&first_journal).unwrap();
+        unsynced_mark.write(directory.path()).unwrap();
+        assert!(Verified::new(directory.path()).is_ok());
+        fs::write(&manifest, b"").unwrap();
+        assert_refused_for(directory.path(), &manifest);
+    }
+}
