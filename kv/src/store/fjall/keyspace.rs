@@ -1,4 +1,4 @@
-//! Verifies the files of a keyspace of fjall 3 without changing them.
+//! Verifies the files of a keyspace of fjall 3 without changing them, and finds the manifest to open it with.
 //!
 //! fjall writes all the checksums below, but checks only those of blocks, and only when it first uses a block. It also
 //! deletes every table that the manifest does not list, even if the manifest is damaged. So the files have to be
@@ -12,10 +12,23 @@
 //! tables/ID   blocks, of which the last has the table's properties
 //!             block = "LSM" 03 · kind u8 · xxh3 of the data u128 · length u32 · 8 bytes · data
 //! ```
+//!
+//! # A manifest that was overwritten
+//!
+//! To change its tables, fjall writes the manifest N + 1, renames a new `current` into place, and syncs that. If the
+//! sync fails, `current` names N + 1, but fjall stays at N in memory. So its next flush or compaction writes N + 1
+//! again, in place. If that write fails too, or a crash interrupts it, the manifest no longer matches `current`.
+//!
+//! The store cannot prevent the second write. A flush or compaction may already be waiting for fjall's lock, and
+//! fjall's other workers go on even after one has failed. But until a write of N + 1 has succeeded, fjall keeps the
+//! manifest N, its tables, and the journals with all later records. The manifest N is therefore a complete
+//! [`Fallback`]. A manifest that was damaged in another way looks the same, so `recovery.rs` checks that a fallback
+//! loses nothing.
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::Path;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
 
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
@@ -30,9 +43,50 @@ const BLOCK_HEADER_BYTES: usize = 33;
 /// the length of its value, which is 8.
 const HIGHEST_NUMBER: &[u8] = b"seqno#max\x08";
 
-/// Reads the manifest and the tables of the keyspace in `directory`, and fails if a file is missing or does not match
-/// its checksum. Returns one more than the highest sequence number in its tables, or 0 if it has no tables.
-pub(super) fn verify_keyspace(directory: &Path) -> Result<u64, OpenError> {
+/// A keyspace whose tables match their checksums.
+pub(super) struct VerifiedKeyspace {
+    /// One more than the highest sequence number in the tables, or 0 if there are no tables.
+    pub flushed_to: u64,
+    /// Set if the tables are those of an earlier manifest than `current` names.
+    pub fallback: Option<Fallback>,
+}
+
+/// The manifest before the manifest that `current` names, for use if the latter does not match its checksum.
+pub(super) struct Fallback {
+    /// The manifest that does not match its checksum.
+    mismatched: PathBuf,
+    /// The content of a file `current` that names the earlier manifest.
+    current: Vec<u8>,
+}
+
+impl Fallback {
+    /// The error for a store that must not use this fallback.
+    pub fn refusal(&self) -> OpenError {
+        mismatch(&self.mismatched)
+    }
+
+    /// Makes `current` name the earlier manifest. The file is overwritten in place, which also works on a full disk.
+    /// Such a small write cannot tear.
+    pub fn install(&self) -> Result<(), OpenError> {
+        let path = self.mismatched.with_file_name(CURRENT_FILE);
+        let file = File::options().write(true).open(&path).map_err(failed_to("open", &path))?;
+        file.write_all_at(&self.current, 0).and_then(|()| file.sync_data()).map_err(failed_to("rewrite", &path))?;
+        tracing::warn!(
+            "{} does not match its checksum, as after failed writes; the store opens with the manifest before it \
+            and loses no synced data; check its disk",
+            self.mismatched.display()
+        );
+        Ok(())
+    }
+}
+
+fn mismatch(manifest: &Path) -> OpenError {
+    damaged(manifest, 0, "it does not match the checksum in the file `current`")
+}
+
+/// Reads the manifest and the tables of the keyspace in `directory`. Fails if a file is missing or does not match its
+/// checksum, unless that file is the manifest and has a [`Fallback`].
+pub(super) fn verify_keyspace(directory: &Path) -> Result<VerifiedKeyspace, OpenError> {
     let file = directory.join(CURRENT_FILE);
     let current = files::read(&file)?.ok_or_else(|| missing(&file, "the store has data"))?;
     if current.len() != 25 {
@@ -41,9 +95,27 @@ pub(super) fn verify_keyspace(directory: &Path) -> Result<u64, OpenError> {
     let version = number(&current[..8]);
     let file = directory.join(format!("v{version}"));
     let manifest = files::read(&file)?.ok_or_else(|| missing(&file, "the file `current` beside it names it"))?;
-    let is_intact = xxh3_128(&manifest).to_le_bytes() == current[8..24];
-    let tables = if is_intact { tables_in(&manifest) } else { None };
-    let tables = tables.ok_or_else(|| damaged(&file, 0, "it does not match the checksum in the file `current`"))?;
+    if xxh3_128(&manifest).to_le_bytes() != current[8..24] {
+        return verify_earlier(directory, version, &file).ok_or_else(|| mismatch(&file));
+    }
+    let tables = tables_in(&manifest).ok_or_else(|| mismatch(&file))?;
+    Ok(VerifiedKeyspace { flushed_to: verify_tables(directory, &tables)?, fallback: None })
+}
+
+/// Verifies the keyspace as the manifest before `version` describes it. `mismatched` is the manifest of `version`.
+/// Returns `None` if the earlier manifest or any of its tables is gone or damaged.
+fn verify_earlier(directory: &Path, version: u64, mismatched: &Path) -> Option<VerifiedKeyspace> {
+    let earlier = version.checked_sub(1)?;
+    let manifest = std::fs::read(directory.join(format!("v{earlier}"))).ok()?;
+    let flushed_to = verify_tables(directory, &tables_in(&manifest)?).ok()?;
+    let checksum = xxh3_128(&manifest).to_le_bytes();
+    let current = [&earlier.to_le_bytes()[..], &checksum[..], &[0][..]].concat();
+    Some(VerifiedKeyspace { flushed_to, fallback: Some(Fallback { mismatched: mismatched.into(), current }) })
+}
+
+/// Fails if the file of any of these entries of a manifest is missing or does not match its checksum. Returns one more
+/// than the highest sequence number in the tables, or 0 if there are no tables.
+fn verify_tables(directory: &Path, tables: &[&[u8]]) -> Result<u64, OpenError> {
     let mut flushed_to = 0;
     for entry in tables {
         let id = number(&entry[..8]);

@@ -32,8 +32,10 @@ type Entries = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 /// Returns a copy of the reserved rows that the store in `directory` will have once it is open. Returns `None` if the
 /// store has no content yet, or if the rows cannot be read.
 pub(super) fn reserved_rows(store: &Verified, directory: &Path) -> Option<MemoryStore> {
+    // The tree would be opened with the manifest that `current` names, even if that manifest is invalid.
+    let content = store.content.as_ref().filter(|content| content.fallbacks.is_empty())?;
     let links = directory.join(LINKS);
-    let rows = read(store.content.as_ref()?, &links);
+    let rows = read(content, &links);
     fs::remove_dir_all(links).ok();
     if let Err(error) = &rows {
         tracing::debug!("cannot preview {}: {error}", directory.display());

@@ -19,7 +19,7 @@ use super::error::{OpenError, damaged, failed_to, missing};
 use super::fence::{self, VERSION_FILE};
 use super::files::{self, Lock, if_found, numbered};
 use super::journal::{JOURNAL_SUFFIX, Journal, holds_record, journal_path};
-use super::keyspace::{CURRENT_FILE, verify_keyspace};
+use super::keyspace::{CURRENT_FILE, Fallback, verify_keyspace};
 use super::mark::Mark;
 
 const KEYSPACES: &str = "keyspaces";
@@ -51,6 +51,8 @@ pub(super) struct Content {
     pub flushed_to: u64,
     /// The directories of all keyspaces except fjall's own meta keyspace. There is at least one such directory.
     pub keyspaces: Vec<PathBuf>,
+    /// The earlier manifests that keyspaces must be opened with. `flushed_to` is according to these manifests.
+    pub fallbacks: Vec<Fallback>,
 }
 
 impl Content {
@@ -109,6 +111,16 @@ impl Content {
         self.require(mark.journal, mark.position, REASON)?;
         let witnessed = mark.witnessed_in(&self.active().rest()?);
         self.require(self.active().id, witnessed, REASON)
+    }
+
+    /// Whether the store has every synced record, and no record without all earlier records. An earlier manifest may
+    /// lack a table whose journal fjall has deleted since.
+    ///
+    /// `mark` has the ends of the journals before its own, so it reveals such a loss while its own journal exists.
+    /// Otherwise unsynced records may be lost. That is no worse than a power cut, provided that no record follows them.
+    fn is_complete(&self, mark: &Mark) -> bool {
+        let has_no_records = self.journals.iter().all(|journal| journal.numbers.is_none());
+        (self.journal(mark.journal).is_some() || has_no_records) && self.require_marked(mark).is_ok()
     }
 }
 
@@ -183,6 +195,9 @@ impl Verified {
         };
         for journal in &content.journals {
             cut_journal(journal, &mark).map_err(failed_to("rewrite", &journal.path))?;
+        }
+        for fallback in &content.fallbacks {
+            fallback.install()?;
         }
         // The file `current` names a keyspace's newest manifest, and fjall is about to delete the tables that only
         // older manifests list. The last sync of `current` may have failed, so write the file again first.
@@ -269,7 +284,8 @@ fn verify(directory: &Path, journals: Vec<Journal>, mark: Option<Mark>) -> Resul
     if !fence::is_known(&version) {
         return Err(damaged(&file, 0, "it does not name format 3 of fjall"));
     }
-    let (keyspaces, flushed_to) = verify_keyspaces(&directory.join(KEYSPACES), &journals)?;
+    let content = verify_keyspaces(&directory.join(KEYSPACES), journals)?;
+    let journals = &content.journals;
     for (sealed, next) in journals.iter().zip(journals.iter().skip(1)) {
         if next.id != sealed.id + 1 {
             return Err(missing(&journal_path(directory, sealed.id + 1), "there are journals before and after it"));
@@ -289,7 +305,11 @@ fn verify(directory: &Path, journals: Vec<Journal>, mark: Option<Mark>) -> Resul
     if journals.is_empty() {
         return Err(missing(&directory.join("*.jnl"), "the store has keyspaces"));
     }
-    let content = Content { journals, flushed_to, keyspaces };
+    if let Some(fallback) = content.fallbacks.first()
+        && !mark.is_some_and(|mark| content.is_complete(&mark))
+    {
+        return Err(fallback.refusal());
+    }
     let active = content.active();
     match mark {
         Some(mark) => content.require_marked(&mark)?,
@@ -303,11 +323,16 @@ fn verify(directory: &Path, journals: Vec<Journal>, mark: Option<Mark>) -> Resul
     Ok(content)
 }
 
-/// Fails if a file of any keyspace in `directory` is missing or does not match its checksum. Returns the directories of
-/// the keyspaces that hold rows, and one more than the highest sequence number in their tables.
-fn verify_keyspaces(directory: &Path, journals: &[Journal]) -> Result<(Vec<PathBuf>, u64), OpenError> {
+/// Fails if a file of any keyspace in `directory` is missing or does not match its checksum. Returns the summary of the
+/// keyspaces that hold rows, together with `journals`, which the caller has yet to verify.
+fn verify_keyspaces(directory: &Path, journals: Vec<Journal>) -> Result<Content, OpenError> {
     let meta = directory.join(META_KEYSPACE.to_string());
-    if verify_keyspace(&meta)? == 0 {
+    let verified_meta = verify_keyspace(&meta)?;
+    // No journal has the records of the meta keyspace, so nothing could show that an earlier manifest is complete.
+    if let Some(fallback) = verified_meta.fallback {
+        return Err(fallback.refusal());
+    }
+    if verified_meta.flushed_to == 0 {
         return Err(missing(&meta, "the store has data"));
     }
     let mut ids: Vec<u64> = journals.iter().flat_map(|journal| &journal.keyspaces).copied().collect();
@@ -323,12 +348,15 @@ fn verify_keyspaces(directory: &Path, journals: &[Journal]) -> Result<(Vec<PathB
     if ids.is_empty() {
         return Err(missing(&directory.join("1"), "the store was created with it"));
     }
-    let paths: Vec<PathBuf> = ids.iter().map(|id| directory.join(id.to_string())).collect();
+    let keyspaces: Vec<PathBuf> = ids.iter().map(|id| directory.join(id.to_string())).collect();
     let mut flushed_to = 0;
-    for path in &paths {
-        flushed_to = flushed_to.max(verify_keyspace(path)?);
+    let mut fallbacks = Vec::new();
+    for keyspace in &keyspaces {
+        let verified = verify_keyspace(keyspace)?;
+        flushed_to = flushed_to.max(verified.flushed_to);
+        fallbacks.extend(verified.fallback);
     }
-    Ok((paths, flushed_to))
+    Ok(Content { journals, flushed_to, keyspaces, fallbacks })
 }
 
 #[cfg(test)]

@@ -11,6 +11,9 @@
 //! the manifest does not list. The highest sequence number in the tables does not fall, which recovery would take for
 //! lost data, because every record with a removal also has an insert: a partition's header, or the anchor.
 //!
+//! A rewrite can fail while it installs its manifest, and fjall then goes on with the old tables. The files of both old
+//! and new tables stay in that case. `keyspace.rs` explains how the store opens afterwards.
+//!
 //! # Readers
 //!
 //! The rewrite keeps only the newest value of each key, and lets fjall forget all earlier lists of tables. An open
