@@ -167,8 +167,20 @@ impl Db {
     #[cfg(all(feature = "fjall", feature = "embedded"))]
     #[doc(hidden)]
     pub fn open_with(directory: &Path, options: &seriatim_engine::Options) -> Result<Db, Error> {
+        Db::open_with_store_cache(directory, options, crate::store::fjall::CACHE_BYTES_DEFAULT)
+    }
+
+    /// Opens an embedded database as [`Db::open_with`] does, with a cache of `cache_bytes` for the files of its store.
+    /// It is meant for the table server, and is not a stable API.
+    #[cfg(all(feature = "fjall", feature = "embedded"))]
+    #[doc(hidden)]
+    pub fn open_with_store_cache(
+        directory: &Path,
+        options: &seriatim_engine::Options,
+        cache_bytes: u64,
+    ) -> Result<Db, Error> {
         let failed = |source: BoxError| Error::Open { directory: directory.to_path_buf(), source };
-        let (store, sequencer) = crate::store::fjall::open_database(directory, options).map_err(failed)?;
+        let (store, sequencer) = crate::store::fjall::open_database(directory, options, cache_bytes).map_err(failed)?;
         let db = Db::over(sequencer, |sequencer| {
             let mut shards = Shards::one(store.into(), sequencer);
             shards.owns_sequencer = true;

@@ -5,6 +5,7 @@ use serde::Serialize;
 use seriatim_console::output::{Outcome, OutputArgs, escape};
 use seriatim_kv::StoreName;
 use seriatim_kv::logged::{PARTITIONS_DEFAULT, PARTITIONS_MAX};
+use seriatim_kv::store::fjall::CACHE_BYTES_DEFAULT;
 use seriatim_kv::upgrade::{self, UpgradeStage};
 use seriatim_net::Options;
 
@@ -42,7 +43,7 @@ pub fn run(args: &InitArgs) -> Outcome {
 
 fn init(args: &InitArgs) -> Outcome {
     let db = match args.database.place_to_create()? {
-        Place::Embedded(data) => open_or_create(data, &Options::default())?,
+        Place::Embedded(data) => open_or_create(data, &Options::default(), CACHE_BYTES_DEFAULT)?,
         served => served.open()?,
     };
     let changed = db.feed_report().is_err();

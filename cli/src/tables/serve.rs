@@ -15,6 +15,7 @@ use seriatim_console::open_files::{OTHER_FILES, connections_beside, raise_limit}
 use seriatim_console::output::{Outcome, OutputArgs};
 use seriatim_console::target::TargetArgs;
 use seriatim_kv::Db;
+use seriatim_kv::store::fjall::CACHE_BYTES_DEFAULT;
 use seriatim_net::port::Port;
 use seriatim_net::table_admin::About;
 use seriatim_net::{Admin, Options, ServerOptions, StorageKind};
@@ -95,6 +96,9 @@ pub struct TableServerArgs {
     /// Megabytes for the rows that a logged database has read; 0 turns the cache off
     #[arg(long, value_name = "MB", default_value_t = 64, value_parser = value_parser!(u32).range(..=1 << 20))]
     cache_mb: u32,
+    /// Megabytes for the parts of its files that the embedded store has read
+    #[arg(long, value_name = "MB", default_value_t = (CACHE_BYTES_DEFAULT >> 20) as u32, value_parser = value_parser!(u32).range(1..=1 << 20))]
+    store_cache_mb: u32,
     #[command(flatten)]
     feeds: FeedArgs,
     /// Do not busy-poll for the next request of a lone, quick client; saves CPU time, and adds a wake-up to each request
@@ -143,6 +147,7 @@ impl TableServerArgs {
                 &["accept-clock", "snapshot-age-secs"],
                 "with --dev or --stores there is no embedded log",
             );
+            self.given.warn_ignored(&["store-cache-mb"], "with --dev or --stores there is no embedded store");
         }
         if self.stores.is_none() {
             self.given.warn_ignored(&["timeout-secs", "accept-volatile"], "there is no --stores");
@@ -222,7 +227,8 @@ fn serve(args: &TableServerArgs) -> Outcome {
     let (Database { db, is_logged, is_new }, place) = match (&stores, directory) {
         (Some(stores), _) => (Database::connect(stores, &args.sequencer)?, "external stores"),
         (None, Some(directory)) => {
-            (prepare_own(open_or_create(directory, &args.embedded_options())?)?, "an embedded store")
+            let db = open_or_create(directory, &args.embedded_options(), u64::from(args.store_cache_mb) << 20)?;
+            (prepare_own(db)?, "an embedded store")
         }
         (None, None) => (prepare_own(Db::in_memory()?)?, "memory"),
     };

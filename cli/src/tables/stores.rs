@@ -144,12 +144,13 @@ pub fn check_embedded(data: &Path) -> Result<(), Box<dyn Error>> {
 }
 
 /// Opens an embedded database, which may be new. It completes the creation of a logged one that was cut off.
-pub fn open_or_create(data: &Path, options: &Options) -> Result<Db, Box<dyn Error>> {
+pub fn open_or_create(data: &Path, options: &Options, store_cache_bytes: u64) -> Result<Db, Box<dyn Error>> {
     check_embedded(data)?;
-    match Db::open_with(data, options) {
+    let open = || Db::open_with_store_cache(data, options, store_cache_bytes);
+    match open() {
         Err(error) if matches!(error.mismatch(), Some(Mismatch::NoFeed { .. } | Mismatch::Unregistered { .. })) => {
             open_halves(data, true)?.0.init_logged().map_err(|_| error)?;
-            Ok(Db::open_with(data, options)?)
+            Ok(open()?)
         }
         opened => Ok(opened?),
     }

@@ -37,6 +37,7 @@
 //! | `fjall/scan.rs` | reading a page of rows |
 //! | `fjall/gaps.rs` | remembering ranges without keys, so that scans skip removed keys and large values |
 //! | `fjall/writes.rs` | writing within fjall's limits on keys, values and memtables |
+//! | `fjall/memory.rs` | what bounds the store's memory, and the options of fjall's tables |
 //! | `fjall/kind.rs` | whether the open store is direct or logged, and the stage of its upgrade |
 //! | `fjall/keys.rs` | the keys of a logged database, in both layouts |
 //! | `fjall/partitions.rs` | the locks and calls of a logged database |
@@ -73,6 +74,7 @@ mod keys;
 mod keyspace;
 mod kind;
 mod mark;
+mod memory;
 mod newest;
 mod partitions;
 #[cfg(feature = "embedded")]
@@ -90,8 +92,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use fjall::config::{CompressionPolicy, PinningPolicy};
-use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, SeqNo};
+use fjall::{AbstractTree, Database, Keyspace, SeqNo};
 use lsm_tree::Guard;
 use seriatim_core::WritePointer;
 use smallvec::SmallVec;
@@ -103,6 +104,8 @@ pub use self::error::OpenError;
 use self::gaps::Gaps;
 use self::hints::{Hints, LOCKS};
 use self::kind::DatabaseKind;
+pub use self::memory::CACHE_BYTES_DEFAULT;
+use self::memory::keyspace_options;
 use self::reclaim::Reclaimer;
 use self::recovery::Verified;
 use self::rewrite::Rewriter;
@@ -176,20 +179,25 @@ impl FjallStore {
     /// cases. See [`OpenError`].
     pub fn open(directory: impl AsRef<Path>, durability: Durability) -> Result<FjallStore, StoreError> {
         let directory = directory.as_ref();
-        let open = || FjallStore::open_verified(directory, Verified::new(directory)?, durability);
+        let open = || FjallStore::open_verified(directory, Verified::new(directory)?, durability, CACHE_BYTES_DEFAULT);
         open().map_err(|source| StoreError::Refused { action: "open", source })
     }
 
     /// Takes a directory in which no synced data is damaged or missing, drops what a crash has left half written, and
-    /// lets fjall open it.
-    fn open_verified(directory: &Path, verified: Verified, durability: Durability) -> Result<FjallStore, BoxError> {
+    /// lets fjall open it with a cache of `cache_bytes`.
+    fn open_verified(
+        directory: &Path,
+        verified: Verified,
+        durability: Durability,
+        cache_bytes: u64,
+    ) -> Result<FjallStore, BoxError> {
         // This release creates the sync mark, the file that records how much is durable, before any data. So data
         // without that file was written by an earlier release.
         let is_from_earlier_release = verified.mark.is_none() && verified.has_data();
         let (mark, fence) = verified.repair()?;
         let fenced_for = fence.as_ref().map(|fence| fence.layout);
         let rewriter = Arc::new(Rewriter::default());
-        let database = fence::open(directory, fence, rewriter.clone())?;
+        let database = fence::open(directory, fence, rewriter.clone(), cache_bytes)?;
         files::sync_parents(directory).map_err(error::failed_to("sync the parents of", directory))?;
         let rows = database.keyspace(KEYSPACE, keyspace_options)?;
         let kind = DatabaseKind::of(&rows)?;
@@ -374,18 +382,6 @@ impl Store for FjallStore {
             Durability::Sync => self.sync().map_err(doubtful("sync the journal")),
         }
     }
-}
-
-/// The options of a new store. fjall saves them, so an existing store keeps the options with which it was created.
-fn keyspace_options() -> KeyspaceCreateOptions {
-    // fjall would compress its lower levels and the result of every rewrite. A get that misses fjall's cache would then
-    // decompress a whole block for one row.
-    let options = KeyspaceCreateOptions::default().data_block_compression_policy(CompressionPolicy::disabled());
-    // After a restart, fjall would leave the indexes of its lower levels to the cache, where they compete with the rows
-    // although every read needs them. Of the large levels' indexes, which have two layers, only the top is pinned.
-    let options = options.index_block_pinning_policy(PinningPolicy::all(true));
-    // The same holds for the Bloom filters. A filter that has left the cache is read again whole, for one point lookup.
-    options.filter_block_pinning_policy(PinningPolicy::all(true))
 }
 
 /// Writes the dummy key [`ANCHOR`] after all existing records, and waits until fjall has flushed it to a table.

@@ -38,8 +38,12 @@ use crate::store::{Durability, Store, StoreError};
 const BOOKMARK_PREFIX: &str = "fjall/";
 const STORE_HAS_DATA: &str = "the store beside it has data";
 
-/// Opens or creates the store and the sequencer below `directory`.
-pub(crate) fn open_database(directory: &Path, options: &Options) -> Result<(FjallStore, Embedded), BoxError> {
+/// Opens or creates the store and the sequencer below `directory`. The store gets a cache of `cache_bytes`.
+pub(crate) fn open_database(
+    directory: &Path,
+    options: &Options,
+    cache_bytes: u64,
+) -> Result<(FjallStore, Embedded), BoxError> {
     create_private(directory)?;
     // Without this lock on the directory, two processes that open the database at once could lock one half each, and
     // both would fail. A failure to lock is ignored, because the log and the store each have a lock of their own that
@@ -47,7 +51,7 @@ pub(crate) fn open_database(directory: &Path, options: &Options) -> Result<(Fjal
     let _opening = File::open(directory).ok().filter(|directory| directory.lock().is_ok()).map(Lock);
     let store_path = directory.join("store");
     let log_path = directory.join("log");
-    let open_store = |verified| FjallStore::open_verified(&store_path, verified, Durability::Sync);
+    let open_store = |verified| FjallStore::open_verified(&store_path, verified, Durability::Sync, cache_bytes);
     let identity = log_path.join("identity");
     let has_log = if_found(identity.metadata()).map_err(failed_to("read", &identity))?.is_some();
     let (mut store, sequencer) = if has_log {

@@ -106,8 +106,14 @@ pub(super) fn move_inside(directory: &Path, keyspace: &Path) -> Result<Option<In
 /// Lets fjall open the store. `inner` is the inner fence, a file that keeps earlier releases out by making fjall fail.
 /// Just before fjall would meet that file, a callback removes it, after raising the outer fence (wrong bytes in the
 /// file `version`) in its place. The same callback gives the keyspace its compaction `filters`.
-pub(super) fn open(directory: &Path, inner: Option<Inner>, filters: Arc<dyn Factory>) -> Result<Database, BoxError> {
-    let builder = Database::builder(directory);
+/// `cache_bytes` is the size of fjall's cache.
+pub(super) fn open(
+    directory: &Path,
+    inner: Option<Inner>,
+    filters: Arc<dyn Factory>,
+    cache_bytes: u64,
+) -> Result<Database, BoxError> {
+    let builder = Database::builder(directory).cache_size(cache_bytes);
     let directory = directory.to_owned();
     let moved = Arc::new(OnceLock::new());
     let move_outside = move || {

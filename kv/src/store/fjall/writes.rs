@@ -15,6 +15,7 @@ use std::time::Duration;
 use fjall::{AbstractTree, Database, Keyspace, OwnedWriteBatch, PersistMode};
 use seriatim_core::WritePointer;
 
+use super::memory::release_replaced;
 use super::{FjallStore, doubtful, encode, key};
 use crate::lock;
 use crate::store::partitions::Layout;
@@ -28,8 +29,8 @@ const VALUE_BYTES_MAX: usize = u32::MAX as usize - 1;
 /// The size above which a writer replaces the memtable with an empty memtable. It is 1 MiB below the size at which
 /// fjall would ask its worker threads to do that, which can deadlock.
 const MEMTABLE_BYTES_MAX: u64 = 63 << 20;
-/// The same limit for a store of the second layout. fjall keeps a flushed memtable in memory until it seals the next
-/// memtable, so a store takes twice this size. And a scan steps over every value that a row has had in the memtable.
+/// The same limit for a store of the second layout. A smaller memtable takes less memory, and a scan steps over every
+/// value that a row has had in the memtable.
 const OVERWRITTEN_MEMTABLE_BYTES_MAX: u64 = 32 << 20;
 
 impl FjallStore {
@@ -57,6 +58,9 @@ impl FjallStore {
 
     fn seal_full_memtable(&self) -> fjall::Result<()> {
         let is_overwritten = self.kind.required_layout() == Some(Layout::Two);
+        if is_overwritten {
+            release_replaced(&self.rows);
+        }
         let bytes_max = if is_overwritten { OVERWRITTEN_MEMTABLE_BYTES_MAX } else { MEMTABLE_BYTES_MAX };
         let is_full = || self.rows.tree.active_memtable().size() > bytes_max;
         if is_full() {
