@@ -44,6 +44,7 @@
 //! | `fjall/hints.rs` | what is kept in memory about partitions, under their locks |
 //! | `fjall/changes.rs` | turning a step into inserts and removals of keys |
 //! | `fjall/newest.rs` | reading and scanning the rows of tables in the second layout |
+//! | `fjall/unflushed.rs` | skipping the memtables in a lookup of a row that was not written lately |
 //! | `fjall/reclaim.rs` | deciding when to give the space of removed versions back |
 //! | `fjall/rewrite.rs` | rewriting all tables without the removed keys |
 //! | `fjall/trim.rs` | emptying the journal when a store that has shrunk closes |
@@ -85,6 +86,7 @@ mod rewrite;
 mod scan;
 mod shared_sync;
 mod trim;
+mod unflushed;
 mod upgrade;
 mod writes;
 

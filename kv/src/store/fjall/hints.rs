@@ -7,6 +7,7 @@ use rustc_hash::FxHashMap;
 
 use super::changes::Floors;
 use super::gaps::Gaps;
+use super::unflushed::Unflushed;
 use crate::store::partitions::{Header, Partition};
 
 /// The number of locks for all partitions of a store.
@@ -27,6 +28,8 @@ pub(super) struct Hints {
     pub floors: Floors,
     /// The gaps among the keys that start with the number of a partition.
     pub gaps: Mutex<Gaps>,
+    /// Which keys of the newest versions may be in a memtable.
+    pub unflushed: Unflushed,
     /// The stored states that have been read or written. The absence of a partition is not cached, so adding a
     /// partition need not change this.
     pub states: Mutex<FxHashMap<(u8, Partition), PartitionState>>,

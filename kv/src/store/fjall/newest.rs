@@ -22,6 +22,8 @@ use crate::store::{Budget, Page, PageLimits, RESERVED, Row, StoreError, VERSIONS
 const PASSED_BYTES_MAX: usize = 2 << 20;
 /// The bytes that an unwanted row counts as in addition to its value, so that small rows end a page too.
 const PASSED_ROW_BYTES: usize = 512;
+/// The most rows for which a page gets room before it is filled. A longer page grows as usual.
+const RESERVED_ROWS_MAX: usize = 128;
 
 /// The bounds of a read of the rows in `start..end`.
 #[derive(Clone, Copy)]
@@ -71,7 +73,7 @@ impl FjallStore {
         if row.len() > ROW_BYTES_MAX {
             return Ok(Versions::default());
         }
-        let stored = self.rows.get(newest_key(row)).map_err(doubtful(READ))?;
+        let stored = hints.unflushed.get(&self.rows, &newest_key(row)).map_err(doubtful(READ))?;
         let newest = stored.as_deref().map(Newest::decode).transpose()?;
         let Some(newest) = newest.filter(|newest| newest.partition == partition) else {
             return Ok(Versions::default());
@@ -166,6 +168,7 @@ impl FjallStore {
         let end = newest_key(range.end);
         let mut cursor = Cursor::new(&self.rows, Some(gaps), &start, &end);
         let mut page = Page::default();
+        page.rows.reserve(range.limits.rows.min(RESERVED_ROWS_MAX));
         let mut passed_bytes = 0;
         while let Some(entry) = cursor.next_entry().map_err(doubtful(READ))? {
             let row = entry.key[1..].to_vec();

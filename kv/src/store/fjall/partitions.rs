@@ -30,6 +30,7 @@ use super::keys::{
 };
 use super::newest::{Locked, RowRange};
 use super::scan::{Cursor, read_page};
+use super::unflushed::KeyHash;
 use super::{ANCHOR, FjallStore, decode, doubtful, encode, fence};
 use crate::lock;
 use crate::store::partitions::convertible::Convertible;
@@ -270,6 +271,8 @@ impl FjallStore {
         // `Database::batch` has this durability too, but no capacity.
         let batch = OwnedWriteBatch::with_capacity(self.database.clone(), keys.len() + 2);
         let mut batch = batch.durability(Some(PersistMode::Buffer));
+        let newest_keys = keys.iter().filter(|change| change.key[0] == NEWEST);
+        let newest_hashes = Vec::from_iter(newest_keys.map(|change| KeyHash::of(&change.key)));
         let mut newest_gaps =
             (layout == Layout::Two).then(|| self.newest_lock.write().unwrap_or_else(PoisonError::into_inner));
         let mut hints = self.locks[lock_index(partition)].write().unwrap_or_else(PoisonError::into_inner);
@@ -299,7 +302,11 @@ impl FjallStore {
         // The header is written even if it is unchanged. This insert keeps the record's sequence number in fjall's
         // tables after compaction has dropped the removals. Otherwise the next opening would take the record for lost.
         batch.insert(&self.rows, header_key(layout, partition), encode(Some(&header.encode())));
-        self.write_batch(action, batch)?;
+        let written = self.write_batch(action, batch);
+        if layout == Layout::Two {
+            hints.unflushed.note_writes(&self.rows, &newest_hashes);
+        }
+        written?;
         hints.floors = floors.unwrap_or(old_floors);
         lock(&hints.states).insert((layout as u8, partition), PartitionState { header, older_versions });
         drop(hints);
