@@ -97,7 +97,8 @@ pub struct TableServerArgs {
     #[arg(long, value_name = "MB", default_value_t = 64, value_parser = value_parser!(u32).range(..=1 << 20))]
     cache_mb: u32,
     /// Megabytes for the parts of its files that the embedded store has read
-    #[arg(long, value_name = "MB", default_value_t = (CACHE_BYTES_DEFAULT >> 20) as u32, value_parser = value_parser!(u32).range(1..=1 << 20))]
+    #[arg(long, value_name = "MB", default_value_t = (CACHE_BYTES_DEFAULT >> 20) as u32)]
+    #[arg(value_parser = value_parser!(u32).range(1..=1 << 20))]
     store_cache_mb: u32,
     #[command(flatten)]
     feeds: FeedArgs,

@@ -35,8 +35,8 @@ pub(super) fn keyspace_options() -> KeyspaceCreateOptions {
         .data_block_compression_policy(CompressionPolicy::disabled())
         .index_block_partitioning_policy(PartitioningPolicy::new(is_split.clone()))
         .filter_block_partitioning_policy(PartitioningPolicy::new(is_split))
-        // Pinning keeps the indexes and filters that are not split out of the cache. After an eviction, one lookup would
-        // read such an index or filter again whole.
+        // Pinning keeps the indexes and filters that are not split out of the cache. After an eviction, one lookup
+        // would read such an index or filter again whole.
         .index_block_pinning_policy(PinningPolicy::all(true))
         .filter_block_pinning_policy(PinningPolicy::all(true))
 }

@@ -1,9 +1,9 @@
 //! Lets a point lookup skip fjall's memtables if its key cannot be in them.
 //!
-//! A memtable is a skip list without a Bloom filter, so a search misses the processor's cache at nearly every node. Most
-//! rows of a large table were not written lately, and are searched there in vain. So each key has a *slot*, chosen by its
-//! hash, which names the last memtable that any key of that slot was written to. fjall numbers its memtables without
-//! gaps, and flushes them in order. A key whose slot names a flushed memtable is therefore only in the tables.
+//! A memtable is a skip list without a Bloom filter, so a search misses the processor's cache at nearly every node.
+//! Most rows of a large table were not written lately, and are searched there in vain. So each key has a *slot*, chosen
+//! by its hash, which names the last memtable that any key of that slot was written to. fjall numbers its memtables
+//! without gaps, and flushes them in order. A key whose slot names a flushed memtable is therefore only in the tables.
 //!
 //! A writer notes its keys while it holds their partition's lock exclusively, and a reader shares that lock. Only
 //! sealing and flushing go on during a lookup. [`oldest_memtable`] stays a lower bound meanwhile, and a flush replaces
