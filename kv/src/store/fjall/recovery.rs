@@ -19,7 +19,7 @@ use super::error::{OpenError, damaged, failed_to, missing};
 use super::fence::{self, VERSION_FILE};
 use super::files::{self, Lock, if_found, numbered};
 use super::journal::{JOURNAL_SUFFIX, Journal, holds_record, journal_path};
-use super::keyspace::{CURRENT_FILE, verify_keyspace};
+use super::keyspace::{CURRENT_FILE, Fallback, verify_keyspace};
 use super::mark::Mark;
 
 const KEYSPACES: &str = "keyspaces";
@@ -51,6 +51,8 @@ pub(super) struct Content {
     pub flushed_to: u64,
     /// The directories of all keyspaces except fjall's own meta keyspace. There is at least one such directory.
     pub keyspaces: Vec<PathBuf>,
+    /// The earlier manifests that keyspaces must be opened with. `flushed_to` is according to these manifests.
+    pub fallbacks: Vec<Fallback>,
 }
 
 impl Content {
@@ -109,6 +111,16 @@ impl Content {
         self.require(mark.journal, mark.position, REASON)?;
         let witnessed = mark.witnessed_in(&self.active().rest()?);
         self.require(self.active().id, witnessed, REASON)
+    }
+
+    /// Whether the store has every synced record, and no record without all earlier records. An earlier manifest may
+    /// lack a table whose journal fjall has deleted since.
+    ///
+    /// `mark` has the ends of the journals before its own, so it reveals such a loss while its own journal exists.
+    /// Otherwise unsynced records may be lost. That is no worse than a power cut, provided that no record follows them.
+    fn is_complete(&self, mark: &Mark) -> bool {
+        let has_no_records = self.journals.iter().all(|journal| journal.numbers.is_none());
+        (self.journal(mark.journal).is_some() || has_no_records) && self.require_marked(mark).is_ok()
     }
 }
 
@@ -183,6 +195,9 @@ impl Verified {
         };
         for journal in &content.journals {
             cut_journal(journal, &mark).map_err(failed_to("rewrite", &journal.path))?;
+        }
+        for fallback in &content.fallbacks {
+            fallback.install()?;
         }
         // The file `current` names a keyspace's newest manifest, and fjall is about to delete the tables that only
         // older manifests list. The last sync of `current` may have failed, so write the file again first.
@@ -269,7 +284,8 @@ fn verify(directory: &Path, journals: Vec<Journal>, mark: Option<Mark>) -> Resul
     if !fence::is_known(&version) {
         return Err(damaged(&file, 0, "it does not name format 3 of fjall"));
     }
-    let (keyspaces, flushed_to) = verify_keyspaces(&directory.join(KEYSPACES), &journals)?;
+    let content = verify_keyspaces(&directory.join(KEYSPACES), journals)?;
+    let journals = &content.journals;
     for (sealed, next) in journals.iter().zip(journals.iter().skip(1)) {
         if next.id != sealed.id + 1 {
             return Err(missing(&journal_path(directory, sealed.id + 1), "there are journals before and after it"));
@@ -289,7 +305,11 @@ fn verify(directory: &Path, journals: Vec<Journal>, mark: Option<Mark>) -> Resul
     if journals.is_empty() {
         return Err(missing(&directory.join("*.jnl"), "the store has keyspaces"));
     }
-    let content = Content { journals, flushed_to, keyspaces };
+    if let Some(fallback) = content.fallbacks.first()
+        && !mark.is_some_and(|mark| content.is_complete(&mark))
+    {
+        return Err(fallback.refusal());
+    }
     let active = content.active();
     match mark {
         Some(mark) => content.require_marked(&mark)?,
@@ -303,11 +323,16 @@ fn verify(directory: &Path, journals: Vec<Journal>, mark: Option<Mark>) -> Resul
     Ok(content)
 }
 
-/// Fails if a file of any keyspace in `directory` is missing or does not match its checksum. Returns the directories of
-/// the keyspaces that hold rows, and one more than the highest sequence number in their tables.
-fn verify_keyspaces(directory: &Path, journals: &[Journal]) -> Result<(Vec<PathBuf>, u64), OpenError> {
+/// Fails if a file of any keyspace in `directory` is missing or does not match its checksum. Returns the summary of the
+/// keyspaces that hold rows, together with `journals`, which the caller has yet to verify.
+fn verify_keyspaces(directory: &Path, journals: Vec<Journal>) -> Result<Content, OpenError> {
     let meta = directory.join(META_KEYSPACE.to_string());
-    if verify_keyspace(&meta)? == 0 {
+    let verified_meta = verify_keyspace(&meta)?;
+    // No journal has the records of the meta keyspace, so nothing could show that an earlier manifest is complete.
+    if let Some(fallback) = verified_meta.fallback {
+        return Err(fallback.refusal());
+    }
+    if verified_meta.flushed_to == 0 {
         return Err(missing(&meta, "the store has data"));
     }
     let mut ids: Vec<u64> = journals.iter().flat_map(|journal| &journal.keyspaces).copied().collect();
@@ -323,10 +348,113 @@ fn verify_keyspaces(directory: &Path, journals: &[Journal]) -> Result<(Vec<PathB
     if ids.is_empty() {
         return Err(missing(&directory.join("1"), "the store was created with it"));
     }
-    let paths: Vec<PathBuf> = ids.iter().map(|id| directory.join(id.to_string())).collect();
+    let keyspaces: Vec<PathBuf> = ids.iter().map(|id| directory.join(id.to_string())).collect();
     let mut flushed_to = 0;
-    for path in &paths {
-        flushed_to = flushed_to.max(verify_keyspace(path)?);
+    let mut fallbacks = Vec::new();
+    for keyspace in &keyspaces {
+        let verified = verify_keyspace(keyspace)?;
+        flushed_to = flushed_to.max(verified.flushed_to);
+        fallbacks.extend(verified.fallback);
     }
-    Ok((paths, flushed_to))
+    Ok(Content { journals, flushed_to, keyspaces, fallbacks })
+}
+
+#[cfg(test)]
+mod tests {
+    use fjall::{AbstractTree, SeqNo};
+    use seriatim_core::WritePointer;
+    use xxhash_rust::xxh3::xxh3_128;
+
+    use super::super::FjallStore;
+    use super::*;
+    use crate::store::{Durability, Store};
+
+    const VERSION: WritePointer = WritePointer(1);
+
+    fn manifest_path(store: &FjallStore, number: u64) -> PathBuf {
+        store.rows.path().join(format!("v{number}"))
+    }
+
+    /// Puts a row, and flushes it to a table. fjall's workers do not learn of that, so they start no compaction and
+    /// delete no manifest. Returns the path of the new manifest.
+    fn put_into_table(store: &FjallStore, row: &[u8]) -> PathBuf {
+        store.put(row, VERSION, Some(b"value")).unwrap();
+        store.rows.tree.flush_active_memtable(0).unwrap();
+        manifest_path(store, store.rows.tree.current_version().id())
+    }
+
+    fn assert_refused_for(directory: &Path, manifest: &Path) {
+        let Err(OpenError::Damaged { file, .. }) = Verified::new(directory) else { panic!("no damage was reported") };
+        assert_eq!(file.file_name(), manifest.file_name());
+    }
+
+    #[test]
+    fn store_opens_after_fjall_has_overwritten_its_manifest() {
+        for written_bytes in [0, 100, usize::MAX] {
+            let directory = tempfile::tempdir().unwrap();
+            let store = FjallStore::open(&directory, Durability::Sync).unwrap();
+            put_into_table(&store, b"flushed");
+            let number = store.rows.tree.current_version().id() + 1;
+            let manifest = manifest_path(&store, number);
+            // With a directory in place of `current`, each change of the tables fails after writing its manifest.
+            let current = store.rows.path().join(CURRENT_FILE);
+            fs::remove_file(&current).unwrap();
+            fs::create_dir(&current).unwrap();
+            store.rows.tree.major_compact(1 << 20, SeqNo::MAX).unwrap_err();
+            let of_compaction = fs::read(&manifest).unwrap();
+            store.put(b"in journal", VERSION, Some(b"value")).and_then(|()| store.flush()).unwrap();
+            store.rows.tree.flush_active_memtable(0).unwrap_err();
+            let of_flush = fs::read(&manifest).unwrap();
+            assert_ne!(of_flush, of_compaction);
+            drop(store);
+
+            // Imitate that the compaction failed only after it had replaced `current`, and the flush while it wrote.
+            fs::remove_dir(&current).unwrap();
+            let checksum = xxh3_128(&of_compaction).to_le_bytes();
+            fs::write(&current, [&number.to_le_bytes()[..], &checksum[..], &[0][..]].concat()).unwrap();
+            fs::write(&manifest, &of_flush[..written_bytes.min(of_flush.len())]).unwrap();
+            for _opening in 0..2 {
+                let store = FjallStore::open(&directory, Durability::Sync).unwrap();
+                for row in [&b"flushed"[..], &b"in journal"[..]] {
+                    assert_eq!(store.versions(row, VERSION, 1).unwrap().newest.len(), 1, "{written_bytes}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn earlier_manifest_is_refused_if_it_loses_synced_records() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = FjallStore::open(&directory, Durability::Sync).unwrap();
+        store.put(b"row", VERSION, None).and_then(|()| store.flush()).unwrap();
+        store.rows.tree.flush_active_memtable(0).unwrap();
+        let manifest = manifest_path(&store, store.rows.tree.current_version().id());
+        drop(store);
+        fs::write(journal_path(directory.path(), 0), b"").unwrap();
+        assert!(Verified::new(directory.path()).is_ok());
+        fs::write(&manifest, b"").unwrap();
+        assert_refused_for(directory.path(), &manifest);
+    }
+
+    #[test]
+    fn earlier_manifest_is_refused_if_it_may_leave_a_hole() {
+        let directory = tempfile::tempdir().unwrap();
+        let first_journal = journal_path(directory.path(), 0);
+        let journal_end = || Journal::read(0, first_journal.clone(), None).unwrap().end as usize;
+        let store = FjallStore::open(&directory, Durability::Process).unwrap();
+        let unsynced_mark = Mark::read(directory.path()).unwrap().unwrap();
+        let manifest = put_into_table(&store, b"flushed");
+        let flushed_end = journal_end();
+        store.put(b"later", VERSION, None).unwrap();
+        let later_record = fs::read(&first_journal).unwrap()[flushed_end..journal_end()].to_vec();
+        drop(store);
+
+        // Imitate that fjall went on to its next journal and deleted the first, and that nothing was ever synced.
+        fs::write(journal_path(directory.path(), 1), later_record).unwrap();
+        fs::remove_file(&first_journal).unwrap();
+        unsynced_mark.write(directory.path()).unwrap();
+        assert!(Verified::new(directory.path()).is_ok());
+        fs::write(&manifest, b"").unwrap();
+        assert_refused_for(directory.path(), &manifest);
+    }
 }
