@@ -61,12 +61,13 @@ mod source;
 mod transport;
 mod upgrade;
 
+use std::io::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8};
 use std::time::Instant;
 
 use arc_swap::ArcSwapOption;
-use redis::{Cmd, FromRedisValue, Pipeline, Value, cmd, pipe};
+use redis::{Cmd, FromRedisValue, Pipeline, RedisWrite, Value, cmd, pipe};
 use seriatim_core::WritePointer;
 
 use self::address::Address;
@@ -91,6 +92,9 @@ const ROWS: &[u8] = b"rows";
 // The byte that follows the write pointer in a stored version. It tells a deletion from a value.
 const TOMBSTONE: u8 = 0;
 const VALUE: u8 = 1;
+/// Appended to a row, these bytes sort behind all versions of the row. Appended to a row and an inverted write pointer,
+/// the first byte alone sorts behind that version. `partitions.lua` calls the two suffixes `END` and `AFTER`.
+const END: [u8; 9] = [0xff; 9];
 /// The maximum number of versions in one Redis transaction or script.
 const CHUNK_LEN: usize = 256;
 
@@ -283,6 +287,14 @@ fn version_of(mut member: Vec<u8>) -> Result<Version, StoreError> {
 fn member(version: WritePointer, value: Option<&[u8]>) -> Vec<u8> {
     let kind = [if value.is_some() { VALUE } else { TOMBSTONE }];
     [&place(version)[..], &kind, value.unwrap_or_default()].concat()
+}
+
+/// Adds the concatenation of `parts` to a command as one argument, without a temporary buffer.
+fn add_joined(command: &mut Cmd, parts: &[&[u8]]) {
+    let mut argument = command.writer_for_next_arg();
+    for part in parts {
+        argument.write_all(part).expect("it writes to memory");
+    }
 }
 
 /// Adds the commands that write one version to a Redis transaction. They remove an earlier write of the same version,

@@ -41,15 +41,18 @@
 //! | file in `chunks/` | job |
 //! |---|---|
 //! | `directory.rs` | the directory, and which chunks hold a row or a range |
-//! | `newest.rs` | gets and scans of newest versions, with plain commands |
+//! | `newest.rs`, `scan.rs` | gets and scans of newest versions |
+//! | `commands.rs` | the plain commands that gets and scans share, and the checks of their replies |
 //! | `read.rs`, `read.lua` | all other reads, and the check that a partition has all its keys |
 //! | `write.rs`, `step.lua` | steps |
 //! | `shift.rs`, `shift.lua` | splitting and merging chunks |
 //! | `head.lua`, `change.lua` | what the scripts share |
 
+mod commands;
 mod directory;
 mod newest;
 mod read;
+mod scan;
 mod shift;
 mod write;
 
@@ -62,8 +65,8 @@ use arc_swap::ArcSwap;
 use redis::{Cmd, Value, cmd};
 
 use self::directory::{Chunk, Directory};
-pub(super) use self::newest::scan;
 pub(super) use self::read::read;
+pub(super) use self::scan::scan;
 pub(super) use self::write::apply;
 use super::keys::HEAD;
 use super::read::corrupt;

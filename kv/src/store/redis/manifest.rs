@@ -12,7 +12,6 @@ use seriatim_wire::put_write;
 
 use super::RedisStore;
 use super::session::{Call, Checks, Session, is_fenced, probe};
-use super::upgrade::upgrading;
 use crate::store::StoreError;
 use crate::store::connections::Request;
 use crate::store::partitions::{LATER_FORMAT, Layout, READ, StoreIsUpgrading, UpgradeStage};
@@ -30,6 +29,11 @@ pub(super) fn notice(stage: &str) -> Vec<u8> {
     let mut bytes = LATER_FORMAT.to_vec();
     put_write(&mut bytes, b"stage", Some(stage.as_bytes()));
     bytes
+}
+
+/// The error of a call that meets a fenced store or partition.
+pub(super) fn upgrading(action: &'static str) -> StoreError {
+    StoreError::Refused { action, source: StoreIsUpgrading.into() }
 }
 
 /// The content of the manifest's field.

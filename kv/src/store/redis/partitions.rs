@@ -23,16 +23,15 @@
 //! be repeated.
 
 use std::hash::{BuildHasher, RandomState};
-use std::io::Write;
 use std::sync::Arc;
 use std::time::Instant;
 
-use redis::{Cmd, RedisWrite, Value};
+use redis::{Cmd, Value};
 
 use super::read::{self, header};
 use super::rounds::{Plan, Proof, Round};
 use super::session::{Call, Script};
-use super::{RedisStore, TOMBSTONE, UnprovedWrite, VALUE, chunks, create, place};
+use super::{END, RedisStore, TOMBSTONE, UnprovedWrite, VALUE, add_joined, chunks, create, place};
 use crate::store::connections::Request;
 use crate::store::partitions::convertible::Convertible;
 use crate::store::partitions::{
@@ -41,10 +40,6 @@ use crate::store::partitions::{
     scan_each_partition,
 };
 use crate::store::{Store, StoreError};
-
-/// Appended to a row, these bytes sort behind all versions of the row. Appended to a row and an inverted write pointer,
-/// the first byte alone sorts behind that version. `partitions.lua` calls the two suffixes `END` and `AFTER`.
-pub(super) const END: [u8; 9] = [0xff; 9];
 
 impl RedisStore {
     pub(super) fn add_in(
@@ -168,14 +163,6 @@ impl RedisStore {
                 command.arg(removal.row).arg(&place(removal.version)[..]).arg(reach);
             }
         })
-    }
-}
-
-/// Adds the concatenation of `parts` to a command as one argument, without a temporary buffer.
-pub(super) fn add_joined(command: &mut Cmd, parts: &[&[u8]]) {
-    let mut argument = command.writer_for_next_arg();
-    for part in parts {
-        argument.write_all(part).expect("it writes to memory");
     }
 }
 

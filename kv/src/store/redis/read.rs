@@ -8,8 +8,8 @@
 
 use redis::{Cmd, Value};
 
+use super::manifest::upgrading;
 use super::session::Call;
-use super::upgrade::{FENCE, upgrading};
 use super::{RedisStore, place, scan, version_of};
 use crate::store::connections::Request;
 use crate::store::partitions::{Answer, Header, Query, READ, Read, row_page};
@@ -18,6 +18,9 @@ use crate::store::{Budget, StoreError, VERSIONS_FIRST, Versions};
 /// The maximum number of rows in a page, and of versions of one row. The limit keeps a script short, because Redis
 /// serves no other client while a script runs.
 pub(super) const PAGE_LEN_MAX: usize = 4096;
+
+/// The text before the header of a fenced partition. It is longer than any header.
+pub(super) const FENCE: &[u8] = b"upgraded by `seriatim tables upgrade`: this program needs a newer release ";
 
 /// A read that has no answer yet.
 #[derive(Clone, Copy)]

@@ -11,26 +11,23 @@
 
 use redis::{Value, cmd};
 
+use super::RedisStore;
 use super::create::confirmed;
 use super::keys::Keys;
-use super::manifest::{FIELD, Stored};
+use super::manifest::{FIELD, Stored, upgrading};
+use super::read::{self, FENCE};
 use super::rounds::Plan;
 use super::session::Call;
-use super::{RedisStore, read};
 use crate::store::StoreError;
 use crate::store::connections::Request;
 use crate::store::partitions::convertible::{Room, Size};
 use crate::store::partitions::{
-    Answer, Confirmation, Header, Layout, Partition, Partitions, Read, Step, StoreIsUpgrading, Upgradable,
-    UpgradeStage, Wait,
+    Answer, Confirmation, Header, Layout, Partition, Partitions, Read, Step, Upgradable, UpgradeStage, Wait,
 };
 
 const UPGRADE: &str = "upgrade its layout";
 /// An estimate of the memory that a version takes more in the second layout: its flags, as the allocator rounds them.
 const GROWTH_BYTES: u64 = 16;
-
-/// The text before the header of a fenced partition. It is longer than any header.
-pub(super) const FENCE: &[u8] = b"upgraded by `seriatim tables upgrade`: this program needs a newer release ";
 
 /// The script that fails if the user will not be allowed to drop the key `KEYS[1]`.
 const MAY_DROP: &str = "if redis.acl_check_cmd and not redis.acl_check_cmd('UNLINK', KEYS[1]) then \
@@ -56,11 +53,6 @@ pub(super) const REPLACE_FIELD: &str = "local value = redis.call('HGET', KEYS[1]
     redis.call('HDEL', KEYS[1], string.rep(string.char(255), 9)) \
     redis.call('HSET', KEYS[1], ARGV[1], value) \
     return {value}";
-
-/// The error of a call that meets a fenced store or partition.
-pub(super) fn upgrading(action: &'static str) -> StoreError {
-    StoreError::Refused { action, source: StoreIsUpgrading.into() }
-}
 
 fn refusal(why: &'static str) -> StoreError {
     StoreError::Refused { action: UPGRADE, source: why.into() }

@@ -15,7 +15,7 @@ use arc_swap::ArcSwapOption;
 use redis::Value;
 
 use crate::store::StoreError;
-use crate::store::redis::partitions::END;
+use crate::store::redis::END;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {

@@ -8,10 +8,9 @@ use super::{ATTEMPTS_MAX, NO_FLAGS, Reply, restless, run_scripts, script_argumen
 use crate::store::StoreError;
 use crate::store::connections::Request;
 use crate::store::partitions::{APPLY, Header, Put, Reach, Removal, Step};
-use crate::store::redis::partitions::add_joined;
 use crate::store::redis::read::corrupt;
 use crate::store::redis::session::{Call, Script};
-use crate::store::redis::{RedisStore, TOMBSTONE, VALUE, place};
+use crate::store::redis::{RedisStore, TOMBSTONE, VALUE, add_joined, place};
 
 /// The part of a step that concerns one chunk of rows.
 #[derive(Default)]
