@@ -103,6 +103,21 @@ fn keys_stay_small_and_go_with_their_rows() {
 }
 
 #[test]
+fn overwrites_that_change_lengths_split_and_merge_chunks() {
+    let Some(server) = RedisServer::start() else { return };
+    let (store, rows) = (server.store().with_chunk_bytes(8 * CHUNK_BYTES), rows(2));
+    create_in(&store, Layout::Two);
+    let chunks_after = |csn: u64, value: &[u8]| {
+        store.apply(&[overwrite(csn, &Vec::from_iter(rows.iter().map(|row| put(row, csn, Some(value)))))]).unwrap();
+        keys(&server, "newest.*").len()
+    };
+    let long = [0; 5 * CHUNK_BYTES];
+    // A chunk is split by the step after the one that has made it overfull.
+    assert_eq!([chunks_after(1, b""), chunks_after(2, &long), chunks_after(3, &long)], [1, 1, 2]);
+    assert_eq!((chunks_after(4, b""), get(&store, 0, &rows)), (1, vec![4; 2]));
+}
+
+#[test]
 fn chunk_that_is_lost_or_of_another_time_is_noticed() {
     let Some(server) = RedisServer::start() else { return };
     let (store, rows) = (server.store().with_chunk_bytes(CHUNK_BYTES), rows(8));
@@ -136,7 +151,7 @@ fn gets_scans_and_overwrites_take_few_commands() {
     let (store, rows) = (server.store(), rows(100));
     create_in(&store, Layout::Two).apply(&[overwrite(1, &puts(&rows, 1))]).unwrap();
     let overwrite_all = || drop(store.apply(&[overwrite(2, &puts(&rows, 2))]).unwrap());
-    assert_eq!(commands_of(&server, overwrite_all), ["evalsha:1", "hmget:2", "hset:3"]);
+    assert_eq!(commands_of(&server, overwrite_all), ["evalsha:1", "hmget:2", "hset:2"]);
     assert_eq!(commands_of(&server, || assert_eq!(get(&store, 0, &rows), [2; 100])), ["hmget:2"]);
     assert_eq!(commands_of(&server, || assert_eq!(scan(&store, &[0]), [2; 100])), ["hmget:2", "zrangebylex:2"]);
     let (at_most, limits) = (WritePointer::MAX, PageLimits::default());

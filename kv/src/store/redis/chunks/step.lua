@@ -73,8 +73,38 @@ if #overfull > 1 then return overfull end
 -- On a full server, only a step that adds the rows of new commits may be refused. A header of more than 28 bytes
 -- belongs to a partition that is undoing commits. Its puts only replace garbage records, so they pass too.
 if not adds_values or applies_no_entry or #header > 28 then pass_if_full() end
+
+-- Writes the head, and returns the reply.
+local function finish()
+  seal({'', after})
+  local reply = {after}
+  for k = 2, #KEYS do
+    if (added_weight[k] or 0) < 0 and select(2, size_of(k)) <= PORTION / 4 then reply[#reply + 1] = names[k] end
+  end
+  return reply
+end
+
+-- A step that needs no sorted set only overwrites rows that exist, each once. Most steps are like that, and they end
+-- here, before Lua has built the functions below. Their only command is HSET, so no denial can stop them halfway.
+if not some_set then
+  for _, group in ipairs(groups) do
+    local rows, len, stored = group.rows, group.len, group.stored
+    local fields, bytes, version_max = {'', mark}, 0, 0
+    for i = 0, len - 1 do
+      local version = ARGV[rows + len + i]
+      fields[2 * i + 3], fields[2 * i + 4] = ARGV[rows + i], version
+      bytes = bytes + #version - #stored[i + 2]
+      if #version > version_max then version_max = #version end
+    end
+    call_with('HSET', KEYS[group.k], fields)
+    note_change(group.k, 0, bytes)
+    longest[group.k] = version_max
+  end
+  return finish()
+end
+
 call('HSET', head, '', header)
-if some_set then try_commands(some_set) end
+try_commands(some_set)
 
 -- Older versions are added with one command for each chunk, as late as possible.
 local unwritten = {}
@@ -215,10 +245,4 @@ for _, group in ipairs(groups) do
   write_tops(group)
 end
 write_older()
-seal({'', after})
-
-local reply = {after}
-for k = 2, #KEYS do
-  if (added_weight[k] or 0) < 0 and select(2, size_of(k)) <= PORTION / 4 then reply[#reply + 1] = names[k] end
-end
-return reply
+return finish()
