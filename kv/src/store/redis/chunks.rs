@@ -63,6 +63,7 @@ use std::time::Instant;
 
 use arc_swap::ArcSwap;
 use redis::{Cmd, Value, cmd};
+use seriatim_core::WritePointer;
 
 use self::directory::{Chunk, Directory};
 pub(super) use self::read::read;
@@ -72,7 +73,7 @@ use super::keys::HEAD;
 use super::read::corrupt;
 use super::session::Call;
 use super::upgrade::REPLACE_FIELD;
-use super::{RedisStore, version_of};
+use super::{RedisStore, TOMBSTONE, VALUE};
 use crate::store::connections::Request;
 use crate::store::partitions::{Header, Partition};
 use crate::store::{StoreError, Version};
@@ -105,8 +106,7 @@ impl Chunks {
     }
 
     /// Remembers a partition's directory, from the values of the head's fields `epoch` and `directory`.
-    fn learn(&self, partition: Partition, fields: &[Value]) -> Result<(), StoreError> {
-        let [Value::BulkString(epoch), Value::BulkString(bytes)] = fields else { return Err(corrupt()) };
+    fn learn(&self, partition: Partition, epoch: &[u8], bytes: &[u8]) -> Result<(), StoreError> {
         let directory = Arc::new(Directory::decode(epoch, bytes)?);
         self.directories.rcu(|known| {
             let mut known = HashMap::clone(known);
@@ -201,7 +201,10 @@ fn run_scripts(
         // head.lua defines the numbers.
         match rest.remove(0) {
             Value::BulkString(header) => Ok(Reply::Done { header: Header::decode(&header)?, rest }),
-            Value::Int(1) => store.chunks.learn(partition, &rest).map(|()| Reply::Stale),
+            Value::Int(1) => {
+                let [Value::BulkString(epoch), Value::BulkString(directory)] = &rest[..] else { return Err(corrupt()) };
+                store.chunks.learn(partition, epoch, directory).map(|()| Reply::Stale)
+            }
             Value::Int(2) => Ok(Reply::Overfull(rest)),
             Value::Int(3) => Ok(Reply::TooFewChunks),
             _ => Err(corrupt()),
@@ -222,12 +225,12 @@ pub(super) fn replacement(store: &RedisStore, partition: Partition, old: &[u8], 
     Call::command(store.keys().slot(partition), replace)
 }
 
-/// Decodes one stored version. Without its byte of flags, that is a version of the first layout.
-fn flagged_version_of(mut bytes: Vec<u8>) -> Result<Version, StoreError> {
-    const FLAGS_AT: usize = 9;
-    if bytes.get(FLAGS_AT) != Some(&NO_FLAGS) {
-        return Err(StoreError::Corrupt { what: "version", bytes });
-    }
-    bytes.remove(FLAGS_AT);
-    version_of(bytes)
+/// Decodes one stored version.
+fn flagged_version_of(bytes: &[u8]) -> Result<Version, StoreError> {
+    let (place, value) = match bytes.split_first_chunk::<8>() {
+        Some((place, [VALUE, NO_FLAGS, value @ ..])) => (place, Some(value.to_vec())),
+        Some((place, [TOMBSTONE, NO_FLAGS])) => (place, None),
+        _ => return Err(StoreError::Corrupt { what: "version", bytes: bytes.to_vec() }),
+    };
+    Ok(Version { pointer: WritePointer(!u64::from_be_bytes(*place)), value })
 }

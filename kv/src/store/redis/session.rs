@@ -13,6 +13,7 @@ use redis::{Cmd, FromRedisValue, Pipeline, RedisError, Value, cmd};
 
 use super::address::Endpoint;
 use super::keys::Keys;
+use super::reply::Form;
 use super::settings::{self, Demands, field, text};
 use super::transport::{Crowded, Dialer, Transport};
 use super::{ROWS, key_of};
@@ -108,11 +109,12 @@ pub(super) struct Call {
     command: Cmd,
     script: Option<Script>,
     needs_primary: bool,
+    form: Form,
 }
 
 impl Call {
     pub fn command(slot: u16, command: Cmd) -> Call {
-        Call { slot, command, script: None, needs_primary: true }
+        Call { slot, command, script: None, needs_primary: true, form: Form::Value }
     }
 
     /// A call that runs `script`. `arguments` starts with the number of keys. The session puts the command's
@@ -125,6 +127,11 @@ impl Call {
     /// checked.
     pub fn on_any_copy(slot: u16, command: Cmd) -> Call {
         Call { needs_primary: false, ..Call::command(slot, command) }
+    }
+
+    /// Makes the reply arrive in [`Form::List`].
+    pub fn for_list(self) -> Call {
+        Call { form: Form::List, ..self }
     }
 }
 
@@ -426,7 +433,11 @@ impl Session {
     fn receive_once(&mut self, batch: &Batch<'_>) -> Result<Vec<Value>, Failure> {
         let role = self.transport.receive(self.checks_role(batch).into())?;
         let replies_per_call = if batch.is_asking { 2 } else { 1 };
-        let mut replies = self.transport.receive(batch.calls.len() * replies_per_call)?;
+        let form_of = |at: usize| {
+            let answers_asking = batch.is_asking && at.is_multiple_of(2);
+            if answers_asking { Form::Value } else { batch.calls[at / replies_per_call].form }
+        };
+        let mut replies = self.transport.receive_as(batch.calls.len() * replies_per_call, form_of)?;
         if batch.is_asking {
             // Each call has two replies, of which the first answers `ASKING`. If `ASKING` was denied, its error is
             // kept, because it explains more than the `MOVED` that the call then gets.

@@ -16,6 +16,7 @@ use seriatim_core::text::with_causes;
 use socket2::{SockAddr, Socket};
 
 use super::address::{Address, DEFAULT_USER, Endpoint, Login};
+use super::reply::{self, Form};
 use crate::error::boxed::BoxError;
 use crate::store::connections::{Connection, Failure, Fault, Request};
 use crate::store::logins::{HasLogin, Logins};
@@ -296,9 +297,14 @@ impl Transport {
     }
 
     pub fn receive(&mut self, count: usize) -> Result<Vec<Value>, Failure> {
+        self.receive_as(count, |_| Form::Value)
+    }
+
+    /// Reads `count` replies. `form_of` gets the index of each reply.
+    pub fn receive_as(&mut self, count: usize, form_of: impl Fn(usize) -> Form) -> Result<Vec<Value>, Failure> {
         let mut replies = Vec::with_capacity(count);
-        for _ in 0..count {
-            let reply = super::reply::read(&mut self.stream, &mut self.bytes);
+        for at in 0..count {
+            let reply = reply::read(&mut self.stream, &mut self.bytes, form_of(at));
             replies.push(reply.map_err(|failure| self.explain(failure))?);
         }
         self.bytes.clear();

@@ -13,7 +13,8 @@ use crate::store::connections::Request;
 use crate::store::partitions::{Header, Partition, READ};
 use crate::store::redis::RedisStore;
 use crate::store::redis::keys::HEAD;
-use crate::store::redis::read::{corrupt, header};
+use crate::store::redis::read::corrupt;
+use crate::store::redis::reply::{List, Strings};
 use crate::store::redis::session::Call;
 
 const MARK_LEN: usize = 16;
@@ -26,8 +27,9 @@ pub(super) struct Record {
 }
 
 impl Record {
-    fn decode(field: &Value) -> Result<Record, StoreError> {
-        let Value::BulkString(bytes) = field else { return Err(corrupt()) };
+    /// Decodes the next of the records that [`Head::Current`] has.
+    pub fn take(records: &mut Strings<'_>) -> Result<Record, StoreError> {
+        let bytes = records.next().flatten().ok_or_else(corrupt)?;
         let (Some(mark), Some(length)) = (bytes.first_chunk::<MARK_LEN>(), bytes.last_chunk::<4>()) else {
             return Err(corrupt());
         };
@@ -35,27 +37,32 @@ impl Record {
     }
 
     /// Returns the versions in a reply to [`chunk_call`], or `None` if the hash has another mark than this record.
-    pub fn versions_in(&self, reply: Vec<Value>) -> Option<impl Iterator<Item = Value> + use<>> {
-        let mut fields = reply.into_iter();
-        matches!(fields.next(), Some(Value::BulkString(mark)) if mark == self.mark).then_some(fields)
+    pub fn versions_in<'r>(&self, reply: &'r List) -> Option<Strings<'r>> {
+        let mut fields = reply.strings();
+        (fields.next().flatten() == Some(&self.mark[..])).then_some(fields)
     }
 }
 
 /// The reply to [`head_command`].
-pub(super) enum Head {
+pub(super) enum Head<'r> {
     Missing,
     /// The partition has another directory than the client expected.
     Stale(Header),
-    Current(Header, Vec<Record>),
+    Current {
+        header: Header,
+        records: Strings<'r>,
+    },
 }
 
-impl Head {
-    pub fn decode(reply: &[Value], directory: &Directory) -> Result<Head, StoreError> {
-        let Some(header) = header(reply)? else { return Ok(Head::Missing) };
-        if !matches!(reply.get(1), Some(Value::BulkString(epoch)) if *epoch == directory.epoch) {
+impl<'r> Head<'r> {
+    pub fn decode(reply: &'r List, directory: &Directory) -> Result<Head<'r>, StoreError> {
+        let mut fields = reply.strings();
+        let Some(header) = fields.next().flatten() else { return Ok(Head::Missing) };
+        let header = Header::decode(header)?;
+        if fields.next().flatten() != Some(&directory.epoch[..]) {
             return Ok(Head::Stale(header));
         }
-        Ok(Head::Current(header, reply[2..].iter().map(Record::decode).collect::<Result<_, _>>()?))
+        Ok(Head::Current { header, records: fields })
     }
 }
 
@@ -80,33 +87,35 @@ pub(super) fn chunk_call<'r>(
     name: &str,
     rows: impl Iterator<Item = &'r [u8]>,
 ) -> Call {
-    let mut command = Cmd::with_capacity(8, 256);
+    let mut command = Cmd::with_capacity(12, 256);
     store.keys().add(command.arg("HMGET"), partition, name).arg("");
     for row in rows {
         command.arg(row);
     }
-    Call::on_any_copy(store.keys().slot(partition), command)
+    Call::on_any_copy(store.keys().slot(partition), command).for_list()
 }
 
-/// Runs commands whose replies are lists, and returns a function that yields one reply after the other.
+/// Runs calls that were made with [`Call::for_list`], and returns a function that yields one reply after the other.
 pub(super) fn run(
     store: &RedisStore,
     calls: &[Call],
-) -> Result<impl FnMut() -> Result<Vec<Value>, StoreError> + use<>, StoreError> {
+) -> Result<impl FnMut() -> Result<List, StoreError> + use<>, StoreError> {
     let mut replies = store.servers.run::<Value>(READ, Request::Read, calls)?.into_iter();
-    Ok(move || if let Some(Value::Array(list)) = replies.next() { Ok(list) } else { Err(corrupt()) })
+    Ok(move || replies.next().and_then(List::unpack).ok_or_else(corrupt))
 }
 
 /// Learns the directories of these partitions with plain commands, which work during a migration too.
 pub(super) fn learn_directories(store: &RedisStore, partitions: &[Partition]) -> Result<(), StoreError> {
     let call = |&partition: &Partition| {
-        Call::on_any_copy(store.keys().slot(partition), head_command(store, partition, ["directory"]))
+        Call::on_any_copy(store.keys().slot(partition), head_command(store, partition, ["directory"])).for_list()
     };
     let mut next_reply = run(store, &Vec::from_iter(partitions.iter().map(call)))?;
     for &partition in partitions {
         let reply = next_reply()?;
-        if header(&reply)?.is_some() {
-            store.chunks.learn(partition, &reply[1..])?;
+        match Vec::from_iter(reply.strings())[..] {
+            [None, ..] => {}
+            [Some(_header), Some(epoch), Some(directory)] => store.chunks.learn(partition, epoch, directory)?,
+            _ => return Err(corrupt()),
         }
     }
     Ok(())

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use redis::Value;
 use seriatim_core::WritePointer;
 
-use super::commands::{Head, chunk_call, head_command, learn_directories, run};
+use super::commands::{Head, Record, chunk_call, head_command, learn_directories, run};
 use super::directory::Directory;
 use super::flagged_version_of;
 use crate::store::partitions::{Answer, Partition, Query, Read, row_page};
@@ -68,12 +67,13 @@ pub(super) fn get(
                 _ => gets.empty_ranges.push(at),
             }
         }
-        let mut calls = Vec::new();
+        let mut calls = Vec::with_capacity(2 * all.len());
         for (&partition, gets) in &mut all {
             gets.rows.sort_unstable_by_key(|get| get.chunk);
             let chunks = &gets.directory.chunks;
             let names = gets.by_chunk().map(|group| chunks[group[0].chunk].name.as_str());
-            calls.push(Call::on_any_copy(store.keys().slot(partition), head_command(store, partition, names)));
+            let head = head_command(store, partition, names);
+            calls.push(Call::on_any_copy(store.keys().slot(partition), head).for_list());
             for group in gets.by_chunk() {
                 calls.push(chunk_call(store, partition, &chunks[group[0].chunk].name, group.iter().map(|get| get.row)));
             }
@@ -82,20 +82,21 @@ pub(super) fn get(
         let mut next_reply = run(store, &calls)?;
         let mut stale = Vec::new();
         for (&partition, gets) in &all {
-            let head = Head::decode(&next_reply()?, &gets.directory)?;
-            if let Head::Stale(header) | Head::Current(header, _) = &head {
+            let head_reply = next_reply()?;
+            let mut head = Head::decode(&head_reply, &gets.directory)?;
+            if let Head::Stale(header) | Head::Current { header, .. } = &head {
                 gets.empty_ranges.iter().for_each(|at| answers[*at].header = Some(*header));
             }
             if matches!(head, Head::Stale(_)) && !gets.rows.is_empty() {
                 stale.push(partition);
             }
-            for (number, group) in gets.by_chunk().enumerate() {
+            for group in gets.by_chunk() {
                 let reply = next_reply()?;
-                let found = match &head {
+                let found = match &mut head {
                     Head::Missing => continue,
                     Head::Stale(_) => None,
-                    Head::Current(header, records) => {
-                        records.get(number).ok_or_else(corrupt)?.versions_in(reply).map(|versions| (*header, versions))
+                    Head::Current { header, records } => {
+                        Record::take(records)?.versions_in(&reply).map(|versions| (*header, versions))
                     }
                 };
                 let Some((header, mut versions)) = found else {
@@ -103,11 +104,7 @@ pub(super) fn get(
                     continue;
                 };
                 for get in group {
-                    let newest = match versions.next() {
-                        Some(Value::Nil) => None,
-                        Some(Value::BulkString(bytes)) => Some(flagged_version_of(bytes)?),
-                        _ => return Err(corrupt()),
-                    };
+                    let newest = versions.next().ok_or_else(corrupt)?.map(flagged_version_of).transpose()?;
                     if newest.as_ref().is_some_and(|newest| newest.pointer > get.at_most) {
                         too_new.push(get.at);
                         continue;

@@ -95,7 +95,7 @@ fn round(
                     answers[at].header = Some(header);
                     if reads[at].query != Query::Header {
                         let Some(redis::Value::Array(page)) = pages.next() else { return Err(corrupt()) };
-                        answers[at].page = scan::decode_with(page, flagged_version_of)?;
+                        answers[at].page = scan::decode_with(page, |bytes| flagged_version_of(&bytes))?;
                     }
                 }
             }
