@@ -7,6 +7,7 @@ mod dependencies;
 mod failures;
 mod feed;
 mod forks;
+mod former_counters;
 mod full;
 mod history;
 mod idle;
