@@ -25,6 +25,7 @@
 //! | `garbage/collect.rs` | reads the records that are due, and removes the versions that they make obsolete |
 //! | `garbage/fold.rs` | replaces the adds to a counter by their sum |
 //! | `garbage/deleted.rs` | removes the empty values that deleted counters leave |
+//! | `garbage/retired.rs` | makes the adds that are left in a former table of counters harmless |
 //! | `garbage/room.rs` | frees space in a full store, by removing deleted rows before the store has their deletes |
 //! | `garbage/dependency.rs` | records in a partition that it has made such an early removal |
 //! | `garbage/sweep.rs` | a pass over all rows, on request, which also finds what no record lists |
@@ -51,6 +52,7 @@ mod deleted;
 pub(crate) mod dependency;
 pub(crate) mod fold;
 mod outlook;
+pub(crate) mod retired;
 pub(crate) mod room;
 pub(crate) mod sweep;
 

@@ -8,6 +8,7 @@
 //! A logged database stores table kinds in another way. It shares the cache [`Kinds`] and the procedure for changing a
 //! kind.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -78,6 +79,12 @@ pub(crate) trait KindStore {
     /// Whether the table has adds (stored increments of counters) that have not yet been summed up into the rows of the
     /// counters' keys.
     fn has_unfolded_adds(&self, table: &Table) -> Result<bool, Error>;
+
+    /// Makes sure that the adds which are left in a former table of counters never count again. Since `earlier` was
+    /// taken, [`KindStore::has_unfolded_adds`] must have found none. In a direct database no add is left then.
+    fn retire_adds(&self, _table: &Table, _earlier: &Snapshot) -> Result<(), Error> {
+        Ok(())
+    }
 
     /// Whether this transaction only protects views of this process, and so never writes.
     fn holds_own_views(&self, _tx: WritePointer) -> bool {
@@ -321,7 +328,13 @@ impl Shards {
         kinds.replace_kind(table)?;
         let Some(old) = old.filter(|old| old != table) else { return Ok(()) };
         thread::sleep(NOTICED_AFTER);
-        let outcome = self.wait_for_earlier(kinds, table).and_then(|()| check_no_adds_are_lost());
+        let outcome = self.wait_for_earlier(kinds, table).and_then(|earlier| {
+            check_no_adds_are_lost()?;
+            if old.is_counters() && !table.is_counters() {
+                kinds.retire_adds(table, &earlier)?;
+            }
+            Ok(())
+        });
         if outcome.is_err() {
             kinds.replace_kind(&old)?;
         }
@@ -330,8 +343,8 @@ impl Shards {
 
     /// Waits until all transactions that began before this call have ended, apart from those of this process's views.
     /// The wait lasts at most [`EARLIER_END_WITHIN`], or as long as another process's view may. `table` is used only in
-    /// the error.
-    fn wait_for_earlier(&self, kinds: &dyn KindStore, table: &Table) -> Result<(), Error> {
+    /// the error. Returns the snapshot that shows their end.
+    fn wait_for_earlier(&self, kinds: &dyn KindStore, table: &Table) -> Result<Arc<Snapshot>, Error> {
         let now = self.new_pointer()?;
         let give_up = Instant::now() + EARLIER_END_WITHIN.max(kinds.view_hold_max());
         loop {
@@ -339,7 +352,7 @@ impl Shards {
             let oldest = snapshot.in_progress.iter().find(|tx| !kinds.holds_own_views(*tx));
             let settled = oldest.map_or(snapshot.read_pointer, |tx| snapshot.read_pointer.min(WritePointer(tx.0 - 1)));
             if settled >= now {
-                return Ok(());
+                return Ok(snapshot);
             } else if Instant::now() >= give_up {
                 return Err(Error::TableInUse { table: table.name().to_owned(), tx: WritePointer(settled.0 + 1) });
             }

@@ -22,6 +22,7 @@ use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::identity::shards::kinds::{self, KindStore};
 use crate::logged;
+use crate::logged::garbage::retired::retire_adds;
 use crate::read::row::{Table, split};
 use crate::read::{Buffer, Reader, Source, ready};
 use crate::sequencer::registry::BuiltInSequencer;
@@ -313,19 +314,20 @@ impl KindStore for Driver {
 
     /// Whether any counter of the table has an add that is not yet *folded*, which means summed into the value in the
     /// counter's main row. The row of an add stays for a while after its fold, so only an add that is newer than that
-    /// value counts.
+    /// value and than the table's horizon counts.
     fn has_unfolded_adds(&self, table: &Table) -> Result<bool, Error> {
         let HeldSnapshot { snapshot, hold } = self.held_snapshot()?;
         let (start, end) = table.rows(&..)?;
         let reader =
             Reader { source: self.view(&snapshot).held_by(hold.as_ref().map(|hold| hold.tx)), snapshot: &snapshot };
         let top = snapshot.read_pointer;
+        let horizon = ready(reader.source.horizon(table.prefix()))?;
         let mut next = Some(beside(&start));
         while let Some(start) = next {
             let page = ready(reader.source.scan(&start, &beside(&end), top, PageLimits::default()))?;
             for add in page.rows.iter().filter(|found| rows::kind(&found.row) == Kind::Add) {
                 let Some(counter) = key_row(&add.row) else { continue };
-                let Some(add) = add.versions.newest.first() else { continue };
+                let Some(add) = add.versions.newest.first().filter(|add| add.pointer > horizon) else { continue };
                 let plain = ready(reader.newest_version(&counter, top))?;
                 if snapshot.is_visible(add.pointer) && plain.is_none_or(|plain| plain.pointer < add.pointer) {
                     return Ok(true);
@@ -334,6 +336,11 @@ impl KindStore for Driver {
             next = page.next;
         }
         Ok(false)
+    }
+
+    fn retire_adds(&self, table: &Table, earlier: &Snapshot) -> Result<(), Error> {
+        let Process { core, io, .. } = self.process();
+        ready(retire_adds(core, io, table, earlier))
     }
 
     fn holds_own_views(&self, tx: WritePointer) -> bool {

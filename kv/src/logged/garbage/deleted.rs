@@ -220,7 +220,10 @@ impl<'a, I: Io> DeletedCounters<'a, I> {
             return Ok(());
         }
         let begun = self.io.begin().await?;
-        let committed = self.commit_horizon(&begun, table, pointer).await;
+        let committed = match self.check_timeline(&begun.snapshot).await {
+            Ok(()) => commit_horizon(self.db, self.io, &begun, table, pointer).await,
+            Err(error) => Err(error),
+        };
         abort_unless_committed(self.io, begun.tx, committed).await
     }
 
@@ -273,30 +276,35 @@ impl<'a, I: Io> DeletedCounters<'a, I> {
         Err(unsteady())
     }
 
-    /// Returns false, and leaves the transaction open, if another collector has come first.
-    async fn commit_horizon(&self, begun: &Begun, table: &Table, pointer: WritePointer) -> Result<bool, Error> {
-        let DeletedCounters { db, io, .. } = *self;
-        self.check_timeline(&begun.snapshot).await?;
-        if Horizon::read(db.reader(io, &begun.snapshot), table.prefix()).await?.pointer >= pointer {
-            return Ok(false);
-        }
-        let row = Horizon::row(table.prefix());
-        let bytes = encode_put(&row, &pointer.0.to_be_bytes());
-        let writes = db.stage(io, begun.tx, &bytes).await?;
-        match io.commit_write(begun.tx, ChangeId::of(&row), writes).await {
-            Ok(csn) => {
-                db.note_commit(&begun.snapshot, begun.tx, csn, &bytes);
-                Ok(true)
-            }
-            Err(Error::Refused(CommitError::Conflict { .. } | CommitError::TooOld { .. })) => Ok(false),
-            Err(error) => Err(error),
-        }
-    }
-
     /// Fails if the sequencer was restored between the start of this collection and `snapshot`. The restore may have
     /// undone a delete, or the fold for which an add was removed.
     async fn check_timeline(&self, snapshot: &Snapshot) -> Result<(), Error> {
         if self.db.cover(self.io, snapshot).await? == self.basis.timeline { Ok(()) } else { Err(unsteady()) }
+    }
+}
+
+/// Commits `pointer` as a table's horizon in the open transaction `begun`. Returns false, and leaves the transaction
+/// open, if another commit of the horizon has come first.
+pub(super) async fn commit_horizon(
+    db: &Logged,
+    io: &impl Io,
+    begun: &Begun,
+    table: &Table,
+    pointer: WritePointer,
+) -> Result<bool, Error> {
+    if Horizon::read(db.reader(io, &begun.snapshot), table.prefix()).await?.pointer >= pointer {
+        return Ok(false);
+    }
+    let row = Horizon::row(table.prefix());
+    let bytes = encode_put(&row, &pointer.0.to_be_bytes());
+    let writes = db.stage(io, begun.tx, &bytes).await?;
+    match io.commit_write(begun.tx, ChangeId::of(&row), writes).await {
+        Ok(csn) => {
+            db.note_commit(&begun.snapshot, begun.tx, csn, &bytes);
+            Ok(true)
+        }
+        Err(Error::Refused(CommitError::Conflict { .. } | CommitError::TooOld { .. })) => Ok(false),
+        Err(error) => Err(error),
     }
 }
 

@@ -15,6 +15,7 @@ use crate::logged::Logged;
 use crate::logged::feed::entry::encode_folds;
 use crate::logged::io::Io;
 use crate::read::Reader;
+use crate::read::row::Table;
 use crate::store::Version;
 
 /// The most counters that one transaction folds.
@@ -75,7 +76,15 @@ async fn commit_folds(
     let reader = Reader { source, snapshot };
     let visible = visible.min(snapshot.settled());
     let mut folds = Vec::new();
+    let mut stored_table: Option<Table> = None;
     for row in counters {
+        if !stored_table.as_ref().is_some_and(|table| table.holds(row)) {
+            stored_table = db.kind(io, snapshot, &Table::of_prefix(row)?).await?;
+        }
+        // In a former table of counters, the key may have been deleted since the add (`retired.rs`).
+        if stored_table.as_ref().is_some_and(|table| !table.is_counters()) {
+            continue;
+        }
         if let Some(version) = reader.restate(row, visible).await? {
             folds.push((&row[..], version));
         }

@@ -1,0 +1,44 @@
+//! Makes the adds that are left in a former table of counters harmless.
+//!
+//! A table may stop having counters once a fold or a put covers each of its adds, but the rows of the adds stay for a
+//! while. A delete then writes an ordinary tombstone, and a value may expire. Collection can remove that cover before
+//! the add: in a sweep, while folds fail, or if the add's record is due later. Two rules keep the add from counting:
+//!
+//! - The change of the kind ends by raising the table's [horizon](crate::counter::horizon) above all its adds. So
+//!   readers and folds ignore these adds, and the running totals of them, even if the table gets counters again.
+//! - A table without counters gets no folds (`fold.rs`). This also protects a table without such a horizon, whose kind
+//!   an earlier release has changed.
+//!
+//! The horizon follows the covers in the feed, so a snapshot or a restore that has the horizon has the covers too.
+
+use seriatim_core::Snapshot;
+
+use super::deleted::commit_horizon;
+use super::fold::abort_unless_committed;
+use crate::counter::horizon::Horizon;
+use crate::error::Error;
+use crate::logged::io::Io;
+use crate::logged::{ATTEMPTS_MAX, Logged, unsteady};
+use crate::read::row::Table;
+
+/// Raises a table's horizon to the settled pointer of `earlier`. Since that snapshot was taken, the caller must have
+/// found every add of the table covered.
+pub(crate) async fn retire_adds(db: &Logged, io: &impl Io, table: &Table, earlier: &Snapshot) -> Result<(), Error> {
+    let pointer = earlier.settled();
+    for _ in 0..ATTEMPTS_MAX {
+        let begun = io.begin().await?;
+        // A sequencer that has restarted may have been restored, and may have lost the covers.
+        let committed = if begun.snapshot.id.boot == earlier.id.boot {
+            commit_horizon(db, io, &begun, table, pointer).await
+        } else {
+            Err(unsteady())
+        };
+        abort_unless_committed(io, begun.tx, committed).await?;
+        // A collector's commit of a lower horizon may have won a conflict.
+        let snapshot = io.snapshot().await?;
+        if Horizon::read(db.reader(io, &snapshot), table.prefix()).await?.pointer >= pointer {
+            return Ok(());
+        }
+    }
+    Err(unsteady())
+}
