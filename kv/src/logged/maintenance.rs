@@ -757,15 +757,21 @@ mod tests {
     #[test]
     fn store_that_is_slow_to_refuse_is_still_collected() {
         let ms = Duration::from_millis;
-        let apply = Duty::Apply(GOAL);
-        for (took, is_collected) in [(200, true), (5_000, false)] {
+        for took in [200, 2_000, 10_000].map(ms) {
             let maintenance = Maintenance::new();
             let _running = maintenance.enter_background();
-            assert!(maintenance.claim(0, apply, Cause::Clock, ms(0)));
-            let times = Times::after(&Err(Error::Unnamed), Duration::ZERO, ms(0), ms(took));
-            maintenance.reschedule(0, apply, times);
-            let _visit = maintenance.visit(0, times.due);
-            assert_eq!(maintenance.claim(0, Duty::Collect, Cause::Clock, times.due), is_collected);
+            let may = |duty, now| maintenance.claim(0, duty, Cause::Clock, now);
+            assert!(may(Duty::Apply(GOAL), ms(0)));
+            let refused = Times::after(&Err(Error::Unnamed), ms(0), ms(0), took);
+            maintenance.reschedule(0, Duty::Apply(GOAL), refused);
+            assert!(!may(Duty::Release, took), "the store may hang");
+            assert!(may(Duty::Collect, took));
+            maintenance.reschedule(0, Duty::Collect, Times::after(&Ok(()), ms(100), took, took));
+            assert!(may(Duty::Release, took));
+
+            // Only one thread waits for a store that may hang.
+            let _visit = maintenance.visit(0, refused.due);
+            assert_eq!(may(Duty::Collect, refused.due), took < HANG_MIN);
         }
     }
 }
