@@ -60,8 +60,7 @@ const REST_FACTOR: u32 = 4;
 const REST_MIN: Duration = Duration::from_millis(500);
 /// The longest pause of a maintenance task after it has failed for a store.
 const REST_MAX: Duration = Duration::from_secs(30);
-/// A failed attempt that took at least this long has probably run into a driver's timeout. A full store refuses a write
-/// sooner, even if the write is large or the store is far away.
+/// A failed attempt that took at least this long has probably run into a driver's timeout.
 const HANG_MIN: Duration = Duration::from_secs(2);
 /// Once a background thread has begun a maintenance task for a store, other background threads skip that task until the
 /// first thread is done, but at most for this time.
@@ -193,6 +192,8 @@ struct StoreSchedule {
     apply: Times,
     release: Times,
     collect: Times,
+    /// Whether releasing pauses only because applying was slow to fail, until a collection finds the store awake.
+    release_awaits_collection: bool,
     /// The lowest position of the store's partitions when this process last applied entries to the store, or tried to
     /// and found nothing to do.
     last_seen: Option<CommitNumber>,
@@ -230,8 +231,7 @@ impl StoreSchedule {
             (Cause::Backlog, _) => is_silent || self.apply.was_slow || self.times_of(duty).was_slow,
             // The other thread may only be waiting for a replica, which must not hold up the applying of entries.
             (Cause::Clock, Duty::Apply(_)) => false,
-            // If both background threads waited for this store, no thread would be left for the other stores. A store
-            // that was merely slow to refuse may be full, and its other duties are due only during the next attempt.
+            // If both background threads waited for this store, no thread would be left for the other stores.
             (Cause::Clock, _) => is_silent || (self.apply.has_hung && self.attendance.is_attended()),
         }
     }
@@ -436,12 +436,20 @@ impl Maintenance {
     fn reschedule(&self, store: usize, duty: Duty, times: Times) {
         let schedule = &mut lock(&self.schedule).stores[store];
         *schedule.times_of(duty) = times;
-        // A store that took long to fail at writing entries would take as long to fail at syncing and at garbage
-        // collection, so these pause too. A full store fails at once, and they do not pause for it, because it needs
-        // them to get room again.
-        if matches!(duty, Duty::Apply(_)) && times.was_slow {
-            schedule.release = times;
-            schedule.collect = times;
+        match duty {
+            // A store that took long to fail at writing entries may hang, so its other duties pause too. But it may
+            // also be full, and then only collection gives it room. So a background thread still collects when that is
+            // due, which is while the applying pauses.
+            Duty::Apply(_) if times.was_slow => {
+                schedule.release = times;
+                schedule.collect = Times { due: schedule.collect.due, ..times };
+                schedule.release_awaits_collection = true;
+            }
+            Duty::Collect if !times.was_slow && schedule.release_awaits_collection => {
+                schedule.release.due = Duration::ZERO;
+                schedule.release_awaits_collection = false;
+            }
+            _ => {}
         }
     }
 }
