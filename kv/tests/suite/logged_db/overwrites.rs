@@ -1,6 +1,7 @@
 //! Stores that overwrite values in place, and the readers that must not suffer from that.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use seriatim_core::{BeginOptions, WritePointer};
 use seriatim_kit::wait_until;
@@ -70,19 +71,20 @@ fn view_keeps_its_values_and_a_bare_snapshot_is_refused() {
 }
 
 #[test]
-fn views_share_transactions_and_the_last_clone_ends_them() {
-    let bank = Bank::new();
-    let db = bank.open();
-    let views = Vec::from_iter((0..1_000).map(|_| db.snapshot().unwrap()));
-    let kept = views[0].clone();
-    // A snapshot lists an open transaction only once a later one has ended.
-    let open_count = |coins| set(&db, coins).map(|()| bank.sequencer.snapshot().in_progress.len()).unwrap();
-    assert!((1..100).contains(&open_count(1)));
-    drop(views);
-    wait_until("one transaction is left", || open_count(2) == 1);
-    assert_eq!(kept.get(&accounts(), &[0]).unwrap(), None);
-    drop(kept);
-    wait_until("no transaction is left", || open_count(3) == 0);
+fn view_delays_neither_expiry_nor_a_change_of_kind() {
+    let bank = hasty_bank();
+    let (db, sessions) = (bank.open(), Table::new("sessions").with_time_to_live(Duration::from_millis(1)));
+    set(&db, 1).unwrap();
+    let view = bank.open().snapshot().unwrap();
+    db.run(|tx| tx.put(&sessions, b"k", b"v")).unwrap();
+    assert!(bank.sequencer.snapshot().in_progress.is_empty());
+    wait_until("the value has expired", || {
+        set(&db, 2).unwrap();
+        db.snapshot().unwrap().get(&sessions, b"k").unwrap().is_none()
+    });
+    db.alter_table(&Table::new("sessions")).unwrap();
+    db.catch_up().unwrap();
+    assert!(view.scan(&accounts(), ..).unwrap().map(|entry| entry.unwrap().value).eq(vec![vec![1]; 60]));
 }
 
 #[test]
@@ -108,8 +110,7 @@ fn restore_behind_an_overwrite_is_refused() {
     assert_mismatch!(sum(&bank.open()), Mismatch::CleanedBeyondRestore { .. });
 }
 
-/// Without its tombstone, a collector would fold the key's old add into a new value. The change of the kind does not
-/// wait for the program's own view either.
+/// The tombstone hides the key's old add for as long as the table's horizon may not have passed that add.
 #[test]
 fn delete_in_a_former_table_of_counters_leaves_a_tombstone() {
     let bank = hasty_bank();
@@ -117,9 +118,7 @@ fn delete_in_a_former_table_of_counters_leaves_a_tombstone() {
     let (plain, counters) = (Table::new("t"), Table::new("t").with_adds());
     db.run(|tx| (0..60).try_for_each(|key| tx.add(&counters, &[key], 1))).unwrap();
     db.run(|tx| (0..60).try_for_each(|key| tx.put(&counters, &[key], &[0; 8]))).unwrap();
-    let view = db.snapshot().unwrap();
     db.alter_table(&plain).unwrap();
-    drop(view);
     db.catch_up().unwrap();
     // The other partitions are behind with their collection, and still have the adds.
     collect_old_kinds_of_first_partition(&bank.a);
