@@ -29,6 +29,7 @@ mod holds;
 mod injected_bugs;
 mod maintenance;
 mod reporter;
+mod short_holds;
 mod slices;
 mod snapshots;
 #[cfg(feature = "cluster")]

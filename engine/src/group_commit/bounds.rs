@@ -10,7 +10,8 @@
 //!
 //! **Short bound**: the same with an age of one second, or with the snapshot age if that was chosen. The stores of
 //! feeds overwrite rows up to this bound, and refuse the readers that it has passed. So a wrong clock can fail a read,
-//! but cannot falsify one, and a much smaller margin for clocks is enough.
+//! but cannot falsify one, and a much smaller margin for clocks is enough. A reader that needs longer
+//! can hold this bound (`short_holds.rs`).
 //!
 //! A member that is forced to continue alone takes the stores back to the last commit that its own log marks as
 //! committed, which is impossible once they have overwritten beyond that commit. So the short bound also waits until
@@ -38,6 +39,7 @@ use seriatim_wal::Storage;
 use seriatim_wire::{CleanBound, CleanHolder, PruneReport, StoreRefusal};
 
 use super::GroupCommit;
+use super::short_holds::ShortHolds;
 use crate::clock::Now;
 use crate::decide::Due;
 use crate::options::{Options, SNAPSHOT_AGE_MS_DEFAULT};
@@ -120,6 +122,7 @@ pub(super) struct Bounds {
     last_scan: Option<Scan>,
     /// The highest short bound so far. A member that becomes a voter while it lags must not take the bound back.
     short: WritePointer,
+    short_holds: ShortHolds,
     /// The highest clean bound issued. It starts at the highest one that a store has acknowledged.
     issued: WritePointer,
     /// The names whose registration is not published yet, each with the ticket of its first request.
@@ -136,6 +139,7 @@ impl Bounds {
             samples: VecDeque::new(),
             last_scan: None,
             short: WritePointer(0),
+            short_holds: ShortHolds::default(),
             issued: published.stores().iter().map(|(_, store)| store.bound).max().unwrap_or_default(),
             registering: Vec::new(),
         }
@@ -215,9 +219,18 @@ impl Bounds {
             let is_marked_as_committed = slowest_voter.is_none_or(|index| index > sample.last_index);
             is_old_enough && is_marked_as_committed
         });
-        let settled_for_all = scan.settled_for_known.min(settled_for_unknown);
+        let held = self.short_holds.lowest(now).unwrap_or(WritePointer::MAX);
+        let settled_for_all = scan.settled_for_known.min(settled_for_unknown).min(held);
         self.short = self.short.max(settled_for_all).max(scan.visible);
         self.short
+    }
+
+    /// Holds the short bound at a pointer for the snapshot age. Without a pointer, ends the hold with this ID.
+    pub fn hold_short(&mut self, id: u64, at: Option<WritePointer>, now: Duration) {
+        match at {
+            Some(at) => self.short_holds.hold(id, at, now + self.age),
+            None => self.short_holds.end(id),
+        }
     }
 
     /// For how long a transaction above `bound` has been finished, as far as the samples reach back.

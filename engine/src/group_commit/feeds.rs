@@ -250,6 +250,10 @@ impl<S: Storage> GroupCommit<S> {
             }
             FeedRequest::Repair { feed, holder, at } => return known(self.note_repair(feed, holder, at, now)),
             FeedRequest::ShortBound => return known(Ok(FeedReply::ShortBound(self.short_bound(now)))),
+            FeedRequest::HoldShortBound { hold, at } => {
+                self.run.bounds.hold_short(hold, at, now.monotonic);
+                return known(Ok(FeedReply::ShortBound(self.short_bound(now))));
+            }
             FeedRequest::Stage { tx, feed, index, bytes } => {
                 return self.stage(tx, &FeedWrites { feed, staged: index, bytes: &bytes }, now);
             }

@@ -155,7 +155,7 @@ impl Features {
     pub const TABLES: Features = Features(64);
     /// The server answers the requests about the history of a feed.
     pub const HISTORY: Features = Features(128);
-    /// The server answers the request for the short bound.
+    /// The server answers the requests about the short bound.
     pub const SHORT_BOUND: Features = Features(256);
     /// All that a sequencer has.
     pub const ALL: Features = Features(

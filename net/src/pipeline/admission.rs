@@ -373,6 +373,7 @@ fn role_of(request: &AnyRequest<'_>) -> Role {
             | FeedRequest::History(_)
             | FeedRequest::Repair { .. }
             | FeedRequest::ShortBound
+            | FeedRequest::HoldShortBound { .. }
             | FeedRequest::RemoveHolder { .. },
         ) => return Role::Client,
         AnyRequest::Feed(_) => return Role::Admin,

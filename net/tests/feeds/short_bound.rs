@@ -68,6 +68,19 @@ fn open_transaction_holds_the_short_bound_at_its_snapshot() {
 }
 
 #[test]
+fn reader_holds_the_short_bound_without_a_transaction() {
+    let (mut server, client) = Machine::new().start_connected();
+    let seen = server.finish(client, &["a"]);
+    server.feed(client, FeedRequest::HoldShortBound { hold: 7, at: Some(seen) }).unwrap();
+    let unseen = server.finish(client, &["a"]);
+    server.pass(LAG_MAX);
+    await_bound(seen, || server.short_bound(client));
+    assert_eq!(server.highest_short_bound(client), seen);
+    server.feed(client, FeedRequest::HoldShortBound { hold: 7, at: None }).unwrap();
+    await_bound(unseen, || server.short_bound(client));
+}
+
+#[test]
 fn restart_holds_the_short_bound_whatever_the_wall_clock() {
     let (mut server, client) = Machine::new().start_connected();
     let tx = server.finish(client, &["a"]);

@@ -64,7 +64,9 @@ impl Session {
             FeedRequest::History(_) | FeedRequest::Repair { .. } if !self.features.contains(Features::HISTORY) => {
                 return Err(FeedError::Unsupported);
             }
-            FeedRequest::ShortBound if !self.features.contains(Features::SHORT_BOUND) => {
+            FeedRequest::ShortBound | FeedRequest::HoldShortBound { .. }
+                if !self.features.contains(Features::SHORT_BOUND) =>
+            {
                 return Err(FeedError::Unsupported);
             }
             _ => {}

@@ -81,6 +81,11 @@ pub fn put_request(body: &mut Vec<u8>, request: &FeedRequest) {
             put_position(body, *at);
         }
         FeedRequest::ShortBound => body.push(13),
+        FeedRequest::HoldShortBound { hold, at } => {
+            body.push(14);
+            put_u64(body, *hold);
+            put_option(body, at.map(|at| at.0), put_u64);
+        }
         other => unreachable!("{other:?} has no encoding"),
     }
 }
@@ -153,6 +158,7 @@ pub(super) fn decode(body: &[u8]) -> Result<FeedRequest, DecodeError> {
             at: take_position(reader)?,
         },
         13 => FeedRequest::ShortBound,
+        14 => FeedRequest::HoldShortBound { hold: reader.u64()?, at: take_option(reader, |reader| reader.pointer())? },
         code => return Err(DecodeError::UnknownNumber { what: "request about a feed", code: code.into() }),
     };
     reader.finish().map(|()| request)

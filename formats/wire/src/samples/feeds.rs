@@ -61,6 +61,8 @@ pub fn requests(tx: WritePointer) -> Vec<FeedRequest> {
         FeedRequest::History(feed),
         FeedRequest::Repair { feed, holder: name("bern"), at: AT },
         FeedRequest::ShortBound,
+        FeedRequest::HoldShortBound { hold: 7, at: Some(tx) },
+        FeedRequest::HoldShortBound { hold: 7, at: None },
         FeedRequest::Remove(feed),
     ]
 }
