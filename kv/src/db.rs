@@ -601,8 +601,8 @@ impl Db {
 
     /// Changes the stored kind of a table to the kind of `table`: its time to live, or whether it has adds. Clients
     /// that still use the old table kind fail from then on. The call waits a second for those clients to notice, and up
-    /// to 40 s for open transactions to end. In a logged database it also waits for the views of other programs, which
-    /// last up to a minute. A longer time to live brings back expired values that were not cleaned yet.
+    /// to 40 s for open transactions to end. A longer time to live brings back expired values that were not cleaned
+    /// yet.
     ///
     /// # Errors
     /// [`Error::UnfoldedAdds`] and [`Error::TableInUse`], which leave the old kind; or as for [`Db::verify`].

@@ -39,11 +39,6 @@ impl<'a> Stores<'a> {
         Stores { rows: Rows::Logged(driver, snapshot), lifetime, holder: lifetime.holder.map(|holder| holder.tx) }
     }
 
-    /// Names the transaction that protects the snapshot of a view. The view's lifetime does not depend on it.
-    pub fn held_by(self, holder: Option<WritePointer>) -> Stores<'a> {
-        Stores { holder, ..self }
-    }
-
     #[inline]
     fn merged(&self, driver: &'a Driver, snapshot: &'a Snapshot) -> Merged<'a, Blocking> {
         driver.view(snapshot).held_by(self.holder)

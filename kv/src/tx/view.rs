@@ -17,14 +17,13 @@ use crate::tx::scan::Scan;
 /// A read-only view of the database. It sees exactly the transactions that committed before the view was taken. A view
 /// never conflicts, and needs no commit or abort.
 ///
-/// A view of a logged database keeps a transaction open until its last clone is dropped or it is too old. Meanwhile no
-/// values expire and the stores keep old versions, so drop a view that you no longer need. A forked child may use its
-/// parent's view for as long as the parent keeps that view.
+/// The stores of a logged database keep old versions until the last clone of a view is dropped or the view is too old.
+/// That slows writing down, so drop a view that you no longer need. A forked child may use its parent's view for as
+/// long as the parent keeps that view.
 #[derive(Clone)]
 pub struct View {
-    /// The transaction that keeps the snapshot's values from being overwritten. It is dropped before `backend`, whose
-    /// drop waits for the abort.
-    hold: Option<Arc<Hold>>,
+    /// Keeps the snapshot's values from being overwritten.
+    _hold: Option<Arc<Hold>>,
     backend: Arc<Backend>,
     snapshot: Arc<Snapshot>,
     lifetime: Lifetime<'static>,
@@ -43,7 +42,7 @@ impl View {
         // Stores that are still empty count as direct, but may yet become a logged database. A view of empty stores
         // sees no row in either kind of database, so it need not insist on direct reads.
         let is_direct = is_direct && backend.store.binding.is_direct();
-        View { hold, backend, snapshot, lifetime, is_direct }
+        View { _hold: hold, backend, snapshot, lifetime, is_direct }
     }
 
     /// Removes the limit on the view's age. The caller must make sure by other means that the versions of the snapshot
@@ -101,7 +100,7 @@ impl View {
 
     fn reader(&self, table: &Table) -> Result<Reader<'_, Stores<'_>>, Error> {
         let mode = if self.is_direct { Mode::Direct(&self.backend.store) } else { self.backend.known_mode() };
-        let source = mode.source(table, &self.snapshot, self.lifetime)?.held_by(self.hold.as_ref().map(|hold| hold.tx));
+        let source = mode.source(table, &self.snapshot, self.lifetime)?;
         Ok(Reader { source, snapshot: &self.snapshot })
     }
 }

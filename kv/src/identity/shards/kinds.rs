@@ -85,16 +85,6 @@ pub(crate) trait KindStore {
     fn retire_adds(&self, _table: &Table, _earlier: &Snapshot) -> Result<(), Error> {
         Ok(())
     }
-
-    /// Whether this transaction only protects views of this process, and so never writes.
-    fn holds_own_views(&self, _tx: WritePointer) -> bool {
-        false
-    }
-
-    /// The longest time that a view of any process keeps a transaction open.
-    fn view_hold_max(&self) -> Duration {
-        Duration::ZERO
-    }
 }
 
 impl Default for Kinds {
@@ -328,7 +318,7 @@ impl Shards {
         kinds.replace_kind(table)?;
         let Some(old) = old.filter(|old| old != table) else { return Ok(()) };
         thread::sleep(NOTICED_AFTER);
-        let outcome = self.wait_for_earlier(kinds, table).and_then(|earlier| {
+        let outcome = self.wait_for_earlier(table).and_then(|earlier| {
             check_no_adds_are_lost()?;
             if old.is_counters() && !table.is_counters() {
                 kinds.retire_adds(table, &earlier)?;
@@ -341,16 +331,14 @@ impl Shards {
         outcome
     }
 
-    /// Waits until all transactions that began before this call have ended, apart from those of this process's views.
-    /// The wait lasts at most [`EARLIER_END_WITHIN`], or as long as another process's view may. `table` is used only in
-    /// the error. Returns the snapshot that shows their end.
-    fn wait_for_earlier(&self, kinds: &dyn KindStore, table: &Table) -> Result<Arc<Snapshot>, Error> {
+    /// Waits until all transactions that began before this call have ended, for at most [`EARLIER_END_WITHIN`]. Returns
+    /// the snapshot that shows their end. `table` is used only in the error.
+    fn wait_for_earlier(&self, table: &Table) -> Result<Arc<Snapshot>, Error> {
         let now = self.new_pointer()?;
-        let give_up = Instant::now() + EARLIER_END_WITHIN.max(kinds.view_hold_max());
+        let give_up = Instant::now() + EARLIER_END_WITHIN;
         loop {
             let snapshot = self.sequencer().snapshot().map_err(Error::Transport)?;
-            let oldest = snapshot.in_progress.iter().find(|tx| !kinds.holds_own_views(*tx));
-            let settled = oldest.map_or(snapshot.read_pointer, |tx| snapshot.read_pointer.min(WritePointer(tx.0 - 1)));
+            let settled = snapshot.settled();
             if settled >= now {
                 return Ok(snapshot);
             } else if Instant::now() >= give_up {

@@ -14,9 +14,9 @@
 //!   commit number, and then relies on the garbage records alone.
 //! - **The step writes no version of the same row.** If it does, the row's last overwrite becomes a version too.
 //! - **For a delete: all stored versions of the table's kind are plain.** A delete has no tag that tells the kind. An
-//!   overwriting delete leaves no tombstone, and in a table that lately had counters, a collector would then fold the
-//!   key's old adds into a new value. A partition collects the old kind no earlier than its own adds. Another
-//!   partition may be ahead of it, so the kinds are read from the partition of each deleted key.
+//!   overwriting delete leaves no tombstone, and in a table that lately had counters, nothing would hide the key's old
+//!   adds until the table has its horizon (`garbage/retired.rs`). Partitions collect the old kind at different times,
+//!   so the kinds are read from the partition of each deleted key.
 //!
 //! **Concurrency.** Appliers with different bounds may work on one partition. A step takes effect only if it ends
 //! beyond the partition's position, and it has the last write of each row up to there. So an overwrite never replaces a

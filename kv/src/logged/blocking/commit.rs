@@ -9,10 +9,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use seriatim_core::feed::{FeedError, FeedWrites};
-use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitNumber, Snapshot, WritePointer};
+use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitNumber, Snapshot};
 
 use super::holds::HeldSnapshot;
 use super::io::marker_id;
@@ -316,10 +315,9 @@ impl KindStore for Driver {
     /// counter's main row. The row of an add stays for a while after its fold, so only an add that is newer than that
     /// value and than the table's horizon counts.
     fn has_unfolded_adds(&self, table: &Table) -> Result<bool, Error> {
-        let HeldSnapshot { snapshot, hold } = self.held_snapshot()?;
+        let HeldSnapshot { snapshot, hold: _hold } = self.held_snapshot()?;
         let (start, end) = table.rows(&..)?;
-        let reader =
-            Reader { source: self.view(&snapshot).held_by(hold.as_ref().map(|hold| hold.tx)), snapshot: &snapshot };
+        let reader = Reader { source: self.view(&snapshot), snapshot: &snapshot };
         let top = snapshot.read_pointer;
         let horizon = ready(reader.source.horizon(table.prefix()))?;
         let mut next = Some(beside(&start));
@@ -341,14 +339,6 @@ impl KindStore for Driver {
     fn retire_adds(&self, table: &Table, earlier: &Snapshot) -> Result<(), Error> {
         let Process { core, io, .. } = self.process();
         ready(retire_adds(core, io, table, earlier))
-    }
-
-    fn holds_own_views(&self, tx: WritePointer) -> bool {
-        self.process().holds.has(tx)
-    }
-
-    fn view_hold_max(&self) -> Duration {
-        self.hold_timeout()
     }
 }
 

@@ -1,59 +1,75 @@
-//! The transactions that keep the values of views from being overwritten.
+//! The holds that keep the values of views from being overwritten.
 //!
 //! Appliers spare a snapshot without a transaction for only a second, but a [`View`](crate::View) may be read for the
-//! whole snapshot age. So a view has a *hold*: a transaction that began no later than its snapshot was taken, writes
-//! nothing, and is aborted when the last view that uses it is dropped. The sequencer ends the hold of a forgotten view
-//! once the view is too old anyway.
+//! whole snapshot age. So a view has a *hold*, for which the sequencer keeps its short bound from passing the view's
+//! snapshot. An open transaction would do that too, but would also delay expiry and changes of table kinds.
 //!
-//! Views that are taken within a short time share one hold, so a program has only a few holds for each second of the
-//! snapshot age, however many views it keeps. A view goes without a hold if nothing can be overwritten, or if the
-//! sequencer refuses the begin. Its reads are then right as always, but may be refused as too old.
+//! Views that are taken within a short time share one hold, so a program makes only a few holds a second, however many
+//! views it takes. A view goes without a hold if nothing can be overwritten. The reads of a view whose hold is missing
+//! or lost are right as always, but may be refused as too old.
 //!
-//! **Forks.** A child has its own list of holds, and does not end the holds that it has inherited.
+//! **The thread.** Dropping a view must not wait for the sequencer, so a thread ends the holds that no view uses any
+//! more. The sequencer forgets all holds at a restart or an election, and its short bound then stays at 0 for a second.
+//! So the thread also keeps repeating the lowest hold, which protects all views of the process. A hold whose process
+//! has died lapses after the snapshot age.
+//!
+//! **Concurrency.** A new view gets a share of a listed hold only under the list's mutex. So a hold that the thread
+//! finds unshared under that mutex has no view, and gets none.
+//!
+//! **Forks.** A child has its own list of holds and its own thread, and does not end the holds that it has inherited.
 
-use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use seriatim_core::{BeginOptions, Snapshot, WritePointer};
+use seriatim_core::feed::{FeedReply, FeedRequest};
+use seriatim_core::{Snapshot, WritePointer};
 
+use super::io::Blocking;
 use super::{Driver, Process};
-use crate::db::fork::process_id;
 use crate::error::Error;
 use crate::lock;
 use crate::logged::Io;
 use crate::read::ready;
-use crate::sequencer::{BeginFailure, Coordinator};
+use crate::sequencer::Coordinator;
 use crate::store::partitions::Layout;
 
 /// A new view shares the newest hold if that is younger than this.
 const SHARED_FOR: Duration = Duration::from_millis(250);
+/// The pause between two rounds of the thread, while the process has holds.
+const TEND_EVERY: Duration = Duration::from_millis(250);
 /// How long a process relies on its finding that nothing can be overwritten. An upgrade of the sequencer or the stores
 /// changes that.
 const NEEDLESS_FOR: Duration = Duration::from_secs(5);
-/// A begin that fails after this time has waited for a sequencer that does not answer. Asking for a snapshot would only
-/// take as long again.
-const REFUSED_WITHIN: Duration = Duration::from_secs(1);
-/// The label under which a hold appears in lists of transactions.
-const LABEL: &str = "view";
 
-/// An open transaction that protects the snapshots of views, until it is dropped.
+/// A hold on the sequencer's short bound. It lasts while a view has a share of it, for at most the snapshot age.
 pub(crate) struct Hold {
-    pub tx: WritePointer,
-    sequencer: Arc<dyn Coordinator>,
-    /// The process that began the transaction.
-    pid: u32,
+    /// The random number by which the sequencer knows the hold.
+    id: u64,
+    /// The settled pointer of the first view's snapshot. The snapshots of later views are not below it.
+    at: WritePointer,
+    /// A time before that snapshot was taken.
+    since: Instant,
+    /// The age at which the last view that shares the hold is too old.
+    age_max: Duration,
 }
 
-impl Drop for Hold {
-    fn drop(&mut self) {
-        if self.pid == process_id() {
-            self.sequencer.abandon(self.tx);
+impl Hold {
+    fn is_shareable(&self, now: Instant) -> bool {
+        now < self.since + SHARED_FOR
+    }
+
+    /// Sends the hold to the sequencer, and returns the short bound.
+    fn send(&self, io: &Blocking) -> Result<Option<WritePointer>, Error> {
+        match ready(io.feed(FeedRequest::HoldShortBound { hold: self.id, at: Some(self.at) }))? {
+            FeedReply::ShortBound(bound) => Ok(Some(bound)),
+            _ => Ok(None),
         }
     }
 }
 
-/// A snapshot, with the transaction that protects it if there is one.
+/// A snapshot, with the hold that protects it if there is one.
 pub(crate) struct HeldSnapshot {
     pub snapshot: Arc<Snapshot>,
     pub hold: Option<Arc<Hold>>,
@@ -65,13 +81,18 @@ impl HeldSnapshot {
     }
 }
 
+/// The holds that the process has not ended yet, in the order in which they were made.
+type Listed = Mutex<Vec<Arc<Hold>>>;
+
 /// The holds of one process.
 #[derive(Default)]
 pub(super) struct Holds {
     /// Neither mutex is held during a call to the sequencer or a store.
     need: Mutex<Need>,
-    /// The holds that may still be open, oldest first.
-    begun: Mutex<VecDeque<Listed>>,
+    listed: Arc<Listed>,
+    /// The thread's handle. It is unset before the first hold, and `None` if the thread could not be started.
+    thread: OnceLock<Option<JoinHandle<()>>>,
+    is_stopping: Arc<AtomicBool>,
 }
 
 /// Whether views need holds.
@@ -83,36 +104,81 @@ enum Need {
     Always,
 }
 
-struct Listed {
-    tx: WritePointer,
-    /// A time before the begin was sent.
-    since: Instant,
-    hold: Weak<Hold>,
+impl Holds {
+    fn shared(&self, now: Instant) -> Option<Arc<Hold>> {
+        lock(&self.listed).last().filter(|newest| newest.is_shareable(now)).cloned()
+    }
+
+    /// Hands a new hold to the thread. The first call starts the thread.
+    fn list(&self, hold: &Arc<Hold>, io: &Blocking) {
+        let thread = self.thread.get_or_init(|| {
+            let listed = Arc::clone(&self.listed);
+            let io = io.in_background(&self.is_stopping);
+            let spawned = thread::Builder::new().name("seriatim-views".into()).spawn(move || run(&listed, &io));
+            spawned.inspect_err(|error| tracing::warn!("cannot start a thread that looks after views: {error}")).ok()
+        });
+        if let Some(handle) = thread {
+            lock(&self.listed).push(Arc::clone(hold));
+            handle.thread().unpark();
+        }
+    }
 }
 
-impl Holds {
-    /// Whether `tx` is a hold of this process. A hold that no view uses any more may have been forgotten.
-    pub fn has(&self, tx: WritePointer) -> bool {
-        lock(&self.begun).iter().any(|listed| listed.tx == tx)
+impl Drop for Holds {
+    /// Waits until the thread has ended all holds. A running thread would keep the stores open.
+    fn drop(&mut self) {
+        self.is_stopping.store(true, Ordering::SeqCst);
+        if let Some(handle) = self.thread.take().flatten() {
+            handle.thread().unpark();
+            // If the thread has panicked, it has printed the panic already.
+            drop(handle.join());
+        }
     }
+}
 
-    fn shared(&self, now: Instant) -> Option<Arc<Hold>> {
-        lock(&self.begun).back().filter(|newest| now < newest.since + SHARED_FOR)?.hold.upgrade()
+/// The loop of the thread, until the database closes.
+fn run(listed: &Listed, io: &Blocking) {
+    loop {
+        let is_closing = io.is_stopping();
+        // A hold that could not be ended lapses, and the next round repeats the lowest hold anyway.
+        drop(tend(listed, io, is_closing));
+        if is_closing {
+            return;
+        }
+        let is_idle = lock(listed).is_empty();
+        if is_idle {
+            thread::park();
+        } else {
+            thread::park_timeout(TEND_EVERY);
+        }
     }
+}
 
-    fn list(&self, hold: &Arc<Hold>, since: Instant, timeout: Duration) {
-        let mut begun = lock(&self.begun);
-        begun.retain(|listed| listed.hold.strong_count() > 0 && since.duration_since(listed.since) <= timeout);
-        begun.push_back(Listed { tx: hold.tx, since, hold: Arc::downgrade(hold) });
+/// Repeats the lowest hold that views still use, and then ends the holds that are no longer needed.
+fn tend(listed: &Listed, io: &Blocking, is_closing: bool) -> Result<(), Error> {
+    let now = Instant::now();
+    let mut ended = Vec::new();
+    let mut holds = lock(listed);
+    holds.retain(|hold| {
+        let has_valid_view = Arc::strong_count(hold) > 1 && now.saturating_duration_since(hold.since) < hold.age_max;
+        let is_needed = !is_closing && (has_valid_view || hold.is_shareable(now));
+        if !is_needed {
+            ended.push(hold.id);
+        }
+        is_needed
+    });
+    let lowest = holds.iter().filter(|hold| !hold.is_shareable(now)).min_by_key(|hold| hold.at).cloned();
+    drop(holds);
+    if let Some(lowest) = lowest {
+        lowest.send(io)?;
     }
+    for hold in ended {
+        ready(io.feed(FeedRequest::HoldShortBound { hold, at: None }))?;
+    }
+    Ok(())
 }
 
 impl Driver {
-    /// The time after which the sequencer ends a hold. It covers the last view that shares the hold.
-    pub(super) fn hold_timeout(&self) -> Duration {
-        self.sequencer().snapshot_age_max().saturating_add(SHARED_FOR)
-    }
-
     /// Takes a snapshot that can be read for the whole snapshot age, for as long as the caller keeps its hold.
     pub fn held_snapshot(&self) -> Result<HeldSnapshot, Error> {
         let Process { io, holds, .. } = self.process();
@@ -121,30 +187,21 @@ impl Driver {
             return HeldSnapshot::without_hold(sequencer);
         }
         let since = Instant::now();
-        if let Some(hold) = holds.shared(since) {
-            return Ok(HeldSnapshot { hold: Some(hold), ..HeldSnapshot::without_hold(sequencer)? });
+        let shared = holds.shared(since);
+        let mut snapshot = ready(io.snapshot())?;
+        if shared.is_some() {
+            return Ok(HeldSnapshot { snapshot, hold: shared });
         }
-        let timeout = self.hold_timeout();
-        let begin = |timeout_ms| {
-            sequencer.begin_labeled(BeginOptions { timeout_ms, deferred: true, ..BeginOptions::default() }, LABEL)
-        };
-        let begun = match begin(u64::try_from(timeout.as_millis()).ok()) {
-            // The sequencer may allow only shorter timeouts.
-            Err(BeginFailure::Refused(_)) => begin(None),
-            begun => begun,
-        };
-        match begun {
-            Ok(begun) => {
-                let hold = Arc::new(Hold { tx: begun.tx, sequencer: Arc::clone(&io.sequencer), pid: process_id() });
-                holds.list(&hold, since, timeout);
-                Ok(HeldSnapshot { snapshot: begun.snapshot, hold: Some(hold) })
-            }
-            Err(BeginFailure::Transport(unanswered)) if since.elapsed() > REFUSED_WITHIN => {
-                Err(Error::Transport(unanswered))
-            }
-            // A program must be able to read while the sequencer's disk is full, or without the right to begin.
-            Err(_) => HeldSnapshot::without_hold(sequencer),
+        let age_max = sequencer.snapshot_age_max().saturating_add(SHARED_FOR);
+        let hold = Arc::new(Hold { id: io.random(), at: snapshot.settled(), since, age_max });
+        // If the request fails, the view is still good for a second, in which the thread repeats the request.
+        let bound = hold.send(io).unwrap_or(None);
+        holds.list(&hold, io);
+        if bound > Some(hold.at) {
+            // The hold came too late for this snapshot. It keeps the bound where it is, which no new snapshot is below.
+            snapshot = ready(io.snapshot())?;
         }
+        Ok(HeldSnapshot { snapshot, hold: Some(hold) })
     }
 
     /// Whether appliers may overwrite: the sequencer has a short bound, and some store may have the second layout.

@@ -7,8 +7,9 @@
 //! never overwritten, so the readers of table kinds, catalogs and horizons need no transaction.
 //!
 //! A bound can also be that high for harmless reasons: a restore takes the sequencer's pointers back and leaves the
-//! bounds, and a mover may add 1 to a bound. A reader that has a transaction therefore asks the sequencer before it
-//! gives up. If the transaction is still open, nothing that it needs was overwritten before the answer.
+//! bounds, and a mover may add 1 to a bound. A reader therefore asks the sequencer before it gives up. Nothing that the
+//! reader needs was overwritten before the answer if its transaction is still open. The same is true if the short bound
+//! has not passed the snapshot, in the run of the sequencer that has issued the snapshot.
 
 use seriatim_core::{POINTERS_PER_MS, Snapshot, WritePointer};
 
@@ -32,8 +33,8 @@ pub(super) fn suspect_bound(snapshot: &Snapshot, reads: &[Read], answers: &[Answ
     (!are_all_reserved).then_some(suspect.bound)
 }
 
-/// Fails unless `holder`, the transaction that protects the snapshot, is still open. Call it after the suspect answer
-/// with this `bound` has arrived.
+/// Fails unless `holder`, the transaction that protects the snapshot, is still open, or the short bound has not passed
+/// the snapshot. Call it after the suspect answer with this `bound` has arrived.
 pub(super) async fn check_holder(
     io: &impl Io,
     snapshot: &Snapshot,
@@ -43,6 +44,11 @@ pub(super) async fn check_holder(
     if let Some(holder) = holder
         && io.is_open(holder).await?
     {
+        return Ok(());
+    }
+    // The short bound starts at 0 in each run, so the run is checked after the bound.
+    let is_spared = io.short_bound().await?.is_some_and(|short| short <= snapshot.settled());
+    if is_spared && io.snapshot().await?.id.boot == snapshot.id.boot {
         return Ok(());
     }
     // Pointers follow the clock, so their distance gives an estimate of the snapshot's age.
