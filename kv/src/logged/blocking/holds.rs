@@ -145,6 +145,10 @@ fn run(listed: &Listed, io: &Blocking) {
         if is_closing {
             return;
         }
+        // A call to the sequencer may have used up the wake-up that was meant for the pause below.
+        if io.is_stopping() {
+            continue;
+        }
         let is_idle = lock(listed).is_empty();
         if is_idle {
             thread::park();
