@@ -23,7 +23,7 @@ const CRATES: [(&str, &str); 25] = [
     ("kv", "core files wal engine net client wire kit"),
     ("tables", "core net client kv wal wire kit"),
     ("perf", "core wire wal net client kv kit"),
-    ("benches", "core engine wal wire net"),
+    ("benches", "core engine wal wire net kv tables"),
     ("verify/conformance/rust", "core wire client kv"),
     ("verify/history", "files"),
     ("verify/sim", "core wal quorum wire net client kv history kit"),

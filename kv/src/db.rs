@@ -427,6 +427,14 @@ impl Db {
         self.backend.logged("collect garbage")?.collect()
     }
 
+    /// The sequencer's short bound, up to which commits may overwrite rows in the stores. `None` if the sequencer has
+    /// no such bound. It is meant for benchmarks, and is not a stable API.
+    #[doc(hidden)]
+    pub fn short_bound(&self) -> Result<Option<WritePointer>, Error> {
+        let Some(built_in) = self.backend.coordinator.built_in() else { return Ok(None) };
+        built_in.short_bound().map_err(Error::Transport)
+    }
+
     /// Compares each store of a logged database with the database's identity and with the feed. The call changes
     /// nothing. A store that is down, or that belongs to another database, is listed in the report and is no error.
     ///
