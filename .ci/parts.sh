@@ -165,9 +165,11 @@ workers() {
 
 # A short run of each fuzz target, with a fixed seed.
 fuzz() {
+    # For so few runs, build time matters more than speed.
+    local -x CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_DEBUG=none
     for target in segment image events requests replies tables tephra; do
-        # For so few runs, build time matters more than speed. Inputs that earlier runs have saved would change the course.
-        CARGO_PROFILE_RELEASE_OPT_LEVEL=1 CORPUS=$scratch/corpus verify/fuzz/run.sh "$target" 5000 -seed=1 2>&1 | tail -n 6
+        # Inputs that earlier runs have saved would change the course.
+        CORPUS=$scratch/corpus verify/fuzz/run.sh "$target" 5000 -seed=1 2>&1 | tail -n 6
     done
 }
 
