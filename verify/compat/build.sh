@@ -16,7 +16,7 @@ extract "$release" "$tree"
 # Most of a build is third-party crates, which this tree has compiled already. Cargo checks which of them it can use.
 .ci/copy-dependencies target/debug "$tree/target/debug"
 # The tests need no speed, and unoptimised code builds fastest.
-sed -i 's/^opt-level = 1/opt-level = 0/' "$tree/Cargo.toml"
+sed -i 's/^opt-level = [12]/opt-level = 0/' "$tree/Cargo.toml"
 # A copied crate is used only if it has the same features. So rustix gets the feature that it has in this tree, and the build
 # includes the workspace and one small example, which turns on the features that the tests ask for.
 sed -i '/^rustix = /s/"time"\]/"time", "use-libc-auxv"]/' "$tree/Cargo.toml"
