@@ -341,6 +341,20 @@ pub trait Partitions: Send + Sync {
         scan_each_partition(scan, |reads| self.read(reads))
     }
 
+    /// Whether [`Partitions::scan_together`] can answer scans, so that concurrent callers gain by combining theirs.
+    fn shares_scans(&self) -> bool {
+        false
+    }
+
+    /// Answers several scans in one round trip, each as [`Partitions::scan_partitions`] would. The answer is `None` for
+    /// a scan that needs more work than the others should wait for. The caller then has to make that scan alone.
+    ///
+    /// # Errors
+    /// If the store cannot answer.
+    fn scan_together(&self, scans: &[StoreScan<'_>]) -> Result<Vec<Option<Scanned>>, StoreError> {
+        Ok(vec![None; scans.len()])
+    }
+
     /// Applies steps, each of which is an atomic change of one partition. Returns the partition's header after each
     /// step, or `None` if the partition is missing. The call as a whole is not atomic.
     ///

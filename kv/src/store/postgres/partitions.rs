@@ -295,6 +295,20 @@ impl Partitions for PostgresStore {
         Ok(scanned.unwrap_or_else(|| Scanned { headers: vec![None; scan.partitions.len()], ..Scanned::default() }))
     }
 
+    fn shares_scans(&self) -> bool {
+        self.remembered() == Some(Layout::Two)
+    }
+
+    fn scan_together(&self, scans: &[StoreScan<'_>]) -> Result<Vec<Option<Scanned>>, StoreError> {
+        if !self.shares_scans() {
+            return Ok(vec![None; scans.len()]);
+        }
+        let answers = Side { store: self, layout: Layout::Two, is_old: false }.scan_second_layout_together(scans)?;
+        // A missing partition may mean that the remembered layout is outdated. The scan finds that out alone.
+        let has_all_partitions = |scanned: &Scanned| !scanned.headers.contains(&None);
+        Ok(answers.into_iter().map(|answer| answer.filter(has_all_partitions)).collect())
+    }
+
     fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
         // Layout 1 refuses overwrites without asking the server, so it would not notice that the store was upgraded.
         if self.remembered() == Some(Layout::One) && steps.iter().any(|step| !step.overwrites.is_empty()) {

@@ -60,6 +60,29 @@ fn newest_versions_are_read_with_one_statement() {
 }
 
 #[test]
+fn scans_together_answer_as_each_would_alone() {
+    let Some(server) = Server::shared() else { return };
+    let store = server.store(&server.new_role());
+    let partitions = create_in(&store, Layout::Two);
+    let rows = Vec::from_iter((0..100_u8).map(|number| [number]));
+    partitions.apply(&overwrite(1, &Vec::from_iter(rows.iter().map(|row| put(row, 1, Some(b"value")))))).unwrap();
+    partitions.apply(&[step(1, 2, &[put(&[90], 2, None)], &[])]).unwrap();
+    let full_page = scan_up_to(1);
+    let empty_range = StoreScan { start: &[200], ..full_page };
+    let last_page = StoreScan { start: &[80], ..scan_up_to(2) };
+    let other_partition = StoreScan { partitions: &[1], ..full_page };
+    let too_new = StoreScan { start: &[80], ..full_page };
+    let too_large = StoreScan { bytes: 100, ..full_page };
+    let missing_partition = StoreScan { partitions: &[0, 7], ..full_page };
+
+    let scans = [too_new, full_page, empty_range, too_large, last_page, missing_partition, other_partition];
+    let alone = |scan: StoreScan<'_>| Some(partitions.scan_partitions(&scan).unwrap());
+    let expected = [None, alone(full_page), alone(empty_range), None, alone(last_page), None, alone(other_partition)];
+    assert!(partitions.shares_scans());
+    assert_eq!(partitions.scan_together(&scans).unwrap(), expected);
+}
+
+#[test]
 fn overwrite_spares_the_index_and_delete_leaves_no_line() {
     let Some(server) = Server::shared() else { return };
     let role = server.new_role();

@@ -9,6 +9,9 @@
 //! | rows and headers | [`NEWEST`] | [`RANGES`] | the newest version is too new, or many versions are wanted |
 //! | a range of one partition | | [`RANGES`] | always |
 //! | a scan of all partitions | [`PLAIN_SCAN`] | [`THOROUGH_SCAN`] | a newest version is too new, or is large |
+//!
+//! The scans of concurrent callers share [`PLAIN_SCANS`]. That saves the server about a third of a short scan's time,
+//! which goes into starting a statement and reading the headers.
 
 use std::collections::HashMap;
 
@@ -91,21 +94,55 @@ const RANGES: &str = concat!(
     ) AS found"
 );
 
-/// Reads all headers, and then the first `$3` newest versions with keys from `$1` up to `$2`. A line of more than `$4`
+/// The SQL for the keys and values of all headers.
+macro_rules! all_headers {
+    () => {
+        "SELECT logged_key, value FROM seriatim_versions WHERE logged_key > 'h' AND logged_key < 'i'"
+    };
+}
+
+/// The SQL for the first `$lines` newest versions with keys from `$start` up to `$end`. A line of more than `$share`
 /// bytes is *withheld*: the result has NULL in both its columns.
-const PLAIN_SCAN: &str = "SELECT logged_key, value FROM seriatim_versions WHERE logged_key > 'h' AND logged_key < 'i'
-    UNION ALL (SELECT CASE WHEN octet_length(logged_key) + octet_length(value) <= $4::integer THEN logged_key END,
-            CASE WHEN octet_length(logged_key) + octet_length(value) <= $4 THEN value END
-        FROM seriatim_versions WHERE logged_key >= $1::bytea AND logged_key < $2::bytea
-        ORDER BY logged_key LIMIT $3::bigint)";
+macro_rules! newest_in_range {
+    ($start:literal, $end:literal, $lines:literal, $share:literal) => {
+        concat!(
+            "(SELECT CASE WHEN octet_length(logged_key) + octet_length(value) <= ",
+            $share,
+            " THEN logged_key END, CASE WHEN octet_length(logged_key) + octet_length(value) <= ",
+            $share,
+            " THEN value END FROM seriatim_versions WHERE logged_key >= ",
+            $start,
+            " AND logged_key < ",
+            $end,
+            " ORDER BY logged_key LIMIT ",
+            $lines,
+            ")"
+        )
+    };
+}
+
+/// Reads all headers, and then one range of newest versions. `$1` to `$4` are the arguments of [`newest_in_range`].
+const PLAIN_SCAN: &str =
+    concat!(all_headers!(), " UNION ALL ", newest_in_range!("$1::bytea", "$2::bytea", "$3::bigint", "$4::integer"));
+
+/// Like [`PLAIN_SCAN`], for many ranges. `$1` to `$4` are arrays. Each range starts with a line that has an empty key.
+const PLAIN_SCANS: &str = concat!(
+    all_headers!(),
+    " UNION ALL SELECT found.*
+    FROM unnest((SELECT $1::bytea[]), (SELECT $2::bytea[]), (SELECT $3::bigint[]), (SELECT $4::integer[]))
+        AS asked (first_key, end_key, lines_max, share),
+    LATERAL (SELECT ''::bytea, ''::bytea UNION ALL ",
+    newest_in_range!("first_key", "end_key", "lines_max", "share"),
+    ") AS found"
+);
 
 /// Like [`PLAIN_SCAN`], but returns each row's newest version at or below `$5`, or an empty record if there is none.
 ///
 /// The result ends with the first line that takes the total size above `$4` bytes. That line has its key, and NULL for
 /// its record. A line counts for at most `$4` bytes, so the first line always fits.
 const THOROUGH_SCAN: &str = concat!(
-    "SELECT logged_key, value FROM seriatim_versions WHERE logged_key > 'h' AND logged_key < 'i'
-    UNION ALL SELECT key, CASE WHEN total <= $4::integer THEN stored END FROM (
+    all_headers!(),
+    " UNION ALL SELECT key, CASE WHEN total <= $4::integer THEN stored END FROM (
         SELECT key, stored, size, sum(size) OVER (ROWS UNBOUNDED PRECEDING) AS total FROM (
             SELECT logged_key AS key, CASE WHEN ",
     pointer_in!("value"),
@@ -148,6 +185,36 @@ impl<'a> Ranges<'a> {
         self.page_bytes.push(scan.page_bytes);
         self.charge_max.push(scan.charge_max);
     }
+}
+
+/// A scan of all partitions, in the terms of its statements.
+struct KeyScan {
+    start: Vec<u8>,
+    end: Vec<u8>,
+    /// The most lines to read. One line more than the page's rows shows where the next page starts.
+    lines_max: i64,
+    page_bytes: i32,
+    /// The most bytes in one line of a plain statement.
+    share: i32,
+}
+
+impl KeyScan {
+    fn of(scan: &StoreScan<'_>) -> KeyScan {
+        let lines_max = one_more(rows_in_page(scan));
+        let page_bytes = scan.bytes.clamp(1, SCAN_BYTES_MAX) as i32;
+        KeyScan {
+            start: [&[NEWEST_TAG][..], scan.start].concat(),
+            end: [&[NEWEST_TAG][..], scan.end].concat(),
+            lines_max,
+            page_bytes,
+            share: page_bytes / lines_max as i32,
+        }
+    }
+}
+
+/// The most rows in the page that answers a scan.
+fn rows_in_page(scan: &StoreScan<'_>) -> usize {
+    scan.limits.rows.clamp(1, EXAMINED_MAX as usize)
 }
 
 /// The first row beyond those that a query reads.
@@ -225,14 +292,23 @@ fn range_answer(query: &Query, scan: &Scan<'_>, lines: &[SqlRow]) -> Result<Answ
     Ok(Answer { header: Some(Header::decode(header)?), page: Page { rows, next } })
 }
 
-/// Decodes the result of [`PLAIN_SCAN`] or [`THOROUGH_SCAN`], for a page of at most `rows_max` rows. Returns `None` if
-/// the plain statement has withheld a line, or has returned a version that is too new.
-fn scanned(scan: &StoreScan<'_>, rows_max: usize, lines: &[SqlRow]) -> Result<Option<Scanned>, StoreError> {
+/// Decodes the result of [`PLAIN_SCAN`] or [`THOROUGH_SCAN`]. See [`decode_range`].
+fn scanned(scan: &StoreScan<'_>, lines: &[SqlRow]) -> Result<Option<Scanned>, StoreError> {
     let header_count = lines.iter().take_while(|line| partition_if_header(line).is_some()).count();
     let (header_lines, row_lines) = lines.split_at(header_count);
-    let stored_headers = headers_among(header_lines)?;
+    decode_range(scan, &headers_among(header_lines)?, row_lines)
+}
+
+/// Decodes the lines of one scan's range. Returns `None` if a plain statement has withheld a line, or has returned a
+/// version that is too new.
+fn decode_range(
+    scan: &StoreScan<'_>,
+    stored_headers: &HashMap<Partition, Header>,
+    row_lines: &[SqlRow],
+) -> Result<Option<Scanned>, StoreError> {
     let headers = scan.partitions.iter().map(|partition| stored_headers.get(partition).copied()).collect();
-    let mut page = Page::default();
+    let rows_max = rows_in_page(scan);
+    let mut page = Page { rows: Vec::with_capacity(row_lines.len()), next: None };
     for (rows_seen, line) in row_lines.iter().enumerate() {
         let Some(key) = line.get::<_, Option<&[u8]>>(0) else { return Ok(None) };
         let row = key[1..].to_vec();
@@ -345,28 +421,54 @@ impl Side<'_> {
     }
 
     pub(super) fn scan_second_layout(&self, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
-        let start = [&[NEWEST_TAG][..], scan.start].concat();
-        let end = [&[NEWEST_TAG][..], scan.end].concat();
-        let rows_max = scan.limits.rows.clamp(1, EXAMINED_MAX as usize);
-        let rows_asked = one_more(rows_max);
-        let page_bytes = scan.bytes.clamp(1, SCAN_BYTES_MAX) as i32;
-        let share = page_bytes / rows_asked as i32;
+        let KeyScan { start, end, lines_max, page_bytes, share } = KeyScan::of(scan);
         let at_most = number(scan.at_most);
 
         let plain: &Parameters<'_> =
-            &[(&start, Type::BYTEA), (&end, Type::BYTEA), (&rows_asked, Type::INT8), (&share, Type::INT4)];
-        if let Some(answer) = scanned(scan, rows_max, &self.lines_of(PLAIN_SCAN, plain)?)? {
+            &[(&start, Type::BYTEA), (&end, Type::BYTEA), (&lines_max, Type::INT8), (&share, Type::INT4)];
+        if let Some(answer) = scanned(scan, &self.lines_of(PLAIN_SCAN, plain)?)? {
             return Ok(answer);
         }
         let thorough: &Parameters<'_> = &[
             (&start, Type::BYTEA),
             (&end, Type::BYTEA),
-            (&rows_asked, Type::INT8),
+            (&lines_max, Type::INT8),
             (&page_bytes, Type::INT4),
             (&at_most, Type::INT8),
         ];
         // The thorough statement returns a version that is too new only if the version's line contradicts its record.
         let corrupt = || StoreError::Corrupt { what: "version in the range from", bytes: scan.start.to_vec() };
-        scanned(scan, rows_max, &self.lines_of(THOROUGH_SCAN, thorough)?)?.ok_or_else(corrupt)
+        scanned(scan, &self.lines_of(THOROUGH_SCAN, thorough)?)?.ok_or_else(corrupt)
+    }
+
+    /// Answers scans with [`PLAIN_SCANS`]. A scan gets `None` if it needs the thorough statement.
+    pub(super) fn scan_second_layout_together(
+        &self,
+        scans: &[StoreScan<'_>],
+    ) -> Result<Vec<Option<Scanned>>, StoreError> {
+        let asked = Vec::from_iter(scans.iter().map(KeyScan::of));
+        let starts = Vec::from_iter(asked.iter().map(|scan| &scan.start[..]));
+        let ends = Vec::from_iter(asked.iter().map(|scan| &scan.end[..]));
+        let lines_max = Vec::from_iter(asked.iter().map(|scan| scan.lines_max));
+        let shares = Vec::from_iter(asked.iter().map(|scan| scan.share));
+        let with: &Parameters<'_> = &[
+            (&starts, Type::BYTEA_ARRAY),
+            (&ends, Type::BYTEA_ARRAY),
+            (&lines_max, Type::INT8_ARRAY),
+            (&shares, Type::INT4_ARRAY),
+        ];
+        let lines = self.lines_of(PLAIN_SCANS, with)?;
+
+        let mut parts = lines.split(|line| line.get::<_, Option<&[u8]>>(0).is_some_and(|key| key.is_empty()));
+        let headers = headers_among(parts.next().unwrap_or_default())?;
+        let mut answers = Vec::with_capacity(scans.len());
+        for scan in scans {
+            // The result has no ranges if the store has no partitions.
+            answers.push(match parts.next() {
+                Some(row_lines) => decode_range(scan, &headers, row_lines)?,
+                None => None,
+            });
+        }
+        Ok(answers)
     }
 }
