@@ -18,7 +18,7 @@ use seriatim_wire::SequencerId;
 
 use super::failures::Failures;
 use super::own_commits::OwnCommits;
-use super::shared_reads::SharedReads;
+use super::shared_reads::{QueuedScan, SharedReads};
 use super::unlisted::Unlisted;
 use crate::error::Error;
 use crate::identity::guard::Guarded;
@@ -60,7 +60,8 @@ pub(crate) struct Blocking {
     /// Held while a reader fetches new commits from the sequencer's feed, so that readers that need the same commits
     /// share one request.
     turn: Arc<Mutex<()>>,
-    shared_reads: Arc<SharedReads>,
+    shared_reads: Arc<SharedReads<Read>>,
+    shared_scans: Arc<SharedReads<QueuedScan>>,
     pub(super) own_commits: Arc<OwnCommits>,
     /// The instant from which [`Io::now`] counts.
     origin: Instant,
@@ -85,7 +86,8 @@ impl Blocking {
             unlisted: Arc::default(),
             connector: Connector::default(),
             turn: Arc::default(),
-            shared_reads: Arc::default(),
+            shared_reads: SharedReads::for_rows(),
+            shared_scans: SharedReads::for_scans(),
             own_commits: Arc::default(),
             origin: Instant::now(),
             is_stopping: Arc::default(),
@@ -346,7 +348,7 @@ impl Io for Blocking {
     }
 
     async fn scan(&self, store: usize, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
-        self.store(store)?.call_logged(|store| store.scan_partitions(scan))
+        self.store(store)?.call_logged(|partitions| self.shared_scans.scan(store, partitions, scan))
     }
 
     async fn apply(&self, store: usize, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {

@@ -1,4 +1,5 @@
-//! Lets concurrent readers of single rows share their round trips to a store.
+//! Lets concurrent readers share their round trips to a store. Reads of single rows share with each other, and so do
+//! short scans.
 //!
 //! Only a few callers at a time have a *turn*, which is the right to call the store. The other callers queue, and the
 //! next caller that gets a turn takes all their reads along. So a lone caller never waits, and under load the requests
@@ -9,67 +10,114 @@
 //! through each caller's own channel.
 
 use std::collections::VecDeque;
+use std::num::NonZero;
 use std::sync::mpsc::{SendError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread;
 use std::time::Duration;
 
-use crate::lock;
-use crate::store::StoreError;
-use crate::store::partitions::{Answer, Query, Read};
+use seriatim_core::WritePointer;
 
-/// The most shared calls that run against one store at a time.
+use crate::lock;
+use crate::store::partitions::{Answer, Partition, Partitions, Query, Read, Scanned, StoreScan};
+use crate::store::{PageLimits, StoreError};
+
+/// The most shared calls for single rows that run against one store at a time.
 const TURNS: usize = 2;
 /// A caller with more reads than this makes a call of its own, and does not queue.
 const CALLER_READS_MAX: usize = 16;
-/// A shared call takes no further queued callers along once it has this many of their reads.
-const CALL_READS_MAX: usize = 256;
+/// A scan for more rows than this makes a call of its own, and does not queue.
+const SCAN_ROWS_MAX: usize = 128;
+/// The same limit for the bytes that a scan accepts.
+const SCAN_BYTES_MAX: usize = 1 << 20;
 /// A queued caller that has got neither its answers nor a turn to call the store after this time makes a call of its
 /// own.
 const WAIT_MAX: Duration = Duration::from_millis(if cfg!(test) { 2_000 } else { 250 });
 
-/// The readers of one process that wait to share a call to a store.
-#[derive(Default)]
-pub(super) struct SharedReads {
-    /// The queue of each store, indexed by the store's number.
-    queues: Mutex<Vec<Queue>>,
+/// A kind of read that can share a call with others of its kind.
+pub(super) trait Shareable: Clone {
+    type Answer;
+    /// A shared call takes no further queued callers along once it has this many of their reads.
+    const PER_CALL_MAX: usize;
 }
 
-#[derive(Default)]
-struct Queue {
-    /// The number of callers that now have the right to call this store, which is at most [`TURNS`].
+impl Shareable for Read {
+    type Answer = Answer;
+    const PER_CALL_MAX: usize = 256;
+}
+
+/// A copy of a [`StoreScan`], which another thread can take along.
+#[derive(Clone)]
+pub(super) struct QueuedScan {
+    partitions: Vec<Partition>,
+    start: Vec<u8>,
+    end: Vec<u8>,
+    at_most: WritePointer,
+    limits: PageLimits,
+    bytes: usize,
+}
+
+impl QueuedScan {
+    fn of(scan: &StoreScan<'_>) -> QueuedScan {
+        let StoreScan { partitions, start, end, at_most, limits, bytes } = *scan;
+        QueuedScan { partitions: partitions.to_vec(), start: start.to_vec(), end: end.to_vec(), at_most, limits, bytes }
+    }
+
+    fn as_scan(&self) -> StoreScan<'_> {
+        let QueuedScan { partitions, start, end, at_most, limits, bytes } = self;
+        StoreScan { partitions, start, end, at_most: *at_most, limits: *limits, bytes: *bytes }
+    }
+}
+
+impl Shareable for QueuedScan {
+    /// `None` if the scan needs a call of its own.
+    type Answer = Option<Scanned>;
+    const PER_CALL_MAX: usize = 15;
+}
+
+/// The readers of one process that wait to share a call to a store, for reads of the kind `R`.
+pub(super) struct SharedReads<R: Shareable> {
+    /// The most shared calls that run against one store at a time.
+    turns_max: usize,
+    /// The queue of each store, indexed by the store's number.
+    queues: Mutex<Vec<Queue<R>>>,
+}
+
+struct Queue<R: Shareable> {
+    /// The number of callers that now have the right to call this store.
     turns: usize,
-    waiting: VecDeque<Waiter>,
+    waiting: VecDeque<Waiter<R>>,
 }
 
 /// A queued caller, with the reads that it needs.
-struct Waiter {
-    reads: Vec<Read>,
-    sender: SyncSender<Message>,
+struct Waiter<R: Shareable> {
+    reads: Vec<R>,
+    sender: SyncSender<Message<R>>,
 }
 
 /// A caller whose reads another caller has taken along in a shared call.
-struct Passenger {
+struct Passenger<R: Shareable> {
     read_count: usize,
-    sender: SyncSender<Message>,
+    sender: SyncSender<Message<R>>,
 }
 
 /// The message that ends the wait of a queued caller.
-enum Message {
+enum Message<R: Shareable> {
     /// The caller is to make the next shared call itself.
-    Turn(Turn),
+    Turn(Turn<R>),
     /// Another caller has done this caller's reads, with these results.
-    Answers(Vec<Answer>),
+    Answers(Vec<R::Answer>),
 }
 
 /// The right to make a shared call to a store. Dropping a turn passes it to the next queued caller. That also happens
 /// if the turn is dropped unread, with the channel of a caller that has stopped waiting.
-struct Turn {
+struct Turn<R: Shareable> {
     /// The queues to which the turn returns. `None` once the turn has been passed on.
-    shared: Option<Arc<SharedReads>>,
+    shared: Option<Arc<SharedReads<R>>>,
     store: usize,
 }
 
-impl Drop for Turn {
+impl<R: Shareable> Drop for Turn<R> {
     fn drop(&mut self) {
         while let Some(shared) = self.shared.take() {
             let mut queues = shared.lock();
@@ -88,7 +136,11 @@ impl Drop for Turn {
     }
 }
 
-impl SharedReads {
+impl SharedReads<Read> {
+    pub fn for_rows() -> Arc<Self> {
+        Arc::new(SharedReads { turns_max: TURNS, queues: Mutex::default() })
+    }
+
     /// Returns the answers to `reads` from the store with this number. `call` does one round trip to that store. Either
     /// this thread calls it, perhaps with the reads of other threads added, or another thread does these reads in its
     /// own call.
@@ -101,6 +153,48 @@ impl SharedReads {
         if reads.len() > CALLER_READS_MAX || !reads.iter().all(|read| matches!(read.query, Query::Row { .. })) {
             return call(reads);
         }
+        self.share(store, reads, call)
+    }
+}
+
+impl SharedReads<QueuedScan> {
+    /// A scan takes a store ten times as long as a single row, and a store works on one call with one processor. So a
+    /// larger machine gets more turns, or sharing would limit its rate of scans.
+    pub fn for_scans() -> Arc<Self> {
+        let processors = thread::available_parallelism().map_or(1, NonZero::get);
+        Arc::new(SharedReads { turns_max: processors.max(TURNS), queues: Mutex::default() })
+    }
+
+    /// Returns the answer to `scan` from `partitions`, which is the store with the number `store`.
+    pub fn scan(
+        self: &Arc<Self>,
+        store: usize,
+        partitions: &dyn Partitions,
+        scan: &StoreScan<'_>,
+    ) -> Result<Scanned, StoreError> {
+        let is_short = scan.limits.rows <= SCAN_ROWS_MAX && scan.bytes <= SCAN_BYTES_MAX;
+        if !is_short || !partitions.shares_scans() {
+            return partitions.scan_partitions(scan);
+        }
+        let call = |all: &[QueuedScan]| match all {
+            [only] => partitions.scan_partitions(&only.as_scan()).map(|scanned| vec![Some(scanned)]),
+            _ => partitions.scan_together(&Vec::from_iter(all.iter().map(QueuedScan::as_scan))),
+        };
+        match self.share(store, &[QueuedScan::of(scan)], call)?.pop().flatten() {
+            Some(scanned) => Ok(scanned),
+            None => partitions.scan_partitions(scan),
+        }
+    }
+}
+
+impl<R: Shareable> SharedReads<R> {
+    /// Gets the answers to `reads` from this thread's call of `call`, or from another thread's.
+    fn share(
+        self: &Arc<Self>,
+        store: usize,
+        reads: &[R],
+        call: impl Fn(&[R]) -> Result<Vec<R::Answer>, StoreError>,
+    ) -> Result<Vec<R::Answer>, StoreError> {
         let turn = match self.wait(store, reads) {
             Some(Message::Turn(turn)) => turn,
             Some(Message::Answers(answers)) => return Ok(answers),
@@ -109,7 +203,7 @@ impl SharedReads {
         let mut all = Vec::new();
         let mut passengers = Vec::new();
         let mut queues = self.lock();
-        while all.len() < CALL_READS_MAX
+        while all.len() < R::PER_CALL_MAX
             && let Some(waiter) = queues[store].waiting.pop_front()
         {
             passengers.push(Passenger { read_count: waiter.reads.len(), sender: waiter.sender });
@@ -137,12 +231,12 @@ impl SharedReads {
 
     /// Takes a free turn to call the store, or else queues until a turn or the answers arrive. Returns `None` if the
     /// wait has timed out or the shared call has failed; the caller then has to make a call of its own.
-    fn wait(self: &Arc<Self>, store: usize, reads: &[Read]) -> Option<Message> {
+    fn wait(self: &Arc<Self>, store: usize, reads: &[R]) -> Option<Message<R>> {
         let mut queues = self.lock();
         if queues.len() <= store {
-            queues.resize_with(store + 1, Queue::default);
+            queues.resize_with(store + 1, || Queue { turns: 0, waiting: VecDeque::new() });
         }
-        if queues[store].turns < TURNS {
+        if queues[store].turns < self.turns_max {
             queues[store].turns += 1;
             return Some(Message::Turn(Turn { shared: Some(Arc::clone(self)), store }));
         }
@@ -152,7 +246,7 @@ impl SharedReads {
         receiver.recv_timeout(WAIT_MAX).ok()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Queue>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<Queue<R>>> {
         lock(&self.queues)
     }
 }
@@ -160,9 +254,6 @@ impl SharedReads {
 #[cfg(test)]
 mod tests {
     use std::sync::Barrier;
-    use std::thread;
-
-    use seriatim_core::WritePointer;
 
     use super::*;
     use crate::store::Page;
@@ -179,7 +270,7 @@ mod tests {
     /// Queues five readers and then lets one of them call the store. Returns the number of reads in each call to the
     /// store, and the number of readers that got an error. With `fails`, every shared call fails.
     fn calls_of_queued(fails: bool) -> (Vec<usize>, usize) {
-        let shared = &Arc::<SharedReads>::default();
+        let shared = &SharedReads::for_rows();
         let sizes = &Mutex::new(Vec::new());
         let call = |reads: &[Read]| {
             sizes.lock().unwrap().push(reads.len());
@@ -216,7 +307,7 @@ mod tests {
 
     #[test]
     fn reader_goes_on_alone_while_all_turns_are_slow() {
-        let shared = Arc::<SharedReads>::default();
+        let shared = SharedReads::for_rows();
         let turns = Vec::from_iter((0..TURNS).map(|_| shared.wait(0, &[])));
         assert!(shared.wait(0, &read(1)).is_none());
         drop(turns);
