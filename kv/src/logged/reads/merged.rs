@@ -248,7 +248,7 @@ impl<I: Io> Merged<'_, I> {
     }
 
     /// Returns the next page of a scan of a plain table, for [`Source::read_ahead_plain`]: from the cache as far as that has
-    /// the range, and otherwise from the stores. A page from the stores is cached.
+    /// the range, and otherwise from the stores. A page from the stores is offered to the cache.
     async fn read_visible_page(&self, start: &[u8], end: &[u8], had: Had) -> Result<Page, Error> {
         let Merged { logged, io, snapshot, .. } = *self;
         logged.cover(io, snapshot).await?;
@@ -257,6 +257,7 @@ impl<I: Io> Merged<'_, I> {
         }
         let mut page = self.read_ahead(start, end, snapshot.read_pointer, had).await?;
         let reader = Reader { source: *self, snapshot };
+        let mut bytes = 0;
         for Row { row, versions } in &mut page.rows {
             if !versions.newest.first().is_some_and(|newest| snapshot.is_visible(newest.pointer)) {
                 let visible = reader.choose(row, mem::take(versions), WritePointer(0)).await?;
@@ -264,10 +265,13 @@ impl<I: Io> Merged<'_, I> {
             }
             versions.newest.truncate(1);
             versions.more = false;
+            let value = versions.newest.first().and_then(|version| version.value.as_ref());
+            bytes += value.map_or(0, |value| row.len() + value.len());
         }
         // As in `read_visible`, a snapshot that has expired meanwhile does no harm to the cache.
         let mut mirror = logged.mirror();
-        if had.bytes <= mirror.cache.bytes_max() / SCAN_SHARE_MAX {
+        let rows = page.rows.iter().map(|found| &found.row[..]);
+        if had.bytes <= mirror.cache.bytes_max() / SCAN_SHARE_MAX && mirror.cache.spans.admits(rows, bytes) {
             mirror.keep_range(start..page.next.as_deref().unwrap_or(end), snapshot, &page.rows);
         }
         Ok(page)

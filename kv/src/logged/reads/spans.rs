@@ -7,6 +7,9 @@
 //! A span also keeps the versions that its last few writes have replaced, because a scan's snapshot is usually a few
 //! commits old. Older versions and deleted rows are dropped, and spans that have become nearly empty are joined. So the
 //! cost of a scan follows the rows that it returns, however many rows were deleted in its range.
+//!
+//! Once the memory is full, a page enters only if a similar page was read a short while ago. Scans that never repeat
+//! then copy nothing into the cache, and evict nothing.
 
 use std::cell::Cell;
 use std::cmp::Reverse;
@@ -14,7 +17,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::ops::{ControlFlow, Range};
 
-use seriatim_core::{CommitNumber, WritePointer};
+use seriatim_core::{ChangeId, CommitNumber, WritePointer};
 
 use crate::logged::feed::entry::{ShortRow, VersionRef};
 
@@ -32,6 +35,11 @@ const RECENT_WRITES: usize = 64;
 const RECENT_BYTES: usize = 32 << 10;
 /// An estimate of the memory that a span takes besides its versions and its two bounds.
 const SPAN_BYTES: usize = 256;
+/// A page of at most this many bytes enters even a full cache. It displaces little, and the stores may have passed over
+/// many deleted rows to find it.
+const SMALL_PAGE_BYTES: usize = 4 << 10;
+/// The number of pages that a full cache remembers to have turned away.
+const REFUSED_MAX: usize = 1024;
 
 /// One version of a row in a span.
 #[derive(Clone, Copy)]
@@ -123,6 +131,36 @@ pub(crate) enum Reached {
     Gap(ShortRow),
 }
 
+/// Some of the pages that a full cache has lately turned away.
+///
+/// A page is known by its *mark*, the lowest hash among its rows. Scans of a popular range seldom start at the same
+/// row, but the more rows two pages have in common, the more likely they have the same mark.
+#[derive(Default)]
+struct Refused {
+    marks: Vec<u64>,
+    /// The number of marks that were ever added.
+    added: u64,
+}
+
+impl Refused {
+    /// Returns whether a page with this mark was turned away lately. If not, remembers the mark.
+    fn repeats(&mut self, mark: u64) -> bool {
+        if self.marks.contains(&mark) {
+            return true;
+        }
+        self.added += 1;
+        if self.marks.len() < REFUSED_MAX {
+            self.marks.push(mark);
+        } else {
+            // If the oldest mark gave way, no page of a longer cycle of scans would ever enter. So an arbitrary mark
+            // gives way.
+            let place = ChangeId::of(&self.added.to_le_bytes()).0 % REFUSED_MAX as u64;
+            self.marks[place as usize] = mark;
+        }
+        false
+    }
+}
+
 /// The cached ranges of rows.
 #[derive(Default)]
 pub(crate) struct Spans {
@@ -130,6 +168,9 @@ pub(crate) struct Spans {
     memory: usize,
     /// The start of the span at which the search for a span to evict goes on. The search circles through all spans.
     hand: ShortRow,
+    /// The limit in the last call of [`Spans::shrink_to`].
+    memory_max: Option<usize>,
+    refused: Refused,
 }
 
 impl Spans {
@@ -181,6 +222,16 @@ impl Spans {
             next = &span.end;
         }
         Reached::End
+    }
+
+    /// Decides whether a page that a scan has read is worth caching. `bytes` is the size of its rows and values.
+    pub fn admits<'a>(&mut self, rows: impl Iterator<Item = &'a [u8]>, bytes: usize) -> bool {
+        let has_room = self.memory_max.is_none_or(|memory_max| self.memory + bytes <= memory_max);
+        if has_room || bytes <= SMALL_PAGE_BYTES {
+            return true;
+        }
+        let mark = rows.map(|row| ChangeId::of(row).0).min();
+        mark.is_none_or(|mark| self.refused.repeats(mark))
     }
 
     /// Adds a range that a scan at the snapshot `since` has read. `items` are its rows in ascending order.
@@ -269,6 +320,7 @@ impl Spans {
 
     /// Evicts spans that no read has used lately, until the others take at most `memory_max`.
     pub fn shrink_to(&mut self, memory_max: usize) {
+        self.memory_max = Some(memory_max);
         while self.memory > memory_max {
             let after_hand = self.by_start.range::<[u8], _>((Excluded(&*self.hand), Unbounded)).next();
             let (start, span) = after_hand.or_else(|| self.by_start.first_key_value()).expect("a span has memory");
@@ -417,6 +469,34 @@ mod tests {
             served_rows += found.len();
         }
         assert!(served_rows > 10_000, "{served_rows}");
+    }
+
+    fn admits(spans: &mut Spans, rows: Range<u32>) -> bool {
+        let rows = Vec::from_iter(rows.map(u32::to_be_bytes));
+        spans.admits(rows.iter().map(|row| &row[..]), 400 * rows.len())
+    }
+
+    #[test]
+    fn full_cache_admits_only_repeated_or_small_pages() {
+        let mut spans = Spans::default();
+        spans.shrink_to(1 << 20);
+        assert!(admits(&mut spans, 0..50));
+        spans.shrink_to(0);
+        assert!(admits(&mut spans, 0..5));
+        assert!(!admits(&mut spans, 0..50));
+        assert!(!admits(&mut spans, 50..100));
+        assert!(admits(&mut spans, 0..50));
+        let overlapping = (1_000..1_200).filter(|&first| admits(&mut spans, first..first + 50));
+        assert!(overlapping.count() > 150);
+    }
+
+    #[test]
+    fn full_cache_admits_pages_of_a_long_cycle() {
+        let mut refused = Refused::default();
+        let cycle = 0..2 * REFUSED_MAX as u64;
+        assert!(!cycle.clone().any(|mark| refused.repeats(mark)));
+        assert!(cycle.filter(|&mark| refused.repeats(mark)).count() > REFUSED_MAX / 4);
+        assert_eq!(refused.marks.len(), REFUSED_MAX);
     }
 
     #[test]
