@@ -461,7 +461,7 @@ impl<'a, S: Source> RowScan<'a, S> {
                 && let Some(Version { pointer: version, value: Some(value) }) =
                     self.reader.choose(&row, versions, self.oldest_unexpired).await?
             {
-                let key = self.table.key(&row)?;
+                let key = self.table.key_in_place(row)?;
                 return Ok(Some(Entry { key, value, version: Some(version) }));
             }
         }

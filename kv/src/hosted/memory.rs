@@ -25,6 +25,8 @@ pub(super) const KEYS_MAX: usize = 64;
 /// The most bytes that a commit or a read may have if it runs in turn with other requests. Larger work would delay them.
 pub(super) const SHARED_BYTES_MAX: usize = 128 << 10;
 
+/// The most bytes for which a scan makes room in its reply, on the guess that all entries are as long as the first.
+const RESERVED_BYTES_MAX: usize = 32 << 10;
 /// The most bytes of values that one call to a store is expected to return.
 const CALL_BYTES_MAX: usize = 1 << 20;
 /// The expected length of a value of a table in which the server has so far read only absent keys.
@@ -263,6 +265,11 @@ impl<'h> Memory<'h> {
         let reached = mirror.cache.spans.scan(rows, self.snapshot.csn, |row, _, value| {
             if result.bytes() + value.len() > SHARED_BYTES_MAX || !known.table.decode_key(row, key) {
                 return ControlFlow::Break(());
+            }
+            if count == 0 {
+                let entry_bytes = key.len() + value.len();
+                let expected = limit.min(RESERVED_BYTES_MAX / entry_bytes.max(1));
+                result.reserve_entries(expected, expected * entry_bytes);
             }
             result.entry(key, value);
             count += 1;

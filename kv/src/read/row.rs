@@ -208,6 +208,28 @@ impl Table {
     pub(crate) fn key(&self, row: &[u8]) -> Result<Vec<u8>, StoreError> {
         self.key_of(row).ok_or_else(|| corrupt(row))
     }
+
+    /// Like [`Table::key`], but turns the row into the key, which saves a scan an allocation for each row.
+    pub(crate) fn key_in_place(&self, mut row: Vec<u8>) -> Result<Vec<u8>, StoreError> {
+        let escaped = row.strip_prefix(&*self.prefix).and_then(|rest| rest.strip_suffix(&END));
+        let is_valid = escaped.is_some_and(|escaped| {
+            let mut after_zeros = escaped.split(|byte| *byte == 0).skip(1);
+            after_zeros.all(|piece| piece.first() == Some(&ZERO[1]))
+        });
+        if !is_valid {
+            return Err(corrupt(&row));
+        }
+        let mut from = self.prefix.len();
+        let mut key_len = 0;
+        while from < row.len() - END.len() {
+            let byte = row[from];
+            row[key_len] = byte;
+            key_len += 1;
+            from += if byte == 0 { ZERO.len() } else { 1 };
+        }
+        row.truncate(key_len);
+        Ok(row)
+    }
 }
 
 /// Hashes an encoded row or key prefix into the change ID by which the sequencer detects conflicts.
@@ -304,6 +326,11 @@ mod tests {
             assert_eq!(split(row).unwrap(), ("a\0b".to_string(), key.clone()));
             assert_eq!(table.key_of(row).as_ref(), Some(key));
             assert_eq!(Table::new("a").key_of(row), None);
+        }
+        // Nearly all of these strings are corrupt as the rest of a row.
+        let arbitrary = keys.iter().map(|rest| [table.prefix(), &rest[..]].concat());
+        for row in rows.into_iter().chain(arbitrary) {
+            assert_eq!(table.key_in_place(row.clone()).ok(), table.key_of(&row), "{row:?}");
         }
     }
 

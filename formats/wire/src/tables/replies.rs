@@ -57,6 +57,13 @@ impl<'b> ResultWriter<'b> {
         self.body.len() - self.start
     }
 
+    /// Makes room for `count` further entries whose keys and values have about `bytes` together, so that the reply is
+    /// not copied again and again while it grows.
+    pub fn reserve_entries(&mut self, count: usize, bytes: usize) {
+        const LENGTHS_BYTES: usize = 4;
+        self.body.reserve(bytes + count * LENGTHS_BYTES);
+    }
+
     /// Appends the value of the next key of a Get.
     pub fn value(&mut self, value: Option<&[u8]>) {
         put_option(self.body, value, put_blob);
@@ -187,6 +194,7 @@ impl Found {
             Found::Counters(counters) => counters.iter().for_each(|counter| put_u64(result.body, *counter as u64)),
             Found::Page(entries, has_more) => {
                 result.begin_page();
+                result.reserve_entries(entries.len(), entries.iter().map(|(key, value)| key.len() + value.len()).sum());
                 entries.iter().for_each(|(key, value)| result.entry(key, value));
                 result.end_page(*has_more);
             }

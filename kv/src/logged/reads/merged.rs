@@ -712,23 +712,38 @@ fn insert(versions: &mut Versions, version: Version) {
     }
 }
 
-/// Merges several pages of the same range into one sorted page of at most `rows_max` rows. The result ends where the
+/// Merges several sorted pages of one range into one sorted page of at most `rows_max` rows. The result ends where the
 /// shortest page ends, because rows beyond that point may be missing. In `pages`, the stores' pages must come
 /// before the page of rows from the feed.
 pub(super) fn merge(pages: Vec<Page>, rows_max: usize) -> Page {
     let mut next = pages.iter().filter_map(|page| page.next.as_ref()).min().cloned();
-    let all = pages.into_iter().flat_map(|page| page.rows);
-    let mut rows: Vec<_> = all.filter(|found| next.as_ref().is_none_or(|next| found.row < *next)).collect();
-    rows.sort_by(|left, right| left.row.cmp(&right.row));
-    rows.dedup_by(|mirrored, stored| {
-        let is_same = mirrored.row == stored.row;
-        if is_same {
-            for version in mirrored.versions.newest.drain(..) {
-                insert(&mut stored.versions, version);
-            }
+    // Usually one store has all the rows, and the feed has none of them. That store's page is then taken as it is.
+    let mut rows: Vec<Row> = Vec::new();
+    let mut is_sorted = true;
+    for mut page in pages {
+        if let Some(next) = &next {
+            let count = page.rows.partition_point(|found| found.row < *next);
+            page.rows.truncate(count);
         }
-        is_same
-    });
+        if rows.is_empty() {
+            rows = page.rows;
+        } else if !page.rows.is_empty() {
+            rows.append(&mut page.rows);
+            is_sorted = false;
+        }
+    }
+    if !is_sorted {
+        rows.sort_by(|left, right| left.row.cmp(&right.row));
+        rows.dedup_by(|mirrored, stored| {
+            let is_same = mirrored.row == stored.row;
+            if is_same {
+                for version in mirrored.versions.newest.drain(..) {
+                    insert(&mut stored.versions, version);
+                }
+            }
+            is_same
+        });
+    }
     if rows.len() > rows_max {
         next = rows.drain(rows_max..).next().map(|found| found.row);
     }
