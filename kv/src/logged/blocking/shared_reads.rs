@@ -28,8 +28,8 @@ const TURNS: usize = 2;
 const CALLER_READS_MAX: usize = 16;
 /// A scan for more rows than this makes a call of its own, and does not queue.
 const SCAN_ROWS_MAX: usize = 128;
-/// The same limit for the bytes that a scan accepts.
-const SCAN_BYTES_MAX: usize = 1 << 20;
+/// The same limit for the bytes that a scan accepts. A shared call thus returns no more than the largest single scan.
+const SCAN_BYTES_MAX: usize = 2 << 20;
 /// A queued caller that has got neither its answers nor a turn to call the store after this time makes a call of its
 /// own.
 const WAIT_MAX: Duration = Duration::from_millis(if cfg!(test) { 2_000 } else { 250 });
@@ -72,7 +72,7 @@ impl QueuedScan {
 impl Shareable for QueuedScan {
     /// `None` if the scan needs a call of its own.
     type Answer = Option<Scanned>;
-    const PER_CALL_MAX: usize = 15;
+    const PER_CALL_MAX: usize = 7;
 }
 
 /// The readers of one process that wait to share a call to a store, for reads of the kind `R`.
