@@ -2,6 +2,7 @@ package seriatim
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -19,6 +20,9 @@ type TableReader struct {
 	isRetry  bool                  // an earlier attempt of its run has failed
 	failure  atomic.Pointer[error] // atomic, because a caller that gives up waiting for its turn sets it
 	calls    atomic.Int32          // those that have the turn or wait for it
+
+	// A scan steps within its page without the turn. This guards the ranges of the scans between such a step and a write.
+	stepping sync.Mutex
 
 	turn    gate // guards all that follows, and the scans
 	begin   tableBegin

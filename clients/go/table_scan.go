@@ -1,6 +1,7 @@
 package seriatim
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"math"
@@ -91,20 +92,31 @@ func (s *Scan) Next(ctx context.Context) bool {
 	if s.entry = (Entry{}); s.err != nil {
 		return false
 	}
-	rest := s.rest
-	// No write can make the page of a snapshot stale, so a step within that page needs no turn.
-	if s.reader.writable || len(s.page.rest) == 0 || ctx.Err() != nil || s.reader.err() != nil {
-		if s.err = s.reader.enter(ctx); s.err != nil {
-			return false
-		}
-		defer s.reader.leave()
+	if ctx.Err() == nil && s.reader.err() == nil && s.step() {
+		return true
 	}
+	if s.err = s.reader.enter(ctx); s.err != nil {
+		return false
+	}
+	defer s.reader.leave()
+	rest := s.rest
 	if rest.limit > 0 && (!rest.current || s.more && len(s.page.rest) == 0) {
 		call := s.reader.client.newCall(ctx)
 		s.err = s.reader.fail(&call, s.fetch(&call))
 	}
-	if s.err != nil || rest.limit == 0 || len(s.page.rest) == 0 {
+	if s.err != nil || !s.step() {
 		rest.limit = 0
+		return false
+	}
+	return true
+}
+
+// step moves to the next entry of the page. It returns false if there is none, or if a write has made the page stale.
+func (s *Scan) step() bool {
+	s.reader.stepping.Lock()
+	defer s.reader.stepping.Unlock()
+	rest := s.rest
+	if !rest.current || rest.limit == 0 || len(s.page.rest) == 0 {
 		return false
 	}
 	keyBytes := len(s.page.bytes())
@@ -141,22 +153,25 @@ func (s *Scan) fetch(call *call) (err error) {
 // joinKeys checks the entries of a page against the range, and returns their keys as one string. The string is a copy, so a key that
 // the caller keeps does not keep the values in memory.
 func joinKeys(page decoder, rest scanRange) (string, error) {
-	size := 0
-	for d := page; len(d.rest) > 0; d.bytes() {
-		size += len(d.bytes())
-	}
-	var keys strings.Builder
-	keys.Grow(size)
+	var onStack [1024]byte
+	joined := onStack[:0]
+	var first, last []byte
+	isInOrder, count := true, 0
 	for ; len(page.rest) > 0; page.bytes() {
-		start := keys.Len()
-		keys.Write(page.bytes())
-		key := keys.String()[start:]
-		if !rest.contains(key) {
-			page.fail("a key of a scan is out of order or out of range")
+		key := page.bytes()
+		if count++; count == 1 {
+			first = key
+		} else if bytes.Compare(last, key) >= 0 {
+			isInOrder = false
 		}
-		rest.start, rest.started = key, true
+		joined, last = append(joined, key...), key
 	}
-	return keys.String(), page.err
+	keys := string(joined)
+	// If the range has the first and the last key, it has all keys between them.
+	if count > 0 && !(isInOrder && rest.contains(keys[:len(first)]) && rest.contains(keys[len(keys)-len(last):])) {
+		page.fail("a key of a scan is out of order or out of range")
+	}
+	return keys, page.err
 }
 
 // Entry returns the entry to which [Scan.Next] has moved. The caller may keep it.

@@ -186,6 +186,10 @@ func TestAMalformedTableReadAborts(t *testing.T) {
 		}
 		return nil
 	}, nil, []byte{1}, []byte{0, 1, 'a'}, []byte{1, 1, 'a', 0, 1, 'a', 0})
+	try(func(tx *TableTx) error {
+		tx.Scan("t", StartAt("b"), EndBefore("d")).Next(ctx)
+		return nil
+	}, []byte{0, 1, 'a', 0, 1, 'b', 0}, []byte{0, 1, 'b', 0, 1, 'd', 0}, []byte{0, 1, 'b', 0, 1, 'e', 0, 1, 'c', 0})
 }
 
 func TestAFollowerNeverPassesAnUnreturnedCommit(t *testing.T) {

@@ -80,7 +80,9 @@ func buffer[T string | []byte](tx *TableTx, kind byte, table, key string, value 
 	b := appendText(append(w.last, kind), table)
 	if kind != writeEmit {
 		b = appendText(b, key)
+		tx.stepping.Lock()
 		tx.scans = slices.DeleteFunc(tx.scans, func(scan *scanRange) bool { return scan.noteWrite(table, key) })
+		tx.stepping.Unlock()
 	}
 	if kind == writePut || kind == writeEmit {
 		b = appendVarint(b, uint64(len(value)))
