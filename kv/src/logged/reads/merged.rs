@@ -248,7 +248,7 @@ impl<I: Io> Merged<'_, I> {
     }
 
     /// Returns the next page of a scan of a plain table, for [`Source::read_ahead_plain`]: from the cache as far as that has
-    /// the range, and otherwise from the stores. A page from the stores is cached.
+    /// the range, and otherwise from the stores. A page from the stores is offered to the cache.
     async fn read_visible_page(&self, start: &[u8], end: &[u8], had: Had) -> Result<Page, Error> {
         let Merged { logged, io, snapshot, .. } = *self;
         logged.cover(io, snapshot).await?;
@@ -257,6 +257,7 @@ impl<I: Io> Merged<'_, I> {
         }
         let mut page = self.read_ahead(start, end, snapshot.read_pointer, had).await?;
         let reader = Reader { source: *self, snapshot };
+        let mut bytes = 0;
         for Row { row, versions } in &mut page.rows {
             if !versions.newest.first().is_some_and(|newest| snapshot.is_visible(newest.pointer)) {
                 let visible = reader.choose(row, mem::take(versions), WritePointer(0)).await?;
@@ -264,10 +265,13 @@ impl<I: Io> Merged<'_, I> {
             }
             versions.newest.truncate(1);
             versions.more = false;
+            let value = versions.newest.first().and_then(|version| version.value.as_ref());
+            bytes += value.map_or(0, |value| row.len() + value.len());
         }
         // As in `read_visible`, a snapshot that has expired meanwhile does no harm to the cache.
         let mut mirror = logged.mirror();
-        if had.bytes <= mirror.cache.bytes_max() / SCAN_SHARE_MAX {
+        let rows = page.rows.iter().map(|found| &found.row[..]);
+        if had.bytes <= mirror.cache.bytes_max() / SCAN_SHARE_MAX && mirror.cache.spans.admits(rows, bytes) {
             mirror.keep_range(start..page.next.as_deref().unwrap_or(end), snapshot, &page.rows);
         }
         Ok(page)
@@ -708,23 +712,38 @@ fn insert(versions: &mut Versions, version: Version) {
     }
 }
 
-/// Merges several pages of the same range into one sorted page of at most `rows_max` rows. The result ends where the
+/// Merges several sorted pages of one range into one sorted page of at most `rows_max` rows. The result ends where the
 /// shortest page ends, because rows beyond that point may be missing. In `pages`, the stores' pages must come
 /// before the page of rows from the feed.
 pub(super) fn merge(pages: Vec<Page>, rows_max: usize) -> Page {
     let mut next = pages.iter().filter_map(|page| page.next.as_ref()).min().cloned();
-    let all = pages.into_iter().flat_map(|page| page.rows);
-    let mut rows: Vec<_> = all.filter(|found| next.as_ref().is_none_or(|next| found.row < *next)).collect();
-    rows.sort_by(|left, right| left.row.cmp(&right.row));
-    rows.dedup_by(|mirrored, stored| {
-        let is_same = mirrored.row == stored.row;
-        if is_same {
-            for version in mirrored.versions.newest.drain(..) {
-                insert(&mut stored.versions, version);
-            }
+    // Usually one store has all the rows, and the feed has none of them. That store's page is then taken as it is.
+    let mut rows: Vec<Row> = Vec::new();
+    let mut is_sorted = true;
+    for mut page in pages {
+        if let Some(next) = &next {
+            let count = page.rows.partition_point(|found| found.row < *next);
+            page.rows.truncate(count);
         }
-        is_same
-    });
+        if rows.is_empty() {
+            rows = page.rows;
+        } else if !page.rows.is_empty() {
+            rows.append(&mut page.rows);
+            is_sorted = false;
+        }
+    }
+    if !is_sorted {
+        rows.sort_by(|left, right| left.row.cmp(&right.row));
+        rows.dedup_by(|mirrored, stored| {
+            let is_same = mirrored.row == stored.row;
+            if is_same {
+                for version in mirrored.versions.newest.drain(..) {
+                    insert(&mut stored.versions, version);
+                }
+            }
+            is_same
+        });
+    }
     if rows.len() > rows_max {
         next = rows.drain(rows_max..).next().map(|found| found.row);
     }
