@@ -86,9 +86,15 @@ fn oldest_memtable(rows: &Keyspace) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
+    use seriatim_core::WritePointer;
+    use seriatim_core::feed::Timeline;
+
     use super::super::FjallStore;
     use super::*;
     use crate::store::Durability;
+    use crate::store::partitions::{Header, Layout, Partition, Partitions, Position, Put, Query, Read, Step};
 
     #[test]
     fn lookups_equal_those_of_fjall_and_skip_memtables() {
@@ -121,5 +127,54 @@ mod tests {
             }
         }
         assert!(skips > 50, "{skips}");
+    }
+
+    #[test]
+    fn reads_see_every_step_across_flushes_and_a_reopening() {
+        // The first and the last partition share a lock.
+        const PARTITIONS: [Partition; 3] = [0, 1, 16];
+        const ROWS: u8 = 9;
+        let partition_of = |row: u8| PARTITIONS[usize::from(row) % PARTITIONS.len()];
+        let directory = tempfile::tempdir().unwrap();
+        let timeline = Timeline(1);
+        let bound = WritePointer(0);
+        let at = |writes| Position { writes, ..Position::default() };
+        let mut store = FjallStore::open(&directory, Durability::Process).unwrap();
+        let header = Header { timeline, position: at(0), bound, undoing: None };
+        store.create(Layout::Two, b"manifest", &PARTITIONS, header).unwrap();
+        let mut random = fastrand::Rng::with_seed(1);
+        let mut positions = BTreeMap::from(PARTITIONS.map(|partition| (partition, at(0))));
+        let mut versions = BTreeMap::new();
+        for number in 1..=60_u32 {
+            let written_row = random.u8(..ROWS);
+            let partition = partition_of(written_row);
+            let version = WritePointer(number.into());
+            let value = (random.u8(..4) > 0).then_some(&b"value"[..]);
+            let row = [written_row];
+            let overwrites = vec![Put { row: &row, version, value }];
+            let to = at(number);
+            let from = positions.insert(partition, to).unwrap();
+            let step =
+                Step { partition, timeline, from, to, puts: Vec::new(), overwrites, removals: Vec::new(), bound };
+            assert_eq!(store.apply(&[step]).unwrap()[0].unwrap().position, to);
+            versions.insert(written_row, value.map(|_| version));
+            if number % 5 == 0 {
+                store.rows.tree.rotate_memtable().unwrap();
+            }
+            if number % 12 == 0 {
+                store.rows.tree.flush(&store.rows.tree.get_flush_lock(), 0).unwrap();
+            }
+            // The last steps are only in the journal now, and the tables have older values of their rows.
+            if number == 33 {
+                drop(store);
+                store = FjallStore::open(&directory, Durability::Process).unwrap();
+            }
+            for row in 0..ROWS {
+                let query = Query::Row { row: vec![row], at_most: WritePointer::MAX, limit: 1 };
+                let answers = store.read(&[Read { partition: partition_of(row), query }]).unwrap();
+                let found = answers[0].page.rows.first().map(|found| found.versions.newest[0].pointer);
+                assert_eq!(found, versions.get(&row).copied().flatten(), "step {number}, row {row}");
+            }
+        }
     }
 }
