@@ -327,6 +327,45 @@ fn power_cut_while_sealing_does_not_hide_a_lost_journal() {
     directory.assert_whole();
 }
 
+/// A crash has come between the deletion of the mark's journal and the next sync, while fjall overwrote its manifest.
+/// Only the log can tell whether the manifest before that one has all that was synced.
+#[test]
+fn log_decides_whether_the_earlier_manifest_is_enough() {
+    for has_lost_commit in [false, true] {
+        let mut directory = Directory::with(3);
+        directory.flush();
+        let mark = directory.read(MARK);
+        if has_lost_commit {
+            directory.commit(1);
+        }
+        directory.write_unsynced(&[b"\xfe1", b"\xfe2", b"\xfe3"]);
+        directory.write(MARK, &mark);
+
+        // The first unsynced row is lost with its journal. The last record is from the closing of the store.
+        let journal = directory.read(JOURNAL);
+        let &[.., second, third, closing, _] = record_starts(&journal).as_slice() else { panic!("too few records") };
+        directory.write("store/1.jnl", &journal[second..third]);
+        directory.write("store/2.jnl", &journal[third..closing]);
+        fs::remove_file(directory.path(JOURNAL)).unwrap();
+        let current = "store/keyspaces/1/current";
+        let overwritten = u64::from_le_bytes(*directory.read(current).first_chunk().unwrap()) + 1;
+        overwrite(&directory.path(current), 0, &overwritten.to_le_bytes());
+        directory.write(&format!("store/keyspaces/1/v{overwritten}"), b"");
+
+        assert!(FjallStore::open(directory.path("store"), Durability::Sync).is_err());
+        if has_lost_commit {
+            assert_eq!(directory.refusal(), (directory.path(JOURNAL), None));
+            continue;
+        }
+        directory.assert_whole();
+        for row in [b"\xfe2", b"\xfe3"] {
+            assert!(directory.store().versions(row, WritePointer::MAX, 1).unwrap().newest.is_empty());
+        }
+        directory.commit(1);
+        directory.assert_whole();
+    }
+}
+
 #[test]
 fn lowered_number_of_a_journals_first_record_is_refused() {
     let mut directory = Directory::with(3);

@@ -436,25 +436,90 @@ mod tests {
         assert_refused_for(directory.path(), &manifest);
     }
 
-    #[test]
-    fn earlier_manifest_is_refused_if_it_may_leave_a_hole() {
-        let directory = tempfile::tempdir().unwrap();
-        let first_journal = journal_path(directory.path(), 0);
-        let journal_end = || Journal::read(0, first_journal.clone(), None).unwrap().end as usize;
-        let store = FjallStore::open(&directory, Durability::Process).unwrap();
-        let unsynced_mark = Mark::read(directory.path()).unwrap().unwrap();
+    /// Leaves a store whose table has the row `flushed`, and whose first journal has only the later row `later`. The
+    /// mark is from before both rows. Returns the path of the manifest that has added the table.
+    fn flush_and_trim(directory: &Path) -> PathBuf {
+        let journal = journal_path(directory, 0);
+        let journal_end = || Journal::read(0, journal.clone(), None).unwrap().end as usize;
+        let store = FjallStore::open(directory, Durability::Process).unwrap();
+        let unsynced_mark = Mark::read(directory).unwrap().unwrap();
         let manifest = put_into_table(&store, b"flushed");
         let flushed_end = journal_end();
         store.put(b"later", VERSION, None).unwrap();
-        let later_record = fs::read(&first_journal).unwrap()[flushed_end..journal_end()].to_vec();
+        let later_record = fs::read(&journal).unwrap()[flushed_end..journal_end()].to_vec();
         drop(store);
+        fs::write(&journal, later_record).unwrap();
+        unsynced_mark.write(directory).unwrap();
+        manifest
+    }
 
-        // Imitate that fjall went on to its next journal and deleted the first, and that nothing was ever synced.
-        fs::write(journal_path(directory.path(), 1), later_record).unwrap();
-        fs::remove_file(&first_journal).unwrap();
-        unsynced_mark.write(directory.path()).unwrap();
+    /// Imitates that fjall went on to its second journal, and deleted the first.
+    fn renumber_journal(directory: &Path) {
+        fs::rename(journal_path(directory, 0), journal_path(directory, 1)).unwrap();
+    }
+
+    #[test]
+    fn earlier_manifest_is_refused_if_it_may_leave_a_hole() {
+        let directory = tempfile::tempdir().unwrap();
+        let manifest = flush_and_trim(directory.path());
+        renumber_journal(directory.path());
         assert!(Verified::new(directory.path()).is_ok());
         fs::write(&manifest, b"").unwrap();
         assert_refused_for(directory.path(), &manifest);
+        // After a power cut the mark may be behind, so the flushed row may have been synced.
+        fs::write(journal_path(directory.path(), 1), b"").unwrap();
+        assert_refused_for(directory.path(), &manifest);
+    }
+
+    #[test]
+    fn earlier_manifest_is_refused_if_it_lacks_trimmed_records() {
+        let directory = tempfile::tempdir().unwrap();
+        let manifest = flush_and_trim(directory.path());
+        // An opening after the trim would have recorded how far the tables reach.
+        let flushed_to = Verified::new(directory.path()).unwrap().content.unwrap().flushed_to;
+        let mut mark = Mark::read(directory.path()).unwrap().unwrap();
+        mark.sealed[0] = flushed_to;
+        mark.write(directory.path()).unwrap();
+        assert!(Verified::new(directory.path()).is_ok());
+        fs::write(&manifest, b"").unwrap();
+        assert_refused_for(directory.path(), &manifest);
+    }
+
+    #[test]
+    fn earlier_manifest_opens_if_it_reaches_into_the_journal() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = FjallStore::open(&directory, Durability::Process).unwrap();
+        let unsynced_mark = Mark::read(directory.path()).unwrap().unwrap();
+        put_into_table(&store, b"first");
+        let manifest = put_into_table(&store, b"second");
+        drop(store);
+        renumber_journal(directory.path());
+        unsynced_mark.write(directory.path()).unwrap();
+        fs::write(&manifest, b"").unwrap();
+        let store = FjallStore::open(&directory, Durability::Process).unwrap();
+        for row in [&b"first"[..], &b"second"[..]] {
+            assert_eq!(store.versions(row, VERSION, 1).unwrap().newest.len(), 1);
+        }
+    }
+
+    /// No checksum covers the earlier manifest. With a changed byte it could omit tables, or claim later records.
+    #[test]
+    fn earlier_manifest_is_refused_if_its_list_is_damaged() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = FjallStore::open(&directory, Durability::Sync).unwrap();
+        let earlier = put_into_table(&store, b"first");
+        let manifest = put_into_table(&store, b"second");
+        drop(store);
+        fs::write(&manifest, b"").unwrap();
+        assert!(Verified::new(directory.path()).is_ok());
+        let intact = fs::read(&earlier).unwrap();
+        let archive = sfa::Reader::new(&earlier).unwrap();
+        let list = archive.toc().section(b"tables").unwrap();
+        for offset in list.pos()..list.pos() + list.len() {
+            let mut damaged = intact.clone();
+            damaged[offset as usize] ^= 1;
+            fs::write(&earlier, damaged).unwrap();
+            assert_refused_for(directory.path(), &manifest);
+        }
     }
 }
