@@ -59,7 +59,7 @@ pub(crate) fn open_database(
         // The sequencer calls this closure after it has read its log, and before it changes the log. It fails the
         // opening if the store or the log has lost data that cannot be repaired, and otherwise opens the store.
         let check = |state: &Published, report: &RecoveryReport| {
-            let mut store = Verified::new(&store_path)?;
+            let mut store = Verified::beside_log(&store_path)?;
             if let Err(refusal) = check_halves(&store, &store_path, state, report, &log_path) {
                 if !is_repairable_copy(&store, &store_path, state)? {
                     return Err(refusal.into());

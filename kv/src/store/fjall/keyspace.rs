@@ -24,6 +24,9 @@
 //! manifest N, its tables, and the journals with all later records. The manifest N is therefore a complete
 //! [`Fallback`]. A manifest that was damaged in another way looks the same, so `recovery.rs` checks that a fallback
 //! loses nothing.
+//!
+//! The checksum of the manifest N went with the previous `current`. So each byte of its list of tables is checked in
+//! another way: the counts by the section's length, which has a checksum, and the entries against the tables' files.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -107,7 +110,13 @@ pub(super) fn verify_keyspace(directory: &Path) -> Result<VerifiedKeyspace, Open
 fn verify_earlier(directory: &Path, version: u64, mismatched: &Path) -> Option<VerifiedKeyspace> {
     let earlier = version.checked_sub(1)?;
     let manifest = std::fs::read(directory.join(format!("v{earlier}"))).ok()?;
-    let flushed_to = verify_tables(directory, &tables_in(&manifest)?).ok()?;
+    let tables = tables_in(&manifest)?;
+    // The files cannot confirm an entry's kind of checksum or its offset of sequence numbers. Both are zero in every
+    // table that a flush or a compaction has written.
+    if tables.iter().any(|entry| entry[8] != 0 || number(&entry[25..]) != 0) {
+        return None;
+    }
+    let flushed_to = verify_tables(directory, &tables).ok()?;
     let checksum = xxh3_128(&manifest).to_le_bytes();
     let current = [&earlier.to_le_bytes()[..], &checksum[..], &[0][..]].concat();
     Some(VerifiedKeyspace { flushed_to, fallback: Some(Fallback { mismatched: mismatched.into(), current }) })
@@ -137,7 +146,8 @@ pub(super) fn current_manifest(directory: &Path) -> Option<u64> {
 /// The encoded entry of each table that a manifest lists. Returns `None` if the manifest cannot be parsed.
 fn tables_in(manifest: &[u8]) -> Option<Vec<&[u8]>> {
     let archive = sfa::Reader::from_reader(&mut io::Cursor::new(manifest)).ok()?;
-    let mut rest = manifest.get(archive.toc().section(b"tables")?.pos() as usize..)?;
+    let section = archive.toc().section(b"tables")?;
+    let mut rest = manifest.get(section.pos() as usize..)?.get(..section.len() as usize)?;
     let mut take = |length: usize| rest.split_off(..length);
     let mut tables = Vec::new();
     for _level in 0..number(take(1)?) {
@@ -146,7 +156,7 @@ fn tables_in(manifest: &[u8]) -> Option<Vec<&[u8]>> {
             tables.extend(take(count * TABLE_ENTRY_BYTES)?.chunks(TABLE_ENTRY_BYTES));
         }
     }
-    Some(tables)
+    rest.is_empty().then_some(tables)
 }
 
 /// Fails if a table file is missing or does not match its checksum from the manifest. Otherwise returns the highest

@@ -9,6 +9,18 @@
 //! So a journal with records beyond the mark is copied to a new file. Writing the journal again in place is not enough,
 //! because ext4 may go on treating its blocks as unwritten. A crash during the repair leaves either the old file or the
 //! new file, and the old mark.
+//!
+//! # Opening with an earlier manifest
+//!
+//! A [`Fallback`] may lack a table whose journal fjall has deleted since. While the mark's own journal exists, the mark
+//! reveals that, because it has the ends of all earlier journals. Otherwise nothing is lost if the tables reach the
+//! first record of the oldest journal. If they do not, there may be a *hole*: sequence numbers have gaps, so the files
+//! do not show whether records are missing in between.
+//!
+//! No record after such a hole was ever reported as synced, because the mark on disk names a journal before any of its
+//! records is. Dropping those records therefore leaves what a power cut could have left, unless the hole had synced
+//! records. The mark may be behind, so only the log of an embedded database can rule that out. A store without such a
+//! log is refused.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read};
@@ -40,6 +52,8 @@ pub(super) struct Verified {
     pub content: Option<Content>,
     /// fjall's lock on the directory. `None` if the lock file does not exist yet.
     lock: Option<Lock>,
+    /// Whether the caller compares the store with the synced position in the log of an embedded database.
+    has_log: bool,
 }
 
 /// A summary of the verified files of a store.
@@ -53,6 +67,8 @@ pub(super) struct Content {
     pub keyspaces: Vec<PathBuf>,
     /// The earlier manifests that keyspaces must be opened with. `flushed_to` is according to these manifests.
     pub fallbacks: Vec<Fallback>,
+    /// The files of the journals that the repair deletes, oldest first. They are all newer than `journals`.
+    dropped_journals: Vec<PathBuf>,
 }
 
 impl Content {
@@ -109,18 +125,27 @@ impl Content {
             return Err(damaged(&journal.path, 0, "this record and the one before are out of sequence"));
         }
         self.require(mark.journal, mark.position, REASON)?;
+        if mark.journal == 0 && self.flushed_to < mark.sealed[0] {
+            let current = self.keyspaces[0].join(CURRENT_FILE);
+            return Err(damaged(&current, 0, "its tables lack records that they had when the store was last opened"));
+        }
         let witnessed = mark.witnessed_in(&self.active().rest()?);
         self.require(self.active().id, witnessed, REASON)
     }
 
-    /// Whether the store has every synced record, and no record without all earlier records. An earlier manifest may
-    /// lack a table whose journal fjall has deleted since.
-    ///
-    /// `mark` has the ends of the journals before its own, so it reveals such a loss while its own journal exists.
-    /// Otherwise unsynced records may be lost. That is no worse than a power cut, provided that no record follows them.
-    fn is_complete(&self, mark: &Mark) -> bool {
-        let has_no_records = self.journals.iter().all(|journal| journal.numbers.is_none());
-        (self.journal(mark.journal).is_some() || has_no_records) && self.require_marked(mark).is_ok()
+    /// Whether records may be missing between the tables and the oldest journal, without `mark` revealing that.
+    fn may_have_hole(&self, mark: &Mark) -> bool {
+        let oldest = &self.journals[0];
+        let follows_tables = oldest.numbers.is_some_and(|numbers| numbers.first <= self.flushed_to);
+        oldest.id > mark.journal && !follows_tables
+    }
+
+    /// Leaves the records of all journals out of this summary, so that the repair drops them.
+    fn drop_journals(&mut self) {
+        self.dropped_journals = self.journals.drain(1..).map(|journal| journal.path).collect();
+        let oldest = &mut self.journals[0];
+        oldest.end = 0;
+        oldest.numbers = None;
     }
 }
 
@@ -128,6 +153,19 @@ impl Verified {
     /// Locks the store in `directory` and reads all its files. Fails if synced data is damaged or missing. A missing
     /// directory counts as a store that has yet to be created.
     pub fn new(directory: &Path) -> Result<Verified, OpenError> {
+        let has_log = false;
+        Verified::read(directory, has_log)
+    }
+
+    /// Like [`Verified::new`], for the store of an embedded database. The caller must [require](Verified::require) the
+    /// synced position that the database's log has.
+    #[cfg(feature = "embedded")]
+    pub fn beside_log(directory: &Path) -> Result<Verified, OpenError> {
+        let has_log = true;
+        Verified::read(directory, has_log)
+    }
+
+    fn read(directory: &Path, has_log: bool) -> Result<Verified, OpenError> {
         let lock = lock(directory)?;
         let mark = Mark::read(directory)?;
         let mut journals: Vec<Journal> = Vec::new();
@@ -136,8 +174,8 @@ impl Verified {
             journals.push(Journal::read(id, path, previous.map(|numbers| numbers.last))?);
         }
         let is_unfinished = mark.is_none() && is_blank(directory, &journals)?;
-        let content = if is_unfinished { None } else { Some(verify(directory, journals, mark)?) };
-        Ok(Verified { directory: directory.into(), mark, content, lock })
+        let content = if is_unfinished { None } else { Some(verify(directory, journals, mark, has_log)?) };
+        Ok(Verified { directory: directory.into(), mark, content, lock, has_log })
     }
 
     /// Whether any record was ever written to the store.
@@ -186,13 +224,18 @@ impl Verified {
             File::options().create(true).append(true).open(&file).map_err(failed_to("create", &file))?;
             // The directory was verified without a lock, because the lock file was missing. Another process may have
             // changed the directory meanwhile, so verify it again under the lock.
-            return Verified::new(directory)?.repair();
+            return Verified::read(directory, self.has_log)?.repair();
         }
         let mark = self.mark.unwrap_or_else(|| Mark { id: fastrand::u64(..), ..Mark::default() });
         let Some(content) = &self.content else {
             discard(directory).map_err(failed_to("remove the unfinished store in", directory))?;
             return Ok((mark, None));
         };
+        // Journals are dropped newest first, and before a fallback is installed. After a crash in between, the next
+        // opening thus finds the same hole, and no journal missing between two others.
+        for path in content.dropped_journals.iter().rev() {
+            fs::remove_file(path).and_then(|()| files::sync_directory_of(path)).map_err(failed_to("remove", path))?;
+        }
         for journal in &content.journals {
             cut_journal(journal, &mark).map_err(failed_to("rewrite", &journal.path))?;
         }
@@ -278,13 +321,13 @@ fn discard(directory: &Path) -> io::Result<()> {
 
 /// Reads a store whose creation has finished. Fails if it is not in fjall's format 3, if a keyspace is damaged, if a
 /// journal is missing or damaged, or if the store lacks a record that was synced according to `mark`.
-fn verify(directory: &Path, journals: Vec<Journal>, mark: Option<Mark>) -> Result<Content, OpenError> {
+fn verify(directory: &Path, journals: Vec<Journal>, mark: Option<Mark>, has_log: bool) -> Result<Content, OpenError> {
     let file = directory.join(VERSION_FILE);
     let version = files::read(&file)?.ok_or_else(|| missing(&file, "the store has data"))?;
     if !fence::is_known(&version) {
         return Err(damaged(&file, 0, "it does not name format 3 of fjall"));
     }
-    let content = verify_keyspaces(&directory.join(KEYSPACES), journals)?;
+    let mut content = verify_keyspaces(&directory.join(KEYSPACES), journals)?;
     let journals = &content.journals;
     for (sealed, next) in journals.iter().zip(journals.iter().skip(1)) {
         if next.id != sealed.id + 1 {
@@ -305,10 +348,16 @@ fn verify(directory: &Path, journals: Vec<Journal>, mark: Option<Mark>) -> Resul
     if journals.is_empty() {
         return Err(missing(&directory.join("*.jnl"), "the store has keyspaces"));
     }
-    if let Some(fallback) = content.fallbacks.first()
-        && !mark.is_some_and(|mark| content.is_complete(&mark))
-    {
-        return Err(fallback.refusal());
+    if let Some(refusal) = content.fallbacks.first().map(Fallback::refusal) {
+        let Some(mark) = mark else { return Err(refusal) };
+        if content.may_have_hole(&mark) {
+            if !has_log {
+                return Err(refusal);
+            }
+            content.drop_journals();
+        }
+        content.require_marked(&mark).map_err(|_| refusal)?;
+        return Ok(content);
     }
     let active = content.active();
     match mark {
@@ -356,7 +405,7 @@ fn verify_keyspaces(directory: &Path, journals: Vec<Journal>) -> Result<Content,
         flushed_to = flushed_to.max(verified.flushed_to);
         fallbacks.extend(verified.fallback);
     }
-    Ok(Content { journals, flushed_to, keyspaces, fallbacks })
+    Ok(Content { journals, flushed_to, keyspaces, fallbacks, dropped_journals: Vec::new() })
 }
 
 #[cfg(test)]
