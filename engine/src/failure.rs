@@ -65,7 +65,7 @@ pub enum StartError {
     /// The configured limits need more memory than the process may use.
     #[error(
         "not enough memory for a conflict index of {index_mib} MiB and {tables_mib} MiB of transaction tables: allow \
-         the process more memory, or, for `seriatim serve`, lower conflict-index-mb or open-max"
+         the process more memory, or, for `seriatim serve` or `tables serve`, lower conflict-index-mb or open-max"
     )]
     Memory {
         /// Size of the conflict index.

@@ -1,5 +1,6 @@
 //! `seriatim serve`: a server in the foreground.
 
+pub mod conflict_index;
 mod disk_faults;
 pub mod feeds;
 mod injected_bugs;
@@ -26,6 +27,7 @@ use seriatim_core::LabelRetention;
 use seriatim_discovery::Announcer;
 use seriatim_net::{Admin, AdminThread, FeedSettings, Server, ServerOptions, StorageKind};
 
+use conflict_index::ConflictIndexArgs;
 use disk_faults::DiskFaultArgs;
 use feeds::FeedArgs;
 use injected_bugs::Bug;
@@ -74,9 +76,8 @@ pub struct ServeArgs {
     /// Maximum number of open transactions
     #[arg(long, value_name = "N", default_value_t = 1 << 20, value_parser = clap::value_parser!(u32).range(1..=1 << 28))]
     open_max: u32,
-    /// Size of the conflict index in megabytes
-    #[arg(long, value_name = "MB", default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=256 << 10))]
-    conflict_index_mb: u32,
+    #[command(flatten)]
+    conflict_index: ConflictIndexArgs,
     /// Seconds for which a client may read from a snapshot outside a transaction. Unless this is set, the stores of
     /// tables may overwrite a value after 1 s
     #[arg(long, value_name = "S", default_value_t = 60, value_parser = clap::value_parser!(u32).range(..=86_400))]
@@ -178,7 +179,7 @@ impl ServeArgs {
             self.given.warn_ignored(&["io-threads"], "--threads sets the number of threads");
         }
         options.pipeline.limits.open_max = self.open_max;
-        options.pipeline.limits.conflict_index_bytes = (self.conflict_index_mb as usize) << 20;
+        options.pipeline.limits.conflict_index_bytes = self.conflict_index.bytes();
         // In-memory servers are for experiments and start often, so they skip huge pages.
         options.pipeline.limits.large_pages = matches!(options.storage, StorageKind::Disk(_));
         options.pipeline.limits.labels = match self.labels {

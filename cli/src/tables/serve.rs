@@ -14,11 +14,13 @@ use seriatim_console::logs::LogFormat;
 use seriatim_console::open_files::{OTHER_FILES, connections_beside, raise_limit};
 use seriatim_console::output::{Outcome, OutputArgs};
 use seriatim_console::target::TargetArgs;
-use seriatim_kv::Db;
+use seriatim_core::Limits;
 use seriatim_kv::store::fjall::CACHE_BYTES_DEFAULT;
+use seriatim_kv::{Db, MemoryStore};
 use seriatim_net::port::Port;
 use seriatim_net::table_admin::About;
-use seriatim_net::{Admin, Options, ServerOptions, StorageKind};
+use seriatim_net::{Admin, Embedded, Options, ServerOptions, StorageKind};
+use seriatim_server::serve::conflict_index::ConflictIndexArgs;
 use seriatim_server::serve::feeds::FeedArgs;
 use seriatim_server::serve::listeners::{ListenArgs, not_started};
 use seriatim_server::serve::panics;
@@ -51,6 +53,11 @@ pub const EXAMPLES: &str = "Examples:
 
 /// Descriptors that clients leave to the files of the embedded store, or to the connections to other stores.
 const STORE_FILES: u64 = 1024;
+/// The built-in sequencer has room for this many times `--open-max` transactions. The transactions that were open at a
+/// crash keep their places until their timeouts, so this allows for a full server after two such crashes.
+const RUNS_WITH_OPEN_TRANSACTIONS: u32 = 3;
+/// The built-in sequencer's further room, for the server's own transactions and for ends that are not durable yet.
+const OTHER_TRANSACTIONS: u32 = 1 << 16;
 
 #[derive(Args)]
 #[command(args_override_self = true, mut_args = adapt)]
@@ -101,6 +108,8 @@ pub struct TableServerArgs {
     #[arg(value_parser = value_parser!(u32).range(1..=1 << 20))]
     store_cache_mb: u32,
     #[command(flatten)]
+    conflict_index: ConflictIndexArgs,
+    #[command(flatten)]
     feeds: FeedArgs,
     /// Do not busy-poll for the next request of a lone, quick client; saves CPU time, and adds a wake-up to each request
     #[arg(long)]
@@ -124,6 +133,7 @@ fn adapt(arg: Arg) -> Arg {
         }
         "token_file" => of_stores(arg, "File with the token for the sequencer. Default: the value of SERIATIM_TOKEN"),
         "tls_ca" => of_stores(arg, "Connect to the sequencer over TLS, and verify it against this CA file (PEM)"),
+        "conflict_index_mb" => arg.help("Size of the built-in sequencer's conflict index in megabytes"),
         "timeout_secs" => arg.help("Seconds to wait for the sequencer, at the start and in each call"),
         _ => arg,
     }
@@ -154,6 +164,7 @@ impl TableServerArgs {
             self.given.warn_ignored(&["timeout-secs", "accept-volatile"], "there is no --stores");
         } else {
             self.given.warn_ignored(&FeedArgs::NAMES, "the sequencer at --addr keeps the feed; set it there");
+            self.given.warn_ignored(&[ConflictIndexArgs::NAME], "the sequencer at --addr has the index; set it there");
         }
         let mut options = ServerOptions::new(StorageKind::Memory);
         self.listeners.describe(&mut options, reload)?;
@@ -178,9 +189,20 @@ impl TableServerArgs {
         asked.min(possible)
     }
 
+    /// The limits of the built-in sequencer, with `--data` or `--dev`.
+    fn sequencer_limits(&self) -> Limits {
+        let defaults = Limits::default();
+        let wanted = self.open_max.saturating_mul(RUNS_WITH_OPEN_TRANSACTIONS).saturating_add(OTHER_TRANSACTIONS);
+        // The whole table is used in turn. Without the upper limit, a huge `--open-max` that is meant as "no limit"
+        // would take gigabytes. The table's size is a power of two, so rounding up costs nothing.
+        let open_max = wanted.min(defaults.open_max).next_power_of_two();
+        Limits { open_max, conflict_index_bytes: self.conflict_index.bytes(), ..defaults }
+    }
+
     /// The settings of an embedded database's sequencer.
     fn embedded_options(&self) -> Options {
         Options {
+            limits: self.sequencer_limits(),
             accept_clock: self.accept_clock,
             snapshot_age_ms: self.snapshot_age_secs * 1000,
             ..Options::default()
@@ -231,7 +253,10 @@ fn serve(args: &TableServerArgs) -> Outcome {
             let db = open_or_create(directory, &args.embedded_options(), u64::from(args.store_cache_mb) << 20)?;
             (prepare_own(db)?, "an embedded store")
         }
-        (None, None) => (prepare_own(Db::in_memory()?)?, "memory"),
+        (None, None) => {
+            let sequencer = Embedded::in_memory(&Options { limits: args.sequencer_limits(), ..Options::default() })?;
+            (prepare_own(Db::new(MemoryStore::new(), sequencer))?, "memory")
+        }
     };
     directory.into_iter().for_each(check_directory);
     db.set_cache_bytes((args.cache_mb as usize) << 20);
@@ -350,5 +375,25 @@ mod tests {
     fn snapshot_age_reaches_the_embedded_sequencer() {
         assert_eq!(snapshot_age_ms(&[]), Options::default().snapshot_age_ms);
         assert_eq!(snapshot_age_ms(&["--snapshot-age-secs", "86400"]), 86_400_000);
+    }
+
+    /// The figures are those of the table of memory in `docs/table-server.md`.
+    #[test]
+    fn settings_size_the_embedded_sequencer() {
+        let limits = |flags: &[&str]| parse(flags).embedded_options().limits;
+        assert_eq!(limits(&[]).index_bytes(), Limits::default().index_bytes());
+        assert_eq!(limits(&["--conflict-index-mb", "16"]).index_bytes(), 16 << 20);
+        assert_eq!(limits(&[]).table_bytes() >> 20, 42);
+        assert_eq!(limits(&["--open-max", "20000"]).table_bytes() >> 20, 31);
+        assert_eq!(limits(&["--open-max", "4000000000"]).table_bytes() >> 20, 109);
+    }
+
+    #[test]
+    fn embedded_sequencer_has_more_room_than_the_clients_get() {
+        for open_max in [1, 1 << 16, 500_000_u32] {
+            let limits = parse(&["--open-max", &open_max.to_string()]).embedded_options().limits;
+            assert_eq!(limits.check(), Ok(()));
+            assert!(limits.open_max >= open_max + OTHER_TRANSACTIONS, "{open_max}");
+        }
     }
 }

@@ -69,6 +69,18 @@ fn embedded_store_that_cannot_write_ends_the_server() {
 }
 
 #[test]
+fn conflict_index_beyond_the_memory_names_its_setting() {
+    let home = tempfile::tempdir().unwrap();
+    for flags in ["--dev", "--data tables"] {
+        let script = format!("ulimit -v 4000000; exec \"$0\" tables serve --listen 127.0.0.1:0 {flags}");
+        let mut shell = std::process::Command::new("sh");
+        shell.current_dir(&home).args(["-c", &script, crate::common::BINARY]).stderr(std::process::Stdio::piped());
+        let ended = Ended::after(shell.env("SERIATIM_TABLES_CONFLICT_INDEX_MB", "8192"));
+        assert!(ended.fails(1, "a conflict index of 8192 MiB").contains("lower conflict-index-mb"), "{flags}");
+    }
+}
+
+#[test]
 fn embedded_creation_that_was_cut_off_is_completed() {
     let home = tempfile::tempdir().unwrap();
     // The registration is its last step.
