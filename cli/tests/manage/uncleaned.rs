@@ -49,6 +49,17 @@ fn forgetting_an_uncleaned_transaction_takes_force() {
 }
 
 #[test]
+fn new_database_of_tables_is_not_listed_as_behind() {
+    let served = Served::start(&["--dev"]);
+    let client = served.connect();
+    for name in ["tables/new", "bern"] {
+        client.register_store(&StoreName::new(name).unwrap()).unwrap();
+    }
+    let (_, text) = ask(&served, "store ls");
+    assert!(text.contains("\"bern\" is behind") && !text.contains("tables clean"), "{text}");
+}
+
+#[test]
 fn strict_store_vouches_for_no_plain_writer() {
     for by_operator in [false, true] {
         let served = Served::start(&["--dev", "--write-delay-secs", "0"]);
