@@ -5,7 +5,7 @@ use std::io::{self, Write};
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use seriatim_core::{RegisteredStore, StoreName, UNREGISTERED_PARTICIPANTS, Unregistered, WritePointer};
+use seriatim_core::{RegisteredStore, StoreName, TABLES_PREFIX, UNREGISTERED_PARTICIPANTS, Unregistered, WritePointer};
 use seriatim_wire::{CleanBound, PruneReport};
 
 use crate::args::CommonArgs;
@@ -95,7 +95,9 @@ impl StoreRow {
     fn of(name: &StoreName, store: &RegisteredStore, clean: WritePointer) -> StoreRow {
         let RegisteredStore { bound, registered_ms, acknowledged_ms } = *store;
         let acknowledged_ms = (acknowledged_ms > 0).then_some(acknowledged_ms);
-        let next = (bound < clean || acknowledged_ms.is_none()).then(|| name.next_step());
+        // A store that has never acknowledged probably has no cleaner. New tables just have nothing to acknowledge.
+        let may_lack_cleaner = acknowledged_ms.is_none() && !name.as_str().starts_with(TABLES_PREFIX);
+        let next = (bound < clean || may_lack_cleaner).then(|| name.next_step());
         StoreRow { name: name.to_string(), bound: bound.0, registered_ms, acknowledged_ms, next }
     }
 }
