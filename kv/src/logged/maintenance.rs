@@ -567,7 +567,7 @@ impl<'a, I: Io> Turn<'a, I> {
         let collected = self.for_each_store(Duty::Collect).await;
         let mut reported = Ok(());
         if self.claim_report() {
-            reported = self.db.collector.report_clean_bound(self.db, self.io).await;
+            reported = self.db.collector.report_clean_bound(self.db, self.io, self.cause == Cause::Request).await;
         }
         let cleaned = collected?;
         reported?;

@@ -21,6 +21,8 @@ use crate::logged::reads::overflow::Summaries;
 /// The predictions for a store are dropped after this many times `Settings::idle_pause_max`, by default after 6 hours.
 /// The next turn then finds any garbage that a failover has brought back.
 const IDLE_PAUSES_PER_OUTLOOK: u32 = 12;
+/// The pause between two reports of the clean bound while no transaction is invalid.
+const SIGN_OF_LIFE_EVERY: Duration = Duration::from_secs(60);
 
 /// One process's garbage collector. Its state only saves work: the list of what is left to remove is in the stores.
 #[derive(Default)]
@@ -35,6 +37,8 @@ struct State {
     /// The write pointer up to which [`Collector::report_clean_bound`] has last told the sequencer that the database
     /// holds no versions of invalid (failed) transactions.
     reported: WritePointer,
+    /// The time of that report.
+    reported_at: Duration,
 }
 
 #[derive(Default)]
@@ -135,17 +139,25 @@ impl Collector {
     /// the write pointer up to which no more writes can arrive, so that the sequencer can forget these transactions. No
     /// removal has to precede the report, because a partition that reads may use never has such a version.
     ///
-    /// The report is skipped if there are no invalid transactions or the bound is unchanged. Otherwise an idle database
-    /// would keep writing to the sequencer's log.
-    pub async fn report_clean_bound(&self, db: &Logged, io: &impl Io) -> Result<(), Error> {
-        let reported = lock(&self.state).reported;
-        if io.snapshot().await?.invalid.is_empty() {
+    /// The report is skipped if the bound is unchanged, because an idle database would otherwise keep writing to the
+    /// sequencer's log. Without invalid transactions, a report only keeps the sequencer from raising the alarm
+    /// `store_not_cleaned`, so it is made rarely, unless `is_requested` by the program.
+    pub async fn report_clean_bound(&self, db: &Logged, io: &impl Io, is_requested: bool) -> Result<(), Error> {
+        let now = io.now();
+        let (reported, reported_at) = {
+            let state = lock(&self.state);
+            (state.reported, state.reported_at)
+        };
+        let is_due = is_requested || now >= reported_at + SIGN_OF_LIFE_EVERY;
+        if !is_due && io.snapshot().await?.invalid.is_empty() {
             return Ok(());
         }
         let clean = io.clean_bound().await?.clean;
         if clean != reported {
             io.report_cleaned(&db.manifest.identity.registration, clean).await?;
-            lock(&self.state).reported = clean;
+            let mut state = lock(&self.state);
+            state.reported = clean;
+            state.reported_at = now;
         }
         Ok(())
     }

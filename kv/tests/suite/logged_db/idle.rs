@@ -21,6 +21,8 @@ struct Observer {
     /// The reads of each call to the store. This sequencer keeps no history, so the store's replicas are counted all
     /// the time, and these calls are left out.
     calls: RefCell<Vec<Vec<Read>>>,
+    /// The clean bounds that the process has reported to the sequencer.
+    reports: RefCell<Vec<WritePointer>>,
 }
 
 impl Observer {
@@ -30,6 +32,7 @@ impl Observer {
             node: Node::default(),
             now: Cell::default(),
             calls: RefCell::default(),
+            reports: RefCell::default(),
         };
         observer.node.stop_appliers();
         observer.other_process().init_logged_with(2).unwrap();
@@ -138,8 +141,9 @@ impl Io for Observer {
         unreachable!()
     }
 
-    async fn report_cleaned(&self, _: &StoreName, _: WritePointer) -> Result<(), Error> {
-        unreachable!()
+    async fn report_cleaned(&self, _: &StoreName, bound: WritePointer) -> Result<(), Error> {
+        self.reports.borrow_mut().push(bound);
+        Ok(())
     }
 
     fn unlisted(&self, _: &StoreName) -> usize {
@@ -183,6 +187,17 @@ fn idle_store_is_read_twice_an_hour_until_a_commit() {
     observer.maintain_for(&db, 10);
     assert_eq!(version_count(&observer.node), 60, "the new versions have replaced the old ones");
     assert!(observer.other_process().feed_report().unwrap().is_sound());
+}
+
+#[test]
+fn clean_bound_is_reported_without_invalid_transactions() {
+    let (observer, db) = Observer::start();
+    set(&observer.other_process(), 1).unwrap();
+    observer.pass_at_sequencer(HOUR);
+    observer.maintain_for(&db, HOUR);
+    let clean = Coordinator::clean_bound(&*observer.sequencer).unwrap().clean;
+    assert!(clean > WritePointer(0));
+    assert_eq!(observer.reports.take(), [clean]);
 }
 
 #[test]
