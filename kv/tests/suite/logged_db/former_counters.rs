@@ -1,44 +1,106 @@
 //! Tables that had counters, and whose old adds are still in the store after a change of their kind.
 
-use std::sync::Arc;
-use std::thread;
+use std::sync::{Arc, mpsc};
+use std::thread::{self, JoinHandle};
 
+use seriatim_kit::wait_until;
 use seriatim_kv::store::partitions::Layout;
-use seriatim_kv::{Db, Table};
+use seriatim_kv::{Db, Error, Table};
 
 use super::Node;
+use crate::support::sequencer::Script;
 use crate::support::{CommitFault, Sequencer, name};
 
 fn plain() -> Table {
     Table::new("t")
 }
 
-/// A database in which the key `k` had an add and a put, and was deleted after its table had become plain. Nothing has
-/// been collected yet.
-struct Altered {
+fn counters() -> Table {
+    plain().with_adds()
+}
+
+fn number(value: i64) -> Vec<u8> {
+    value.to_be_bytes().to_vec()
+}
+
+/// A database that applies and collects only on request. Clones share it.
+#[derive(Clone)]
+struct Database {
     node: Node,
     sequencer: Arc<Sequencer>,
 }
 
-impl Altered {
-    fn new(layout: Layout) -> Altered {
-        let altered = Altered { node: Node::default(), sequencer: Arc::default() };
-        altered.node.stop_appliers();
-        let db = altered.open();
+impl Database {
+    /// A database in which the counter `k` has an add.
+    fn new(layout: Layout) -> Database {
+        let database = Database { node: Node::default(), sequencer: Arc::default() };
+        database.node.stop_appliers();
+        let db = database.open();
         if layout == Layout::One {
             db.init_logged_in_first_layout(1).unwrap();
         } else {
             db.init_logged_with(1).unwrap();
         }
-        db.run(|tx| tx.add(&plain().with_adds(), b"k", 5)).unwrap();
-        db.run(|tx| tx.put(&plain().with_adds(), b"k", &7_i64.to_be_bytes())).unwrap();
+        db.run(|tx| tx.add(&counters(), b"k", 5)).unwrap();
+        db.catch_up().unwrap();
+        database
+    }
+
+    /// Hides the add of `k` by a put, so that the table may become plain.
+    fn cover_add(&self) {
+        self.open().run(|tx| tx.put(&counters(), b"k", &number(7))).unwrap();
+    }
+
+    /// Deletes a key of the plain table, and applies the delete.
+    fn delete(&self, key: &[u8]) {
+        let db = self.open();
+        db.run(|tx| tx.delete(&plain(), key)).unwrap();
+        db.catch_up().unwrap();
+    }
+
+    /// Makes the table plain, and deletes `k`.
+    fn alter_and_delete(&self) {
+        self.cover_add();
+        let db = self.open();
         // This add gives each collection a fold to commit.
         db.run(|tx| tx.add(&Table::new("other").with_adds(), b"k", 1)).unwrap();
         db.catch_up().unwrap();
         db.alter_table(&plain()).unwrap();
-        db.run(|tx| tx.delete(&plain(), b"k")).unwrap();
-        db.catch_up().unwrap();
-        altered
+        self.delete(b"k");
+    }
+
+    /// Returns once a call of `alter_table` has stored the plain kind. The call then waits for open transactions.
+    fn start_altering(&self) -> JoinHandle<Result<(), Error>> {
+        let (altering, watching) = (self.open(), self.open());
+        let call = thread::spawn(move || altering.alter_table(&plain()));
+        wait_until("the kind is changed", || watching.tables().unwrap() == [plain()]);
+        call
+    }
+
+    /// Commits an add to the key `late` while the table becomes plain. The call of `alter_table` loses its sequencer
+    /// before it can notice that add and put the old kind back.
+    fn interrupt_altering(&self) {
+        self.cover_add();
+        let added = self.open().run(|tx| {
+            tx.counter(&counters(), b"other")?;
+            tx.add(&counters(), b"late", 3)?;
+            let call = self.start_altering();
+            self.sequencer.script().disconnects_after_commit = true;
+            Ok(call)
+        });
+        added.unwrap().join().unwrap().unwrap_err();
+        *self.sequencer.script() = Script::default();
+        self.open().catch_up().unwrap();
+    }
+
+    /// Commits a fold after `meanwhile` has run. Then collects before the store has got the fold, and applies the fold.
+    fn fold_around(&self, meanwhile: impl FnOnce(&Database) + Send + 'static) {
+        let database = self.clone();
+        self.sequencer.script().before_commit = Some(Box::new(move || meanwhile(&database)));
+        let collector = self.open();
+        collector.collect_due().unwrap();
+        collector.collect_due().unwrap();
+        collector.catch_up().unwrap();
     }
 
     /// Opens the database as a new process does, which has no entry of the feed in its memory.
@@ -52,44 +114,82 @@ impl Altered {
         self.open().collect_due().unwrap_err();
     }
 
-    fn read(&self, table: &Table) -> Option<Vec<u8>> {
-        self.open().snapshot().unwrap().get(table, b"k").unwrap()
+    fn read(&self, table: &Table, key: &[u8]) -> Option<Vec<u8>> {
+        self.open().snapshot().unwrap().get(table, key).unwrap()
     }
 }
 
 /// A change of a kind takes a second, so the layouts are tested side by side.
-fn on_both_layouts(test: fn(&Altered)) {
+fn on_both_layouts(test: fn(&Database)) {
     thread::scope(|scope| {
         for layout in [Layout::One, Layout::Two] {
-            scope.spawn(move || test(&Altered::new(layout)));
+            scope.spawn(move || test(&Database::new(layout)));
         }
     });
 }
 
 #[test]
 fn late_fold_does_not_bring_a_deleted_key_back() {
-    on_both_layouts(|altered| {
-        altered.collect_without_folds();
-        altered.open().collect_due().unwrap();
-        assert_eq!(altered.read(&plain()), None);
+    on_both_layouts(|database| {
+        database.alter_and_delete();
+        database.collect_without_folds();
+        database.open().collect_due().unwrap();
+        assert_eq!(database.read(&plain(), b"k"), None);
     });
 }
 
 #[test]
 fn cleaning_does_not_bring_a_deleted_key_back() {
-    on_both_layouts(|altered| {
-        altered.open().clean(&name("store")).unwrap();
-        assert_eq!(altered.read(&plain()), None);
+    on_both_layouts(|database| {
+        database.alter_and_delete();
+        database.open().clean(&name("store")).unwrap();
+        assert_eq!(database.read(&plain(), b"k"), None);
     });
 }
 
 #[test]
 fn old_add_does_not_count_once_the_table_has_adds_again() {
-    on_both_layouts(|altered| {
-        altered.collect_without_folds();
-        let db = altered.open();
+    on_both_layouts(|database| {
+        database.alter_and_delete();
+        database.collect_without_folds();
+        let db = database.open();
         db.alter_table(&plain()).expect("the old add is not taken for an unfolded one");
-        db.alter_table(&plain().with_adds()).unwrap();
-        assert_eq!(altered.read(&plain().with_adds()), None);
+        db.alter_table(&counters()).unwrap();
+        assert_eq!(database.read(&counters(), b"k"), None);
+    });
+}
+
+#[test]
+fn fold_that_a_change_of_kind_overtakes_revives_no_key() {
+    on_both_layouts(|database| {
+        let (sender, receiver) = mpsc::channel();
+        database.fold_around(move |database| {
+            database.cover_add();
+            sender.send(database.start_altering()).unwrap();
+            database.delete(b"k");
+        });
+        receiver.recv().unwrap().join().unwrap().unwrap();
+        assert_eq!(database.read(&plain(), b"k"), None);
+    });
+}
+
+#[test]
+fn interrupted_change_of_kind_loses_no_add_and_no_delete() {
+    on_both_layouts(|database| {
+        database.interrupt_altering();
+        database.delete(b"k");
+        database.open().clean(&name("store")).unwrap();
+        assert_eq!(database.read(&plain(), b"late"), Some(number(3)));
+        assert_eq!(database.read(&plain(), b"k"), None);
+        database.open().alter_table(&plain()).expect("no add is left unfolded");
+    });
+}
+
+#[test]
+fn fold_that_a_delete_overtakes_revives_no_key() {
+    on_both_layouts(|database| {
+        database.interrupt_altering();
+        database.fold_around(|database| database.delete(b"late"));
+        assert_eq!(database.read(&plain(), b"late"), None);
     });
 }

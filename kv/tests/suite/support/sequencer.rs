@@ -34,6 +34,8 @@ pub enum CommitFault {
 #[derive(Default)]
 pub struct Script {
     pub faults: VecDeque<CommitFault>,
+    /// What happens while the next commit is on its way. It may make commits itself.
+    pub before_commit: Option<Box<dyn FnOnce() + Send>>,
     /// While set, every call fails.
     pub unreachable: bool,
     /// While set, each commit sets `unreachable`.
@@ -102,6 +104,10 @@ impl Sequencer {
         &self,
         commit: impl FnOnce(&TestSequencer) -> Result<CommitNumber, CommitError>,
     ) -> Result<CommitNumber, CommitFailure> {
+        let before_commit = self.script().before_commit.take();
+        if let Some(act) = before_commit {
+            act();
+        }
         let (sequencer, mut script) = (self.reach().map_err(CommitFailure::Transport)?, self.script());
         script.unreachable |= script.disconnects_after_commit;
         match script.faults.pop_front() {
