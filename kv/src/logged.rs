@@ -34,6 +34,7 @@
 //! | `setup/` | creating, opening and verifying; the manifest; filling partitions from a backup or a direct database |
 //! | `follower.rs` | the public `Follower`, with which an application consumes the feed |
 //! | `io.rs` | the trait for all that this code does outside its memory, clocks and randomness included |
+//! | `kind_conflicts.rs` | how commits and folds conflict with a change of a table's kind |
 //! | `maintenance.rs` | when to apply, release and collect: periods, idle and hanging stores, help by committers |
 //! | `injected_bugs.rs` | deliberate bugs, with which the simulator tests its own checks |
 //!
@@ -53,6 +54,7 @@ pub(crate) mod follower;
 mod garbage;
 mod injected_bugs;
 mod io;
+mod kind_conflicts;
 mod maintenance;
 pub(crate) mod moves;
 pub(crate) mod reads;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use seriatim_core::feed::{
     FeedError, FeedId, FeedInfo, FeedPage, FeedReply, FeedRequest, FeedWrites, Follow, HistoryInfo,
 };
-use seriatim_core::{ChangeId, CleanBound, CommitNumber, Snapshot, StoreName, WritePointer};
+use seriatim_core::{ChangeId, ChangeIds, CleanBound, CommitNumber, Snapshot, StoreName, WritePointer};
 
 use crate::error::Error;
 use crate::sequencer::{Begun, TransportError};
@@ -31,9 +31,10 @@ pub trait Io {
     async fn snapshot(&self) -> Result<Arc<Snapshot>, Error>;
     /// Begins a deferred transaction, which promises to write nothing to a store before its commit is decided.
     async fn begin(&self) -> Result<Begun, Error>;
-    /// Commits a transaction that appends `writes` to the feed. It declares no changed keys, so it conflicts with no
-    /// other transaction. If the reply is lost, the driver may return an error without finding out the outcome.
-    async fn commit(&self, tx: WritePointer, writes: FeedWrites<'_>) -> Result<CommitNumber, Error>;
+    /// Commits a transaction that appends `writes` to the feed. It declares no changed keys, so it makes no other
+    /// transaction fail. It fails with a conflict if a key in `reads` has changed since its snapshot. If the reply is
+    /// lost, the driver may return an error without finding out the outcome.
+    async fn commit(&self, tx: WritePointer, reads: ChangeIds, writes: FeedWrites<'_>) -> Result<CommitNumber, Error>;
     /// Commits like [`Io::commit`], but declares a write of the key `id`. Of two concurrent transactions that do so,
     /// the second fails with a conflict.
     async fn commit_write(&self, tx: WritePointer, id: ChangeId, writes: FeedWrites<'_>)

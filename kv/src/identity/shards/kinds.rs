@@ -8,7 +8,6 @@
 //! A logged database stores table kinds in another way. It shares the cache [`Kinds`] and the procedure for changing a
 //! kind.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -80,7 +79,7 @@ pub(crate) trait KindStore {
     /// counters' keys.
     fn has_unfolded_adds(&self, table: &Table) -> Result<bool, Error>;
 
-    /// Makes sure that the adds which are left in a former table of counters never count again. Since `earlier` was
+    /// Makes sure that the table's adds that are settled in `earlier` never count again. Since that snapshot was
     /// taken, [`KindStore::has_unfolded_adds`] must have found none. In a direct database no add is left then.
     fn retire_adds(&self, _table: &Table, _earlier: &Snapshot) -> Result<(), Error> {
         Ok(())
@@ -307,40 +306,35 @@ impl Shards {
     /// kind. The old kind is put back if the wait fails, or if the table has meanwhile got adds (increments of
     /// counters) that the new kind would hide.
     pub fn alter_kind(&self, kinds: &dyn KindStore, table: &Table) -> Result<(), Error> {
-        let check_no_adds_are_lost = || {
+        let old = kinds.stored_kind(table)?;
+        let ends_counters = old.as_ref().is_some_and(Table::is_counters) && !table.is_counters();
+        let secure_adds = || {
+            let earlier = ends_counters.then(|| self.sequencer().snapshot()).transpose().map_err(Error::Transport)?;
             if !table.has_adds()? && kinds.has_unfolded_adds(table)? {
                 return Err(Error::UnfoldedAdds { table: table.name().to_owned() });
             }
-            Ok(())
+            earlier.map_or(Ok(()), |earlier| kinds.retire_adds(table, &earlier))
         };
-        check_no_adds_are_lost()?;
-        let old = kinds.stored_kind(table)?;
+        secure_adds()?;
         kinds.replace_kind(table)?;
         let Some(old) = old.filter(|old| old != table) else { return Ok(()) };
         thread::sleep(NOTICED_AFTER);
-        let outcome = self.wait_for_earlier(table).and_then(|earlier| {
-            check_no_adds_are_lost()?;
-            if old.is_counters() && !table.is_counters() {
-                kinds.retire_adds(table, &earlier)?;
-            }
-            Ok(())
-        });
+        let outcome = self.wait_for_earlier(table).and_then(|()| secure_adds());
         if outcome.is_err() {
             kinds.replace_kind(&old)?;
         }
         outcome
     }
 
-    /// Waits until all transactions that began before this call have ended, for at most [`EARLIER_END_WITHIN`]. Returns
-    /// the snapshot that shows their end. `table` is used only in the error.
-    fn wait_for_earlier(&self, table: &Table) -> Result<Arc<Snapshot>, Error> {
+    /// Waits until all transactions that began before this call have ended, for at most [`EARLIER_END_WITHIN`]. `table`
+    /// is used only in the error.
+    fn wait_for_earlier(&self, table: &Table) -> Result<(), Error> {
         let now = self.new_pointer()?;
         let give_up = Instant::now() + EARLIER_END_WITHIN;
         loop {
-            let snapshot = self.sequencer().snapshot().map_err(Error::Transport)?;
-            let settled = snapshot.settled();
+            let settled = self.sequencer().snapshot().map_err(Error::Transport)?.settled();
             if settled >= now {
-                return Ok(snapshot);
+                return Ok(());
             } else if Instant::now() >= give_up {
                 return Err(Error::TableInUse { table: table.name().to_owned(), tx: WritePointer(settled.0 + 1) });
             }

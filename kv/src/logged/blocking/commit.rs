@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use seriatim_core::feed::{FeedError, FeedWrites};
-use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitNumber, Snapshot};
+use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Snapshot};
 
 use super::holds::HeldSnapshot;
 use super::io::marker_id;
@@ -20,8 +20,8 @@ use crate::counter::rows::{self, Kind, beside, key_row};
 use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::identity::shards::kinds::{self, KindStore};
-use crate::logged;
 use crate::logged::garbage::retired::retire_adds;
+use crate::logged::{self, kind_conflicts};
 use crate::read::row::{Table, split};
 use crate::read::{Buffer, Reader, Source, ready};
 use crate::sequencer::registry::BuiltInSequencer;
@@ -31,9 +31,6 @@ use crate::tx::finish::{End, Open, changes_of, conclude};
 use crate::tx::retry::RetryPolicy;
 use crate::tx::touched::{Reads, Touched};
 
-/// The number of bits of a table's fingerprint (a hash that includes its kind: counters, time to live) that
-/// [`declare_kind`] uses to tell two kinds of one table apart.
-const KIND_BITS: u8 = 32;
 /// Every type of store can hold a row whose encoded table name and key have at most this many bytes. Only longer rows
 /// are checked against the limits of the actual stores.
 const ROW_BYTES_ANYWHERE: usize = 2_600;
@@ -186,7 +183,7 @@ impl Driver {
         let mut changes = changes_of(&writes, marks, &reads)?;
         self.check_rows(&writes, &mut changes)?;
         for table in new_kinds {
-            declare_kind(table, &mut changes);
+            kind_conflicts::declare_write(table, &mut changes);
             let (row, kind) = logged::kind_write(table);
             writes.insert(&row, kind.as_deref());
         }
@@ -348,20 +345,5 @@ impl KindStore for Driver {
     fn retire_adds(&self, table: &Table, earlier: &Snapshot) -> Result<(), Error> {
         let Process { core, io, .. } = self.process();
         ready(retire_adds(core, io, table, earlier))
-    }
-}
-
-/// Makes a transaction that stores a table's kind conflict with transactions that store another kind for that table.
-/// Transactions that store the same kind must not conflict, because the first writers of a table often run at the same
-/// time.
-///
-/// Each bit of the kind's fingerprint has two change IDs (key hashes for conflict checks), for the values 0 and 1. The
-/// transaction reads the ID of the opposite value, and *marks* the ID of its own value. A mark is a write that
-/// conflicts with reads but not with other marks, so two transactions conflict exactly if one of these bits differs.
-fn declare_kind(table: &Table, changes: &mut ChangeSet) {
-    let id = |bit: u8, value: u64| ChangeId::of(&[b"\xffkind", &[bit, value as u8 & 1][..], table.prefix()].concat());
-    for bit in 0..KIND_BITS {
-        changes.marks.push(id(bit, table.fingerprint() >> bit));
-        changes.reads.push(id(bit, !table.fingerprint() >> bit));
     }
 }

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::feed::{FeedError, FeedReply, FeedRequest, FeedWrites};
 use seriatim_core::{
-    BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot, Status, StoreName, WritePointer,
+    BeginOptions, ChangeId, ChangeIds, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot, Status, StoreName,
+    WritePointer,
 };
 use seriatim_wire::SequencerId;
 
@@ -256,8 +257,8 @@ impl Io for Blocking {
         Ok(self.sequencer.begin(BeginOptions { deferred: true, ..BeginOptions::default() })?)
     }
 
-    async fn commit(&self, tx: WritePointer, writes: FeedWrites<'_>) -> Result<CommitNumber, Error> {
-        self.commit_changes(tx, ChangeSet::default(), writes)
+    async fn commit(&self, tx: WritePointer, reads: ChangeIds, writes: FeedWrites<'_>) -> Result<CommitNumber, Error> {
+        self.commit_changes(tx, ChangeSet { reads, ..ChangeSet::default() }, writes)
     }
 
     async fn commit_write(

@@ -9,7 +9,7 @@
 //! - Any process may still cache a running total from before the delete.
 //! - A step removes only the adds that it names, and names those that the collector has read. After a failover, the
 //!   step may reach a node on which an earlier removal of adds was lost.
-//! - A fold conflicts with nothing, so it may commit after the delete. A step that starts between the two entries
+//! - A fold does not conflict with the delete, and may commit after it. A step that starts between the two entries
 //!   writes the fold again, but not the deletion.
 //!
 //! So a deletion goes in three rounds, each of which waits until every snapshot sees the round before:
@@ -51,7 +51,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use seriatim_core::{ChangeId, CommitError, CommitNumber, Snapshot, WritePointer};
 
 use super::basis::Basis;
-use super::fold::{abort_unless_committed, commit_versions, fold_counters, folds_per_commit};
+use super::fold::{Attempts, Folds, abort_unless_committed, fold_counters, folds_per_commit};
 use super::{Item, Listed};
 use crate::counter;
 use crate::counter::horizon::Horizon;
@@ -182,9 +182,14 @@ impl<'a, I: Io> DeletedCounters<'a, I> {
     /// Commits these deletions again, under their own versions. Every snapshot must see them already.
     pub async fn restate(&self, deletions: &Deletions) -> Result<(), Error> {
         for batch in Vec::from_iter(deletions).chunks(folds_per_commit(deletions.keys())) {
-            let begun = self.io.begin().await?;
-            let committed = self.commit_restatements(&begun, batch).await;
-            abort_unless_committed(self.io, begun.tx, committed).await?;
+            let mut attempts = Attempts::default();
+            loop {
+                let begun = self.io.begin().await?;
+                let committed = self.commit_restatements(&begun, batch).await;
+                if attempts.conclude(self.io, begun.tx, committed).await? {
+                    break;
+                }
+            }
         }
         Ok(())
     }
@@ -192,17 +197,17 @@ impl<'a, I: Io> DeletedCounters<'a, I> {
     /// Returns false, and leaves the transaction open, if none of the deletions is in a table that still has counters.
     async fn commit_restatements(&self, begun: &Begun, batch: &[(&Vec<u8>, &WritePointer)]) -> Result<bool, Error> {
         self.check_timeline(&begun.snapshot).await?;
-        let mut versions = Vec::new();
+        let mut folds = Folds::default();
         let mut stored_table: Option<Table> = None;
         for &(row, &pointer) in batch {
             if !stored_table.as_ref().is_some_and(|table| table.holds(row)) {
                 stored_table = self.db.kind(self.io, &begun.snapshot, &Table::of_prefix(row)?).await?;
             }
-            if stored_table.as_ref().is_some_and(Table::is_counters) {
-                versions.push((&row[..], Version { pointer, value: Some(Vec::new()) }));
+            if let Some(table) = stored_table.as_ref().filter(|table| table.is_counters()) {
+                folds.push(table, row, Version { pointer, value: Some(Vec::new()) });
             }
         }
-        commit_versions(self.db, self.io, begun.tx, &begun.snapshot, &versions).await
+        folds.commit(self.db, self.io, begun).await
     }
 
     /// Moves a table's horizon towards its newest waiting deletion, as far as the table's adds are gone.

@@ -2,12 +2,17 @@
 //!
 //! A table may stop having counters once a fold or a put covers each of its adds, but the rows of the adds stay for a
 //! while. A delete then writes an ordinary tombstone, and a value may expire. Collection can remove that cover before
-//! the add: in a sweep, while folds fail, or if the add's record is due later. Two rules keep the add from counting:
+//! the add: in a sweep, while folds fail, or if the add's record is due later.
 //!
-//! - The change of the kind ends by raising the table's [horizon](crate::counter::horizon) above all its adds. So
-//!   readers and folds ignore these adds, and the running totals of them, even if the table gets counters again.
-//! - A table without counters gets no folds (`fold.rs`). This also protects a table without such a horizon, whose kind
-//!   an earlier release has changed.
+//! So a change of the kind raises the table's [horizon](crate::counter::horizon) above the covered adds. Readers and
+//! folds then ignore these adds, and the running totals of them, even if the table gets counters again. The horizon is
+//! raised twice: before the new kind is stored, because the change may be interrupted, and again once no transaction
+//! uses the old kind.
+//!
+//! An add that commits while the kind changes makes the change fail. If the change is interrupted before it has put the
+//! old kind back, that add stays above the horizon, and is folded although its table has no counters (`fold.rs`). A
+//! former table of counters without any horizon gets no folds. An earlier release has changed its kind, and its old
+//! adds may have lost their covers.
 //!
 //! The horizon follows the covers in the feed, so a snapshot or a restore that has the horizon has the covers too.
 

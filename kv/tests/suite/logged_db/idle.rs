@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::feed::{FeedReply, FeedRequest, FeedWrites};
-use seriatim_core::{CleanBound, CommitNumber, Snapshot, StoreName, WritePointer};
+use seriatim_core::{ChangeIds, CleanBound, CommitNumber, Snapshot, StoreName, WritePointer};
 use seriatim_kv::logged::{Io, Logged, Settings, ready};
 use seriatim_kv::store::partitions::{Answer, Confirmation, Header, Layout, Partition, Partitions, Query, Read, Step};
 use seriatim_kv::{Begun, Coordinator, Db, Error, StoreError, Table};
@@ -113,7 +113,7 @@ impl Io for Observer {
         unreachable!()
     }
 
-    async fn commit(&self, _: WritePointer, _: FeedWrites<'_>) -> Result<CommitNumber, Error> {
+    async fn commit(&self, _: WritePointer, _: ChangeIds, _: FeedWrites<'_>) -> Result<CommitNumber, Error> {
         unreachable!()
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use seriatim_core::feed::{FeedError, FeedPosition, FeedReply, FeedRequest, FeedWrites};
 use seriatim_core::{
-    BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber, Snapshot, Status, StoreName, WritePointer,
+    BeginOptions, ChangeId, ChangeIds, ChangeSet, CommitError, CommitNumber, Snapshot, Status, StoreName, WritePointer,
 };
 use seriatim_kv::logged::Io;
 use seriatim_kv::store::partitions::{Answer, Confirmation, Header, Layout, Partition, Read, Step};
@@ -211,8 +211,9 @@ impl Io for SimIo {
         begun
     }
 
-    async fn commit(&self, tx: WritePointer, writes: FeedWrites<'_>) -> Result<CommitNumber, Error> {
-        let committed = self.commit_as(tx, &ChangeSet::default(), Vec::new(), writes).await;
+    async fn commit(&self, tx: WritePointer, reads: ChangeIds, writes: FeedWrites<'_>) -> Result<CommitNumber, Error> {
+        let changes = ChangeSet { reads, ..ChangeSet::default() };
+        let committed = self.commit_as(tx, &changes, Vec::new(), writes).await;
         let is_folded = committed.is_ok();
         self.world.with(move |world| world.probes.hit_logged(LoggedProbe::Folded, is_folded)).await;
         committed
