@@ -155,6 +155,28 @@ fn child_needs_no_cleaner_of_the_parent(client: &Client) {
     }
 }
 
+/// The parent drops its view and closes its database while the child still has that view.
+fn view_of_a_child_outlasts_that_of_its_parent(client: &Client) {
+    let db = Db::new(MemoryStore::new(), client.clone());
+    db.init_logged().unwrap();
+    let commit = || client.begin(BeginOptions::default()).unwrap().commit(&ChangeSet::default()).unwrap();
+    commit();
+    let view = db.snapshot().unwrap();
+    let seen = view.snapshot().settled();
+    commit();
+    let (mut may_end, mut allow_end) = std::io::pipe().unwrap();
+    let child = fork(&mut || {
+        may_end.read_exact(&mut [0]).unwrap();
+        Vec::new()
+    });
+    drop((view, db));
+    let reached = || client.short_bound().unwrap().filter(|bound| *bound >= seen);
+    let bound = seriatim_kit::until("the short bound has reached the view", reached);
+    allow_end.write_all(&[0]).unwrap();
+    child();
+    assert_eq!(bound, seen);
+}
+
 /// The parent's threads are at work during the forks. Children end with and without a drop.
 fn children_share_a_logged_database(client: &Client) {
     let Some(program) = installed(Redis::PROGRAM, Redis::PROGRAM) else { return };
@@ -183,6 +205,7 @@ fn children_share_a_logged_database(client: &Client) {
 fn forked_process_shares_nothing_with_its_parent() {
     let served = Served::start(&[]);
     let client = served.connect();
+    view_of_a_child_outlasts_that_of_its_parent(&client);
     each_process_gets_its_own_answers(&client);
     child_ends_no_inherited_transaction(&client);
     bulk_connection_reconnects_unless_it_has_requests(&client);

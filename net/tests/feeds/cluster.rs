@@ -82,6 +82,22 @@ fn lagging_voter_holds_the_short_bound_for_the_snapshot_age() {
 }
 
 #[test]
+fn hold_on_the_short_bound_outlasts_an_election() {
+    let mut cluster = Cluster::of_three();
+    let seen = cluster.begin();
+    cluster.commit(seen, &change_set(&["a"])).unwrap();
+    cluster.feed(FeedRequest::HoldShortBound { hold: 7, at: Some(seen) }).unwrap();
+    cluster.transfer_to(1);
+    for _ in 0..3 {
+        let unseen = cluster.begin();
+        cluster.commit(unseen, &change_set(&["a"])).unwrap();
+    }
+    cluster.pass_ms(LAG_MAX.as_millis() as u64);
+    let client = cluster.leader().connect(2);
+    assert!(cluster.leader().highest_short_bound(client) <= seen);
+}
+
+#[test]
 fn leader_that_cannot_confirm_itself_answers_no_follow() {
     let mut cluster = Cluster::with_strict_begins(true);
     cluster.feed(create()).unwrap();

@@ -81,6 +81,27 @@ fn reader_holds_the_short_bound_without_a_transaction() {
 }
 
 #[test]
+fn hold_outlasts_restarts_for_the_snapshot_age() {
+    let (mut server, mut client) = Machine::new().start_connected();
+    let seen = server.finish(client, &["a"]);
+    let unseen = server.finish(client, &["a"]);
+    server.feed(client, FeedRequest::HoldShortBound { hold: 7, at: Some(seen) }).unwrap();
+    for _ in 0..2 {
+        (server, client) = server.restart();
+        server.pass(2 * LAG_MAX);
+        assert!(server.highest_short_bound(client) <= seen);
+    }
+    server.pass(Duration::from_secs(60));
+    await_bound(unseen, || server.short_bound(client));
+
+    // No hold was in use in this run, so the next run does not wait.
+    let later = server.finish(client, &["a"]);
+    (server, client) = server.restart();
+    server.pass(LAG_MAX);
+    await_bound(later, || server.short_bound(client));
+}
+
+#[test]
 fn restart_holds_the_short_bound_whatever_the_wall_clock() {
     let (mut server, client) = Machine::new().start_connected();
     let tx = server.finish(client, &["a"]);
