@@ -13,6 +13,8 @@ use crate::store::{RegisteredStore, StoreName, own_bookmark};
 const PREFIX: &str = "\0server/run/";
 /// The longest timeout that any transaction has had beyond the terms of its run, in ms.
 const LONGEST_TIMEOUT: &str = "longest-timeout";
+/// The bookmark which says that readers may rely on holds of the short bound. The holds themselves are not logged.
+const SHORT_HOLDS: &str = "short-holds";
 /// The greatest term that fits into the name: 557 years.
 const TERM_MS_MAX: u64 = (1 << 44) - 1;
 /// What a run of an earlier release announced by default. Its actual setting is unknown.
@@ -95,6 +97,17 @@ impl Published {
     /// The events that record a transaction's timeout, if it is the longest so far. A restore needs it.
     pub fn timeout_events(&self, timeout_ms: u64, at_ms: u64) -> Vec<Event> {
         self.stores.raise_own(LONGEST_TIMEOUT, WritePointer(timeout_ms.min(TERM_MS_MAX)), at_ms)
+    }
+
+    /// Whether readers may rely on holds of the short bound, which a new run does not know.
+    pub fn has_short_holds(&self) -> bool {
+        self.stores.own(SHORT_HOLDS).is_some()
+    }
+
+    /// The event after which [`Published::has_short_holds`] returns `are_in_use`.
+    pub fn short_holds_event(are_in_use: bool, at_ms: u64) -> Event {
+        let name = own_bookmark(SHORT_HOLDS);
+        if are_in_use { Event::StoreRegistered { name, at_ms } } else { Event::StoreRemoved { name } }
     }
 
     /// As [`Published::terms_events`], for a run that stands for everything that the sequencer did after this state. Its

@@ -370,8 +370,8 @@ pub enum FeedRequest {
     /// Asks how far stores may overwrite rows. Answered with [`FeedReply::ShortBound`], and not logged.
     ShortBound,
     /// Keeps the short bound from passing a snapshot that is read without a transaction, or ends such a hold. A hold
-    /// lapses after the snapshot age, and at a restart or an election. Answered with [`FeedReply::ShortBound`], which
-    /// is above `at` if the hold came too late. Not logged.
+    /// lapses after the snapshot age, and outlasts a restart or an election of a server. Answered with
+    /// [`FeedReply::ShortBound`], which is above `at` if the hold came too late.
     HoldShortBound {
         /// A random number that names the hold.
         hold: u64,

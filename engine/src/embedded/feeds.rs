@@ -130,6 +130,12 @@ impl Embedded {
         if let FeedRequest::Follow(follow) = &request {
             return shared.follow(follow);
         }
+        if let FeedRequest::HoldShortBound { hold, at } = request {
+            // The readers end with this sequencer, so the log need not tell a later run of their holds.
+            let mut writer = shared.lock_writer()?;
+            let now = writer.now();
+            return Ok(FeedReply::ShortBound(writer.group_commit.hold_short_bound(hold, at, now)));
+        }
         match self.decide_as_writer(|log, now| Ok(log.feed(request, now)))?.try_resolve() {
             Ok(reply) => reply,
             Err(tx) => not_in_progress(shared.lock_writer()?.group_commit.published(), tx).map_err(FeedError::from),

@@ -10,8 +10,8 @@
 //!
 //! **Short bound**: the same with an age of one second, or with the snapshot age if that was chosen. The stores of
 //! feeds overwrite rows up to this bound, and refuse the readers that it has passed. So a wrong clock can fail a read,
-//! but cannot falsify one, and a much smaller margin for clocks is enough. A reader that needs longer
-//! can hold this bound (`short_holds.rs`).
+//! but cannot falsify one, and a much smaller margin for clocks is enough. A reader that needs longer can hold this
+//! bound (`short_holds.rs`).
 //!
 //! A member that is forced to continue alone takes the stores back to the last commit that its own log marks as
 //! committed, which is impossible once they have overwritten beyond that commit. So the short bound also waits until
@@ -39,7 +39,7 @@ use seriatim_wal::Storage;
 use seriatim_wire::{CleanBound, CleanHolder, PruneReport, StoreRefusal};
 
 use super::GroupCommit;
-use super::short_holds::ShortHolds;
+use super::short_holds::{Mark, ShortHolds};
 use crate::clock::Now;
 use crate::decide::Due;
 use crate::options::{Options, SNAPSHOT_AGE_MS_DEFAULT};
@@ -123,6 +123,7 @@ pub(super) struct Bounds {
     /// The highest short bound so far. A member that becomes a voter while it lags must not take the bound back.
     short: WritePointer,
     short_holds: ShortHolds,
+    hold_mark: Mark,
     /// The highest clean bound issued. It starts at the highest one that a store has acknowledged.
     issued: WritePointer,
     /// The names whose registration is not published yet, each with the ticket of its first request.
@@ -140,6 +141,7 @@ impl Bounds {
             last_scan: None,
             short: WritePointer(0),
             short_holds: ShortHolds::default(),
+            hold_mark: Mark::new(published),
             issued: published.stores().iter().map(|(_, store)| store.bound).max().unwrap_or_default(),
             registering: Vec::new(),
         }
@@ -219,18 +221,22 @@ impl Bounds {
             let is_marked_as_committed = slowest_voter.is_none_or(|index| index > sample.last_index);
             is_old_enough && is_marked_as_committed
         });
-        let held = self.short_holds.lowest(now).unwrap_or(WritePointer::MAX);
+        let lowest_hold = self.short_holds.lowest(now).unwrap_or(WritePointer::MAX);
+        let held = if self.has_earlier_holds(now) { WritePointer(0) } else { lowest_hold };
         let settled_for_all = scan.settled_for_known.min(settled_for_unknown).min(held);
         self.short = self.short.max(settled_for_all).max(scan.visible);
         self.short
     }
 
-    /// Holds the short bound at a pointer for the snapshot age. Without a pointer, ends the hold with this ID.
-    pub fn hold_short(&mut self, id: u64, at: Option<WritePointer>, now: Duration) {
-        match at {
-            Some(at) => self.short_holds.hold(id, at, now + self.age),
-            None => self.short_holds.end(id),
-        }
+    /// Whether a hold that an earlier run has granted may still last.
+    fn has_earlier_holds(&self, now: Duration) -> bool {
+        self.hold_mark.is_inherited && self.started.is_none_or(|started| now < started + self.age)
+    }
+
+    /// Makes the log say whether holds of the short bound are in use. Returns the ticket of the last such event.
+    pub fn update_hold_mark(&mut self, publisher: &mut Publisher, now: Now) -> Option<Ticket> {
+        let is_needed = now.monotonic < self.hold_mark.needed_until || self.has_earlier_holds(now.monotonic);
+        self.hold_mark.update(is_needed, publisher, now.wall_ms)
     }
 
     /// For how long a transaction above `bound` has been finished, as far as the samples reach back.
@@ -344,6 +350,27 @@ impl<S: Storage> GroupCommit<S> {
         let scan = self.scan_readers(now);
         let age = self.short_age();
         self.run.bounds.short(scan, age, self.log.last_index_of_slowest_voter(), now.monotonic)
+    }
+
+    /// Holds the short bound at a pointer for the snapshot age, but at most until this run ends. Without a pointer,
+    /// ends the hold with this ID. Returns the short bound.
+    pub(crate) fn hold_short_bound(&mut self, id: u64, at: Option<WritePointer>, now: Now) -> WritePointer {
+        let bounds = &mut self.run.bounds;
+        match at {
+            Some(at) => bounds.short_holds.hold(id, at, now.monotonic + bounds.age),
+            None => bounds.short_holds.end(id),
+        }
+        self.short_bound(now)
+    }
+
+    /// Makes later runs respect a hold that begins now. Returns the ticket for which the hold's answer has to wait.
+    pub(super) fn secure_short_hold(&mut self, now: Now) -> Option<Ticket> {
+        self.run.bounds.hold_mark.needed_until = now.monotonic + self.run.bounds.age;
+        if !self.is_open() {
+            return None;
+        }
+        let ticket = self.run.bounds.update_hold_mark(&mut self.run.publisher, now);
+        ticket.filter(|ticket| !self.is_released(*ticket))
     }
 
     /// The age of the short bound, which is at most the snapshot age. Whoever has chosen a snapshot age expects

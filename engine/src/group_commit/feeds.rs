@@ -251,8 +251,9 @@ impl<S: Storage> GroupCommit<S> {
             FeedRequest::Repair { feed, holder, at } => return known(self.note_repair(feed, holder, at, now)),
             FeedRequest::ShortBound => return known(Ok(FeedReply::ShortBound(self.short_bound(now)))),
             FeedRequest::HoldShortBound { hold, at } => {
-                self.run.bounds.hold_short(hold, at, now.monotonic);
-                return known(Ok(FeedReply::ShortBound(self.short_bound(now))));
+                let ticket = if at.is_some() { self.secure_short_hold(now) } else { None };
+                let reply = FeedReply::ShortBound(self.hold_short_bound(hold, at, now));
+                return Ok(Due::after(ticket, FeedAnswer::Known(Ok(reply))));
             }
             FeedRequest::Stage { tx, feed, index, bytes } => {
                 return self.stage(tx, &FeedWrites { feed, staged: index, bytes: &bytes }, now);

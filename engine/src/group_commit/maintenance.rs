@@ -35,6 +35,9 @@ impl<S: Storage> GroupCommit<S> {
         run.fences.count(published, run.writer.released_to());
         if run.bounds.is_sample_due(now.monotonic) {
             run.bounds.sample(now.monotonic, run.snapshots.newest(), self.log.last_index());
+            if is_open {
+                run.bounds.update_hold_mark(&mut run.publisher, now);
+            }
         }
         self.holds.maintain(run, published, is_open, now);
         self.reporter.log_statistics(published, &run.publisher, run.snapshots.newest(), self.log.log(), now);
