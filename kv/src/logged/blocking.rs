@@ -24,6 +24,7 @@
 //! | `blocking/shared_reads.rs` | lets concurrent readers share round trips to a store |
 //! | `blocking/own_commits.rs` | lets a reader wait briefly for this process's commits to reach the mirror |
 //! | `blocking/holds.rs` | the holds that keep the values of views from being overwritten |
+//! | `blocking/fork_witness.rs` | notices forked children, whose views still need their parent's holds |
 //! | `blocking/batches.rs` | atomic batches that arrive after a direct database was converted |
 //! | `blocking/failures.rs` | warnings about background work, and the check after a store has looked wrong |
 //! | `blocking/unlisted.rs` | connects to stores that the program did not pass to its `Db`, such as new ones |
@@ -38,6 +39,7 @@
 mod batches;
 mod commit;
 mod failures;
+mod fork_witness;
 pub(crate) mod holds;
 pub(crate) mod io;
 mod listing;

@@ -5,27 +5,27 @@
 //! snapshot. An open transaction would do that too, but would also delay expiry and changes of table kinds.
 //!
 //! Views that are taken within a short time share one hold, so a program makes only a few holds a second, however many
-//! views it takes. A view goes without a hold if nothing can be overwritten. The reads of a view whose hold is missing
-//! or lost are right as always, but may be refused as too old.
+//! views it takes. A view goes without a hold if nothing can be overwritten. The sequencer respects a hold across its
+//! own restarts and elections.
 //!
 //! **The thread.** Dropping a view must not wait for the sequencer, so a thread ends the holds that no view uses any
-//! more. The sequencer forgets all holds at a restart or an election, and its short bound then stays at 0 for a second.
-//! So the thread also keeps repeating the lowest hold, which protects all views of the process. A hold whose process
-//! has died lapses after the snapshot age.
+//! more. A hold that is not ended, for example because its process has died, lapses after the snapshot age.
 //!
 //! **Concurrency.** A new view gets a share of a listed hold only under the list's mutex. So a hold that the thread
 //! finds unshared under that mutex has no view, and gets none.
 //!
 //! **Forks.** A child has its own list of holds and its own thread, and does not end the holds that it has inherited.
+//! The parent cannot know when the child drops its copies of the views, so it lets these holds lapse.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use seriatim_core::feed::{FeedReply, FeedRequest};
+use seriatim_core::feed::{FeedError, FeedReply, FeedRequest};
 use seriatim_core::{Snapshot, WritePointer};
 
+use super::fork_witness::ForkWitness;
 use super::io::Blocking;
 use super::{Driver, Process};
 use crate::error::Error;
@@ -33,6 +33,7 @@ use crate::lock;
 use crate::logged::Io;
 use crate::read::ready;
 use crate::sequencer::Coordinator;
+use crate::sequencer::registry::BRIEFLY;
 use crate::store::partitions::Layout;
 
 /// A new view shares the newest hold if that is younger than this.
@@ -114,7 +115,10 @@ impl Holds {
         let thread = self.thread.get_or_init(|| {
             let listed = Arc::clone(&self.listed);
             let io = io.in_background(&self.is_stopping);
-            let spawned = thread::Builder::new().name("seriatim-views".into()).spawn(move || run(&listed, &io));
+            // Only a sequencer behind a connection has time limits, and only such a sequencer serves a forked child.
+            let is_remote = io.sequencer.built_in().is_some_and(|built_in| built_in.limited_to(BRIEFLY).is_some());
+            let tender = Tender { listed, io, witness: is_remote.then(ForkWitness::start), forked_before: None };
+            let spawned = thread::Builder::new().name("seriatim-views".into()).spawn(move || tender.run());
             spawned.inspect_err(|error| tracing::warn!("cannot start a thread that looks after views: {error}")).ok()
         });
         if let Some(handle) = thread {
@@ -125,7 +129,7 @@ impl Holds {
 }
 
 impl Drop for Holds {
-    /// Waits until the thread has ended all holds. A running thread would keep the stores open.
+    /// Waits until the thread has ended the holds. A running thread would keep the stores open.
     fn drop(&mut self) {
         self.is_stopping.store(true, Ordering::SeqCst);
         if let Some(handle) = self.thread.take().flatten() {
@@ -136,50 +140,57 @@ impl Drop for Holds {
     }
 }
 
-/// The loop of the thread, until the database closes.
-fn run(listed: &Listed, io: &Blocking) {
-    loop {
-        let is_closing = io.is_stopping();
-        // A hold that could not be ended lapses, and the next round repeats the lowest hold anyway.
-        drop(tend(listed, io, is_closing));
-        if is_closing {
-            return;
-        }
-        // A call to the sequencer may have used up the wake-up that was meant for the pause below.
-        if io.is_stopping() {
-            continue;
-        }
-        let is_idle = lock(listed).is_empty();
-        if is_idle {
-            thread::park();
-        } else {
-            thread::park_timeout(TEND_EVERY);
-        }
-    }
+/// The state of the thread that ends holds.
+struct Tender {
+    listed: Arc<Listed>,
+    io: Blocking,
+    /// `None` if a forked child could not use its views anyway.
+    witness: Option<ForkWitness>,
+    /// When a new child was last noticed. The child may have views of all earlier holds.
+    forked_before: Option<Instant>,
 }
 
-/// Repeats the lowest hold that views still use, and then ends the holds that are no longer needed.
-fn tend(listed: &Listed, io: &Blocking, is_closing: bool) -> Result<(), Error> {
-    let now = Instant::now();
-    let mut ended = Vec::new();
-    let mut holds = lock(listed);
-    holds.retain(|hold| {
-        let has_valid_view = Arc::strong_count(hold) > 1 && now.saturating_duration_since(hold.since) < hold.age_max;
-        let is_needed = !is_closing && (has_valid_view || hold.is_shareable(now));
-        if !is_needed {
-            ended.push(hold.id);
+impl Tender {
+    /// The loop of the thread, until the database closes.
+    fn run(mut self) {
+        loop {
+            let is_closing = self.io.is_stopping();
+            // A hold that could not be ended lapses.
+            drop(self.end_unused(is_closing));
+            if is_closing {
+                return;
+            }
+            // A call to the sequencer may have used up the wake-up that was meant for the pause below.
+            if self.io.is_stopping() {
+                continue;
+            }
+            let is_idle = lock(&self.listed).is_empty();
+            if is_idle {
+                thread::park();
+            } else {
+                thread::park_timeout(TEND_EVERY);
+            }
         }
-        is_needed
-    });
-    let lowest = holds.iter().filter(|hold| !hold.is_shareable(now)).min_by_key(|hold| hold.at).cloned();
-    drop(holds);
-    if let Some(lowest) = lowest {
-        lowest.send(io)?;
     }
-    for hold in ended {
-        ready(io.feed(FeedRequest::HoldShortBound { hold, at: None }))?;
+
+    /// Ends the holds that no view of this process or of a child needs any more.
+    fn end_unused(&mut self, is_closing: bool) -> Result<(), Error> {
+        let now = Instant::now();
+        let is_unused = |hold: &mut Arc<Hold>| {
+            let is_recent = now.saturating_duration_since(hold.since) < hold.age_max;
+            let has_valid_view = is_recent && Arc::strong_count(hold) > 1;
+            is_closing || !(has_valid_view || hold.is_shareable(now))
+        };
+        let unused = Vec::from_iter(lock(&self.listed).extract_if(.., is_unused));
+        // The witness is asked second, because a child that is forked from now on gets no view of these holds.
+        if !unused.is_empty() && self.witness.as_mut().is_some_and(ForkWitness::has_new_child) {
+            self.forked_before = Some(Instant::now());
+        }
+        for hold in unused.iter().filter(|hold| self.forked_before.is_none_or(|forked| forked < hold.since)) {
+            ready(self.io.feed(FeedRequest::HoldShortBound { hold: hold.id, at: None }))?;
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 impl Driver {
@@ -198,8 +209,11 @@ impl Driver {
         }
         let age_max = sequencer.snapshot_age_max().saturating_add(SHARED_FOR);
         let hold = Arc::new(Hold { id: io.random(), at: snapshot.settled(), since, age_max });
-        // If the request fails, the view is still good for a second, in which the thread repeats the request.
-        let bound = hold.send(io).unwrap_or(None);
+        let bound = match hold.send(io) {
+            // A member of an earlier release has become the leader. It has no short bound.
+            Err(Error::Feed(FeedError::Unsupported)) => return Ok(HeldSnapshot { snapshot, hold: None }),
+            sent => sent?,
+        };
         holds.list(&hold, io);
         if bound > Some(hold.at) {
             // The hold came too late for this snapshot. It keeps the bound where it is, which no new snapshot is below.
