@@ -18,8 +18,8 @@ use crate::tx::scan::Scan;
 /// never conflicts, and needs no commit or abort.
 ///
 /// The stores of a logged database keep old versions until the last clone of a view is dropped or the view is too old.
-/// That slows writing down, so drop a view that you no longer need. If the process forks while it has a view, the stores
-/// keep these versions until the view is too old, because the child may still read it.
+/// That slows writing down, so drop a view that you no longer need. If the process forks while it has a view, the
+/// stores keep these versions until the view is too old, because the child may still read it.
 #[derive(Clone)]
 pub struct View {
     /// Keeps the snapshot's values from being overwritten.
