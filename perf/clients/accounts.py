@@ -182,6 +182,12 @@ class Accounts(ABC):
         """Waits until the servers have used less than a tenth of a processor for this long."""
         kit.wait_until("the servers are idle", lambda: self.idle_processors(seconds)["servers"] < 0.1, 600)
 
+    def stop_rewrites(self) -> None:
+        """Keeps Redis from rewriting its file. A rewrite is due once the file has doubled, and one short turn would pay for all."""
+        for process in self._all_processes():
+            if isinstance(process, Redis):
+                process.ask("CONFIG", "SET", "auto-aof-rewrite-percentage", 0)
+
     def pause(self) -> None:
         """Stops all processes, each before those that it calls."""
         for process in self._all_processes():

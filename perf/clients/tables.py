@@ -237,6 +237,7 @@ class Run:
     def start(self, stack: contextlib.ExitStack, data: Path) -> None:
         for place in self.places(CELLS):
             accounts = start_servers(stack, data, self.settings, place)
+            accounts.stop_rewrites()
             self.sides[place] = Side(stack, place.name(), accounts)
             processes = (f"{kind} pid {' '.join(map(str, ids))}" for kind, ids in accounts.process_ids().items())
             progress(f"{place.name()}: {', '.join(processes)}")
