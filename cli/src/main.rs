@@ -49,6 +49,9 @@ use seriatim_console::logs::{self, LogFormat};
 use seriatim_console::output::Outcome;
 use seriatim_server::{VERSION, entry, serve, settings};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// The end of the top-level help.
 const GUIDE: &str = "Examples:
   seriatim tables serve               serve tables from the directory seriatim-tables

@@ -27,6 +27,10 @@ use std::path::Path;
 use crate::bank::{ACCOUNTS, Bank, DEPTH};
 use crate::counter::Counter;
 
+/// As in the `seriatim` binary.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const TRANSFER_SAMPLES: usize = 3;
 const GET_SAMPLES: usize = 50;
 /// A sample of gets is short, so that some samples pass with hardly any timer.
