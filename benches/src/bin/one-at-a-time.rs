@@ -1,4 +1,4 @@
-//! P19: embedded transactions in memory, one at a time, for `benches/one-at-a-time.sh` to count.
+//! P19: embedded transactions in memory, one at a time, for `benches/budgets.sh` to count.
 
 use seriatim_benches::change_sets;
 use seriatim_core::{BeginOptions, ChangeSet};
