@@ -257,6 +257,7 @@ mod tests {
 
     use super::*;
     use crate::store::Page;
+    use crate::store::partitions::{Confirmation, Header, Layout, Step, Wait};
 
     fn read(number: u8) -> [Read; 1] {
         [Read { partition: 0, query: Query::Row { row: vec![number], at_most: WritePointer::MAX, limit: 1 } }]
@@ -265,6 +266,12 @@ mod tests {
     fn answer(read: &Read) -> Answer {
         let Query::Row { row, .. } = &read.query else { unreachable!() };
         Answer { header: None, page: Page { rows: Vec::new(), next: Some(row.clone()) } }
+    }
+
+    fn wait_until(is_reached: impl Fn() -> bool) {
+        while !is_reached() {
+            thread::yield_now();
+        }
     }
 
     /// Queues five readers and then lets one of them call the store. Returns the number of reads in each call to the
@@ -288,9 +295,7 @@ mod tests {
                 shared.read(1, &read(number), call).map(|answers| assert_eq!(answers, [answer(&read(number)[0])]))
             };
             let readers = Vec::from_iter((0..5).map(|number| scope.spawn(move || reader(number))));
-            while shared.lock()[1].waiting.len() < 5 {
-                thread::yield_now();
-            }
+            wait_until(|| shared.lock()[1].waiting.len() == 5);
             turns.pop();
             readers.into_iter().filter_map(|reader| reader.join().unwrap().err()).count()
         });
@@ -312,5 +317,134 @@ mod tests {
         assert!(shared.wait(0, &read(1)).is_none());
         drop(turns);
         assert_eq!((shared.lock()[0].turns), 0);
+    }
+
+    /// A store that only scans. The `next` of each page is the scan's start, followed by the number of the call.
+    #[derive(Default)]
+    struct ScanStore {
+        /// The number of scans in each call so far.
+        calls: Mutex<Vec<usize>>,
+        /// A call has its answers before it takes this lock, and returns them afterwards.
+        replying: Mutex<()>,
+    }
+
+    impl ScanStore {
+        /// Fails if one of the scans starts at `bad`.
+        fn call(&self, scans: &[StoreScan<'_>]) -> Result<Vec<Scanned>, StoreError> {
+            let mut calls = lock(&self.calls);
+            calls.push(scans.len());
+            let number = calls.len();
+            drop(calls);
+            drop(lock(&self.replying));
+            if scans.iter().any(|scan| scan.start == b"bad") {
+                return Err(StoreError::Doubtful { action: "read", source: "timed out".into() });
+            }
+            let scanned = |scan: &StoreScan<'_>| {
+                let next = format!("{} {number}", String::from_utf8_lossy(scan.start));
+                Scanned { headers: Vec::new(), page: Page { rows: Vec::new(), next: Some(next.into_bytes()) } }
+            };
+            Ok(scans.iter().map(scanned).collect())
+        }
+    }
+
+    impl Partitions for ScanStore {
+        fn scan_partitions(&self, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
+            Ok(self.call(&[*scan])?.remove(0))
+        }
+
+        fn shares_scans(&self) -> bool {
+            true
+        }
+
+        /// Leaves a scan that starts at `hard` to a call of its own.
+        fn scan_together(&self, scans: &[StoreScan<'_>]) -> Result<Vec<Option<Scanned>>, StoreError> {
+            let answers = self.call(scans)?.into_iter().zip(scans);
+            Ok(answers.map(|(scanned, scan)| (scan.start != b"hard").then_some(scanned)).collect())
+        }
+
+        fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
+            unreachable!()
+        }
+
+        fn check_creation(&self) -> Result<String, StoreError> {
+            unreachable!()
+        }
+
+        fn create(&self, _: Layout, _: &[u8], _: &[Partition], _: Header) -> Result<Vec<u8>, StoreError> {
+            unreachable!()
+        }
+
+        fn layout(&self) -> Result<Option<Layout>, StoreError> {
+            unreachable!()
+        }
+
+        fn add(&self, _: Partition, _: Header) -> Result<Option<Header>, StoreError> {
+            unreachable!()
+        }
+
+        fn read(&self, _: &[Read]) -> Result<Vec<Answer>, StoreError> {
+            unreachable!()
+        }
+
+        fn apply(&self, _: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
+            unreachable!()
+        }
+
+        fn replace_header(&self, _: Partition, _: Header, _: Header) -> Result<Option<Header>, StoreError> {
+            unreachable!()
+        }
+
+        fn confirm(&self, _: &[Partition], _: u32, _: Wait<'_>) -> Result<Confirmation, StoreError> {
+            unreachable!()
+        }
+    }
+
+    /// Scans from each of `starts` on a thread of its own, with only one turn. The first scan calls the store, and the
+    /// others queue in their order while its reply is under way. Returns the `next` of each scan's page, or `error`.
+    fn scan_concurrently(store: &ScanStore, starts: &[&str]) -> Vec<String> {
+        let shared = &Arc::new(SharedReads::<QueuedScan> { turns_max: 1, queues: Mutex::default() });
+        let scan_from = |start: &str| {
+            let limits = PageLimits { rows: 1, versions: 1 };
+            let start = start.as_bytes();
+            let scan = StoreScan { partitions: &[0], start, end: b"z", at_most: WritePointer::MAX, limits, bytes: 1 };
+            match shared.scan(0, store, &scan) {
+                Ok(scanned) => String::from_utf8(scanned.page.next.unwrap()).unwrap(),
+                Err(_) => "error".to_owned(),
+            }
+        };
+        let outcomes = thread::scope(|scope| {
+            let replying = lock(&store.replying);
+            let mut scanners = Vec::new();
+            for (queued, &start) in starts.iter().enumerate() {
+                scanners.push(scope.spawn(move || scan_from(start)));
+                wait_until(|| {
+                    let has_called = !lock(&store.calls).is_empty();
+                    has_called && shared.lock()[0].waiting.len() == queued
+                });
+            }
+            drop(replying);
+            Vec::from_iter(scanners.into_iter().map(|scanner| scanner.join().unwrap()))
+        });
+        assert_eq!(shared.lock()[0].turns, 0);
+        outcomes
+    }
+
+    #[test]
+    fn queued_scans_share_a_call_that_begins_after_them() {
+        let store = ScanStore::default();
+        let outcomes = scan_concurrently(&store, &["a", "a", "b", "hard", "c"]);
+        assert_eq!(outcomes, ["a 1", "a 2", "b 2", "hard 3", "c 2"]);
+        assert_eq!(*lock(&store.calls), [1, 4, 1]);
+    }
+
+    #[test]
+    fn failing_scan_fails_no_scan_that_shares_its_call() {
+        for starts in [["a", "b", "bad", "c"], ["a", "bad", "b", "c"]] {
+            let outcomes = scan_concurrently(&ScanStore::default(), &starts);
+            for (start, outcome) in starts.into_iter().zip(outcomes) {
+                let expected = if start == "bad" { "error" } else { start };
+                assert_eq!(outcome.split(' ').next(), Some(expected));
+            }
+        }
     }
 }
