@@ -6,8 +6,12 @@
 //! grow while the connections stay few. If the shared call is slow or has failed, a queued caller makes a call of its
 //! own, so it sees the same errors and timeouts as without sharing.
 //!
-//! **Concurrency.** The mutex guards the queues, and is never held during a call to a store. Turns and answers travel
-//! through each caller's own channel.
+//! A single scan can make a shared call fail, for example by timing out in a range with many deleted rows. So after
+//! such a failure every scan is repeated alone, including that of the caller with the turn.
+//!
+//! **Concurrency.** A caller takes the queued reads before its call begins, so no answer is older than its read. The
+//! mutex guards the queues, and is never held during a call to a store. Turns and answers travel through each caller's
+//! own channel.
 
 use std::collections::VecDeque;
 use std::num::NonZero;
@@ -178,7 +182,10 @@ impl SharedReads<QueuedScan> {
         }
         let call = |all: &[QueuedScan]| match all {
             [only] => partitions.scan_partitions(&only.as_scan()).map(|scanned| vec![Some(scanned)]),
-            _ => partitions.scan_together(&Vec::from_iter(all.iter().map(QueuedScan::as_scan))),
+            _ => {
+                let answers = partitions.scan_together(&Vec::from_iter(all.iter().map(QueuedScan::as_scan)));
+                Ok(answers.unwrap_or_else(|_| vec![None; all.len()]))
+            }
         };
         match self.share(store, &[QueuedScan::of(scan)], call)?.pop().flatten() {
             Some(scanned) => Ok(scanned),
