@@ -5,6 +5,8 @@
 // These macros panic on a closed or full stream; `output` has the replacements.
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
+#[allow(unsafe_code)]
+mod allocator;
 mod args;
 mod backup;
 mod batch;
@@ -48,9 +50,6 @@ use clap::{CommandFactory, Parser, Subcommand};
 use seriatim_console::logs::{self, LogFormat};
 use seriatim_console::output::Outcome;
 use seriatim_server::{VERSION, entry, serve, settings};
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The end of the top-level help.
 const GUIDE: &str = "Examples:

@@ -36,7 +36,9 @@ const CRATES: [(&str, &str); 25] = [
 ];
 
 /// The only files with unsafe code. Each entry says why safe code is not enough.
-const UNSAFE: [&str; 14] = [
+const UNSAFE: [&str; 15] = [
+    // An option of the allocator has to be set before `main`.
+    "cli/src/allocator.rs",
     // A function of glibc that no crate wraps, in the static binary only.
     "cli/src/name_service.rs",
     // A real fork.

@@ -1,0 +1,43 @@
+//! The allocator of the binary, which is mimalloc without huge pages.
+//!
+//! With huge pages, each thread's heap grows in steps of 2 MiB, and a table server takes twice the memory. The crate's
+//! feature `no_thp` turns them off for the whole process, and would take them from the conflict index too.
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// The standard library allocates before `main`, and that first allocation maps the heap. So the loader has to set the
+/// option. mimalloc's own constructor has a priority and runs earlier, or else it would apply the option to the process.
+#[used]
+// SAFETY: the loader calls each entry of this section once, as a C function. This function only sets a variable.
+#[unsafe(link_section = ".init_array")]
+static BEFORE_MAIN: extern "C" fn() = forgo_huge_pages;
+
+extern "C" fn forgo_huge_pages() {
+    mimalloc::option_set_enabled(mimalloc::sys::mi_option_allow_thp, false);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    #[test]
+    fn heap_asks_for_no_huge_pages_but_the_process_may() {
+        let allocated = Box::new(0_u8);
+        let address = &raw const *allocated as usize;
+        let is_heap = |line: &&str| {
+            let range = line.split_once(' ').and_then(|(range, _)| range.split_once('-'));
+            let parse = |hex| usize::from_str_radix(hex, 16).unwrap();
+            range.is_some_and(|(start, end)| (parse(start)..parse(end)).contains(&address))
+        };
+        let maps = fs::read_to_string("/proc/self/smaps").unwrap();
+        let flags = maps.lines().skip_while(|line| !is_heap(line)).find(|line| line.starts_with("VmFlags:")).unwrap();
+        assert!(!flags.contains(" hg"), "{flags}");
+        let thp_line = |status: &str| {
+            let status = fs::read_to_string(status).unwrap();
+            status.lines().find(|line| line.starts_with("THP_enabled")).map(str::to_owned)
+        };
+        let parent = format!("/proc/{}/status", std::os::unix::process::parent_id());
+        assert_eq!(thp_line("/proc/self/status"), thp_line(&parent));
+    }
+}
