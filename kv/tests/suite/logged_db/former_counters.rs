@@ -193,3 +193,27 @@ fn fold_that_a_delete_overtakes_revives_no_key() {
         assert_eq!(database.read(&plain(), b"late"), None);
     });
 }
+
+#[test]
+fn add_that_races_a_change_of_kind_stays_deleted() {
+    fn check(layout: Layout, collect: fn(&Db)) {
+        let database = Database::new(layout);
+        database.interrupt_altering();
+        database.delete(b"late");
+        let db = database.open();
+        for _ in 0..3 {
+            collect(&db);
+            db.catch_up().unwrap();
+            assert_eq!(database.read(&plain(), b"late"), None);
+        }
+        let rows = db.clean(&name("store")).unwrap().rows;
+        assert_eq!(database.read(&plain(), b"late"), None);
+        assert_eq!(rows, 2, "the tombstone is gone, and the value of `k` and the add to `late` are left");
+    }
+    thread::scope(|scope| {
+        for layout in [Layout::One, Layout::Two] {
+            scope.spawn(move || check(layout, |db| assert!(db.collect_due().is_ok())));
+            scope.spawn(move || check(layout, |db| assert!(db.clean(&name("store")).is_ok())));
+        }
+    });
+}
