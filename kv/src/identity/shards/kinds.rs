@@ -81,7 +81,8 @@ pub(crate) trait KindStore {
 
     /// Makes sure that the table's adds that are settled in `earlier` never count again. Since that snapshot was
     /// taken, [`KindStore::has_unfolded_adds`] must have found none. In a direct database no add is left then.
-    fn retire_adds(&self, _table: &Table, _earlier: &Snapshot) -> Result<(), Error> {
+    /// `is_unfinished` says that further adds may commit, because transactions may still use the old kind.
+    fn retire_adds(&self, _table: &Table, _earlier: &Snapshot, _is_unfinished: bool) -> Result<(), Error> {
         Ok(())
     }
 }
@@ -308,18 +309,18 @@ impl Shards {
     pub fn alter_kind(&self, kinds: &dyn KindStore, table: &Table) -> Result<(), Error> {
         let old = kinds.stored_kind(table)?;
         let ends_counters = old.as_ref().is_some_and(Table::is_counters) && !table.is_counters();
-        let secure_adds = || {
+        let secure_adds = |is_unfinished: bool| {
             let earlier = ends_counters.then(|| self.sequencer().snapshot()).transpose().map_err(Error::Transport)?;
             if !table.has_adds()? && kinds.has_unfolded_adds(table)? {
                 return Err(Error::UnfoldedAdds { table: table.name().to_owned() });
             }
-            earlier.map_or(Ok(()), |earlier| kinds.retire_adds(table, &earlier))
+            earlier.map_or(Ok(()), |earlier| kinds.retire_adds(table, &earlier, is_unfinished))
         };
-        secure_adds()?;
+        secure_adds(true)?;
         kinds.replace_kind(table)?;
         let Some(old) = old.filter(|old| old != table) else { return Ok(()) };
         thread::sleep(NOTICED_AFTER);
-        let outcome = self.wait_for_earlier(table).and_then(|()| secure_adds());
+        let outcome = self.wait_for_earlier(table).and_then(|()| secure_adds(false));
         if outcome.is_err() {
             kinds.replace_kind(&old)?;
         }

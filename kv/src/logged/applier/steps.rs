@@ -16,7 +16,8 @@
 //! - **For a delete: all stored versions of the table's kind are plain.** A delete has no tag that tells the kind. An
 //!   overwriting delete leaves no tombstone, and in a table that lately had counters, nothing would hide the key's old
 //!   adds until the table has its horizon (`garbage/retired.rs`). Partitions collect the old kind at different times,
-//!   so the kinds are read from the partition of each deleted key.
+//!   so the kinds are read from the partition of each deleted key. The old kind may go before a change of the kind
+//!   has finished, so the table's horizon must not be marked as unfinished either.
 //!
 //! **Concurrency.** Appliers with different bounds may work on one partition. A step takes effect only if it ends
 //! beyond the partition's position, and it has the last write of each row up to there. So an overwrite never replaces a
@@ -33,6 +34,7 @@ use foldhash::{HashMap, HashMapExt};
 use seriatim_core::feed::FeedPosition;
 use seriatim_core::{CommitNumber, WritePointer};
 
+use crate::counter::horizon::Horizon;
 use crate::error::Error;
 use crate::identity::shards::kinds;
 use crate::logged::feed::entry::{Decoded, Kind, Write};
@@ -96,6 +98,9 @@ impl Terms {
             let Ok(table) = Table::of_prefix(prefix) else { continue };
             let query = Query::Row { row: kinds::row_of(&table), at_most: WritePointer::MAX, limit: KIND_VERSIONS_MAX };
             reads.extend(partitions.iter().map(|&partition| Read { partition, query: query.clone() }));
+            // The horizon is read after the kinds: a partition that has lost the old kind has got the mark before.
+            let query = Query::Row { row: Horizon::row(prefix), at_most: WritePointer::MAX, limit: 1 };
+            reads.push(Read { partition: *partitions.last().expect("a key was deleted"), query });
             tables.push((table, partitions.len()));
         }
         if reads.is_empty() {
@@ -117,8 +122,16 @@ impl Terms {
         let mut unchecked = &answers[..];
         for (table, count) in tables {
             let (of_table, rest) = unchecked.split_at(count);
+            let (horizon_answer, rest) = rest.split_first().expect("an answer for each read");
             unchecked = rest;
-            if of_table.iter().all(|answer| shows_only_plain_kinds(&table, answer)) {
+            let stored = horizon_answer.page.rows.first().and_then(|found| found.versions.newest.first());
+            let horizon = Horizon::decode(stored)?;
+            let has_kept_position = match (of_table.last().and_then(|kinds| kinds.header), horizon_answer.header) {
+                (Some(before), Some(now)) => now.timeline == before.timeline && now.position >= before.position,
+                _ => false,
+            };
+            let has_no_stray_adds = has_kept_position && !horizon.is_change_unfinished && horizon.writer <= bound;
+            if has_no_stray_adds && of_table.iter().all(|answer| shows_only_plain_kinds(&table, answer)) {
                 terms.plain_tables.push(table.prefix().to_vec());
             }
         }

@@ -342,8 +342,8 @@ impl KindStore for Driver {
         Ok(false)
     }
 
-    fn retire_adds(&self, table: &Table, earlier: &Snapshot) -> Result<(), Error> {
+    fn retire_adds(&self, table: &Table, earlier: &Snapshot, is_unfinished: bool) -> Result<(), Error> {
         let Process { core, io, .. } = self.process();
-        ready(retire_adds(core, io, table, earlier))
+        ready(retire_adds(core, io, table, earlier, is_unfinished))
     }
 }

@@ -17,6 +17,7 @@ use super::basis::Basis;
 use super::deleted::{DeletedCounters, Horizons, is_restatement};
 use super::dependency;
 use super::fold::fold_counters;
+use super::retired::{Cover, Covers};
 use super::{Item, Listed, Record, RecordPage};
 use crate::counter::rows::{self, Kind, all_of, key_row};
 use crate::db::cleaned::Cleaned;
@@ -89,12 +90,55 @@ struct Job {
     dependency: Option<CommitNumber>,
     /// The horizons that decide which deletions of counters in `records` may be removed.
     horizons: Horizons,
+    /// The newest writer of the horizons that let the tombstones and expired values in `records` go.
+    covers_bound: WritePointer,
 }
 
 impl Job {
     fn items(&self) -> impl Iterator<Item = &Item> {
         self.records.iter().flat_map(|record| &record.items)
     }
+
+    /// The tombstones and expired values that the job removes for one of its records.
+    fn covers<'j>(&self, record: &'j Record) -> Vec<Cover<'j>> {
+        let is_cover = |item: &&Item| match self.purpose {
+            Purpose::Hidden => item.kind == Listed::Tombstone,
+            Purpose::Expired { .. } => true,
+            Purpose::OnlyRecords => false,
+        };
+        let Job { partition, from, .. } = *self;
+        let items = record.items.iter().filter(is_cover);
+        items.map(|item| Cover { partition, row: &item.row, version: item.version, from }).collect()
+    }
+}
+
+/// Takes the records out of `jobs` whose tombstones or expired values must stay for now (`retired.rs`), and ties the
+/// other removals to the horizons that allow them.
+async fn keep_needed_covers(covers: &mut Covers<'_, impl Io>, jobs: &mut [Job]) -> Result<(), Error> {
+    let mut listed = Vec::new();
+    let mut counts = Vec::new();
+    for job in jobs.iter() {
+        for record in &job.records {
+            let of_record = job.covers(record);
+            counts.push(of_record.len());
+            listed.extend(of_record);
+        }
+    }
+    let releases = covers.release(&listed).await?;
+    let mut counts = counts.into_iter();
+    let mut rest = &releases[..];
+    for Job { records, from, covers_bound, .. } in jobs {
+        records.retain(|_| {
+            let (of_record, others) = rest.split_at(counts.next().expect("a count for each record"));
+            rest = others;
+            for release in of_record.iter().flatten() {
+                from.csn = from.csn.max(release.reached);
+                *covers_bound = release.bound.max(*covers_bound);
+            }
+            of_record.iter().all(Option::is_some)
+        });
+    }
+    Ok(())
 }
 
 /// A counter whose adds can be removed, because every snapshot sees a whole value (a sum of adds, or a put) that
@@ -165,6 +209,7 @@ impl<'a, I: Io> Collection<'a, I> {
         let mut cleaned = Cleaned { bounds: self.basis.bounds, ..Cleaned::default() };
         let mut folded = Ok(());
         let mut restated = Ok(());
+        let mut covers = Covers::new(self.db, self.io, self.basis);
         let rounds_max = match extent {
             Extent::Routine => ROUNDS_MAX,
             Extent::Sweep => usize::MAX,
@@ -187,6 +232,7 @@ impl<'a, I: Io> Collection<'a, I> {
                     job.records.retain(|record| !needs_fold(record));
                 }
             }
+            keep_needed_covers(&mut covers, &mut jobs).await?;
             jobs.retain(|job| !job.records.is_empty());
             self.note_dependencies(&mut jobs).await?;
             cleaned.outdated += self.remove_adds(&jobs).await?;
@@ -215,6 +261,7 @@ impl<'a, I: Io> Collection<'a, I> {
         }
         folded?;
         restated?;
+        Box::pin(covers.raise_horizons()).await?;
         Ok(cleaned)
     }
 
@@ -266,7 +313,15 @@ impl<'a, I: Io> Collection<'a, I> {
             // that entry without lowering the commit number in the partition's position.
             records.retain(|record| record.is_up_to(from.csn));
             for records in batches(records, removals_max(settings), |record| record.items.len()) {
-                jobs.push(Job { partition, purpose, from, records, dependency: None, horizons: Horizons::default() });
+                jobs.push(Job {
+                    partition,
+                    purpose,
+                    from,
+                    records,
+                    dependency: None,
+                    horizons: Horizons::default(),
+                    covers_bound: WritePointer(0),
+                });
             }
             if let Some(start) = next {
                 cursors.push(Cursor { partition, purpose, rows: start..rows.end });
@@ -364,7 +419,7 @@ impl<'a, I: Io> Collection<'a, I> {
     /// obsolete.
     fn step_of<'j>(&self, job: &'j Job, newest: &NewestValues<'_>) -> Step<'j> {
         let mut removals = Vec::new();
-        let mut bound = WritePointer(0);
+        let mut bound = job.covers_bound;
         for record in &job.records {
             for item in record.items.iter().filter(|item| item.kind != Listed::Add) {
                 let reach = match job.purpose {

@@ -226,7 +226,7 @@ impl<'a, I: Io> DeletedCounters<'a, I> {
         }
         let begun = self.io.begin().await?;
         let committed = match self.check_timeline(&begun.snapshot).await {
-            Ok(()) => commit_horizon(self.db, self.io, &begun, table, pointer).await,
+            Ok(()) => commit_horizon(self.db, self.io, &begun, table, pointer, None).await,
             Err(error) => Err(error),
         };
         abort_unless_committed(self.io, begun.tx, committed).await
@@ -283,25 +283,29 @@ impl<'a, I: Io> DeletedCounters<'a, I> {
 
     /// Fails if the sequencer was restored between the start of this collection and `snapshot`. The restore may have
     /// undone a delete, or the fold for which an add was removed.
-    async fn check_timeline(&self, snapshot: &Snapshot) -> Result<(), Error> {
+    pub async fn check_timeline(&self, snapshot: &Snapshot) -> Result<(), Error> {
         if self.db.cover(self.io, snapshot).await? == self.basis.timeline { Ok(()) } else { Err(unsteady()) }
     }
 }
 
-/// Commits `pointer` as a table's horizon in the open transaction `begun`. Returns false, and leaves the transaction
-/// open, if another commit of the horizon has come first.
+/// Raises a table's horizon to `pointer` in the open transaction `begun`, and sets [`Horizon::is_change_unfinished`]
+/// unless that argument is `None`. Returns false, and leaves the transaction open, if another commit of the horizon has
+/// come first.
 pub(super) async fn commit_horizon(
     db: &Logged,
     io: &impl Io,
     begun: &Begun,
     table: &Table,
     pointer: WritePointer,
+    is_change_unfinished: Option<bool>,
 ) -> Result<bool, Error> {
-    if Horizon::read(db.reader(io, &begun.snapshot), table.prefix()).await?.pointer >= pointer {
+    let current = Horizon::read(db.reader(io, &begun.snapshot), table.prefix()).await?;
+    let is_change_unfinished = is_change_unfinished.unwrap_or(current.is_change_unfinished);
+    if current.pointer >= pointer && current.is_change_unfinished == is_change_unfinished {
         return Ok(false);
     }
     let row = Horizon::row(table.prefix());
-    let bytes = encode_put(&row, &pointer.0.to_be_bytes());
+    let bytes = encode_put(&row, &Horizon::encode(pointer.max(current.pointer), is_change_unfinished));
     let writes = db.stage(io, begun.tx, &bytes).await?;
     match io.commit_write(begun.tx, ChangeId::of(&row), writes).await {
         Ok(csn) => {

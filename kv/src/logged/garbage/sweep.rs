@@ -14,6 +14,7 @@ use super::basis::Basis;
 use super::collect::{Collection, Extent};
 use super::deleted::{DeletedCounters, Deletions, may_remove_deletions};
 use super::fold::fold_counters;
+use super::retired::{Cover, Covers};
 use super::room::RoomMaker;
 use crate::counter::rows::key_row;
 use crate::db::cleaned::Cleaned;
@@ -101,6 +102,15 @@ struct Unread {
     at_most: WritePointer,
 }
 
+/// The removal of a tombstone or an expired value, which may have to wait for its table's horizon (`retired.rs`).
+struct CoverRemoval<'p> {
+    removal: Removal<'p>,
+    /// The removal relies on every snapshot seeing all commits up to this pointer.
+    bound: WritePointer,
+    /// The number of versions that the removal takes.
+    versions: u64,
+}
+
 /// The step of each partition that has something to remove in one page of rows.
 type Removals<'p> = BTreeMap<Partition, Step<'p>>;
 
@@ -131,6 +141,7 @@ impl<I: Io> Sweep<'_, I> {
         let mut removals = Removals::new();
         let mut counters = BTreeSet::new();
         let mut deletions = Deletions::new();
+        let mut cover_removals = Vec::new();
         for (Row { row, versions }, newest) in page.rows.iter().zip(all_newest) {
             cleaned.rows += 1;
             if let Some(counter) = key_row(row) {
@@ -144,13 +155,18 @@ impl<I: Io> Sweep<'_, I> {
                 deletions.insert(row.clone(), version);
             }
             if self.has_expired(row, version) {
-                self.add_removal(&mut removals, Removal { row, version, reach: Reach::UpTo }, visible);
-                cleaned.outdated += hidden + 1;
-            } else if hidden > 0 || is_tombstone {
+                let removal = Removal { row, version, reach: Reach::UpTo };
+                cover_removals.push(CoverRemoval { removal, bound: visible, versions: hidden + 1 });
+            } else if is_tombstone {
+                let removal = Removal { row, version, reach: Reach::Hidden };
+                cover_removals.push(CoverRemoval { removal, bound: version, versions: hidden + 1 });
+            } else if hidden > 0 {
                 self.add_removal(&mut removals, Removal { row, version, reach: Reach::Hidden }, version);
-                cleaned.outdated += hidden + u64::from(is_tombstone);
+                cleaned.outdated += hidden;
             }
         }
+        let mut covers = Covers::new(db, io, basis);
+        cleaned.outdated += self.add_released(&mut removals, &mut covers, cover_removals).await?;
         for leftover in self.leftover_adds(&page, &counters).await? {
             self.add_removal(&mut removals, leftover, visible);
             cleaned.outdated += 1;
@@ -163,6 +179,7 @@ impl<I: Io> Sweep<'_, I> {
             io.apply(store, &steps).await?;
         }
         fold_counters(db, io, &counters, visible).await?;
+        Box::pin(covers.raise_horizons()).await?;
         if !deletions.is_empty() {
             DeletedCounters::new(db, io, basis).restate(&deletions).await?;
             // The sweep's collection may remove these deletions in their last round. If a partition got the new
@@ -182,6 +199,31 @@ impl<I: Io> Sweep<'_, I> {
         let step = removals.entry(partition).or_insert_with(new_step);
         step.removals.push(removal);
         step.bound = step.bound.max(bound);
+    }
+
+    /// Adds those of `wanted` to `removals` that need not wait. Returns the number of versions that they take.
+    async fn add_released<'p>(
+        &self,
+        removals: &mut Removals<'p>,
+        covers: &mut Covers<'_, I>,
+        wanted: Vec<CoverRemoval<'p>>,
+    ) -> Result<u64, Error> {
+        let mut listed = Vec::new();
+        for wish in &wanted {
+            let Removal { row, version, .. } = wish.removal;
+            listed.push(Cover { partition: self.db.manifest.partition_of(row), row, version, from: self.from });
+        }
+        let releases = covers.release(&listed).await?;
+        let mut removed = 0;
+        for ((wish, cover), release) in wanted.iter().zip(&listed).zip(releases) {
+            let Some(release) = release else { continue };
+            self.add_removal(removals, wish.removal, wish.bound.max(release.bound));
+            let step = removals.get_mut(&cover.partition).expect("the removal was just added");
+            step.from.csn = step.from.csn.max(release.reached);
+            step.to = step.from;
+            removed += wish.versions;
+        }
+        Ok(removed)
     }
 
     /// Whether `row` is in a table of counters whose deletions are to be removed.
