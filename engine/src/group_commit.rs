@@ -633,6 +633,10 @@ impl<S: Storage> GroupCommit<S> {
 
     /// Starts writing an image of the published state in the background.
     pub fn start_image(&mut self) {
+        // The log must keep the entries that a read-only history does not write.
+        if self.history.is_read_only() {
+            return;
+        }
         self.history.take_all_from(&mut self.published);
         let (state, history) = (self.published.clone(), self.history.shared().cloned());
         let encode = move || {

@@ -28,6 +28,10 @@
 //! is still in the log after the newest image, and replay records it again; only a sync that was too slow for the image can leave a gap. After a failed write the block stays in the queue. After a
 //! failed sync, or damage, a checksum fails at the next read. The history then starts after that block, and is never served across a gap.
 //!
+//! **A read-only history** never runs its writer, so new blocks stay in the queue. Its sequencer saves no image, so
+//! the next start records those entries again from the log, as after a crash. Only entries that the log does not have
+//! are still cut from the files at the start, because a commit would reuse their numbers.
+//!
 //! **Time.** Ages are in sequencer time, which passes only while a sequencer runs. So neither a wrong clock nor a pause of a week
 //! expires the entries that a store needs at the next start.
 
@@ -134,6 +138,7 @@ pub(crate) struct History {
     /// Started with the first file, so a sequencer without feeds has no such thread.
     thread: Option<JoinHandle<()>>,
     settings: HistorySettings,
+    is_read_only: bool,
 }
 
 impl History {
@@ -145,7 +150,16 @@ impl History {
         let writer = Mutex::new(Writer::new(next_serial, settings));
         let (has_work, has_synced) = (Condvar::new(), Condvar::new());
         let shared = SharedHistory { files, catalog: Mutex::new(catalog), has_work, has_synced, writer };
-        History { shared: Some(Arc::new(shared)), thread: None, settings }
+        History { shared: Some(Arc::new(shared)), thread: None, settings, is_read_only: false }
+    }
+
+    /// Keeps the writer from ever running. Call it before any block is taken.
+    pub fn make_read_only(&mut self) {
+        self.is_read_only = true;
+    }
+
+    pub fn is_read_only(&self) -> bool {
+        self.is_read_only
     }
 
     /// The side for other threads; `None` if the storage has no folder for a history.
@@ -266,6 +280,9 @@ impl History {
         catalog.pins = pins;
         let is_empty = catalog.is_empty();
         drop(catalog);
+        if self.is_read_only {
+            return;
+        }
         if !shared.files.blocks() {
             shared.writer().pass(shared);
         } else if !is_empty && self.thread.is_none() {
@@ -276,12 +293,15 @@ impl History {
     /// Takes all that the state has recorded, and waits until it is durable.
     pub fn sync(&mut self, published: &mut Published) {
         self.take_all_from(published);
-        if let Some(shared) = &self.shared {
+        if let Some(shared) = self.shared.as_ref().filter(|_| !self.is_read_only) {
             shared.sync();
         }
     }
 
     fn wake_writer(&mut self) {
+        if self.is_read_only {
+            return;
+        }
         let Some(shared) = self.shared.as_ref().filter(|shared| shared.files.blocks()) else { return };
         if self.thread.is_some() {
             return shared.has_work.notify_one();

@@ -51,6 +51,11 @@ pub struct Options {
     pub panicked_ms: u64,
     /// Called about once a second while a long log is replayed, with the commits replayed so far. Default: nothing.
     pub on_replay: fn(u64),
+    /// Leave the history of feeds as it is found: begin none, write and expire nothing, and drop no holder for its
+    /// limits. The sequencer then saves no image either, so this is only for short runs of a standalone sequencer that
+    /// commit little. It is meant for the operator's commands, and is not a stable API. Default false.
+    #[doc(hidden)]
+    pub read_only_history: bool,
 }
 
 impl Default for Options {
@@ -70,6 +75,7 @@ impl Default for Options {
             certificate_until_s: Arc::default(),
             panicked_ms: 0,
             on_replay: |_| (),
+            read_only_history: false,
         }
     }
 }

@@ -141,6 +141,9 @@ fn open<S: Storage>(
         let history = History::open(history_files);
         replay(recovered, &history).map(|replayed| (replayed, history))
     })?;
+    if options.read_only_history {
+        history.make_read_only();
+    }
     history.fit_to(&mut replayed.published);
     if options.limits.large_pages {
         // Before reading the clock, because this can take as long as the first pointer window lasts.

@@ -261,7 +261,7 @@ impl<S: Storage> GroupCommit<S> {
             FeedRequest::Create { feed, stores } => (feed, FeedChange::Create(stores)),
             FeedRequest::Remove(feed) => (feed, FeedChange::Remove),
             FeedRequest::Hold { feed, holder, from, limits } => {
-                let limits = match self.history_mode() {
+                let limits = match self.history_mode(feed) {
                     HistoryMode::Off => consumer_limits(limits, self.settings.feeds.consumer.without_history())?,
                     _ => consumer_limits(limits, self.settings.feeds.consumer)?,
                 };
@@ -310,7 +310,7 @@ impl<S: Storage> GroupCommit<S> {
         let (after, info) = (feeds.resolve(feed, from, self.published.csn()).ok()?, feeds.list(Some(feed), 0).pop()?);
         let is_live = info.holders.iter().any(|holder| holder.name == *name && holder.kind != HolderKind::Dropped);
         let start = self.earliest_position(feed, FeedPosition { timeline: info.timeline, csn: info.start });
-        (!is_live && after < start.csn && self.history_mode() != HistoryMode::Off).then_some(start)
+        (!is_live && after < start.csn && self.history_mode(feed) != HistoryMode::Off).then_some(start)
     }
 
     /// Adds what only this sequencer knows to the published description of a feed.

@@ -79,9 +79,11 @@ impl<S: Storage> GroupCommit<S> {
         self.published.has_used_history() || self.run.history.has_logged
     }
 
-    /// The mode that this sequencer gives every feed while it leads.
-    pub(super) fn history_mode(&self) -> HistoryMode {
-        if !self.history.is_on() || !(self.may_use_history || self.has_history()) {
+    /// The mode that this sequencer gives a feed while it leads.
+    pub(super) fn history_mode(&self, feed: FeedId) -> HistoryMode {
+        if self.history.is_read_only() {
+            self.published.feeds().history_mode(feed).unwrap_or_default()
+        } else if !self.history.is_on() || !(self.may_use_history || self.has_history()) {
             HistoryMode::Off
         } else if self.history.settings().strict_replicas {
             HistoryMode::StrictReplicas
@@ -92,7 +94,7 @@ impl<S: Storage> GroupCommit<S> {
 
     /// Logs a feed's mode, unless the published state has it already. Returns whether it has.
     pub(super) fn log_history_mode(&mut self, feed: FeedId) -> bool {
-        let mode = self.history_mode();
+        let mode = self.history_mode(feed);
         let is_published = self.published.feeds().history_mode(feed).unwrap_or_default() == mode;
         if !is_published && self.core().has_feed(feed) {
             self.log_history_change(feed, HistoryChange::Mode(mode));
@@ -134,11 +136,11 @@ impl<S: Storage> GroupCommit<S> {
         let pins = watch.pins();
         let time = if self.is_following() { self.published.time() } else { now.sequencer };
         self.history.maintain(time, pins);
-        if !self.is_open() {
+        if !self.is_open() || self.history.is_read_only() {
             return;
         }
         for feed in Vec::from_iter(self.published.feeds().ids()) {
-            if self.log_history_mode(feed) && self.history_mode() != HistoryMode::Off {
+            if self.log_history_mode(feed) && self.history_mode(feed) != HistoryMode::Off {
                 self.give_up_passed_holders(feed, now);
             }
         }

@@ -247,6 +247,31 @@ fn full_disk_drops_no_consumer_whose_entries_the_tail_has() {
 }
 
 #[test]
+fn read_only_history_loses_nothing_on_a_full_disk() {
+    let mut node = Node::with_history(FeedSettings::default());
+    node.ask(hold("away", None, None)).unwrap();
+    node.write_released(5, 1_000);
+    node.save_image();
+    let files = node.files().list().unwrap();
+
+    let disk = node.disk.fork();
+    disk.memory_history().unwrap().set_capacity_bytes(Some(node.stored_bytes()));
+    let mut node = Node::start(disk, Options { read_only_history: true, ..options() }, node.settings, node.clock);
+    let last = node.write_released(2, 1_000);
+    node.save_image();
+    assert_eq!(node.files().list().unwrap(), files);
+    assert_eq!(node.history().mode, HistoryMode::On);
+
+    node.files().set_capacity_bytes(None);
+    node.options.read_only_history = false;
+    let mut node = node.crash();
+    node.pass_ms(250);
+    assert_eq!(node.kind_of("away"), HolderKind::Consumer(HolderLimits::NONE));
+    assert_eq!((node.history().start.0, node.history().is_damaged), (0, false));
+    assert_eq!(node.read_after(0), Ok(Vec::from_iter(1..=last)));
+}
+
+#[test]
 fn history_gives_way_before_the_disk_is_full() {
     let mut node = Node::with_history(FeedSettings::default());
     node.files().set_capacity_bytes(Some(40_000));
