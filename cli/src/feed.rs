@@ -16,7 +16,7 @@ use seriatim_core::StoreName;
 use seriatim_core::feed::{FeedError, FeedId, FeedPosition, FeedReply, FeedRequest, HolderInfo, HolderKind, Release};
 
 use crate::confirm::ConfirmArgs;
-use crate::tables::stores::Place;
+use crate::tables::stores::{History, Place};
 
 #[derive(Subcommand)]
 pub enum FeedCommand {
@@ -58,7 +58,7 @@ impl SequencerArgs {
             let client = self.target.connect_timed()?;
             return Ok(Box::new(move |request| Ok(client.feed(&request)?)));
         };
-        let (_, sequencer) = Place::embedded(data)?.open_unchecked()?;
+        let (_, sequencer) = Place::embedded(data)?.open_unchecked(History::ReadOnly)?;
         Ok(Box::new(move |request| sequencer.feed(request)))
     }
 }

@@ -16,7 +16,7 @@ use seriatim_kv::{FeedPosition, FollowOptions, Follower, StoreName};
 
 use super::delivery::Delivery;
 use super::line::Line;
-use crate::tables::stores::DatabaseArgs;
+use crate::tables::stores::{DatabaseArgs, History};
 
 /// The interval of acknowledgements, and of attempts while the sequencer is down.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -55,7 +55,7 @@ fn holder_name(text: &str) -> Result<StoreName, String> {
 
 /// Runs the command.
 pub fn run(args: &FollowArgs) -> Outcome {
-    let db = args.database.place()?.open()?;
+    let db = args.database.place()?.open(History::ReadOnly)?;
     let options = FollowOptions { holder: args.holder.clone(), after: args.from, limits: None };
     let followed = || {
         let mut follower = db.follow(options)?;

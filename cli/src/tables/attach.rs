@@ -5,7 +5,7 @@ use serde::Serialize;
 use seriatim_console::output::{Outcome, OutputArgs, chain, escape, quoted};
 
 use super::status::Status;
-use super::stores::{DatabaseArgs, Place, open_halves};
+use super::stores::{DatabaseArgs, History, Place, open_halves};
 use crate::confirm::ConfirmArgs;
 
 #[derive(Args)]
@@ -38,9 +38,9 @@ struct Report {
 pub fn run(args: &AttachArgs) -> Outcome {
     let place = args.database.place()?;
     // A missing log is created last, so that a refusal leaves room for the original.
-    let ((mut db, mut sequencer), without_log) = match (place.open_unchecked(), &place) {
+    let ((mut db, mut sequencer), without_log) = match (place.open_unchecked(History::ReadOnly), &place) {
         (Err(why), Place::Embedded(data)) if !data.join("log").exists() => {
-            (open_halves(data, false)?, Some((*data, chain(why.as_ref()))))
+            (open_halves(data, false, History::ReadOnly)?, Some((*data, chain(why.as_ref()))))
         }
         (opened, _) => (opened?, None),
     };
@@ -70,7 +70,7 @@ pub fn run(args: &AttachArgs) -> Outcome {
             // Nothing overrides a record of a later format.
             db.identities()?;
             drop(db);
-            (db, sequencer) = open_halves(data, true)?;
+            (db, sequencer) = open_halves(data, true, History::ReadOnly)?;
         }
         registration = Some(db.attach()?.registration);
     }

@@ -15,7 +15,7 @@ use seriatim_kv::cleaner::Pacing;
 use seriatim_kv::{Cleaned, Db};
 
 use super::progress::Progress;
-use super::stores::{DatabaseArgs, EXIT_INTERRUPTED, fail_on_mismatch, is_mismatch, stop_on_signals};
+use super::stores::{DatabaseArgs, EXIT_INTERRUPTED, History, fail_on_mismatch, is_mismatch, stop_on_signals};
 use crate::format::duration;
 
 /// Interval at which a pause looks for signals.
@@ -75,12 +75,12 @@ pub fn run(args: &CleanArgs) -> Outcome {
 fn clean(args: &CleanArgs) -> Outcome {
     let (stop, place) = (stop_on_signals()?, args.database.place()?);
     // An address that has never worked is a mistake, and not an outage.
-    let mut db = Some(place.open()?);
+    let mut db = Some(place.open(History::Maintained)?);
     let mut pacing = Pacing::default();
     while !stop.load(Ordering::Relaxed) {
         let started = Instant::now();
         // A client refuses another sequencer at its address for good. A new one shows that as a mismatch.
-        let opened = db.take().map_or_else(|| place.open(), Ok);
+        let opened = db.take().map_or_else(|| place.open(History::Maintained), Ok);
         let pause = match opened.and_then(|opened| {
             super::stores::require_database(&opened)?;
             Ok((pass(&opened, &stop, args.output)?, opened))

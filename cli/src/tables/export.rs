@@ -22,7 +22,7 @@ use super::progress::{self, Progress};
 use super::rows::columns::ColumnArgs;
 use super::rows::kind::{Kind, TableRows};
 use super::rows::{FileArgs, FileFormat, csv};
-use super::stores::{DatabaseArgs, Place, fail_on_mismatch, require_database};
+use super::stores::{DatabaseArgs, History, Place, fail_on_mismatch, require_database};
 use crate::bytes::{Bytes, hex};
 
 /// The columns of CSV. The last two are there only if a table needs them.
@@ -78,7 +78,7 @@ fn export(args: &ExportArgs) -> Outcome {
     let to = to.map(destination).transpose()?;
     // No other process has an embedded database open, so nothing cleans it.
     let (db, client) = match args.database.place()? {
-        place @ Place::Embedded(_) => (place.open()?, None),
+        place @ Place::Embedded(_) => (place.open(History::ReadOnly)?, None),
         Place::Served(stores, target) => {
             let client = target.connect()?;
             (stores.for_reading().open(client.clone())?, Some(client))

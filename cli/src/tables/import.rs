@@ -34,7 +34,7 @@ use self::targets::{TableArgs, Targets};
 use super::progress::Progress;
 use super::rows::columns::{Each, Part};
 use super::rows::kind::TableRows;
-use super::stores::{DatabaseArgs, Place, fail_on_mismatch, is_mismatch};
+use super::stores::{DatabaseArgs, History, Place, fail_on_mismatch, is_mismatch};
 
 pub const EXAMPLES: &str = "Examples:
   seriatim tables import bank.jsonl --stores bank.toml
@@ -85,7 +85,7 @@ fn import(args: &ImportArgs) -> Outcome {
     let source = args.source.source(args.targets.has_table())?;
     let place = args.database.place()?;
     // A cache would answer the comparison in place of the stores.
-    let open = || place.open().inspect(|db| db.set_cache_bytes(0));
+    let open = || place.open(History::unless_dry_run(args.dry_run)).inspect(|db| db.set_cache_bytes(0));
     let db = open()?;
     super::stores::require_database(&db).map_err(|error| match error.is::<seriatim_kv::Error>() {
         true => error,

@@ -9,7 +9,7 @@ use seriatim_kv::store::fjall::CACHE_BYTES_DEFAULT;
 use seriatim_kv::upgrade::{self, UpgradeStage};
 use seriatim_net::Options;
 
-use super::stores::{DatabaseArgs, Place, fail_on_mismatch, open_or_create};
+use super::stores::{DatabaseArgs, History, Place, fail_on_mismatch, open_or_create};
 
 #[derive(Args)]
 pub struct InitArgs {
@@ -44,7 +44,7 @@ pub fn run(args: &InitArgs) -> Outcome {
 fn init(args: &InitArgs) -> Outcome {
     let db = match args.database.place_to_create()? {
         Place::Embedded(data) => open_or_create(data, &Options::default(), CACHE_BYTES_DEFAULT)?,
-        served => served.open()?,
+        served => served.open(History::Maintained)?,
     };
     let changed = db.feed_report().is_err();
     let partitions = args.partitions.unwrap_or(PARTITIONS_DEFAULT as u16);

@@ -9,7 +9,7 @@ use serde::Serialize;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, escape, quoted};
 use seriatim_kv::{Db, Mismatch, StoreIdentity, StoreName, upgrade};
 
-use super::stores::{DatabaseArgs, Sequencer};
+use super::stores::{DatabaseArgs, History, Sequencer};
 use super::upgrade::StoreLayout;
 use crate::format::utc;
 
@@ -68,7 +68,7 @@ struct Table {
 
 /// Runs the command.
 pub fn run(args: &StatusArgs) -> Outcome {
-    let (db, sequencer) = args.database.place()?.open_unchecked()?;
+    let (db, sequencer) = args.database.place()?.open_unchecked(History::ReadOnly)?;
     let status = Status::of(&db, &sequencer)?;
     args.output.print_with_ids(&status, &["stamp", "cleaned", "expected_stamp", "expected_cleaned"], Status::text)?;
     Ok(if status.ok { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })

@@ -78,6 +78,27 @@ pub enum Sequencer {
     Served(Client),
 }
 
+/// What a command may do to the history of an embedded database's feed.
+#[derive(Clone, Copy)]
+pub enum History {
+    /// Leave it as it is. Beginning a history would lock earlier releases out, and maintaining one on a nearly full
+    /// disk would delete its entries.
+    ReadOnly,
+    /// Begin, write and expire it as a server does. Commands that write rows need this.
+    Maintained,
+}
+
+impl History {
+    /// For a command that writes rows unless it makes a dry run.
+    pub fn unless_dry_run(is_dry_run: bool) -> History {
+        if is_dry_run { History::ReadOnly } else { History::Maintained }
+    }
+
+    fn options(self) -> Options {
+        Options { read_only_history: matches!(self, History::ReadOnly), ..Options::default() }
+    }
+}
+
 impl StoresArgs {
     /// Reads the file. A usage error exits the process.
     pub fn read(&self) -> Result<Stores, Box<dyn Error>> {
@@ -122,10 +143,10 @@ pub fn require_database(db: &Db) -> Result<(), Box<dyn Error>> {
 
 /// Opens the halves of an embedded database without comparing them. `with_log` creates a missing log; without it, the sequencer is a
 /// new one in memory.
-pub fn open_halves(data: &Path, with_log: bool) -> Result<(Db, Sequencer), Box<dyn Error>> {
+pub fn open_halves(data: &Path, with_log: bool, history: History) -> Result<(Db, Sequencer), Box<dyn Error>> {
     let store = FjallStore::open(data.join("store"), Durability::Sync)?;
     let embedded = Arc::new(match with_log {
-        true => Embedded::open(data.join("log"), &Options::default())?,
+        true => Embedded::open(data.join("log"), &history.options())?,
         false => Embedded::in_memory(&Options::default())?,
     });
     Ok((Db::new(store, Arc::clone(&embedded)), Sequencer::Embedded(embedded)))
@@ -149,7 +170,7 @@ pub fn open_or_create(data: &Path, options: &Options, store_cache_bytes: u64) ->
     let open = || Db::open_with_store_cache(data, options, store_cache_bytes);
     match open() {
         Err(error) if matches!(error.mismatch(), Some(Mismatch::NoFeed { .. } | Mismatch::Unregistered { .. })) => {
-            open_halves(data, true)?.0.init_logged().map_err(|_| error)?;
+            open_halves(data, true, History::Maintained)?.0.init_logged().map_err(|_| error)?;
             Ok(open()?)
         }
         opened => Ok(opened?),
@@ -184,24 +205,24 @@ impl Place<'_> {
     }
 
     /// Opens the database as a program does.
-    pub fn open(&self) -> Result<Db, Box<dyn Error>> {
+    pub fn open(&self, history: History) -> Result<Db, Box<dyn Error>> {
         match self {
-            Place::Embedded(data) => Ok(Db::open(data)?),
-            Place::Served(..) => Ok(self.open_unchecked()?.0),
+            Place::Embedded(data) => Ok(Db::open_with(data, &history.options())?),
+            Place::Served(..) => Ok(self.open_unchecked(history)?.0),
         }
     }
 
     /// Opens it whether or not its parts belong together.
-    pub fn open_unchecked(&self) -> Result<(Db, Sequencer), Box<dyn Error>> {
+    pub fn open_unchecked(&self, history: History) -> Result<(Db, Sequencer), Box<dyn Error>> {
         match self {
             Place::Embedded(data) => {
                 // Only the log can tell a store's damaged end from a torn one, which opening the store alone would cut off.
-                if let Err(error) = Db::open(data)
+                if let Err(error) = Db::open_with(data, &history.options())
                     && error.mismatch().is_none()
                 {
                     return Err(error.into());
                 }
-                open_halves(data, true)
+                open_halves(data, true, history)
             }
             Place::Served(stores, target) => {
                 let client = target.connect()?;

@@ -14,7 +14,7 @@ use seriatim_kv::{Db, Error, UpgradeError};
 
 use super::moves::{RETRY_PAUSE, is_passing};
 use super::progress::{Progress, bar};
-use super::stores::{DatabaseArgs, fail_on_mismatch};
+use super::stores::{DatabaseArgs, History, fail_on_mismatch};
 use crate::confirm::ConfirmArgs;
 
 #[derive(Args)]
@@ -102,7 +102,7 @@ fn open_and_run(args: &UpgradeArgs) -> Outcome {
                     for good. --dry-run shows more";
         return args.confirm.unless_confirmed(what, args.output).expect("it is not confirmed");
     }
-    let (db, _) = args.database.place()?.open_unchecked()?;
+    let (db, _) = args.database.place()?.open_unchecked(History::ReadOnly)?;
     if dry_run {
         return show_plan(args, &db);
     }

@@ -10,7 +10,7 @@ use serde::Serialize;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape, quoted};
 use seriatim_kv::{AnyStore, Db, MemoryStore, PartitionReport, PartitionState, StoreName, StoreReport};
 
-use super::stores::{DatabaseArgs, Place};
+use super::stores::{DatabaseArgs, History, Place};
 use crate::feed::list::Feed;
 
 #[derive(Args)]
@@ -84,7 +84,9 @@ pub fn run(args: &VerifyArgs) -> Outcome {
 /// Opens the database with an empty store in place of each unreachable one, so that the others can be verified.
 fn open(place: &Place<'_>) -> Result<(Db, Unreachable), Box<dyn Error>> {
     let mut unreachable = Unreachable::new();
-    let Place::Served(stores, target) = place else { return Ok((place.open_unchecked()?.0, unreachable)) };
+    let Place::Served(stores, target) = place else {
+        return Ok((place.open_unchecked(History::ReadOnly)?.0, unreachable));
+    };
     let client = target.connect()?;
     let connected = stores.names().zip(stores.connect_each(AnyStore::connect_lazily)).map(|(name, connected)| {
         connected.unwrap_or_else(|why| {
