@@ -411,7 +411,9 @@ impl<'h> Shared<'h> {
     /// Reads from each store as often as the server's use calls for, and reports this server as not ready on the admin
     /// port while it cannot reach the stores that it needs.
     fn watch_stores(&self, watch: &mut StoreWatch) {
-        let obstacle = match watch.look(self.host, self.counts.usage()) {
+        let reach = watch.look(self.host, self.counts.usage());
+        let is_upgrading = matches!(&reach, Ok(Reach::Lost(Error::Store(cause))) if cause.is_upgrading());
+        let obstacle = match reach {
             Ok(Reach::Lost(error)) => Some(not_ready(&error)),
             Ok(Reach::Enough) => None,
             Err(error) if has_gone_back(&error) => return self.fail(ServeError::SequencerWentBack(error.to_string())),
@@ -420,6 +422,8 @@ impl<'h> Shared<'h> {
         };
         let previous = self.counts.replace_lost_stores(obstacle.clone());
         match (previous, obstacle) {
+            // The error says what to do.
+            (None, Some(why)) if is_upgrading => tracing::warn!("{why}"),
             (None, Some(why)) => tracing::warn!("{why}; check the store, and the network from here to it"),
             (Some(_), None) if self.counts.obstacle().is_none() => tracing::info!("the table server is ready again"),
             _ => {}

@@ -16,7 +16,7 @@ use seriatim_console::output::{Outcome, OutputArgs};
 use seriatim_console::target::TargetArgs;
 use seriatim_core::Limits;
 use seriatim_kv::store::fjall::CACHE_BYTES_DEFAULT;
-use seriatim_kv::{Db, MemoryStore};
+use seriatim_kv::{Db, MemoryStore, upgrade};
 use seriatim_net::port::Port;
 use seriatim_net::table_admin::About;
 use seriatim_net::{Admin, Embedded, Options, ServerOptions, StorageKind};
@@ -251,6 +251,7 @@ fn serve(args: &TableServerArgs) -> Outcome {
         (Some(stores), _) => (Database::connect(stores, &args.sequencer)?, "external stores"),
         (None, Some(directory)) => {
             let db = open_or_create(directory, &args.embedded_options(), u64::from(args.store_cache_mb) << 20)?;
+            refuse_half_upgraded(&db, directory)?;
             (prepare_own(db)?, "an embedded store")
         }
         (None, None) => {
@@ -295,6 +296,20 @@ fn serve(args: &TableServerArgs) -> Outcome {
     server.run()?;
     tracing::info!("stopped; everything acknowledged is {}", if args.dev { "discarded" } else { "kept" });
     Ok(ExitCode::SUCCESS)
+}
+
+/// Fails if the upgrade of an embedded database was interrupted. A server could read no row, and its lock on the
+/// directory would keep out the command that finishes the upgrade.
+fn refuse_half_upgraded(db: &Db, directory: &Path) -> Result<(), Box<dyn Error>> {
+    if upgrade::fenced(db).is_empty() {
+        return Ok(());
+    }
+    let data = directory.display();
+    Err(format!(
+        "the upgrade of the database in {data} was interrupted, and no data is lost: finish the upgrade with \
+         `seriatim tables upgrade --data {data} --yes`, and start the server again"
+    )
+    .into())
 }
 
 /// The start message.

@@ -2,7 +2,8 @@
 //!
 //! If one of several stores is down, it is down for every table server, and all servers must stay ready for the rows in
 //! the other stores. So a server gives up only if it reaches no store at all, or if another process still reaches a
-//! store that this server has lost.
+//! store that this server has lost. A store that is out of service for an upgrade is the exception: the upgrade may
+//! have died, and nothing but the operator then brings the store back, so the server is not ready.
 //!
 //! Table servers do not know each other, but the sequencer shows whether some process reaches a store. Such a process
 //! keeps *releasing* for the store: it reports up to which commit the store has all writes durably.
@@ -45,7 +46,7 @@ pub enum Reach {
     /// The server reads at least one store, and has no sign that another process can read the stores that it cannot.
     Enough,
     /// Clients should use another server. This server reads no store, or has lost a store that another process reaches,
-    /// or its stores do not match the sequencer.
+    /// or its stores do not match the sequencer, or a store is out of service for an upgrade.
     Lost(Error),
 }
 
@@ -126,7 +127,8 @@ impl StoreWatch {
                 None => 0,
             };
             self.outages.insert(store, Outage { released, releases });
-            if !reads_any || releases >= RELEASES_OF_OTHERS {
+            let is_upgrading = matches!(&failure, Error::Store(cause) if cause.is_upgrading());
+            if !reads_any || is_upgrading || releases >= RELEASES_OF_OTHERS {
                 reach = Reach::Lost(failure);
             }
         }
