@@ -267,6 +267,8 @@ fn read_only_history_loses_nothing_on_a_full_disk() {
     let mut node = node.crash();
     node.pass_ms(250);
     assert_eq!(node.kind_of("away"), HolderKind::Consumer(HolderLimits::NONE));
+    // Without the consumer's hold, only the history has the entries.
+    node.ask(release("away", at(last))).unwrap();
     assert_eq!((node.history().start.0, node.history().is_damaged), (0, false));
     assert_eq!(node.read_after(0), Ok(Vec::from_iter(1..=last)));
 }
