@@ -238,7 +238,9 @@ impl<S: Storage> GroupCommit<S> {
             store.repaired_to = watch.repairs.get(&key).map(|repair| repair.reached);
             store.has_given_up_replicas = watch.given_up.contains_key(&key);
         }
-        if let Some(shared) = self.history.shared().filter(|_| self.history.is_on()) {
+        // A read-only run begins no history, whatever its settings say.
+        let is_kept = if self.history.is_read_only() { info.mode != HistoryMode::Off } else { self.history.is_on() };
+        if let Some(shared) = self.history.shared().filter(|_| is_kept) {
             let (catalog, settings) = (shared.catalog(), self.history.settings());
             let whole = catalog.lag(id, CommitNumber(0));
             info.start = catalog.start(id, feed.start);
