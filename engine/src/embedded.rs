@@ -254,11 +254,6 @@ impl Embedded {
         let admit = || shared.core.admit(shared.now(), options, writer, &[(count, owner)]);
         shared.tick_if_idle();
         let admitted = match admit() {
-            Err(BeginError::Overloaded(Full::OpenTransactions)) => {
-                // Ended transactions occupy the table until their ends are durable, and no caller may wait for those.
-                shared.write_group(Step::Sync)?;
-                admit()
-            }
             Err(BeginError::Overloaded(_)) => {
                 // Maintenance is behind. Drain the ring here; if the retry fails too, the disk is the limit.
                 shared.write_group(Step::Append)?;

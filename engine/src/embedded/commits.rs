@@ -161,7 +161,7 @@ impl Shared {
 
 #[cfg(test)]
 mod tests {
-    use seriatim_core::{BeginOptions, ChangeSet, Limits};
+    use seriatim_core::{BeginOptions, ChangeSet};
 
     use super::*;
     use crate::embedded::log_writer::LOCKS;
@@ -175,17 +175,5 @@ mod tests {
         LOCKS.set(0);
         let outcomes = embedded.commit_many([(tx, &changes); 100], &mut Scratch::default()).unwrap();
         assert_eq!((LOCKS.get(), outcomes), (1, vec![Err(CommitError::NotInProgress { tx, ended }); 100]));
-    }
-
-    #[test]
-    fn ended_transactions_do_not_make_a_begin_fail() {
-        let directory = tempfile::tempdir().unwrap();
-        let limits = Limits { open_max: 2, conflict_index_bytes: 1 << 16, ..Limits::default() };
-        let embedded = Embedded::open(directory.path(), &Options { limits, ..Options::default() }).unwrap();
-        for _ in 0..10 {
-            let tx = embedded.begin(&BeginOptions::default()).unwrap().first;
-            let may_have_written = false;
-            embedded.abandon(tx, may_have_written);
-        }
     }
 }
