@@ -22,7 +22,7 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn heap_asks_for_no_huge_pages_but_the_process_may() {
+    fn heap_asks_for_no_huge_pages() {
         let allocated = Box::new(0_u8);
         let address = &raw const *allocated as usize;
         let is_heap = |line: &&str| {
@@ -33,11 +33,5 @@ mod tests {
         let maps = fs::read_to_string("/proc/self/smaps").unwrap();
         let flags = maps.lines().skip_while(|line| !is_heap(line)).find(|line| line.starts_with("VmFlags:")).unwrap();
         assert!(!flags.contains(" hg"), "{flags}");
-        let thp_line = |status: &str| {
-            let status = fs::read_to_string(status).unwrap();
-            status.lines().find(|line| line.starts_with("THP_enabled")).map(str::to_owned)
-        };
-        let parent = format!("/proc/{}/status", std::os::unix::process::parent_id());
-        assert_eq!(thp_line("/proc/self/status"), thp_line(&parent));
     }
 }

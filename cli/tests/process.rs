@@ -106,6 +106,18 @@ fn too_little_memory_is_an_error_that_names_the_settings() {
     }
 }
 
+/// The conflict index needs huge pages, and an option of the allocator can turn them off for the whole process.
+#[test]
+fn allocator_leaves_the_process_its_huge_pages() {
+    let server = Process::start("true", "--dev", None);
+    server.address("client");
+    let setting = |process: u32| {
+        let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap();
+        status.lines().find(|line| line.starts_with("THP_enabled")).map(str::to_owned)
+    };
+    assert_eq!(setting(server.child.id()), setting(std::process::id()));
+}
+
 #[test]
 fn service_manager_is_notified_by_path_and_by_abstract_name() {
     let directory = tempfile::tempdir().unwrap();

@@ -225,7 +225,7 @@ fn binary_contains_no_private_key() {
 
 #[test]
 fn unsafe_code_is_only_in_the_listed_files() {
-    let words = ["{", "impl", "fn", "trait"].map(|what| ["unsafe", what].join(" "));
+    let words = [" {", " impl", " fn", " trait", "("].map(|what| ["unsafe", what].concat());
     let needs_unsafe_code =
         |text: &str| text.lines().any(|line| words.iter().any(|word| code(line).contains(word.as_str())));
     let mut found: Vec<String> =
