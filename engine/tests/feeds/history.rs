@@ -252,9 +252,9 @@ fn read_only_history_loses_nothing_on_a_full_disk() {
     node.ask(hold("away", None, None)).unwrap();
     node.write_released(5, 1_000);
     node.save_image();
-    let files = node.files().list().unwrap();
 
     let disk = node.disk.fork();
+    let files = disk.memory_history().unwrap().list().unwrap();
     disk.memory_history().unwrap().set_capacity_bytes(Some(node.stored_bytes()));
     let mut node = Node::start(disk, Options { read_only_history: true, ..options() }, node.settings, node.clock);
     let last = node.write_released(2, 1_000);
