@@ -15,7 +15,6 @@
 //! No row starts with one of these tag bytes, because the names of tables are UTF-8.
 
 use std::collections::BTreeMap;
-use std::iter;
 use std::sync::Arc;
 
 use seriatim_core::feed::FeedPiece;
@@ -312,6 +311,12 @@ const SLOT_BYTES: usize = 16;
 const HAS_VALUE: u8 = 1;
 const HAS_PARTITION: u8 = 2;
 
+/// Allocates shared bytes. Collecting them from an iterator would take seconds for megabytes in a debug build.
+fn zeroed(size: usize) -> Arc<[u8]> {
+    static ZEROS: [u8; 4 << 10] = [0; _];
+    ZEROS.get(..size).map_or_else(|| vec![0; size].into(), Arc::from)
+}
+
 /// A decoded entry of the feed, without its messages. Clones share their bytes. A partition that has applied only a
 /// part of a large entry records its progress as a count of the entry's [writes](Decoded::writes).
 ///
@@ -346,7 +351,7 @@ impl Decoded {
         let slots_end = SLOT_BYTES * writes.len();
         let size = slots_end + writes.iter().map(|write| write.packed_bytes()).sum::<usize>();
         u32::try_from(size).ok()?;
-        let mut packed: Arc<[u8]> = iter::repeat_n(0, size).collect();
+        let mut packed = zeroed(size);
         let out = Arc::get_mut(&mut packed).expect("it has no clone yet");
         let mut end = slots_end;
         for (place, write) in writes.iter().enumerate() {
