@@ -132,7 +132,7 @@ impl Run {
 
     /// Takes the current attempt apart for its commit. If the attempt has waited in the queue of a contended key, its
     /// hashed keys are kept, so that a later attempt can reserve them if the commit fails.
-    #[inline]
+    #[inline(always)]
     fn prepare_commit<'h>(&mut self, held: Box<Held<'h>>) -> ToCommit<'h> {
         let commit = held.into_commit();
         if self.queue.is_some() {

@@ -419,7 +419,7 @@ impl<'a> Tx<'a> {
     /// Buffers a put or a deletion of a key. Overwriting a counter also makes the commit conflict with concurrent adds
     /// to that counter.
     fn write(&mut self, table: &Table, key: &[u8], value: Option<&[u8]>) -> Result<(), Error> {
-        let row = table.transient_row(key)?;
+        let row = table.row(key)?;
         if table.has_adds()? {
             self.reads.get_mut().check_adds(&row)?;
         }
@@ -455,7 +455,7 @@ impl<'a> Tx<'a> {
     }
 
     /// Ends the reading and writing, and returns everything that the commit needs.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn into_touched(self) -> Touched {
         let mut reads = self.reads.into_inner();
         if !reads.counters.is_empty() {

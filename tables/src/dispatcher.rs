@@ -598,7 +598,7 @@ impl<'h> Dispatcher<'h> {
             {
                 let tx = held.tx();
                 let bytes = held.bytes();
-                let deadline = Instant::now() + held.time_left();
+                let deadline = held.deadline();
                 client.transactions.insert(tx, Slot { held: Some(held), run, bytes, deadline, is_committing: false });
                 self.open += 1;
                 self.add_bytes(connection, bytes);

@@ -40,10 +40,21 @@ struct Slot {
 }
 
 /// At least one piece.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 struct Page {
     slots: Vec<Slot>,
     bytes: Vec<u8>,
+}
+
+/// A page is cloned only to add pieces while a reader shares it. The clone keeps the room, or it would be copied again to grow.
+impl Clone for Page {
+    fn clone(&self) -> Page {
+        let mut slots = Vec::with_capacity(self.slots.capacity());
+        let mut bytes = Vec::with_capacity(self.bytes.capacity());
+        slots.extend_from_slice(&self.slots);
+        bytes.extend_from_slice(&self.bytes);
+        Page { slots, bytes }
+    }
 }
 
 impl Page {

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::Instant;
 
 use seriatim_core::{CommitNumber, Isolation, WritePointer};
 use seriatim_wire::tables::replies::{Found, ResultWriter};
@@ -108,9 +108,9 @@ impl<'h> Held<'h> {
         self.open.tx()
     }
 
-    /// The time that is left until the transaction's timeout is over.
-    pub fn time_left(&self) -> Duration {
-        self.open.time_left()
+    /// The time at which the transaction's timeout is over.
+    pub fn deadline(&self) -> Instant {
+        self.open.deadline()
     }
 
     /// An estimate of the memory that the transaction's buffered writes take, and the reads that it remembers for
@@ -158,6 +158,9 @@ impl<'h> Held<'h> {
     /// After an error the buffer may have only some of the writes, so the transaction must not commit.
     pub fn write(&mut self, writes: Writes<'_>, patience: Patience) -> Result<bool, Error> {
         self.open.check_deadline()?;
+        if writes.0.is_empty() {
+            return Ok(true);
+        }
         let writes: SmallVec<[Write<'_>; 4]> = writes.iter().collect();
         // All counters are noted first, because an add anywhere in the request makes a new table one of counters.
         let mut has_new_table = false;
@@ -363,8 +366,8 @@ impl<'h> Held<'h> {
     }
 
     /// Takes the transaction apart into the pieces that its commit needs.
-    #[inline]
-    pub(super) fn into_commit(self) -> ToCommit<'h> {
+    #[inline(always)]
+    pub(super) fn into_commit(self: Box<Self>) -> ToCommit<'h> {
         let snapshot = Arc::clone(&self.tx.started().snapshot);
         ToCommit { open: self.open, snapshot, touched: self.tx.into_touched() }
     }

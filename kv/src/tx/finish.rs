@@ -171,6 +171,11 @@ impl<'a> Open<'a> {
         self.timeout.saturating_sub(self.since.elapsed())
     }
 
+    /// The time at which the timeout is over. The transaction must have a timeout, unlike one from [`Open::begin`].
+    pub fn deadline(&self) -> Instant {
+        self.since + self.timeout
+    }
+
     /// Fails if the transaction's timeout has passed, by the clock of this process.
     pub fn check_deadline(&self) -> Result<(), Error> {
         if self.since.elapsed() < self.timeout { Ok(()) } else { Err(CommitError::Expired { tx: self.tx }.into()) }

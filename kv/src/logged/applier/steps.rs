@@ -340,8 +340,8 @@ pub(crate) fn next_steps<'e>(
     let last = entries.last().map_or(CommitNumber(0), |entry| entry.csn);
     let mut index_of = vec![None; db.manifest.places.len()];
     let mut builders = Vec::with_capacity(partitions.len());
-    // Most entries have one or two writes.
-    let share = (2 * entries.len() / db.manifest.places.len()).min(db.settings.step_rows);
+    // Most entries have one or two writes, and some partitions get more than the average.
+    let share = (5 * entries.len() / (2 * db.manifest.places.len())).min(db.settings.step_rows);
     let expected_overwrites = if terms.bound.is_some() { share } else { 0 };
     for (&partition, header) in partitions.iter().zip(headers) {
         index_of[usize::from(partition)] = Some(builders.len());

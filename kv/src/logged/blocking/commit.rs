@@ -29,7 +29,7 @@ use crate::sequencer::{CommitFailure, WritesFailure};
 use crate::store::{DynStore, PageLimits};
 use crate::tx::finish::{End, Open, changes_of, conclude};
 use crate::tx::retry::RetryPolicy;
-use crate::tx::touched::{Reads, Touched};
+use crate::tx::touched::{Reads, Touched, WrittenTables};
 
 /// Every type of store can hold a row whose encoded table name and key have at most this many bytes. Only longer rows
 /// are checked against the limits of the actual stores.
@@ -99,7 +99,9 @@ impl Driver {
     ) -> Vec<Result<End, Error>> {
         let Process { core, io, .. } = self.process();
         let feed = self.feed();
-        let batch: Vec<_> = all.map(|commit| self.prepare_for_batch(commit)).collect();
+        let mut checked_tables = WrittenTables::new();
+        let mut batch = Vec::with_capacity(all.size_hint().0);
+        batch.extend(all.map(|commit| self.prepare_for_batch(commit, &mut checked_tables)));
         // A transaction whose preparation has failed is not sent, and keeps its error as its result.
         let mut requests = Vec::with_capacity(batch.len());
         for InBatch { open, prepared, .. } in batch.iter().flatten() {
@@ -107,7 +109,9 @@ impl Driver {
         }
         let under_way = io.own_commits.enter();
         let mut outcomes = built_in.commit_all(&requests).into_iter();
-        let ends = Vec::from_iter(batch.into_iter().map(|commit| {
+        // Collecting would reuse the much larger allocation of `batch`, and copy it to shrink it.
+        let mut ends = Vec::with_capacity(batch.len());
+        ends.extend(batch.into_iter().map(|commit| {
             let InBatch { open, snapshot, prepared } = commit?;
             let Prepared { changes, entry, writes, reads } = prepared;
             let tx = open.tx();
@@ -131,13 +135,25 @@ impl Driver {
         ends
     }
 
+    /// `checked_tables` has the tables of an earlier commit of the batch, which all match their stored kinds. Most commits
+    /// of a batch write the same tables, and need no check of their own.
     #[inline]
-    fn prepare_for_batch<'a>(&self, commit: ToCommit<'a>) -> Result<InBatch<'a>, Error> {
+    fn prepare_for_batch<'a>(
+        &self,
+        commit: ToCommit<'a>,
+        checked_tables: &mut WrittenTables,
+    ) -> Result<InBatch<'a>, Error> {
         let ToCommit { mut open, snapshot, touched } = commit;
         // If the commit is refused, its abort may be sent later, because no transaction waits for that abort. The
         // refusal itself already lets the next transaction that is queued for a contended key begin.
         open.may_linger = true;
-        let new_kinds = self.new_kinds(&touched, &snapshot)?;
+        let mut new_kinds = Vec::new();
+        if !touched.tables.iter().map(Table::identity).eq(checked_tables.iter().map(Table::identity)) {
+            new_kinds = self.new_kinds(&touched, &snapshot)?;
+            if new_kinds.is_empty() {
+                checked_tables.clone_from(&touched.tables);
+            }
+        }
         let prepared = self.prepare(touched, &new_kinds)?;
         open.check_deadline()?;
         Ok(InBatch { open, snapshot, prepared })
@@ -174,6 +190,7 @@ impl Driver {
 
     /// Encodes the writes of a transaction, and adds the rows that store the kinds (counters, time to live) of the
     /// tables in `new_kinds`. Fails if a key is too long for a store.
+    #[inline(always)]
     fn prepare(&self, touched: Touched, new_kinds: &[Table]) -> Result<Prepared, Error> {
         // If background work has found a store that does not match the database, the stores are compared with the feed
         // again here, and the commit fails if the mismatch is still there. A transaction that only writes reads no

@@ -399,9 +399,11 @@ impl Mirror {
         if self.timeline != Some(after.timeline) || after.csn < self.start {
             return Vec::new();
         }
-        let mut taken = Vec::new();
+        let later = self.recent.after(after.csn);
+        let expected_count = later.clone().next().map_or(0, |first| bytes / first.bytes() + 1);
+        let mut taken = Vec::with_capacity(later.len().min(expected_count));
         let mut taken_bytes = 0;
-        for entry in self.recent.after(after.csn) {
+        for entry in later {
             if taken_bytes > bytes {
                 break;
             }

@@ -4,7 +4,6 @@
 use std::ops::Bound;
 
 use seriatim_core::ChangeId;
-use smallvec::SmallVec;
 
 use super::{AFTER, END, KEY_BYTES_MAX, PREFIX, Table, change_id, escape};
 use crate::error::Error;
@@ -84,7 +83,9 @@ impl Table {
     }
 
     fn encode_key(&self, key: &[u8], ending: [u8; 2], row: &mut Vec<u8>) -> Result<(), Error> {
-        self.check_key(key)?;
+        if key.len() > KEY_BYTES_MAX {
+            return Err(Error::KeyTooLong { table: self.name.to_string(), len: key.len(), max: KEY_BYTES_MAX });
+        }
         row.clear();
         // Escaping turns each zero byte into two bytes. Keys that are numbers have many zeros, so the capacity includes
         // up to 16 bytes for them.
@@ -92,24 +93,6 @@ impl Table {
         row.extend_from_slice(&self.prefix);
         escape(key, |piece| row.extend_from_slice(piece));
         row.extend_from_slice(&ending);
-        Ok(())
-    }
-
-    /// Like [`Table::row`], for a caller that copies the row elsewhere. A row of ordinary length takes no allocation.
-    #[inline]
-    pub(crate) fn transient_row(&self, key: &[u8]) -> Result<SmallVec<[u8; 96]>, Error> {
-        self.check_key(key)?;
-        let mut row = SmallVec::from_slice(&self.prefix);
-        escape(key, |piece| row.extend_from_slice(piece));
-        row.extend_from_slice(&END);
-        Ok(row)
-    }
-
-    #[inline]
-    fn check_key(&self, key: &[u8]) -> Result<(), Error> {
-        if key.len() > KEY_BYTES_MAX {
-            return Err(Error::KeyTooLong { table: self.name.to_string(), len: key.len(), max: KEY_BYTES_MAX });
-        }
         Ok(())
     }
 }
