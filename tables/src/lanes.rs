@@ -141,7 +141,8 @@ impl<J> Lanes<J> {
     }
 
     fn queue_of(&mut self, lane: Lane) -> &mut Queue<J> {
-        let place = self.queues.binary_search_by_key(&lane, |queue| queue.lane).unwrap_or_else(|place| {
+        let place = self.queues.iter().position(|queue| queue.lane == lane).unwrap_or_else(|| {
+            let place = self.queues.partition_point(|queue| queue.lane < lane);
             let limits = lane.limits(self.is_embedded);
             self.queues.insert(place, Queue { lane, limits, waiting: VecDeque::new(), running: Vec::new() });
             place

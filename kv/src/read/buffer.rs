@@ -227,7 +227,7 @@ pub struct BufferedWrites<'a> {
 impl<'a> Iterator for BufferedWrites<'a> {
     type Item = (&'a [u8], Option<&'a [u8]>);
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         if self.next >= self.end {
             return None;

@@ -14,7 +14,6 @@
 //!
 //! No row starts with one of these tag bytes, because the names of tables are UTF-8.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use seriatim_core::feed::FeedPiece;
@@ -104,7 +103,8 @@ pub fn encode(writes: &Buffer, tables: &[Table], messages: &[(String, Vec<u8>)])
     // The two lengths and the tag of a write take at most 8 bytes.
     let mut out = Vec::with_capacity(1 + writes.bytes() + 8 * writes.len());
     out.push(FORMAT);
-    let tags: BTreeMap<_, _> = tables.iter().filter_map(|table| Some((table.prefix(), tag_of(table)?))).collect();
+    let mut tags = Vec::from_iter(tables.iter().filter_map(|table| Some((table.prefix(), tag_of(table)?))));
+    tags.sort_unstable();
     for (row, value) in writes.iter() {
         // If the transaction has added to a counter and then put it, both writes have the same version, and the put
         // hides the add. So the add is left out.
@@ -112,7 +112,7 @@ pub fn encode(writes: &Buffer, tables: &[Table], messages: &[(String, Vec<u8>)])
             continue;
         }
         // No table's prefix starts with another table's prefix, so only the nearest prefix below the row can match.
-        let below = tags.range(..=row).next_back();
+        let below = tags[..tags.partition_point(|(prefix, _)| *prefix <= row)].last();
         let tag = below.filter(|(prefix, _)| value.is_some() && row.starts_with(prefix)).map(|(_, tag)| *tag);
         match tag {
             Some(tag) => put_write(&mut out, &[&[tag], row].concat(), value),
@@ -387,7 +387,7 @@ impl Decoded {
     }
 
     /// The write at this place among the entry's writes.
-    #[inline]
+    #[inline(always)]
     pub fn write(&self, place: usize) -> Write<'_> {
         let packed = &*self.packed;
         let slot: &[u8; SLOT_BYTES] = packed[SLOT_BYTES * place..].first_chunk().expect("each write has a slot");

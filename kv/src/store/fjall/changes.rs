@@ -6,6 +6,7 @@
 //! A search for older versions takes an iterator over all of fjall's runs. Two facts spare most of these searches: the
 //! partition's exact number of older versions, and [`Newest::may_have_older`].
 
+use std::array;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::RangeInclusive;
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use fjall::{Keyspace, Slice};
 use seriatim_core::WritePointer;
 
-use super::keys::{Newest, has_newest_key, newest_key, stored_row};
+use super::keys::{NEWEST, Newest, has_newest_key, newest_key, stored_row};
 use super::{doubtful, encode, key, split, value_in};
 use crate::store::StoreError;
 use crate::store::partitions::{APPLY, Layout, Partition, Put, StepRows};
@@ -276,13 +277,14 @@ impl StepRows for Changes<'_> {
 
     fn overwrite(&mut self, overwrites: &[Put<'_>]) -> Result<(), StoreError> {
         // fjall's memtable is a skip list, in which neighbouring keys share most of their search path.
-        let mut sorted = Vec::from_iter(overwrites);
-        sorted.sort_unstable_by_key(|put| put.row);
-        self.overwritten.reserve(sorted.len());
-        for put in sorted {
+        self.overwritten.reserve(overwrites.len());
+        for put in in_row_order(overwrites) {
             if put.value.is_some() {
                 let value = Some(self.encode_newest(put, self.older_versions > 0));
-                self.overwritten.push(KeyChange { key: Slice::new(&newest_key(put.row)), value });
+                self.buffer.clear();
+                self.buffer.push(NEWEST);
+                self.buffer.extend_from_slice(put.row);
+                self.overwritten.push(KeyChange { key: Slice::new(&self.buffer), value });
             } else {
                 // The lookup tells how much space is freed. It also saves a removed key in fjall, which scans would
                 // have to step over, if the row has come and gone between two steps.
@@ -311,4 +313,22 @@ impl StepRows for Changes<'_> {
         self.remove_versions(row, versions)?;
         Ok(())
     }
+}
+
+/// Sorts writes by their rows. Nearly all comparisons are decided by one number: the next bytes after those that all rows share.
+fn in_row_order<'a, 'p>(puts: &'a [Put<'p>]) -> impl Iterator<Item = &'a Put<'p>> {
+    let mut shared = puts.first().map_or(&[][..], |first| first.row);
+    for put in puts {
+        while !put.row.starts_with(shared) {
+            shared = &shared[..shared.len() - 1];
+        }
+    }
+    let leading_bytes = |row: &[u8]| {
+        let rest = &row[shared.len()..];
+        let padded = rest.first_chunk().copied().unwrap_or_else(|| array::from_fn(|at| *rest.get(at).unwrap_or(&0)));
+        u64::from_be_bytes(padded)
+    };
+    let mut sorted = Vec::from_iter(puts.iter().map(|put| (leading_bytes(put.row), put)));
+    sorted.sort_unstable_by(|(left, first), (right, second)| left.cmp(right).then_with(|| first.row.cmp(second.row)));
+    sorted.into_iter().map(|(_, put)| put)
 }
