@@ -2,18 +2,26 @@
 //!
 //! With huge pages, each thread's heap grows in steps of 2 MiB, and a table server takes twice the memory. The crate's
 //! feature `no_thp` turns them off for the whole process, and would take them from the conflict index too.
+//!
+//! mimalloc keeps freed memory for a while. A large transaction frees several copies of its buffer as it grows, and
+//! these would exceed the server's limit on buffers. So large allocations bypass the heap, and are returned at once.
+
+use std::ffi::c_long;
+
+const HEAP_OBJECT_KIB_MAX: c_long = 4 << 10;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The standard library allocates before `main`, and that first allocation maps the heap. So the loader has to set the
-/// option. mimalloc's own constructor has a priority and runs earlier, or else it would apply the option to the process.
+/// options. mimalloc's own constructor has a priority and runs earlier, or else it would deny the process huge pages.
 #[used]
-// SAFETY: the loader calls each entry of this section once, as a C function. This function only sets a variable.
+// SAFETY: the loader calls each entry of this section once, as a C function. This function only sets variables.
 #[unsafe(link_section = ".init_array")]
-static BEFORE_MAIN: extern "C" fn() = forgo_huge_pages;
+static BEFORE_MAIN: extern "C" fn() = set_options;
 
-extern "C" fn forgo_huge_pages() {
+extern "C" fn set_options() {
+    mimalloc::option_set(mimalloc::sys::mi_option_arena_max_object_size, HEAP_OBJECT_KIB_MAX);
     mimalloc::option_set_enabled(mimalloc::sys::mi_option_allow_thp, false);
 }
 

@@ -373,7 +373,7 @@ impl<S: Storage> GroupCommit<S> {
         ticket.filter(|ticket| !self.is_released(*ticket))
     }
 
-    /// The age of the short bound, which is at most the snapshot age. Whoever has chosen a snapshot age expects
+    /// The age of the short bound, which is at most the snapshot age. An operator who sets that age expects
     /// versions for that long.
     fn short_age(&self) -> Duration {
         let snapshot_age_ms = self.snapshot_age_ms();

@@ -11,7 +11,7 @@
 //! | `counter.rs` | starts that process, sends its commands, and reads callgrind's counts |
 //! | `bank.rs` | the load: transfers and gets over a socket, with a check of every reply |
 //!
-//! **Steady counts.** The machine may be so busy that the server stands still for seconds. Three things keep that from
+//! **Steady counts.** The machine may be so busy that the server stalls for seconds. Three things keep that from
 //! changing a count. Requests arrive in rounds of 64 in one write, so the server's batches have a fixed size. The
 //! commits of a sample are applied together, so the applier's steps have a fixed size too. And the server's timers only
 //! ever add instructions, so the lowest of several samples is reported.
