@@ -18,8 +18,8 @@ use tempfile::TempDir;
 use super::failures::image_of;
 use super::programs::forgetful;
 use super::{Bank, Node, accounts, assert_mismatch, set, sum};
-use crate::support::name;
 use crate::support::serving::{embedded, small};
+use crate::support::{name, version_count};
 
 fn commit(directory: &TempDir, coins: u8) {
     let db = Db::open(directory).unwrap();
@@ -258,4 +258,37 @@ fn undone_fold_is_made_again_before_its_adds_go() {
     }
     wait_until("the adds are folded again", || last(&db) > written);
     assert_eq!(db.run(|tx| tx.counter(&counters, b"n")).unwrap(), 3);
+}
+
+/// The collection has deleted the garbage records of an add and of a deletion, and relies on commits that no store has.
+#[test]
+fn restore_before_unapplied_folds_leaves_no_garbage() {
+    let options = forgetful(1);
+    let (node, counters) = (Node::default(), Table::new("t").with_adds());
+    node.stop_appliers();
+    let sequencer = Embedded::in_memory(&options).unwrap();
+    let db = Db::new(node.clone(), sequencer.clone());
+    db.init_logged_with(1).unwrap();
+    db.run(|tx| tx.add(&counters, b"kept", 1)).unwrap();
+    db.run(|tx| tx.add(&counters, b"kept", 2)).unwrap();
+    db.run(|tx| tx.delete(&counters, b"deleted")).unwrap();
+    db.catch_up().unwrap();
+    let image = image_of(&sequencer);
+    let last = || db.feed_report().unwrap().feed.last;
+    let deleted = last();
+    wait_until("the fold and the restatement commit", || db.collect_due().is_ok() && last().0 >= deleted.0 + 2);
+    let store = node.replica();
+    drop(db);
+
+    let directory = tempfile::tempdir().unwrap();
+    let storage = DiskStorage::new(directory.path(), DiskOptions::default());
+    image.restore(storage, WritePointer(0), image.written_ms).unwrap();
+    let db = Db::new(store.clone(), Embedded::open(directory.path(), &options).unwrap());
+    wait_until("one version is left", || {
+        db.run(|_| Ok::<_, Error>(())).unwrap();
+        db.catch_up().and_then(|()| db.collect_due()).unwrap();
+        version_count(&store) == 1
+    });
+    assert_eq!(db.run(|tx| tx.counter(&counters, b"kept")).unwrap(), 3);
+    assert_eq!(db.run(|tx| tx.counter(&counters, b"deleted")).unwrap(), 0);
 }
