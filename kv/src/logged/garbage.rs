@@ -28,7 +28,12 @@
 //! | `garbage/retired.rs` | makes the adds that are left in a former table of counters harmless |
 //! | `garbage/room.rs` | frees space in a full store, by removing deleted rows before the store has their deletes |
 //! | `garbage/dependency.rs` | records in a partition that it has made such an early removal |
-//! | `garbage/sweep.rs` | a pass over all rows, on request, which also finds what no record lists |
+//! | `garbage/sweep.rs` | a pass over all rows, or over all counters, which also finds what no record lists |
+//!
+//! The record of an add or of a counter's deletion is deleted once a commit of the collector lists the counter again.
+//! A restore of the sequencer may undo that commit before the partition has applied it, and then no record lists the
+//! counter. So a partition that goes onto a new timeline gets a *sweep request*: a record without any version, for
+//! which the collector passes over all counters. Earlier releases just delete such a record.
 //!
 //! The rows of garbage records sort by the time at which they are due. `from` and `to` are the step's positions.
 //!
@@ -66,7 +71,7 @@ use super::feed::entry::{Kind, Write};
 use crate::counter::rows;
 use crate::identity::records;
 use crate::read::row::table_end;
-use crate::store::partitions::{Layout, Position, Put, Reach, Removal};
+use crate::store::partitions::{Header, Layout, Position, Put, Reach, Removal};
 use crate::store::{Page, StoreError};
 
 /// The tag in the rows of ordinary garbage records, which list all versions that were written.
@@ -120,6 +125,11 @@ impl Record {
     /// Whether all versions in this record were written by entries of the feed up to the commit number `csn`.
     pub fn is_up_to(&self, csn: CommitNumber) -> bool {
         self.items.iter().all(|item| item.csn <= csn)
+    }
+
+    /// Whether this record asks for a sweep of the counters.
+    pub fn is_sweep_request(&self) -> bool {
+        self.items.is_empty()
     }
 
     /// The removal of this record's own row from its partition.
@@ -189,6 +199,13 @@ pub(crate) struct Encoded {
 }
 
 impl Encoded {
+    /// The sweep request for a partition with this header. The header's bound has passed every record that the
+    /// partition has deleted, so the request is due once every snapshot sees the versions of these records.
+    pub fn sweep_request(header: &Header) -> Encoded {
+        let due = header.bound;
+        Encoded { row: record_row(None, due, header.position, header.position), due, value: Vec::new() }
+    }
+
     pub fn put(&self) -> Put<'_> {
         Put { row: &self.row, version: self.due, value: Some(&self.value) }
     }
@@ -226,18 +243,22 @@ impl<'a> Garbage<'a> {
         put_item(&mut record.value, row, fields);
     }
 
-    /// Finishes the records of a write that takes its partition from the position `from` to the position `to`. The
-    /// positions become a part of each record's row, so that the records of different writes do not replace each other.
+    /// Finishes the records of a write that takes its partition from the position `from` to the position `to`.
     pub fn encode(self, from: Position, to: Position) -> Vec<Encoded> {
-        let encode = |(table, UnfinishedRecord { due, value })| {
-            let mut row = range(table, due).end;
-            for position in [from, to] {
-                row.extend(position.csn.0.to_be_bytes().into_iter().chain(position.writes.to_be_bytes()));
-            }
-            Encoded { row, due, value }
-        };
+        let encode =
+            |(table, UnfinishedRecord { due, value })| Encoded { row: record_row(table, due, from, to), due, value };
         self.records.into_iter().map(encode).collect()
     }
+}
+
+/// The row of a garbage record. It includes the positions of the write, so that the records of different writes do not
+/// replace each other.
+fn record_row(table: Option<&[u8]>, due: WritePointer, from: Position, to: Position) -> Vec<u8> {
+    let mut row = range(table, due).end;
+    for position in [from, to] {
+        row.extend(position.csn.0.to_be_bytes().into_iter().chain(position.writes.to_be_bytes()));
+    }
+    row
 }
 
 /// The fields of an [`Item`] besides its row, so that an item can be encoded without a copy of the row.

@@ -283,7 +283,29 @@ impl<'a, I: Io> Examiner<'a, I> {
             };
             *undone += undone_count;
         }
+        self.request_sweep(&header, &goal).await?;
         Ok(self.io.replace_header(store, partition, header, goal).await?)
+    }
+
+    /// Gives the partition a sweep request (`garbage.rs`), unless no garbage was ever collected there. The write leaves
+    /// the position in `fenced` as it is, so that a full store accepts it too.
+    async fn request_sweep(&self, fenced: &Header, goal: &Header) -> Result<(), Error> {
+        if goal.bound == WritePointer(0) {
+            return Ok(());
+        }
+        let request = Encoded::sweep_request(goal);
+        let step = Step {
+            partition: self.copy.partition,
+            timeline: fenced.timeline,
+            from: fenced.position,
+            to: fenced.position,
+            puts: vec![request.put()],
+            overwrites: Vec::new(),
+            removals: Vec::new(),
+            bound: WritePointer(0),
+        };
+        self.io.apply(self.copy.store, &[step]).await?;
+        Ok(())
     }
 
     async fn read(&self, query: Query) -> Result<Answer, Error> {

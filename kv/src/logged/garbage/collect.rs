@@ -188,6 +188,31 @@ fn batches<T>(items: Vec<T>, size_max: usize, size_of: impl Fn(&T) -> usize) -> 
     })
 }
 
+/// A sweep request (`garbage.rs`) that is due, and the partition that has it.
+pub(super) struct SweepRequest {
+    pub partition: Partition,
+    /// A position of the partition at which the request was found.
+    pub from: Position,
+    pub record: Record,
+}
+
+/// Takes the sweep requests out of `jobs`.
+fn take_sweep_requests(jobs: &mut [Job], requests: &mut Vec<SweepRequest>) {
+    for Job { partition, from, records, .. } in jobs {
+        for record in records.extract_if(.., |record| record.is_sweep_request()) {
+            requests.push(SweepRequest { partition: *partition, from: *from, record });
+        }
+    }
+}
+
+/// The result of one collection of garbage.
+pub(super) struct Collected {
+    /// `rows` counts the versions that the records have listed, and `outdated` counts the removed adds to counters.
+    pub cleaned: Cleaned,
+    /// The requests that a routine collection has left in the store. The collection of a sweep deletes them.
+    pub sweep_requests: Vec<SweepRequest>,
+}
+
 /// One collection of garbage in one store.
 pub(crate) struct Collection<'a, I> {
     db: &'a Logged,
@@ -202,9 +227,9 @@ impl<'a, I: Io> Collection<'a, I> {
     }
 
     /// Works through the store's garbage records (lists of written versions) that are due: every snapshot sees their
-    /// versions, or these have expired. In the result, `rows` counts the versions that these records list, and
-    /// `outdated` counts the removed adds to counters.
-    pub async fn run(&self, extent: Extent) -> Result<Cleaned, Error> {
+    /// versions, or these have expired.
+    pub(super) async fn run(&self, extent: Extent) -> Result<Collected, Error> {
+        let mut sweep_requests = Vec::new();
         let mut cursors = self.due_ranges(extent);
         let mut cleaned = Cleaned { bounds: self.basis.bounds, ..Cleaned::default() };
         let mut folded = Ok(());
@@ -219,6 +244,9 @@ impl<'a, I: Io> Collection<'a, I> {
                 break;
             }
             let mut jobs = self.read_records(&mut cursors).await?;
+            if extent == Extent::Routine {
+                take_sweep_requests(&mut jobs, &mut sweep_requests);
+            }
             if extent == Extent::Routine && folded.is_ok() {
                 let counters = jobs.iter().flat_map(Job::items).filter_map(counter_to_fold).collect();
                 folded = fold_counters(self.db, self.io, &counters, self.basis.bounds.visible).await;
@@ -262,7 +290,7 @@ impl<'a, I: Io> Collection<'a, I> {
         folded?;
         restated?;
         Box::pin(covers.raise_horizons()).await?;
-        Ok(cleaned)
+        Ok(Collected { cleaned, sweep_requests })
     }
 
     /// The ranges of garbage records that are due in the store's partitions: first the records of expired versions,

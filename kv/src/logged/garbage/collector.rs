@@ -7,9 +7,10 @@ use std::time::Duration;
 use seriatim_core::WritePointer;
 
 use super::basis::Basis;
-use super::collect::{Collection, Extent};
+use super::collect::{Collected, Collection, Extent};
 use super::outlook::{Mark, Outlook};
 use super::room::{Pass, RoomMaker};
+use super::sweep;
 use crate::db::cleaned::Cleaned;
 use crate::error::Error;
 use crate::lock;
@@ -90,7 +91,7 @@ impl Collector {
             self.with_state_of(store, |state| state.pass = Some(pass));
         }
         self.free_summaries(db);
-        Collection::new(db, io, &basis, store).run(Extent::Routine).await
+        collect_routinely(db, io, &basis, store).await
     }
 
     /// Does the work of [`Collector::collect`], but reads only the garbage records that may be due according to earlier
@@ -119,7 +120,7 @@ impl Collector {
         if foresight.outlook.has_work(bounds.visible, mark) {
             let mut basis = Basis::read(db, io).await?;
             foresight.outlook.retain_due(&mut basis.kinds, basis.bounds.visible, mark);
-            cleaned = Collection::new(db, io, &basis, store).run(Extent::Routine).await?;
+            cleaned = collect_routinely(db, io, &basis, store).await?;
             let marks = Vec::from_iter([mark].into_iter().chain(previous_mark));
             foresight.outlook.renew(db, io, store, &basis.kinds, &marks).await?;
         }
@@ -161,4 +162,25 @@ impl Collector {
         }
         Ok(())
     }
+}
+
+/// Works through a limited number of a store's garbage records, and sweeps the counters if a record asks for that.
+async fn collect_routinely(db: &Logged, io: &impl Io, basis: &Basis, store: usize) -> Result<Cleaned, Error> {
+    let Collected { cleaned, sweep_requests } = Collection::new(db, io, basis, store).run(Extent::Routine).await?;
+    if sweep_requests.is_empty() {
+        return Ok(cleaned);
+    }
+    // The box keeps this large and rare future out of the futures of all callers.
+    Box::pin(sweep::run_on_counters(db, io, basis)).await?;
+    let mut steps = Vec::new();
+    for request in &sweep_requests {
+        steps.push(basis.removal_step(
+            request.partition,
+            request.from,
+            vec![request.record.removal()],
+            WritePointer(0),
+        ));
+    }
+    io.apply(store, &steps).await?;
+    Ok(cleaned)
 }

@@ -3,7 +3,8 @@
 //! Routine collection follows the garbage records and reads nothing else. A sweep runs only on request, and also finds
 //! what no garbage record lists, such as values that were written before their table had a time to live, and counters
 //! that an earlier release has deleted. The sweep starts the rounds that remove such a counter (`deleted.rs`), and
-//! routine collection or later sweeps finish them.
+//! routine collection or later sweeps finish them. After a restore of the sequencer, routine collection sweeps the
+//! counters alone (`garbage.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -16,7 +17,7 @@ use super::deleted::{DeletedCounters, Deletions, may_remove_deletions};
 use super::fold::fold_counters;
 use super::retired::{Cover, Covers};
 use super::room::RoomMaker;
-use crate::counter::rows::key_row;
+use crate::counter::rows::{beside, key_row};
 use crate::db::cleaned::Cleaned;
 use crate::error::Error;
 use crate::logged::applier::Applier;
@@ -32,6 +33,8 @@ const PAGE: PageLimits = PageLimits { rows: 1024, versions: 16 };
 const VERSIONS_MORE: usize = 1024;
 /// The most rows whose further versions are read with one call to a store.
 const ROWS_PER_READ: usize = 64;
+/// The rows of tables start with the table's name in UTF-8, so they all sort before this row.
+const END_OF_TABLES: &[u8] = &[0xff];
 
 /// Removes every obsolete version from all stores, and tells the sequencer how far the database is clean. `progress` is
 /// called after each page of rows. If `progress` stops the sweep, nothing is reported, and the result's `bounds`, the
@@ -59,13 +62,13 @@ pub(crate) async fn run(
     let sweep = Sweep { db, io, basis: &basis, from: Position { csn: end.csn, writes: 0 }, removes_deletions };
     let mut next = Some(Vec::new());
     while let Some(start) = next {
-        next = sweep.clean_page(&start, &mut cleaned).await?;
+        next = sweep.clean_page(&start, END_OF_TABLES, &mut cleaned).await?;
         if progress(&cleaned).is_break() && next.is_some() {
             return Ok(Cleaned { bounds: CleanBound::default(), ..cleaned });
         }
     }
     for &store in &stores {
-        cleaned.outdated += Collection::new(db, io, &basis, store).run(Extent::Sweep).await?.outdated;
+        cleaned.outdated += Collection::new(db, io, &basis, store).run(Extent::Sweep).await?.cleaned.outdated;
     }
 
     // The sweep may have committed sums of counters' adds. If every snapshot sees these sums already, the adds that
@@ -75,7 +78,8 @@ pub(crate) async fn run(
     if later_end != end {
         for &store in &stores {
             Applier::new(db, io).apply_store(store, later_end, None).await?;
-            cleaned.outdated += Collection::new(db, io, &later_basis, store).run(Extent::Routine).await?.outdated;
+            let collected = Collection::new(db, io, &later_basis, store).run(Extent::Routine).await?;
+            cleaned.outdated += collected.cleaned.outdated;
         }
     }
     io.report_cleaned(&db.manifest.identity.registration, basis.bounds.clean).await?;
@@ -83,6 +87,28 @@ pub(crate) async fn run(
         io.reclaim_space(store, &mut || progress(&cleaned).is_break());
     }
     Ok(cleaned)
+}
+
+/// Folds the adds and restates the deletions of all counters, so that garbage records list these counters again.
+pub(super) async fn run_on_counters(db: &Logged, io: &impl Io, basis: &Basis) -> Result<(), Error> {
+    if basis.kinds.is_empty() {
+        return Ok(());
+    }
+    let end = db.refresh(io).await?;
+    for store in db.members() {
+        Applier::new(db, io).apply_store(store, end, None).await?;
+    }
+    let removes_deletions = may_remove_deletions(db, io).await?;
+    let sweep = Sweep { db, io, basis, from: Position { csn: end.csn, writes: 0 }, removes_deletions };
+    for StoredKind { table, .. } in &basis.kinds {
+        let (first, end) = table.rows(&..)?;
+        // A table that has no counters any more may still have adds.
+        sweep.clean_range(beside(&first), &beside(&end)).await?;
+        if table.is_counters() && removes_deletions {
+            sweep.clean_range(first, &end).await?;
+        }
+    }
+    Ok(())
 }
 
 /// The newest version of a row that every snapshot sees. No reader needs the versions below it.
@@ -126,14 +152,20 @@ struct Sweep<'a, I> {
 }
 
 impl<I: Io> Sweep<'_, I> {
+    async fn clean_range(&self, start: Vec<u8>, end: &[u8]) -> Result<(), Error> {
+        let mut next = Some(start);
+        while let Some(start) = next {
+            next = self.clean_page(&start, end, &mut Cleaned::default()).await?;
+        }
+        Ok(())
+    }
+
     /// Removes the obsolete versions in the page of rows that begins at `start`, and commits the sums of the counters
-    /// that have adds in that page. Returns the start of the next page, or `None` after the last row.
-    async fn clean_page(&self, start: &[u8], cleaned: &mut Cleaned) -> Result<Option<Vec<u8>>, Error> {
+    /// that have adds in that page. Returns the start of the next page, or `None` after the last row before `end`.
+    async fn clean_page(&self, start: &[u8], end: &[u8], cleaned: &mut Cleaned) -> Result<Option<Vec<u8>>, Error> {
         let Sweep { db, io, basis, .. } = *self;
         let visible = basis.bounds.visible;
-        // The rows of tables start with the table's name in UTF-8, so they all sort before the byte 0xff.
-        let Scanned { headers, page } =
-            db.scan_stores(io, start, &[0xff], basis.bounds.clean.max(visible), PAGE).await?;
+        let Scanned { headers, page } = db.scan_stores(io, start, end, basis.bounds.clean.max(visible), PAGE).await?;
         for header in headers {
             self.check(header)?;
         }
