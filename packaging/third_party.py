@@ -30,7 +30,8 @@ def libraries(target: str) -> Iterator[tuple[str, str, list[Path]]]:
         name = f"{package['name']} v{package['version']}"
         if package["source"] and name in linked:
             directory = Path(package["manifest_path"]).parent
-            files = sorted(file for file in directory.iterdir() if file.is_file() and LICENCE_FILE.match(file.name))
+            # A crate that bundles another project, as that of mimalloc does, has the project's licence in a subfolder.
+            files = sorted(file for file in directory.rglob("*") if file.is_file() and LICENCE_FILE.match(file.name))
             yield name, package["license"] or "see below", files
     yield "The Rust standard library", "MIT OR Apache-2.0", []
     yield "uPlot", "MIT", [ROOT / "net/src/admin/page/uPlot.LICENSE"]
