@@ -332,3 +332,24 @@ fn in_row_order<'a, 'p>(puts: &'a [Put<'p>]) -> impl Iterator<Item = &'a Put<'p>
     sorted.sort_unstable_by(|(left, first), (right, second)| left.cmp(right).then_with(|| first.row.cmp(second.row)));
     sorted.into_iter().map(|(_, put)| put)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// [`Changes::get`] finds an overwrite by binary search, so a wrong order would make it read an outdated value.
+    #[test]
+    fn rows_are_ordered_also_where_their_numbers_are_equal() {
+        let ascending: [&[u8]; 9] =
+            [b"", b"\0", b"\0\0", b"\0\x01", b"1234567", b"12345678", b"12345678\0", b"12345678a", b"\xff"];
+        for shared in [&b""[..], b"table\0\x01"] {
+            let rows = ascending.map(|rest| [shared, rest].concat());
+            let mut puts = Vec::from_iter(rows.iter().map(|row| Put { row, version: WritePointer(1), value: None }));
+            puts.reverse();
+            for _ in 0..puts.len() {
+                puts.rotate_left(1);
+                assert_eq!(Vec::from_iter(in_row_order(&puts).map(|put| put.row.to_vec())), rows);
+            }
+        }
+    }
+}
