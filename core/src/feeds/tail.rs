@@ -46,7 +46,8 @@ struct Page {
     bytes: Vec<u8>,
 }
 
-/// A page is cloned only to add pieces while a reader shares it. The clone keeps the room, or it would be copied again to grow.
+/// A page is cloned only to add pieces while a reader shares the page. The clone keeps the spare capacity, because the
+/// next piece would otherwise make it grow, and so copy it a second time.
 impl Clone for Page {
     fn clone(&self) -> Page {
         let mut slots = Vec::with_capacity(self.slots.capacity());

@@ -171,7 +171,7 @@ impl<'a> Open<'a> {
         self.timeout.saturating_sub(self.since.elapsed())
     }
 
-    /// The time at which the timeout is over. The transaction must have a timeout, unlike one from [`Open::begin`].
+    /// The time at which the timeout is over. Panics for a guard from [`Open::begin`], which has no timeout.
     pub fn deadline(&self) -> Instant {
         self.since + self.timeout
     }

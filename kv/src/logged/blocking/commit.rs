@@ -135,8 +135,11 @@ impl Driver {
         ends
     }
 
-    /// `checked_tables` has the tables of an earlier commit of the batch, which all match their stored kinds. Most commits
-    /// of a batch write the same tables, and need no check of their own.
+    /// Checks and encodes one commit of a batch. `checked_tables` has the tables of an earlier commit of the batch,
+    /// which all match their stored kinds. Most commits of a batch write the same tables, and are not checked again.
+    ///
+    /// The earlier commit may have another snapshot. That does no harm, because a transaction joins a batch only if it
+    /// has itself found a stored kind for each table that it writes (`Held::can_share_commit`).
     #[inline]
     fn prepare_for_batch<'a>(
         &self,

@@ -276,8 +276,9 @@ impl StepRows for Changes<'_> {
     }
 
     fn overwrite(&mut self, overwrites: &[Put<'_>]) -> Result<(), StoreError> {
-        // fjall's memtable is a skip list, in which neighbouring keys share most of their search path.
         self.overwritten.reserve(overwrites.len());
+        // `get` needs the order for its binary search. The order also speeds up the write: fjall's memtable is a skip
+        // list, in which neighbouring keys share most of their search path.
         for put in in_row_order(overwrites) {
             if put.value.is_some() {
                 let value = Some(self.encode_newest(put, self.older_versions > 0));
@@ -315,7 +316,8 @@ impl StepRows for Changes<'_> {
     }
 }
 
-/// Sorts writes by their rows. Nearly all comparisons are decided by one number: the next bytes after those that all rows share.
+/// Sorts writes by their rows. For speed, the eight bytes after the prefix that all rows share are compared as one
+/// number. Whole rows are compared only if these numbers are equal.
 fn in_row_order<'a, 'p>(puts: &'a [Put<'p>]) -> impl Iterator<Item = &'a Put<'p>> {
     let mut shared = puts.first().map_or(&[][..], |first| first.row);
     for put in puts {
