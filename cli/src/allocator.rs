@@ -1,13 +1,15 @@
-//! The allocator of the binary, which is mimalloc without huge pages.
+//! The allocator of the binary, which is mimalloc, and its options.
 //!
-//! With huge pages, each thread's heap grows in steps of 2 MiB, and a table server takes twice the memory. The crate's
-//! feature `no_thp` turns them off for the whole process, and would take them from the conflict index too.
+//! With huge pages, each thread's heap grows in steps of 2 MiB, and a table server takes twice the memory. So the heap
+//! does not ask for them. A kernel whose transparent huge pages are set to `always` may use them unasked. The crate's
+//! feature `no_thp` would prevent that for the whole process, and so take them from the conflict index too.
 //!
 //! mimalloc keeps freed memory for a while. A large transaction frees several copies of its buffer as it grows, and
 //! these would exceed the server's limit on buffers. So large allocations bypass the heap, and are returned at once.
 
 use std::ffi::c_long;
 
+/// A larger allocation gets a mapping of its own from the system.
 const HEAP_OBJECT_KIB_MAX: c_long = 4 << 10;
 
 #[global_allocator]
