@@ -276,8 +276,9 @@ impl StepRows for Changes<'_> {
     }
 
     fn overwrite(&mut self, overwrites: &[Put<'_>]) -> Result<(), StoreError> {
-        // fjall's memtable is a skip list, in which neighbouring keys share most of their search path.
         self.overwritten.reserve(overwrites.len());
+        // `get` needs the order for its binary search. The order also speeds up the write: fjall's memtable is a skip
+        // list, in which neighbouring keys share most of their search path.
         for put in in_row_order(overwrites) {
             if put.value.is_some() {
                 let value = Some(self.encode_newest(put, self.older_versions > 0));
@@ -315,7 +316,8 @@ impl StepRows for Changes<'_> {
     }
 }
 
-/// Sorts writes by their rows. Nearly all comparisons are decided by one number: the next bytes after those that all rows share.
+/// Sorts writes by their rows. For speed, the eight bytes after the prefix that all rows share are compared as one
+/// number. Whole rows are compared only if these numbers are equal.
 fn in_row_order<'a, 'p>(puts: &'a [Put<'p>]) -> impl Iterator<Item = &'a Put<'p>> {
     let mut shared = puts.first().map_or(&[][..], |first| first.row);
     for put in puts {
@@ -331,4 +333,25 @@ fn in_row_order<'a, 'p>(puts: &'a [Put<'p>]) -> impl Iterator<Item = &'a Put<'p>
     let mut sorted = Vec::from_iter(puts.iter().map(|put| (leading_bytes(put.row), put)));
     sorted.sort_unstable_by(|(left, first), (right, second)| left.cmp(right).then_with(|| first.row.cmp(second.row)));
     sorted.into_iter().map(|(_, put)| put)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// [`Changes::get`] finds an overwrite by binary search, so a wrong order would make it read an outdated value.
+    #[test]
+    fn rows_are_ordered_also_where_their_numbers_are_equal() {
+        let ascending: [&[u8]; 9] =
+            [b"", b"\0", b"\0\0", b"\0\x01", b"1234567", b"12345678", b"12345678\0", b"12345678a", b"\xff"];
+        for shared in [&b""[..], b"table\0\x01"] {
+            let rows = ascending.map(|rest| [shared, rest].concat());
+            let mut puts = Vec::from_iter(rows.iter().map(|row| Put { row, version: WritePointer(1), value: None }));
+            puts.reverse();
+            for _ in 0..puts.len() {
+                puts.rotate_left(1);
+                assert_eq!(Vec::from_iter(in_row_order(&puts).map(|put| put.row.to_vec())), rows);
+            }
+        }
+    }
 }
