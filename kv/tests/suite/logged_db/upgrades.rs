@@ -11,7 +11,7 @@ use seriatim_kv::store::partitions::{
     Answer, Header, Layout, Partition, Partitions, Put, Query, Reach, Read, Removal, Step,
 };
 use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall, StoreCall};
-use seriatim_kv::upgrade::{self, Options};
+use seriatim_kv::upgrade::{self, Options, UpgradeStage};
 use seriatim_kv::{
     Db, Error, MemoryStore, Moved, PageLimits, Row, StoreChange, StoreError, StoreName, Table, UpgradeError,
 };
@@ -238,6 +238,69 @@ fn upgrade_copies_again_if_a_failover_loses_a_step() {
         let undoing = Step { puts: Vec::new(), removals: removals.collect(), ..step.clone() };
         let header = new.apply(&[undoing]).unwrap()[0].unwrap();
         new.replace_header(step.partition, header, Header { position: step.from, ..header }).unwrap();
+    });
+    site.upgrade(&failing_over).unwrap();
+    assert!(site.contents() == expected);
+}
+
+/// Upgrades the database. Returns the number of partitions in each wait for durability while the store `a` is fenced.
+fn waits_of_upgrade(site: &Site) -> Vec<usize> {
+    let waits = Arc::new(Mutex::new(Vec::new()));
+    let (noted, store) = (Arc::clone(&waits), Arc::clone(&site.stores[0]));
+    let noting = Faults::new(move |call| {
+        if let PartitionCall::Confirm(partitions) = call
+            && store.upgradable().unwrap().stage().unwrap() == UpgradeStage::Fenced
+        {
+            noted.lock().unwrap().push(partitions.len());
+        }
+        ControlFlow::Continue(())
+    });
+    site.upgrade(&noting).unwrap();
+    waits.lock().unwrap().clone()
+}
+
+#[test]
+fn small_partitions_share_a_wait_and_a_large_one_does_not() {
+    // The last wait is for the drops.
+    assert_eq!(waits_of_upgrade(&Site::filled()), [2, 2]);
+
+    let site = Site::filled();
+    let Header { timeline, position, bound, .. } = site.contents()[0].0.unwrap();
+    let large = vec![0; 5 << 20];
+    let puts = vec![Put { row: b"large", version: WritePointer(1), value: Some(&large) }];
+    let step = Step {
+        partition: 0,
+        timeline,
+        from: position,
+        to: position,
+        puts,
+        overwrites: vec![],
+        removals: vec![],
+        bound,
+    };
+    site.stores[0].apply(&[step]).unwrap();
+    assert_eq!(waits_of_upgrade(&site), [1, 1, 2]);
+}
+
+#[test]
+fn original_stays_if_a_failover_loses_its_waiting_copy() {
+    let site = Site::filled();
+    let expected = site.contents();
+    let same_site = site.clone();
+    let mut first_draft = None;
+    let mut has_failed_over = false;
+    // When the copy of partition 2 is complete, partition 0 goes back to being a draft.
+    let failing_over = Faults::new(move |call| {
+        let new = same_site.side(Layout::Two);
+        match call {
+            PartitionCall::Apply(_) if first_draft.is_none() => first_draft = contents_of(&*new, 0).0,
+            PartitionCall::ReplaceHeader(2) if !has_failed_over => {
+                has_failed_over = true;
+                new.replace_header(0, contents_of(&*new, 0).0.unwrap(), first_draft.unwrap()).unwrap();
+            }
+            _ => {}
+        }
+        ControlFlow::Continue(())
     });
     site.upgrade(&failing_over).unwrap();
     assert!(site.contents() == expected);
