@@ -279,8 +279,8 @@ impl<S: Store, I: Interceptor> Upgradable for Intercepted<S, I> {
         upgradable(&self.store).stage()
     }
 
-    fn room(&self, largest: Size, all: Size) -> Result<Room, StoreError> {
-        upgradable(&self.store).room(largest, all)
+    fn room(&self, at_once: Size, all: Size) -> Result<Room, StoreError> {
+        upgradable(&self.store).room(at_once, all)
     }
 
     fn fence(&self, partitions: &[Partition]) -> Result<(), StoreError> {

@@ -3,7 +3,8 @@
 //!
 //! 1. Check and measure every store that has the first layout. The database is still in service.
 //! 2. *Fence* a store. It then refuses reads and writes, and the sequencer keeps new commits in the feed's tail.
-//! 3. Copy each partition into the new layout, compare the two, and drop the old one (`upgrade/partition.rs`).
+//! 3. Copy each partition into the new layout, and compare the two (`upgrade/partition.rs`). Drop the old one once
+//!    the copy is durable (`upgrade/waiting.rs`).
 //! 4. Put the store into service again. Its partitions have their old headers, so programs go on where they stopped.
 //!
 //! All state is in the stores, so any number of commands may run, stall or die at any point. A command first finishes
@@ -15,6 +16,7 @@
 
 pub(crate) mod error;
 mod partition;
+mod waiting;
 mod walk;
 
 use std::time::Duration;
@@ -25,8 +27,9 @@ use seriatim_core::text::quote;
 use tracing::debug;
 
 use self::error::UpgradeError;
-use self::partition::{Member, PartitionUpgrade};
-use self::walk::{Stored, Walk};
+use self::partition::{Member, Outcome, PartitionUpgrade};
+use self::waiting::{Waiting, most_in_both_layouts};
+use self::walk::size_of_partition;
 use crate::db::Db;
 use crate::error::Error;
 use crate::identity::Mismatch;
@@ -34,10 +37,9 @@ use crate::identity::guard::Guarded;
 use crate::logged::blocking::io::Blocking;
 use crate::logged::{Logged, Settings};
 use crate::read::ready;
-use crate::store::StoreError;
 pub use crate::store::partitions::UpgradeStage;
 use crate::store::partitions::convertible::{Room, Size};
-use crate::store::partitions::{Layout, Partition, Partitions};
+use crate::store::partitions::{Layout, Partition};
 
 /// How often one call starts over because another command or a failover has interfered.
 const SETBACKS_MAX: u32 = 16;
@@ -79,7 +81,8 @@ pub enum Phase {
 pub struct Progress<'a> {
     /// The store that the upgrade is working on.
     pub store: &'a StoreName,
-    /// The partition that the upgrade is working on. A store's partitions are taken in ascending order.
+    /// The partition that the upgrade is working on. A store's partitions are copied in ascending order, and
+    /// small ones are dropped only after further ones have been copied.
     pub partition: Partition,
     /// The number of the database's partitions.
     pub partitions: usize,
@@ -297,14 +300,13 @@ impl Upgrade<'_> {
                 copied: self.copied,
             });
             let size = guarded.call_logged(|driver| size_of_partition(driver, partition))?;
-            plan.size.rows += size.rows;
-            plan.size.key_bytes += size.key_bytes;
-            plan.size.value_bytes += size.value_bytes;
+            plan.size += size;
             if size.key_bytes + size.value_bytes > largest.key_bytes + largest.value_bytes {
                 largest = size;
             }
         }
-        plan.room = guarded.upgradable()?.room(largest, plan.size).map_err(|error| guarded.named(error))?;
+        let at_once = most_in_both_layouts(largest, plan.size);
+        plan.room = guarded.upgradable()?.room(at_once, plan.size).map_err(|error| guarded.named(error))?;
         Ok(())
     }
 
@@ -342,21 +344,22 @@ impl Upgrade<'_> {
         let new = upgradable.side(Layout::Two);
         let member = &self.member(store)?;
         let assigned = self.core.partitions_in(store);
+        let mut report = |partition: Partition, phase: Phase, versions: u64| {
+            if phase == Phase::Copying {
+                self.copied += versions;
+            }
+            let copied = self.copied;
+            (self.progress)(Progress { store: &guarded.name, partition, partitions: all.len(), phase, copied });
+        };
         // A failover before a drop has reached the replicas brings old rows back. So a second pass follows the wait for
         // the replicas. It normally finds nothing to do.
         for pass in 0..2 {
             let mut present = Vec::new();
+            let mut waiting = Waiting::default();
             for &partition in all {
-                let mut progress = |phase: Phase, versions: u64| {
-                    if phase == Phase::Copying {
-                        self.copied += versions;
-                    }
-                    let copied = self.copied;
-                    (self.progress)(Progress { store: &guarded.name, partition, partitions: all.len(), phase, copied });
-                };
+                let mut progress = |phase: Phase, versions: u64| report(partition, phase, versions);
                 let mut upgrade = PartitionUpgrade {
                     member,
-                    store: upgradable,
                     old: &*old,
                     new: &*new,
                     partition,
@@ -364,9 +367,22 @@ impl Upgrade<'_> {
                     patience: options.patience,
                     progress: &mut progress,
                 };
-                if upgrade.run()? {
-                    debug!("replaced partition {partition}");
+                let outcome = upgrade.run()?;
+                if !matches!(outcome, Outcome::Absent) {
                     present.push(partition);
+                }
+                let mut droppable = Vec::new();
+                match outcome {
+                    Outcome::Copied { original, size } => waiting.add(partition, original, size),
+                    Outcome::Replaced | Outcome::Absent => droppable.push(partition),
+                }
+                if waiting.is_full() || all.last() == Some(&partition) {
+                    droppable.extend(waiting.confirm(member, &*new)?);
+                }
+                for dropped in droppable {
+                    report(dropped, Phase::Dropping, 0);
+                    upgradable.drop_old(dropped)?;
+                    debug!("dropped partition {dropped} of the old layout");
                 }
             }
             if pass == 0 && !present.is_empty() {
@@ -375,15 +391,4 @@ impl Upgrade<'_> {
         }
         Ok(())
     }
-}
-
-fn size_of_partition(store: &dyn Partitions, partition: Partition) -> Result<Size, StoreError> {
-    let mut size = Size::default();
-    let mut walk = Walk::new(store, partition);
-    while let Some(Stored { row, version }) = walk.advance()? {
-        size.rows += 1;
-        size.key_bytes += row.len() as u64;
-        size.value_bytes += version.value.map_or(0, |value| value.len()) as u64;
-    }
-    Ok(size)
 }

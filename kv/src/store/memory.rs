@@ -254,8 +254,8 @@ impl Upgradable for MemoryStore {
         require_logged(self.shared().stage)
     }
 
-    fn room(&self, largest: Size, _: Size) -> Result<Room, StoreError> {
-        self.inspect(largest)
+    fn room(&self, at_once: Size, _: Size) -> Result<Room, StoreError> {
+        self.inspect(at_once)
     }
 
     fn fence(&self, _: &[Partition]) -> Result<(), StoreError> {

@@ -1,4 +1,4 @@
-//! Takes one partition of a fenced store from the old layout to the new layout.
+//! Copies one partition of a fenced store from the old layout to the new layout.
 //!
 //! The old side no longer changes, so the new copy must equal it exactly: every version, every garbage record, and the
 //! header. The headers of the two sides say how far an upgrade has come:
@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | there | none | add an empty draft |
 //! | there | a draft | take the draft over, copy, compare, and give the copy the old header |
-//! | there | the old header | wait until all replicas have the copy, and drop the old side |
+//! | there | the old header | wait until all replicas have the copy, and drop the old side (`waiting.rs`) |
 //! | no header | the old header | drop the rest of the old side |
 //!
 //! **Concurrency and durability.** A draft is as in a move between stores: its header has a random number that only one
@@ -23,12 +23,13 @@ use seriatim_core::{CommitNumber, StoreName};
 
 use super::Phase;
 use super::error::UpgradeError;
-use super::walk::{Stored, Walk};
+use super::walk::{Stored, Walk, size_of_partition};
 use crate::error::Error;
 use crate::identity::{Mismatch, records};
 use crate::logged::Settings;
+use crate::store::partitions::convertible::Size;
 use crate::store::partitions::{
-    Confirmation, Header, Partition, Partitions, Position, Put, Query, Reach, Read, Removal, Step, Upgradable,
+    Confirmation, Header, Partition, Partitions, Position, Put, Query, Reach, Read, Removal, Step,
 };
 
 /// The value of `position.writes` in the drafts of an upgrade. It tells them from the drafts that a move has left in
@@ -56,10 +57,19 @@ impl Member {
     }
 }
 
+/// The state in which [`PartitionUpgrade::run`] leaves a partition.
+pub(super) enum Outcome {
+    /// Both sides have the partition, with the header `original`. The copy may not be durable yet.
+    Copied { original: Header, size: Size },
+    /// The partition is on the new side, and has lost its header on the old side.
+    Replaced,
+    /// The store does not have the partition.
+    Absent,
+}
+
 /// The upgrade of one partition.
 pub(super) struct PartitionUpgrade<'a> {
     pub member: &'a Member,
-    pub store: &'a dyn Upgradable,
     pub old: &'a dyn Partitions,
     pub new: &'a dyn Partitions,
     pub partition: Partition,
@@ -81,35 +91,32 @@ fn is_unfinished(header: &Header) -> bool {
 }
 
 impl PartitionUpgrade<'_> {
-    /// Takes the steps that are left. Returns whether the store has the partition.
-    pub fn run(&mut self) -> Result<bool, Error> {
+    /// Takes the steps that are left before the old side can be dropped.
+    pub fn run(&mut self) -> Result<Outcome, Error> {
         // The old side is read first. It loses its header only after the new side is complete.
-        let is_present = match self.header_in(self.old)? {
-            Some(original) => {
-                self.complete_copy(original)?;
-                let confirmed = self.member.confirm(self.new, &[self.partition])?;
-                self.require(confirmed[0], original)?;
-                true
-            }
-            None => self.header_in(self.new)?.is_some_and(|header| !is_unfinished(&header)),
-        };
-        if self.is_assigned && !is_present {
+        if let Some(original) = self.header_in(self.old)? {
+            let size = self.complete_copy(original)?;
+            return Ok(Outcome::Copied { original, size });
+        }
+        if self.header_in(self.new)?.is_some_and(|header| !is_unfinished(&header)) {
+            return Ok(Outcome::Replaced);
+        }
+        if self.is_assigned {
             let store = self.member.name.clone();
             return Err(Mismatch::PartitionMissing { store, partition: self.partition }.into());
         }
-        (self.progress)(Phase::Dropping, 0);
-        self.store.drop_old(self.partition)?;
-        Ok(is_present)
+        Ok(Outcome::Absent)
     }
 
-    /// Returns once the new side has a copy with the header `original`, whichever command has made that copy.
-    fn complete_copy(&mut self, original: Header) -> Result<(), Error> {
+    /// Returns the partition's size once the new side has a copy with the header `original`, whichever command has made
+    /// that copy.
+    fn complete_copy(&mut self, original: Header) -> Result<Size, Error> {
         let mut draft = new_draft();
         let found = self.new.add(self.partition, draft)?.ok_or_else(|| self.interrupted())?;
         if found != draft {
             let found = self.watch(found)?;
             if found == original {
-                return Ok(());
+                return Ok(size_of_partition(self.old, self.partition)?);
             } else if !is_unfinished(&found) {
                 return Err(self.differs());
             }
@@ -120,9 +127,10 @@ impl PartitionUpgrade<'_> {
             let emptied = std::mem::replace(&mut draft, new_draft());
             self.replace(emptied, draft)?;
         }
-        self.fill(original, &mut draft)?;
+        let size = self.fill(original, &mut draft)?;
         self.compare(original, &mut draft)?;
-        self.replace(draft, original)
+        self.replace(draft, original)?;
+        Ok(size)
     }
 
     /// Waits while another command works on the new side, and returns the header that the new side has then. Two
@@ -158,13 +166,17 @@ impl PartitionUpgrade<'_> {
         }
     }
 
-    /// Copies all versions of the old side into an empty draft.
-    fn fill(&mut self, original: Header, draft: &mut Header) -> Result<(), Error> {
+    /// Copies all versions of the old side into an empty draft, and returns their size.
+    fn fill(&mut self, original: Header, draft: &mut Header) -> Result<Size, Error> {
+        let mut size = Size::default();
         let mut walk = Walk::new(self.old, self.partition);
         loop {
             let batch = self.next_batch(&mut walk, original)?;
             if batch.is_empty() {
-                return Ok(());
+                return Ok(size);
+            }
+            for stored in &batch {
+                size += stored.size();
             }
             let puts = batch.iter().map(|Stored { row, version }| Put {
                 row,

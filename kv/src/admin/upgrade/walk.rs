@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use seriatim_core::WritePointer;
 
 use crate::admin::catalog;
+use crate::store::partitions::convertible::Size;
 use crate::store::partitions::{Header, Partition, Partitions, Query, Read};
 use crate::store::{PageLimits, Row, StoreError, Version};
 
@@ -20,6 +21,23 @@ const OLDER_VERSIONS: usize = 1024;
 pub(super) struct Stored {
     pub row: Vec<u8>,
     pub version: Version,
+}
+
+impl Stored {
+    pub fn size(&self) -> Size {
+        let value_bytes = self.version.value.as_ref().map_or(0, Vec::len);
+        Size { rows: 1, key_bytes: self.row.len() as u64, value_bytes: value_bytes as u64 }
+    }
+}
+
+/// Reads a whole partition, and returns its size. Each version counts as a row.
+pub(super) fn size_of_partition(store: &dyn Partitions, partition: Partition) -> Result<Size, StoreError> {
+    let mut size = Size::default();
+    let mut walk = Walk::new(store, partition);
+    while let Some(stored) = walk.advance()? {
+        size += stored.size();
+    }
+    Ok(size)
 }
 
 /// A pass over a partition: the rows in ascending order, and the versions of each row from the newest to the oldest.

@@ -1,6 +1,8 @@
 //! The interface with which a direct database is converted into a logged database within the same store.
 //! `admin/convert.rs` describes the procedure that uses it. Not a stable API.
 
+use std::ops::AddAssign;
+
 use seriatim_core::WritePointer;
 
 use super::{Header, Partition};
@@ -27,6 +29,14 @@ pub struct Size {
     pub key_bytes: u64,
     /// The total bytes of the rows' values.
     pub value_bytes: u64,
+}
+
+impl AddAssign for Size {
+    fn add_assign(&mut self, other: Size) {
+        self.rows += other.rows;
+        self.key_bytes += other.key_bytes;
+        self.value_bytes += other.value_bytes;
+    }
 }
 
 /// The space that a conversion needs for its copy of the rows, and the space that the store has. Depending on the

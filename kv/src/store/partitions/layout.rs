@@ -47,11 +47,12 @@ pub trait Upgradable {
     fn stage(&self) -> Result<UpgradeStage, StoreError>;
 
     /// The space that the upgrade needs, and the space that is free, if the store's partitions have the size `all`
-    /// together. A store that frees a dropped partition at once needs room for a second copy of only the `largest`.
+    /// together. A store that frees a dropped partition at once needs room for a second copy of only `at_once`, the
+    /// most that is in both layouts at any moment.
     ///
     /// # Errors
     /// If the store cannot answer.
-    fn room(&self, largest: Size, all: Size) -> Result<Room, StoreError>;
+    fn room(&self, at_once: Size, all: Size) -> Result<Room, StoreError>;
 
     /// Takes a store out of service, unless its upgrade is done, and waits until that is durable. Afterwards no step
     /// changes the old side, and every read of these partitions fails, also in running programs of earlier releases.

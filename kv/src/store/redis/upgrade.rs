@@ -91,8 +91,8 @@ impl Upgradable for RedisStore {
         Ok(self.logged_manifest()?.stage)
     }
 
-    fn room(&self, largest: Size, all: Size) -> Result<Room, StoreError> {
-        let Room { needed_bytes, free_bytes } = self.room_for(UPGRADE, largest)?;
+    fn room(&self, at_once: Size, all: Size) -> Result<Room, StoreError> {
+        let Room { needed_bytes, free_bytes } = self.room_for(UPGRADE, at_once)?;
         // Each node of a cluster has a limit of its own.
         let free_bytes = free_bytes.filter(|_| !self.keys().is_cluster);
         Ok(Room { needed_bytes: needed_bytes + all.rows * GROWTH_BYTES, free_bytes })
