@@ -21,7 +21,9 @@ fn upgrade_needs_confirmation_and_finishes_a_fenced_store() {
     let expected = contents(&db);
 
     run("upgrade").fails(1, "Confirm with --yes");
-    assert!(run("upgrade --dry-run").ok()["stores"][0]["versions"].as_u64() > Some(0));
+    let plan = run("upgrade --dry-run").ok();
+    assert!(plan["stores"][0]["versions"].as_u64() > Some(0));
+    assert!(plan["warnings"][0].as_str().unwrap().contains("earlier releases stop working"), "{plan}");
     assert_eq!(layouts(), [1, 1]);
 
     let rome = RedisStore::connect(&site.address("redis", 1), Durability::Sync).unwrap();
@@ -37,6 +39,7 @@ fn upgrade_needs_confirmation_and_finishes_a_fenced_store() {
     wait_until("it is ready", || readiness() == "ok\n");
     assert_eq!(contents(&site.db(BANK, &served)), expected);
     assert_eq!(last(run("upgrade --yes"))["changed"], false);
+    assert_eq!(run("upgrade --dry-run").ok()["warnings"], serde_json::json!([]));
 
     write(&db, 3);
     db.catch_up().unwrap();
@@ -58,6 +61,7 @@ fn half_upgraded_directory_is_not_served() {
     drop(store);
 
     run("serve --listen 127.0.0.1:0 --admin off").fails(1, "`seriatim tables upgrade --data bank --yes`");
+    run("upgrade --dry-run").prints(0, "earlier releases stop working");
     run("upgrade --yes").prints(0, "to layout 2");
     Served::tables(&mut in_home("serve")).run("tables put t k v").prints(0, "committed");
 }
