@@ -283,6 +283,10 @@ impl<S: Store, I: Interceptor> Upgradable for Intercepted<S, I> {
         upgradable(&self.store).room(at_once, all)
     }
 
+    fn check_rights(&self, partitions: &[Partition]) -> Result<(), StoreError> {
+        upgradable(&self.store).check_rights(partitions)
+    }
+
     fn fence(&self, partitions: &[Partition]) -> Result<(), StoreError> {
         self.intercept_partitions(PartitionCall::Upgrade, || upgradable(&self.store).fence(partitions))
     }

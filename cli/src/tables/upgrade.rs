@@ -17,6 +17,10 @@ use super::progress::{Progress, bar};
 use super::stores::{DatabaseArgs, History, fail_on_mismatch};
 use crate::confirm::ConfirmArgs;
 
+/// What a dry run says unless all stores have been upgraded.
+const EARLIER_RELEASES: &str = "table servers and programs of earlier releases stop working on an upgraded database, \
+    and the upgrade cannot be undone: replace them first. This dry run cannot tell whether any are running";
+
 #[derive(Args)]
 pub struct UpgradeArgs {
     #[command(flatten)]
@@ -40,6 +44,8 @@ struct DryRun {
     ok: bool,
     stores: Vec<Store>,
     risks: Vec<String>,
+    /// Consequences of the upgrade that do not stop it.
+    warnings: Vec<&'static str>,
 }
 
 #[derive(Serialize)]
@@ -200,6 +206,8 @@ fn show_plan(args: &UpgradeArgs, db: &Db) -> Outcome {
         Err(error) => return fail(db, &error),
     };
     let risks = Vec::from_iter(plans.iter().filter_map(StorePlan::shortage).map(|shortage| shortage.to_string()));
+    let is_upgraded = plans.iter().all(|plan| plan.stage == UpgradeStage::Done);
+    let warnings = if is_upgraded { Vec::new() } else { vec![EARLIER_RELEASES] };
     let stores = plans.into_iter().map(|StorePlan { name, stage, size, room }| Store {
         name: name.to_string(),
         layout: StoreLayout::at(stage),
@@ -208,7 +216,7 @@ fn show_plan(args: &UpgradeArgs, db: &Db) -> Outcome {
         needed_bytes: room.needed_bytes,
         free_bytes: room.free_bytes,
     });
-    let report = DryRun { done: false, ok: risks.is_empty() || args.force, stores: stores.collect(), risks };
+    let report = DryRun { done: false, ok: risks.is_empty() || args.force, stores: stores.collect(), risks, warnings };
     args.output.print(&report, DryRun::text)?;
     Ok(if report.ok { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
 }
@@ -235,6 +243,9 @@ impl DryRun {
         }
         for why in &self.risks {
             writeln!(out, "stopped, unless --force, by: {}", escape(why))?;
+        }
+        for warning in &self.warnings {
+            writeln!(out, "warning: {warning}")?;
         }
         writeln!(out, "nothing was changed")
     }

@@ -240,6 +240,10 @@ impl Upgrade<'_> {
         stage_of(&guarded)
     }
 
+    fn all_partitions(&self) -> Vec<Partition> {
+        Vec::from_iter(0..self.core.manifest().places.len() as Partition)
+    }
+
     fn plan(&mut self) -> Result<Vec<StorePlan>, Error> {
         let mut plans = Vec::new();
         for store in self.core.members() {
@@ -247,6 +251,9 @@ impl Upgrade<'_> {
             let stage = stage_of(&guarded)?;
             let mut plan =
                 StorePlan { name: guarded.name.clone(), stage, size: Size::default(), room: Room::default() };
+            if stage != UpgradeStage::Done {
+                guarded.upgradable()?.check_rights(&self.all_partitions()).map_err(|error| guarded.named(error))?;
+            }
             if stage == UpgradeStage::NotBegun {
                 self.check(store)?;
                 self.measure(store, &mut plan)?;
@@ -320,7 +327,7 @@ impl Upgrade<'_> {
             return Err(Mismatch::Missing { store: guarded.name.clone(), registration }.into());
         }
         let upgradable = guarded.upgradable()?;
-        let all = Vec::from_iter(0..self.core.manifest().places.len() as Partition);
+        let all = self.all_partitions();
         upgradable.fence(&all).map_err(|error| guarded.named(error))?;
         debug!("fenced store {name}");
         match self.upgrade_partitions(store, &all, options) {

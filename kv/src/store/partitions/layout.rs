@@ -54,6 +54,14 @@ pub trait Upgradable {
     /// If the store cannot answer.
     fn room(&self, at_once: Size, all: Size) -> Result<Room, StoreError>;
 
+    /// Fails if the user lacks a right that the upgrade of these partitions needs. Changes nothing.
+    ///
+    /// # Errors
+    /// Also if the store cannot answer.
+    fn check_rights(&self, _partitions: &[Partition]) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Takes a store out of service, unless its upgrade is done, and waits until that is durable. Afterwards no step
     /// changes the old side, and every read of these partitions fails, also in running programs of earlier releases.
     /// [`Partitions::manifest`] still answers in this release. The other calls fail with [`StoreIsUpgrading`].

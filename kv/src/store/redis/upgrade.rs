@@ -29,9 +29,38 @@ const UPGRADE: &str = "upgrade its layout";
 /// An estimate of the memory that a version takes more in the second layout: its flags, as the allocator rounds them.
 const GROWTH_BYTES: u64 = 16;
 
-/// The script that fails if the user will not be allowed to drop the key `KEYS[1]`.
-const MAY_DROP: &str = "if redis.acl_check_cmd and not redis.acl_check_cmd('UNLINK', KEYS[1]) then \
-        return redis.error_reply('NOPERM the user may not run UNLINK, which an upgrade needs') \
+/// The commands that an upgrade's scripts run on the manifest, and on the keys of each layout. Each command is followed
+/// by sample arguments, which come after the key.
+const ON_MANIFEST: &[&str] = &["HGET field", "HSET field value", "HDEL field"];
+const ON_OLD_KEYS: &[&str] =
+    &["UNLINK", "HGET field", "HMGET field", "HSET field value", "HDEL field", "ZSCORE member", "ZRANGEBYLEX - +"];
+const ON_NEW_KEYS: &[&str] = &[
+    "EXISTS",
+    "HGET field",
+    "HMGET field",
+    "HSET field value",
+    "HDEL field",
+    "ZADD 0 member",
+    "ZSCORE member",
+    "ZRANGEBYLEX - +",
+    "ZREMRANGEBYLEX - +",
+];
+
+/// The script that fails unless the user may run each command of `ARGV` on each key. A server before Redis 7 cannot be
+/// asked about rights. There the script tries `UNLINK`, which only an upgrade needs, on a key that never exists.
+const MAY_RUN: &str = "local function is_allowed(name, key, ...) \
+        if redis.acl_check_cmd then return redis.acl_check_cmd(name, key, ...) end \
+        return name ~= 'UNLINK' or redis.pcall(name, key .. '.absent') == 0 \
+    end \
+    for _, command in ipairs(ARGV) do \
+        local words = {} \
+        for word in command:gmatch('%S+') do words[#words + 1] = word end \
+        for _, key in ipairs(KEYS) do \
+            if not is_allowed(words[1], key, unpack(words, 2)) then \
+                return redis.error_reply('NOPERM the user may not run ' .. words[1] .. ' on ' .. key .. \
+                    ', which an upgrade needs') \
+            end \
+        end \
     end";
 
 /// The script that drops the keys of a partition, and leaves the text `ARGV[1]` in place of its header. `UNLINK` frees
@@ -98,22 +127,34 @@ impl Upgradable for RedisStore {
         Ok(Room { needed_bytes: needed_bytes + all.rows * GROWTH_BYTES, free_bytes })
     }
 
+    fn check_rights(&self, partitions: &[Partition]) -> Result<(), StoreError> {
+        let keys = self.keys();
+        let mut of_manifest = cmd("EVAL");
+        of_manifest.arg(MAY_RUN).arg(1).arg(keys.manifest()).arg(ON_MANIFEST);
+        let mut calls = vec![Call::command(keys.manifest_slot(), of_manifest)];
+        for &partition in partitions {
+            for (layout, commands) in [(Layout::One, ON_OLD_KEYS), (Layout::Two, ON_NEW_KEYS)] {
+                let mut eval = cmd("EVAL");
+                keys.add_all(eval.arg(MAY_RUN).arg(Keys::count(layout)), layout, partition).arg(commands);
+                calls.push(Call::command(keys.slot(partition), eval));
+            }
+        }
+        self.servers.run::<Value>(UPGRADE, Request::Remove, &calls).map(drop)
+    }
+
     fn fence(&self, partitions: &[Partition]) -> Result<(), StoreError> {
         let Stored { stage, manifest } = self.logged_manifest()?;
         if stage == UpgradeStage::Done {
             return Ok(());
         }
-        let for_each_partition = |script: &str| {
-            let call = |&partition: &Partition| {
-                let mut eval = cmd("EVAL");
-                self.keys().add(eval.arg(script).arg(1), partition, "newest").arg(FENCE);
-                Call::command(self.keys().slot(partition), eval)
-            };
-            Vec::from_iter(partitions.iter().map(call))
-        };
-        self.servers.run::<Value>(UPGRADE, Request::Remove, &for_each_partition(MAY_DROP))?;
+        self.check_rights(partitions)?;
         self.advance(manifest, UpgradeStage::NotBegun, UpgradeStage::Fenced)?;
-        confirmed::<Value>(self, UPGRADE, &for_each_partition(FENCE_ONE)).map(drop)
+        let fence_one = |&partition: &Partition| {
+            let mut eval = cmd("EVAL");
+            self.keys().add(eval.arg(FENCE_ONE).arg(1), partition, "newest").arg(FENCE);
+            Call::command(self.keys().slot(partition), eval)
+        };
+        confirmed::<Value>(self, UPGRADE, &Vec::from_iter(partitions.iter().map(fence_one))).map(drop)
     }
 
     fn side(&self, layout: Layout) -> Box<dyn Partitions + '_> {

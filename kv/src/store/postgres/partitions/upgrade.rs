@@ -120,12 +120,16 @@ impl Upgradable for PostgresStore {
         Ok(Room { needed_bytes: dense.needed_bytes * 5 / 4, ..dense })
     }
 
+    /// A role that cannot see the standbys could take the store out of service, but never finish the upgrade.
+    fn check_rights(&self, _: &[Partition]) -> Result<(), StoreError> {
+        self.ask_logged(BEGIN, Request::Read, confirm::check).map(drop)
+    }
+
     fn fence(&self, partitions: &[Partition]) -> Result<(), StoreError> {
         // The table's lock would stall a store that is in service again.
         if self.stage()? != UpgradeStage::Done {
             let block = fence_block(partitions);
-            // A role that cannot see the standbys could take the store out of service, but never finish the upgrade.
-            self.ask_logged(BEGIN, Request::Read, confirm::check)?;
+            self.check_rights(partitions)?;
             self.ask_logged(BEGIN, Request::Remove, |session| session.query(Request::Remove, &block, &[], None))?;
         }
         match self.durable_stage(BEGIN)? {
