@@ -65,6 +65,8 @@ struct NodeState {
     largest_read: AtomicUsize,
     /// The calls that have read outside the background threads.
     read_calls: AtomicUsize,
+    /// The reads outside the background threads that begin a search through all rows of a partition.
+    searches: AtomicUsize,
     /// A scan that does not start at a row gets an empty page, which ends at the store's next row.
     scans_haltingly: AtomicBool,
     removals: AtomicUsize,
@@ -237,6 +239,10 @@ impl Partitions for Node {
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
         run_hook(&self.0.before_read);
         let answers = self.call(|rows| rows.read(reads))?;
+        let is_search = |read: &&Read| matches!(&read.query, Query::Range { start, end, .. } if start.is_empty() && end[..] == [0xff; 9]);
+        if !is_applier() {
+            self.0.searches.fetch_add(reads.iter().filter(is_search).count(), Ordering::SeqCst);
+        }
         self.count_read(answers.iter().map(|answer| &answer.page));
         Ok(answers)
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use seriatim_core::WritePointer;
 use seriatim_core::feed::FeedError;
 use seriatim_kit::wait_until;
-use seriatim_kv::store::partitions::{Partitions, Put, Query, Read, Step};
+use seriatim_kv::store::partitions::{Header, Partitions, Put, Query, Read, Step};
 use seriatim_kv::{
     AnyStore, Db, Durability, Error, FjallStore, MemoryStore, Mismatch, MoveError, Moved, StoreChange, Table,
 };
@@ -371,6 +371,20 @@ fn contents(db: &Db, tables: &[Table]) -> BTreeMap<(String, Vec<u8>), Vec<u8>> {
     tables.iter().flat_map(of).collect()
 }
 
+/// In fjall and PostgreSQL, a search for the rows of one partition passes over the whole store.
+#[test]
+fn move_searches_for_rows_to_remove_only_in_its_drops() {
+    let (bank, c) = (Bank::new(), Node::default());
+    let db = bank.open_with(&c);
+    set(&db, 1).and_then(|()| db.catch_up()).unwrap();
+    let searches = |node: &Node| node.0.searches.swap(0, Ordering::SeqCst);
+    let in_old_and_new_stores = || [searches(&bank.a) + searches(&bank.b), searches(&c)];
+    in_old_and_new_stores();
+    assert_eq!((db.add_store(&name("c")).unwrap().partitions, in_old_and_new_stores()), (5, [5, 0]));
+    assert_eq!((db.remove_store(&name("c")).unwrap().partitions, in_old_and_new_stores()), (5, [0, 5]));
+    assert_eq!((versions_in(&c), sum(&db).unwrap()), (0, 60));
+}
+
 /// fjall ends the page of one partition after it has passed over 2 MiB of the others. So the first page of an emptied
 /// copy is not its last.
 #[test]
@@ -381,14 +395,23 @@ fn move_ends_although_the_source_keeps_many_rows() {
     first.init_logged_with(2).unwrap();
     first.run(|tx| (0..120).try_for_each(|key| tx.put(&accounts(), &[key], &[0; 64 << 10]))).unwrap();
     drop(first);
-    let stores: [(_, AnyStore); 2] = [(name("a"), fjall.into()), (name("c"), MemoryStore::new().into())];
+    let stores: [(_, AnyStore); 2] = [(name("a"), Arc::clone(&fjall).into()), (name("c"), MemoryStore::new().into())];
     let db = Db::sharded(stores, sequencer);
-    let mut reports = 0;
-    let moved = add_c(&db, |_| {
-        reports += 1;
-        reports < 200
-    });
-    assert!(moved.unwrap().is_done);
+    let add = || {
+        let mut reports = 0;
+        let moved = add_c(&db, |_| {
+            reports += 1;
+            reports < 200
+        });
+        moved.unwrap()
+    };
+    let moved = add();
+    assert!(moved.is_done);
+    // The header that a mover of release `d59a2388` leaves does not say that the copy is empty.
+    let partition = moved.plan[0].partition;
+    let emptied = fjall.read(&[Read { partition, query: Query::Header }]).unwrap()[0].header.unwrap();
+    fjall.replace_header(partition, emptied, Header::draft(emptied.timeline)).unwrap();
+    assert!(add().is_done);
     assert_eq!(shares(&db), [("a".to_owned(), 1), ("c".to_owned(), 1)]);
 }
 
