@@ -292,7 +292,7 @@ pub(crate) async fn join(io: &impl Io, db: &Logged, map: &Map, name: &StoreName)
     let members = Vec::from_iter(map.stores.iter().cloned());
     let stored = if map.partitions_in(name).is_empty() {
         // `create` is called even if the store has the manifest already, because it also waits for the replicas.
-        let draft = Header::draft(Timeline(io.random()));
+        let draft = Header::empty_draft(Timeline(io.random()));
         let layout = match io.layout(store).await? {
             Some(own) => own,
             None => lowest_layout(io, db).await?,

@@ -97,12 +97,26 @@ pub struct Header {
     pub undoing: Option<Timeline>,
 }
 
+/// The position of a draft that is known to have no rows. No other draft reaches it by counting its writes.
+const KNOWN_EMPTY: Position = Position { csn: CommitNumber(0), writes: 1 << 29 };
+
 impl Header {
     /// The first header of a *draft*. A draft is a copy of a partition that is not in use, because a move between
     /// stores is still filling it or is emptying it. `number` is a random timeline, so no client accepts the copy as
     /// the real partition.
     pub fn draft(number: Timeline) -> Header {
         Header { timeline: number, position: Position::default(), bound: WritePointer::MAX, undoing: None }
+    }
+
+    /// The header of a draft that has no rows, because it is new or has been emptied. Nobody writes under this header:
+    /// whoever fills the draft first gives it another.
+    pub(crate) fn empty_draft(number: Timeline) -> Header {
+        Header { position: KNOWN_EMPTY, ..Header::draft(number) }
+    }
+
+    /// Whether this is the header of an [empty draft](Header::empty_draft). Any other draft may or may not have rows.
+    pub(crate) fn is_empty_draft(&self) -> bool {
+        self.is_draft() && self.position == KNOWN_EMPTY
     }
 
     /// Whether this header belongs to a draft: a copy of a partition that a move between stores is filling or emptying.

@@ -6,6 +6,11 @@
 //! A store makes the removals of a write again when the write is repeated, so a draft gets a new number once it is
 //! empty. A delayed repetition then cannot remove rows that were copied since.
 //!
+//! In fjall and PostgreSQL, a search for one partition's rows passes over the whole store. So a draft that is new, or
+//! that a drop has emptied, says in its header that it is empty, and is not searched. That header has a number under
+//! which nobody writes, and replaces only the header of the drop's last write. So it never stands beside rows, even
+//! after a failover.
+//!
 //! The source is read page by page while it changes. The draft therefore also gets every entry of the feed, from a
 //! position that all pages have reached up to a position that no page has passed. So the draft has each version, unless
 //! the source has removed that version. In that case the draft has the version that made it obsolete, and its header
@@ -130,7 +135,8 @@ impl<'a, I: Io> Mover<'a, I> {
         // A store may add the partition and read its header in two requests, and a failover between them takes the new
         // partition away again. Only a header that stays absent means that the store has a damaged rest of the partition.
         for _ in 0..CALLS_MAX {
-            if let Some(header) = self.io.add(store, partition, Header::draft(Timeline(self.io.random()))).await? {
+            if let Some(header) = self.io.add(store, partition, Header::empty_draft(Timeline(self.io.random()))).await?
+            {
                 return Ok(header);
             }
         }
@@ -146,7 +152,14 @@ impl<'a, I: Io> Mover<'a, I> {
         Releaser::new(self.db, self.io).confirm(store, &partitions, 0).await?;
         let limits = PageLimits { rows: self.db.settings.step_rows, versions: 1 };
         let read_from = |partition, start: &[u8]| Read { partition, query: range(start, &END, limits) };
-        let mut reads = Vec::from_iter(partitions.into_iter().map(|partition| read_from(partition, &[])));
+        let of_headers = Vec::from_iter(partitions.iter().map(|&partition| Read { partition, query: Query::Header }));
+        let headers = retried(async || self.io.read(store, &of_headers).await).await?;
+        let mut reads = Vec::new();
+        for (partition, Answer { header, .. }) in partitions.into_iter().zip(headers) {
+            if header.is_some_and(|header| !header.is_empty_draft()) {
+                reads.push(read_from(partition, &[]));
+            }
+        }
         let mut copies = Vec::new();
         while !reads.is_empty() {
             let answers = retried(async || self.io.read(store, &reads).await).await?;
@@ -204,7 +217,7 @@ impl<'a, I: Io> Mover<'a, I> {
 
     /// Removes all rows of a reserved copy. It removes a page at a time, so that the store goes on serving its other
     /// partitions.
-    pub async fn empty(&mut self, draft: &mut Draft) -> Result<(), Halt> {
+    async fn empty(&mut self, draft: &mut Draft) -> Result<(), Halt> {
         let limits = PageLimits { rows: self.db.settings.step_rows, versions: 1 };
         let mut next = Some(Vec::new());
         while let Some(start) = next {
@@ -223,12 +236,24 @@ impl<'a, I: Io> Mover<'a, I> {
         Ok(())
     }
 
+    /// Removes all rows of a reserved copy, and then records in its header that the copy is empty. If a failover or
+    /// another mover has changed the header in between, nothing is recorded, and the copy will be searched again.
+    pub async fn discard(&mut self, mut draft: Draft) -> Result<(), Halt> {
+        self.empty(&mut draft).await?;
+        let PartitionCopy { store, partition } = draft.copy;
+        let emptied = Header::empty_draft(Timeline(self.io.random()));
+        self.io.replace_header(store, partition, draft.header, emptied).await?;
+        Ok(())
+    }
+
     /// Makes `destination` a complete copy of `source`. The destination must be an unfinished copy with the header
     /// `found`. Any rows that an earlier mover has left there are removed first.
     pub async fn copy(&mut self, source: PartitionCopy, destination: PartitionCopy, found: Header) -> Result<(), Halt> {
         let mut draft = self.seize(destination, found).await?.ok_or(Halt::Setback)?;
-        self.empty(&mut draft).await?;
-        draft = self.seize(destination, draft.header).await?.ok_or(Halt::Setback)?;
+        if !found.is_empty_draft() {
+            self.empty(&mut draft).await?;
+            draft = self.seize(destination, draft.header).await?.ok_or(Halt::Setback)?;
+        }
         let filled = self.fill(source, &mut draft).await;
         // The copy may have filled up a store that also has partitions in service, so its rows are removed again. If
         // that fails too, the next mover removes them.
