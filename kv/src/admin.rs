@@ -11,7 +11,8 @@
 //! | `admin/convert.rs` | the plan and the steps that turn a direct database into a logged one |
 //! | `admin/convert/direct.rs` | reads the direct rows during a conversion |
 //! | `admin/upgrade.rs` | the plan and the steps that take stores from the first layout to the second |
-//! | `admin/upgrade/partition.rs` | copies, compares and drops one partition during an upgrade |
+//! | `admin/upgrade/partition.rs` | copies and compares one partition during an upgrade |
+//! | `admin/upgrade/waiting.rs` | the copies that share one wait for durability before their originals are dropped |
 //! | `admin/upgrade/walk.rs` | reads every version in a partition |
 //! | `admin/upgrade/error.rs` | the errors of an upgrade |
 //! | `admin/change_stores.rs` | the methods of `Db` that add and remove stores |

@@ -239,7 +239,10 @@ impl Partitions for Node {
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
         run_hook(&self.0.before_read);
         let answers = self.call(|rows| rows.read(reads))?;
-        let is_search = |read: &&Read| matches!(&read.query, Query::Range { start, end, .. } if start.is_empty() && end[..] == [0xff; 9]);
+        let is_search = |read: &&Read| match &read.query {
+            Query::Range { start, end, .. } => start.is_empty() && end[..] == [0xff; 9],
+            _ => false,
+        };
         if !is_applier() {
             self.0.searches.fetch_add(reads.iter().filter(is_search).count(), Ordering::SeqCst);
         }
