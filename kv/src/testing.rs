@@ -279,8 +279,12 @@ impl<S: Store, I: Interceptor> Upgradable for Intercepted<S, I> {
         upgradable(&self.store).stage()
     }
 
-    fn room(&self, largest: Size, all: Size) -> Result<Room, StoreError> {
-        upgradable(&self.store).room(largest, all)
+    fn room(&self, at_once: Size, all: Size) -> Result<Room, StoreError> {
+        upgradable(&self.store).room(at_once, all)
+    }
+
+    fn check_rights(&self, partitions: &[Partition]) -> Result<(), StoreError> {
+        upgradable(&self.store).check_rights(partitions)
     }
 
     fn fence(&self, partitions: &[Partition]) -> Result<(), StoreError> {
