@@ -30,6 +30,8 @@ fn upgrade_needs_confirmation_and_finishes_a_fenced_store() {
     rome.partitions().unwrap().upgradable().unwrap().fence(&[0, 1, 2, 3]).unwrap();
     run("status").prints(3, r#""upgrading":true"#);
     run("remove-store bern").fails(1, "it is being upgraded");
+    let bern = RedisStore::connect(&site.address("redis", 0), Durability::Sync).unwrap();
+    bern.partitions().unwrap().upgradable().unwrap().fence(&[0, 1, 2, 3]).unwrap();
     let serve = format!("tables serve --stores bank.toml --addr {}", served.address);
     let tables = Served::tables(command(&serve).current_dir(&site.directory));
     let readiness = || tables.http("GET /readyz", &[]).1;

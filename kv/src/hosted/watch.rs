@@ -2,8 +2,7 @@
 //!
 //! If one of several stores is down, it is down for every table server, and all servers must stay ready for the rows in
 //! the other stores. So a server gives up only if it reaches no store at all, or if another process still reaches a
-//! store that this server has lost. A store that is out of service for an upgrade is the exception: the upgrade may
-//! have died, and nothing but the operator then brings the store back, so the server is not ready.
+//! store that this server has lost.
 //!
 //! Table servers do not know each other, but the sequencer shows whether some process reaches a store. Such a process
 //! keeps *releasing* for the store: it reports up to which commit the store has all writes durably.
@@ -46,7 +45,7 @@ pub enum Reach {
     /// The server reads at least one store, and has no sign that another process can read the stores that it cannot.
     Enough,
     /// Clients should use another server. This server reads no store, or has lost a store that another process reaches,
-    /// or its stores do not match the sequencer, or a store is out of service for an upgrade.
+    /// or its stores do not match the sequencer.
     Lost(Error),
 }
 
@@ -121,6 +120,7 @@ impl StoreWatch {
         let mut reach = Reach::Enough;
         for Probed { store, failure, released } in probed {
             let Some(failure) = failure else { continue };
+            let is_new = !previous_outages.contains_key(&store);
             let releases = match previous_outages.get(&store) {
                 Some(outage) if outage.released != released => outage.releases + 1,
                 Some(outage) => outage.releases,
@@ -128,8 +128,11 @@ impl StoreWatch {
             };
             self.outages.insert(store, Outage { released, releases });
             let is_upgrading = matches!(&failure, Error::Store(cause) if cause.is_upgrading());
-            if !reads_any || is_upgrading || releases >= RELEASES_OF_OTHERS {
+            if !reads_any || releases >= RELEASES_OF_OTHERS {
                 reach = Reach::Lost(failure);
+            } else if is_upgrading && is_new {
+                // The upgrade may have died, and then only the operator brings the store back.
+                tracing::warn!("{failure}");
             }
         }
         reach
@@ -153,6 +156,8 @@ fn probe_direct(store: &Guarded) -> Probed {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::StoreError;
+    use crate::store::partitions::StoreIsUpgrading;
 
     #[test]
     fn reads_follow_the_use_of_the_server() {
@@ -170,6 +175,17 @@ mod tests {
         let store = StoreName::new("a").unwrap();
         watch.judge(vec![Probed { store, failure: Some(Error::Unnamed), released: None }]);
         assert!(watch.claim_read(Usage { requests: 2, failures: 1 }, start + Duration::from_secs(604)).is_some());
+    }
+
+    #[test]
+    fn upgrade_of_one_store_leaves_the_others_in_service() {
+        let upgrading = StoreError::Refused { action: "read", source: Box::new(StoreIsUpgrading) };
+        let probed = [("a", Some(Error::Store(upgrading))), ("b", None)].map(|(name, failure)| Probed {
+            store: StoreName::new(name).unwrap(),
+            failure,
+            released: None,
+        });
+        assert!(matches!(StoreWatch::default().judge(probed.into()), Reach::Enough));
     }
 
     #[test]
