@@ -1,13 +1,14 @@
 //! The allocator of the binary, which is mimalloc, and its options.
 //!
 //! With huge pages, each thread's heap grows in steps of 2 MiB, and a table server takes twice the memory. So the heap
-//! does not ask for them. A kernel whose transparent huge pages are set to `always` may use them unasked. The crate's
-//! feature `no_thp` would prevent that for the whole process, and so take them from the conflict index too.
+//! does not ask for them. The crate's feature `no_thp` turns them off for the whole process, and would take them from
+//! the conflict index too. A table server goes that far only where the kernel uses them unasked.
 //!
 //! mimalloc keeps freed memory for a while. A large transaction frees several copies of its buffer as it grows, and
 //! these would exceed the server's limit on buffers. So large allocations bypass the heap, and are returned at once.
 
 use std::ffi::c_long;
+use std::fs;
 
 /// A larger allocation gets a mapping of its own from the system.
 const HEAP_OBJECT_KIB_MAX: c_long = 4 << 10;
@@ -25,6 +26,17 @@ static BEFORE_MAIN: extern "C" fn() = set_options;
 extern "C" fn set_options() {
     mimalloc::option_set(mimalloc::sys::mi_option_arena_max_object_size, HEAP_OBJECT_KIB_MAX);
     mimalloc::option_set_enabled(mimalloc::sys::mi_option_allow_thp, false);
+}
+
+/// Turns huge pages off for this process if the kernel would give them to the heap unasked.
+pub(crate) fn refuse_unasked_huge_pages() {
+    // A kernel without this file has no transparent huge pages.
+    let setting = fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled").unwrap_or_default();
+    if setting.contains("[always]")
+        && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
+    {
+        tracing::warn!(%error, "huge pages cannot be turned off, so this server may take more memory than its settings");
+    }
 }
 
 #[cfg(test)]

@@ -231,6 +231,7 @@ pub fn run(args: &TableServerArgs) -> Outcome {
 }
 
 fn serve(args: &TableServerArgs) -> Outcome {
+    crate::allocator::refuse_unasked_huge_pages();
     let (directory, mut reload) = (args.directory(), Reload::default());
     directory.map_or(Ok(()), check_embedded)?;
     panics::exit_on_panic(directory.map(Path::to_owned));
