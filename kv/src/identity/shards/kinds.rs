@@ -85,6 +85,11 @@ pub(crate) trait KindStore {
     fn retire_adds(&self, _table: &Table, _earlier: &Snapshot, _is_unfinished: bool) -> Result<(), Error> {
         Ok(())
     }
+
+    /// Whether a change that has ended the table's counters was interrupted before its last step.
+    fn is_change_unfinished(&self, _table: &Table) -> Result<bool, Error> {
+        Ok(false)
+    }
 }
 
 impl Default for Kinds {
@@ -308,7 +313,8 @@ impl Shards {
     /// counters) that the new kind would hide.
     pub fn alter_kind(&self, kinds: &dyn KindStore, table: &Table) -> Result<(), Error> {
         let old = kinds.stored_kind(table)?;
-        let ends_counters = old.as_ref().is_some_and(Table::is_counters) && !table.is_counters();
+        let is_resumed = old.is_some() && !table.is_counters() && kinds.is_change_unfinished(table)?;
+        let ends_counters = is_resumed || old.as_ref().is_some_and(Table::is_counters) && !table.is_counters();
         let secure_adds = |is_unfinished: bool| {
             let earlier = ends_counters.then(|| self.sequencer().snapshot()).transpose().map_err(Error::Transport)?;
             if !table.has_adds()? && kinds.has_unfolded_adds(table)? {
@@ -318,7 +324,7 @@ impl Shards {
         };
         secure_adds(true)?;
         kinds.replace_kind(table)?;
-        let Some(old) = old.filter(|old| old != table) else { return Ok(()) };
+        let Some(old) = old.filter(|old| old != table || is_resumed) else { return Ok(()) };
         thread::sleep(NOTICED_AFTER);
         let outcome = self.wait_for_earlier(table).and_then(|()| secure_adds(false));
         if outcome.is_err() {

@@ -16,6 +16,7 @@ use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Snapshot};
 use super::holds::HeldSnapshot;
 use super::io::marker_id;
 use super::{Driver, Process};
+use crate::counter::horizon::Horizon;
 use crate::counter::rows::{self, Kind, beside, key_row};
 use crate::error::Error;
 use crate::identity::Mismatch;
@@ -365,5 +366,11 @@ impl KindStore for Driver {
     fn retire_adds(&self, table: &Table, earlier: &Snapshot, is_unfinished: bool) -> Result<(), Error> {
         let Process { core, io, .. } = self.process();
         ready(retire_adds(core, io, table, earlier, is_unfinished))
+    }
+
+    fn is_change_unfinished(&self, table: &Table) -> Result<bool, Error> {
+        let HeldSnapshot { snapshot, hold: _hold } = self.held_snapshot()?;
+        let reader = Reader { source: self.view(&snapshot), snapshot: &snapshot };
+        Ok(ready(Horizon::read(reader, table.prefix()))?.is_change_unfinished)
     }
 }

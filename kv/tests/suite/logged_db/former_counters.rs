@@ -186,6 +186,20 @@ fn interrupted_change_of_kind_loses_no_add_and_no_delete() {
 }
 
 #[test]
+fn repeated_change_of_kind_finishes_an_interrupted_one() {
+    let database = Database::new(Layout::Two);
+    database.interrupt_altering();
+    let db = database.open();
+    db.clean(&name("store")).unwrap();
+    db.alter_table(&plain()).unwrap();
+    db.clean(&name("store")).unwrap();
+    let before = db.feed_report().unwrap().feed.last;
+    database.delete(b"k");
+    db.clean(&name("store")).unwrap();
+    assert_eq!(db.feed_report().unwrap().feed.last.0, before.0 + 1, "the delete needs no commit of a horizon");
+}
+
+#[test]
 fn fold_that_a_delete_overtakes_revives_no_key() {
     on_both_layouts(|database| {
         database.interrupt_altering();
