@@ -97,26 +97,33 @@ def sides(arguments: argparse.Namespace) -> Iterator[list[Side]]:
         data = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="seriatim-ycsb-", dir=arguments.dir)))
         program = arguments.redis or subprocess.check_output([ROOT / ".ci/redis-server"], text=True).strip()
 
-        def redis(sync: str) -> str:
+        def redis(directory: Path, sync: str) -> str:
             address = kit.reserved_address()
-            (data / sync).mkdir()
+            directory.mkdir(parents=True)
             # A rewrite of the log would run into the other side's turn.
             options = f"--bind 127.0.0.1 --appendonly yes --appendfsync {sync} --auto-aof-rewrite-percentage 0".split()
-            stack.enter_context(kit.redis(data / sync / "log", "--port", address.split(":")[1], *options, program=program))
+            stack.enter_context(kit.redis(directory / "log", "--port", address.split(":")[1], *options, program=program))
             return address
 
-        stores = data / "stores.toml"
-        stores.write_text(f'store = "redis://{redis("everysec")}"\n')
-        options = "--admin", "off", "--snapshot-age-secs", "1"  # Old versions are then removed during the load.
-        sequencer = stack.enter_context(kit.Server(arguments.seriatim, data / "sequencer", *options).start())
-        tables = kit.TableServer(arguments.seriatim, data / "tables", "--stores", str(stores), "--addr", sequencer.address)
-        stack.enter_context(tables.start())
-        yield [Side("Tables", tables.address, arguments.threads, pause=3), Side("Redis", redis("always"), arguments.threads)]
+        def tables(seriatim: Path, directory: Path) -> Side:
+            store = redis(directory / "redis", "everysec")
+            stores = directory / "stores.toml"
+            stores.write_text(f'store = "redis://{store}"\n')
+            options = "--admin", "off", "--snapshot-age-secs", "1"  # Old versions are then removed during the load.
+            sequencer = stack.enter_context(kit.Server(seriatim, directory / "sequencer", *options).start())
+            server = kit.TableServer(seriatim, directory / "tables", "--stores", str(stores), "--addr", sequencer.address)
+            stack.enter_context(server.start())
+            return Side("Tables", server.address, arguments.threads, pause=3)
+
+        started = [tables(arguments.seriatim, data / "now"), Side("Redis", redis(data / "alone", "always"), arguments.threads)]
+        if arguments.before:
+            started.append(tables(arguments.before, data / "before"))
+        yield started
 
 
-def report(workload: str, ours: list[Figures], theirs: list[Figures]) -> str:
+def report(workload: str, ours: list[Figures], theirs: list[Figures], prefix: str = "") -> str:
     mix = WORKLOADS[workload][1]
-    cells = [f"{workload}: " + ", ".join(f"{100 * share:.0f} % {operation}" for operation, share in mix.items())]
+    cells = [f"{prefix}{workload}: " + ", ".join(f"{100 * share:.0f} % {operation}" for operation, share in mix.items())]
     cells += [medians(ours, RATE), medians(theirs, RATE), with_range(ratios(ours, theirs, RATE))]
     for side in (ours, theirs):
         p99 = (median(each.get(f"{name} 99thPercentileLatency(us)", float("nan")) for each in side) for name in mix)
@@ -133,6 +140,7 @@ def positive(text: str) -> int:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seriatim", type=Path, default=ROOT / "target/release/seriatim", help="the server's binary")
+    parser.add_argument("--before", type=Path, help="an earlier binary, which gets a row of its own from the same rounds")
     parser.add_argument("--redis", help="the Redis or Valkey program of both sides (default: that of the tests)")
     parser.add_argument("--dir", type=Path, default=ROOT / "target", help="where the servers keep their logs")
     parser.add_argument("--workloads", nargs="+", choices=list(WORKLOADS), default=list(WORKLOADS))
@@ -144,16 +152,18 @@ def main() -> None:
     subprocess.run([ROOT / "perf/ycsb/build"], check=True, stdout=sys.stderr)
 
     verified = 0.0
-    with sides(arguments) as both:
-        for side in both:
+    with sides(arguments) as started:
+        for side in started:
             rate = side.ycsb("-load", recordcount=arguments.records)[RATE]
             print(f"{side.name}: loaded {side.records} records, {rate:.0f} a second", file=sys.stderr)
         print(header("workload | tables, ops/s | Redis, ops/s | ratio (range) | tables, p99 ms | Redis, p99 ms"))
         for workload in arguments.workloads:
             turn = functools.partial(Side.measure, workload=workload, seconds=arguments.secs)
-            ours, theirs = alternate(arguments.rounds, both, turn).values()
+            ours, theirs, *earlier = alternate(arguments.rounds, started, turn).values()
             verified += sum(each.get("verify Return=OK", 0) for each in ours)
             print(report(workload, ours, theirs), flush=True)
+            for figures in earlier:
+                print(report(workload, figures, theirs, "before, "), flush=True)
     print(f"\n{arguments.records} records, {arguments.threads} threads, {arguments.rounds} x {arguments.secs} s.", end=" ")
     print(f"No operation failed, and YCSB verified {verified:.0f} reads of the tables.")
 
