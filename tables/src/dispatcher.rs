@@ -108,6 +108,14 @@ struct FailedRun {
     failed_at: Instant,
 }
 
+/// A client's request to abort a transaction, which was answered at once.
+#[derive(Clone, Copy)]
+struct AnsweredAbort {
+    connection: ConnectionId,
+    /// The value of [`Dispatcher::requests`] when the abort had arrived.
+    requests: u64,
+}
+
 /// A piece of work that waits in a work queue until a thread takes it.
 pub(crate) enum Task<'h> {
     Request(Box<Job<'h>>),
@@ -134,6 +142,7 @@ pub(crate) struct Dispatcher<'h> {
     spare_jobs: SpareJobs<'h>,
     /// The number of requests that have arrived since the server started.
     requests: u64,
+    last_abort: Option<AnsweredAbort>,
     /// The number of open transactions of all clients.
     open: usize,
     /// The number of requests of all clients that have no reply yet.
@@ -227,6 +236,7 @@ impl<'h> Dispatcher<'h> {
             spare_keys: SpareKeys::default(),
             spare_jobs: SpareJobs::default(),
             requests: 0,
+            last_abort: None,
             open: 0,
             pending: 0,
             bytes: 0,
@@ -245,6 +255,7 @@ impl<'h> Dispatcher<'h> {
             && !self.is_committing(connection, tx)
         {
             self.remove(connection, tx);
+            self.last_abort = Some(AnsweredAbort { connection, requests: self.requests });
             return request.answer(&Reply::Transaction(Ok((tx, Found::Nothing))), out);
         }
         let mut work = Work::default();
@@ -633,6 +644,12 @@ impl<'h> Dispatcher<'h> {
     /// The number of requests that have arrived since the server started.
     pub fn requests(&self) -> u64 {
         self.requests
+    }
+
+    /// Whether exactly one request has arrived since the last abort, and the abort's client waits for a reply.
+    pub fn is_abort_followed(&self) -> bool {
+        let Some(abort) = self.last_abort.filter(|abort| abort.requests + 1 == self.requests) else { return false };
+        self.clients.get(&abort.connection).is_some_and(|client| client.pending > 0)
     }
 
     /// Whether every request has its reply.

@@ -146,6 +146,7 @@ impl TableServer {
             port,
             dispatcher: Dispatcher::new(&host, &counts, limits),
             idle_workers: 0,
+            has_lone_pair: false,
             replies_until_poll: may_poll.then_some(0),
             is_over: false,
             failure: None,
@@ -173,6 +174,8 @@ struct State<'h> {
     dispatcher: Dispatcher<'h>,
     /// The number of workers that have no batch, and wait for input on the port.
     idle_workers: usize,
+    /// Whether the last [`State::receive`] has brought exactly two requests to a server that had none.
+    has_lone_pair: bool,
     /// The number of replies to send before a worker tries busy polling again. `None` if busy polling is turned off.
     replies_until_poll: Option<u32>,
     /// Set when the server has stopped. Each worker that sees this flag ends.
@@ -185,8 +188,23 @@ impl State<'_> {
     /// Reads the requests that have arrived, and answers or queues each. Returns their number.
     fn receive(&mut self) -> io::Result<u64> {
         let before = self.dispatcher.requests();
+        let was_idle = self.dispatcher.is_idle();
         self.port.receive(&mut self.dispatcher)?;
-        Ok(self.dispatcher.requests() - before)
+        let arrived = self.dispatcher.requests() - before;
+        self.has_lone_pair = was_idle && arrived == 2;
+        Ok(arrived)
+    }
+
+    /// Sends the replies that are ready, unless the only one is for a lone client's abort.
+    ///
+    /// A client ends a transaction that has only read with an abort, which often arrives together with the client's
+    /// next request. No caller waits for the reply to the abort, so that reply leaves with the next one. That spares a
+    /// system call before the work on the request, and a wake-up of the client. If the request is slow, the main thread
+    /// sends the reply within a [`TICK`].
+    fn flush(&mut self) {
+        if !(self.has_lone_pair && self.dispatcher.is_abort_followed()) {
+            self.port.flush(&mut self.dispatcher);
+        }
     }
 }
 
@@ -305,8 +323,8 @@ impl<'h> Shared<'h> {
             let mut is_alone = state.receive()? == 1;
             let mut locked_at = Instant::now();
             loop {
+                state.flush();
                 let State { port, dispatcher, idle_workers, .. } = &mut *state;
-                port.flush(dispatcher);
                 let Some((running, tasks)) = dispatcher.take(port) else {
                     if is_alone && locked_at.elapsed() < BUSY_POLL_TURN {
                         let arrived = self.busy_poll(&mut state, &mut has_port)?;
@@ -369,7 +387,7 @@ impl<'h> Shared<'h> {
             // A client on the same machine may need this processor to send its next request.
             thread::yield_now();
             arrived = state.receive()?;
-            state.port.flush(&mut state.dispatcher);
+            state.flush();
         }
         // If the loop has ended late, a yield has given the processor to another program for a whole time slice. A
         // sleeping thread would have been woken sooner, so each millisecond of delay turns busy polling off for many

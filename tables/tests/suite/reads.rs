@@ -10,12 +10,12 @@ use seriatim_kv::store::partitions::{Query, Read};
 use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall, StoreCall};
 use seriatim_kv::{Db, MemoryStore, StoreError, StoreName, Table};
 use seriatim_net::Server;
-use seriatim_wire::tables::Action::{Commit, Count, Get, Scan};
+use seriatim_wire::tables::Action::{Abort, Commit, Count, Get, Scan};
 use seriatim_wire::tables::Write::{Add, Delete, Put};
 use seriatim_wire::tables::replies::Found;
 use seriatim_wire::tables::{Begin, FailureKind, Range, Target};
 
-use crate::support::{Running, Served, keys, logged, new, once, options, sequencer, values, whole};
+use crate::support::{Running, Served, bare, keys, logged, new, once, options, sequencer, values, whole};
 
 /// Counts a store's calls that read the table `t`, and makes them wait while `gate` is locked.
 #[derive(Default)]
@@ -161,6 +161,20 @@ fn scanned_range_is_cached_and_follows_later_commits() {
     let with_own_write = early.step(before, &[Put("t", b"b", b"3")], Scan(whole("t"))).unwrap().1;
     assert_eq!(with_own_write, page(&[("a", "1"), ("b", "3"), ("c", "1")], false));
     assert_eq!(calls(), calls_before);
+}
+
+#[test]
+fn abort_is_answered_while_the_next_request_hangs() {
+    let (meter, store) = metered();
+    let served = Served::of(logged(store, sequencer()));
+    let mut peer = served.connect();
+    peer.write(&[Put("t", b"a", b"1")]).unwrap();
+    let tx = peer.begin(&[]);
+    let hanging = meter.gate.write();
+    peer.send_together(&[bare(Target::Open(tx), Abort), bare(new(), Scan(whole("t")))]);
+    assert_eq!(peer.answer(Abort).unwrap(), (tx, Found::Nothing));
+    drop(hanging);
+    assert_eq!(peer.answer(Scan(whole("t"))).unwrap().1, page(&[("a", "1")], false));
 }
 
 #[test]

@@ -103,6 +103,11 @@ pub fn once() -> Target<'static> {
     Target::New(Begin { is_once: true, ..Begin::default() })
 }
 
+/// A request without writes.
+pub fn bare<'a>(target: Target<'a>, action: Action<'a>) -> Call<'a> {
+    Call::Transaction(Step { target, writes: Writes::default(), action })
+}
+
 pub fn keys<'a>(table: &'a str, keys: &[&'a str]) -> Keys<'a> {
     Keys { table, keys: keys.iter().map(|key| key.as_bytes()).collect() }
 }
@@ -117,10 +122,17 @@ pub fn values(all: &[Option<&str>]) -> Found {
 
 impl Peer {
     pub fn send(&mut self, call: &Call<'_>) {
+        self.send_together(std::slice::from_ref(call));
+    }
+
+    /// Sends these requests in one write, so that the server reads them in one turn.
+    pub fn send_together(&mut self, calls: &[Call<'_>]) {
         let mut out = Vec::new();
-        let mut frame = call.op().request(&mut out, 2);
-        call.put(frame.body());
-        frame.finish();
+        for call in calls {
+            let mut frame = call.op().request(&mut out, 2);
+            call.put(frame.body());
+            frame.finish();
+        }
         self.stream.write_all(&out).unwrap();
     }
 
