@@ -60,7 +60,7 @@ use crate::logged::blocking::ToCommit;
 use crate::logged::follower::{self, Follower};
 use crate::read::row::{TABLE_BYTES_MAX, Table};
 use crate::sequencer::TransportError;
-use crate::sequencer::registry::BuiltInSequencer;
+use crate::sequencer::registry::{BuiltInSequencer, ChainedBegin};
 use crate::tx::attempt::Beginning;
 use crate::tx::finish::{End, changes_of};
 use crate::tx::hot_keys::CallSite;
@@ -88,6 +88,14 @@ pub struct Start {
     pub timeout_ms: Option<u64>,
     /// The name by which operators and conflict errors identify the transaction, as with [`Db::with_label`].
     pub label: Option<Arc<str>>,
+}
+
+/// The results of [`Host::commit_all_and_begin`].
+pub struct Chained<'h> {
+    /// As from [`Host::commit_all`].
+    pub committed: Vec<Result<CommitNumber, Error>>,
+    /// The new transaction. `None` if it has not begun, and the caller then begins it in the usual way.
+    pub next: Option<Box<Held<'h>>>,
 }
 
 /// A *run*: the attempts that a remote client makes at one transaction, until an attempt commits or the client gives
@@ -400,6 +408,38 @@ impl Host {
     /// trip. Otherwise they commit one after the other. This call does not wait to resolve a commit in doubt: use
     /// [`Host::settle`] for that.
     pub fn commit_all(&self, all: Vec<(Box<Held<'_>>, &mut Run)>) -> Vec<Result<CommitNumber, Error>> {
+        self.commit_all_before(all, None)
+    }
+
+    /// As [`Host::commit_all`], and begins a transaction in the same round trip to the sequencer.
+    pub fn commit_all_and_begin(&self, all: Vec<(Box<Held<'_>>, &mut Run)>, start: &Start) -> Chained<'_> {
+        let mode = self.db.backend().known_mode();
+        let beginning = self.beginning(mode, start);
+        let mut chained = ChainedBegin { options: beginning.options, label: start.label.clone(), begun: None };
+        let sent_at = Instant::now();
+        let committed = self.commit_all_before(all, Some(&mut chained));
+        let next = chained.begun.and_then(|begun| {
+            // The first snapshot after a restart of the sequencer is checked against the stores. The outcomes of the
+            // commits must not wait for a store.
+            if !matches!(mode, Mode::Logged(driver) if driver.has_admitted(&begun.snapshot)) {
+                self.db.backend().coordinator.abandon(begun.tx);
+                return None;
+            }
+            let is_queued = false;
+            let begun = beginning.start(begun, sent_at, is_queued).ok()?;
+            let mut held = Box::new(Held::new(self, mode, begun, start.isolation));
+            Held::prepare_reads([&mut *held].into_iter());
+            Some(held)
+        });
+        Chained { committed, next }
+    }
+
+    /// Does the work of [`Host::commit_all`]. The begin in `next` is made only if the commits share a round trip.
+    fn commit_all_before(
+        &self,
+        all: Vec<(Box<Held<'_>>, &mut Run)>,
+        next: Option<&mut ChainedBegin>,
+    ) -> Vec<Result<CommitNumber, Error>> {
         let can_share = all.iter().all(|(held, _)| held.can_share_commit());
         let first_mode = all.first().map(|(held, _)| held.mode());
         let retry = RetryPolicy { settle_for: Duration::ZERO, ..RetryPolicy::default() };
@@ -407,7 +447,7 @@ impl Host {
         let ends: Vec<Result<End, Error>> = match first_mode {
             Some(Mode::Logged(driver)) if can_share => {
                 let commits = all.into_iter().map(|(held, run)| run.prepare_commit(held));
-                driver.commit_all(self.built_in(), commits)
+                driver.commit_all(self.built_in(), commits, next)
             }
             _ => {
                 let commit_alone = |(held, run): (Box<Held<'_>>, &mut Run)| {

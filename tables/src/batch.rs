@@ -8,7 +8,7 @@
 use std::mem;
 
 use seriatim_core::{Status, WritePointer};
-use seriatim_kv::hosted::{Host, ReadContext, SingleRead};
+use seriatim_kv::hosted::{Chained, Host, ReadContext, SingleRead};
 use seriatim_kv::{Error, Table};
 use seriatim_wire::Role;
 use seriatim_wire::tables::replies::{Found, Reply, TableInfo};
@@ -31,7 +31,13 @@ pub(crate) fn run<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], con
                 answer_other(host, job);
             }
         }
-        Lane::Commit => commit(host, jobs.iter_mut().map(|job| &mut **job).collect()),
+        Lane::Commit => {
+            let has_spare = jobs.first().is_some_and(|first| first.work.is_spare);
+            let (spare, commits) = jobs.split_at_mut(usize::from(has_spare));
+            let commits = commits.iter_mut().map(|job| &mut **job).collect();
+            commit(host, commits, spare.first_mut().map(|job| &mut job.work));
+            go_on(host, Lane::Begin, spare, context);
+        }
         Lane::Fetch(store) => {
             fetch(host, store, jobs);
             go_on(host, lane, jobs, context);
@@ -121,13 +127,14 @@ fn go_on<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], context: &mu
         work.reply = reply;
         spare_keys.reclaim(call);
         if progress == Progress::MayCommit {
-            commit(host, vec![&mut **job]);
+            commit(host, vec![&mut **job], None);
         }
     }
 }
 
-/// Commits the transactions of these requests together, and gives each request its reply.
-fn commit(host: &Host, mut jobs: Vec<&mut Job<'_>>) {
+/// Commits the transactions of these requests together, and gives each request its reply. The same round trip
+/// begins the transaction of `spare`. If that begin fails, the spare stays as it is, and returns to its own work queue.
+fn commit<'h>(host: &'h Host, mut jobs: Vec<&mut Job<'h>>, spare: Option<&mut Work<'h>>) {
     let Some(counts) = jobs.first().map(|job| job.request.counts) else { return };
     counts.commit_batch.note(jobs.len() as u64);
     let mut pointers = Vec::with_capacity(jobs.len());
@@ -138,7 +145,19 @@ fn commit(host: &Host, mut jobs: Vec<&mut Job<'_>>) {
         pointers.push(held.tx());
         transactions.push((held, &mut run.attempts));
     }
-    let outcomes = host.commit_all(transactions);
+    let outcomes = match spare {
+        Some(spare) => {
+            let start = spare.start.as_ref().expect("a waiting spare has not begun");
+            let Chained { committed, next } = host.commit_all_and_begin(transactions, start);
+            if next.is_some() {
+                counts.begun.add(1);
+                spare.start = None;
+                spare.held = next;
+            }
+            committed
+        }
+        None => host.commit_all(transactions),
+    };
     for ((Job { request, work }, tx), outcome) in jobs.into_iter().zip(pointers).zip(outcomes) {
         match outcome {
             Ok(csn) => {

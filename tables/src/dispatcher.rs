@@ -328,7 +328,9 @@ impl<'h> Dispatcher<'h> {
             return Ok(());
         }
         match call {
-            Call::Transaction(Step { target: Target::New(begin), action, .. }) => {
+            Call::Transaction(Step { target: Target::New(begin), action, writes }) => {
+                work.is_spare =
+                    matches!(action, Action::Write) && writes.0.is_empty() && begin.run == 0 && begin.site == 0;
                 self.begin(request, begin, action, work)
             }
             // A consumer makes its first copy of the tables in a transaction, which counts against the same limits as
@@ -532,9 +534,29 @@ impl<'h> Dispatcher<'h> {
     /// Starts the next batch, and returns it with its tasks. Requests whose connection has ended are failed here, and
     /// requests that must wait for clients to read earlier replies are postponed, so the batch may be empty.
     pub fn take(&mut self, port: &mut Port) -> Option<(Running, Vec<Task<'h>>)> {
-        let (batch, tasks) = self.lanes.take(Instant::now())?;
+        let (batch, mut tasks) = self.lanes.take(Instant::now())?;
+        if batch.lane == Lane::Commit
+            && let Some(spare) = self.take_lone_spare(&tasks)
+        {
+            // The spare goes first, so that the client has it when the reply to the commit wakes its caller.
+            tasks.insert(0, spare);
+        }
         let runnable = tasks.into_iter().filter_map(|task| self.keep_if_runnable(task, port)).collect();
         Some((batch, runnable))
+    }
+
+    /// If the server's only requests are one client's commit and its spare, takes the spare out of its work queue. In a
+    /// batch of its own, the spare would wake a second worker, the sequencer and the client, all during the commit.
+    fn take_lone_spare(&mut self, commits: &[Task<'h>]) -> Option<Task<'h>> {
+        let [Task::Request(commit)] = commits else { return None };
+        if self.pending != 2 {
+            return None;
+        }
+        let connection = commit.request.connection;
+        self.lanes.take_first_if(
+            Lane::Begin,
+            |task| matches!(task, Task::Request(job) if job.work.is_spare && job.request.connection == connection),
+        )
     }
 
     /// Returns the task if a thread should work on it now. Otherwise fails the request if its connection has ended, or

@@ -57,6 +57,9 @@ pub(crate) struct Work<'h> {
     /// Whether the request is a single read that may do without the transaction that `start` describes. It is
     /// cleared if the read needs that transaction after all.
     pub is_single: bool,
+    /// Whether the request has the form of a *spare*: a begin that a client sends beside a commit, for a later
+    /// transaction. No caller waits for it.
+    pub is_spare: bool,
     /// The snapshot of a single read, once it has one.
     pub single: Option<SingleRead<'h>>,
     /// The rows that the request's read has not found in the cache.

@@ -26,6 +26,7 @@ const WAITERS_PER_KEY: usize = 2;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) enum Lane {
     /// Small commits of a logged database. A batch of them shares one round trip to the sequencer.
+    /// The commit of a lone client also takes that client's spare along.
     Commit,
     /// Requests that need a new transaction or a new snapshot. A batch of them shares one round trip to the sequencer.
     /// A read also waits here if the loop found the cache locked, or its client has not taken its earlier replies.
@@ -181,6 +182,12 @@ impl<J> Lanes<J> {
         let end = waiting.len().min(first.saturating_add(limits.jobs_per_batch));
         let jobs = waiting.drain(first..end).map(|taken| taken.job).collect();
         Some((batch, jobs))
+    }
+
+    /// Removes and returns the first waiting job of the work queue `lane`, if `is_wanted` holds for that job.
+    pub fn take_first_if(&mut self, lane: Lane, is_wanted: impl Fn(&J) -> bool) -> Option<J> {
+        let first = self.queue_of(lane).waiting.pop_front_if(|first| is_wanted(&first.job))?;
+        Some(first.job)
     }
 
     /// Ends a batch, so that its work queue may start another.

@@ -34,6 +34,7 @@ use seriatim_wire::SequencerId;
 
 use crate::counts::TableCounts;
 use crate::dispatcher::{Dispatcher, TableLimits, Task};
+use crate::lanes::Lane;
 use crate::{batch, lock};
 
 /// The pause between two *ticks*, in which the main thread enforces the time limits and checks for a stop.
@@ -354,7 +355,11 @@ impl<'h> Shared<'h> {
                 batch::run(self.host, running.lane, &mut jobs, &mut context);
                 state = self.lock();
                 locked_at = Instant::now();
-                is_alone = jobs.len() == 1;
+                is_alone = match &jobs[..] {
+                    [_] => true,
+                    [first, _] => running.lane == Lane::Commit && first.work.is_spare,
+                    _ => false,
+                };
                 let State { port, dispatcher, .. } = &mut *state;
                 dispatcher.finish(running, jobs, port);
             }

@@ -1,9 +1,14 @@
 //! Client calls for feeds: commits that carry their writes, and the requests of those who follow them.
 
+use std::sync::Arc;
+use std::time::Instant;
+
 use seriatim_types::feed::{FeedError, FeedId, FeedReply, FeedRequest, FeedWrites};
-use seriatim_types::{ChangeSet, CommitNumber, Submission, WritePointer};
+use seriatim_types::{BeginOptions, ChangeSet, CommitNumber, Submission, WritePointer};
 
 use crate::blocking::client::Client;
+use crate::blocking::pipeline::Pipelined;
+use crate::blocking::tx::Tx;
 use crate::connection::call::Call;
 use crate::connection::call_retry::{self, poll_once};
 use crate::connection::feed_calls;
@@ -33,13 +38,37 @@ impl Client {
         &self,
         commits: &[(WritePointer, &ChangeSet, FeedWrites<'_>)],
     ) -> Vec<Result<CommitNumber, Error>> {
+        self.commit_all_and_begin(commits, None).committed
+    }
+
+    /// As [`Client::commit_all_with_writes`]. With the options and label in `next`, the same round trip has a chained
+    /// begin. That begin is never repeated, because the outcomes of the commits must not wait for it. Not a stable API.
+    #[doc(hidden)]
+    pub fn commit_all_and_begin(
+        &self,
+        commits: &[(WritePointer, &ChangeSet, FeedWrites<'_>)],
+        next: Option<(BeginOptions, Option<&Arc<str>>)>,
+    ) -> Pipelined<Tx> {
         let (link, deadline) = (self.link(), self.connection().deadline());
-        let calls = commits.iter().map(|(tx, changes, writes)| Call::CommitWithWrites(*tx, (*changes).into(), writes));
-        let answers = commits.iter().zip(link.call_all(&calls.collect::<Vec<_>>(), deadline));
-        let outcomes = answers.map(|((tx, changes, writes), first)| {
+        let asked = Instant::now();
+        let mut calls = Vec::with_capacity(commits.len() + 1);
+        for (tx, changes, writes) in commits {
+            calls.push(Call::CommitWithWrites(*tx, (*changes).into(), writes));
+        }
+        if let Some((options, label)) = next {
+            calls.push(Call::ChainedBegin(self.connection().declare(options), label));
+        }
+        let mut answers = link.call_all(&calls, deadline);
+        let mut begun = Vec::new();
+        if let Some((options, label)) = next {
+            let answer = answers.pop().expect("an answer for each call");
+            let reply = answer.map_err(|failure| call_retry::error_of(link, failure, deadline));
+            begun.push(reply.and_then(|reply| Tx::from_reply(reply, self.connection(), options, label, asked)));
+        }
+        let outcomes = commits.iter().zip(answers).map(|((tx, changes, writes), first)| {
             poll_once(call_retry::commit(link, *tx, (*changes).into(), Some(writes), None, deadline, Some(first)))
         });
-        outcomes.collect()
+        Pipelined { begun, committed: outcomes.collect() }
     }
 
     /// Makes a request about feeds, and resends it after a lost connection or a change of leader. So a removal may fail to find

@@ -11,7 +11,7 @@ use seriatim_core::{
 };
 use seriatim_wire::{BatchInfo, RecordRequest, SequencerId};
 
-use super::registry::{self, BuiltInSequencer, Registry};
+use super::registry::{self, BuiltInSequencer, ChainedBegin, Registry};
 use super::{
     BeginFailure, Begun, CommitFailure, Coordinator, FeedFailure, StoreFailure, TransportError, WritesFailure,
 };
@@ -175,8 +175,18 @@ impl BuiltInSequencer for Client {
     fn commit_all(
         &self,
         all: &[(WritePointer, &ChangeSet, FeedWrites<'_>)],
+        next: Option<&mut ChainedBegin>,
     ) -> Vec<Result<CommitNumber, WritesFailure>> {
-        self.commit_all_with_writes(all).into_iter().map(|outcome| outcome.map_err(writes_failure_of)).collect()
+        let committed = match next {
+            None => self.commit_all_with_writes(all),
+            Some(next) => {
+                let begin = (next.options, next.label.as_ref());
+                let mut answers = self.with_registered_stores().commit_all_and_begin(all, Some(begin));
+                next.begun = answers.begun.pop().and_then(|answer| begun(answer).ok());
+                answers.committed
+            }
+        };
+        committed.into_iter().map(|outcome| outcome.map_err(writes_failure_of)).collect()
     }
 
     fn ask_feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure> {

@@ -12,7 +12,7 @@ use seriatim_core::{
 use seriatim_engine::{Embedded, EmbeddedError, StoreReportError};
 use seriatim_wire::{BatchInfo, BatchReply, BatchRequest, RecordRequest, SequencerId};
 
-use super::registry::{BuiltInSequencer, Registry};
+use super::registry::{BuiltInSequencer, ChainedBegin, Registry};
 use super::{
     BeginFailure, Begun, CommitFailure, Coordinator, FeedFailure, StoreFailure, TransportError, WritesFailure,
 };
@@ -226,12 +226,17 @@ impl BuiltInSequencer for Embedded {
     fn commit_all(
         &self,
         all: &[(WritePointer, &ChangeSet, FeedWrites<'_>)],
+        next: Option<&mut ChainedBegin>,
     ) -> Vec<Result<CommitNumber, WritesFailure>> {
         thread_local! {
             /// The lists of the thread's last call, whose memory the next call uses again.
             static SCRATCH: RefCell<Scratch> = RefCell::default();
         }
-        match SCRATCH.with_borrow_mut(|scratch| self.commit_many_with_writes(all.iter().copied(), scratch)) {
+        let committed = SCRATCH.with_borrow_mut(|scratch| self.commit_many_with_writes(all.iter().copied(), scratch));
+        if let Some(next) = next {
+            next.begun = begun(self.begin_registered(&next.options, next.label.as_deref(), None)).ok();
+        }
+        match committed {
             Ok(outcomes) => outcomes.into_iter().map(|outcome| Ok(outcome?)).collect(),
             Err(failure) => {
                 let unknown = |_| Err(CommitFailure::Unknown(TransportError::new(failure.clone(), false)).into());

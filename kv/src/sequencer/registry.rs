@@ -26,6 +26,15 @@ impl<'a> Registry<'a> {
     }
 }
 
+/// A begin that travels with commits, and is decided after them.
+#[cfg_attr(not(any(feature = "client", feature = "embedded")), allow(dead_code, reason = "only sequencers read it"))]
+pub(crate) struct ChainedBegin {
+    pub options: BeginOptions,
+    pub label: Option<Arc<str>>,
+    /// The new transaction, which the caller has to end. It stays `None` if the begin fails.
+    pub begun: Option<Begun>,
+}
+
 /// The calls that a server's client and the embedded sequencer offer beyond [`Coordinator`]. The trait is private, so
 /// that it can change without breaking the coordinators that users have written.
 pub(crate) trait BuiltInSequencer {
@@ -67,10 +76,12 @@ pub(crate) trait BuiltInSequencer {
     fn begin_all(&self, all: &[(BeginOptions, Option<Arc<str>>)]) -> Vec<Result<Begun, BeginFailure>>;
 
     /// Commits several transactions with their writes, in one round trip and one sync. The writes of each transaction
-    /// must be small enough to travel with its commit, since nothing is sent ahead.
+    /// must be small enough to travel with its commit, since nothing is sent ahead. The begin in `next` shares the
+    /// round trip.
     fn commit_all(
         &self,
         all: &[(WritePointer, &ChangeSet, FeedWrites<'_>)],
+        next: Option<&mut ChainedBegin>,
     ) -> Vec<Result<CommitNumber, WritesFailure>>;
 
     /// Sends the sequencer a request about feeds, such as to create, list or read one, and waits for the reply. This

@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
+use seriatim_client::{Client, ClientOptions};
 use seriatim_kit::wait_until;
 use seriatim_kv::{Db, MemoryStore, Store, Table};
+use seriatim_net::Server;
 use seriatim_wire::tables::Action::{self, Count, Get, Scan};
 use seriatim_wire::tables::Write::{Add, Delete, Emit, Put, Set};
 use seriatim_wire::tables::replies::{Followed, Found, Reply};
 use seriatim_wire::tables::{Begin, Call, FailureKind, Follow, FollowAction, Range, Target};
 
-use crate::support::{Served, keys, new, sequencer, values, whole};
+use crate::support::{Running, Served, bare, keys, logged, new, options, sequencer, values, whole};
 
 #[test]
 fn remote_and_local_programs_share_tables_of_every_kind() {
@@ -28,6 +30,28 @@ fn remote_and_local_programs_share_tables_of_every_kind() {
         let winner = db.run(|tx| tx.put(&brief, b"a", b"3").map(|()| tx.write_pointer())).unwrap();
         let FailureKind::Conflict(it) = peer.commit(tx, &[]).unwrap_err().kind else { panic!() };
         assert_eq!((&it.table[..], &it.key[..], it.winner, &it.label[..]), ("brief", &b"a"[..], Some(winner), "local"));
+    }
+}
+
+#[test]
+fn lone_clients_spare_begins_after_its_commit() {
+    let server = Server::start(options()).unwrap();
+    let address = server.address();
+    let _running = Running::new(server.stop_handle(), move || server.run().unwrap());
+    let remote = Client::connect(address, ClientOptions::default()).unwrap();
+    for db in [logged(MemoryStore::new(), remote), logged(MemoryStore::new(), sequencer())] {
+        let served = Served::of(db);
+        let mut peer = served.connect();
+        peer.write(&[Put("t", b"a", b"0")]).unwrap();
+        let mut tx = peer.begin(&[]);
+        // A spare that began before the commit beside it would lose the conflict over the key.
+        for _ in 0..3 {
+            peer.step(Target::Open(tx), &[Put("t", b"a", b"1")], Action::Write).unwrap();
+            peer.send_together(&[bare(new(), Action::Write), bare(Target::Open(tx), Action::Commit)]);
+            let spare = peer.answer(Action::Write).unwrap().0;
+            assert_eq!(peer.answer(Action::Commit).unwrap().0, tx);
+            tx = spare;
+        }
     }
 }
 

@@ -25,7 +25,7 @@ use crate::logged::garbage::retired::retire_adds;
 use crate::logged::{self, kind_conflicts};
 use crate::read::row::{Table, split};
 use crate::read::{Buffer, Reader, Source, ready};
-use crate::sequencer::registry::BuiltInSequencer;
+use crate::sequencer::registry::{BuiltInSequencer, ChainedBegin};
 use crate::sequencer::{CommitFailure, WritesFailure};
 use crate::store::{DynStore, PageLimits};
 use crate::tx::finish::{End, Open, changes_of, conclude};
@@ -90,6 +90,7 @@ impl Driver {
     }
 
     /// Commits small transactions in one round trip to the sequencer, and returns their results in the same order.
+    /// The begin in `next` shares the round trip.
     ///
     /// No transaction may delay the others. So unlike [`Driver::commit`], this call does not resolve a commit in doubt,
     /// and does not make room and try again if the sequencer's buffer of unapplied writes (the tail) is full.
@@ -97,6 +98,7 @@ impl Driver {
         &self,
         built_in: &dyn BuiltInSequencer,
         all: impl Iterator<Item = ToCommit<'a>>,
+        next: Option<&mut ChainedBegin>,
     ) -> Vec<Result<End, Error>> {
         let Process { core, io, .. } = self.process();
         let feed = self.feed();
@@ -109,7 +111,7 @@ impl Driver {
             requests.push((open.tx(), &prepared.changes, FeedWrites { feed, staged: 0, bytes: &prepared.entry }));
         }
         let under_way = io.own_commits.enter();
-        let mut outcomes = built_in.commit_all(&requests).into_iter();
+        let mut outcomes = built_in.commit_all(&requests, next).into_iter();
         // Collecting would reuse the much larger allocation of `batch`, and copy it to shrink it.
         let mut ends = Vec::with_capacity(batch.len());
         ends.extend(batch.into_iter().map(|commit| {
