@@ -48,14 +48,19 @@ pub fn scan_each_partition(
 impl StoreScan<'_> {
     /// One range read for each partition.
     pub fn reads(&self) -> Vec<Read> {
+        let query = self.query();
+        self.partitions.iter().map(|&partition| Read { partition, query: query.clone() }).collect()
+    }
+
+    /// The query that each of [`StoreScan::reads`] has.
+    pub(crate) fn query(&self) -> Query {
         // The merged page ends where the shortest of the pages ends, so each partition is asked for somewhat more than
         // its even share of the rows.
         let count = self.partitions.len().max(1);
         let rows_max = self.limits.rows.max(1);
         let limits = PageLimits { rows: rows_max.min(rows_max.div_ceil(count) * 3 / 2 + 2), ..self.limits };
         let (start, end, share) = (self.start.to_vec(), self.end.to_vec(), Some(self.bytes / count));
-        let query = Query::Range { start, end, at_most: self.at_most, limits, share };
-        self.partitions.iter().map(|&partition| Read { partition, query: query.clone() }).collect()
+        Query::Range { start, end, at_most: self.at_most, limits, share }
     }
 
     /// Merges the answers to [`StoreScan::reads`].

@@ -67,7 +67,7 @@ use seriatim_core::WritePointer;
 
 use self::directory::{Chunk, Directory};
 pub(super) use self::read::read;
-pub(super) use self::scan::scan;
+pub(super) use self::scan::{scan, scan_together};
 pub(super) use self::write::apply;
 use super::keys::HEAD;
 use super::read::corrupt;

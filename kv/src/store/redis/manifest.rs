@@ -117,12 +117,19 @@ impl RedisStore {
         self.note_stage(None);
     }
 
+    pub(super) fn remembered_layout(&self) -> Option<Layout> {
+        match self.layout.load(Ordering::Relaxed) {
+            1 => Some(Layout::One),
+            2 => Some(Layout::Two),
+            _ => None,
+        }
+    }
+
     /// The layout that the store remembers, or else that which the manifest records.
     pub(super) fn known_layout(&self, action: &'static str) -> Result<Option<Layout>, StoreError> {
-        match self.layout.load(Ordering::Relaxed) {
-            1 => Ok(Some(Layout::One)),
-            2 => Ok(Some(Layout::Two)),
-            _ => match self.read_manifest()? {
+        match self.remembered_layout() {
+            Some(layout) => Ok(Some(layout)),
+            None => match self.read_manifest()? {
                 Some(stored) => layout_at(stored.stage).map(Some).ok_or_else(|| upgrading(action)),
                 None => Ok(None),
             },

@@ -220,6 +220,16 @@ impl Partitions for RedisStore {
         })
     }
 
+    fn shares_scans(&self) -> bool {
+        self.remembered_layout() == Some(Layout::Two)
+    }
+
+    /// A scan that meets a missing partition gets no answer. Made alone, that scan finds out whether the remembered
+    /// layout is outdated.
+    fn scan_together(&self, scans: &[StoreScan<'_>]) -> Result<Vec<Option<Scanned>>, StoreError> {
+        if self.shares_scans() { chunks::scan_together(self, scans) } else { Ok(vec![None; scans.len()]) }
+    }
+
     fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
         // Only the second layout takes overwrites, so their sender may know of an upgrade that this store has missed.
         if steps.iter().any(|step| !step.overwrites.is_empty()) && self.known_layout(APPLY)? == Some(Layout::One) {

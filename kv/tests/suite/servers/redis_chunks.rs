@@ -161,6 +161,37 @@ fn gets_scans_and_overwrites_take_few_commands() {
 }
 
 #[test]
+fn scans_together_answer_as_each_would_alone() {
+    let Some(server) = RedisServer::start() else { return };
+    let rows = rows(40);
+    for chunk_bytes in [CHUNK_BYTES, 100 * CHUNK_BYTES] {
+        server.run("FLUSHALL");
+        let store = server.store().with_chunk_bytes(chunk_bytes);
+        create_in(&store, Layout::Two).apply(&[overwrite(1, &puts(&rows, 1))]).unwrap();
+        store.apply(&[step(1, 2, &[put(&rows[20], 2, None)], &[])]).unwrap();
+        let limits = PageLimits { rows: 5, versions: 4 };
+        let at_most = WritePointer(2);
+        let first = StoreScan { partitions: &[0, 1], start: b"", end: &[0xff], at_most, limits, bytes: 1 << 20 };
+        let middle = StoreScan { start: &rows[20], ..first };
+        let last = StoreScan { start: &rows[38], ..first };
+        let no_rows = StoreScan { start: b"z", ..first };
+        let too_new = StoreScan { at_most: WritePointer(1), ..middle };
+        let too_large = StoreScan { start: &rows[0], bytes: 2, ..first };
+        let missing_partition = StoreScan { partitions: &[0, 700], ..first };
+
+        let scans = [last, too_new, first, too_large, middle, missing_partition, no_rows];
+        let alone = |scan: StoreScan<'_>| Some(store.scan_partitions(&scan).unwrap());
+        let expected = [alone(last), None, alone(first), None, alone(middle), None, alone(no_rows)];
+        assert!(store.shares_scans());
+        assert_eq!(store.scan_together(&scans).unwrap(), expected);
+        if chunk_bytes > CHUNK_BYTES {
+            let together = || drop(store.scan_together(&[first, middle, last]).unwrap());
+            assert_eq!(commands_of(&server, together), ["hmget:3", "zrangebylex:8"]);
+        }
+    }
+}
+
+#[test]
 fn version_with_an_unknown_flag_is_corrupt() {
     let Some(server) = RedisServer::start() else { return };
     let store = server.store();

@@ -1,52 +1,123 @@
 //! Scans the newest versions of several partitions, with the commands of `commands.rs`.
 //!
-//! A scan lists more rows than its page has. The rows stay in the buffers of their replies, and only those of the page
-//! are copied.
+//! A scan takes two round trips. The first lists some rows of each partition, and the second fetches the versions of
+//! only those rows that the merged page has. The listed rows stay in the buffers of their replies, and only those of
+//! the page are copied.
+//!
+//! A lone scan sends four commands for each partition. Scans that are made together share three of the four in each
+//! chunk: the reads of the head, of the index's mark, and of the versions.
 
 use std::sync::Arc;
 
 use redis::Cmd;
-use seriatim_core::WritePointer;
 
 use super::commands::{Head, Record, chunk_call, head_command, learn_directories, run};
 use super::directory::{Chunk, Directory};
 use super::{flagged_version_of, read};
-use crate::store::partitions::{Answer, Header, Query, Scanned, StoreScan};
+use crate::store::partitions::{Answer, Header, Partition, Query, Read, Scanned, StoreScan};
 use crate::store::redis::RedisStore;
 use crate::store::redis::read::{PAGE_LEN_MAX, corrupt, is_empty_range};
-use crate::store::redis::reply::List;
+use crate::store::redis::reply::{List, Strings};
 use crate::store::redis::session::Call;
 use crate::store::{Budget, Page, Row, StoreError, Versions};
 
 /// A sorted set holds its mark behind this prefix, which sorts behind all rows.
 const MARK_PREFIX: [u8; 17] = [0xff; 17];
 
+/// A scan, and as much of its answer as plain commands have found.
+struct Progress<'s> {
+    scan: StoreScan<'s>,
+    /// The bounds of the range, as `ZRANGEBYLEX` takes them.
+    from: Vec<u8>,
+    to: Vec<u8>,
+    /// The most rows that the page takes from one partition. It is 0 if the range is empty.
+    rows_max: usize,
+    /// The most bytes that the page takes from one partition.
+    share: usize,
+    /// The row before which the page ends, unless the page can reach the end of the range.
+    next: Option<Vec<u8>>,
+    /// For each of the scan's partitions, its rows before `next`. `None` if the partition needs the script.
+    answers: Vec<Option<Answer>>,
+}
+
+impl<'s> Progress<'s> {
+    fn new(scan: StoreScan<'s>) -> Progress<'s> {
+        let query = scan.query();
+        let (rows_max, share) = match &query {
+            Query::Range { limits, share, .. } if !is_empty_range(&query) => {
+                (limits.rows.clamp(1, PAGE_LEN_MAX), Budget::of_share(*share).left)
+            }
+            _ => (0, 0),
+        };
+        let from = [b"[", scan.start].concat();
+        let to = [b"(", scan.end].concat();
+        Progress { scan, from, to, rows_max, share, next: None, answers: vec![None; scan.partitions.len()] }
+    }
+
+    /// Merges the answers of all partitions. Returns `None` if a partition has no answer.
+    fn finish(self) -> Option<Scanned> {
+        let mut scanned = self.scan.merge(self.answers.into_iter().collect::<Option<Vec<Answer>>>()?);
+        // All partitions were read only up to `next`, so the merged page must go on there at the latest.
+        scanned.page.next = scanned.page.next.take().or(self.next);
+        Some(scanned)
+    }
+}
+
+/// The part of one scan that concerns one partition.
+#[derive(Clone, Copy)]
+struct Part {
+    /// The index of the scan among those that are made together.
+    scan: usize,
+    /// The index of the partition among the scan's partitions.
+    at: usize,
+    partition: Partition,
+}
+
+/// The parts of scans whose ranges start in the same chunk.
+struct Visit {
+    partition: Partition,
+    directory: Arc<Directory>,
+    /// The index of the chunk in `directory`.
+    chunk: usize,
+    parts: Vec<Part>,
+}
+
+impl Visit {
+    fn chunk(&self) -> &Chunk {
+        &self.directory.chunks[self.chunk]
+    }
+}
+
 /// The first rows of a scan's range in one partition, without their versions.
 struct Listing {
-    header: Header,
-    directory: Arc<Directory>,
-    /// The index in `directory` of the chunk that has the rows.
-    chunk: usize,
-    /// The record of that chunk's hash.
-    record: Record,
+    part: Part,
     rows: List,
 }
 
 impl Listing {
-    fn chunk(&self) -> &Chunk {
-        &self.directory.chunks[self.chunk]
+    fn rows(&self) -> impl Iterator<Item = &[u8]> {
+        self.rows.strings().flatten()
     }
 
-    /// The listed rows that sort before `end`. `None` stands for no limit.
-    fn rows_before<'l>(&'l self, end: Option<&'l [u8]>) -> impl Iterator<Item = &'l [u8]> {
-        self.rows.strings().flatten().take_while(move |row| end.is_none_or(|end| *row < end))
+    /// The listed rows that the scan's page has.
+    fn rows_in_page<'l>(&'l self, scans: &'l [Progress<'l>]) -> impl Iterator<Item = &'l [u8]> {
+        let next = scans[self.part.scan].next.as_deref();
+        self.rows.strings().flatten().take_while(move |row| next.is_none_or(|next| *row < next))
     }
+}
 
-    /// The row from which on this listing cannot fill a page, because the partition may have further rows in the range.
-    fn limit(&self, range_end: &[u8], rows_max: usize) -> Option<&[u8]> {
-        let chunk_end = &self.chunk().end[..];
-        let ends_in_range = !chunk_end.is_empty() && chunk_end < range_end;
-        self.rows_before(None).nth(rows_max).or(ends_in_range.then_some(chunk_end))
+/// The listings of one chunk, which all belong to the same header.
+struct Listed {
+    visit: Visit,
+    header: Header,
+    /// The record of the chunk's hash.
+    record: Record,
+    listings: Vec<Listing>,
+}
+
+impl Listed {
+    fn has_rows_in_pages(&self, scans: &[Progress<'_>]) -> bool {
+        self.listings.iter().any(|listing| listing.rows_in_page(scans).next().is_some())
     }
 }
 
@@ -56,152 +127,198 @@ fn has_mark(reply: &List, record: &Record) -> bool {
     marks.eq([Some(&record.mark[..])])
 }
 
-/// Lists the first `rows_max + 1` rows of the scan's range in each partition, as far as the chunk at the start of the
-/// range has them. A partition has no listing if it needs the script.
+/// Groups parts by the chunk in which their range starts.
+fn visits_for(store: &RedisStore, scans: &[Progress<'_>], mut parts: Vec<Part>) -> Vec<Visit> {
+    let start_of = |part: &Part| scans[part.scan].scan.start;
+    parts.sort_unstable_by_key(|part| (part.partition, start_of(part)));
+    let mut visits = Vec::new();
+    for of_partition in parts.chunk_by(|part, next| part.partition == next.partition) {
+        let partition = of_partition[0].partition;
+        let directory = store.chunks.directory(partition);
+        let chunk_of = |part: &Part| directory.chunk_of(start_of(part));
+        for of_chunk in of_partition.chunk_by(|part, next| chunk_of(part) == chunk_of(next)) {
+            let chunk = chunk_of(&of_chunk[0]);
+            visits.push(Visit { partition, directory: Arc::clone(&directory), chunk, parts: of_chunk.to_vec() });
+        }
+    }
+    visits
+}
+
+/// Adds the calls that list the first `rows_max + 1` rows of each part of a visit, as far as the chunk has them.
 ///
-/// The reply with the rows has no room for the mark of the index. So the head is read just before the rows, and the
-/// mark just after them. If the two agree, the index has not changed in between. In a cluster the head may be on
-/// another node and be read later, so there the mark is read before the rows too.
-fn list(store: &RedisStore, scan: &StoreScan<'_>, rows_max: usize) -> Result<Vec<Option<Listing>>, StoreError> {
+/// A reply with rows has no room for the mark of the index. So the head is read just before the rows, and the mark just
+/// after them. If the two agree, the index has not changed in between. In a cluster the head may be on another node and
+/// be read later, so there the mark is read before the rows too.
+fn add_listing_calls(store: &RedisStore, scans: &[Progress<'_>], visit: &Visit, calls: &mut Vec<Call>) {
     let keys = store.keys();
-    let (from, to) = ([b"[", scan.start].concat(), [b"(", scan.end].concat());
+    let chunk = visit.chunk();
+    let mut add = |command: Cmd| calls.push(Call::command(keys.slot(visit.partition), command).for_list());
+    let members_between = |min: &[u8], max: &[u8]| {
+        let mut command = Cmd::with_capacity(8, 96 + min.len() + max.len());
+        keys.add(command.arg("ZRANGEBYLEX"), visit.partition, &chunk.index_name).arg(min).arg(max);
+        command
+    };
     let from_mark = [b"[", &MARK_PREFIX[..]].concat();
-    let mut listings: Vec<Option<Listing>> = scan.partitions.iter().map(|_| None).collect();
-    let mut wanted = Vec::from_iter(0..scan.partitions.len());
+    let mark = || members_between(&from_mark[..], &b"+"[..]);
+
+    add(head_command(store, visit.partition, [chunk.name.as_str(), chunk.index_name.as_str()]));
+    if keys.is_cluster {
+        add(mark());
+    }
+    for part in &visit.parts {
+        let progress = &scans[part.scan];
+        let mut rows = members_between(&progress.from[..], &progress.to[..]);
+        rows.arg("LIMIT").arg(0).arg(progress.rows_max + 1);
+        add(rows);
+    }
+    add(mark());
+}
+
+/// Makes the first round trip. A part of a scan gets no listing if it needs the script.
+fn list(store: &RedisStore, scans: &[Progress<'_>]) -> Result<Vec<Listed>, StoreError> {
+    let mut wanted = Vec::new();
+    for (scan, progress) in scans.iter().enumerate().filter(|(_, progress)| progress.rows_max > 0) {
+        wanted.extend(progress.scan.partitions.iter().enumerate().map(|(at, &partition)| Part { scan, at, partition }));
+    }
+    let mut all_listed = Vec::new();
     // The second attempt has the current directories.
     for _ in 0..2 {
-        let directories: Vec<_> = wanted.iter().map(|at| store.chunks.directory(scan.partitions[*at])).collect();
         let mut calls = Vec::with_capacity(4 * wanted.len());
-        for (at, directory) in wanted.iter().zip(&directories) {
-            let partition = scan.partitions[*at];
-            let chunk = &directory.chunks[directory.chunk_of(scan.start)];
-            let head = head_command(store, partition, [chunk.name.as_str(), chunk.index_name.as_str()]);
-            let members_between = |min: &[u8], max: &[u8]| {
-                let mut command = Cmd::with_capacity(8, 96 + min.len() + max.len());
-                keys.add(command.arg("ZRANGEBYLEX"), partition, &chunk.index_name).arg(min).arg(max);
-                command
-            };
-            let mark = || members_between(&from_mark[..], &b"+"[..]);
-            let mut rows = members_between(&from[..], &to[..]);
-            rows.arg("LIMIT").arg(0).arg(rows_max + 1);
-            let commands = [Some(head), keys.is_cluster.then(mark), Some(rows), Some(mark())];
-            for command in commands.into_iter().flatten() {
-                calls.push(Call::command(keys.slot(partition), command).for_list());
-            }
+        let visits = visits_for(store, scans, std::mem::take(&mut wanted));
+        for visit in &visits {
+            add_listing_calls(store, scans, visit, &mut calls);
         }
         let mut next_reply = run(store, &calls)?;
         let mut stale = Vec::new();
-        for (&at, directory) in wanted.iter().zip(directories) {
+        for visit in visits {
             let head = next_reply()?;
-            let mark_before = if keys.is_cluster { Some(next_reply()?) } else { None };
-            let (rows, mark) = (next_reply()?, next_reply()?);
-            let (header, mut records) = match Head::decode(&head, &directory)? {
+            let mark_before = if store.keys().is_cluster { Some(next_reply()?) } else { None };
+            let mut listings = Vec::with_capacity(visit.parts.len());
+            for &part in &visit.parts {
+                listings.push(Listing { part, rows: next_reply()? });
+            }
+            let mark = next_reply()?;
+            let (header, mut records) = match Head::decode(&head, &visit.directory)? {
                 Head::Current { header, records } => (header, records),
                 Head::Missing => continue,
                 Head::Stale(_) => {
-                    stale.push(at);
+                    stale.push(visit.partition);
+                    wanted.extend_from_slice(&visit.parts);
                     continue;
                 }
             };
             let record = Record::take(&mut records)?;
             let of_index = Record::take(&mut records)?;
             if has_mark(&mark, &of_index) && mark_before.is_none_or(|mark| has_mark(&mark, &of_index)) {
-                let chunk = directory.chunk_of(scan.start);
-                listings[at] = Some(Listing { header, directory, chunk, record, rows });
+                all_listed.push(Listed { visit, header, record, listings });
             }
         }
-        learn_directories(store, &Vec::from_iter(stale.iter().map(|at| scan.partitions[*at])))?;
-        wanted = stale;
+        stale.dedup();
+        learn_directories(store, &stale)?;
     }
-    Ok(listings)
+    Ok(all_listed)
 }
 
-/// Returns the row before which the scan's page ends, unless it can reach the end of the range. `listings` and
-/// `rows_max` are the result and the argument of [`list`].
-fn page_end(scan: &StoreScan<'_>, listings: &[Option<Listing>], rows_max: usize) -> Option<Vec<u8>> {
-    let mut rows: Vec<&[u8]> = Vec::with_capacity(listings.len() * (rows_max + 1));
-    rows.extend(listings.iter().flatten().flat_map(|listing| listing.rows_before(None)));
-    let page_len = scan.limits.rows.max(1);
-    let first_beyond = if rows.len() > page_len { Some(*rows.select_nth_unstable(page_len).1) } else { None };
-    let limits = listings.iter().flatten().filter_map(|listing| listing.limit(scan.end, rows_max));
-    limits.chain(first_beyond).min().map(<[u8]>::to_vec)
+/// Returns the row before which the page of the scan with the index `scan` ends, unless the page can reach the end of
+/// the range.
+fn page_end(scan: usize, progress: &Progress<'_>, all_listed: &[Listed]) -> Option<Vec<u8>> {
+    let mut rows: Vec<&[u8]> = Vec::with_capacity(progress.answers.len() * (progress.rows_max + 1));
+    // The rows from which on a listing cannot fill a page, because its partition may have further rows in the range.
+    let mut limits: Vec<&[u8]> = Vec::new();
+    for listed in all_listed {
+        let chunk_end = &listed.visit.chunk().end[..];
+        let ends_in_range = !chunk_end.is_empty() && chunk_end < progress.scan.end;
+        for listing in listed.listings.iter().filter(|listing| listing.part.scan == scan) {
+            let first = rows.len();
+            rows.extend(listing.rows());
+            limits.extend(rows.get(first + progress.rows_max).copied().or(ends_in_range.then_some(chunk_end)));
+        }
+    }
+    let page_len = progress.scan.limits.rows.max(1);
+    if rows.len() > page_len {
+        limits.push(*rows.select_nth_unstable(page_len).1);
+    }
+    limits.into_iter().min().map(<[u8]>::to_vec)
 }
 
-/// Decodes the reply with the versions of a listing's rows before `end`. Returns `None` if the hash has changed since
-/// the listing, or if a version is too new.
+/// Decodes the versions of a listing's rows in the page, which are the next of `versions`. `versions` is `None` if the
+/// hash has changed since the listing. Returns `None` if that affects this listing, or if a version is too new.
 fn rows_of(
     listing: &Listing,
-    end: Option<&[u8]>,
-    reply: &List,
-    at_most: WritePointer,
+    scans: &[Progress<'_>],
+    versions: &mut Option<Strings<'_>>,
 ) -> Result<Option<Vec<Row>>, StoreError> {
-    let Some(mut versions) = listing.record.versions_in(reply) else { return Ok(None) };
-    let mut rows = Vec::with_capacity(versions.clone().count());
-    for row in listing.rows_before(end) {
+    let at_most = scans[listing.part.scan].scan.at_most;
+    let mut rows = Vec::new();
+    let mut has_too_new = false;
+    // The loop goes on behind a version that is too new, because the versions of the next listing follow.
+    for row in listing.rows_in_page(scans) {
+        let Some(versions) = versions.as_mut() else { return Ok(None) };
         let newest = flagged_version_of(versions.next().flatten().ok_or_else(corrupt)?)?;
-        if newest.pointer > at_most {
-            return Ok(None);
-        }
+        has_too_new |= newest.pointer > at_most;
         rows.push(Row { row: row.to_vec(), versions: Versions { newest: vec![newest], more: true } });
     }
-    Ok(Some(rows))
+    Ok((!has_too_new).then_some(rows))
 }
 
-/// Answers a scan in two round trips. The first lists some rows of each partition, and the second fetches the versions
-/// of only those rows that the merged page has. A partition that cannot be read in this way is read with the script.
-pub(in crate::store::redis) fn scan(store: &RedisStore, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
-    let reads = scan.reads();
-    let (rows_max, share) = match reads.first().map(|first| &first.query) {
-        Some(query @ Query::Range { limits, share, .. }) if !is_empty_range(query) => {
-            (limits.rows.clamp(1, PAGE_LEN_MAX), Budget::of_share(*share).left)
-        }
-        _ => return Ok(scan.merge(read::read(store, &reads)?)),
-    };
-    let mut listings = list(store, scan, rows_max)?;
-    let next = page_end(scan, &listings, rows_max);
-    let has_rows_in_page = |listing: &Listing| listing.rows_before(next.as_deref()).next().is_some();
-    // A plain command cannot stop at a limit of bytes, so it is used only if even the longest versions would fit.
-    let may_exceed_share = |listing: &mut Listing| {
-        let version_bytes_max = listing.record.version_bytes_max;
-        listing.rows_before(next.as_deref()).map(|row| row.len() + version_bytes_max).sum::<usize>() > share
-    };
+/// Gives the scans their `next`, and all the answers that plain commands can find.
+fn scan_plainly(store: &RedisStore, scans: &mut [Progress<'_>]) -> Result<(), StoreError> {
+    let mut all_listed = list(store, scans)?;
+    for (scan, progress) in scans.iter_mut().enumerate() {
+        progress.next = page_end(scan, progress, &all_listed);
+    }
 
-    let mut calls = Vec::with_capacity(listings.len());
-    for (&partition, slot) in scan.partitions.iter().zip(&mut listings) {
-        slot.take_if(may_exceed_share);
-        if let Some(listing) = slot.as_ref().filter(|listing| has_rows_in_page(listing)) {
-            calls.push(chunk_call(store, partition, &listing.chunk().name, listing.rows_before(next.as_deref())));
+    let mut calls = Vec::with_capacity(all_listed.len());
+    for listed in &mut all_listed {
+        // A plain command cannot stop at a limit of bytes, so it is used only if even the longest versions would fit.
+        let version_bytes_max = listed.record.version_bytes_max;
+        listed.listings.retain(|listing| {
+            let bytes_max: usize = listing.rows_in_page(scans).map(|row| row.len() + version_bytes_max).sum();
+            bytes_max <= scans[listing.part.scan].share
+        });
+        if listed.has_rows_in_pages(scans) {
+            let scans: &[Progress<'_>] = scans;
+            let rows = listed.listings.iter().flat_map(|listing| listing.rows_in_page(scans));
+            calls.push(chunk_call(store, listed.visit.partition, &listed.visit.chunk().name, rows));
         }
     }
     let mut next_reply = run(store, &calls)?;
 
-    let mut answers = vec![Answer::default(); reads.len()];
-    let mut scripted = Vec::new();
-    let mut scripted_reads = Vec::new();
-    for (at, (mut range, listing)) in reads.into_iter().zip(listings).enumerate() {
-        if let Some(listing) = listing {
-            let header = Some(listing.header);
-            let rows = if has_rows_in_page(&listing) {
-                rows_of(&listing, next.as_deref(), &next_reply()?, scan.at_most)?
-            } else {
-                Some(Vec::new())
-            };
-            if let Some(rows) = rows {
-                answers[at] = Answer { header, page: Page { rows, next: None } };
-                continue;
-            }
+    for listed in &all_listed {
+        let reply = if listed.has_rows_in_pages(scans) { Some(next_reply()?) } else { None };
+        let mut versions = reply.as_ref().and_then(|reply| listed.record.versions_in(reply));
+        for listing in &listed.listings {
+            let rows = rows_of(listing, scans, &mut versions)?;
+            let answer = rows.map(|rows| Answer { header: Some(listed.header), page: Page { rows, next: None } });
+            scans[listing.part.scan].answers[listing.part.at] = answer;
         }
-        if let (Query::Range { end, .. }, Some(next)) = (&mut range.query, &next) {
-            end.clone_from(next);
+    }
+    Ok(())
+}
+
+/// Answers a scan. A partition that plain commands cannot read is read with the script.
+pub(in crate::store::redis) fn scan(store: &RedisStore, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
+    let mut progress = Progress::new(*scan);
+    scan_plainly(store, std::slice::from_mut(&mut progress))?;
+
+    let scripted = Vec::from_iter((0..scan.partitions.len()).filter(|at| progress.answers[*at].is_none()));
+    if !scripted.is_empty() {
+        let query = StoreScan { end: progress.next.as_deref().unwrap_or(scan.end), ..*scan }.query();
+        let read_of = |at: &usize| Read { partition: scan.partitions[*at], query: query.clone() };
+        let answers = read::read(store, &Vec::from_iter(scripted.iter().map(read_of)))?;
+        for (at, answer) in scripted.into_iter().zip(answers) {
+            progress.answers[at] = Some(answer);
         }
-        scripted.push(at);
-        scripted_reads.push(range);
     }
-    for (at, answer) in scripted.into_iter().zip(read::read(store, &scripted_reads)?) {
-        answers[at] = answer;
-    }
-    // All partitions were read only up to `next`, so the merged page must go on there at the latest.
-    let mut scanned = scan.merge(answers);
-    scanned.page.next = scanned.page.next.take().or(next);
-    Ok(scanned)
+    Ok(progress.finish().expect("the script has answered for all other partitions"))
+}
+
+/// Answers several scans in the round trips of one. A scan gets `None` if it needs the script.
+pub(in crate::store::redis) fn scan_together(
+    store: &RedisStore,
+    scans: &[StoreScan<'_>],
+) -> Result<Vec<Option<Scanned>>, StoreError> {
+    let mut scans = Vec::from_iter(scans.iter().copied().map(Progress::new));
+    scan_plainly(store, &mut scans)?;
+    Ok(scans.into_iter().map(Progress::finish).collect())
 }
