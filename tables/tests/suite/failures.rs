@@ -1,24 +1,26 @@
 //! Commits in doubt, and stores and sequencers that do not answer.
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 use std::time::{Duration, Instant};
 
 use seriatim_client::tables::Tables;
 use seriatim_client::{Client, ClientOptions, Error};
-use seriatim_kit::{Fault, Proxy, until, wait_until};
+use seriatim_kit::{Fault, Link, Proxy, Unit, Way, connect, frames, until, wait_until};
 use seriatim_kv::store::partitions::Query;
 use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall, StoreCall};
 use seriatim_kv::{MemoryStore, StoreError};
 use seriatim_net::{Authenticator, Embedded, Server, ServerOptions, Tokens};
 use seriatim_wal::MemoryStorage;
-use seriatim_wire::tables::Action::{Abort, Commit, Count, Get, Settle};
+use seriatim_wire::feed::FeedOp;
+use seriatim_wire::tables::Action::{self, Abort, Commit, Count, Get, Settle};
 use seriatim_wire::tables::Write::{Add, Put};
 use seriatim_wire::tables::replies::Found;
 use seriatim_wire::tables::{FailureKind, Target};
 use seriatim_wire::{ErrorCode, Hello, Role};
 
-use crate::support::{Running, Served, keys, logged, new, options, sequencer, values};
+use crate::support::{Running, Served, bare, keys, logged, new, options, sequencer, values};
 
 #[test]
 fn commit_that_is_sent_to_two_servers_has_one_outcome() {
@@ -67,6 +69,56 @@ fn server_without_its_sequencer_sends_clients_away() {
     assert!(served.counts.obstacle().unwrap().contains("sequencer"));
     proxy.fault(Fault::None);
     until("it is ready again", || served.greet(Hello::new(1)).ok()).write(&[Put("t", b"a", b"1")]).unwrap();
+}
+
+/// A proxy to a sequencer. While `withheld` has a buffer, the requests that read the feed go there and not on.
+fn withholding_proxy(sequencer: SocketAddr, withheld: Arc<Mutex<Option<Vec<u8>>>>) -> Proxy {
+    let route = move || {
+        let withheld = Arc::clone(&withheld);
+        let filter = move |link: &Link, way: Way, bytes: &[u8]| {
+            let mut withheld = withheld.lock().unwrap();
+            let mut passed = Vec::new();
+            for (frame, encoded) in frames(bytes) {
+                match withheld.as_mut() {
+                    Some(buffer) if frame.op == FeedOp::Request as u8 => buffer.extend_from_slice(encoded),
+                    _ => passed.extend_from_slice(encoded),
+                }
+            }
+            link.send(way, &passed)
+        };
+        Ok((connect(sequencer)?, filter))
+    };
+    Proxy::routing(Unit::Frames, route).unwrap()
+}
+
+#[test]
+fn commit_is_answered_while_its_spare_waits_for_the_feed() {
+    let sequencer = Server::start(options()).unwrap();
+    let address = sequencer.address();
+    let _running = Running::new(sequencer.stop_handle(), move || sequencer.run().unwrap());
+    let withheld = Arc::new(Mutex::new(None));
+    let proxy = withholding_proxy(address, Arc::clone(&withheld));
+    let store = Arc::new(MemoryStore::new());
+    let servers = [proxy.address(), address].map(|address| {
+        let client = Client::connect(address, ClientOptions::default()).unwrap();
+        Served::of(logged(Arc::clone(&store), client))
+    });
+    let [mut peer, mut other] = servers.each_ref().map(Served::connect);
+    peer.write(&[Put("t", b"a", b"0")]).unwrap();
+    let tx = peer.begin(&[Put("t", b"a", b"1")]);
+
+    // The spare's snapshot includes the other server's commit, which this server cannot fetch for now.
+    *withheld.lock().unwrap() = Some(Vec::new());
+    other.write(&[Put("t", b"b", b"2")]).unwrap();
+    peer.send_together(&[bare(new(), Action::Write), bare(Target::Open(tx), Commit)]);
+    assert_eq!(peer.answer(Commit).unwrap().0, tx);
+
+    let mut buffer = withheld.lock().unwrap();
+    proxy.links()[0].send(Way::Request, &buffer.take().unwrap()).unwrap();
+    drop(buffer);
+    let spare = peer.answer(Action::Write).unwrap().0;
+    let (_, found) = peer.step(Target::Open(spare), &[], Get(keys("t", &["a", "b"]))).unwrap();
+    assert_eq!(found, values(&[Some("1"), Some("2")]));
 }
 
 #[test]
