@@ -412,6 +412,9 @@ impl Host {
     }
 
     /// As [`Host::commit_all`], and begins a transaction in the same round trip to the sequencer.
+    ///
+    /// The new snapshot may include commits of other processes. This call does not fetch those, because the outcomes
+    /// would wait for that. The caller fetches them later, with [`Held::prepare_reads`].
     pub fn commit_all_and_begin(&self, all: Vec<(Box<Held<'_>>, &mut Run)>, start: &Start) -> Chained<'_> {
         let mode = self.db.backend().known_mode();
         let beginning = self.beginning(mode, start);
@@ -428,7 +431,7 @@ impl Host {
             let is_queued = false;
             let begun = beginning.start(begun, sent_at, is_queued).ok()?;
             let mut held = Box::new(Held::new(self, mode, begun, start.isolation));
-            Held::prepare_reads([&mut *held].into_iter());
+            held.prepare_reads_at_once();
             Some(held)
         });
         Chained { committed, next }

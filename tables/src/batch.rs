@@ -8,7 +8,7 @@
 use std::mem;
 
 use seriatim_core::{Status, WritePointer};
-use seriatim_kv::hosted::{Chained, Host, ReadContext, SingleRead};
+use seriatim_kv::hosted::{Chained, Held, Host, ReadContext, SingleRead};
 use seriatim_kv::{Error, Table};
 use seriatim_wire::Role;
 use seriatim_wire::tables::replies::{Found, Reply, TableInfo};
@@ -36,18 +36,30 @@ pub(crate) fn run<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], con
             let (spare, commits) = jobs.split_at_mut(usize::from(has_spare));
             let commits = commits.iter_mut().map(|job| &mut **job).collect();
             commit(host, commits, spare.first_mut().map(|job| &mut job.work));
-            go_on(host, Lane::Begin, spare, context);
+            // A spare that has to fetch other processes' commits returns to its own work queue, so that the reply to
+            // the commit does not wait.
+            let held = spare.first().and_then(|job| job.work.held.as_deref());
+            if held.is_some_and(Held::can_read_from_memory) {
+                go_on(host, Lane::Begin, spare, context);
+            }
         }
         Lane::Fetch(store) => {
             fetch(host, store, jobs);
             go_on(host, lane, jobs, context);
         }
         Lane::Begin | Lane::Queue | Lane::Alone | Lane::Store(_) => {
+            prepare_returned_spares(jobs);
             let shared_snapshot = begin(host, lane, jobs);
             give_snapshot(host, shared_snapshot, jobs);
             go_on(host, lane, jobs, context);
         }
     }
+}
+
+/// Fetches the missing commits for the spares that have begun in the batch of a commit.
+fn prepare_returned_spares(jobs: &mut [Box<Job<'_>>]) {
+    let spares = jobs.iter_mut().filter(|job| job.work.is_spare);
+    Held::prepare_reads(spares.filter_map(|job| job.work.held.as_deref_mut()));
 }
 
 /// Begins the transactions of all requests that ask for a new transaction, in one round trip to the sequencer. A

@@ -553,10 +553,11 @@ impl<'h> Dispatcher<'h> {
             return None;
         }
         let connection = commit.request.connection;
-        self.lanes.take_first_if(
-            Lane::Begin,
-            |task| matches!(task, Task::Request(job) if job.work.is_spare && job.request.connection == connection),
-        )
+        self.lanes.take_first_if(Lane::Begin, |task| {
+            let Task::Request(job) = task else { return false };
+            // A spare that has returned from the batch of an earlier commit already has its transaction.
+            job.work.is_spare && job.work.start.is_some() && job.request.connection == connection
+        })
     }
 
     /// Returns the task if a thread should work on it now. Otherwise fails the request if its connection has ended, or

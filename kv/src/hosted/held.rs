@@ -82,7 +82,7 @@ impl<'h> Held<'h> {
 
     /// Lets transactions that have just begun read from memory. May wait for the sequencer, to fetch the commits that
     /// their snapshots include and this process lacks.
-    pub(super) fn prepare_reads<'a>(all: impl DoubleEndedIterator<Item = &'a mut Held<'h>>)
+    pub fn prepare_reads<'a>(all: impl DoubleEndedIterator<Item = &'a mut Held<'h>>)
     where
         'h: 'a,
     {
@@ -95,6 +95,18 @@ impl<'h> Held<'h> {
             }
             held.memory = Memory::at(driver, Arc::clone(snapshot), true);
         }
+    }
+
+    /// Like [`Held::prepare_reads`], but does nothing if this process lacks commits of the snapshot. Waits only for the
+    /// lock of the cache.
+    pub(super) fn prepare_reads_at_once(&mut self) {
+        let Mode::Logged(driver) = self.mode else { return };
+        self.memory = Memory::at(driver, Arc::clone(&self.tx.started().snapshot), true);
+    }
+
+    /// Whether the transaction can look up rows and table kinds in memory.
+    pub fn can_read_from_memory(&self) -> bool {
+        self.memory.is_some()
     }
 
     /// This transaction's snapshot, for single reads whose requests arrived before the transaction began.
