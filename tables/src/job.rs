@@ -58,7 +58,7 @@ pub(crate) struct Work<'h> {
     /// cleared if the read needs that transaction after all.
     pub is_single: bool,
     /// Whether the request has the form of a *spare*: a begin that a client sends beside a commit, for a later
-    /// transaction. No caller waits for it.
+    /// transaction. The begin of a read-only snapshot has the same form, and its caller does wait for the reply.
     pub is_spare: bool,
     /// The snapshot of a single read, once it has one.
     pub single: Option<SingleRead<'h>>,

@@ -360,8 +360,8 @@ pub trait Partitions: Send + Sync {
         false
     }
 
-    /// Answers several scans in one round trip, each as [`Partitions::scan_partitions`] would. The answer is `None` for
-    /// a scan that needs more work than the others should wait for. The caller then has to make that scan alone.
+    /// Answers several scans in shared round trips, each as [`Partitions::scan_partitions`] would. The answer is `None`
+    /// for a scan that needs more work than the others should wait for. The caller then has to make that scan alone.
     ///
     /// # Errors
     /// If the store cannot answer.
