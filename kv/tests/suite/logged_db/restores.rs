@@ -260,35 +260,76 @@ fn undone_fold_is_made_again_before_its_adds_go() {
     assert_eq!(db.run(|tx| tx.counter(&counters, b"n")).unwrap(), 3);
 }
 
-/// The collection has deleted the garbage records of an add and of a deletion, and relies on commits that no store has.
-#[test]
-fn restore_before_unapplied_folds_leaves_no_garbage() {
+/// Runs `write` on a new database in `node`, and collects until the collector has made `commits` commits. The collector
+/// then has deleted its garbage records, and relies on commits that no store has. A restore undoes these commits.
+fn restore_before_unapplied_folds(node: &Node, commits: u64, write: impl FnOnce(&Db)) -> (TempDir, Db) {
     let options = forgetful(1);
-    let (node, counters) = (Node::default(), Table::new("t").with_adds());
     node.stop_appliers();
     let sequencer = Embedded::in_memory(&options).unwrap();
     let db = Db::new(node.clone(), sequencer.clone());
     db.init_logged_with(1).unwrap();
-    db.run(|tx| tx.add(&counters, b"kept", 1)).unwrap();
-    db.run(|tx| tx.add(&counters, b"kept", 2)).unwrap();
-    db.run(|tx| tx.delete(&counters, b"deleted")).unwrap();
+    write(&db);
     db.catch_up().unwrap();
     let image = image_of(&sequencer);
-    let last = || db.feed_report().unwrap().feed.last;
-    let deleted = last();
-    wait_until("the fold and the restatement commit", || db.collect_due().is_ok() && last().0 >= deleted.0 + 2);
+    let written = last_entry(&db);
+    wait_until("the collector commits", || db.collect_due().is_ok() && last_entry(&db) >= written + commits);
     let store = node.replica();
     drop(db);
+    node.replace(store);
 
     let directory = tempfile::tempdir().unwrap();
     let storage = DiskStorage::new(directory.path(), DiskOptions::default());
     image.restore(storage, WritePointer(0), image.written_ms).unwrap();
-    let db = Db::new(store.clone(), Embedded::open(directory.path(), &options).unwrap());
-    wait_until("one version is left", || {
+    let db = Db::new(node.clone(), Embedded::open(directory.path(), &options).unwrap());
+    (directory, db)
+}
+
+fn last_entry(db: &Db) -> u64 {
+    db.feed_report().unwrap().feed.last.0
+}
+
+/// Collects until `node` has only `versions` versions. Returns the most commits that one collection has made.
+fn collect_down_to(db: &Db, node: &Node, versions: usize) -> u64 {
+    let mut commits_max = 0;
+    wait_until("the garbage is gone", || {
         db.run(|_| Ok::<_, Error>(())).unwrap();
-        db.catch_up().and_then(|()| db.collect_due()).unwrap();
-        version_count(&store) == 1
+        db.catch_up().unwrap();
+        let before = last_entry(db);
+        db.collect_due().unwrap();
+        commits_max = commits_max.max(last_entry(db) - before);
+        version_count(node) == versions
     });
+    commits_max
+}
+
+#[test]
+fn restore_before_unapplied_folds_leaves_no_garbage() {
+    let (node, counters) = (Node::default(), Table::new("t").with_adds());
+    // The collector commits a fold, and the restatement of the deletion.
+    let (_directory, db) = restore_before_unapplied_folds(&node, 2, |db| {
+        db.run(|tx| tx.add(&counters, b"kept", 1)).unwrap();
+        db.run(|tx| tx.add(&counters, b"kept", 2)).unwrap();
+        db.run(|tx| tx.delete(&counters, b"deleted")).unwrap();
+    });
+    collect_down_to(&db, &node, 1);
     assert_eq!(db.run(|tx| tx.counter(&counters, b"kept")).unwrap(), 3);
     assert_eq!(db.run(|tx| tx.counter(&counters, b"deleted")).unwrap(), 0);
+}
+
+/// Releases, commits and the end of the process may wait for a collection, so one must not pass over all counters.
+#[test]
+fn sweep_after_a_restore_takes_several_collections() {
+    let node = Node::default();
+    let tables = Vec::from_iter((0..20).map(|number| Table::new(&format!("t{number}")).with_adds()));
+    let (_directory, db) = restore_before_unapplied_folds(&node, 1, |db| {
+        for amount in [1, 2] {
+            db.run(|tx| tables.iter().try_for_each(|table| tx.add(table, b"n", amount))).unwrap();
+        }
+    });
+    // The sweep commits one fold for each table.
+    let commits_max = collect_down_to(&db, &node, tables.len());
+    assert!(commits_max < tables.len() as u64, "{commits_max}");
+    for table in &tables {
+        assert_eq!(db.run(|tx| tx.counter(table, b"n")).unwrap(), 3);
+    }
 }
