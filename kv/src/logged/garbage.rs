@@ -33,7 +33,8 @@
 //! The record of an add or of a counter's deletion is deleted once a commit of the collector lists the counter again.
 //! A restore of the sequencer may undo that commit before the partition has applied it, and then no record lists the
 //! counter. So a partition that goes onto a new timeline gets a *sweep request*: a record without any version, for
-//! which the collector passes over all counters. Earlier releases just delete such a record.
+//! which the collector passes over all counters. The pass takes many turns, and its progress is only in the memory of
+//! the process, so the request stays until one process has completed a pass. Earlier releases just delete the request.
 //!
 //! The rows of garbage records sort by the time at which they are due. `from` and `to` are the step's positions.
 //!

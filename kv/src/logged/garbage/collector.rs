@@ -7,10 +7,10 @@ use std::time::Duration;
 use seriatim_core::WritePointer;
 
 use super::basis::Basis;
-use super::collect::{Collected, Collection, Extent};
+use super::collect::{Collected, Collection, Extent, SweepRequest};
 use super::outlook::{Mark, Outlook};
 use super::room::{Pass, RoomMaker};
-use super::sweep;
+use super::sweep::CounterSweep;
 use crate::db::cleaned::Cleaned;
 use crate::error::Error;
 use crate::lock;
@@ -40,6 +40,8 @@ struct State {
     reported: WritePointer,
     /// The time of that report.
     reported_at: Duration,
+    /// The latest sweep of the counters. It passes over all stores, and so serves the sweep requests of all of them.
+    counter_sweep: Option<CounterSweep>,
 }
 
 #[derive(Default)]
@@ -91,7 +93,7 @@ impl Collector {
             self.with_state_of(store, |state| state.pass = Some(pass));
         }
         self.free_summaries(db);
-        collect_routinely(db, io, &basis, store).await
+        self.collect_routinely(db, io, &basis, store).await
     }
 
     /// Does the work of [`Collector::collect`], but reads only the garbage records that may be due according to earlier
@@ -120,11 +122,40 @@ impl Collector {
         if foresight.outlook.has_work(bounds.visible, mark) {
             let mut basis = Basis::read(db, io).await?;
             foresight.outlook.retain_due(&mut basis.kinds, basis.bounds.visible, mark);
-            cleaned = collect_routinely(db, io, &basis, store).await?;
+            cleaned = self.collect_routinely(db, io, &basis, store).await?;
             let marks = Vec::from_iter([mark].into_iter().chain(previous_mark));
             foresight.outlook.renew(db, io, store, &basis.kinds, &marks).await?;
         }
         self.with_state_of(store, |state| state.foresight = Some(foresight));
+        Ok(cleaned)
+    }
+
+    /// Works through a limited number of a store's garbage records. If a record asks for a sweep of the counters, the
+    /// call also advances that sweep, and deletes the request once the sweep is complete.
+    async fn collect_routinely(
+        &self,
+        db: &Logged,
+        io: &impl Io,
+        basis: &Basis,
+        store: usize,
+    ) -> Result<Cleaned, Error> {
+        let Collected { cleaned, sweep_requests } = Collection::new(db, io, basis, store).run(Extent::Routine).await?;
+        let Some(due) = sweep_requests.iter().map(|request| request.record.due).max() else { return Ok(cleaned) };
+        let earlier = lock(&self.state).counter_sweep.clone();
+        let serving = earlier.filter(|earlier| earlier.serves(basis.timeline, due));
+        let mut sweep = serving.unwrap_or_else(|| CounterSweep::new(basis));
+        // The box keeps this large and rare future out of the futures of all callers.
+        let swept = Box::pin(sweep.take_turn(db, io)).await;
+        let is_complete = sweep.is_complete();
+        lock(&self.state).counter_sweep = Some(sweep);
+        swept?;
+        if is_complete {
+            let mut steps = Vec::new();
+            for SweepRequest { partition, from, record } in &sweep_requests {
+                steps.push(basis.removal_step(*partition, *from, vec![record.removal()], WritePointer(0)));
+            }
+            io.apply(store, &steps).await?;
+        }
         Ok(cleaned)
     }
 
@@ -162,25 +193,4 @@ impl Collector {
         }
         Ok(())
     }
-}
-
-/// Works through a limited number of a store's garbage records, and sweeps the counters if a record asks for that.
-async fn collect_routinely(db: &Logged, io: &impl Io, basis: &Basis, store: usize) -> Result<Cleaned, Error> {
-    let Collected { cleaned, sweep_requests } = Collection::new(db, io, basis, store).run(Extent::Routine).await?;
-    if sweep_requests.is_empty() {
-        return Ok(cleaned);
-    }
-    // The box keeps this large and rare future out of the futures of all callers.
-    Box::pin(sweep::run_on_counters(db, io, basis)).await?;
-    let mut steps = Vec::new();
-    for request in &sweep_requests {
-        steps.push(basis.removal_step(
-            request.partition,
-            request.from,
-            vec![request.record.removal()],
-            WritePointer(0),
-        ));
-    }
-    io.apply(store, &steps).await?;
-    Ok(cleaned)
 }

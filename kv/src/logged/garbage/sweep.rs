@@ -4,11 +4,12 @@
 //! what no garbage record lists, such as values that were written before their table had a time to live, and counters
 //! that an earlier release has deleted. The sweep starts the rounds that remove such a counter (`deleted.rs`), and
 //! routine collection or later sweeps finish them. After a restore of the sequencer, routine collection sweeps the
-//! counters alone (`garbage.rs`).
+//! counters alone (`garbage.rs`), a few pages in each turn.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
+use seriatim_core::feed::Timeline;
 use seriatim_core::{CleanBound, WritePointer};
 
 use super::basis::Basis;
@@ -33,6 +34,8 @@ const PAGE: PageLimits = PageLimits { rows: 1024, versions: 16 };
 const VERSIONS_MORE: usize = 1024;
 /// The most rows whose further versions are read with one call to a store.
 const ROWS_PER_READ: usize = 64;
+/// The most pages that one turn of routine collection reads for a sweep of the counters.
+const PAGES_PER_TURN: usize = 16;
 /// The rows of tables start with the table's name in UTF-8, so they all sort before this row.
 const END_OF_TABLES: &[u8] = &[0xff];
 
@@ -89,26 +92,77 @@ pub(crate) async fn run(
     Ok(cleaned)
 }
 
-/// Folds the adds and restates the deletions of all counters, so that garbage records list these counters again.
-pub(super) async fn run_on_counters(db: &Logged, io: &impl Io, basis: &Basis) -> Result<(), Error> {
-    if basis.kinds.is_empty() {
-        return Ok(());
+/// The progress of a sweep that folds the adds and restates the deletions of all counters, so that garbage records list
+/// these counters again.
+#[derive(Clone)]
+pub(super) struct CounterSweep {
+    timeline: Timeline,
+    /// Every page is swept with at least this visibility bound.
+    visible: WritePointer,
+    /// The rows before this one have been swept. `None` once the sweep is complete.
+    next: Option<Vec<u8>>,
+}
+
+impl CounterSweep {
+    pub fn new(basis: &Basis) -> CounterSweep {
+        CounterSweep { timeline: basis.timeline, visible: basis.bounds.visible, next: Some(Vec::new()) }
     }
-    let end = db.refresh(io).await?;
-    for store in db.members() {
-        Applier::new(db, io).apply_store(store, end, None).await?;
+
+    /// Whether this sweep does the work of a sweep request that is due at `due`, in a partition on `timeline`.
+    pub fn serves(&self, timeline: Timeline, due: WritePointer) -> bool {
+        self.timeline == timeline && due <= self.visible
     }
-    let removes_deletions = may_remove_deletions(db, io).await?;
-    let sweep = Sweep { db, io, basis, from: Position { csn: end.csn, writes: 0 }, removes_deletions };
-    for StoredKind { table, .. } in &basis.kinds {
+
+    pub fn is_complete(&self) -> bool {
+        self.next.is_none()
+    }
+
+    /// Sweeps up to [`PAGES_PER_TURN`] further pages. If the call fails, the pages before the failure stay done. A
+    /// process that is ending leaves the sweep to other processes.
+    pub async fn take_turn(&mut self, db: &Logged, io: &impl Io) -> Result<(), Error> {
+        let Some(resume_at) = self.next.clone().filter(|_| !io.is_ending()) else { return Ok(()) };
+        // The basis of a routine collection will not do, because it may leave out tables with a time to live.
+        let basis = &Basis::read(db, io).await?;
+        if basis.timeline != self.timeline || basis.bounds.visible < self.visible {
+            return Ok(());
+        }
+        let end = db.refresh(io).await?;
+        for store in db.members() {
+            Applier::new(db, io).apply_store(store, end, None).await?;
+        }
+        let removes_deletions = may_remove_deletions(db, io).await?;
+        let sweep = Sweep { db, io, basis, from: Position { csn: end.csn, writes: 0 }, removes_deletions };
+        let mut pages = 0;
+        for rows in counter_ranges(&basis.kinds, removes_deletions)? {
+            let first = rows.start.max(resume_at.clone());
+            let mut next = (first < rows.end).then_some(first);
+            while let Some(start) = next {
+                self.next = Some(start.clone());
+                if pages == PAGES_PER_TURN || io.is_ending() {
+                    return Ok(());
+                }
+                pages += 1;
+                next = sweep.clean_page(&start, &rows.end, &mut Cleaned::default()).await?;
+            }
+        }
+        self.next = None;
+        Ok(())
+    }
+}
+
+/// The ranges of rows that a sweep of the counters reads, in ascending order.
+fn counter_ranges(kinds: &[StoredKind], removes_deletions: bool) -> Result<Vec<Range<Vec<u8>>>, Error> {
+    let mut ranges = Vec::new();
+    for StoredKind { table, .. } in kinds {
         let (first, end) = table.rows(&..)?;
         // A table that has no counters any more may still have adds.
-        sweep.clean_range(beside(&first), &beside(&end)).await?;
+        ranges.push(beside(&first)..beside(&end));
         if table.is_counters() && removes_deletions {
-            sweep.clean_range(first, &end).await?;
+            ranges.push(first..end);
         }
     }
-    Ok(())
+    ranges.sort_unstable_by(|left, right| left.start.cmp(&right.start));
+    Ok(ranges)
 }
 
 /// The newest version of a row that every snapshot sees. No reader needs the versions below it.
@@ -152,14 +206,6 @@ struct Sweep<'a, I> {
 }
 
 impl<I: Io> Sweep<'_, I> {
-    async fn clean_range(&self, start: Vec<u8>, end: &[u8]) -> Result<(), Error> {
-        let mut next = Some(start);
-        while let Some(start) = next {
-            next = self.clean_page(&start, end, &mut Cleaned::default()).await?;
-        }
-        Ok(())
-    }
-
     /// Removes the obsolete versions in the page of rows that begins at `start`, and commits the sums of the counters
     /// that have adds in that page. Returns the start of the next page, or `None` after the last row before `end`.
     async fn clean_page(&self, start: &[u8], end: &[u8], cleaned: &mut Cleaned) -> Result<Option<Vec<u8>>, Error> {
