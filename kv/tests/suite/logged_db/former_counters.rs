@@ -199,6 +199,30 @@ fn repeated_change_of_kind_finishes_an_interrupted_one() {
     assert_eq!(db.feed_report().unwrap().feed.last.0, before.0 + 1, "the delete needs no commit of a horizon");
 }
 
+/// The second call finds the first one unfinished, and so takes the plain kind for the old one.
+#[test]
+fn overlapping_changes_of_kind_that_fail_leave_the_old_kind() {
+    let database = Database::new(Layout::Two);
+    database.cover_add();
+    let db = database.open();
+    let last = || db.feed_report().unwrap().feed.last;
+    let calls = database.open().run(|tx| {
+        tx.counter(&counters(), b"other")?;
+        tx.add(&counters(), b"late", 3)?;
+        let first = database.start_altering();
+        let before = last();
+        let repeating = database.open();
+        let second = thread::spawn(move || repeating.alter_table(&plain()));
+        wait_until("the kind is stored again", || last() > before);
+        Ok::<_, Error>([first, second])
+    });
+    for call in calls.unwrap() {
+        let outcome = call.join().unwrap();
+        assert!(matches!(outcome, Err(Error::UnfoldedAdds { .. })), "{outcome:?}");
+    }
+    assert_eq!(db.tables().unwrap(), [counters()]);
+}
+
 #[test]
 fn fold_that_a_delete_overtakes_revives_no_key() {
     on_both_layouts(|database| {
