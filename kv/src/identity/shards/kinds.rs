@@ -327,7 +327,9 @@ impl Shards {
         let Some(old) = old.filter(|old| old != table || is_resumed) else { return Ok(()) };
         thread::sleep(NOTICED_AFTER);
         let outcome = self.wait_for_earlier(table).and_then(|()| secure_adds(false));
-        if outcome.is_err() {
+        // A call that has only resumed a change has nothing to put back. The call that began the change may still be
+        // running, and may have put back the kind from before.
+        if outcome.is_err() && old != *table {
             kinds.replace_kind(&old)?;
         }
         outcome
