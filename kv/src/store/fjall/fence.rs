@@ -103,19 +103,6 @@ pub(super) fn move_inside(directory: &Path, keyspace: &Path) -> Result<Option<In
     Ok(Some(Inner { file, layout: outer_fence.unwrap_or(Layout::Two) }))
 }
 
-/// The number of threads that flush and compact. It is fjall's default, except on two processors.
-///
-/// After a flush, fjall queues one request to compact for each worker. Its first worker only flushes, and puts such a
-/// request back into the queue at once. If the only other worker is compacting, the first worker therefore spins until
-/// that compaction ends. A third worker takes the spare request, finds nothing to do, and sleeps.
-fn worker_count() -> usize {
-    match std::thread::available_parallelism().map_or(1, usize::from) {
-        1 => 1,
-        2 | 3 => 3,
-        _ => 4,
-    }
-}
-
 /// Lets fjall open the store. `inner` is the inner fence, a file that keeps earlier releases out by making fjall fail.
 /// Just before fjall would meet that file, a callback removes it, after raising the outer fence (wrong bytes in the
 /// file `version`) in its place. The same callback gives the keyspace its compaction `filters`.
@@ -126,7 +113,7 @@ pub(super) fn open(
     filters: Arc<dyn Factory>,
     cache_bytes: u64,
 ) -> Result<Database, BoxError> {
-    let builder = Database::builder(directory).cache_size(cache_bytes).worker_threads(worker_count());
+    let builder = Database::builder(directory).cache_size(cache_bytes);
     let directory = directory.to_owned();
     let moved = Arc::new(OnceLock::new());
     let move_outside = move || {

@@ -7,7 +7,8 @@
 //! memtable and queue it for a flush. Until then, each write adds a request to the workers' bounded queue. The worker
 //! that seals the memtable then waits for space in that same queue. With one processor there is no other worker to make
 //! space, so nothing is ever flushed again (fjall-rs/fjall#323). Therefore the writers seal a memtable themselves,
-//! shortly before fjall would ask a worker.
+//! shortly before fjall would ask a worker. A second worker would also prevent the deadlock, but it spins while the
+//! first worker compacts.
 
 use std::time::Duration;
 
