@@ -201,7 +201,7 @@ def clients(run: Run, *options: str) -> Iterator[str]:
 
 
 def tables(run: Run) -> Iterator[str]:
-    sizes = run.size("", "--rounds 1 --secs 0.2 --rows 5000 --callers 64")
+    sizes = run.size("--secs 0.6", "--rounds 1 --secs 0.2 --rows 5000 --callers 64")
     yield table_report.markdown(json.loads(run.seriatim("bench tables -o json --source", ROOT, "--dir", run.directory, sizes)))
 
 
