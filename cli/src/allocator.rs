@@ -35,7 +35,7 @@ pub(crate) fn refuse_unasked_huge_pages() {
     if setting.contains("[always]")
         && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
     {
-        tracing::warn!(%error, "huge pages cannot be turned off, so this server may take more memory than its settings");
+        tracing::warn!(%error, "huge pages cannot be turned off, and may double the memory: use the setting madvise");
     }
 }
 

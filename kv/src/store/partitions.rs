@@ -109,7 +109,7 @@ impl Header {
     }
 
     /// The header of a draft that has no rows, because it is new or has been emptied. Nobody writes under this header:
-    /// whoever fills the draft first gives it another.
+    /// a mover gives the draft another number before it fills the draft.
     pub(crate) fn empty_draft(number: Timeline) -> Header {
         Header { position: KNOWN_EMPTY, ..Header::draft(number) }
     }
