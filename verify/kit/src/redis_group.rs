@@ -10,7 +10,7 @@ use std::{fs, io};
 use crate::certificates::Certificates;
 use crate::port::Port;
 use crate::redis::Redis;
-use crate::replicated::{REDIS_SETTINGS, wait_for, wait_until_redis_follows};
+use crate::replicated::{REDIS_SETTINGS, redis_follows, wait_for, wait_until_redis_follows};
 
 const SLOTS: usize = 16384;
 const SENTINELS: usize = 3;
@@ -139,15 +139,29 @@ impl RedisGroup {
 
     /// Waits until all nodes follow a primary and have its writes so far, and the nodes or the Sentinels agree on who is what.
     pub fn settle(&self) -> io::Result<()> {
-        for (at, node) in self.nodes.iter().enumerate() {
-            if let Some(primary) = self.primary_of(at) {
-                wait_until_redis_follows(&node.server)?;
-                let offset = |node: &Node| node.info("master_repl_offset")?.parse::<u64>().ok();
-                let goal = offset(&self.nodes[primary]);
-                wait_for("a replica to catch up", || offset(node) >= goal)?;
+        // On a busy machine, a primary can be silent for long enough to be replaced at any moment of this wait.
+        loop {
+            let primaries = self.primaries();
+            (0..self.nodes.len()).try_for_each(|node| self.await_writes(node))?;
+            self.await_agreement()?;
+            if self.primaries() == primaries {
+                return Ok(());
             }
         }
-        let replicas = self.nodes.len() - self.primaries().len();
+    }
+
+    /// Waits until a replica has its primary's writes so far, or has stopped being a replica of that primary.
+    fn await_writes(&self, node: usize) -> io::Result<()> {
+        let Some(primary) = self.primary_of(node) else { return Ok(()) };
+        let has_other_role = || self.primary_of(node) != Some(primary);
+        wait_for("a replica to follow", || has_other_role() || redis_follows(self.server(node)))?;
+        let offset = |node: usize| self.nodes[node].info("master_repl_offset")?.parse::<u64>().ok();
+        let goal = offset(primary);
+        wait_for("a replica to catch up", || has_other_role() || offset(node) >= goal)
+    }
+
+    /// Waits until the nodes or the Sentinels agree on who is what.
+    fn await_agreement(&self) -> io::Result<()> {
         if self.sentinels.is_empty() {
             return wait_for("the nodes to agree", || {
                 let view = |node: &Node| {
@@ -163,6 +177,7 @@ impl RedisGroup {
                 first.is_some() && self.nodes[1..].iter().all(|node| view(node) == first)
             });
         }
+        let replicas = self.nodes.len() - 1;
         wait_for("the Sentinels to know all servers", || {
             let [primary] = self.primaries()[..] else { return false };
             let wanted = format!(
@@ -267,11 +282,12 @@ impl RedisGroup {
     /// Kills a former primary, if it runs, starts it again on its data, and waits until it follows its successor.
     pub fn rejoin(&mut self, node: usize, successor: usize) -> io::Result<()> {
         self.nodes[node].server.restart().map_err(io::Error::other)?;
-        if !self.is_cluster() {
-            // The Sentinels would do that after ten seconds.
+        if self.is_cluster() {
+            wait_for("a former primary to step down", || self.primary_of(node).is_some())?;
+        } else {
+            // The Sentinels would do that after ten seconds. They may also promote the node again at once.
             self.ask(node, &format!("REPLICAOF 127.0.0.1 {}", self.nodes[successor].port()))?;
         }
-        wait_for("a former primary to step down", || self.primary_of(node).is_some())?;
         self.settle()
     }
 

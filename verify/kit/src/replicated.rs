@@ -294,11 +294,14 @@ fn running(server: &Option<Supervised>) -> io::Result<&Supervised> {
     server.as_ref().ok_or_else(|| io::Error::other("the node was killed"))
 }
 
-pub(crate) fn wait_until_redis_follows(replica: &Redis) -> io::Result<()> {
+pub(crate) fn redis_follows(replica: &Redis) -> bool {
     // Until the rewrite after the copy is over, the replica has no append-only file.
     let wanted = ["master_link_status:up", "aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0"];
-    let follows = |info: String| wanted.iter().all(|line| info.contains(line));
-    wait_for("a replica to follow", || replica.ask(&["INFO"]).is_ok_and(follows))
+    replica.ask(&["INFO"]).is_ok_and(|info| wanted.iter().all(|line| info.contains(line)))
+}
+
+pub(crate) fn wait_until_redis_follows(replica: &Redis) -> io::Result<()> {
+    wait_for("a replica to follow", || redis_follows(replica))
 }
 
 pub(crate) fn wait_for(what: &str, mut holds: impl FnMut() -> bool) -> io::Result<()> {
