@@ -8,6 +8,7 @@
 //! | file | job |
 //! |---|---|
 //! | `admin/backup.rs` | copies one snapshot out of the stores, and loads such a copy into stores |
+//! | `admin/backup/source.rs` | a logged database as of one moment, as a backup hands it to a restore |
 //! | `admin/convert.rs` | the plan and the steps that turn a direct database into a logged one |
 //! | `admin/convert/direct.rs` | reads the direct rows during a conversion |
 //! | `admin/upgrade.rs` | the plan and the steps that take stores from the first layout to the second |

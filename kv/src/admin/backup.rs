@@ -6,6 +6,8 @@
 //! finds its place among the versions. A logged database has no atomic batches, so its copy has only the values, with
 //! each counter as its sum.
 
+mod source;
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::thread;
@@ -15,6 +17,7 @@ use seriatim_core::feed::FeedId;
 use seriatim_core::{FeedChange, FeedRecord, Published, Snapshot, StoreName, WritePointer};
 use seriatim_wire::SequencerId;
 
+pub use self::source::{BackupSource, EachEntry, EachRow, Extent};
 use crate::admin::catalog::{END, Found, all_tables};
 use crate::counter::rows::{self, Kind, beside, key_row};
 use crate::db::Db;
