@@ -202,6 +202,14 @@ impl Db {
         Ok(Db::new(crate::store::memory::MemoryStore::new(), sequencer))
     }
 
+    /// The database's sequencer, if that runs in this process. It is meant for the table server, and is not a stable
+    /// API.
+    #[cfg(feature = "embedded")]
+    #[doc(hidden)]
+    pub fn embedded_sequencer(&self) -> Option<seriatim_engine::Embedded> {
+        self.shards().sequencer().built_in().and_then(|built_in| built_in.embedded()).cloned()
+    }
+
     /// Sets all limits of the feed, for a database whose sequencer runs in this process. The limits in
     /// `settings.history` are also saved on disk, and still apply after a restart. The other limits are not saved, so
     /// set them at every start.

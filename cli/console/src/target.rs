@@ -112,6 +112,11 @@ impl TargetArgs {
             .map_err(|error| self.server.with_advice(error, "seriatim tables serve"))
     }
 
+    /// The options with which [`TargetArgs::connect`] connects.
+    pub fn client_options(&self) -> Result<ClientOptions, Box<dyn Error>> {
+        self.server.lasting_options(Duration::from_secs_f64(self.timeout_secs))
+    }
+
     /// Connects to another server in the same way.
     pub fn connect_to(&self, addresses: &str) -> Result<Client, Box<dyn Error>> {
         self.server.connect(addresses, Duration::from_secs_f64(self.timeout_secs))

@@ -1,43 +1,35 @@
 //! `seriatim tables serve`: a table server in the foreground.
+//!
+//! | file | job |
+//! |---|---|
+//! | `serve.rs` | the order of the start |
+//! | `serve/flags.rs` | the flags, and the settings that they make |
+//! | `serve/database.rs` | opening or creating the database, and reaching its sequencer |
+//! | `serve/running.rs` | the parts that run beside the open database, and their end |
+//! | `serve/started.rs` | the start message |
 
 mod database;
+mod flags;
+mod running;
+mod started;
 
-use std::error::Error;
-use std::io::{self, Write};
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 
-use clap::{Arg, Args, value_parser};
-use serde::Serialize;
-use seriatim_console::logs::LogFormat;
-use seriatim_console::open_files::{OTHER_FILES, connections_beside, raise_limit};
-use seriatim_console::output::{Outcome, OutputArgs};
-use seriatim_console::target::TargetArgs;
-use seriatim_core::Limits;
-use seriatim_kv::store::fjall::CACHE_BYTES_DEFAULT;
-use seriatim_kv::{Db, MemoryStore, upgrade};
+use clap::Args;
+use seriatim_console::output::Outcome;
 use seriatim_net::port::Port;
-use seriatim_net::table_admin::About;
-use seriatim_net::{Admin, Embedded, Options, ServerOptions, StorageKind};
-use seriatim_server::serve::conflict_index::ConflictIndexArgs;
-use seriatim_server::serve::feeds::FeedArgs;
-use seriatim_server::serve::listeners::{ListenArgs, not_started};
+use seriatim_server::entry;
+use seriatim_server::serve::listeners::not_started;
 use seriatim_server::serve::panics;
-use seriatim_server::serve::process::{handle_signals, print_started};
 use seriatim_server::serve::reload::Reload;
-use seriatim_server::serve::supervisor::{self, Progress};
-use seriatim_server::serve::warnings::{Given, check_directory};
 use seriatim_server::settings::{Settings, TABLES_PREFIX};
-use seriatim_server::{REVISION, entry};
-use seriatim_tables::{TableLimits, TableServer};
 use seriatim_wire::SequencerId;
 
 use self::database::Database;
-use super::stores::{DurabilityArgs, Stores, check_embedded, fail_on_mismatch, open_or_create};
-
-/// The default address of a table server.
-pub const ADDRESS: &str = "127.0.0.1:7650";
+pub use self::flags::{ADDRESS, TableServerArgs};
+use self::running::Running;
+use super::stores::{check_embedded, fail_on_mismatch};
 
 pub const SETTINGS: Settings = Settings {
     serve: "tables serve",
@@ -50,179 +42,6 @@ pub const EXAMPLES: &str = "Examples:
   seriatim tables serve                             serve the tables in the directory seriatim-tables
   seriatim tables serve --stores bank.toml --addr a:7600,b:7600,c:7600
   seriatim tables serve -c /etc/seriatim/tables.toml";
-
-/// Descriptors that clients leave to the files of the embedded store, or to the connections to other stores.
-const STORE_FILES: u64 = 1024;
-/// The built-in sequencer has room for this many times `--open-max` transactions. The transactions that were open at a
-/// crash keep their places until their timeouts, so this allows for a full server after two such crashes.
-const RUNS_WITH_OPEN_TRANSACTIONS: u32 = 3;
-/// The built-in sequencer's further room, for the server's own transactions and for ends that are not durable yet.
-const OTHER_TRANSACTIONS: u32 = 1 << 16;
-
-#[derive(Args)]
-#[command(args_override_self = true, mut_args = adapt)]
-pub struct TableServerArgs {
-    // First, because each later field removes its argument from the matches.
-    #[command(flatten)]
-    given: Given,
-    /// Settings file (TOML); its keys are these flags without the leading dashes. `seriatim config tables default` prints a
-    /// template
-    #[arg(short = 'c', long, value_name = "FILE")]
-    config: Option<PathBuf>,
-    /// Directory of the embedded database, created if missing
-    #[arg(long, value_name = "DIR", default_value = "seriatim-tables")]
-    data: PathBuf,
-    /// Keep all tables in memory, for development
-    #[arg(long)]
-    dev: bool,
-    /// Accept the wall clock even if it is more than 300 days ahead of the last time in the embedded database
-    #[arg(long)]
-    accept_clock: bool,
-    /// Seconds for which the embedded database keeps overwritten values for snapshots outside a transaction. Unless
-    /// this is set, it may overwrite a value after 1 s
-    #[arg(long, value_name = "S", default_value_t = 60, value_parser = value_parser!(u32).range(..=86_400))]
-    snapshot_age_secs: u32,
-    /// Serve the stores in this TOML file, through the sequencer at --addr. Empty stores become a logged database
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["data", "dev"])]
-    stores: Option<PathBuf>,
-    #[command(flatten)]
-    sequencer: TargetArgs,
-    #[command(flatten)]
-    durability: DurabilityArgs,
-    #[command(flatten)]
-    listeners: ListenArgs,
-    /// Maximum number of client connections, as far as the limit of open files allows
-    #[arg(long, value_name = "N", default_value_t = 20_000, value_parser = value_parser!(u32).range(1..))]
-    connections_max: u32,
-    /// Maximum number of open transactions; one connection may have half of them. Further begins wait
-    #[arg(long, value_name = "N", default_value_t = TableLimits::default().open_max as u32, value_parser = value_parser!(u32).range(1..))]
-    open_max: u32,
-    /// Megabytes for all open transactions and requests
-    #[arg(long, value_name = "MB", default_value_t = (TableLimits::default().buffer_bytes_max >> 20) as u32, value_parser = value_parser!(u32).range(1..=1 << 20))]
-    buffer_mb: u32,
-    /// Megabytes for the rows that a logged database has read; 0 turns the cache off
-    #[arg(long, value_name = "MB", default_value_t = 64, value_parser = value_parser!(u32).range(..=1 << 20))]
-    cache_mb: u32,
-    /// Megabytes for the parts of its files that the embedded store has read
-    #[arg(long, value_name = "MB", default_value_t = (CACHE_BYTES_DEFAULT >> 20) as u32)]
-    #[arg(value_parser = value_parser!(u32).range(1..=1 << 20))]
-    store_cache_mb: u32,
-    #[command(flatten)]
-    conflict_index: ConflictIndexArgs,
-    #[command(flatten)]
-    feeds: FeedArgs,
-    /// Do not busy-poll for the next request of a lone, quick client; saves CPU time, and adds a wake-up to each request
-    #[arg(long)]
-    no_busy_poll: bool,
-    /// Format of log messages on stderr. SERIATIM_LOG sets the filter
-    #[arg(long, value_enum, default_value_t)]
-    log_format: LogFormat,
-    #[command(flatten)]
-    pub output: OutputArgs,
-}
-
-/// Fits the flags that other commands have too.
-fn adapt(arg: Arg) -> Arg {
-    // Ignoring one of these would serve another database than the operator means.
-    let of_stores =
-        |arg: Arg, help: &'static str| arg.help(help).requires("stores").conflicts_with_all(["data", "dev"]);
-    match arg.get_id().as_str() {
-        "listen" => arg.default_value(ADDRESS),
-        "addr" => {
-            of_stores(arg, "The sequencer of --stores: HOST:PORT or unix:PATH, or a cluster's members with commas")
-        }
-        "token_file" => of_stores(arg, "File with the token for the sequencer. Default: the value of SERIATIM_TOKEN"),
-        "tls_ca" => of_stores(arg, "Connect to the sequencer over TLS, and verify it against this CA file (PEM)"),
-        "conflict_index_mb" => arg.help("Size of the built-in sequencer's conflict index in megabytes"),
-        "timeout_secs" => arg.help("Seconds to wait for the sequencer, at the start and in each call"),
-        _ => arg,
-    }
-}
-
-impl TableServerArgs {
-    /// The directory of the database, if that is embedded and durable.
-    fn directory(&self) -> Option<&Path> {
-        (!self.dev && self.stores.is_none()).then_some(&self.data)
-    }
-
-    /// Reads all files and checks all settings, but starts nothing.
-    fn read(&self, reload: &mut Reload) -> Result<(ServerOptions, Option<Stores>), Box<dyn Error>> {
-        if self.dev {
-            self.given.warn_ignored(
-                &["data", "feed-history-secs", "feed-history-mb"],
-                "with --dev nothing is written to disk",
-            );
-        }
-        if self.directory().is_none() {
-            self.given.warn_ignored(
-                &["accept-clock", "snapshot-age-secs"],
-                "with --dev or --stores there is no embedded log",
-            );
-            self.given.warn_ignored(&["store-cache-mb"], "with --dev or --stores there is no embedded store");
-        }
-        if self.stores.is_none() {
-            self.given.warn_ignored(&["timeout-secs", "accept-volatile"], "there is no --stores");
-        } else {
-            self.given.warn_ignored(&FeedArgs::NAMES, "the sequencer at --addr keeps the feed; set it there");
-            self.given.warn_ignored(&[ConflictIndexArgs::NAME], "the sequencer at --addr has the index; set it there");
-        }
-        let mut options = ServerOptions::new(StorageKind::Memory);
-        self.listeners.describe(&mut options, reload)?;
-        options.check()?;
-        self.listeners.check_admin()?;
-        self.sequencer.server.credentials()?;
-        Ok((options, self.stores.as_deref().map(|file| Stores::in_file(file, self.durability)).transpose()?))
-    }
-
-    /// Checks the settings and the files that they name.
-    pub fn check(&self) -> Result<(), Box<dyn Error>> {
-        self.read(&mut Reload::default()).map(drop)
-    }
-
-    fn connections_max(&self) -> usize {
-        let asked = self.connections_max as usize;
-        let possible = connections_beside(OTHER_FILES + STORE_FILES.min(raise_limit() / 2));
-        if possible < asked {
-            let why = format!("the limit of open files allows {possible} connections; raise it with `ulimit -n`");
-            self.given.warn_ignored(&["connections-max"], &why);
-        }
-        asked.min(possible)
-    }
-
-    /// The limits of the built-in sequencer, with `--data` or `--dev`.
-    fn sequencer_limits(&self) -> Limits {
-        let defaults = Limits::default();
-        let wanted = self.open_max.saturating_mul(RUNS_WITH_OPEN_TRANSACTIONS).saturating_add(OTHER_TRANSACTIONS);
-        // The whole table is used in turn. Without the upper limit, a huge `--open-max` that is meant as "no limit"
-        // would take gigabytes. The table's size is a power of two, so rounding up costs nothing.
-        let open_max = wanted.min(defaults.open_max).next_power_of_two();
-        Limits { open_max, conflict_index_bytes: self.conflict_index.bytes(), ..defaults }
-    }
-
-    /// The settings of an embedded database's sequencer.
-    fn embedded_options(&self) -> Options {
-        Options {
-            limits: self.sequencer_limits(),
-            accept_clock: self.accept_clock,
-            snapshot_age_ms: self.snapshot_age_secs * 1000,
-            ..Options::default()
-        }
-    }
-
-    /// The settings of an embedded database's feed.
-    fn feed_settings(&self) -> seriatim_net::FeedSettings {
-        let has_chosen_age = self.directory().is_some() && self.given.has("snapshot-age-secs");
-        let mut settings = self.feeds.settings();
-        settings.short_age_ms = has_chosen_age.then_some(self.snapshot_age_secs * 1000);
-        settings
-    }
-
-    fn limits(&self) -> TableLimits {
-        let mut limits = TableLimits::default();
-        (limits.open_max, limits.buffer_bytes_max) = (self.open_max as usize, (self.buffer_mb as usize) << 20);
-        limits
-    }
-}
 
 /// Runs the command.
 pub fn run(args: &TableServerArgs) -> Outcome {
@@ -243,173 +62,8 @@ fn serve(args: &TableServerArgs) -> Outcome {
     Port::listen(&options, SequencerId(0)).map_err(|error| not_started(error, "--listen"))?;
     let admin = admin?;
 
-    // A new feed must not begin a history that the flags turn off.
-    let prepare_own = |db: Db| -> Result<Database, Box<dyn Error>> {
-        db.set_feed_settings(args.feed_settings())?;
-        Database::prepare(db)
-    };
-    let (Database { db, is_logged, is_new }, place) = match (&stores, directory) {
-        (Some(stores), _) => (Database::connect(stores, &args.sequencer)?, "external stores"),
-        (None, Some(directory)) => {
-            let db = open_or_create(directory, &args.embedded_options(), u64::from(args.store_cache_mb) << 20)?;
-            refuse_half_upgraded(&db, directory)?;
-            (prepare_own(db)?, "an embedded store")
-        }
-        (None, None) => {
-            let sequencer = Embedded::in_memory(&Options { limits: args.sequencer_limits(), ..Options::default() })?;
-            (prepare_own(Db::new(MemoryStore::new(), sequencer))?, "memory")
-        }
-    };
-    directory.into_iter().for_each(check_directory);
-    db.set_cache_bytes((args.cache_mb as usize) << 20);
-    let mut server = TableServer::start(db, &options, args.limits())?;
-    if args.no_busy_poll {
-        server.disable_busy_poll();
-    }
-    handle_signals(server.stop_handle(), reload)?;
-
-    let (address, database, counts) = (server.address(), server.database_id(), server.counts());
-    let started = Started {
-        version: env!("CARGO_PKG_VERSION"),
-        address,
-        unix: options.unix.clone(),
-        admin: admin.as_ref().map(Admin::address),
-        data: directory.map(Path::to_owned),
-        stores: stores.iter().flat_map(Stores::names).map(ToString::to_string).collect(),
-        database_id: database.to_string(),
-        kind: if is_logged { "logged" } else { "direct" },
-        created: is_new,
-        connections_max: options.limits.connections_max,
-        tls: options.identity.is_some(),
-        tokens: options.gate.is_some(),
-    };
-    let storage = format!("{} database in {place}", started.kind);
-    let about = About { revision: REVISION, address, database, storage, durable: !args.dev };
-    let _admin = admin.map(|admin| admin.serve_tables(counts.clone(), about, &options)).transpose()?;
-    args.listeners.write_ports(&[("client", Some(address)), ("admin", started.admin)])?;
-    print_started(args.output, address, started, write_started)?;
-    supervisor::start(move || Progress {
-        ticks: counts.ticks.get(),
-        commits: counts.committed.get(),
-        open: counts.open.get(),
-        state: if counts.obstacle().is_none() { "serving" } else { "not ready" },
-    })?;
-    server.run()?;
+    let database = Database::open(args, stores.as_ref())?;
+    Running { args, options, stores, database, admin, reload }.serve()?;
     tracing::info!("stopped; everything acknowledged is {}", if args.dev { "discarded" } else { "kept" });
     Ok(ExitCode::SUCCESS)
-}
-
-/// Fails if the upgrade of an embedded database was interrupted. A server could read no row, and its lock on the
-/// directory would keep out the command that finishes the upgrade.
-fn refuse_half_upgraded(db: &Db, directory: &Path) -> Result<(), Box<dyn Error>> {
-    if upgrade::fenced(db).is_empty() {
-        return Ok(());
-    }
-    let data = directory.display();
-    Err(format!(
-        "the upgrade of the database in {data} was interrupted, and no data is lost: finish the upgrade with \
-         `seriatim tables upgrade --data {data} --yes`, and start the server again"
-    )
-    .into())
-}
-
-/// The start message.
-#[derive(Serialize)]
-struct Started {
-    version: &'static str,
-    address: SocketAddr,
-    unix: Option<PathBuf>,
-    admin: Option<SocketAddr>,
-    data: Option<PathBuf>,
-    stores: Vec<String>,
-    database_id: String,
-    kind: &'static str,
-    created: bool,
-    connections_max: usize,
-    tls: bool,
-    tokens: bool,
-}
-
-fn write_started(started: &Started, out: &mut dyn Write) -> io::Result<()> {
-    let Started { version, address, kind, connections_max, .. } = started;
-    let place = match (&started.data, &started.stores[..]) {
-        (Some(directory), _) => directory.display().to_string(),
-        (None, []) => "memory: all tables are lost at exit".to_owned(),
-        (None, stores) => stores.join(", "),
-    };
-    writeln!(
-        out,
-        "seriatim {version} serves {} {kind} database in {place}",
-        if started.created { "a new" } else { "the" }
-    )?;
-    writeln!(out, "listening on {address} for up to {connections_max} connections")?;
-    if let Some(path) = &started.unix {
-        writeln!(out, "         and unix:{}", path.display())?;
-    }
-    if let Some(admin) = &started.admin {
-        writeln!(out, "live page at http://{admin}/, metrics at /metrics")?;
-    }
-    let flags = [
-        (address.to_string() != ADDRESS, &*format!(" --addr {address}")),
-        (started.tls, " --tls-ca FILE"),
-        (started.tokens, " --token-file FILE"),
-    ];
-    let flags = flags.map(|(is_needed, flag)| if is_needed { flag } else { "" }).concat();
-    // A suggestion must not overwrite real data.
-    match started.created {
-        true => writeln!(
-            out,
-            "next:  seriatim tables put greetings hello world{flags}\n       seriatim tables scan greetings{flags}"
-        ),
-        false => writeln!(out, "next:  seriatim tables ls{flags}"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::{Command, FromArgMatches};
-
-    use super::*;
-
-    fn parse(flags: &[&str]) -> TableServerArgs {
-        let command = TableServerArgs::augment_args(Command::new("serve").no_binary_name(true));
-        let matches = command.try_get_matches_from(flags).unwrap();
-        TableServerArgs::from_arg_matches(&matches).unwrap()
-    }
-
-    fn snapshot_age_ms(flags: &[&str]) -> u32 {
-        parse(flags).embedded_options().snapshot_age_ms
-    }
-
-    #[test]
-    fn snapshot_age_that_is_set_to_its_default_keeps_versions() {
-        assert_eq!(parse(&[]).feed_settings().short_age_ms, None);
-        assert_eq!(parse(&["--snapshot-age-secs", "60"]).feed_settings().short_age_ms, Some(60_000));
-    }
-
-    #[test]
-    fn snapshot_age_reaches_the_embedded_sequencer() {
-        assert_eq!(snapshot_age_ms(&[]), Options::default().snapshot_age_ms);
-        assert_eq!(snapshot_age_ms(&["--snapshot-age-secs", "86400"]), 86_400_000);
-    }
-
-    /// The figures are those of the table of memory in `docs/table-server.md`.
-    #[test]
-    fn settings_size_the_embedded_sequencer() {
-        let limits = |flags: &[&str]| parse(flags).embedded_options().limits;
-        assert_eq!(limits(&[]).index_bytes(), Limits::default().index_bytes());
-        assert_eq!(limits(&["--conflict-index-mb", "16"]).index_bytes(), 16 << 20);
-        assert_eq!(limits(&[]).table_bytes() >> 20, 42);
-        assert_eq!(limits(&["--open-max", "20000"]).table_bytes() >> 20, 31);
-        assert_eq!(limits(&["--open-max", "4000000000"]).table_bytes() >> 20, 109);
-    }
-
-    #[test]
-    fn embedded_sequencer_has_more_room_than_the_clients_get() {
-        for open_max in [1, 1 << 16, 500_000_u32] {
-            let limits = parse(&["--open-max", &open_max.to_string()]).embedded_options().limits;
-            assert_eq!(limits.check(), Ok(()));
-            assert!(limits.open_max >= open_max + OTHER_TRANSACTIONS, "{open_max}");
-        }
-    }
 }

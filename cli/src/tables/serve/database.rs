@@ -1,22 +1,67 @@
 //! The database of a table server: one that exists is served as it is, and empty stores become a logged one.
 
 use std::error::Error;
+use std::path::Path;
 
+use seriatim_client::{Client, ClientOptions};
 use seriatim_console::target::TargetArgs;
-use seriatim_kv::{AnyStore, Db, Mismatch};
+use seriatim_kv::{AnyStore, Db, MemoryStore, Mismatch, upgrade};
+use seriatim_net::{Embedded, Options};
+use seriatim_server::serve::warnings::check_directory;
 
-use crate::tables::stores::Stores;
+use super::flags::TableServerArgs;
+use crate::tables::stores::{Stores, open_or_create};
 
 /// A database that is ready to be served.
 pub struct Database {
     pub db: Db,
+    pub sequencer: Sequencer,
     pub is_logged: bool,
     pub is_new: bool,
 }
 
+/// The sequencer that a served database uses.
+#[derive(Clone)]
+pub enum Sequencer {
+    /// In this process, without a port of its own.
+    Embedded(Embedded),
+    /// A server or a cluster.
+    Served(Box<Served>),
+}
+
+/// The connection of a database to its sequencer, and what further connections need.
+#[derive(Clone)]
+pub struct Served {
+    pub client: Client,
+    /// The sequencer's address, or those of a cluster's members with commas.
+    pub addresses: String,
+    pub options: ClientOptions,
+}
+
 impl Database {
+    /// Opens the database that the flags name, and creates it if it is new.
+    pub fn open(args: &TableServerArgs, stores: Option<&Stores>) -> Result<Database, Box<dyn Error>> {
+        let db = match (stores, args.directory()) {
+            (Some(stores), _) => return Database::connect(stores, &args.sequencer),
+            (None, Some(directory)) => {
+                let db = open_or_create(directory, &args.embedded_options(), u64::from(args.store_cache_mb) << 20)?;
+                refuse_half_upgraded(&db, directory)?;
+                check_directory(directory);
+                db
+            }
+            (None, None) => {
+                let options = Options { limits: args.sequencer_limits(), ..Options::default() };
+                Db::new(MemoryStore::new(), Embedded::in_memory(&options)?)
+            }
+        };
+        // Before the database is created: a new feed must not begin a history that the flags turn off.
+        db.set_feed_settings(args.feed_settings())?;
+        let embedded = db.embedded_sequencer().expect("the database was opened with an embedded sequencer");
+        Database::prepare(db, Sequencer::Embedded(embedded))
+    }
+
     /// Creates the database unless it exists. Several servers may do that at once.
-    pub fn prepare(db: Db) -> Result<Database, Box<dyn Error>> {
+    fn prepare(db: Db, sequencer: Sequencer) -> Result<Database, Box<dyn Error>> {
         let found = db.is_logged().and_then(|is_logged| Ok(is_logged || db.examine()?.is_some()));
         let is_new = match found {
             Ok(true) => false,
@@ -32,12 +77,14 @@ impl Database {
         if is_logged {
             db.warn_of_risks();
         }
-        Ok(Database { db, is_logged, is_new })
+        Ok(Database { db, sequencer, is_logged, is_new })
     }
 
     /// Connects to sequencer and stores. A logged database opens while some of its stores are down.
-    pub fn connect(stores: &Stores, sequencer: &TargetArgs) -> Result<Database, Box<dyn Error>> {
-        let (client, mut failures) = (sequencer.connect_patiently()?, Vec::new());
+    fn connect(stores: &Stores, target: &TargetArgs) -> Result<Database, Box<dyn Error>> {
+        let (client, mut failures) = (target.connect_patiently()?, Vec::new());
+        let (addresses, options) = (target.server.addr.clone(), target.client_options()?);
+        let sequencer = Sequencer::Served(Box::new(Served { client: client.clone(), addresses, options }));
         let each = stores.connect_each(AnyStore::connect_lazily);
         let connected = Vec::from_iter(each.filter_map(|store| store.map_err(|why| failures.push(why)).ok()));
         if connected.is_empty() {
@@ -45,7 +92,7 @@ impl Database {
         }
         let db = stores.open_with(connected, client);
         if failures.is_empty() {
-            return Database::prepare(db);
+            return Database::prepare(db, sequencer);
         }
         // Nothing may be created or adopted in a part of the stores.
         let mut records = db.identities()?.into_iter().filter_map(|(_, record)| record);
@@ -56,6 +103,20 @@ impl Database {
             tracing::warn!("{why}; reads of its rows fail meanwhile: start it, or correct the stores file");
         }
         db.warn_of_risks();
-        Ok(Database { db, is_logged: true, is_new: false })
+        Ok(Database { db, sequencer, is_logged: true, is_new: false })
     }
+}
+
+/// Fails if the upgrade of an embedded database was interrupted. A server could read no row, and its lock on the
+/// directory would keep out the command that finishes the upgrade.
+fn refuse_half_upgraded(db: &Db, directory: &Path) -> Result<(), Box<dyn Error>> {
+    if upgrade::fenced(db).is_empty() {
+        return Ok(());
+    }
+    let data = directory.display();
+    Err(format!(
+        "the upgrade of the database in {data} was interrupted, and no data is lost: finish the upgrade with \
+         `seriatim tables upgrade --data {data} --yes`, and start the server again"
+    )
+    .into())
 }

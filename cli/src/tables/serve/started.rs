@@ -1,0 +1,61 @@
+//! The message that a table server prints when it has started.
+
+use std::io::{self, Write};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use serde::Serialize;
+
+use super::flags::ADDRESS;
+
+/// The start message.
+#[derive(Serialize)]
+pub struct Started {
+    pub version: &'static str,
+    pub address: SocketAddr,
+    pub unix: Option<PathBuf>,
+    pub admin: Option<SocketAddr>,
+    pub data: Option<PathBuf>,
+    pub stores: Vec<String>,
+    pub database_id: String,
+    pub kind: &'static str,
+    pub created: bool,
+    pub connections_max: usize,
+    pub tls: bool,
+    pub tokens: bool,
+}
+
+pub fn write_started(started: &Started, out: &mut dyn Write) -> io::Result<()> {
+    let Started { version, address, kind, connections_max, .. } = started;
+    let place = match (&started.data, &started.stores[..]) {
+        (Some(directory), _) => directory.display().to_string(),
+        (None, []) => "memory: all tables are lost at exit".to_owned(),
+        (None, stores) => stores.join(", "),
+    };
+    writeln!(
+        out,
+        "seriatim {version} serves {} {kind} database in {place}",
+        if started.created { "a new" } else { "the" }
+    )?;
+    writeln!(out, "listening on {address} for up to {connections_max} connections")?;
+    if let Some(path) = &started.unix {
+        writeln!(out, "         and unix:{}", path.display())?;
+    }
+    if let Some(admin) = &started.admin {
+        writeln!(out, "live page at http://{admin}/, metrics at /metrics")?;
+    }
+    let flags = [
+        (address.to_string() != ADDRESS, &*format!(" --addr {address}")),
+        (started.tls, " --tls-ca FILE"),
+        (started.tokens, " --token-file FILE"),
+    ];
+    let flags = flags.map(|(is_needed, flag)| if is_needed { flag } else { "" }).concat();
+    // A suggestion must not overwrite real data.
+    match started.created {
+        true => writeln!(
+            out,
+            "next:  seriatim tables put greetings hello world{flags}\n       seriatim tables scan greetings{flags}"
+        ),
+        false => writeln!(out, "next:  seriatim tables ls{flags}"),
+    }
+}
