@@ -22,7 +22,7 @@ use super::progress::{self, Progress};
 use super::rows::columns::ColumnArgs;
 use super::rows::kind::{Kind, TableRows};
 use super::rows::{FileArgs, FileFormat, csv};
-use super::stores::{DatabaseArgs, History, Place, fail_on_mismatch, require_database};
+use super::stores::{DatabaseArgs, Reading, fail_on_mismatch, require_database};
 use crate::bytes::{Bytes, hex};
 
 /// The columns of CSV. The last two are there only if a table needs them.
@@ -76,14 +76,7 @@ fn export(args: &ExportArgs) -> Outcome {
     let to = args.to.as_deref().filter(|to| *to != Path::new("-"));
     let format = args.format.or(to.and_then(FileFormat::of)).unwrap_or(FileFormat::Jsonl);
     let to = to.map(destination).transpose()?;
-    // No other process has an embedded database open, so nothing cleans it.
-    let (db, client) = match args.database.place()? {
-        place @ Place::Embedded(_) => (place.open(History::ReadOnly)?, None),
-        Place::Served(stores, target) => {
-            let client = target.connect()?;
-            (stores.for_reading().open(client.clone())?, Some(client))
-        }
-    };
+    let Reading { db, client } = args.database.place()?.open_for_reading()?;
     require_database(&db)?;
     let holder = client.map(|client| Holder::begin(&client, args.deadline, "export")).transpose()?;
     let view = transfer::lasting_view(&db)?;

@@ -112,7 +112,7 @@ fn import(args: &ImportArgs) -> Outcome {
         })?;
         apply_feed(&db);
         // A new client has none of the rows in its mirror either.
-        let reader = if let Place::Served(..) = place { open()? } else { db.clone() };
+        let reader = if let Place::Embedded(_) = place { db.clone() } else { open()? };
         let load = Load { db: &reader, ..load };
         let mut after = load.run(Step::Compare(started))?;
         let kept = if args.existing == Existing::Keep { &found } else { &Found::default() };

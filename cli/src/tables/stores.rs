@@ -8,8 +8,9 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use clap::Args;
+use clap::builder::ArgPredicate;
 use clap::error::ErrorKind;
+use clap::{Arg, Args};
 use seriatim_client::Client;
 use seriatim_console::output::{EXIT_FAILED, Outcome, chain, escape, print_error};
 use seriatim_console::small_file;
@@ -23,6 +24,11 @@ use crate::directory::check_empty_except;
 
 /// Exit code of work that a signal ended.
 pub const EXIT_INTERRUPTED: u8 = 130;
+
+/// Where `tables serve` listens by default.
+pub const TABLE_SERVER_ADDRESS: &str = "127.0.0.1:7650";
+/// Where `serve` listens by default.
+const SEQUENCER_ADDRESS: &str = "127.0.0.1:7600";
 
 /// The stores of one database.
 #[derive(Args)]
@@ -46,8 +52,9 @@ pub struct DurabilityArgs {
     pub accept_volatile: bool,
 }
 
-/// One database: stores and a server, or an embedded one.
+/// One database: that of a running table server, an embedded one, or stores and their sequencer.
 #[derive(Args)]
+#[command(mut_group("which", |which| which.required(false)), mut_arg("addr", table_server_by_default))]
 pub struct DatabaseArgs {
     #[command(flatten)]
     stores: StoresArgs,
@@ -56,6 +63,17 @@ pub struct DatabaseArgs {
     data: Option<PathBuf>,
     #[command(flatten)]
     target: TargetArgs,
+}
+
+/// Makes `--addr` the address of a table server, unless the command line names stores.
+fn table_server_by_default(addr: Arg) -> Arg {
+    addr.default_value(TABLE_SERVER_ADDRESS)
+        .default_value_if("given", ArgPredicate::IsPresent, SEQUENCER_ADDRESS)
+        .default_value_if("file", ArgPredicate::IsPresent, SEQUENCER_ADDRESS)
+        .help(
+            "The running table server: HOST:PORT or unix:PATH, or several with commas. With --stores or --store, the \
+             sequencer, which is at 127.0.0.1:7600 by default",
+        )
 }
 
 /// Names and addresses, in the order of the names.
@@ -70,6 +88,15 @@ pub struct Stores {
 pub enum Place<'a> {
     Embedded(&'a Path),
     Served(Stores, &'a TargetArgs),
+    /// In a running table server, through whose port the command reaches both the sequencer and the stores.
+    Running(&'a TargetArgs),
+}
+
+/// A database that is open for reading.
+pub struct Reading {
+    pub db: Db,
+    /// The client of its sequencer. `None` for an embedded database, which no other process has open or cleans.
+    pub client: Option<Client>,
 }
 
 /// The sequencer of a database.
@@ -126,6 +153,7 @@ impl DatabaseArgs {
     pub fn place_to_create(&self) -> Result<Place<'_>, Box<dyn Error>> {
         match &self.data {
             Some(data) => Ok(Place::Embedded(data)),
+            None if self.stores.given.is_empty() && self.stores.file.is_none() => Ok(Place::Running(&self.target)),
             None => Ok(Place::Served(self.stores.read()?, &self.target)),
         }
     }
@@ -208,7 +236,7 @@ impl Place<'_> {
     pub fn open(&self, history: History) -> Result<Db, Box<dyn Error>> {
         match self {
             Place::Embedded(data) => Ok(Db::open_with(data, &history.options())?),
-            Place::Served(..) => Ok(self.open_unchecked(history)?.0),
+            Place::Served(..) | Place::Running(_) => Ok(self.open_unchecked(history)?.0),
         }
     }
 
@@ -228,7 +256,23 @@ impl Place<'_> {
                 let client = target.connect()?;
                 Ok((stores.open(client.clone())?, Sequencer::Served(client)))
             }
+            Place::Running(_) => Err("this build cannot go through a table server: use --data or --stores".into()),
         }
+    }
+
+    /// Opens the database for a command that only reads rows, and so accepts stores that are not durable.
+    pub fn open_for_reading(self) -> Result<Reading, Box<dyn Error>> {
+        let place = match self {
+            Place::Embedded(_) => return Ok(Reading { db: self.open(History::ReadOnly)?, client: None }),
+            Place::Served(stores, target) => Place::Served(stores.for_reading(), target),
+            running @ Place::Running(_) => running,
+        };
+        let (db, sequencer) = place.open_unchecked(History::ReadOnly)?;
+        let client = match sequencer {
+            Sequencer::Served(client) => Some(client),
+            Sequencer::Embedded(_) => None,
+        };
+        Ok(Reading { db, client })
     }
 }
 
