@@ -1,5 +1,6 @@
 //! `seriatim backup`: online incremental backup of a data directory, and point-in-time restore.
 
+mod earlier_restores;
 pub mod restore;
 
 use std::error::Error;

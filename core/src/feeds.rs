@@ -213,8 +213,9 @@ impl Feeds {
         self.0.iter().map(|(id, feed)| (*id, feed.as_ref()))
     }
 
-    /// Starts a timeline in every feed, because the commit numbers after `shared` may mean other commits than before.
-    pub(crate) fn fork(&mut self, random: u64, shared: &ForkPoint) {
+    /// Starts a timeline in every feed, because the commit numbers after `shared` may mean other commits than before. The `superseded`
+    /// timelines share the commits up to there too.
+    pub(crate) fn fork(&mut self, random: u64, shared: &ForkPoint, superseded: &[(FeedId, Timeline)]) {
         for (id, feed) in Arc::make_mut(&mut self.0) {
             let feed = Arc::make_mut(feed);
             // A store releases only published entries, so the log up to them is shared too.
@@ -226,7 +227,11 @@ impl Feeds {
                 let of_copies = feed.forks.iter_mut().filter(|fork| fork.settled == SETTLED_OF_COPY);
                 of_copies.for_each(|fork| fork.settled = WritePointer(0));
             }
-            feed.forks.push(Fork { at: feed.position(shared.csn.max(last)), last, settled: shared.settled });
+            let others = superseded.iter().filter(|(of, _)| of == id).map(|(_, timeline)| *timeline);
+            for timeline in others.chain([feed.timeline]) {
+                let at = FeedPosition { timeline, csn: shared.csn.max(last) };
+                feed.forks.push(Fork { at, last, settled: shared.settled });
+            }
             feed.forks.drain(..feed.forks.len().saturating_sub(FORKS_MAX));
             feed.timeline = Timeline(xxhash_rust::xxh3::xxh3_64_with_seed(&feed.timeline.0.to_le_bytes(), random));
             for holder in feed.holders.values_mut() {

@@ -16,6 +16,7 @@ use seriatim_net::{Clock, SavedState, SystemClock, Until};
 use seriatim_server::serve::tephra::RESTORED_MARK;
 use seriatim_wal::{FileName, Inspection, LogRange, Lsn, OpenError};
 
+use super::earlier_restores::EarlierRestores;
 use super::{Part, open_archive, utc};
 use crate::directory::{check_empty, storage_in, write_directory};
 use crate::format::SequencerIdKeys;
@@ -117,13 +118,22 @@ pub fn run(args: &RestoreArgs) -> Outcome {
         }
     };
     drop(inspection);
-    let known = WritePointer::at_ms(known.ms_since_epoch() + age_ms(&args.archive, now_ms));
+    let earlier = EarlierRestores::read(&args.archive, &mut notes);
+    earlier.supersede_in(&mut state.published);
+    let known = WritePointer::at_ms(known.max(earlier.reach()).ms_since_epoch() + age_ms(&args.archive, now_ms));
     let excluded = if args.dry_run {
         None
     } else {
         mark_restored(&args.to).map_err(|error| format!("write {}: {error}", args.to.display()))?;
-        let is_right = |replayed: &Published| replayed.csn() == state.published.csn() && replayed.open_len() == 0;
-        Some(write_directory(&args.to, |part| Ok(state.restore(storage_in(part), known, now_ms)?), is_right)?)
+        let mut feeds = Vec::new();
+        let is_right = |replayed: &Published| {
+            feeds = replayed.feeds().list(None, 0);
+            replayed.csn() == state.published.csn() && replayed.open_len() == 0
+        };
+        let (first, end) =
+            write_directory(&args.to, |part| Ok(state.restore(storage_in(part), known, now_ms)?), is_right)?;
+        earlier.record(state.published.csn(), end, &feeds, &mut notes);
+        Some((first, end))
     };
     let published = &state.published;
     let report = Report {

@@ -81,6 +81,40 @@ fn restored_cluster_takes_its_stores_and_consumers_back() {
     assert_goes_on(&site, &leader, &before);
 }
 
+#[test]
+fn second_restore_from_one_archive_goes_back_further() {
+    let Some(site) = Site::start() else { return };
+    let mut served = member(tempfile::tempdir().unwrap(), &[]);
+    let (db, _) = bank(&site, &served);
+    let mut points = Vec::new();
+    for round in 1..=3 {
+        commit_round(&site, &served, round);
+        points.push((db.snapshot().unwrap().snapshot().csn, contents(&db)));
+    }
+    drop(db);
+    let archive = site.path("archive").display().to_string();
+    run(&format!("backup create --data {} --to {archive} -o json", served.data().display())).ok();
+    let restore = |commit| {
+        let directory = tempfile::tempdir().unwrap();
+        let to = directory.path().display();
+        run(&format!("backup restore {archive} --to {to}/data --until commit:{commit} -o json")).ok();
+        member(directory, &[])
+    };
+    for (commit, expected) in points[..2].iter().rev() {
+        drop(served);
+        served = restore(*commit);
+        assert_eq!(contents(&site.db(BANK, &served)), *expected);
+        // The next restore must also undo the commits of this one.
+        let db = site.db(BANK, &served);
+        write(&db, 7);
+        db.catch_up().unwrap();
+    }
+    drop(served);
+    // The stores have undone the later rounds for good, and their numbers mean other commits there.
+    let later = restore(points[2].0);
+    site.run(&format!("verify --stores bank.toml --addr {}", later.address)).prints(3, "timeline");
+}
+
 /// The survivor has a commit that no other member got, and they gave its number to an entry.
 #[test]
 fn forced_cluster_forks_before_its_doubtful_commits() {

@@ -19,7 +19,7 @@ impl Published {
     pub(super) fn fork_feeds_if_copied(&mut self, removed: &StoreName) {
         if *removed == own_bookmark(ORIGINAL) {
             let shared = ForkPoint { csn: self.csn, settled: SETTLED_OF_COPY, feeds: self.feeds().clone() };
-            self.feeds.feeds.fork(self.boot, &shared);
+            self.feeds.feeds.fork(self.boot, &shared, &[]);
         }
     }
 }

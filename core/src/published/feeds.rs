@@ -8,7 +8,7 @@ use super::recorder::Recorder;
 use super::{ApplyError, Published};
 use crate::encoding::{EventError, put_varint, take_varint};
 use crate::event::take_pointer;
-use crate::feed::{FeedError, FeedId, FeedReply, PIECES_MAX};
+use crate::feed::{FeedError, FeedId, FeedReply, PIECES_MAX, Timeline};
 use crate::feed_record::{FeedChange, FeedRecord, HolderChange, LoggedEntry, put_bytes, take_bytes, take_word};
 use crate::feeds::{Feeds, ForkPoint, Head, piece_size};
 use crate::history_record::HistoryRecord;
@@ -44,6 +44,8 @@ pub(crate) struct FeedState {
     answers: Option<Vec<Result<FeedReply, FeedError>>>,
     /// The state before a member's doubtful records.
     fork_point: Option<Box<ForkPoint>>,
+    /// Other timelines that share this state, and that the next fork ends too.
+    superseded: Vec<(FeedId, Timeline)>,
 }
 
 /// The first pieces of an open transaction's entry.
@@ -208,7 +210,13 @@ impl Published {
     /// Starts a new timeline in every feed. Call it on a state whose later commits were lost, before it serves again.
     pub fn fork_feeds(&mut self, random: u64) {
         let shared = self.feeds.fork_point.take().map_or_else(|| self.fork_point(), |point| *point);
-        self.feeds.feeds.fork(random, &shared);
+        self.feeds.feeds.fork(random, &shared, &std::mem::take(&mut self.feeds.superseded));
+    }
+
+    /// Notes that an earlier restore of the same log has begun `timeline`, with this state or a later one. After
+    /// [`Published::fork_feeds`], stores and consumers on that timeline are treated like those on the original one.
+    pub fn supersede_timeline(&mut self, feed: FeedId, timeline: Timeline) {
+        self.feeds.superseded.push((feed, timeline));
     }
 
     /// Notes that the next records are a member's which the majority may have replaced. Stores and consumers may then have other
