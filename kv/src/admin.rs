@@ -17,6 +17,7 @@
 //! | `admin/upgrade/walk.rs` | reads every version in a partition |
 //! | `admin/upgrade/error.rs` | the errors of an upgrade |
 //! | `admin/change_stores.rs` | the methods of `Db` that add and remove stores |
+//! | `admin/salvage.rs` | reads the rows of a logged database whose sequencer is lost |
 //! | `admin/transfer.rs` | what import and export need beyond transactions |
 //! | `admin/catalog.rs` | finds all tables by scanning the rows |
 //! | `admin/stores_file.rs` | reads the TOML file with the stores' names and addresses |
@@ -29,6 +30,7 @@ pub mod backup;
 pub(crate) mod catalog;
 pub(crate) mod change_stores;
 pub mod convert;
+pub mod salvage;
 #[cfg(feature = "_servers")]
 pub mod stores_file;
 pub mod transfer;

@@ -134,7 +134,7 @@ pub use tx::{Checkpoint, TOPIC_BYTES_MAX, Tx, VALUE_BYTES_MAX};
 #[doc(hidden)]
 pub use admin::stores_file;
 #[doc(hidden)]
-pub use admin::{backup, convert, transfer, upgrade};
+pub use admin::{backup, convert, salvage, transfer, upgrade};
 #[doc(hidden)]
 pub use db::cleaner;
 

@@ -51,7 +51,7 @@ pub(crate) mod applier;
 pub(crate) mod blocking;
 pub(crate) mod feed;
 pub(crate) mod follower;
-mod garbage;
+pub(crate) mod garbage;
 mod injected_bugs;
 mod io;
 mod kind_conflicts;

@@ -12,6 +12,10 @@ use crate::read::row::Table;
 /// The last resort that many of the messages below end with.
 const ATTACH: &str = "`seriatim tables attach` accepts the stores of a direct database as they are";
 
+/// The way out if the sequencer that a logged database needs is gone.
+const SALVAGE: &str =
+    "If the right sequencer is lost, `seriatim tables salvage` gets the rows of a logged database out";
+
 /// An injected bug for testing the checkers. Once this function is set, every database of the process ignores the
 /// mismatches for which the function returns true.
 pub static OVERLOOKED: OnceLock<fn(&Mismatch) -> bool> = OnceLock::new();
@@ -26,7 +30,7 @@ pub enum Mismatch {
     /// The store was written with another sequencer.
     #[error(
         "store {} belongs to sequencer {stored}, but this is sequencer {found}: connect to the right one, or restore \
-         its data directory; {ATTACH}",
+         its data directory; {ATTACH}. {SALVAGE}",
         name(store)
     )]
     Sequencer {
@@ -169,7 +173,7 @@ pub enum Mismatch {
     /// at that point.
     #[error(
         "store {} was cleaned up to {collected}, but the sequencer was restored to {restored}, and needs versions that \
-         are gone. Restore it to a later point, or both with `seriatim tables restore`; {ATTACH}",
+         are gone. Restore it to a later point, or both with `seriatim tables restore`; {ATTACH}. {SALVAGE}",
         name(store)
     )]
     CleanedBeyondRestore {
@@ -229,7 +233,7 @@ pub enum Mismatch {
     #[error(
         "the stores belong to feed {feed}, which the sequencer does not have: repeat `seriatim tables init` or \
          `convert` if it was interrupted, or else use the right sequencer. If the feed was removed, use `seriatim \
-         tables restore`"
+         tables restore`. {SALVAGE}"
     )]
     NoFeed {
         /// The feed.
@@ -283,7 +287,7 @@ pub enum Mismatch {
     #[error(
         "partition {partition} of store {} relies on commit {position}, but the feed ends at {last}: the sequencer is \
          an older copy. Use the current data directory, or one made by `seriatim backup restore` from an archive that \
-         has that commit",
+         has that commit. {SALVAGE}",
         name(store)
     )]
     PartitionAhead {
@@ -301,7 +305,7 @@ pub enum Mismatch {
     #[error(
         "partition {partition} of store {} is on timeline {timeline}, which is not in the history of the feed: correct \
          the store's address, or use the right sequencer. If a copy of the sequencer's directory has served this \
-         store, go on with that copy",
+         store, go on with that copy. {SALVAGE}",
         name(store)
     )]
     PartitionTimeline {
