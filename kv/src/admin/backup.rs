@@ -6,7 +6,7 @@
 //! finds its place among the versions. A logged database has no atomic batches, so its copy has only the values, with
 //! each counter as its sum.
 
-mod source;
+pub(crate) mod source;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -242,7 +242,7 @@ impl LoggedRestore {
     /// # Errors
     /// If a store fails, or has lost an earlier part.
     pub fn load(&mut self, versions: &[(Vec<u8>, Version)]) -> Result<(), Error> {
-        ready(self.restore.load(&self.io, versions))
+        ready(self.restore.loader.load_rows(&self.io, versions))
     }
 
     /// Makes the loaded rows durable, and enters the database in the sequencer's list of databases, so that programs

@@ -31,10 +31,12 @@
 //! |---|---|
 //! | `setup.rs` | creating, opening and verifying |
 //! | `manifest.rs` | the manifest and its encoding, and which partition a row belongs to |
-//! | `restore.rs` | loading rows into the partitions of a database that is not open yet, as from a backup |
+//! | `loader.rs` | writing the rows and entries of a backup into partitions that are not in service |
+//! | `restore.rs` | the steps before and after that loading, for a database that is not open yet |
 //! | `conversion.rs` | the partitions' part in turning a direct database into a logged one |
 
 pub(crate) mod conversion;
+pub(crate) mod loader;
 pub(crate) mod manifest;
 pub(crate) mod restore;
 

@@ -25,6 +25,7 @@ use seriatim_core::feed::{
 use seriatim_core::{ChangeId, CommitNumber, StoreName, WritePointer};
 
 use super::create;
+use super::loader::partitions_for;
 use super::manifest::Manifest;
 use super::restore::{Restore, confirm_store};
 use crate::error::Error;
@@ -183,11 +184,11 @@ impl Claim {
     /// rows that earlier attempts have copied. The conversion must be at [`Stage::Copying`].
     pub async fn take(io: &impl Io, manifest: &Manifest, parts: &Parts) -> Result<Claim, Error> {
         let mut emptying = Claim::replacing(io, manifest, parts.headers()).await?;
-        emptying.restore.empty(io).await?;
+        emptying.restore.loader.empty(io).await?;
         // The partitions are claimed a second time, under a new timeline. A removal from the emptying may have been
         // sent twice, and the stores must refuse the duplicate if it arrives after the new rows.
-        let headers =
-            (0..manifest.places.len() as Partition).map(|partition| (partition, emptying.restore.header(partition)));
+        let headers = (0..manifest.places.len() as Partition)
+            .map(|partition| (partition, emptying.restore.loader.header(partition)));
         Claim::replacing(io, manifest, headers).await
     }
 
@@ -206,7 +207,7 @@ impl Claim {
         for (partition, old) in headers {
             replace(io, manifest, partition, old, own).await?;
         }
-        let claim = Claim { restore: Restore::over(manifest.clone(), own) };
+        let claim = Claim { restore: Restore::over(manifest.clone(), Layout::One, own) };
         claim.confirm(io).await?;
         Ok(claim)
     }
@@ -214,21 +215,21 @@ impl Claim {
     /// Syncs everything that this attempt has written. Fails if a replica lacks any of it, or if a later attempt has
     /// taken a partition over.
     pub async fn confirm(&self, io: &impl Io) -> Result<(), Error> {
-        self.restore.confirm(io, |partition| self.restore.header(partition)).await
+        self.restore.confirm(io, |partition| self.restore.loader.header(partition)).await
     }
 
     /// Fails if another attempt has taken the partitions over. It reads only the header of partition 0, which every
     /// attempt replaces first.
     pub async fn check(&self, io: &impl Io) -> Result<(), Error> {
         let found = io.read(0, &[Read { partition: 0, query: Query::Header }]).await?[0].header;
-        let is_own = found.is_some_and(|header| header.timeline == self.restore.header(0).timeline);
-        if is_own { Ok(()) } else { Err(lost(&self.restore.manifest, 0)) }
+        let is_own = found.is_some_and(|header| header.timeline == self.restore.loader.header(0).timeline);
+        if is_own { Ok(()) } else { Err(lost(&self.restore.loader.manifest, 0)) }
     }
 
     /// Writes rows, each with one version, to their partitions. The row that records a table's kind must be loaded
     /// before the table's rows, because the kind tells whether these rows expire.
     pub async fn load(&mut self, io: &impl Io, versions: &[(Vec<u8>, Version)]) -> Result<(), Error> {
-        self.restore.load(io, versions).await
+        self.restore.loader.load_rows(io, versions).await
     }
 
     /// Reads all partitions back, and compares their checksums with `expected`. Returns the index of the store with the
@@ -240,7 +241,7 @@ impl Claim {
         expected: &Digests,
         progress: &mut dyn FnMut(u64),
     ) -> Result<Option<usize>, Error> {
-        let manifest = &self.restore.manifest;
+        let manifest = &self.restore.loader.manifest;
         let limits = PageLimits { rows: 1024, versions: 2 };
         let mut found = Digests::new(manifest);
         for partition in 0..manifest.places.len() as Partition {
@@ -253,7 +254,7 @@ impl Claim {
                     let query =
                         Query::Range { start, end: end.clone(), at_most: WritePointer::MAX, limits, share: None };
                     let answer = io.read(store, &[Read { partition, query }]).await?.remove(0);
-                    if answer.header != Some(self.restore.header(partition)) {
+                    if answer.header != Some(self.restore.loader.header(partition)) {
                         return Err(lost(manifest, partition));
                     }
                     for row in &answer.page.rows {
@@ -273,9 +274,10 @@ impl Claim {
     /// Marks the copy as complete and final, after which the conversion cannot be cancelled. Fails instead if the copy
     /// is not durable on all replicas, or if the sequencer could not create the feed.
     pub async fn seal(self, io: &impl Io) -> Result<(), Error> {
-        check_sequencer(io, &self.restore.manifest).await?;
+        let loader = &self.restore.loader;
+        check_sequencer(io, &loader.manifest).await?;
         self.confirm(io).await?;
-        replace(io, &self.restore.manifest, 0, self.restore.header(0), sealed(&self.restore.manifest)).await
+        replace(io, &loader.manifest, 0, loader.header(0), sealed(&loader.manifest)).await
     }
 }
 
@@ -286,7 +288,7 @@ impl Digests {
 
     /// Adds a row to the checksum of each partition to which [`Claim::load`] writes that row.
     pub fn add(&mut self, manifest: &Manifest, row: &[u8], version: &Version) {
-        for partition in Restore::partitions_for(manifest, row) {
+        for partition in partitions_for(manifest, row) {
             self.add_to(partition, row, version);
         }
     }

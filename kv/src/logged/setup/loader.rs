@@ -1,0 +1,462 @@
+//! Writes the rows and entries of a backup into partitions that no client uses yet. A restore, a conversion and a
+//! rebuild all fill their partitions in this way.
+//!
+//! While a partition is being filled, its header is that of a *draft*, which no client accepts. The header counts the
+//! loader's steps (atomic batches of writes) in `position.writes`. So if a failover loses a step, or another attempt
+//! takes the partition over, the next step fails. No step waits for a sync. The caller makes the partitions durable at
+//! the end, and only then gives them a header that clients accept.
+//!
+//! **Versions.** Each version keeps its write pointer. A draft has no readers, so an ordinary put *overwrites* the row's
+//! earlier value at once, and only the last put of a row in one batch is sent. A delete overwrites too, if its table
+//! has always been plain. In other tables, the tombstone may be needed to hide an add (`applier/steps.rs`). All other
+//! writes become versions, and are listed in garbage records as an applier lists them. So the ordinary collection
+//! later folds the counters, and removes what is deleted or has expired.
+//!
+//! A filled partition therefore serves only snapshots that see all loaded commits. If older snapshots exist, the
+//! caller must give the partition a header whose bound is at least [`Loader::newest`].
+
+use std::collections::BTreeMap;
+use std::mem::take;
+use std::ops::Range;
+
+use foldhash::{HashMap, HashMapExt};
+use seriatim_core::{CommitNumber, StoreName, WritePointer};
+
+use super::manifest::Manifest;
+use crate::admin::backup::source::BackupSource;
+use crate::admin::catalog;
+use crate::counter::horizon::Horizon;
+use crate::counter::rows::is_beside;
+use crate::error::Error;
+use crate::error::boxed::BoxError;
+use crate::identity::shards::kinds;
+use crate::identity::{Mismatch, records};
+use crate::logged::Settings;
+use crate::logged::feed::entry::{Decoded, Kind, Write};
+use crate::logged::garbage::{Encoded, Garbage};
+use crate::logged::io::Io;
+use crate::read::ready;
+use crate::read::row::{Table, table_end};
+use crate::store::partitions::{
+    Header, Layout, Partition, Position, Put, Query, Reach, Read, Removal, Step, StoreScan,
+};
+use crate::store::{PAGE_BYTES_MAX, PageLimits, Row, Version, is_reserved};
+
+/// A key that sorts after every row, including the reserved rows. It ends a range that covers a whole partition.
+const END: [u8; 9] = [0xff; 9];
+/// A batch ends at either size. With the default number of partitions, a batch then needs only a few rounds of steps.
+const BATCH_WRITES: usize = 16 << 10;
+const BATCH_BYTES: usize = 8 << 20;
+
+/// A partition that a [`Loader`] fills.
+pub(crate) struct Target {
+    /// The number by which [`Io`] knows the partition's store.
+    pub store: usize,
+    /// The store's name, for errors.
+    pub store_name: StoreName,
+    pub layout: Layout,
+    /// The header of the draft. The loader counts its steps there.
+    pub header: Header,
+}
+
+/// The feed that the filled partitions will follow. It decides which commit numbers the garbage records carry.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Follows {
+    /// A new feed. All that is loaded counts as written before the first entry of that feed.
+    NewFeed,
+    /// The feed from which the loaded entries come, so they keep their commit numbers.
+    SameFeed,
+}
+
+/// How much of a [`BackupSource`] has been read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Loaded {
+    /// The rows of the copy, whether or not they were wanted.
+    pub rows: u64,
+    /// The entries after the copy.
+    pub entries: u64,
+    /// The last commit that the rows and entries include.
+    pub position: CommitNumber,
+    /// The greatest write pointer in the rows and entries. It is set only at the end.
+    pub newest: WritePointer,
+}
+
+/// The size of the batch that is being read from a source.
+#[derive(Default)]
+struct BatchSize {
+    writes: usize,
+    bytes: usize,
+}
+
+impl BatchSize {
+    /// Counts further writes. If they fill the batch, returns true and begins to count the next batch.
+    fn fills_with(&mut self, writes: usize, bytes: usize) -> bool {
+        self.writes += writes;
+        self.bytes += bytes;
+        let is_full = self.writes >= BATCH_WRITES || self.bytes >= BATCH_BYTES;
+        if is_full {
+            *self = BatchSize::default();
+        }
+        is_full
+    }
+}
+
+/// What the reserved rows have told about a table so far.
+struct KnownTable {
+    /// The table with its newest kind.
+    table: Table,
+    /// Whether the table has had no other kind than plain, and has no horizon.
+    is_always_plain: bool,
+}
+
+/// A write on its way to a partition.
+#[derive(Clone, Copy)]
+struct Pending<'a> {
+    write: Write<'a>,
+    /// The transaction that made the write, and the commit number for the write's garbage record.
+    writer: WritePointer,
+    csn: CommitNumber,
+    form: Form,
+}
+
+/// How a write is stored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    /// The write replaces the row's newest version.
+    Overwrite,
+    /// The write is its row's only version, and leaves no work for garbage collection.
+    OnlyVersion,
+    /// The write adds a version, which a garbage record lists.
+    ListedVersion,
+}
+
+/// The changes of one step.
+#[derive(Default)]
+struct Changes<'a> {
+    puts: Vec<Put<'a>>,
+    overwrites: Vec<Put<'a>>,
+    records: Vec<Encoded>,
+    removals: Vec<Removal<'a>>,
+}
+
+/// One attempt to fill some or all partitions of a database. The rows of other partitions are passed over.
+pub(crate) struct Loader {
+    pub manifest: Manifest,
+    targets: BTreeMap<Partition, Target>,
+    follows: Follows,
+    /// The tables by their prefixes.
+    tables: BTreeMap<Vec<u8>, KnownTable>,
+    newest: WritePointer,
+}
+
+/// The removal of all versions of a row.
+fn removal_of(found: &Row) -> Option<Removal<'_>> {
+    Some(Removal { row: &found.row, version: found.versions.newest.first()?.pointer, reach: Reach::UpTo })
+}
+
+/// The partitions to which a row is written. A reserved row, such as the record of a table's kind, goes to all
+/// partitions. Any other row goes to one partition.
+pub(crate) fn partitions_for(manifest: &Manifest, row: &[u8]) -> Range<Partition> {
+    if is_reserved(row) {
+        return 0..manifest.places.len() as Partition;
+    }
+    let partition = manifest.partition_of(row);
+    partition..partition + 1
+}
+
+/// Drops each overwrite that a later overwrite of its row replaces. The overwrites of a row that also gets a version
+/// become versions, so that the order of the remaining writes does not matter.
+fn keep_last_overwrites(writes: Vec<Pending<'_>>) -> Vec<Pending<'_>> {
+    // For each row, the index of its last write, or `None` if the row gets a version.
+    let mut last_overwrites = HashMap::<&[u8], Option<usize>>::with_capacity(writes.len());
+    for (index, pending) in writes.iter().enumerate() {
+        let last = last_overwrites.entry(pending.write.row).or_insert(Some(index));
+        *last = (last.is_some() && pending.form == Form::Overwrite).then_some(index);
+    }
+    let mut kept = Vec::with_capacity(last_overwrites.len());
+    for (index, pending) in writes.iter().enumerate() {
+        match last_overwrites[pending.write.row] {
+            Some(last) if last == index => kept.push(*pending),
+            Some(_) => {}
+            None => kept.push(Pending { form: Form::ListedVersion, ..*pending }),
+        }
+    }
+    kept
+}
+
+impl Loader {
+    /// A loader for the partitions in `targets`, which must be drafts with exactly the given headers.
+    pub fn new(manifest: Manifest, targets: BTreeMap<Partition, Target>, follows: Follows) -> Loader {
+        Loader { manifest, targets, follows, tables: BTreeMap::new(), newest: WritePointer(0) }
+    }
+
+    /// The header that a partition has if it has applied all steps that this loader has sent to it.
+    pub fn header(&self, partition: Partition) -> Header {
+        self.targets[&partition].header
+    }
+
+    /// The greatest write pointer of the rows and entries that this loader was given, for whichever partition.
+    pub fn newest(&self) -> WritePointer {
+        self.newest
+    }
+
+    /// Fails unless a partition was found with the expected header.
+    pub fn check(&self, partition: Partition, found: Option<Header>, expected: Header) -> Result<(), Error> {
+        if found == Some(expected) {
+            return Ok(());
+        }
+        Err(Mismatch::PartitionMissing { store: self.targets[&partition].store_name.clone(), partition }.into())
+    }
+
+    /// Removes all rows from the partitions.
+    pub async fn empty(&mut self, io: &impl Io) -> Result<(), Error> {
+        // A store of the second layout keeps the rows of all partitions in one order. Reading its tables partition by
+        // partition would pass over each row many times, so the last loop is left with only the reserved rows.
+        let mut ordered_stores = BTreeMap::<usize, Vec<Partition>>::new();
+        for (&partition, target) in self.targets.iter().filter(|(_, target)| target.layout == Layout::Two) {
+            ordered_stores.entry(target.store).or_default().push(partition);
+        }
+        for (store, partitions) in ordered_stores {
+            self.empty_tables(io, store, &partitions).await?;
+        }
+        let limits = PageLimits { versions: 1, ..PageLimits::default() };
+        for partition in Vec::from_iter(self.targets.keys().copied()) {
+            let mut next = Some(Vec::new());
+            while let Some(start) = next {
+                let query = Query::Range { start, end: END.to_vec(), at_most: WritePointer::MAX, limits, share: None };
+                let answer = io.read(self.targets[&partition].store, &[Read { partition, query }]).await?.remove(0);
+                let removals = answer.page.rows.iter().filter_map(removal_of).collect();
+                self.apply(io, BTreeMap::from([(partition, Changes { removals, ..Changes::default() })])).await?;
+                next = answer.page.next;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the rows of tables from these partitions of a store, in one pass over the store.
+    async fn empty_tables(&mut self, io: &impl Io, store: usize, partitions: &[Partition]) -> Result<(), Error> {
+        let limits = PageLimits { rows: Settings::default().step_rows, versions: 1 };
+        let mut next = Some(Vec::new());
+        while let Some(start) = &next {
+            let at_most = WritePointer::MAX;
+            let scan = StoreScan { partitions, start, end: &catalog::END, at_most, limits, bytes: PAGE_BYTES_MAX };
+            let page = io.scan(store, &scan).await?.page;
+            let mut changes = BTreeMap::<Partition, Changes<'_>>::new();
+            for removal in page.rows.iter().filter_map(removal_of) {
+                changes.entry(self.manifest.partition_of(removal.row)).or_default().removals.push(removal);
+            }
+            self.apply(io, changes).await?;
+            next = page.next;
+        }
+        Ok(())
+    }
+
+    /// Writes the copy of `source`, and then its entries, in batches of a limited size. Only the reserved rows and the
+    /// rows for which `is_wanted` returns true are written. `progress` is called after each batch, and can end the
+    /// loading with an error. The futures of `io` must be ready at once, as those of `Blocking` are.
+    pub fn load_source(
+        &mut self,
+        io: &impl Io,
+        source: &mut dyn BackupSource,
+        is_wanted: &dyn Fn(&[u8]) -> bool,
+        progress: &mut dyn FnMut(&Loaded) -> Result<(), BoxError>,
+    ) -> Result<Loaded, BoxError> {
+        let mut loaded = Loaded { position: source.extent().copied_at.csn, ..Loaded::default() };
+        let mut rows = Vec::new();
+        let mut batch = BatchSize::default();
+        source.read_rows(&mut |row, version| {
+            loaded.rows += 1;
+            self.newest = self.newest.max(version.pointer);
+            if is_reserved(row) || (self.targets.contains_key(&self.manifest.partition_of(row)) && is_wanted(row)) {
+                rows.push((row.to_vec(), version.clone()));
+            }
+            if batch.fills_with(1, row.len() + version.value.as_ref().map_or(0, Vec::len)) {
+                ready(self.load_rows(io, &take(&mut rows)))?;
+                progress(&loaded)?;
+            }
+            Ok(())
+        })?;
+        ready(self.load_rows(io, &take(&mut rows)))?;
+        let mut entries = Vec::new();
+        source.read_entries(&mut |piece| {
+            loaded.entries += 1;
+            loaded.position = piece.csn;
+            let entry = Decoded::new(&self.manifest, piece.csn, piece.tx, &piece.bytes)?;
+            let is_full = batch.fills_with(entry.write_count().max(1), entry.written_bytes());
+            entries.push(entry);
+            if is_full {
+                ready(self.load_entries(io, &take(&mut entries), is_wanted))?;
+                progress(&loaded)?;
+            }
+            Ok(())
+        })?;
+        ready(self.load_entries(io, &entries, is_wanted))?;
+        Ok(Loaded { newest: self.newest, ..loaded })
+    }
+
+    /// Writes the next rows of a copy, each with its only version. The reserved rows of a table must come before the
+    /// table's other rows, because the table's kind tells which rows garbage collection must learn of.
+    pub async fn load_rows(&mut self, io: &impl Io, versions: &[(Vec<u8>, Version)]) -> Result<(), Error> {
+        let mut writes = BTreeMap::<Partition, Vec<Pending<'_>>>::new();
+        for (row, version) in versions {
+            let value = version.value.as_deref();
+            self.learn(row, value)?;
+            self.newest = self.newest.max(version.pointer);
+            let kind = match self.table_of(row) {
+                Some(known) if known.table.expires() => Kind::Expiring,
+                Some(known) if known.table.is_counters() => Kind::Counter,
+                _ => Kind::Plain,
+            };
+            let is_deleted_counter = kind == Kind::Counter && value.is_some_and(<[u8]>::is_empty);
+            let is_add = !is_reserved(row) && is_beside(row);
+            let needs_collection = kind == Kind::Expiring || is_deleted_counter || is_add;
+            let write = Write { kind, row, version: version.pointer, value, partition: None };
+            for (&partition, target) in self.targets.range(partitions_for(&self.manifest, row)) {
+                let form = if needs_collection {
+                    Form::ListedVersion
+                } else if target.layout == Layout::Two && !is_reserved(row) {
+                    // An overwrite spares the store the search for an earlier version.
+                    Form::Overwrite
+                } else {
+                    Form::OnlyVersion
+                };
+                let pending = Pending { write, writer: version.pointer, csn: CommitNumber(0), form };
+                writes.entry(partition).or_default().push(pending);
+            }
+        }
+        self.write(io, writes).await
+    }
+
+    /// Writes the next entries of the feed, which must follow the copy and the entries so far. Only the reserved rows
+    /// and the rows for which `is_wanted` returns true are written.
+    pub async fn load_entries(
+        &mut self,
+        io: &impl Io,
+        entries: &[Decoded],
+        is_wanted: &dyn Fn(&[u8]) -> bool,
+    ) -> Result<(), Error> {
+        let mut writes = BTreeMap::<Partition, Vec<Pending<'_>>>::new();
+        for entry in entries {
+            self.newest = self.newest.max(entry.tx);
+            let csn = if self.follows == Follows::SameFeed { entry.csn } else { CommitNumber(0) };
+            for write in entry.writes().filter(|write| write.partition.is_none()) {
+                self.learn(write.row, write.value)?;
+            }
+            for write in entry.writes() {
+                let partitions = match write.partition {
+                    Some(partition) if is_wanted(write.row) => partition..partition + 1,
+                    Some(_) => continue,
+                    None => partitions_for(&self.manifest, write.row),
+                };
+                let needs_tombstone = || !self.table_of(write.row).is_some_and(|known| known.is_always_plain);
+                let may_overwrite = write.is_ordinary() && (write.value.is_some() || !needs_tombstone());
+                for (&partition, target) in self.targets.range(partitions) {
+                    let overwrites = may_overwrite && target.layout == Layout::Two;
+                    let form = if overwrites { Form::Overwrite } else { Form::ListedVersion };
+                    writes.entry(partition).or_default().push(Pending { write, writer: entry.tx, csn, form });
+                }
+            }
+        }
+        let writes = writes.into_iter().map(|(partition, writes)| (partition, keep_last_overwrites(writes)));
+        self.write(io, writes.collect()).await
+    }
+
+    /// Takes note of a write, if it is that of a table's kind or horizon.
+    fn learn(&mut self, row: &[u8], value: Option<&[u8]>) -> Result<(), Error> {
+        if !is_reserved(row) {
+            return Ok(());
+        }
+        let kind_rows = records::row(kinds::TAG, &[]);
+        let is_kind = row.starts_with(&kind_rows);
+        if !is_kind && !Horizon::is_row(row) {
+            return Ok(());
+        }
+        // In both rows, the table's prefix follows a tag of one byte.
+        let prefix = &row[kind_rows.len()..];
+        let plain = Table::of_prefix(prefix)?;
+        let new = KnownTable { table: plain.clone(), is_always_plain: true };
+        let known = self.tables.entry(prefix.to_vec()).or_insert(new);
+        match value.filter(|_| is_kind) {
+            Some(kind) => {
+                known.table = plain.with_stored_kind(kind)?;
+                known.is_always_plain &= known.table == plain;
+            }
+            None => known.is_always_plain = false,
+        }
+        Ok(())
+    }
+
+    /// The table of a key's row. `None` for an add, for a reserved row, and if the table has no stored kind.
+    fn table_of(&self, row: &[u8]) -> Option<&KnownTable> {
+        self.tables.get(&row[..=table_end(row)?])
+    }
+
+    /// Writes to all partitions in rounds. A round has one step for each partition that still has writes.
+    async fn write(&mut self, io: &impl Io, writes: BTreeMap<Partition, Vec<Pending<'_>>>) -> Result<(), Error> {
+        let mut unwritten = BTreeMap::from_iter(writes.iter().map(|(partition, writes)| (*partition, &writes[..])));
+        while !unwritten.is_empty() {
+            let mut round = BTreeMap::new();
+            for (&partition, rest) in &mut unwritten {
+                round.insert(partition, take_step(&self.targets[&partition], rest));
+            }
+            self.apply(io, round).await?;
+            unwritten.retain(|_, rest| !rest.is_empty());
+        }
+        Ok(())
+    }
+
+    /// Makes one step in each of some partitions, with one call to each store. Fails if a partition has lost an earlier
+    /// step, or if another attempt has taken the partition over.
+    async fn apply(&mut self, io: &impl Io, changes: BTreeMap<Partition, Changes<'_>>) -> Result<(), Error> {
+        let mut by_store = BTreeMap::<usize, Vec<Step<'_>>>::new();
+        for (&partition, Changes { puts, overwrites, records, removals }) in &changes {
+            let target = self.targets.get_mut(&partition).expect("only targets are changed");
+            let Header { timeline, position: from, bound, .. } = target.header;
+            target.header.position.writes += 1;
+            by_store.entry(target.store).or_default().push(Step {
+                partition,
+                timeline,
+                from,
+                to: target.header.position,
+                puts: puts.iter().copied().chain(records.iter().map(Encoded::put)).collect(),
+                overwrites: overwrites.clone(),
+                removals: removals.clone(),
+                bound,
+            });
+        }
+        for (store, steps) in by_store {
+            let headers = io.apply(store, &steps).await?;
+            for (step, found) in steps.iter().zip(headers) {
+                self.check(step.partition, found, self.header(step.partition))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Takes as many writes from the start of `rest` as fill the next step of `target`.
+fn take_step<'a>(target: &Target, rest: &mut &[Pending<'a>]) -> Changes<'a> {
+    let settings = Settings::default();
+    let mut changes = Changes::default();
+    let mut garbage = Garbage::new(target.layout);
+    let mut rows = 0;
+    let mut bytes = 0;
+    while rows < settings.step_rows
+        && bytes < settings.step_bytes
+        && let Some(&Pending { write, writer, csn, form }) = rest.split_off_first()
+    {
+        rows += 1;
+        bytes += write.bytes();
+        if form == Form::Overwrite {
+            changes.overwrites.push(write.to_put());
+        } else {
+            changes.puts.push(write.to_put());
+        }
+        if form == Form::ListedVersion {
+            garbage.list(&write, writer, csn);
+        }
+    }
+    // No step of an applier ends at the start of the feed, so these records replace none of an applier's records.
+    changes.records = garbage.encode(target.header.position, Position::default());
+    changes
+}
