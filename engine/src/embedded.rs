@@ -11,6 +11,7 @@ pub(crate) mod admin;
 mod commits;
 mod feeds;
 mod log_writer;
+mod monitoring;
 mod queues;
 mod sliced;
 pub(crate) mod statistics;
@@ -36,6 +37,7 @@ use seriatim_wire::SequencerId;
 
 use self::feeds::SharedFeeds;
 use self::log_writer::{LogWriter, LogWriterGuard, Step};
+use self::monitoring::SharedMonitoring;
 use self::queues::SharedQueues;
 use self::wait_queue::WaitQueue;
 use crate::append_guard::SHADOW_REPLAY;
@@ -101,6 +103,7 @@ struct Shared {
     wait_queue: WaitQueue,
     queues: SharedQueues,
     feeds: SharedFeeds,
+    monitoring: SharedMonitoring,
     /// Tells the maintenance thread to exit.
     stopping: Mutex<bool>,
     /// Wakes the maintenance thread, only for its exit. If it woke after every group it would become the log writer,
@@ -185,6 +188,7 @@ impl Embedded {
             wait_queue: WaitQueue::default(),
             queues: SharedQueues::default(),
             feeds,
+            monitoring: SharedMonitoring::new(options),
             stopping: Mutex::default(),
             stop_signal: Condvar::new(),
             batch_bug: options.batch_plant,
@@ -249,7 +253,7 @@ impl Embedded {
     ) -> Result<Begun, EmbeddedError<BeginError>> {
         let shared = self.inner.shared.check_process()?;
         if shared.has_run_out_of_space() {
-            return Err(EmbeddedError::Refused(BeginError::Overloaded(Full::Disk)));
+            return Err(shared.refuse_begin(BeginError::Overloaded(Full::Disk)));
         }
         let admit = || shared.core.admit(shared.now(), options, writer, &[(count, owner)]);
         shared.tick_if_idle();
@@ -261,7 +265,7 @@ impl Embedded {
             }
             admitted => admitted,
         };
-        Ok(shared.await_begin(admitted.map_err(EmbeddedError::Refused)?)?)
+        Ok(shared.await_begin(admitted.map_err(|error| shared.refuse_begin(error))?)?)
     }
 
     /// Decides a transaction in one step, and waits until the decision is durable.
@@ -404,7 +408,11 @@ impl Embedded {
             return Err(EmbeddedError::Refused(BeginError::Overloaded(Full::Disk)));
         }
         shared.tick_if_idle();
-        shared.core.timestamps(count).map(|(first, _)| first).map_err(EmbeddedError::Refused)
+        let (first, _) = shared.core.timestamps(count).map_err(EmbeddedError::Refused)?;
+        if shared.monitoring.is_on() {
+            shared.monitoring.counts.timestamps.add(count.into());
+        }
+        Ok(first)
     }
 }
 
@@ -442,9 +450,20 @@ impl Shared {
         Ok(begun)
     }
 
+    #[cold]
+    fn refuse_begin(&self, error: BeginError) -> EmbeddedError<BeginError> {
+        self.monitoring.counts.begins_refused.add(1);
+        EmbeddedError::Refused(error)
+    }
+
     fn now(&self) -> SequencerTime {
-        let (at, time) = self.started;
-        time.plus_ms(at.elapsed().as_millis() as u64)
+        self.time_at(self.started.0.elapsed())
+    }
+
+    /// The sequencer's time when this run is `uptime` old.
+    #[inline]
+    fn time_at(&self, uptime: Duration) -> SequencerTime {
+        self.started.1.plus_ms(uptime.as_millis() as u64)
     }
 
     fn note_large(&self, tx: WritePointer, changes: &ChangeSet) {
@@ -593,18 +612,19 @@ impl Shared {
         })
     }
 
-    /// The maintenance thread: advances the group commit every few milliseconds, unless there is a log writer.
+    /// The maintenance thread: advances the group commit every few milliseconds, unless there is a log writer,
+    /// and samples the metrics.
     fn maintain(&self) {
         let mut disk = StallAlarm::of_disk();
+        let mut sampled_at = Duration::ZERO;
         let mut stopping = self.stopping.lock().unwrap_or_else(PoisonError::into_inner);
         while !*stopping {
             stopping =
                 self.stop_signal.wait_timeout(stopping, MAINTENANCE_EVERY).unwrap_or_else(PoisonError::into_inner).0;
             drop(stopping);
-            let completed = self.released_to.load(Ordering::Relaxed);
-            let is_pending = self.is_writing.load(Ordering::Relaxed);
-            disk.sample(Activity { completed, is_pending }, self.started.0.elapsed());
-            let writer = self.try_lock_writer();
+            self.check_stall(&mut disk);
+            let is_sample_due = self.is_sample_due(sampled_at);
+            let writer = if is_sample_due { self.compete_for_writer() } else { self.try_lock_writer() };
             // An earlier failure was reported when it happened.
             if let Some(mut writer) =
                 writer.filter(|writer| writer.check().inspect_err(|_| self.queues.clear()).is_ok())
@@ -614,6 +634,10 @@ impl Shared {
                 writer.group_commit.retire_snapshots();
                 if let Err(failure) = self.write_group_as(&mut writer, Step::Start) {
                     error!("{}", with_causes(&failure));
+                }
+                if is_sample_due {
+                    self.sample(&mut writer);
+                    sampled_at = self.started.0.elapsed();
                 }
             }
             stopping = self.stopping.lock().unwrap_or_else(PoisonError::into_inner);

@@ -71,9 +71,12 @@ pub mod driver {
     pub use crate::history::HistoryRead;
     pub use crate::monitoring::alarms;
     pub use crate::monitoring::alarms::StallAlarm;
-    pub use crate::monitoring::cleaning::{CleaningMonitor, CleaningReport, SharedCleaning};
+    pub use crate::monitoring::cleaning::{CleaningReport, SharedCleaning};
+    pub use crate::monitoring::feeds::{Cause, FeedReport, SharedFeedReport};
     pub use crate::monitoring::large_sets::LargeSets;
     pub use crate::monitoring::log_limiter::LogLimiter;
+    pub use crate::monitoring::monitor::{Monitor, SequencerReports};
+    pub use crate::monitoring::syncs::{SlowCommits, SyncMonitor};
     pub use crate::queues::{Entrant, Exit, LEASE_MAX, QueueCounts, Queues};
     pub use crate::random::random;
     pub use crate::recovery::injected_bugs::recover_with_bugs;

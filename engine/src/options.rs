@@ -9,7 +9,7 @@ use seriatim_quorum::raft::RaftBug;
 use seriatim_wal::Options as LogOptions;
 
 use crate::history::HistorySettings;
-use crate::monitoring::counts::Count;
+use crate::monitoring::counts::{Count, Counts};
 use crate::testing::BatchBug;
 
 /// The default of [`Options::snapshot_age_ms`].
@@ -77,6 +77,16 @@ impl Default for Options {
             on_replay: |_| (),
             read_only_history: false,
         }
+    }
+}
+
+impl Options {
+    /// The metrics of a sequencer that starts with these options.
+    #[doc(hidden)]
+    pub fn new_counts(&self) -> Counts {
+        let counts = Counts { certificate_until_s: self.certificate_until_s.clone(), ..Counts::default() };
+        counts.panicked_ms.set(self.panicked_ms);
+        counts
     }
 }
 

@@ -202,9 +202,9 @@ impl Site {
         // If the pipeline does not reply, the metrics are still reported.
         let members = self.members().await.unwrap_or_default();
         let mut status = status::status(&self.about, &self.counts, up, wall_ms, members.as_ref());
-        let cleaning = lock(&self.internal.cleaning).clone();
+        let cleaning = lock(&self.internal.reports.cleaning).clone();
         status["cleaning"] = status::cleaning(&cleaning);
-        status["feeds"] = status::feeds(&self.internal.feeds.get());
+        status["feeds"] = status::feeds(&self.internal.reports.feeds.get());
         Ok(status)
     }
 

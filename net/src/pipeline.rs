@@ -40,7 +40,7 @@ use std::time::Duration;
 
 use seriatim_core::Sequencer;
 use seriatim_core::feed::FeedRequest;
-use seriatim_engine::driver::Injector;
+use seriatim_engine::driver::{Injector, SyncMonitor};
 use seriatim_engine::{Clock, Count, Failure, Now, RecoveryReport};
 use seriatim_wal::Storage;
 use seriatim_wire::{DecodeError, ErrorCode, ErrorReply, FLAG_QUEUED, Frame, Op, Request, Role, reply};
@@ -50,7 +50,6 @@ use crate::cluster::leadership::Leadership;
 use crate::loop_clock::LoopClock;
 use crate::monitoring::catch_up::CatchUpReport;
 use crate::monitoring::rejections::Rejection;
-use crate::monitoring::syncs::SyncMonitor;
 use crate::request_handler::{AnyRequest, RequestHandler, Turn};
 use crate::tephra::Gateway;
 use crate::tephra::calls::{TephraCall, take_frames};

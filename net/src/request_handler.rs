@@ -26,7 +26,6 @@ mod sliced;
 mod turn;
 
 pub(crate) use any_request::AnyRequest;
-pub(crate) use commits::count_refusal;
 pub(crate) use held::Cost;
 pub(crate) use log_view::LogView;
 pub(crate) use origin::Origin;
@@ -39,7 +38,7 @@ use std::time::Duration;
 
 use seriatim_core::{BeginOptions, CommitList, Full, Owner, SnapshotId, Ticket, WritePointer, Writer};
 use seriatim_engine::driver::decide::{self, Answer, Due};
-use seriatim_engine::driver::{CleaningMonitor, GroupCommit, LEASE_MAX, LogLimiter, QueueCounts, Queues};
+use seriatim_engine::driver::{GroupCommit, LEASE_MAX, Monitor, QueueCounts, Queues, SlowCommits};
 use seriatim_engine::{Counts, Now};
 use seriatim_wal::Storage;
 use seriatim_wire::{
@@ -47,16 +46,11 @@ use seriatim_wire::{
     reply,
 };
 
-use crate::monitoring::feeds::FeedMonitor;
-use crate::monitoring::hot_spot::HotSpot;
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
 use commits::Decider;
 use held::{Held, HeldReply};
 use listing::UnpublishedBegins;
-
-/// Commit latency from which a warning is logged: 1 s.
-const SLOW_COMMIT: Duration = Duration::from_secs(1);
 
 /// The event loop's handler.
 pub(crate) type RequestHandler<S> = Handler<GroupCommit<S>>;
@@ -75,10 +69,8 @@ pub(crate) struct Handler<L> {
     commits: CommitList,
     pub lease_max: Duration,
     pub queue_counts: Arc<QueueCounts>,
-    slow_commits: LogLimiter,
-    hot_spot: HotSpot,
-    pub cleaning: CleaningMonitor,
-    pub feeds: FeedMonitor,
+    slow_commits: SlowCommits,
+    pub monitor: Monitor,
     /// Outlives a run, so that a reader can tell a new image from the one that it was reading.
     last_image: u64,
 }
@@ -126,10 +118,8 @@ impl<L: LogView> Handler<L> {
             commits: CommitList::default(),
             lease_max: LEASE_MAX,
             queue_counts: Arc::default(),
-            slow_commits: LogLimiter::default(),
-            hot_spot: HotSpot::default(),
-            cleaning: CleaningMonitor::default(),
-            feeds: FeedMonitor::default(),
+            slow_commits: SlowCommits::default(),
+            monitor: Monitor::default(),
             last_image: 0,
         }
     }
@@ -178,12 +168,7 @@ impl<L: LogView> Handler<L> {
 
     fn note_commit_time(&mut self, took: Duration, now: Now) {
         self.counts.commit_time.note(took.as_micros() as u64);
-        if took >= SLOW_COMMIT
-            && let Some(others) = self.slow_commits.happened(now.monotonic)
-        {
-            let ms = took.as_millis() as u64;
-            tracing::warn!(ms, others, "slow commit: check the sync times and other users of the disk");
-        }
+        self.slow_commits.note(took, now.monotonic);
     }
 
     /// See [`Held::may_lend`].

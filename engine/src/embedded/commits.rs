@@ -30,7 +30,8 @@ impl Shared {
             return Ok(Err(CommitError::Overloaded(Full::Disk)));
         }
         let mut scratch = SCRATCH.try_with(Cell::take).ok().flatten().unwrap_or_default();
-        let now = self.now();
+        let called_at = self.started.0.elapsed();
+        let now = self.time_at(called_at);
         let plain = match submission {
             Submission { changes: Changes::Given(changes), checkpoints: 0 } => {
                 self.core.commit_plain(now, tx, changes, &mut scratch)
@@ -45,6 +46,7 @@ impl Shared {
             None => self.commit_unusual(now, tx, submission, &mut scratch),
         };
         _ = SCRATCH.try_with(|kept| kept.set(Some(scratch)));
+        self.note_commit_time(called_at, 1);
         outcome
     }
 
@@ -77,7 +79,8 @@ impl Shared {
                 writes.get(index).into_iter().for_each(|writes| list.attach(writes));
             }
         }
-        let (now, mut outcomes, mut lookups) = (self.now(), Vec::with_capacity(commits.len()), Vec::new());
+        let called_at = self.started.0.elapsed();
+        let (now, mut outcomes, mut lookups) = (self.time_at(called_at), Vec::with_capacity(commits.len()), Vec::new());
         let mut absent = Vec::new();
         let mut due = Commits::new(&mut list, now).decide_to(
             commits.len(),
@@ -122,6 +125,7 @@ impl Shared {
             self.try_publish(now);
         }
         self.wait_for(due.ticket)?;
+        self.note_commit_time(called_at, commits.len());
         // If the log has failed since, these outcomes stay unknown. The others are durable, and must not be lost with them.
         if !lookups.is_empty()
             && let Ok(writer) = self.lock_writer()
@@ -150,12 +154,15 @@ impl Shared {
             }
             self.note_large(tx, changes);
         }
-        let decision = self.commit(now, tx, submission, writes, scratch)?;
-        if !matches!(decision, Ok(Decision::Denied(CommitError::Overloaded(_))) | Err(FeedError::Overloaded(_))) {
-            return Ok(decision);
+        let mut decision = self.commit(now, tx, submission, writes, scratch)?;
+        if matches!(decision, Ok(Decision::Denied(CommitError::Overloaded(_))) | Err(FeedError::Overloaded(_))) {
+            self.write_group(Step::Sync)?;
+            decision = self.commit(now, tx, submission, writes, scratch)?;
         }
-        self.write_group(Step::Sync)?;
-        self.commit(now, tx, submission, writes, scratch)
+        if self.monitoring.is_on() {
+            self.monitoring.counts.note_feed_decision(&decision);
+        }
+        Ok(decision)
     }
 }
 

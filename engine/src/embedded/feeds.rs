@@ -53,6 +53,11 @@ impl SharedFeeds {
         }
     }
 
+    /// The number of follows that wait for a view.
+    pub(super) fn waiting_follows(&self) -> usize {
+        self.lock().1
+    }
+
     /// The first view that is wanted; `None` if there is none within the time.
     fn wait(&self, within: Duration, is_wanted: impl Fn(&View) -> bool) -> Option<View> {
         let mut newest = self.lock();

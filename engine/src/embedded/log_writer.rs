@@ -2,7 +2,7 @@
 
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::Ordering;
-use std::sync::{LockResult, MutexGuard};
+use std::sync::{Arc, LockResult, MutexGuard};
 use std::time::Duration;
 
 use seriatim_core::SequencerTime;
@@ -13,7 +13,9 @@ use super::tracked::Tracked;
 use crate::clock::{Now, SystemClock, Times};
 use crate::failure::Failure;
 use crate::group_commit::GroupCommit;
-use crate::monitoring::counts::Histogram;
+use crate::monitoring::counts::{Counts, Histogram};
+use crate::monitoring::monitor::Monitor;
+use crate::monitoring::syncs::SyncMonitor;
 
 /// Pointers follow the wall clock only to the millisecond.
 const WALL_CLOCK_EVERY: Duration = Duration::from_micros(500);
@@ -30,6 +32,21 @@ pub(super) struct LogWriter {
     maintained: Option<Now>,
     /// In microseconds.
     pub(super) sync_time: Histogram,
+    /// `None` until monitoring is turned on.
+    pub(super) monitors: Option<Box<Monitors>>,
+}
+
+/// The part of monitoring that needs the group commit.
+pub(super) struct Monitors {
+    pub(super) sequencer: Monitor,
+    syncs: SyncMonitor,
+    counts: Arc<Counts>,
+}
+
+impl Monitors {
+    pub(super) fn new(counts: Arc<Counts>) -> Monitors {
+        Monitors { sequencer: Monitor::default(), syncs: SyncMonitor::new(Duration::ZERO), counts }
+    }
 }
 
 /// What a step does with the open group.
@@ -58,6 +75,7 @@ impl LogWriter {
             submitted_at,
             maintained: None,
             sync_time,
+            monitors: None,
         }
     }
 
@@ -99,18 +117,23 @@ impl LogWriter {
     /// Advances the group commit by one group.
     pub(super) fn step(&mut self, step: Step) -> Result<(), Failure> {
         let reading_lasts = if self.dates_commits() { Duration::ZERO } else { WALL_CLOCK_EVERY };
-        let LogWriter { group_commit, times, clock, tracked, submitted_at, sync_time, .. } = self;
+        let LogWriter { group_commit, times, clock, tracked, submitted_at, sync_time, monitors, .. } = self;
         let block = step == Step::Sync;
         let now = times.recent(clock, reading_lasts).unwrap_or_else(|| times.look(clock));
         // A log in memory has no sync to time, and reading the clock would slow it measurably.
         let is_timed = group_commit.log().is_durable();
-        let note_sync = |group_commit: &mut GroupCommit<_>, took: Duration| {
-            group_commit.note_synced(took);
+        let note_sync = |group_commit: &mut GroupCommit<Box<dyn Storage>>,
+                         monitors: Option<&mut Monitors>,
+                         took: Duration| {
+            match monitors {
+                Some(Monitors { syncs, counts, .. }) => _ = syncs.published(group_commit, counts, took, now.monotonic),
+                None => _ = group_commit.note_synced(took),
+            }
             sync_time.note(took.as_micros() as u64);
         };
         // The log is polled below in any case. Only the append needs to know sooner that there is space again.
         if (group_commit.is_in_flight() || group_commit.is_out_of_space()) && group_commit.publish(now)? && is_timed {
-            note_sync(group_commit, now.monotonic.saturating_sub(*submitted_at));
+            note_sync(group_commit, monitors.as_deref_mut(), now.monotonic.saturating_sub(*submitted_at));
         }
         group_commit.tick_after_use(now);
         group_commit.maintain(now);
@@ -125,10 +148,13 @@ impl LogWriter {
         let may_submit = step != Step::Append || group_commit.log().wake_fd().is_none();
         if may_submit && group_commit.submit(now)? {
             *submitted_at = now.monotonic;
+            if let Some(Monitors { syncs, counts, .. }) = monitors.as_deref_mut() {
+                syncs.submitted(group_commit, counts, now.monotonic);
+            }
         }
         let published = if block { group_commit.publish_blocking(now)? } else { group_commit.publish(now)? };
         if published && is_timed {
-            note_sync(group_commit, times.monotonic(clock).saturating_sub(*submitted_at));
+            note_sync(group_commit, monitors.as_deref_mut(), times.monotonic(clock).saturating_sub(*submitted_at));
         }
         Ok(())
     }

@@ -22,7 +22,7 @@ pub(super) struct SharedQueues {
     queues: Mutex<Queues<Waiter>>,
     /// There may be a queue. Relaxed: it is set before the holder begins, and so before any writer publishes its end.
     is_used: AtomicBool,
-    counts: QueueCounts,
+    pub counts: Arc<QueueCounts>,
 }
 
 struct Waiter {

@@ -3,7 +3,7 @@
 use seriatim_core::event::Event;
 use seriatim_core::{End, Full, InvalidCause, WritePointer};
 use seriatim_wal::Storage;
-use seriatim_wire::{AlarmInfo, Alarms, Fenced, Truncated};
+use seriatim_wire::{AlarmInfo, Fenced, Truncated};
 
 use super::GroupCommit;
 use super::fences::FenceId;
@@ -122,7 +122,7 @@ impl<S: Storage> GroupCommit<S> {
         counts.log_written_bytes.set(stats.written_bytes);
         counts.log_segments.set(stats.segments_used as u64);
         let is_failing = self.log().segment_failure().is_some();
-        counts.alarms.set(Alarms(counts.alarms.get()).set(AlarmInfo::DISK_FAILING, is_failing).0);
+        counts.swap_alarm(AlarmInfo::DISK_FAILING, is_failing);
         counts.log_shortage.set(u64::from(self.is_out_of_space()));
         counts.images.set(stats.images_saved);
         counts.leads.set(u64::from(!self.is_following()));

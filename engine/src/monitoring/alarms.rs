@@ -35,7 +35,7 @@ impl StallAlarm {
     }
 
     /// Records a sample, and logs the start and the end of a stall.
-    pub(crate) fn sample(&mut self, activity: Activity, now: Duration) {
+    fn sample(&mut self, activity: Activity, now: Duration) {
         let (alarm, was_stalled) = (self.alarm, self.detector.is_stalled());
         self.detector.sample(activity, now);
         match (was_stalled, self.detector.is_stalled()) {
@@ -45,10 +45,10 @@ impl StallAlarm {
         }
     }
 
-    /// As [`StallAlarm::sample`], and raises or clears the alarm in the server's metrics.
+    /// Records a sample, logs the start and the end of a stall, and raises or clears the alarm.
     pub fn report(&mut self, activity: Activity, now: Duration, counts: &Counts) {
         self.sample(activity, now);
-        counts.alarms.set(Alarms(counts.alarms.get()).set(self.alarm, self.detector.is_stalled()).0);
+        counts.swap_alarm(self.alarm, self.detector.is_stalled());
     }
 }
 
@@ -62,13 +62,11 @@ pub fn update(counts: &Counts, now: Now) {
 
 /// Raises or clears an alarm, and logs a change.
 pub fn set(counts: &Counts, alarm: AlarmInfo, is_active: bool) {
-    let alarms = Alarms(counts.alarms.get());
-    match (alarms.contains(alarm), is_active) {
+    match (counts.swap_alarm(alarm, is_active), is_active) {
         (false, true) => error!(alarm = alarm.name(), "{alarm}; {}", alarm.next_step()),
         (true, false) => info!(alarm = alarm.name(), "cleared: {alarm}"),
-        _ => return,
+        _ => {}
     }
-    counts.alarms.set(alarms.set(alarm, is_active).0);
 }
 
 fn active(counts: &Counts, wall_ms: u64) -> Alarms {

@@ -68,7 +68,7 @@ impl Standstill {
 
 /// Samples the bounds and the stores once a second.
 #[derive(Default)]
-pub struct CleaningMonitor {
+pub(crate) struct CleaningMonitor {
     /// The limits beyond which an alarm is raised.
     pub thresholds: CleaningAlarms,
     /// The result of the last sample.

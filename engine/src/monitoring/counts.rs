@@ -8,7 +8,9 @@ use std::iter::zip;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use seriatim_core::CommitError;
+use seriatim_core::feed::FeedError;
+use seriatim_core::{CommitError, Decision};
+use seriatim_wire::{AlarmInfo, Alarms};
 
 /// A counter, or a gauge with a single writer.
 #[derive(Default, Debug)]
@@ -249,6 +251,37 @@ impl Counts {
         zip(counters(self), counters(total)).for_each(|(count, total)| count.move_to(total));
         self.begin_time.move_to(&total.begin_time);
         self.commit_time.move_to(&total.commit_time);
+    }
+
+    /// Raises or clears one alarm, and returns whether it was active. Several threads may do so for different alarms.
+    pub(crate) fn swap_alarm(&self, alarm: AlarmInfo, is_active: bool) -> bool {
+        let was_active = Alarms(self.alarms.get()).contains(alarm);
+        if was_active == is_active {
+            return was_active;
+        }
+        let Alarms(bit) = Alarms::default().set(alarm, true);
+        let bits = &self.alarms.0;
+        let before = if is_active { bits.fetch_or(bit, Relaxed) } else { bits.fetch_and(!bit, Relaxed) };
+        Alarms(before).contains(alarm)
+    }
+
+    /// Counts a commit that is refused or denied.
+    #[doc(hidden)]
+    #[inline]
+    pub fn note_decision(&self, decision: &Decision) {
+        if let Decision::Refused { error, .. } | Decision::Denied(error) = decision {
+            self.refuse(error);
+        }
+    }
+
+    /// As [`Counts::note_decision`], for a commit with writes. A feed's denial has the last reason, which is `other`.
+    #[doc(hidden)]
+    #[inline]
+    pub fn note_feed_decision(&self, decision: &Result<Decision, FeedError>) {
+        match decision {
+            Ok(decision) => self.note_decision(decision),
+            Err(_) => self.refused[REFUSALS.len() - 1].add(1),
+        }
     }
 
     /// Counts a refused commit.

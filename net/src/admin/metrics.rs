@@ -14,14 +14,13 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
 use seriatim_core::feed::HolderKind;
-use seriatim_engine::driver::{QueueCounts, SharedCleaning};
+use seriatim_engine::driver::{FeedReport, QueueCounts, SharedCleaning, SharedFeedReport};
 use seriatim_engine::{Clock, Count, Counts, Histogram, REFUSALS, SystemClock};
 
 use seriatim_tephra::Method;
 use seriatim_wire::{AlarmInfo, Alarms};
 
 use super::http::{Reply, text, typed};
-use crate::monitoring::feeds::{FeedReport, SharedFeedReport};
 use crate::monitoring::rejections::REASONS;
 use crate::mutex::lock;
 use crate::server::Server;
@@ -36,9 +35,9 @@ pub(super) fn registry(server: &Server, revision: &str, dropped_log_lines: fn() 
     registry.register_collector(Box::new(ServerMetrics {
         counts,
         worker_requests,
-        queues: server.internal().queues,
-        cleaning: server.internal().cleaning,
-        feeds: server.internal().feeds,
+        queues: server.internal().reports.queues,
+        cleaning: server.internal().reports.cleaning,
+        feeds: server.internal().reports.feeds,
         tephra: server.internal().tephra,
     }));
     registry

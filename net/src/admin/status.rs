@@ -6,11 +6,9 @@
 use serde_json::{Value, json};
 use seriatim_core::feed::{HolderInfo, HolderKind};
 use seriatim_core::{Status, WritePointer};
-use seriatim_engine::driver::{CleaningReport, FeedStatus};
+use seriatim_engine::driver::{Cause, CleaningReport, FeedReport, FeedStatus};
 use seriatim_engine::{Counts, Histogram, REFUSALS};
 use seriatim_wire::{AlarmInfo, Alarms, Members, TransactionInfo};
-
-use crate::monitoring::feeds::{Cause, FeedReport};
 
 /// Properties of a server that are fixed while it runs.
 pub(super) struct About {

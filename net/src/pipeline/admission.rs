@@ -14,7 +14,7 @@ use std::time::Duration;
 use seriatim_core::feed::FeedRequest;
 use seriatim_core::{Sequencer, WritePointer};
 use seriatim_engine::Clock;
-use seriatim_engine::driver::{QueueCounts, SharedCleaning, random};
+use seriatim_engine::driver::{SequencerReports, random};
 use seriatim_wal::Storage;
 use seriatim_wire::{
     BatchRequest, ErrorCode, ErrorReply, FLAG_REGISTRY, Features, Frame, Hello, HelloLimits, HelloReply, Request, Role,
@@ -24,7 +24,6 @@ use subtle::ConstantTimeEq;
 
 use super::Pipeline;
 use crate::monitoring::catch_up::CatchUpReport;
-use crate::monitoring::feeds::SharedFeedReport;
 use crate::monitoring::rejections::{Rejection, RejectionCounts, Rejections};
 use crate::request_handler::AnyRequest;
 use crate::tephra::TephraCounts;
@@ -56,9 +55,7 @@ pub(crate) struct InternalAccess {
     pub asks_for_tokens: bool,
     pub rejections: RejectionCounts,
     pub catch_up: CatchUpReport,
-    pub cleaning: SharedCleaning,
-    pub feeds: SharedFeedReport,
-    pub queues: Arc<QueueCounts>,
+    pub reports: SequencerReports,
     pub tephra: Option<Arc<TephraCounts>>,
 }
 
@@ -253,9 +250,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             asks_for_tokens: self.admission.authenticator.is_some(),
             rejections: self.rejections(),
             catch_up: self.reports.catch_up.clone(),
-            cleaning: self.handler.cleaning.report.clone(),
-            feeds: self.handler.feeds.report.clone(),
-            queues: self.handler.queue_counts.clone(),
+            reports: self.handler.monitor.reports(self.handler.counts.clone(), self.handler.queue_counts.clone()),
             tephra: self.tephra.as_ref().map(|gateway| gateway.counts.clone()),
         }
     }

@@ -6,14 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::{Snapshot, Status, WritePointer};
-use seriatim_engine::driver::{GroupCommit, Injector, SHADOW_REPLAY, recover, recover_with_bugs};
+use seriatim_engine::driver::{GroupCommit, Injector, SHADOW_REPLAY, SyncMonitor, recover, recover_with_bugs};
 use seriatim_engine::{BugHooks, Clock, Counts, Failure, FeedSettings, Options, StartError};
 use seriatim_wal::Storage;
 use seriatim_wire::{ErrorCode, ErrorReply, SequencerId};
 
 use super::{Current, Pipeline, Reports, Schedule, ServerLimits, Started, TURN_MAX};
 use crate::loop_clock::LoopClock;
-use crate::monitoring::syncs::SyncMonitor;
 use crate::request_handler::RequestHandler;
 use crate::tephra::{Gateway, TephraOptions};
 use crate::transport::network::{ConnectionId, Network};
@@ -57,14 +56,11 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         let (report, times) = ready.take_report_and_times();
         let clock = LoopClock::new(clock, times);
         let now = clock.now().monotonic;
-        let counts = Counts { certificate_until_s: options.certificate_until_s.clone(), ..Counts::default() };
-        counts.panicked_ms.set(options.panicked_ms);
         let mut group_commit = GroupCommit::new(ready, options, SNAPSHOTS_MAX);
         if let Some(injector) = &injector {
             group_commit.inject_at_start(&injector.bugs.on, injector.bugs.batch);
         }
-        let mut handler = RequestHandler::new(group_commit, Arc::new(counts), limits.waiting_bytes_max);
-        handler.feeds.fixed_bytes = options.limits.index_bytes() + options.limits.table_bytes();
+        let handler = RequestHandler::new(group_commit, Arc::new(options.new_counts()), limits.waiting_bytes_max);
         let core = Current::new(handler.group_commit.core());
         let pipeline = Pipeline {
             workers: None,
@@ -148,7 +144,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     /// Sets the thresholds of the alarms about cleaning.
     pub fn set_cleaning_alarms(&mut self, thresholds: crate::CleaningAlarms) {
-        self.handler.cleaning.thresholds = thresholds;
+        self.handler.monitor.set_cleaning_alarms(thresholds);
     }
 
     /// Sets the limits of each feed's tail, of its consumers and of the history.

@@ -3,7 +3,7 @@
 use seriatim_core::{Full, WritePointer};
 use seriatim_engine::Now;
 use seriatim_engine::driver::decide::Due;
-use seriatim_engine::driver::{FenceId, alarms, name as store_name};
+use seriatim_engine::driver::{FenceId, name as store_name};
 use seriatim_wal::Storage;
 use seriatim_wire::{FLAG_REGISTRY, PruneReport, StoreReply, StoreRequest, reply};
 
@@ -77,14 +77,9 @@ impl<S: Storage> RequestHandler<S> {
 
     /// Samples metrics and alarms, and drops abandoned image downloads.
     pub fn maintain(&mut self, now: Now) {
-        self.group_commit.count(&self.counts, now);
         self.counts.waiting_commits_bytes.set(self.waiting_bytes() as u64);
-        self.cleaning.update(&mut self.group_commit, &self.counts, now);
-        self.feeds.update(&self.group_commit, self.run.follows.len(), &self.counts, now);
-        alarms::update(&self.counts, now);
-        let core = self.group_commit.core();
-        self.hot_spot.sample(&self.counts, now, || core.hot_ids(now.wall_ms).into_iter().next());
-        self.run.sliced.forget_ended(core);
+        self.monitor.sample(&mut self.group_commit, self.run.follows.len(), &self.counts, now);
+        self.run.sliced.forget_ended(self.group_commit.core());
         self.run.images.drop_idle(now);
     }
 

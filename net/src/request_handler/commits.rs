@@ -34,21 +34,6 @@ pub(super) fn commit_cost(bytes: usize, now: Now) -> Cost {
     Cost { bytes, received_at: Some(now.monotonic) }
 }
 
-/// As [`count_refusal`]. A feed's denial has the last reason, which is `other`.
-pub(super) fn count_any_refusal(counts: &Counts, decision: &FeedDecision) {
-    match decision {
-        Ok(decision) => count_refusal(counts, decision),
-        Err(_) => counts.refused[counts.refused.len() - 1].add(1),
-    }
-}
-
-/// Counts a commit that is refused or denied.
-pub(crate) fn count_refusal(counts: &Counts, decision: &Decision) {
-    if let Decision::Refused { error, .. } | Decision::Denied(error) = decision {
-        counts.refuse(error);
-    }
-}
-
 /// One thread's access to conflict detection: its working memory, and its warning of large sets.
 #[derive(Default)]
 pub(crate) struct Decider {
@@ -84,7 +69,7 @@ impl Decider {
         let singly = |list: &CommitList, index, scratch: &mut Scratch| {
             let (tx, ids, decision) = singly(list, index, scratch);
             self.large_sets.note(log.core().limits(), now.monotonic, tx, ids);
-            count_any_refusal(counts, &decision);
+            counts.note_feed_decision(&decision);
             Ok::<_, Infallible>((tx, decision))
         };
         let Ok(due) = commits.decide_to(end, log, &mut self.scratch, singly, |next| answers.push(next));

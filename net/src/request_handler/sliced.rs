@@ -19,7 +19,6 @@ use seriatim_wal::Storage;
 use seriatim_wire::feed::{self, FeedOp};
 use seriatim_wire::{CommitItem, Frame, Op};
 
-use super::commits::count_any_refusal;
 use super::{AnyRequest, Cost, Origin, PendingReply, RequestHandler};
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
@@ -245,7 +244,7 @@ impl<S: Storage> RequestHandler<S> {
         match next {
             Ok(phase) => request.item = Some((tx, phase)),
             Err(decision) => {
-                count_any_refusal(&self.counts, &decision);
+                self.counts.note_feed_decision(&decision);
                 let answer = decision.answer(&self.group_commit, tx);
                 request.answer(answer.map(|one| PendingReply::of_commits(writes.is_some(), rest.id, vec![one])), bytes);
             }

@@ -17,7 +17,7 @@ use seriatim_wal::Storage;
 use super::Gateway;
 use super::checks::key_named;
 use super::lists::OwnedTransaction;
-use crate::request_handler::{Cost, Origin, PendingReply, RequestHandler, count_refusal};
+use crate::request_handler::{Cost, Origin, PendingReply, RequestHandler};
 use crate::transport::connection::{Connection, SMALL_BYTES};
 use crate::transport::network::ConnectionId;
 use replies::{TephraReply, write_refusal};
@@ -236,7 +236,7 @@ impl<S: Storage> CallContext<'_, S> {
         // A checkpoint whose reply was lost has no writes, so the server's count is right.
         let submission = Submission { changes, checkpoints: open.map_or(0, |open| open.checkpoints) };
         let decision = core.commit(self.now.sequencer, tx, submission, self.handler.decider.scratch());
-        count_refusal(&self.handler.counts, &decision);
+        self.handler.counts.note_decision(&decision);
         if matches!(decision, Decision::Denied(CommitError::NeedChanges { .. })) && check != Some(None) {
             gateway.counts.lost_checks.add(1);
         }

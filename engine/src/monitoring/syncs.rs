@@ -2,21 +2,51 @@
 
 use std::time::Duration;
 
-use seriatim_engine::Counts;
-use seriatim_engine::driver::{GroupCommit, LogLimiter, StallAlarm};
 use seriatim_quorum::Activity;
 use seriatim_wal::Storage;
 
+use crate::group_commit::GroupCommit;
+use crate::monitoring::alarms::StallAlarm;
+use crate::monitoring::counts::Counts;
+use crate::monitoring::log_limiter::LogLimiter;
+
 /// Sync time from which a warning is logged: 100 ms.
 const SLOW_SYNC: Duration = Duration::from_millis(100);
+/// Commit latency from which a warning is logged: 1 s.
+const SLOW_COMMIT: Duration = Duration::from_secs(1);
 
-pub(crate) struct SyncMonitor {
+/// The warning about slow commits.
+#[derive(Default)]
+pub struct SlowCommits(LogLimiter);
+
+impl SlowCommits {
+    pub(crate) fn is_slow(took: Duration) -> bool {
+        took >= SLOW_COMMIT
+    }
+
+    /// Logs a warning, at a limited rate, if a commit that took this long is slow.
+    #[inline]
+    pub fn note(&mut self, took: Duration, now: Duration) {
+        if SlowCommits::is_slow(took)
+            && let Some(others) = self.0.happened(now)
+        {
+            warn!(
+                ms = took.as_millis() as u64,
+                others, "slow commit: check the sync times and other users of the disk"
+            );
+        }
+    }
+}
+
+/// Times the groups of a log.
+pub struct SyncMonitor {
     submitted_at: Duration,
     slow: LogLimiter,
     stall: StallAlarm,
 }
 
 impl SyncMonitor {
+    /// For a log that has no group in flight at `now`.
     pub fn new(now: Duration) -> SyncMonitor {
         SyncMonitor { submitted_at: now, slow: LogLimiter::default(), stall: StallAlarm::of_disk() }
     }
@@ -26,6 +56,7 @@ impl SyncMonitor {
         self.submitted_at
     }
 
+    /// Records that a group was handed to the disk at `now`.
     pub fn submitted<S: Storage>(&mut self, group_commit: &GroupCommit<S>, counts: &Counts, now: Duration) {
         self.submitted_at = now;
         if let Some(waited) = group_commit.last_group_waited() {
@@ -48,7 +79,7 @@ impl SyncMonitor {
         if took >= SLOW_SYNC
             && let Some(others) = self.slow.happened(now)
         {
-            tracing::warn!(ms = took.as_millis() as u64, others, "slow log sync: the disk took long to sync a group");
+            warn!(ms = took.as_millis() as u64, others, "slow log sync: the disk took long to sync a group");
         }
         true
     }

@@ -2,17 +2,20 @@
 //! history. Only a leader raises those about holders.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use seriatim_core::StoreName;
-use seriatim_core::feed::{FeedId, HistoryMode, HolderKind, PIECE_BYTES_MAX, TAILS_BYTES_MAX, TailCause};
-use seriatim_engine::driver::{FeedCounts, FeedStatus, GroupCommit, alarms, memory_check};
-use seriatim_engine::{Counts, Now};
+use seriatim_core::feed::{FeedId, HistoryMode, HolderInfo, HolderKind, PIECE_BYTES_MAX, TAILS_BYTES_MAX, TailCause};
+use seriatim_core::{FeedCounts, StoreName};
 use seriatim_wal::Storage;
 use seriatim_wire::AlarmInfo;
 
-use crate::mutex::lock;
+use crate::clock::Now;
+use crate::group_commit::GroupCommit;
+use crate::group_commit::feeds::FeedStatus;
+use crate::monitoring::alarms;
+use crate::monitoring::counts::Counts;
+use crate::recovery::memory_check;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 /// Replicas may be absent for this long without an alarm, as during their restart: 10 s.
@@ -28,7 +31,8 @@ const ALARMS: [AlarmInfo; 5] = [
 
 /// The cause of an alarm about a feed.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Cause {
+pub enum Cause {
+    /// A store or a consumer.
     Holder(StoreName),
     /// What fills a tail, other than a store.
     Tail(TailCause),
@@ -36,39 +40,44 @@ pub(crate) enum Cause {
 
 /// One sample.
 #[derive(Default)]
-#[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the admin port"))]
-pub(crate) struct FeedReport {
+pub struct FeedReport {
+    /// Each feed with its holders.
     pub feeds: Vec<FeedStatus>,
+    /// The counters of all feeds together.
     pub counts: FeedCounts,
+    /// Follows that wait for an entry.
     pub waiting_follows: usize,
     /// Each active alarm, with everything that causes it.
     pub causes: Vec<(AlarmInfo, FeedId, Cause)>,
+    /// The time of the sample, in ms since the Unix epoch.
     pub wall_ms: u64,
 }
 
 impl FeedReport {
     /// The age of the oldest entry that a holder has not released.
-    #[cfg(feature = "admin")]
-    pub fn lag_ms(&self, holder: &seriatim_core::feed::HolderInfo) -> u64 {
+    pub fn lag_ms(&self, holder: &HolderInfo) -> u64 {
         if holder.oldest_ms == 0 { 0 } else { self.wall_ms.saturating_sub(holder.oldest_ms) }
     }
 }
 
 /// The latest sample, for any thread.
 #[derive(Clone, Default)]
-pub(crate) struct SharedFeedReport(Arc<Mutex<Arc<FeedReport>>>);
+pub struct SharedFeedReport(Arc<Mutex<Arc<FeedReport>>>);
 
 impl SharedFeedReport {
+    /// The latest sample.
     pub fn get(&self) -> Arc<FeedReport> {
-        lock(&self.0).clone()
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn set(&self, report: Arc<FeedReport>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = report;
     }
 }
 
 #[derive(Default)]
 pub(crate) struct FeedMonitor {
     pub report: SharedFeedReport,
-    /// Bytes of the conflict index and the tables, for the warning about memory.
-    pub fixed_bytes: usize,
     sampled_at: Option<Duration>,
     /// The greatest number of feeds for which the memory was checked.
     checked_feeds: usize,
@@ -85,7 +94,8 @@ impl FeedMonitor {
         if feeds.len() > self.checked_feeds {
             self.checked_feeds = feeds.len();
             let tail_bytes = feeds.iter().map(|feed| feed.info.bytes_max).sum::<u64>().min(TAILS_BYTES_MAX);
-            memory_check::warn_of_tails(self.fixed_bytes, tail_bytes);
+            let limits = log.core().limits();
+            memory_check::warn_of_tails(limits.index_bytes() + limits.table_bytes(), tail_bytes);
         }
         let leading = feeds.iter().filter(|_| counts.leads.get() == 1);
         let causes: Vec<_> = leading.flat_map(|feed| causes_in(feed, now.wall_ms)).collect();
@@ -96,14 +106,14 @@ impl FeedMonitor {
             match cause {
                 Cause::Holder(name) => {
                     let holder = seriatim_core::text::escape(name.as_str());
-                    tracing::warn!(%feed, %holder, "this holder causes the alarm {alarm}");
+                    warn!(%feed, %holder, "this holder causes the alarm {alarm}");
                 }
-                Cause::Tail(cause) => tracing::warn!(%feed, "this feed's tail causes the alarm {alarm}: {cause}"),
+                Cause::Tail(cause) => warn!(%feed, "this feed's tail causes the alarm {alarm}: {cause}"),
             }
         }
         let report =
             Arc::new(FeedReport { feeds, counts: log.feed_counts(), waiting_follows, causes, wall_ms: now.wall_ms });
-        *lock(&self.report.0) = report.clone();
+        self.report.set(report.clone());
         for alarm in ALARMS {
             alarms::set(counts, alarm, report.causes.iter().any(|(active, ..)| *active == alarm));
         }

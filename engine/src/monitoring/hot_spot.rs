@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use seriatim_core::HotId;
-use seriatim_engine::{Counts, Now};
+
+use crate::clock::Now;
+use crate::monitoring::counts::Counts;
 
 /// Sampling interval: 10 s.
 const SAMPLE_EVERY: Duration = Duration::from_secs(10);
@@ -38,7 +40,7 @@ impl HotSpot {
         }
         let percent = 100 * lost / (lost + won);
         let (id, winner) = hottest().map_or((0, None), |hot| (hot.id.0, hot.label));
-        tracing::warn!(
+        warn!(
             conflicts = lost,
             percent,
             change_id = format_args!("{id:#018x}"),
