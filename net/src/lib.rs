@@ -69,7 +69,8 @@ pub use server::{Server, ServerOptions, StorageKind};
 pub use tephra::TephraOptions;
 pub use transport::connection::OUTPUT_BYTES_MAX;
 pub use transport::network::{ConnectionId, Network, NetworkEvent, ReadOutcome};
+pub use transport::rights::{Grant, NamePattern, Right, Rights, RightsError};
 pub use transport::sockets::{Sockets, Stop};
 #[cfg(feature = "tls")]
 pub use transport::tls::{Identity, IdentityError};
-pub use transport::tokens::{Authenticator, TokenFault, Tokens, TokensError};
+pub use transport::tokens::{Authenticator, LineError, TokenFault, Tokens, TokensError};

@@ -23,19 +23,22 @@ use crate::pipeline::{Admission, BufferLimits, Schedule, ServerLimits};
 use crate::server::{ServerOptions, retry_while_in_use};
 use crate::transport::connection::{Connection, OUTPUT_BYTES_MAX, Phase};
 use crate::transport::network::{ConnectionId, Network, NetworkEvent};
+use crate::transport::rights::Grant;
 use crate::transport::sockets::{Sockets, Stop};
 use crate::transport::table::ConnectionTable;
 
 /// The receiver of a port's connections and requests.
 pub trait Service {
-    /// A connection's hello was accepted.
-    fn opened(&mut self, id: ConnectionId, hello: &Hello<'_>);
+    /// A connection's hello was accepted. `grant` is that of its token, unless the server has no tokens.
+    fn opened(&mut self, id: ConnectionId, hello: &Hello<'_>, grant: Option<&Arc<Grant>>);
 
-    /// Takes a request. The service appends the reply to `out`, or else passes it to [`Port::reply`] later.
+    /// Takes a request. The service appends the reply to `out`, or else passes it to [`Port::reply`] later. It must
+    /// refuse what `grant` does not allow.
     fn request(
         &mut self,
         id: ConnectionId,
         role: Role,
+        grant: Option<&Arc<Grant>>,
         frame: &Frame<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), DecodeError>;
@@ -84,6 +87,7 @@ impl Port {
             refusal,
         };
         options.gate.iter().for_each(|gate| port.admission.ask_for_tokens(gate.clone()));
+        port.admission.admit_limited_tokens();
         #[cfg(feature = "tls")]
         if let Some(identity) = &options.identity {
             identity.count_failures_in(port.admission.rejections.counts.clone());
@@ -295,7 +299,8 @@ impl Port {
             pong.finish();
         } else {
             let before = connection.output.len();
-            service.request(connection.id, connection.credentials.role, frame, &mut connection.output)?;
+            let grant = connection.credentials.grant.as_ref();
+            service.request(connection.id, connection.credentials.role, grant, frame, &mut connection.output)?;
             connection.waiting += usize::from(connection.output.len() == before);
         }
         Ok(())
@@ -311,7 +316,7 @@ impl Port {
         let Some(version) = self.admission.greet(connection, (id, hello), ("database", self.database), now) else {
             return self.end(connection, service, now);
         };
-        service.opened(connection.id, hello);
+        service.opened(connection.id, hello, connection.credentials.grant.as_ref());
         if !self.refuse(connection, id, service, now) {
             let limits = HelloLimits { body_bytes: self.limits.body_bytes_max, ..HelloLimits::default() };
             let (store, boot, server_time_ms) = (self.database, self.boot, SystemClock::default().wall_ms());

@@ -1,7 +1,9 @@
-//! Client connections: the [`network::Network`] trait, its implementation over sockets, buffers and tokens.
+//! Client connections: the [`network::Network`] trait, its implementation over sockets, buffers, tokens and
+//! their rights.
 
 pub(crate) mod connection;
 pub(crate) mod network;
+pub(crate) mod rights;
 pub(crate) mod sockets;
 pub(crate) mod table;
 #[cfg(feature = "tls")]

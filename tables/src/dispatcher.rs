@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use rustc_hash::FxHashMap;
 use seriatim_core::{Isolation, SHORT_TIMEOUT_MS_DEFAULT, WritePointer};
 use seriatim_kv::hosted::{Held, Host, ReadContext, Run, Start};
-use seriatim_net::ConnectionId;
 use seriatim_net::port::{Port, Service};
+use seriatim_net::{ConnectionId, Grant};
 use seriatim_wire::tables::replies::{Found, Reply};
 use seriatim_wire::tables::{Action, Begin, Call, Failure, Follow, FollowAction, SpareKeys, Step, Target};
 use seriatim_wire::{DecodeError, Frame, Hello, Role};
@@ -171,7 +171,7 @@ fn must_wait(job: &Job<'_>, port: &Port) -> bool {
 }
 
 impl Service for Dispatcher<'_> {
-    fn opened(&mut self, id: ConnectionId, hello: &Hello<'_>) {
+    fn opened(&mut self, id: ConnectionId, hello: &Hello<'_>, _grant: Option<&Arc<Grant>>) {
         let client = Client {
             session: hello.session,
             label: label(hello.label),
@@ -186,6 +186,7 @@ impl Service for Dispatcher<'_> {
         &mut self,
         connection: ConnectionId,
         role: Role,
+        grant: Option<&Arc<Grant>>,
         frame: &Frame<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), DecodeError> {
@@ -195,6 +196,7 @@ impl Service for Dispatcher<'_> {
         let request = Request {
             connection,
             role,
+            grant: grant.cloned(),
             id: frame.id,
             op: call.op(),
             body: Vec::new(),

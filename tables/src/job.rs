@@ -4,12 +4,13 @@
 //! owner at a time, which is either the queue in which it waits or the thread that works on it.
 
 use std::mem;
+use std::sync::Arc;
 use std::time::Instant;
 
 use seriatim_core::WritePointer;
 use seriatim_core::feed::FeedPosition;
 use seriatim_kv::hosted::{Held, Misses, Run, SingleRead, Start};
-use seriatim_net::{ConnectionId, Histogram};
+use seriatim_net::{ConnectionId, Grant, Histogram};
 use seriatim_wire::tables::replies::Reply;
 use seriatim_wire::tables::{Call, Failure, SpareKeys, TableOp};
 use seriatim_wire::{Frame, Role};
@@ -28,6 +29,8 @@ pub(crate) struct Job<'h> {
 pub(crate) struct Request<'h> {
     pub connection: ConnectionId,
     pub role: Role,
+    /// The name and the rights of the client's token. `None` if the server has no tokens.
+    pub grant: Option<Arc<Grant>>,
     /// The ID of the request's frame, which the reply repeats.
     pub id: u64,
     pub op: TableOp,

@@ -65,6 +65,8 @@ pub(crate) struct Admission {
     authenticator: Option<Authenticator>,
     /// The credential of internal clients, accepted in addition to the tokens.
     internal_secret: Option<[u8; 32]>,
+    /// Whether the port enforces the rights of limited tokens. Any other port refuses these tokens.
+    admits_limited: bool,
     /// The authenticator's version when the open connections were last checked.
     version: u64,
     /// Connections without a hello, oldest first, each with the time that it has taken from active clients.
@@ -127,6 +129,11 @@ impl Admission {
         self.authenticator = Some(authenticator);
     }
 
+    /// Accepts limited tokens too. The caller must check their rights for each request.
+    pub fn admit_limited_tokens(&mut self) {
+        self.admits_limited = true;
+    }
+
     /// The rights that a hello's credentials grant, if any.
     fn authenticate(&self, credentials: &[u8]) -> Option<Credentials> {
         let Admission { authenticator, internal_secret, .. } = self;
@@ -156,6 +163,11 @@ impl Admission {
                 unauthorized(Role::Client, None, "this server requires a token, and none was given")
             }
             (_, None) => unauthorized(Role::Client, None, "this server does not accept the token"),
+            (_, Some(credentials)) if credentials.is_limited() && !self.admits_limited => {
+                let why = "this token is limited, and a sequencer cannot enforce its rights: connect to a table server, \
+                           or use a token with the role client or admin";
+                unauthorized(Role::Client, None, why)
+            }
             _ if hello.store.is_some_and(|wanted| wanted != store) => {
                 message = format!("this server's {what} ID is {store}");
                 ErrorReply::new(ErrorCode::WrongStore, &message)
@@ -220,11 +232,17 @@ impl Admission {
         std::mem::replace(&mut self.version, newest) != newest
     }
 
-    /// Gives each connection the role that its token has now, and returns those whose token was revoked.
+    /// Gives each connection the role and the rights that its token has now, and returns the connections that must end.
+    ///
+    /// Those are the connections whose token was revoked or has lost a right. The open transactions and waiting polls of
+    /// the latter were checked against the old rights, and end with the connection. The client then connects again.
     pub fn revoked(&mut self, connections: &mut ConnectionTable, now: Duration) -> Vec<ConnectionId> {
         let (Some(authenticator), mut revoked) = (&self.authenticator, Vec::new()) else { return Vec::new() };
         for connection in connections.values_mut().filter(|connection| connection.phase == Phase::Open) {
-            match authenticator.admit_again(connection.credentials) {
+            match authenticator.admit_again(&connection.credentials) {
+                Some(credentials) if credentials.is_narrower_than(&connection.credentials) => {
+                    revoked.push(connection.id);
+                }
                 Some(credentials) => connection.credentials = credentials,
                 None => {
                     self.rejections.note(Rejection::Unauthorized, now, "its token was revoked");

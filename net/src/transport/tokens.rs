@@ -1,4 +1,4 @@
-//! Client authentication: token hashes and their roles.
+//! Client authentication: token hashes, with their roles and rights.
 //!
 //! The server stores only the SHA-256 of each token, in its file and in memory. That is enough for random 256-bit
 //! tokens. It would not protect a password.
@@ -7,6 +7,9 @@
 //! # role name sha256-of-the-token
 //! client orders 5994471abb01112afcc18159f6cc74b4f511b99806da59b3caf5a9c173cacfc5
 //! ```
+//!
+//! A line that starts with `limited` is that of a client with only the rights that follow its hash. `rights.rs` has
+//! their syntax. Releases that know no rights refuse such a line, and so the whole file.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,6 +21,10 @@ use seriatim_wire::Role;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
+use crate::transport::rights::{Grant, Rights, RightsError};
+
+/// The first word on the line of a limited token.
+const LIMITED: &str = "limited";
 /// Maximum length of a token's name.
 const NAME_BYTES_MAX: usize = 64;
 
@@ -28,6 +35,10 @@ pub(crate) struct TokenHash([u8; 32]);
 impl TokenHash {
     fn of(token: &[u8]) -> TokenHash {
         TokenHash(Sha256::digest(token).into())
+    }
+
+    fn to_hex(self) -> String {
+        self.0.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
     fn from_hex(text: &str) -> Option<TokenHash> {
@@ -52,6 +63,7 @@ pub struct Tokens(Vec<Entry>);
 struct Entry {
     role: Role,
     hash: TokenHash,
+    grant: Arc<Grant>,
 }
 
 /// An error in a token file. It never quotes the file, which might contain a token by mistake.
@@ -64,20 +76,37 @@ pub struct TokensError {
     pub fault: TokenFault,
 }
 
+/// An error in a token file, which unlike a [`TokensError`] also says what is wrong with a token's rights.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum LineError {
+    /// An error in a role, a name or a hash, or in the file as a whole.
+    #[error(transparent)]
+    Token(#[from] TokensError),
+    /// An error in the rights of a token.
+    #[error("line {line}: {fault}")]
+    Rights {
+        /// Line number, from 1.
+        line: usize,
+        /// The error in that line.
+        fault: RightsError,
+    },
+}
+
 /// The kind of error in a token file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TokenFault {
-    /// Not three words.
+    /// Not three words, or wrong rights after them.
     #[error("a line is a role, a name and the SHA-256 of a token, as `seriatim token new` prints it")]
     Shape,
     /// The first word is not a role.
-    #[error("the first word must be a role: client or admin")]
+    #[error("the first word must be a role: client, limited or admin")]
     Role,
     /// The second word is too long.
     #[error("the name is longer than {NAME_BYTES_MAX} bytes")]
     Name,
     /// The third word is not a hash.
-    #[error("the last word must be a SHA-256 of 64 hexadecimal digits")]
+    #[error("the third word must be a SHA-256 of 64 hexadecimal digits")]
     Hash,
     /// The same token is already on the given line.
     #[error("duplicate of the token on line {0}")]
@@ -93,36 +122,48 @@ impl Tokens {
         Tokens(Vec::new())
     }
 
-    /// Parses lines of `role name hash`, ignoring empty lines and `#` comments.
+    /// Like [`Tokens::read`], but reports every error in a token's rights as [`TokenFault::Shape`].
     ///
     /// # Errors
     /// The first line that is wrong.
     pub fn parse(text: &str) -> Result<Tokens, TokensError> {
+        Tokens::read(text).map_err(|error| match error {
+            LineError::Token(error) => error,
+            LineError::Rights { line, .. } => TokensError { line, fault: TokenFault::Shape },
+        })
+    }
+
+    /// Parses lines of `role name hash` and of `limited name hash rights`, ignoring empty lines and `#` comments.
+    ///
+    /// # Errors
+    /// The first line that is wrong.
+    pub fn read(text: &str) -> Result<Tokens, LineError> {
         let mut entries: Vec<(usize, Entry)> = Vec::new();
         for (line, words) in (1..).zip(text.lines()) {
-            let words = words.trim_start_matches(BOM);
-            let words: Vec<&str> = words.split('#').next().unwrap_or_default().split_whitespace().collect();
-            let entry = match words[..] {
-                [] => continue,
-                [role, name, hash] => Entry::read(role, name, hash),
-                _ => Err(TokenFault::Shape),
-            };
-            let twice =
-                |entry: &Entry| entries.iter().find(|(_, other)| other.hash == entry.hash).map(|(line, _)| *line);
-            let entry = entry.and_then(|entry| twice(&entry).map_or(Ok(entry), |first| Err(TokenFault::Twice(first))));
-            entries.push((line, entry.map_err(|fault| TokensError { line, fault })?));
+            let words = words_of(words.trim_start_matches(BOM));
+            if words.is_empty() {
+                continue;
+            }
+            let entry = Entry::read(line, &words)?;
+            if let Some((first, _)) = entries.iter().find(|(_, other)| other.hash == entry.hash) {
+                return Err(TokensError { line, fault: TokenFault::Twice(*first) }.into());
+            }
+            entries.push((line, entry));
         }
         match entries.is_empty() {
-            true => Err(TokensError { line: text.lines().count().max(1), fault: TokenFault::Empty }),
+            true => Err(TokensError { line: text.lines().count().max(1), fault: TokenFault::Empty }.into()),
             false => Ok(Tokens(entries.into_iter().map(|(_, entry)| entry).collect())),
         }
     }
 
     /// Formats the line of a token file for `token`.
     pub fn line(role: Role, name: &str, token: &str) -> String {
-        let TokenHash(hash) = TokenHash::of(token.as_bytes());
-        let hash: String = hash.iter().map(|byte| format!("{byte:02x}")).collect();
-        format!("{role} {name} {hash}")
+        format!("{role} {name} {}", TokenHash::of(token.as_bytes()).to_hex())
+    }
+
+    /// Formats the line of a token file for a `token` that has only these rights.
+    pub fn limited_line(name: &str, token: &str, rights: &Rights) -> String {
+        format!("{LIMITED} {name} {} {rights}", TokenHash::of(token.as_bytes()).to_hex())
     }
 
     /// The number of tokens.
@@ -135,20 +176,44 @@ impl Tokens {
         self.0.is_empty()
     }
 
-    /// The role of a token. Compares every entry, each in constant time.
-    fn role(&self, hash: TokenHash) -> Option<Role> {
+    /// What a token grants. Compares every entry, each in constant time.
+    fn credentials(&self, hash: TokenHash) -> Option<Credentials> {
         let is_it = |entry: &Entry| bool::from(entry.hash.0.ct_eq(&hash.0));
-        self.0.iter().fold(None, |role, entry| if is_it(entry) { Some(entry.role) } else { role })
+        let entry = self.0.iter().fold(None, |found, entry| if is_it(entry) { Some(entry) } else { found })?;
+        Some(Credentials { role: entry.role, grant: Some(Arc::clone(&entry.grant)), token: Some(hash) })
     }
 }
 
+/// The words of a line before its comment. On the line of a limited token, only a `#` at the start of a word begins the
+/// comment. Otherwise `read=a#1` would grant the table `a`.
+fn words_of(line: &str) -> Vec<&str> {
+    if line.split_whitespace().next() == Some(LIMITED) {
+        return line.split_whitespace().take_while(|word| !word.starts_with('#')).collect();
+    }
+    line.split('#').next().unwrap_or_default().split_whitespace().collect()
+}
+
 impl Entry {
-    fn read(role: &str, name: &str, hash: &str) -> Result<Entry, TokenFault> {
-        let role = Role::ALL.into_iter().find(|known| known.name() == role).ok_or(TokenFault::Role)?;
-        if name.len() > NAME_BYTES_MAX {
-            return Err(TokenFault::Name);
+    fn read(line: usize, words: &[&str]) -> Result<Entry, LineError> {
+        let wrong = |fault| LineError::Token(TokensError { line, fault });
+        let wrong_rights = |fault| LineError::Rights { line, fault };
+        let [role, name, hash, rights @ ..] = words else { return Err(wrong(TokenFault::Shape)) };
+        let is_limited = *role == LIMITED;
+        if !is_limited && let Some(fourth) = rights.first() {
+            let is_right = fourth.contains('=');
+            return Err(if is_right { wrong_rights(RightsError::NotLimited) } else { wrong(TokenFault::Shape) });
         }
-        Ok(Entry { role, hash: TokenHash::from_hex(hash).ok_or(TokenFault::Hash)? })
+        let role = match Role::ALL.into_iter().find(|known| known.name() == *role) {
+            Some(role) => role,
+            None if is_limited => Role::Client,
+            None => return Err(wrong(TokenFault::Role)),
+        };
+        if name.len() > NAME_BYTES_MAX {
+            return Err(wrong(TokenFault::Name));
+        }
+        let hash = TokenHash::from_hex(hash).ok_or(wrong(TokenFault::Hash))?;
+        let rights = is_limited.then(|| Rights::parse(rights)).transpose().map_err(wrong_rights)?;
+        Ok(Entry { role, hash, grant: Arc::new(Grant { name: Arc::from(*name), rights }) })
     }
 }
 
@@ -164,15 +229,27 @@ struct Shared {
 }
 
 /// A connection's role, and the token that granted it, if one was required.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Credentials {
     pub role: Role,
+    /// The name and the rights of the token.
+    pub grant: Option<Arc<Grant>>,
     token: Option<TokenHash>,
 }
 
 impl Credentials {
     /// Full access: for every client of a server without tokens, and for the internal client.
-    pub const TRUSTED: Credentials = Credentials { role: Role::Admin, token: None };
+    pub const TRUSTED: Credentials = Credentials { role: Role::Admin, grant: None, token: None };
+
+    /// Whether the token has only the rights that its line lists.
+    pub fn is_limited(&self) -> bool {
+        self.grant.as_ref().is_some_and(|grant| grant.rights.is_some())
+    }
+
+    /// Whether these credentials lack a right for a table, a topic or a consumer that `earlier` had.
+    pub fn is_narrower_than(&self, earlier: &Credentials) -> bool {
+        matches!((&self.grant, &earlier.grant), (Some(grant), Some(earlier)) if !grant.includes(earlier))
+    }
 }
 
 impl Authenticator {
@@ -181,8 +258,8 @@ impl Authenticator {
         Authenticator(Arc::new(Shared { tokens: ArcSwap::from_pointee(tokens), version: AtomicU64::new(0) }))
     }
 
-    /// Replaces the tokens. Shortly afterwards, connections with a removed token are closed and the others have their
-    /// token's new role.
+    /// Replaces the tokens. Shortly afterwards, connections whose token was removed or has lost a right are closed, and
+    /// the others have their token's new role and rights.
     pub fn replace(&self, tokens: Tokens) {
         self.0.tokens.store(Arc::new(tokens));
         // Release, paired with the acquire in `version`: a reader of the new version also loads the new tokens. A
@@ -196,13 +273,13 @@ impl Authenticator {
     }
 
     pub(crate) fn admit(&self, credentials: &[u8]) -> Option<Credentials> {
-        self.admit_again(Credentials { role: Role::Client, token: Some(TokenHash::of(credentials)) })
+        self.0.tokens.load().credentials(TokenHash::of(credentials))
     }
 
     /// Checks a pass against the current tokens. A pass without a token is the internal client's and stays valid.
-    pub(crate) fn admit_again(&self, pass: Credentials) -> Option<Credentials> {
-        let Some(token) = pass.token else { return Some(pass) };
-        Some(Credentials { role: self.0.tokens.load().role(token)?, ..pass })
+    pub(crate) fn admit_again(&self, pass: &Credentials) -> Option<Credentials> {
+        let Some(token) = pass.token else { return Some(pass.clone()) };
+        self.0.tokens.load().credentials(token)
     }
 }
 
@@ -221,7 +298,7 @@ mod tests {
         let (pass, before) = (authenticator.admit(b"one").unwrap(), authenticator.version());
         authenticator.replace(Tokens::parse(&admin).unwrap());
         assert_ne!(authenticator.version(), before);
-        assert!(authenticator.admit_again(pass).is_none());
+        assert!(authenticator.admit_again(&pass).is_none());
     }
 
     #[test]
@@ -243,6 +320,24 @@ mod tests {
     }
 
     #[test]
+    fn mistake_in_a_limited_line_never_grants_more() {
+        let hash = TokenHash::of(b"secret").to_hex();
+        let read = |role: &str, rest: &str| Tokens::read(&format!("# first\n{role} a {hash}{rest}"));
+        let in_rights = |fault| Some(LineError::Rights { line: 2, fault });
+        assert_eq!(read("limited", "").err(), in_rights(RightsError::Missing));
+        assert_eq!(read("limited", " #read=a").err(), in_rights(RightsError::Missing));
+        assert_eq!(read("limited", " read=a#1").err(), in_rights(RightsError::Unencoded));
+        assert_eq!(read("client", " read=a").err(), in_rights(RightsError::NotLimited));
+        assert_eq!(read("admin", " read=a").err(), in_rights(RightsError::NotLimited));
+        assert_eq!(Tokens::parse(&format!("limited a {hash}")).unwrap_err().fault, TokenFault::Shape);
+        let admitted = |tokens| Authenticator::new(tokens).admit(b"secret").unwrap();
+        let limited = admitted(read("limited", " read=a # since May").unwrap());
+        let unlimited = admitted(read("client", "#read=a").unwrap());
+        assert_eq!((limited.role, limited.is_limited(), unlimited.is_limited()), (Role::Client, true, false));
+        assert!(limited.is_narrower_than(&unlimited) && !unlimited.is_narrower_than(&limited));
+    }
+
+    #[test]
     fn hash_matches_sha256sum_and_is_hidden_from_debug() {
         let line = Tokens::line(Role::Client, "a", "abc");
         assert!(line.ends_with(" ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"), "{line}");
@@ -260,6 +355,6 @@ mod tests {
         let clone = authenticator.clone();
         std::thread::spawn(move || clone.replace(tokens(Role::Client))).join().unwrap();
         assert_ne!(authenticator.version(), before);
-        assert_eq!(authenticator.admit_again(pass).unwrap().role, Role::Client);
+        assert_eq!(authenticator.admit_again(&pass).unwrap().role, Role::Client);
     }
 }
