@@ -3,7 +3,8 @@
 //! A call goes from a [`handle`] of the [`shared`] connection through [`call_retry`] to the [`link`], which
 //! multiplexes callers on one [`stream`]. The [`keeper`] connects it to the server that [`route`] selects, and
 //! [`waiters`] returns each reply to its caller. [`table_calls`] has the requests to a table server, [`spares`] the
-//! transactions that are begun there in advance, and [`spare_calls`] the requests for those.
+//! transactions that are begun there in advance, and [`spare_calls`] the requests for those. A table server passes
+//! requests on to its sequencer over a [`relay`] connection.
 
 pub(crate) mod background;
 pub(crate) mod bulk_connection;
@@ -16,6 +17,7 @@ pub(crate) mod io_threads;
 pub(crate) mod keeper;
 pub(crate) mod link;
 pub(crate) mod open_transactions;
+pub(crate) mod relay;
 pub(crate) mod route;
 pub(crate) mod shared;
 pub(crate) mod signal;

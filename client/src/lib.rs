@@ -167,6 +167,8 @@ pub use config::tls::{Tls, TlsError};
 pub use config::token::Token;
 pub use connection::bulk_connection::BulkConnection;
 pub use connection::call::Page;
+#[doc(hidden)]
+pub use connection::relay::RelayConnection;
 pub use context::change_key::{Cell, ConflictLevel};
 pub use context::executor::{ExecuteError, Executed, TransactionExecutor};
 pub use context::failure::{Conflict, ConflictKey, ContextError, Failure, Step, TransactionState};

@@ -10,6 +10,7 @@
 pub(crate) mod admin;
 mod commits;
 mod feeds;
+pub(crate) mod lending;
 mod log_writer;
 mod monitoring;
 mod queues;

@@ -64,6 +64,7 @@ pub use testing::{BatchBug, BugHooks, InjectedBug, NoBugs};
 pub mod driver {
     pub use crate::append_guard::SHADOW_REPLAY;
     pub use crate::clock::Anchor;
+    pub use crate::embedded::lending::EmbeddedLog;
     pub use crate::group_commit::GroupCommit;
     pub use crate::group_commit::batches::{BatchAnswer, name};
     pub use crate::group_commit::feeds::{AbsentReplicas, FeedAnswer, FeedStatus};

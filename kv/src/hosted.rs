@@ -211,6 +211,18 @@ impl Host {
         driver.store_failure().filter(|_| self.is_embedded())
     }
 
+    /// The database's sequencer, if it runs inside this process.
+    #[cfg(feature = "embedded")]
+    pub fn embedded_sequencer(&self) -> Option<&seriatim_engine::Embedded> {
+        self.built_in().embedded()
+    }
+
+    /// The database's client of its sequencer, if that is a server or a cluster.
+    #[cfg(feature = "client")]
+    pub fn sequencer_client(&self) -> Option<&seriatim_client::Client> {
+        self.built_in().client()
+    }
+
     fn built_in(&self) -> &dyn BuiltInSequencer {
         self.db.backend().coordinator.built_in().expect("it was checked")
     }

@@ -17,7 +17,7 @@
 //! | `server`, `loop_clock` | the entry point and its settings; the event loop's time |
 //! | `worker` | threads that decide beside the event loop |
 //! | `cluster` | leadership, membership changes and the connections between members |
-//! | `port` | the same connections, admission and backpressure for the table server |
+//! | `port` | the same connections, admission and backpressure for the table server, and the sequencer's protocol on its port |
 //! | `tephra` | the gateway for Apache Tephra's clients |
 //! | `admin`, `monitoring` | the HTTP admin port, and what it reports |
 //! | every `injected_bugs.rs` | bugs that prove the checkers; skip them on a first reading |

@@ -64,7 +64,7 @@ use large::{LARGE_BYTES, LargeRequests, is_large};
 #[cfg(not(feature = "cluster"))]
 use leadership::Leadership;
 pub(crate) use maintenance::Schedule;
-use sessions::Sessions;
+pub(crate) use sessions::Sessions;
 use sliced::{NamedTransactions, SlicedQueue};
 use waiting::{NAP, Wait, Waiting};
 

@@ -2,8 +2,10 @@
 //!
 //! It has the pipeline's connections, admission control and backpressure, answers Hello and Ping, and hands all other frames on.
 //! No call waits, so threads can share it under a lock, and wait for its [`Readiness`] without that.
+//! A connection whose hello asks for the sequencer leaves for the [`SequencerPort`].
 
 mod readiness;
+mod sequencer;
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,6 +20,8 @@ use seriatim_wire::{
 };
 
 pub use self::readiness::Readiness;
+pub use self::sequencer::{ConnectUpstream, HostedSequencer, SequencerPort, Upstream};
+use self::sequencer::{Entrance, Greeting, ONLY_FOR_ADMINS};
 use crate::monitoring::rejections::REASONS;
 use crate::pipeline::{Admission, BufferLimits, Schedule, ServerLimits};
 use crate::server::{ServerOptions, retry_while_in_use};
@@ -61,6 +65,8 @@ pub struct Port {
     boot: u64,
     /// The reason why it sends clients to another server.
     refusal: Option<String>,
+    /// `None` unless it offers the sequencer's protocol.
+    sequencer: Option<Box<Entrance>>,
 }
 
 impl Port {
@@ -85,6 +91,7 @@ impl Port {
             database,
             boot,
             refusal,
+            sequencer: None,
         };
         options.gate.iter().for_each(|gate| port.admission.ask_for_tokens(gate.clone()));
         port.admission.admit_limited_tokens();
@@ -94,6 +101,17 @@ impl Port {
             port.sockets.encrypt(identity.clone());
         }
         Ok((port, readiness, stop))
+    }
+
+    /// Lets admins reach a sequencer through this port. The caller has to run the result on a thread of its own.
+    pub fn offer_sequencer(
+        &mut self,
+        options: &ServerOptions,
+        sequencer: HostedSequencer,
+    ) -> io::Result<SequencerPort> {
+        let (port, entrance) = SequencerPort::new(options, sequencer, self.rejections())?;
+        self.sequencer = Some(Box::new(entrance));
+        Ok(port)
     }
 
     /// The bound TCP address.
@@ -291,7 +309,10 @@ impl Port {
         } else if op == Some(Op::Hello)
             && let Request::Hello(hello) = Request::decode(frame)?
         {
-            self.hello(connection, (frame.id, &hello), service, now);
+            match self.sequencer.is_some() && Hello::asks_for_sequencer(frame.body) {
+                true => self.hello_for_sequencer(connection, (frame.id, &hello), service, now),
+                false => self.hello(connection, (frame.id, &hello), service, now),
+            }
         } else if self.refuse(connection, frame.id, service, now) {
         } else if op == Some(Op::Ping) {
             let mut pong = FrameWriter::reply(&mut connection.output, Op::Ping, frame.id);
@@ -328,6 +349,32 @@ impl Port {
         }
     }
 
+    /// Stops reading from an admin's connection, which [`Port::close`] then passes on. A server that is not ready does
+    /// so too, because that is when an operator most needs the sequencer's commands.
+    #[cold]
+    fn hello_for_sequencer(
+        &mut self,
+        connection: &mut Connection,
+        (id, hello): (u64, &Hello<'_>),
+        service: &mut dyn Service,
+        now: Duration,
+    ) {
+        let entrance = self.sequencer.as_mut().expect("the caller has checked");
+        let Some(version) = self.admission.greet(connection, (id, hello), ("sequencer", entrance.id), now) else {
+            return self.end(connection, service, now);
+        };
+        // The service never hears of this connection.
+        connection.phase = Phase::Ending;
+        let role = connection.credentials.role;
+        if role == Role::Admin {
+            let greeting = Greeting { request: id, version, session: hello.session, label: hello.label.to_owned() };
+            entrance.greeted.insert(connection.id, greeting);
+        } else {
+            let reply = ErrorReply { closes: true, ..ErrorReply::new(ErrorCode::Unauthorized, ONLY_FOR_ADMINS) };
+            self.deny(connection, id, reply.with_numbers(Role::Admin.number(), role.number()), service, now);
+        }
+    }
+
     /// Returns true if it has sent the client to another server.
     fn refuse(&mut self, connection: &mut Connection, id: u64, service: &mut dyn Service, now: Duration) -> bool {
         let Some(why) = self.refusal.clone() else { return false };
@@ -361,6 +408,12 @@ impl Port {
         let Some(mut connection) = self.connections.remove(id) else { return };
         self.end(&mut connection, service, now);
         self.buffers.forget(&connection);
+        if let Some(entrance) = &mut self.sequencer
+            && let Some(greeting) = entrance.greeted.remove(&id)
+            && let Some(socket) = self.sockets.give_away(id)
+        {
+            return entrance.pass(socket, connection, greeting);
+        }
         self.sockets.close(id);
     }
 
@@ -372,6 +425,9 @@ impl Port {
                 self.end(&mut connection, service, now);
                 self.connections.put_back(connection);
             }
+        }
+        if let Some(entrance) = &self.sequencer {
+            entrance.table_connections.set(self.connections.len() as u64);
         }
         if self.maintenance.start(now) {
             self.buffers.check_connections(&mut self.connections, &mut self.admission.rejections, now);

@@ -42,8 +42,8 @@ use seriatim_engine::driver::{GroupCommit, LEASE_MAX, Monitor, QueueCounts, Queu
 use seriatim_engine::{Counts, Now};
 use seriatim_wal::Storage;
 use seriatim_wire::{
-    Alarms, BatchRequest, Checkpoints, ErrorCode, ErrorReply, FLAG_CHAINED, Frame, Op, Pointers, Queue, Request, State,
-    reply,
+    Alarms, BatchRequest, Checkpoints, ErrorCode, ErrorReply, FLAG_CHAINED, Frame, HelloLimits, HelloReply, Op,
+    Pointers, Queue, Request, State, reply,
 };
 
 use crate::transport::connection::Connection;
@@ -106,7 +106,7 @@ pub(crate) struct Replies {
     unpublished: UnpublishedBegins,
 }
 
-impl<L: LogView> Handler<L> {
+impl<L> Handler<L> {
     pub fn new(group_commit: L, counts: Arc<Counts>, waiting_bytes_max: usize) -> Handler<L> {
         Handler {
             group_commit,
@@ -124,6 +124,32 @@ impl<L: LogView> Handler<L> {
         }
     }
 
+    /// The same handler with another log, and the log that it had. An embedded sequencer only lends its log.
+    pub fn replace_log<M>(self, group_commit: M) -> (Handler<M>, L) {
+        let handler = Handler {
+            group_commit,
+            counts: self.counts,
+            begins: self.begins,
+            run: self.run,
+            waiting_bytes_max: self.waiting_bytes_max,
+            decider: self.decider,
+            commits: self.commits,
+            lease_max: self.lease_max,
+            queue_counts: self.queue_counts,
+            slow_commits: self.slow_commits,
+            monitor: self.monitor,
+            last_image: self.last_image,
+        };
+        (handler, self.group_commit)
+    }
+
+    /// Whether any reply or chained begin waits for the log.
+    pub fn is_waiting(&self) -> bool {
+        !self.run.held.is_empty()
+    }
+}
+
+impl<L: LogView> Handler<L> {
     /// Bytes of chained begins, and of the change IDs and writes in commits whose replies are held.
     pub fn waiting_bytes(&self) -> usize {
         self.run.held.bytes()
@@ -132,11 +158,6 @@ impl<L: LogView> Handler<L> {
     /// Whether the waiting bytes and this many others exceed the limit.
     pub fn is_over_limit(&self, other_bytes: usize) -> bool {
         self.waiting_bytes() + other_bytes > self.waiting_bytes_max
-    }
-
-    /// Whether any reply or chained begin waits for the log.
-    pub fn is_waiting(&self) -> bool {
-        !self.run.held.is_empty()
     }
 
     /// The ticket of the last held reply.
@@ -325,6 +346,24 @@ impl<S: Storage> RequestHandler<S> {
         let take =
             |(tx, number)| decide::checkpoint(&self.group_commit, now.sequencer, tx, number).map(|one| (one, number));
         items.map(take).collect::<Due<_>>().map(|all| PendingReply::Checkpoints(id, all))
+    }
+
+    /// The reply to an accepted hello, from a server with these limits of its own.
+    pub fn hello_reply(&self, version: u16, body_bytes: u32, grace_ms: u64, now: Now) -> HelloReply {
+        let limits = self.group_commit.core().limits();
+        HelloReply {
+            version,
+            store: seriatim_wire::SequencerId(self.group_commit.sequencer_id().0),
+            boot: self.group_commit.published().boot(),
+            server_time_ms: now.wall_ms,
+            limits: HelloLimits {
+                body_bytes,
+                change_ids: limits.change_ids_max as u32,
+                block: limits.block_max,
+                snapshot_age_ms: self.group_commit.snapshot_age_ms(),
+                grace_ms: grace_ms as u32,
+            },
+        }
     }
 
     /// The server's state. The pipeline adds the uptime and the number of connections.

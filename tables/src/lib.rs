@@ -31,6 +31,7 @@
 //! | `step.rs` | the work on one request of a transaction, and the choice of its next lane |
 //! | `batch.rs` | the waiting that the requests of a batch share, for the sequencer or a store |
 //! | `follow.rs` | the work for consumers of the change feed |
+//! | `sequencer.rs` | opens the database's sequencer to admins, on the same port |
 //! | `failure.rs` | the translation of the database's errors into the protocol's failures |
 //! | `detours.rs` | decides whether a client is sent to another server after a store has failed |
 //! | `counts.rs`, `admin.rs` | the metrics, and their names on the admin port |
@@ -49,6 +50,7 @@ mod failure;
 mod follow;
 mod job;
 mod lanes;
+mod sequencer;
 mod server;
 mod step;
 

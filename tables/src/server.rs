@@ -10,7 +10,7 @@
 //! queues bound the number of workers.
 //!
 //! The thread that calls [`TableServer::run`] enforces the time limits. Three further threads probe the sequencer,
-//! watch the stores and maintain the database.
+//! watch the stores and maintain the database. Another serves the admins who use the sequencer through this server.
 //!
 //! **Concurrency.** One mutex guards the port and the dispatcher. Its holder runs the loop, and nothing blocks under it. A transaction is either
 //! in the dispatcher or with one request that is under way, and moves between them only under that mutex. A thread that
@@ -28,14 +28,14 @@ use std::{io, mem};
 use seriatim_core::text::escape;
 use seriatim_kv::hosted::{Host, Reach, ReadContext, StoreWatch, has_gone_back};
 use seriatim_kv::{Db, Error};
-use seriatim_net::port::{Port, Readiness};
+use seriatim_net::port::{Port, Readiness, SequencerPort};
 use seriatim_net::{ServerOptions, StartError, Stop};
 use seriatim_wire::SequencerId;
 
 use crate::counts::TableCounts;
 use crate::dispatcher::{Dispatcher, TableLimits, Task};
 use crate::lanes::Lane;
-use crate::{batch, lock};
+use crate::{batch, lock, sequencer};
 
 /// The pause between two *ticks*, in which the main thread enforces the time limits and checks for a stop.
 const TICK: Duration = Duration::from_millis(25);
@@ -83,6 +83,7 @@ pub enum ServeError {
 pub struct TableServer {
     host: Host,
     port: Port,
+    sequencer_port: Option<SequencerPort>,
     readiness: Readiness,
     stop: Stop,
     address: SocketAddr,
@@ -102,11 +103,12 @@ impl TableServer {
     /// See [`ServeError`].
     pub fn start(db: Db, options: &ServerOptions, limits: TableLimits) -> Result<TableServer, ServeError> {
         let host = Host::new(db)?;
-        let (port, readiness, stop) = Port::listen(options, host.id())?;
+        let (mut port, readiness, stop) = Port::listen(options, host.id())?;
+        let sequencer_port = sequencer::of(&host).map(|found| port.offer_sequencer(options, found)).transpose()?;
         let address = port.address()?;
         let counts = Arc::new(TableCounts::new(port.rejections()));
         let may_poll = thread::available_parallelism().is_ok_and(|cores| cores.get() > 1);
-        Ok(TableServer { host, port, readiness, stop, address, limits, counts, may_poll })
+        Ok(TableServer { host, port, sequencer_port, readiness, stop, address, limits, counts, may_poll })
     }
 
     /// The address to which clients connect.
@@ -142,7 +144,7 @@ impl TableServer {
     /// See [`ServeError`]. Acknowledged commits are safe after any of these errors, and the caller should end the
     /// process.
     pub fn run(self) -> Result<(), ServeError> {
-        let TableServer { host, port, readiness, stop, limits, counts, may_poll, .. } = self;
+        let TableServer { host, port, sequencer_port, readiness, stop, limits, counts, may_poll, .. } = self;
         let state = State {
             port,
             dispatcher: Dispatcher::new(&host, &counts, limits),
@@ -154,7 +156,9 @@ impl TableServer {
         };
         let shared = Shared { host: &host, counts: &counts, readiness, stop, state: Mutex::new(state) };
         let served = thread::scope(|scope| {
-            let served = shared.serve(scope);
+            let sequencer_stop = sequencer_port.as_ref().map(SequencerPort::stop_handle);
+            let served = shared.serve_sequencer(scope, sequencer_port).and_then(|()| shared.serve(scope));
+            sequencer_stop.iter().for_each(Stop::stop);
             shared.lock().is_over = true;
             // The workers have to wake up and see `is_over` even after an error, or the scope would never end.
             let woken = shared.readiness.wake();
@@ -293,6 +297,13 @@ impl<'h> Shared<'h> {
             }
             thread::sleep(TICK);
         }
+    }
+
+    /// Starts the thread for the connections that use the sequencer. Its failure stops the server.
+    fn serve_sequencer<'s>(&'s self, scope: &'s Scope<'s, '_>, port: Option<SequencerPort>) -> io::Result<()> {
+        let Some(port) = port else { return Ok(()) };
+        let run = move || port.run().unwrap_or_else(|error| self.fail(error.into()));
+        thread::Builder::new().name("tables-sequencer".to_owned()).spawn_scoped(scope, run).map(drop)
     }
 
     /// Starts a worker thread, and counts it as idle. An error or a panic in the worker stops the server.

@@ -134,7 +134,8 @@ impl ServerArgs {
 
     /// Fails as soon as every candidate has failed. Later calls outlast a restart or an election, each for `timeout`.
     fn connect(&self, addresses: &str, timeout: Duration) -> Result<Client, Box<dyn Error>> {
-        Client::connect(addresses, self.lasting_options(timeout)?).map_err(|error| self.with_advice(error, SERVE))
+        Client::connect_via_tables(addresses, self.lasting_options(timeout)?)
+            .map_err(|error| self.with_advice(error, SERVE))
     }
 
     fn lasting_options(&self, timeout: Duration) -> Result<ClientOptions, Box<dyn Error>> {
@@ -226,7 +227,9 @@ impl ServerArgs {
 
     /// A client of that server.
     pub fn connect_to_leader(&self) -> Result<Client, Box<dyn Error>> {
-        let client = self.connect(&self.addr, LEADER_WITHIN)?;
+        // Its callers open further connections of their own, which a table server would refuse.
+        let client = Client::connect(&self.addr, self.lasting_options(LEADER_WITHIN)?)
+            .map_err(|error| self.with_advice(error, SERVE))?;
         if client.members().is_ok_and(|members| members.me != 0) {
             // Only the leader answers this request, and the client retries until there is one.
             client.snapshot()?;

@@ -9,7 +9,8 @@ use seriatim_types::{
     BeginOptions, ChangeId, ChangeSet, Changes, CommitNumber, HotId, Priority, Status, Submission, WritePointer,
 };
 use seriatim_wire::{
-    Block, Fenced, HelloReply, ImageRequest, ListRequest, Members, MembersChange, Op, SequencerId, State, Truncated,
+    Block, Features, Fenced, HelloReply, ImageRequest, ListRequest, Members, MembersChange, Op, SequencerId, State,
+    Truncated,
 };
 
 use crate::blocking::pipeline::Pipeline;
@@ -23,6 +24,7 @@ use crate::connection::call_retry::error_of;
 use crate::connection::handle::Handle;
 use crate::connection::handshake::ServerKind;
 use crate::connection::link::Link;
+use crate::connection::relay::RelayConnection;
 use crate::connection::route::Patience;
 use crate::connection::shared::SharedConnection;
 use crate::error::Error;
@@ -63,6 +65,30 @@ impl Client {
         timeout: Duration,
     ) -> Result<Client, Error> {
         Client::open(addresses.into(), options, Patience::of(Some(timeout)))
+    }
+
+    /// As [`Client::connect`], and also accepts the addresses of table servers. A table server then speaks for its
+    /// sequencer, if the token is an admin's or the server asks for none. This is for tools that operate a database: a
+    /// table server takes only 64 such clients, and its built-in sequencer offers them no queues for hot keys.
+    ///
+    /// # Errors
+    /// As [`Client::connect`]. [`Cause::NotSequencer`](crate::Cause::NotSequencer) means a table server of an earlier
+    /// release.
+    pub fn connect_via_tables(addresses: impl Into<Addresses>, options: ClientOptions) -> Result<Client, Error> {
+        let kind = ServerKind::SequencerViaTables;
+        let shared = SharedConnection::connect(addresses.into(), kind, options, Patience::of(None))?;
+        Ok(Client { connection: Handle::new(shared) })
+    }
+
+    /// Whether the current server is a table server; see [`Client::connect_via_tables`].
+    pub fn is_via_tables(&self) -> bool {
+        self.link().lock().session.features().contains(Features::VIA_TABLES)
+    }
+
+    /// Opens a further connection to the leader with this client's credentials, for another client's session and label.
+    #[doc(hidden)]
+    pub fn open_relay(&self, session: u64, label: &str) -> Result<RelayConnection, Error> {
+        RelayConnection::open(self.link(), session, label)
     }
 
     pub(crate) fn open(addresses: Addresses, options: ClientOptions, patience: Patience<'_>) -> Result<Client, Error> {

@@ -21,6 +21,8 @@ pub(crate) type Opened = (Session, Stream, HelloReply);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ServerKind {
     Sequencer,
+    /// A sequencer, or a table server that speaks for its sequencer.
+    SequencerViaTables,
     Tables,
 }
 
@@ -61,7 +63,10 @@ fn greet(
     let renewed = options.token.as_ref().and_then(Token::renewed);
     let mut wanted = options.hello(store);
     wanted.credentials = renewed.as_ref().map_or(wanted.credentials, Token::bytes);
-    let mut session = Session::new(&wanted);
+    let mut session = match kind {
+        ServerKind::SequencerViaTables => Session::with_hello(|out, id| wanted.encode_for_sequencer(out, id)),
+        ServerKind::Sequencer | ServerKind::Tables => Session::new(&wanted),
+    };
     let (mut welcome, mut may_lead) = (None, !wants_leader);
     if wants_leader {
         session.members();
@@ -89,7 +94,7 @@ fn greet(
                     return Err(Cause::OtherStore);
                 }
                 Answer::Hello(hello) => match (kind, session.features().contains(Features::TABLES)) {
-                    (ServerKind::Sequencer, true) => return Err(Cause::NotSequencer),
+                    (ServerKind::Sequencer | ServerKind::SequencerViaTables, true) => return Err(Cause::NotSequencer),
                     (ServerKind::Tables, false) => return Err(Cause::NotTableServer),
                     _ => welcome = Some(hello),
                 },

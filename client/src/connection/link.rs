@@ -741,7 +741,7 @@ impl State {
     fn silence_limits(&self, silence_max: Duration, reply_timeout: Option<Duration>) -> [Option<Duration>; 2] {
         let silence_max = self.route.has_others().then_some(silence_max);
         match self.route.kind {
-            ServerKind::Sequencer => [silence_max, reply_timeout],
+            ServerKind::Sequencer | ServerKind::SequencerViaTables => [silence_max, reply_timeout],
             // Its replies may wait for a store or a hot key, and its transactions would end with the connection.
             ServerKind::Tables => [silence_max.into_iter().chain(reply_timeout.map(|time| time / 2)).min(), None],
         }

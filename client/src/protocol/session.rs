@@ -217,8 +217,13 @@ pub(crate) struct Mismatch {
 impl Session {
     /// A session that starts with this hello. Calls may follow it at once.
     pub fn new(hello: &Hello<'_>) -> Session {
+        Session::with_hello(|out, id| hello.encode(out, id))
+    }
+
+    /// As [`Session::new`], with a function that appends the hello for a request ID.
+    pub(crate) fn with_hello(encode: impl FnOnce(&mut Vec<u8>, u64)) -> Session {
         let mut requests = Requests::default();
-        requests.alone(Op::Hello, |out, id| hello.encode(out, id));
+        requests.alone(Op::Hello, encode);
         Session {
             requests,
             incoming: FrameBuffer::new(BODY_BYTES_MAX),

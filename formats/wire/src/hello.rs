@@ -51,6 +51,8 @@ impl fmt::Debug for Hello<'_> {
 }
 
 const FLAG_STORE: u8 = 1;
+/// A flag in the optional byte behind the credentials. Servers that do not know that byte ignore it.
+const WISH_SEQUENCER: u8 = 1;
 
 impl<'a> Hello<'a> {
     /// A hello in this crate's version.
@@ -65,6 +67,23 @@ impl<'a> Hello<'a> {
 
     /// Appends the hello as a whole frame.
     pub fn encode(&self, out: &mut Vec<u8>, id: u64) {
+        self.encode_before(&[], out, id);
+    }
+
+    /// As [`Hello::encode`], and asks a table server for the protocol of its sequencer. A table server that grants that
+    /// replies with [`Features::VIA_TABLES`]. To any other server this is an ordinary hello.
+    pub fn encode_for_sequencer(&self, out: &mut Vec<u8>, id: u64) {
+        self.encode_before(&[WISH_SEQUENCER], out, id);
+    }
+
+    /// Whether the body of a hello comes from [`Hello::encode_for_sequencer`].
+    pub fn asks_for_sequencer(body: &[u8]) -> bool {
+        let mut reader = Reader(body);
+        let is_understood = Hello::take(&mut reader).is_ok_and(|hello| hello.choose_version().is_some());
+        is_understood && reader.u8().is_ok_and(|wishes| wishes & WISH_SEQUENCER != 0)
+    }
+
+    fn encode_before(&self, optional_fields: &[u8], out: &mut Vec<u8>, id: u64) {
         let mut frame = FrameWriter::request(out, Op::Hello, id);
         let body = frame.body();
         body.extend_from_slice(&MAGIC.to_le_bytes());
@@ -78,11 +97,15 @@ impl<'a> Hello<'a> {
         put_text(body, self.label);
         put_varint(body, self.credentials.len() as u64);
         body.extend_from_slice(self.credentials);
+        body.extend_from_slice(optional_fields);
         frame.finish();
     }
 
     pub(crate) fn decode(body: &'a [u8]) -> Result<Hello<'a>, DecodeError> {
-        let mut reader = Reader(body);
+        Hello::take(&mut Reader(body))
+    }
+
+    fn take(reader: &mut Reader<'a>) -> Result<Hello<'a>, DecodeError> {
         let magic = reader.u32()?;
         if magic != MAGIC {
             return Err(DecodeError::BadMagic(magic));
@@ -157,6 +180,9 @@ impl Features {
     pub const HISTORY: Features = Features(128);
     /// The server answers the requests about the short bound.
     pub const SHORT_BOUND: Features = Features(256);
+    /// The server is a table server that speaks for its sequencer on this connection, as [`Hello::encode_for_sequencer`]
+    /// has asked.
+    pub const VIA_TABLES: Features = Features(512);
     /// All that a sequencer has.
     pub const ALL: Features = Features(
         Features::CHAINED_BEGIN.0

@@ -119,6 +119,10 @@ impl Coordinator for Client {
 }
 
 impl BuiltInSequencer for Client {
+    fn client(&self) -> Option<&Client> {
+        Some(self)
+    }
+
     fn sequencer(&self) -> SequencerId {
         self.hello().store
     }

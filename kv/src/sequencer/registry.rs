@@ -102,6 +102,12 @@ pub(crate) trait BuiltInSequencer {
     fn embedded(&self) -> Option<&seriatim_engine::Embedded> {
         None
     }
+
+    /// The client itself, if the sequencer is a server.
+    #[cfg(feature = "client")]
+    fn client(&self) -> Option<&seriatim_client::Client> {
+        None
+    }
 }
 
 /// The time limit for a call to a server that could delay the closing of a database. Closing must not hang when the

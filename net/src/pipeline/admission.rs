@@ -17,8 +17,8 @@ use seriatim_engine::Clock;
 use seriatim_engine::driver::{SequencerReports, random};
 use seriatim_wal::Storage;
 use seriatim_wire::{
-    BatchRequest, ErrorCode, ErrorReply, FLAG_REGISTRY, Features, Frame, Hello, HelloLimits, HelloReply, Request, Role,
-    SequencerId, StoreRequest, VERSION,
+    BatchRequest, ErrorCode, ErrorReply, FLAG_REGISTRY, Features, Frame, Hello, Request, Role, SequencerId,
+    StoreRequest, VERSION,
 };
 use subtle::ConstantTimeEq;
 
@@ -297,20 +297,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         };
         connection.session = self.sessions.join(hello.session, || self.handler.group_commit.random());
         connection.label = self.handler.group_commit.core().label_id(hello.label);
-        let limits = self.handler.group_commit.core().limits();
-        let answer = HelloReply {
-            version,
-            store,
-            boot: self.handler.group_commit.published().boot(),
-            server_time_ms: self.clock.now().wall_ms,
-            limits: HelloLimits {
-                body_bytes: self.limits.body_bytes_max,
-                change_ids: limits.change_ids_max as u32,
-                block: limits.block_max,
-                snapshot_age_ms: self.handler.group_commit.snapshot_age_ms(),
-                grace_ms: self.limits.grace_ms as u32,
-            },
-        };
+        let answer =
+            self.handler.hello_reply(version, self.limits.body_bytes_max, self.limits.grace_ms, self.clock.now());
         answer.encode_with(&mut connection.output, id, Features::ALL);
     }
 

@@ -66,6 +66,11 @@ impl Sessions {
         self.has_more = step == Step::More;
     }
 
+    /// Whether a session without a connection may still have open transactions.
+    pub(crate) fn has_departed(&self) -> bool {
+        !self.left.is_empty() || !self.gone.is_empty()
+    }
+
     /// Whether the search continues in the next turn.
     pub(crate) fn has_more(&self) -> bool {
         self.has_more

@@ -80,6 +80,11 @@ impl<S: Storage> RequestHandler<S> {
         self.counts.waiting_commits_bytes.set(self.waiting_bytes() as u64);
         self.monitor.sample(&mut self.group_commit, self.run.follows.len(), &self.counts, now);
         self.run.sliced.forget_ended(self.group_commit.core());
+        self.drop_idle_images(now);
+    }
+
+    /// Drops the image downloads that their clients have abandoned.
+    pub fn drop_idle_images(&mut self, now: Now) {
         self.run.images.drop_idle(now);
     }
 

@@ -201,6 +201,19 @@ impl Sockets {
         Some(connection)
     }
 
+    /// Removes a connection for good, so that other sockets can [adopt](Sockets::adopt) it.
+    pub(crate) fn give_away(&mut self, id: ConnectionId) -> Option<Detached> {
+        let socket = self.detach(id)?;
+        self.free.push(index(id));
+        Some(socket)
+    }
+
+    /// Takes over a connection under a new ID.
+    pub(crate) fn adopt(&mut self, Detached(socket): Detached) -> io::Result<ConnectionId> {
+        let connection: Connection = *socket.downcast().map_err(|_| io::ErrorKind::InvalidInput)?;
+        self.add(connection.stream)
+    }
+
     /// Enables in-process connections.
     pub(crate) fn connector(&mut self, stop: &Stop) -> InternalConnector {
         let (sender, internal) = mpsc::channel();
