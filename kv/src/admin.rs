@@ -9,6 +9,8 @@
 //! |---|---|
 //! | `admin/backup.rs` | copies one snapshot out of the stores, and loads such a copy into stores |
 //! | `admin/backup/source.rs` | a logged database as of one moment, as a backup hands it to a restore |
+//! | `admin/backup/copier.rs` | reads the rows of a logged database as they are stored, for a backup |
+//! | `admin/backup/tap.rs` | a backup's calls to the sequencer: entries, its holder, and how recent it is |
 //! | `admin/convert.rs` | the plan and the steps that turn a direct database into a logged one |
 //! | `admin/convert/direct.rs` | reads the direct rows during a conversion |
 //! | `admin/upgrade.rs` | the plan and the steps that take stores from the first layout to the second |

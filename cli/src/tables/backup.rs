@@ -2,6 +2,13 @@
 //!
 //! A [`Holder`] begins before the image is taken, and keeps those versions.
 
+mod blocks;
+mod catalog;
+mod moment;
+mod ranges;
+mod reader;
+mod writer;
+
 use std::error::Error;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -14,6 +21,10 @@ use seriatim_core::event::Event;
 use seriatim_kv::Db;
 use seriatim_net::SavedState;
 
+pub use self::moment::Moment;
+pub use self::reader::{Backup, Source};
+pub use self::writer::CopyWriter;
+pub use super::files::Damaged;
 use super::files::{self, Database, FORMAT, IMAGE, MANIFEST, Manifest, rows_file};
 use super::holder::{DeadlineArgs, Holder};
 use super::progress::Progress;

@@ -1,4 +1,4 @@
-//! The directory that `tables backup` writes.
+//! The older format of a backup, which has one moment and an image of the sequencer. `backup/image.rs` writes it.
 //!
 //! ```text
 //! sequencer.img    an image of the sequencer
@@ -60,11 +60,21 @@ pub struct Digest {
 
 /// A file that is not the one which the backup wrote.
 #[derive(Debug)]
-pub struct Damaged(PathBuf);
+pub struct Damaged {
+    pub file: PathBuf,
+    /// What the operator can do.
+    pub advice: String,
+}
+
+impl Damaged {
+    pub fn file(path: &Path) -> Damaged {
+        Damaged { file: path.to_owned(), advice: "use an intact copy".into() }
+    }
+}
 
 impl fmt::Display for Damaged {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} is damaged, or belongs to another backup: use an intact copy", self.0.display())
+        write!(f, "{} is damaged, or belongs to another backup: {}", self.file.display(), self.advice)
     }
 }
 
@@ -105,7 +115,7 @@ pub fn read<T>(
 ) -> Result<T, Box<dyn Error>> {
     let named = |error: &dyn Error| format!("read {}: {error}", path.display());
     let file = match File::open(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(Damaged(path.to_owned()).into()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(Damaged::file(path).into()),
         file => file.map_err(|error| named(&error))?,
     };
     let bytes = file.metadata().map_err(|error| named(&error))?.len();
@@ -119,7 +129,7 @@ pub fn read<T>(
         },
         _ => {}
     }
-    Err(Damaged(path.to_owned()).into())
+    Err(Damaged::file(path).into())
 }
 
 pub fn put_version(out: &mut dyn Write, row: &[u8], version: &Version) -> io::Result<()> {
@@ -171,12 +181,12 @@ impl Manifest {
         }
         let named = |error: &dyn Error| format!("read {}: {error}", path.display());
         let text = small_file::read_text(&path).map_err(|error| named(&error))?;
-        let json: serde_json::Value = serde_json::from_str(&text).map_err(|_| Damaged(path.clone()))?;
+        let json: serde_json::Value = serde_json::from_str(&text).map_err(|_| Damaged::file(&path))?;
         if let Some(format) = json["format"].as_u64().filter(|format| *format > FORMAT.into()) {
             return Err(
                 format!("{shown} has format {format}, but this release reads up to {FORMAT}: upgrade it").into()
             );
         }
-        Ok(serde_json::from_value(json).map_err(|_| Damaged(path))?)
+        Ok(serde_json::from_value(json).map_err(|_| Damaged::file(&path))?)
     }
 }

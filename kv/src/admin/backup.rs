@@ -6,7 +6,9 @@
 //! finds its place among the versions. A logged database has no atomic batches, so its copy has only the values, with
 //! each counter as its sum.
 
-pub(crate) mod source;
+pub(crate) mod copier;
+mod source;
+mod tap;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -17,7 +19,9 @@ use seriatim_core::feed::FeedId;
 use seriatim_core::{FeedChange, FeedRecord, Published, Snapshot, StoreName, WritePointer};
 use seriatim_wire::SequencerId;
 
+pub use self::copier::{CopiedRow, Copier};
 pub use self::source::{BackupSource, EachEntry, EachRow, Extent};
+pub use self::tap::{HOLDER_PREFIX, Tap, database_id};
 use crate::admin::catalog::{END, Found, all_tables};
 use crate::counter::rows::{self, Kind, beside, key_row};
 use crate::db::Db;

@@ -14,7 +14,7 @@ use crate::read::row::table_end;
 use crate::read::{Reader, Source};
 use crate::store::{RESERVED, StoreError, Version};
 
-const TAG: u8 = b'f';
+pub(crate) const TAG: u8 = b'f';
 const UNFINISHED: u8 = 1;
 
 /// One version of a table's horizon. The default stands for a table that has no horizon yet.

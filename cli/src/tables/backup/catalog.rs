@@ -1,0 +1,190 @@
+//! The *catalog* of a backup: the file `backup.json`, which lists all other files with their lengths and checksums.
+//!
+//! Only what the catalog lists belongs to the backup. So a missing file and a cut file are noticed, wherever the cut
+//! is, and the unfinished end that a killed writer leaves is ignored.
+
+use std::error::Error;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use serde::{Deserialize, Serialize};
+use seriatim_core::CommitNumber;
+use seriatim_core::feed::{FeedPosition, Timeline};
+
+use crate::tables::files::Damaged;
+
+pub const CATALOG: &str = "backup.json";
+pub const COPY_PREFIX: &str = "copy-";
+pub const ENTRIES_PREFIX: &str = "entries-";
+/// The older format of `files.rs` has the number 1.
+const FORMAT: u32 = 2;
+
+#[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
+pub struct Catalog {
+    format: u32,
+    /// The name under which the sequencer keeps the backup's place in the feed.
+    pub holder: String,
+    /// The ID of the database. It means nothing while there is no stretch.
+    pub database: u64,
+    pub partitions: usize,
+    /// The number of the next new file. No name is used twice, so a reader never takes a new file for a pruned one.
+    pub next_file: u64,
+    /// The transaction of a copy that is under way, which the next writer aborts if this writer dies.
+    pub copying: Option<u64>,
+    /// In the order in which they were begun.
+    pub stretches: Vec<Stretch>,
+}
+
+/// A part of one timeline of the feed that the backup has without a gap. Each moment from its first copy to its end can
+/// be restored. While that first copy is under way, a stretch has entries and no copy.
+#[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
+pub struct Stretch {
+    pub cause: Cause,
+    pub timeline: u64,
+    /// The stretch has every entry up to this commit, and lacks no entry that is dated before this time.
+    pub end: Point,
+    /// From the oldest to the newest, as are the entries.
+    pub copies: Vec<CopyFile>,
+    pub entries: Vec<EntriesFile>,
+}
+
+/// Why a stretch does not continue the stretch before it.
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+#[serde(rename_all = "snake_case")]
+pub enum Cause {
+    /// There was none.
+    First,
+    /// The sequencer's history no longer reached back to the end of the backup.
+    Gap,
+    /// The sequencer was restored, and is on another timeline.
+    Branch,
+}
+
+/// A state of the database: the last commit that it includes, and a time at which the database had that state.
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Point {
+    pub commit: u64,
+    /// In ms since the Unix epoch, by the sequencer's clock.
+    pub at_ms: u64,
+}
+
+/// The part of a file of blocks that belongs to the backup.
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Blocks {
+    /// The number in the file's name.
+    pub number: u64,
+    /// The random start of the file's chain of checksums.
+    pub seed: u32,
+    /// The checksum of the last block.
+    pub crc32c: u32,
+    pub bytes: u64,
+    /// The size of the records before compression.
+    pub raw_bytes: u64,
+    /// The number of rows or entries.
+    pub records: u64,
+}
+
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Debug)]
+pub struct CopyFile {
+    pub blocks: Blocks,
+    pub of: Point,
+    /// No version in the copy has a greater write pointer.
+    pub newest: u64,
+}
+
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Debug)]
+pub struct EntriesFile {
+    pub blocks: Blocks,
+    pub first: Point,
+    pub last: Point,
+}
+
+impl CopyFile {
+    pub fn name(&self) -> String {
+        file_name(COPY_PREFIX, self.blocks.number)
+    }
+}
+
+impl EntriesFile {
+    pub fn name(&self) -> String {
+        file_name(ENTRIES_PREFIX, self.blocks.number)
+    }
+}
+
+pub fn file_name(prefix: &str, number: u64) -> String {
+    format!("{prefix}{number:08}")
+}
+
+/// Whether a writer gives this name to a copy or to a file of entries.
+pub fn is_file_of_blocks(name: &str) -> bool {
+    let number = name.strip_prefix(COPY_PREFIX).or_else(|| name.strip_prefix(ENTRIES_PREFIX));
+    number.is_some_and(|number| number.len() >= 8 && number.bytes().all(|byte| byte.is_ascii_digit()))
+}
+
+/// Whether a directory has a backup in this format, which may be damaged or lack its first copy.
+pub fn is_backup(directory: &Path) -> bool {
+    let is_known = |entry: fs::DirEntry| entry.file_name().to_str().is_some_and(is_file_of_blocks);
+    directory.join(CATALOG).exists() || fs::read_dir(directory).is_ok_and(|all| all.flatten().any(is_known))
+}
+
+impl Stretch {
+    pub fn position(&self, commit: u64) -> FeedPosition {
+        FeedPosition { timeline: Timeline(self.timeline), csn: CommitNumber(commit) }
+    }
+
+    /// The files with entries that a copy lacks.
+    pub fn entries_after(&self, copy: &CopyFile) -> &[EntriesFile] {
+        &self.entries[self.entries.partition_point(|file| file.last.commit <= copy.of.commit)..]
+    }
+
+    /// The name and the listed part of each file.
+    pub fn files(&self) -> impl Iterator<Item = (String, Blocks)> {
+        let copies = self.copies.iter().map(|copy| (copy.name(), copy.blocks));
+        copies.chain(self.entries.iter().map(|file| (file.name(), file.blocks)))
+    }
+}
+
+impl Catalog {
+    pub fn new(holder: String) -> Catalog {
+        Catalog { format: FORMAT, holder, database: 0, partitions: 0, next_file: 1, copying: None, stretches: vec![] }
+    }
+
+    /// The stretches that have a copy.
+    pub fn restorable(&self) -> impl DoubleEndedIterator<Item = &Stretch> {
+        self.stretches.iter().filter(|stretch| !stretch.copies.is_empty())
+    }
+
+    /// The size of all listed files.
+    pub fn bytes(&self) -> u64 {
+        self.stretches.iter().flat_map(Stretch::files).map(|(_, blocks)| blocks.bytes).sum()
+    }
+
+    /// The text of the file: JSON in which a checksum precedes the catalog.
+    pub fn encode(&self) -> String {
+        with_checksum(&serde_json::to_string(self).expect("a catalog has only numbers and texts"))
+    }
+
+    /// Reads the catalog of a directory for which [`is_backup`] is true.
+    pub fn read(directory: &Path) -> Result<Catalog, Box<dyn Error>> {
+        let path: PathBuf = directory.join(CATALOG);
+        let bytes = match fs::read(&path) {
+            Ok(bytes) => bytes,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(Damaged::file(&path).into()),
+            Err(error) => return Err(format!("read {}: {error}", path.display()).into()),
+        };
+        let text = String::from_utf8(bytes).map_err(|_| Damaged::file(&path))?;
+        let body = text.split_once("\"backup\":").and_then(|(_, rest)| rest.strip_suffix("}\n"));
+        let body = body.filter(|body| with_checksum(body) == text).ok_or_else(|| Damaged::file(&path))?;
+        let json: serde_json::Value = serde_json::from_str(body).map_err(|_| Damaged::file(&path))?;
+        if let Some(format) = json["format"].as_u64().filter(|format| *format > u64::from(FORMAT)) {
+            let shown = directory.display();
+            let why = format!("{shown} has format {format}, but this release reads up to {FORMAT}: upgrade it");
+            return Err(why.into());
+        }
+        Ok(serde_json::from_value(json).map_err(|_| Damaged::file(&path))?)
+    }
+}
+
+fn with_checksum(body: &str) -> String {
+    format!("{{\"crc32c\":\"{:08x}\",\"backup\":{body}}}\n", crc32c::crc32c(body.as_bytes()))
+}

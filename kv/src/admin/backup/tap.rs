@@ -1,0 +1,177 @@
+//! What the keeper of a backup asks of the sequencer: the feed's entries as they are, a holder, and the time.
+//!
+//! None of these calls reads a store, so a backup can be brought up to date while a store is down or wiped.
+//!
+//! The sequencer also records how recent the newest backup of a database is, in a *bookmark*: a named number that
+//! clients can only raise. Several backups of one database share that bookmark.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use seriatim_core::feed::{
+    FeedError, FeedId, FeedPage, FeedPosition, FeedReply, FeedRequest, Follow, HolderKind, Release,
+};
+use seriatim_core::{RegisteredStore, StoreName, StoreRefusal, WritePointer};
+
+use crate::db::Db;
+use crate::db::backend::Mode;
+use crate::error::Error;
+use crate::logged::follower::page;
+use crate::sequencer::{Coordinator, StoreFailure, TransportError};
+
+/// The start of the names of the holders that backups have.
+pub const HOLDER_PREFIX: &str = "seriatim-backup/";
+/// The most holders of backups that a feed keeps. Nobody removes the holder of a backup that was thrown away, and a
+/// new directory every night would otherwise use up all holders of the feed.
+const HOLDERS_KEPT: usize = 16;
+/// The size of a page of entries: 1 MiB.
+const PAGE_BYTES: u32 = 1 << 20;
+/// The time after which a call to a sequencer's server fails. A server that stops waits for such a call.
+const CALL_LIMIT: Duration = Duration::from_secs(5);
+
+/// A backup's access to the feed of one database.
+pub struct Tap {
+    db: Db,
+    feed: FeedId,
+    /// A handle to the sequencer whose calls fail after [`CALL_LIMIT`]. `None` for an embedded sequencer.
+    limited: Option<Box<dyn Coordinator>>,
+}
+
+impl Db {
+    /// The time up to which the most recent backup of this logged database is complete, in ms since the Unix epoch by
+    /// the sequencer's clock. `None` if no backup was taken, or if the database is not logged.
+    ///
+    /// `seriatim tables backup` and `seriatim tables serve --backup-to` report this time to the sequencer.
+    ///
+    /// # Errors
+    /// If the sequencer does not answer.
+    pub fn last_backup_ms(&self) -> Result<Option<u64>, Error> {
+        let feed = match self.backend().mode()? {
+            Mode::Logged(driver) => driver.feed(),
+            Mode::Direct(_) => return Ok(None),
+        };
+        let recorded = Tap::new(self, feed.0).read_bookmark()?;
+        Ok(recorded.map(|bookmark| bookmark.bound.ms_since_epoch()).filter(|ms| *ms > 0))
+    }
+}
+
+/// The ID of a logged database.
+///
+/// # Errors
+/// [`Error::NotLogged`], or if the stores do not tell which database they hold.
+pub fn database_id(db: &Db) -> Result<u64, Error> {
+    Ok(db.feed("keep a backup up to date")?.0)
+}
+
+impl Tap {
+    /// Uses the sequencer of `db` to reach the feed of the database with this ID.
+    pub fn new(db: &Db, database: u64) -> Tap {
+        let limited = db.shards().sequencer().built_in().and_then(|built_in| built_in.limited_to(CALL_LIMIT));
+        Tap { db: db.clone(), feed: FeedId(database), limited }
+    }
+
+    fn sequencer(&self) -> &dyn Coordinator {
+        match &self.limited {
+            Some(limited) => &**limited,
+            None => self.db.shards().sequencer(),
+        }
+    }
+
+    /// The position after the last commit.
+    ///
+    /// # Errors
+    /// If the sequencer does not answer, or lacks the feed.
+    pub fn end(&self) -> Result<FeedPosition, Error> {
+        let follow = Follow { feed: self.feed, after: None, skip: 0, needs: None, wait_ms: 0, bytes_max: 0 };
+        let page = page(self.sequencer(), follow)?;
+        Ok(FeedPosition { timeline: page.timeline, csn: page.complete_to })
+    }
+
+    /// The next pieces after a position, without the first `skip` pieces of the first entry. It does not wait for any.
+    ///
+    /// # Errors
+    /// [`Error::Feed`] if the feed cannot go on from the position, or if the sequencer does not answer.
+    pub fn page(&self, after: FeedPosition, skip: u32) -> Result<FeedPage, Error> {
+        let after = Some(after);
+        page(self.sequencer(), Follow { feed: self.feed, after, skip, needs: None, wait_ms: 0, bytes_max: PAGE_BYTES })
+    }
+
+    /// Has the sequencer keep the entries after `to` for `holder`, and no earlier ones. The call creates the holder if
+    /// the sequencer lacks it or has dropped it.
+    ///
+    /// # Errors
+    /// If the sequencer refuses the position, or does not answer.
+    pub fn acknowledge(&self, holder: &StoreName, to: FeedPosition) -> Result<(), Error> {
+        let feed = self.feed;
+        let release = Release { feed, holder: holder.clone(), to, replicas: 0, confirmed: 0, map: 0 };
+        match self.sequencer().feed(FeedRequest::Release(release)).map_err(Error::from) {
+            Err(Error::Feed(FeedError::UnknownHolder(_) | FeedError::Dropped { .. })) => {}
+            released => return released.map(drop),
+        }
+        self.make_room_for_holder()?;
+        self.sequencer().feed(FeedRequest::Hold { feed, holder: holder.clone(), from: Some(to), limits: None })?;
+        Ok(())
+    }
+
+    /// Removes the holders of the backups that are furthest behind, if there are too many. Such a backup knows its own
+    /// position, and creates its holder again if it is still in use.
+    fn make_room_for_holder(&self) -> Result<(), Error> {
+        let FeedReply::Feeds(feeds) = self.sequencer().feed(FeedRequest::List(Some(self.feed)))? else { return Ok(()) };
+        let mut holders = Vec::from_iter(feeds.into_iter().flat_map(|feed| feed.holders));
+        holders.retain(|holder| !matches!(holder.kind, HolderKind::Store { .. }));
+        holders.retain(|holder| holder.name.as_str().starts_with(HOLDER_PREFIX));
+        holders.sort_by_key(|holder| Reverse(holder.released));
+        for holder in holders.into_iter().skip(HOLDERS_KEPT - 1) {
+            self.sequencer().feed(FeedRequest::RemoveHolder { feed: self.feed, holder: holder.name })?;
+        }
+        Ok(())
+    }
+
+    fn bookmark(&self) -> StoreName {
+        StoreName::bookmark(&format!("tables/{}/backup", self.feed)).expect("a short name")
+    }
+
+    fn read_bookmark(&self) -> Result<Option<RegisteredStore>, Error> {
+        let Some(built_in) = self.sequencer().built_in() else { return Ok(None) };
+        let entries = built_in.entries().map_err(Error::Transport)?.unwrap_or_default();
+        let bookmark = self.bookmark();
+        Ok(entries.into_iter().find(|(name, _)| *name == bookmark).map(|(_, entry)| entry))
+    }
+
+    /// Records that a backup is durable and complete up to this time, for [`Db::last_backup_ms`].
+    ///
+    /// # Errors
+    /// If the sequencer refuses the bookmark, or does not answer.
+    pub fn report(&self, complete_ms: u64) -> Result<(), Error> {
+        let (bookmark, time) = (self.bookmark(), WritePointer::at_ms(complete_ms));
+        match self.sequencer().store_cleaned(&bookmark, time) {
+            Err(StoreFailure::Refused(StoreRefusal::Unknown)) => {
+                self.sequencer().register_store(&bookmark)?;
+                Ok(self.sequencer().store_cleaned(&bookmark, time)?)
+            }
+            reported => Ok(reported?),
+        }
+    }
+
+    /// The present time by the clock that dates the entries. Every entry with an earlier time is in the feed when the
+    /// call returns.
+    ///
+    /// The sequencer dates each report to a bookmark, and logs it behind all earlier commits. So a report that raises
+    /// nothing tells the time. This machine's clock may differ, and write pointers run ahead of the clock after a crash.
+    ///
+    /// # Errors
+    /// As for [`Tap::report`].
+    pub fn now_ms(&self) -> Result<u64, Error> {
+        self.report(0)?;
+        let removed = || Error::Transport(TransportError::new("the bookmark of backups was removed: try again", true));
+        Ok(self.read_bookmark()?.ok_or_else(removed)?.acknowledged_ms)
+    }
+
+    /// Aborts the transaction of a copy whose process has died.
+    ///
+    /// # Errors
+    /// If the sequencer does not answer.
+    pub fn abort(&self, tx: WritePointer) -> Result<(), Error> {
+        self.sequencer().abort(tx).map(drop).map_err(Error::Transport)
+    }
+}
