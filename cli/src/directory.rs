@@ -12,6 +12,9 @@ use seriatim_net::SavedState;
 use seriatim_server::serve::tephra::RESTORED_MARK;
 use seriatim_wal::{DiskOptions, DiskStorage, FileName, Inspection, OpenError};
 
+/// The file with the identity of each database that `tables restore` has begun in a directory, one per line.
+pub const RESTORE_JOURNAL: &str = "restoring";
+
 #[derive(Args)]
 pub struct DirectoryArgs {
     /// Data directory of a stopped server, or a copy
@@ -84,9 +87,34 @@ pub fn once_created(path: &Path) -> PathBuf {
     resolved
 }
 
+/// Whether `tables restore` has begun to fill a directory, and has not put the sequencer's identity file into place.
+pub fn has_unfinished_restore(directory: &Path) -> bool {
+    let identity = FileName::Identity.to_string();
+    let has_identity = directory.join(&identity).exists() || directory.join("log").join(&identity).exists();
+    directory.join(RESTORE_JOURNAL).exists() && !has_identity
+}
+
+/// Refuses a directory that `tables restore` is filling, or has left unfinished.
+pub fn refuse_unfinished_restore(directory: &Path) -> Result<(), String> {
+    if !has_unfinished_restore(directory) {
+        return Ok(());
+    }
+    let directory = directory.display();
+    Err(format!("the restore into {directory} has not finished: wait for it, or repeat `seriatim tables restore`"))
+}
+
 /// Whether this is the name of a temporary directory of [`write_directory`].
 pub fn is_part(name: &str) -> bool {
     name.starts_with("restore-") && name.ends_with(".part")
+}
+
+/// The directory for a command's large temporary files: the value of its flag `--temp-dir`, or else a default.
+pub fn temp_dir_or_default(given: Option<&Path>) -> PathBuf {
+    // `/tmp` is often memory.
+    let on_disk = Some(Path::new("/var/tmp")).filter(|directory| {
+        std::env::var_os("TMPDIR").is_none() && rustix::fs::access(*directory, rustix::fs::Access::WRITE_OK).is_ok()
+    });
+    given.or(on_disk).map_or_else(std::env::temp_dir, Path::to_owned)
 }
 
 /// The storage for a new log in a directory.

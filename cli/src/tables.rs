@@ -12,8 +12,10 @@ mod import;
 mod init;
 mod moves;
 mod progress;
+mod put_back;
 mod restore;
 mod rows;
+mod selection;
 pub mod serve;
 mod status;
 pub mod stores;
@@ -60,13 +62,13 @@ pub enum TablesCommand {
     /// Copy the sequencer and the tables as of one moment, while transactions go on
     #[command(after_help = "Example: seriatim tables backup --stores bank.toml --stores shop.toml --to /backup/monday")]
     Backup(backup::BackupArgs),
-    /// Restore such a copy into a new data directory and empty stores
-    #[command(
-        after_help = "Stop the original server permanently before you start a server on the restored directory.\n\n\
-        Examples:\n  seriatim tables restore /backup/monday --dry-run\n  \
-        seriatim tables restore /backup/monday --stores bank.toml --stores shop.toml --to restored"
-    )]
+    /// Create a new database from a backup, as of any moment, beside the original. It can be killed and repeated
+    #[command(after_help = restore::EXAMPLES)]
     Restore(restore::RestoreArgs),
+    /// Write rows from a backup into the running database, and keep all later work; exit code 3 if they differ
+    /// afterwards. It can be repeated
+    #[command(after_help = put_back::EXAMPLES)]
+    PutBack(Box<put_back::PutBackArgs>),
     /// Add an empty store to a logged database, and move its share of the partitions there, while transactions go on
     #[command(after_help = "First let every program reach the store. The command can be killed and repeated.\n\n\
         Examples:\n  seriatim tables add-store oslo --stores bank.toml --dry-run\n  \
@@ -81,8 +83,9 @@ pub enum TablesCommand {
     Import(Box<import::ImportArgs>),
     /// Write tables as JSON lines or CSV, as of one moment, while transactions go on; exit code 3 if a second read differs
     #[command(after_help = "Examples:\n  seriatim tables export --stores bank.toml --to bank.jsonl\n  \
-        seriatim tables export --data bank --table accounts --format csv")]
-    Export(export::ExportArgs),
+        seriatim tables export --data bank --table accounts --format csv\n  \
+        seriatim tables export --backup /backup/shop --at '1 hour ago' --table users --key alice")]
+    Export(Box<export::ExportArgs>),
     /// Accept stores as they are, although they do not match the sequencer or each other
     #[command(after_help = "Example: seriatim tables attach --stores bank.toml --dry-run")]
     Attach(attach::AttachArgs),
@@ -101,6 +104,7 @@ pub fn run(command: &TablesCommand) -> Outcome {
         TablesCommand::Clean(args) => clean::run(args),
         TablesCommand::Backup(args) => backup::run(args),
         TablesCommand::Restore(args) => restore::run(args),
+        TablesCommand::PutBack(args) => put_back::run(args),
         TablesCommand::AddStore(args) => moves::run(args, StoreChange::Add),
         TablesCommand::RemoveStore(args) => moves::run(args, StoreChange::Remove),
         TablesCommand::Import(args) => import::run(args),

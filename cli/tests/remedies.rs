@@ -126,7 +126,7 @@ fn messages_name_only_commands_and_flags_that_exist() {
     for (file, text, problem) in [
         ("engine/src/failure.rs", "accept it with --accept-clock", "`tables export` has no --accept-clock"),
         ("engine/src/failure.rs", "lower conflict-index-mb", "`tables export` has no --conflict-index-mb"),
-        ("cli/src/tables/export.rs", "choose one with --key", "`tables export` has no --key"),
+        ("cli/src/tables/export.rs", "choose one with --query", "`tables export` has no --query"),
         ("kv/src/error.rs", "run `seriatim tables mend`", "there is no command `tables mend`"),
         ("kv/src/error.rs", "run `feed ls --once`", "`feed ls` has no --once"),
         ("kv/src/error.rs", "pass --yes", "list the commands that print --yes"),

@@ -21,6 +21,7 @@
 //! | `admin/change_stores.rs` | the methods of `Db` that add and remove stores |
 //! | `admin/salvage.rs` | reads the rows of a logged database whose sequencer is lost |
 //! | `admin/transfer.rs` | what import and export need beyond transactions |
+//! | `admin/selection.rs` | the tables and keys to which an export or a restore is limited |
 //! | `admin/catalog.rs` | finds all tables by scanning the rows |
 //! | `admin/stores_file.rs` | reads the TOML file with the stores' names and addresses |
 //!
@@ -33,6 +34,7 @@ pub(crate) mod catalog;
 pub(crate) mod change_stores;
 pub mod convert;
 pub mod salvage;
+mod selection;
 #[cfg(feature = "_servers")]
 pub mod stores_file;
 pub mod transfer;

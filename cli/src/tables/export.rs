@@ -1,5 +1,7 @@
 //! `seriatim tables export`: the rows that one snapshot sees, as JSON lines or CSV.
 //!
+//! The rows of a backup are first unpacked into a temporary database, which is then read like any other.
+//!
 //! A file is written as `NAME.partial`, synced, read back as an import would, and compared with a second read of the tables. Only
 //! then is it renamed. So `NAME` is always a complete export, and the next export takes over what a killed one left.
 
@@ -15,13 +17,19 @@ use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{EXIT_FAILED, Format, Outcome, OutputArgs, json, note, restrict_output_file};
 use seriatim_core::text::quote;
-use seriatim_kv::{Entry, Table, View, transfer};
+use seriatim_kv::transfer::{self, Keys};
+use seriatim_kv::{Entry, Table, View};
 
+use super::backup::{Backup, Moment};
 use super::holder::{DeadlineArgs, Holder};
 use super::progress::{self, Progress};
+use super::restore::MOMENT_HELP;
+use super::restore::moment::AsOf;
+use super::restore::unpacked::Unpacked;
 use super::rows::columns::ColumnArgs;
 use super::rows::kind::{Kind, TableRows};
 use super::rows::{FileArgs, FileFormat, csv};
+use super::selection::{KeysArgs, choose_tables, scan_keys};
 use super::stores::{DatabaseArgs, Reading, fail_on_mismatch, require_database};
 use crate::bytes::{Bytes, hex};
 
@@ -37,6 +45,16 @@ pub struct ExportArgs {
     /// Table to export; may be repeated [default: all]
     #[arg(long = "table", value_name = "NAME")]
     tables: Vec<String>,
+    #[command(flatten)]
+    keys: KeysArgs,
+    /// Export from this directory of `tables backup`, and not from a database. No server is needed
+    #[arg(long, value_name = "BACKUP", conflicts_with_all = ["given", "file", "data", "addr"])]
+    backup: Option<PathBuf>,
+    #[arg(long, value_name = "MOMENT", requires = "backup", help = MOMENT_HELP)]
+    at: Option<Moment>,
+    /// Directory in which the backup's rows are unpacked; it needs room for them [default: $TMPDIR, or /var/tmp]
+    #[arg(long, value_name = "DIR", requires = "backup")]
+    temp_dir: Option<PathBuf>,
     /// File to write. It appears when it is complete, and replaces only what starts like an export [default: standard output]
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
@@ -62,6 +80,9 @@ struct Report {
     dry_run: bool,
     /// The last commit of the snapshot.
     commit: u64,
+    /// The moment of the backup that was exported.
+    #[serde(flatten)]
+    as_of: Option<AsOf>,
     rows: u64,
     bytes: u64,
     tables: Vec<TableRows>,
@@ -76,12 +97,24 @@ fn export(args: &ExportArgs) -> Outcome {
     let to = args.to.as_deref().filter(|to| *to != Path::new("-"));
     let format = args.format.or(to.and_then(FileFormat::of)).unwrap_or(FileFormat::Jsonl);
     let to = to.map(destination).transpose()?;
-    let Reading { db, client } = args.database.place()?.open_for_reading()?;
+    let selection = args.keys.in_tables(&args.tables);
+    let unpack = |backup: &Path| {
+        let mut source = Backup::open(backup)?.at(&args.at.unwrap_or_default())?;
+        Unpacked::from_backup(&mut source, &selection, args.temp_dir.as_deref())
+    };
+    let unpacked = args.backup.as_deref().map(unpack).transpose()?;
+    let Reading { db, client } = match &unpacked {
+        Some(unpacked) => Reading { db: unpacked.db.clone(), client: None },
+        None => args.database.place()?.open_for_reading()?,
+    };
     require_database(&db)?;
     let holder = client.map(|client| Holder::begin(&client, args.deadline, "export")).transpose()?;
     let view = transfer::lasting_view(&db)?;
-    let all = choose(transfer::all_tables(&db)?, &args.tables)?;
-    let tables = Tables { empty: empty_with_kind(&view, &all)?, view, all, holder };
+    let owner = if unpacked.is_some() { "that moment of the backup" } else { "the database" };
+    let all = choose_tables(transfer::all_tables(&db)?, &selection, owner)?;
+    // An export of some keys does not tell whether a table is empty.
+    let empty = if selection.keys == Keys::All { empty_with_kind(&view, &all)? } else { Vec::new() };
+    let tables = Tables { view, all, keys: selection.keys.clone(), empty, holder };
     let stored = db.tables()?;
     for table in tables.all.iter().filter(|table| !table.is_counters() && !stored.contains(table)) {
         tracing::warn!(
@@ -107,6 +140,10 @@ fn export(args: &ExportArgs) -> Outcome {
             Err(Ok(error)) => return Err(format!("write to standard output: {error}: the export is incomplete").into()),
             Err(Err(error)) => return Err(error),
         };
+    if let Some(unpacked) = &unpacked {
+        report.commit = unpacked.as_of.position.csn.0;
+        report.as_of = Some(unpacked.as_of);
+    }
     if let Some(partial) = &partial {
         written = partial.read_back(format, report.rows)?;
     }
@@ -140,7 +177,8 @@ impl Report {
     fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         let Report { rows, bytes, commit, .. } = self;
         let done = if self.dry_run { "would export" } else { "exported" };
-        writeln!(out, "{done} {rows} rows, {:.1} MB, as of commit {commit}", *bytes as f64 / 1e6)?;
+        let as_of = self.as_of.map_or_else(|| format!("commit {commit}"), |as_of| as_of.to_string());
+        writeln!(out, "{done} {rows} rows, {:.1} MB, as of {as_of}", *bytes as f64 / 1e6)?;
         self.tables.iter().try_for_each(|table| writeln!(out, "  {table}"))?;
         match self.ok {
             _ if self.dry_run => Ok(()),
@@ -152,15 +190,6 @@ impl Report {
             ),
         }
     }
-}
-
-fn choose(all: Vec<Table>, names: &[String]) -> Result<Vec<Table>, String> {
-    if let Some(missing) = names.iter().find(|name| !all.iter().any(|table| table.name() == *name)) {
-        let known: Vec<_> = all.iter().take(20).map(|table| quote(table.name())).collect();
-        let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-        return Err(format!("there is no table {}: choose one that the database has ({known})", quote(missing)));
-    }
-    Ok(all.into_iter().filter(|table| names.is_empty() || names.iter().any(|name| name == table.name())).collect())
 }
 
 /// The indices of the tables that have no row to carry their kind. A plain one needs none: its first write creates it again.
@@ -178,6 +207,7 @@ fn empty_with_kind(view: &View, all: &[Table]) -> Result<Vec<usize>, seriatim_kv
 struct Tables {
     view: View,
     all: Vec<Table>,
+    keys: Keys,
     /// As [`empty_with_kind`] gives them.
     empty: Vec<usize>,
     holder: Option<Holder>,
@@ -207,8 +237,7 @@ impl Tables {
             // Without a kind, a row with a blank name could pass for an empty line.
             let kind_text =
                 if kind == Kind::Plain && !name.trim().is_empty() { String::new() } else { kind.to_string() };
-            for entry in self.view.scan(table, ..)? {
-                let Entry { key, mut value, .. } = entry?;
+            scan_keys(&self.view, table, &self.keys, |Entry { key, mut value, .. }| {
                 if let (Kind::Counters, Ok(number)) = (kind, value[..].try_into()) {
                     value = i64::from_be_bytes(number).to_string().into();
                 }
@@ -219,7 +248,8 @@ impl Tables {
                     progress.draw(&progress::bar(step, rows, total.map(|total| (rows, total))));
                     self.holder.iter().try_for_each(Holder::check_early)?;
                 }
-            }
+                Ok(())
+            })?;
         }
         for &at in &self.empty {
             let (table, kind) = (self.all[at].name().as_bytes(), Kind::of(&self.all[at]).to_string());
@@ -306,7 +336,7 @@ fn write(
     })?;
     out.flush()?;
     let (rows, commit) = (reports.iter().map(|table| table.rows).sum(), tables.view.snapshot().csn.0);
-    Ok((Report { ok: true, dry_run: args.dry_run, commit, rows, bytes, tables: reports }, digest))
+    Ok((Report { ok: true, dry_run: args.dry_run, commit, as_of: None, rows, bytes, tables: reports }, digest))
 }
 
 /// The file that `to` leads to, if an export may take its place.

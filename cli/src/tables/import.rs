@@ -8,13 +8,13 @@
 //! **Durability.** The command keeps no state. A kill leaves some whole transactions, whose rows the next run finds equal. Counters
 //! are put and never added to, so a repetition cannot count twice.
 
-mod load;
+pub(super) mod load;
 mod postgres;
 mod redis;
-mod report;
+pub(super) mod report;
 mod source;
-mod spool;
-mod targets;
+pub(super) mod spool;
+pub(super) mod targets;
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -26,7 +26,7 @@ use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape};
 use seriatim_core::text::quote;
 use seriatim_kv::{Db, StoreError};
 
-use self::load::{Duplicates, Existing, Load, Step};
+use self::load::{Command, Duplicates, Existing, Load, Step};
 use self::report::{Compared, Found, Named, Report};
 use self::source::{Source, SourceArgs};
 use self::spool::Spool;
@@ -35,6 +35,7 @@ use super::progress::Progress;
 use super::rows::columns::{Each, Part};
 use super::rows::kind::TableRows;
 use super::stores::{DatabaseArgs, History, Place, fail_on_mismatch, is_mismatch};
+use crate::directory::temp_dir_or_default;
 
 pub const EXAMPLES: &str = "Examples:
   seriatim tables import bank.jsonl --stores bank.toml
@@ -68,11 +69,7 @@ pub struct ImportArgs {
 
 impl ImportArgs {
     fn temp_dir(&self) -> PathBuf {
-        // `/tmp` is often memory.
-        let on_disk = Some(PathBuf::from("/var/tmp")).filter(|directory| {
-            std::env::var_os("TMPDIR").is_none() && rustix::fs::access(directory, rustix::fs::Access::WRITE_OK).is_ok()
-        });
-        self.temp_dir.clone().or(on_disk).unwrap_or_else(std::env::temp_dir)
+        temp_dir_or_default(self.temp_dir.as_deref())
     }
 }
 
@@ -98,7 +95,15 @@ fn import(args: &ImportArgs) -> Outcome {
     count(args, &source, &targets, &rows, &mut report)?;
 
     let (tables, total) = (targets.tables(), report.rows);
-    let load = Load { db: &db, tables, rows: &rows, total, duplicates: args.duplicates, existing: args.existing };
+    let load = Load {
+        db: &db,
+        command: Command::Import,
+        tables,
+        rows: &rows,
+        total,
+        duplicates: args.duplicates,
+        existing: args.existing,
+    };
     let mut found = load.run(Step::Check)?;
     if args.existing == Existing::Refuse && found.different.count > 0 {
         return Err(format!("{}. Nothing was written", load::refusal(&found.different)).into());
@@ -232,7 +237,7 @@ fn source_failed(error: StoreError) -> String {
 }
 
 /// No other program may be running that would release the feed's tail.
-fn apply_feed(db: &Db) {
+pub(super) fn apply_feed(db: &Db) {
     match db.catch_up() {
         Ok(()) | Err(seriatim_kv::Error::NotLogged { .. }) => {}
         Err(error) => tracing::warn!("the feed keeps its tail: {}", escape(&chain(&error))),

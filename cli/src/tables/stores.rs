@@ -20,7 +20,7 @@ use seriatim_kv::{AnyStore, Db, Durability, FjallStore, Mismatch, StoreError, St
 use seriatim_net::{Embedded, Options};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-use crate::directory::check_empty_except;
+use crate::directory::{check_empty_except, refuse_unfinished_restore};
 
 /// Exit code of work that a signal ended.
 pub const EXIT_INTERRUPTED: u8 = 130;
@@ -182,6 +182,7 @@ pub fn open_halves(data: &Path, with_log: bool, history: History) -> Result<(Db,
 
 /// Refuses a directory that holds anything but an embedded database.
 pub fn check_embedded(data: &Path) -> Result<(), Box<dyn Error>> {
+    refuse_unfinished_restore(data)?;
     if data.join("store").is_dir() {
         Ok(())
     } else if data.join("identity").is_file() {
@@ -224,6 +225,7 @@ pub fn fail_on_mismatch(outcome: Outcome) -> Outcome {
 impl Place<'_> {
     /// An embedded database that exists. Opening any other directory would create one.
     pub fn embedded(data: &Path) -> Result<Place<'_>, Box<dyn Error>> {
+        refuse_unfinished_restore(data)?;
         match data.join("store").is_dir() {
             true => Ok(Place::Embedded(data)),
             false => {

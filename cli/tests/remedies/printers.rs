@@ -71,6 +71,8 @@ const SHARED: &[(&str, &str, Readers)] = &[
     ("cli/src/tables/entries.rs", "", Among(&["tables get", "tables put", "tables scan"])),
     ("cli/src/tables/holder.rs", "", These(&["tables backup", "tables export"])),
     ("cli/src/tables/moves.rs", "", These(&["tables add-store", "tables remove-store"])),
+    ("cli/src/tables/put_back.rs", "", These(&["tables put-back"])),
+    ("cli/src/tables/restore/unpacked.rs", "", These(&["tables export", "tables put-back"])),
     ("cli/src/tables/rows", "", These(&["tables import"])),
     // These are added to the commands that the start message suggests.
     ("cli/src/tables/serve.rs", " FILE", These(&["tables put", "tables scan", "tables ls"])),

@@ -191,7 +191,20 @@ impl SavedState {
     /// # Errors
     /// If a write fails. The directory is then unusable.
     pub fn create(storage: impl Storage, state: &Published, now_ms: u64) -> Result<SequencerId, StartError> {
-        let (mut log, stamp) = create_log(storage, state, None, now_ms, now_ms)?;
+        SavedState::create_with_id(storage, state, None, now_ms)
+    }
+
+    /// As [`SavedState::create`], under the given sequencer ID if there is one. No server may have had that ID.
+    ///
+    /// # Errors
+    /// If a write fails. The directory is then unusable.
+    pub fn create_with_id(
+        storage: impl Storage,
+        state: &Published,
+        id: Option<SequencerId>,
+        now_ms: u64,
+    ) -> Result<SequencerId, StartError> {
+        let (mut log, stamp) = create_log(storage, state, id, now_ms, now_ms)?;
         close_log(&mut log, &stamp)?;
         Ok(SequencerId(log.store().0))
     }

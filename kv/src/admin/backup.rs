@@ -7,7 +7,7 @@
 //! each counter as its sum.
 
 pub(crate) mod copier;
-mod source;
+pub(crate) mod source;
 mod tap;
 
 use std::collections::BTreeMap;
@@ -23,6 +23,7 @@ pub use self::copier::{CopiedRow, Copier};
 pub use self::source::{BackupSource, EachEntry, EachRow, Extent};
 pub use self::tap::{HOLDER_PREFIX, Tap, database_id};
 use crate::admin::catalog::{END, Found, all_tables};
+use crate::admin::selection::Selection;
 use crate::counter::rows::{self, Kind, beside, key_row};
 use crate::db::Db;
 use crate::db::backend::Mode;
@@ -32,6 +33,7 @@ use crate::error::boxed::BoxError;
 use crate::identity::shards::kinds;
 use crate::identity::{Identity, records};
 use crate::logged::blocking::io::Blocking;
+pub use crate::logged::setup::loader::Loaded;
 use crate::logged::{Manifest, Restore};
 use crate::read::source::Stores;
 use crate::read::{Entry, Lifetime, NO_WRITES, Reader, Source, ready};
@@ -165,11 +167,8 @@ pub fn replace_database(state: &mut Published, original: u64, restored: &Identit
         // The backup already contains every write in the old feed, so an empty feed replaces it. The restore later
         // starts a new timeline in that feed, which tells every consumer that a restore has happened.
         let remove_old = FeedRecord::Change { feed: FeedId(original), change: FeedChange::Remove };
-        let create_new =
-            FeedRecord::Change { feed: FeedId(restored.database), change: FeedChange::Create(restored.shards.clone()) };
-        for record in [remove_old, create_new] {
-            state.apply_feed_record::<BoxError>(&record).expect("a change can follow any event");
-        }
+        state.apply_feed_record::<BoxError>(&remove_old).expect("a change can follow any event");
+        create_feed(state, restored);
     }
     let prefix = format!("tables/{original:016x}/");
     let entries = state.stores().iter().chain(state.stores().bookmarks()).map(|(name, _)| name.clone());
@@ -178,6 +177,14 @@ pub fn replace_database(state: &mut Published, original: u64, restored: &Identit
     for name in own {
         state.apply(&Event::StoreRemoved { name }).expect("a removal can follow any event");
     }
+}
+
+/// Gives the state of a sequencer that is being restored an empty feed for the database `restored`. The feed gets a new
+/// timeline when the state is written to a data directory, so that every consumer is told of the restore.
+pub fn create_feed(state: &mut Published, restored: &Identity) {
+    let change = FeedChange::Create(restored.shards.clone());
+    let record = FeedRecord::Change { feed: FeedId(restored.database), change };
+    state.apply_feed_record::<BoxError>(&record).expect("a change can follow any event");
 }
 
 /// Lists the sequencer's registry: each store that has promised to remove the writes of failed transactions, with the
@@ -247,6 +254,20 @@ impl LoggedRestore {
     /// If a store fails, or has lost an earlier part.
     pub fn load(&mut self, versions: &[(Vec<u8>, Version)]) -> Result<(), Error> {
         ready(self.restore.loader.load_rows(&self.io, versions))
+    }
+
+    /// Writes the selected rows of a backup to the stores, as of the source's moment. The kinds of all tables are
+    /// written too. `progress` is called after each batch, and can end the loading with an error.
+    ///
+    /// # Errors
+    /// As for [`LoggedRestore::load`]. The errors of `source` and of `progress` are returned unchanged.
+    pub fn load_source(
+        &mut self,
+        source: &mut dyn BackupSource,
+        selection: &Selection,
+        progress: &mut dyn FnMut(&Loaded) -> Result<(), BoxError>,
+    ) -> Result<Loaded, BoxError> {
+        self.restore.loader.load_source(&self.io, source, &|row| selection.has_row(row), progress)
     }
 
     /// Makes the loaded rows durable, and enters the database in the sequencer's list of databases, so that programs

@@ -1,6 +1,9 @@
 //! The database's part of `seriatim tables import` and `export`. Not a stable API.
 
+use seriatim_core::WritePointer;
+
 use crate::admin::catalog;
+pub use crate::admin::selection::{Bounds, Keys, Selection};
 use crate::db::Db;
 use crate::db::backend::Mode;
 use crate::error::Error;
@@ -38,6 +41,11 @@ pub fn all_tables(db: &Db) -> Result<Vec<Table>, Error> {
     let source = Stores::direct(shards, Lifetime::unlimited());
     let (tables, _) = ready(catalog::all_tables(Reader { source, snapshot }, stored))?;
     Ok(tables.into_iter().map(|found| found.table).collect())
+}
+
+/// Whether a value of this table that was written under `version` has expired for a transaction with the ID `now`.
+pub fn has_expired(table: &Table, version: WritePointer, now: WritePointer) -> bool {
+    version < table.oldest_unexpired(now)
 }
 
 /// Checks that a key is short enough for the table and the database's stores, as a write would, but writes nothing.

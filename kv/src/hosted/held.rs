@@ -23,6 +23,7 @@ use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::logged::blocking::ToCommit;
 use crate::logged::reads::catalog::Known;
+use crate::read::key_range::end_of_prefix;
 use crate::read::row::{TABLE_BYTES_MAX, Table};
 use crate::tx::Tx;
 use crate::tx::attempt::{Origin, Started};
@@ -486,13 +487,4 @@ fn note_as_counters(tx: &Tx<'_>, known: &Known, keys: &[&[u8]]) -> Result<(), Er
 fn before_first_repeat<'a, 'k>(keys: &'a [&'k [u8]]) -> &'a [&'k [u8]] {
     let first_repeat = (1..keys.len()).find(|&index| keys[..index].contains(&keys[index]));
     &keys[..first_repeat.unwrap_or(keys.len())]
-}
-
-/// The lowest key that is above all keys with this prefix. `None` if there is no such key, because the prefix is empty
-/// or has only 0xff bytes.
-fn end_of_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
-    let last_to_raise = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
-    let mut end = prefix[..=last_to_raise].to_vec();
-    end[last_to_raise] += 1;
-    Some(end)
 }

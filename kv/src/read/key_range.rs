@@ -25,3 +25,12 @@ macro_rules! standard_ranges {
 }
 
 standard_ranges!(Range<K>, RangeFrom<K>, RangeInclusive<K>, RangeTo<K>, RangeToInclusive<K>, (Bound<K>, Bound<K>));
+
+/// The lowest key that is above all keys with this prefix. `None` if there is no such key, because the prefix is empty
+/// or has only 0xff bytes.
+pub(crate) fn end_of_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
+    let last_to_raise = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
+    let mut end = prefix[..=last_to_raise].to_vec();
+    end[last_to_raise] += 1;
+    Some(end)
+}

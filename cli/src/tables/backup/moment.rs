@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use seriatim_console::output::parse_id;
+use seriatim_core::CommitNumber;
 use seriatim_core::feed::FeedPosition;
 use seriatim_net::{Clock, SystemClock};
 
@@ -28,8 +29,24 @@ pub enum Moment {
 pub enum MomentError {
     #[error("{0:?} is not a commit number: write it as in commit:1207")]
     Commit(String),
+    #[error("{0:?} names no commit: after before:, write commit:N or a position that `seriatim feed follow` shows")]
+    Before(String),
     #[error("{0}. For a commit, write commit:N or a position of the feed")]
     Time(TimeArgError),
+}
+
+impl Moment {
+    /// The state right before the commit that this moment names. `None` if it names no commit.
+    fn before_commit(self) -> Option<Moment> {
+        match self {
+            Moment::Commit(commit) => Some(Moment::Commit(commit.checked_sub(1)?)),
+            Moment::Position(position) => {
+                let csn = CommitNumber(position.csn.0.checked_sub(1)?);
+                Some(Moment::Position(FeedPosition { csn, ..position }))
+            }
+            Moment::End | Moment::Time(_) => None,
+        }
+    }
 }
 
 impl FromStr for Moment {
@@ -38,6 +55,10 @@ impl FromStr for Moment {
     fn from_str(text: &str) -> Result<Moment, MomentError> {
         if text == "end" {
             return Ok(Moment::End);
+        }
+        if let Some(undone) = text.strip_prefix("before:") {
+            let earlier = undone.parse().ok().and_then(Moment::before_commit);
+            return earlier.ok_or_else(|| MomentError::Before(undone.to_owned()));
         }
         if let Some(number) = text.strip_prefix("commit:") {
             return parse_id(number).map(Moment::Commit).map_err(|_| MomentError::Commit(number.to_owned()));

@@ -110,6 +110,11 @@ impl Backup {
         self.catalog.database
     }
 
+    /// The number of the database's partitions.
+    pub fn partitions(&self) -> usize {
+        self.catalog.partitions
+    }
+
     /// The backup as of a moment. The error is a [`Damaged`] if the moment needs a damaged file.
     pub fn at(&self, moment: &Moment) -> Result<Source, Box<dyn Error>> {
         let mut damage = Damage::new();

@@ -1,7 +1,8 @@
-//! The passes of an import over its sorted rows: each looks them up in the tables, in batches on a few threads.
+//! The passes of an import or a put-back over its sorted rows. Each pass looks the rows up in the tables, in batches on
+//! a few threads.
 
 use std::error::Error;
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
@@ -9,6 +10,7 @@ use std::time::Instant;
 
 use clap::ValueEnum;
 use seriatim_console::output::{chain, escape};
+use seriatim_kv::transfer::Keys;
 use seriatim_kv::{BoxError, Db, RetryPolicy, RunOptions, Table, Tx};
 
 use super::report::{Found, Named};
@@ -52,6 +54,23 @@ pub enum Step {
     Compare(Instant),
 }
 
+/// The command that loads the rows.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Command {
+    /// It also writes the expiring values that a table has already, so that all times to live count from the import.
+    Import,
+    PutBack,
+}
+
+impl Command {
+    fn name(self) -> &'static str {
+        match self {
+            Command::Import => "import",
+            Command::PutBack => "put-back",
+        }
+    }
+}
+
 type Chosen = (Item, Option<[u64; 2]>);
 
 impl Duplicates {
@@ -76,6 +95,7 @@ pub fn refusal(different: &Named) -> String {
 
 pub struct Load<'a> {
     pub db: &'a Db,
+    pub command: Command,
     pub tables: &'a [Table],
     pub rows: &'a Spool,
     pub total: u64,
@@ -109,7 +129,7 @@ impl Load<'_> {
                 if batch.is_empty() {
                     return Ok(());
                 }
-                let found = self.transact(step, &batch, &has_warned)?;
+                let found = self.transact(&has_warned, |tx| self.look_up(tx, step, &batch))?;
                 let pass = &mut *lock();
                 pass.found.merge(found);
                 pass.done += batch.len() as u64;
@@ -127,31 +147,70 @@ impl Load<'_> {
 
     /// The first keys that these tables have and the rows lack.
     pub fn only_in(&self, is_wanted: impl Fn(&Table) -> bool) -> Result<Named, Box<dyn Error>> {
-        let (mut sorted, mut progress, mut found, mut done) =
-            (self.rows.sorted(), Progress::new(), Named::default(), 0);
+        let mut found = Named::default();
+        self.find_other_keys(is_wanted, &Keys::All, |table, keys| {
+            for key in keys {
+                if !found.is_full() {
+                    found.add(|| name(table, key));
+                }
+            }
+            Ok(if found.is_full() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        })?;
+        Ok(found)
+    }
+
+    /// All keys among `selected` that the tables have and the rows lack. [`Step::Write`] deletes them.
+    pub fn other_keys(&self, step: Step, selected: &Keys) -> Result<Named, Box<dyn Error>> {
+        let mut found = Named::default();
+        let has_warned = AtomicBool::new(false);
+        let each = |table: &Table, keys: &[Vec<u8>]| {
+            keys.iter().for_each(|key| found.add(|| name(table, key)));
+            if step == Step::Write && !keys.is_empty() {
+                self.transact(&has_warned, |tx| keys.iter().try_for_each(|key| tx.delete(table, key)))?;
+            }
+            Ok(ControlFlow::Continue(()))
+        };
+        self.find_other_keys(|_| true, selected, each)?;
+        Ok(found)
+    }
+
+    /// Passes the keys among `selected` that the wanted tables have and the rows lack to `each`, a page at a time.
+    fn find_other_keys(
+        &self,
+        is_wanted: impl Fn(&Table) -> bool,
+        selected: &Keys,
+        mut each: impl FnMut(&Table, &[Vec<u8>]) -> Result<ControlFlow<()>, BoxError>,
+    ) -> Result<(), Box<dyn Error>> {
+        let (mut sorted, mut progress, mut done) = (self.rows.sorted(), Progress::new(), 0);
         let mut head = sorted.take()?;
         for (at, table) in self.tables.iter().enumerate().filter(|(_, table)| is_wanted(table)) {
-            let mut after = Bound::Unbounded;
-            while !found.is_full() {
-                // A snapshot for each page, so that none gets too old.
-                let page = self.db.run(|tx| {
-                    let entries = tx.scan(table, (after.clone(), Bound::Unbounded))?.take(BATCH_ROWS);
-                    entries.map(|entry| Ok(entry?.key)).collect::<Result<Vec<_>, _>>()
-                })?;
-                for key in &page {
-                    while head.as_ref().is_some_and(|row| (row.table, &row.key) < (at, key)) {
-                        (head, done) = (sorted.take()?, done + 1);
+            for (mut start, end) in selected.ranges() {
+                loop {
+                    // A snapshot for each page, so that none gets too old.
+                    let page = self.db.run(|tx| {
+                        let entries = tx.scan(table, (start.clone(), end.clone()))?.take(BATCH_ROWS);
+                        entries.map(|entry| Ok(entry?.key)).collect::<Result<Vec<_>, _>>()
+                    })?;
+                    let last_of_full_page = page.get(BATCH_ROWS - 1).cloned();
+                    let mut others = Vec::new();
+                    for key in page {
+                        while head.as_ref().is_some_and(|row| (row.table, &row.key) < (at, &key)) {
+                            (head, done) = (sorted.take()?, done + 1);
+                        }
+                        if head.as_ref().is_none_or(|row| (row.table, &row.key) != (at, &key)) {
+                            others.push(key);
+                        }
                     }
-                    if !found.is_full() && head.as_ref().is_none_or(|row| (row.table, &row.key) != (at, key)) {
-                        found.add(|| name(table, key));
+                    if each(table, &others).map_err(|error| error as Box<dyn Error>)?.is_break() {
+                        return Ok(());
                     }
+                    progress.bar("looking for other keys", done, || Some((done, self.total)));
+                    let Some(last) = last_of_full_page else { break };
+                    start = Bound::Excluded(last);
                 }
-                progress.bar("looking for other keys", done, || Some((done, self.total)));
-                let Some(last) = page.into_iter().next_back() else { break };
-                after = Bound::Excluded(last);
             }
         }
-        Ok(found)
+        Ok(())
     }
 
     fn next_batch(&self, pass: &mut Pass<'_>) -> Result<Vec<Item>, String> {
@@ -167,18 +226,23 @@ impl Load<'_> {
         Ok(batch)
     }
 
-    /// Waits for as long as the feed's tail is full, or the sequencer overloaded.
-    fn transact(&self, step: Step, batch: &[Item], has_warned: &AtomicBool) -> Result<Found, BoxError> {
+    /// Runs a transaction. It waits for as long as the feed's tail is full, or the sequencer overloaded.
+    fn transact<T>(
+        &self,
+        has_warned: &AtomicBool,
+        work: impl Fn(&mut Tx<'_>) -> Result<T, seriatim_kv::Error>,
+    ) -> Result<T, BoxError> {
         use seriatim_kv::Error::{Closure, RetriesExhausted};
-        let db = self.db.with_label("seriatim tables import");
+        let command = self.command.name();
+        let db = self.db.with_label(format!("seriatim tables {command}"));
         // The first attempt is alone, so that a wait is reported at once.
         let mut retry = RetryPolicy::once();
         loop {
-            match db.run_with(RunOptions { retry, ..RunOptions::default() }, |tx| self.look_up(tx, step, batch)) {
+            match db.run_with(RunOptions { retry, ..RunOptions::default() }, &work) {
                 Err(RetriesExhausted { last, .. }) if let Some(pause) = last.retry_after() => {
                     if !has_warned.swap(true, Ordering::Relaxed) {
                         let why = chain(&last);
-                        tracing::warn!("the import is held up: {}; let it wait, or repeat it later", escape(&why));
+                        tracing::warn!("the {command} is held up: {}; let it wait, or repeat it later", escape(&why));
                     }
                     thread::sleep(pause);
                 }
@@ -209,8 +273,8 @@ impl Load<'_> {
                     }
                     Some(value) if value == row.value => {
                         found.equal += 1;
-                        // Its time starts again, as that of the others.
-                        table.time_to_live().is_some()
+                        found.equal_expiring += u64::from(table.time_to_live().is_some());
+                        self.command == Command::Import && table.time_to_live().is_some()
                     }
                     Some(_) => {
                         found.different.add(|| name(table, &row.key));

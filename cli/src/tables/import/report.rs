@@ -58,7 +58,9 @@ pub struct Found {
     pub expired: u64,
     pub missing: Named,
     pub different: Named,
-    /// Of those two, the keys in tables with a time to live.
+    /// Of the equal, the missing and the different keys, those in tables with a time to live.
+    #[serde(skip)]
+    pub equal_expiring: u64,
     #[serde(skip)]
     pub missing_expiring: u64,
     #[serde(skip)]
@@ -84,6 +86,7 @@ impl Found {
     pub fn merge(&mut self, other: Found) {
         self.equal += other.equal;
         self.expired += other.expired;
+        self.equal_expiring += other.equal_expiring;
         self.missing_expiring += other.missing_expiring;
         self.different_expiring += other.different_expiring;
         self.missing.merge(other.missing);

@@ -6,10 +6,10 @@
 //! takes the partition over, the next step fails. No step waits for a sync. The caller makes the partitions durable at
 //! the end, and only then gives them a header that clients accept.
 //!
-//! **Versions.** Each version keeps its write pointer. A draft has no readers, so an ordinary put *overwrites* the row's
-//! earlier value at once, and only the last put of a row in one batch is sent. A delete overwrites too, if its table
-//! has always been plain. In other tables, the tombstone may be needed to hide an add (`applier/steps.rs`). All other
-//! writes become versions, and are listed in garbage records as an applier lists them. So the ordinary collection
+//! **Versions.** Each version keeps its write pointer. A draft has no readers, so an ordinary put *overwrites* the
+//! row's earlier value at once, and only the last put of a row in one batch is sent. A delete overwrites too, if its
+//! table has always been plain. In other tables, the tombstone may be needed to hide an add (`applier/steps.rs`). All
+//! other writes become versions, and are listed in garbage records as an applier lists them. So the ordinary collection
 //! later folds the counters, and removes what is deleted or has expired.
 //!
 //! A filled partition therefore serves only snapshots that see all loaded commits. If older snapshots exist, the

@@ -1,0 +1,306 @@
+//! `seriatim tables put-back`: writes some rows of a backup into the running database, whose other rows stay.
+//!
+//! 1. Unpack the selected rows as of the moment, and sort them into a temporary file.
+//! 2. Write the rows with the loading of an import, in ordinary transactions that each look their keys up first. So a
+//!    row that a program writes meanwhile is replaced only with `--overwrite`. A dry run only looks the keys up.
+//! 3. Compare the tables with the sorted rows.
+//!
+//! **Counters** are put and never added to, so a repetition cannot count twice. A counter that was deleted and then
+//! added to exists, and so is kept like any row with another value: its adds are later work.
+//!
+//! **Times to live.** A value that would have expired by now is left out, so that no ended session comes back. The
+//! other values start their time again, because a write cannot have the age of an earlier one.
+//!
+//! **Durability.** The command keeps no state. A kill leaves some whole transactions, whose rows the next run finds
+//! equal.
+
+use std::error::Error;
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Instant;
+
+use clap::Args;
+use serde::Serialize;
+use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain};
+use seriatim_core::text::quote;
+use seriatim_kv::transfer::{self, Selection};
+use seriatim_kv::{Db, RunOptions, Table};
+
+use super::backup::{Backup, Moment, Source};
+use super::import::apply_feed;
+use super::import::load::{Command, Duplicates, Existing, Load, Step};
+use super::import::report::{Found, Named};
+use super::import::spool::Spool;
+use super::import::targets::name;
+use super::progress::Progress;
+use super::restore::MOMENT_HELP;
+use super::restore::moment::AsOf;
+use super::restore::unpacked::Unpacked;
+use super::rows::kind::{Kind, TableRows};
+use super::selection::{KeysArgs, choose_tables, scan_keys};
+use super::stores::{DatabaseArgs, History, Place, fail_on_mismatch, is_mismatch, require_database};
+use crate::directory::temp_dir_or_default;
+
+pub const EXAMPLES: &str = "Examples:
+  seriatim tables put-back --backup /backup/shop --at '15 min ago' --table orders --dry-run
+  seriatim tables put-back --backup /backup/shop --at commit:4711 --table users --key alice --overwrite";
+
+#[derive(Args)]
+pub struct PutBackArgs {
+    /// Directory in which `tables backup` keeps this database
+    #[arg(long, value_name = "BACKUP")]
+    backup: PathBuf,
+    #[arg(long, value_name = "MOMENT", help = MOMENT_HELP)]
+    at: Moment,
+    /// Table whose rows are put back; may be repeated
+    #[arg(long = "table", value_name = "NAME", required = true)]
+    tables: Vec<String>,
+    #[command(flatten)]
+    keys: KeysArgs,
+    /// Also replace the rows that have another value now. Without it, only absent rows are put back
+    #[arg(long)]
+    overwrite: bool,
+    /// Also delete the selected rows that the moment did not have, so that all are exactly as they were
+    #[arg(long, requires = "overwrite")]
+    delete_newer: bool,
+    /// Show what would change, and write no row
+    #[arg(long)]
+    dry_run: bool,
+    /// Directory in which the rows are unpacked; it needs room for them twice [default: $TMPDIR, or /var/tmp]
+    #[arg(long, value_name = "DIR")]
+    temp_dir: Option<PathBuf>,
+    #[command(flatten)]
+    database: DatabaseArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+#[derive(Serialize)]
+struct Report {
+    /// False if the final comparison found a difference.
+    ok: bool,
+    dry_run: bool,
+    #[serde(flatten)]
+    as_of: AsOf,
+    /// The selected rows that each table had at the moment, without those that have expired since.
+    tables: Vec<TableRows>,
+    /// Of those, the rows that were absent from the database, those that were equal, and those with another value.
+    put_back: Named,
+    unchanged: u64,
+    overwritten: Named,
+    kept: Named,
+    /// The rows that the moment did not have. They are looked for only if they are to be deleted.
+    deleted: Named,
+    /// The rows of the moment whose time to live has ended since.
+    expired: Named,
+    /// What still differs after the writes, although it should not.
+    differences: Differences,
+}
+
+#[derive(Default, Serialize)]
+struct Differences {
+    missing: Named,
+    different: Named,
+    newer: Named,
+}
+
+/// The rows that are to be in the database.
+struct Wanted {
+    as_of: AsOf,
+    /// The tables with the kinds that the database has for them now.
+    tables: Vec<Table>,
+    rows: Spool,
+    counts: Vec<TableRows>,
+    expired: Named,
+}
+
+/// Runs the command.
+pub fn run(args: &PutBackArgs) -> Outcome {
+    fail_on_mismatch(put_back(args))
+}
+
+fn put_back(args: &PutBackArgs) -> Outcome {
+    let backup = Backup::open(&args.backup)?;
+    let place = args.database.place()?;
+    // A cache would answer the comparison in place of the stores.
+    let open = || place.open(History::unless_dry_run(args.dry_run)).inspect(|db| db.set_cache_bytes(0));
+    let db = open()?;
+    require_database(&db)?;
+    let mut source = moment_of(args, backup, &db)?;
+    let selection = args.keys.in_tables(&args.tables);
+    let Wanted { as_of, tables, rows, counts, expired } = read_wanted(args, &mut source, &selection, &db)?;
+
+    let load = Load {
+        db: &db,
+        command: Command::PutBack,
+        tables: &tables,
+        rows: &rows,
+        total: counts.iter().map(|table| table.rows).sum(),
+        duplicates: Duplicates::Refuse,
+        existing: if args.overwrite { Existing::Overwrite } else { Existing::Keep },
+    };
+    let pass = |load: &Load<'_>, step: Step| -> Result<(Found, Named), Box<dyn Error>> {
+        let found = load.run(step)?;
+        let newer = if args.delete_newer { load.other_keys(step, &selection.keys)? } else { Named::default() };
+        Ok((found, newer))
+    };
+    let started = Instant::now();
+    let (found, deleted) =
+        if args.dry_run { pass(&load, Step::Check)? } else { pass(&load, Step::Write).map_err(cut_off)? };
+    let mut differences = Differences::default();
+    if !args.dry_run {
+        apply_feed(&db);
+        // A new client has none of the rows in its mirror either.
+        let reader = if let Place::Embedded(_) = place { db.clone() } else { open()? };
+        let (after, newer) = pass(&Load { db: &reader, ..load }, Step::Compare(started))?;
+        differences = Differences::between(&found, after, newer, args.overwrite);
+    }
+    let Found { missing: put_back, equal: unchanged, different, .. } = found;
+    let (overwritten, kept) =
+        if args.overwrite { (different, Named::default()) } else { (Named::default(), different) };
+    let report = Report {
+        ok: differences.each().iter().all(|(_, keys)| keys.count == 0),
+        dry_run: args.dry_run,
+        as_of,
+        tables: counts,
+        put_back,
+        unchanged,
+        overwritten,
+        kept,
+        deleted,
+        expired,
+        differences,
+    };
+    args.output.print(&report, Report::write)?;
+    Ok(if report.ok { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
+}
+
+/// Explains a failure among the writes.
+fn cut_off(error: Box<dyn Error>) -> Box<dyn Error> {
+    if is_mismatch(&*error) {
+        return error;
+    }
+    format!("{}. Some rows may be written: remove the cause, and repeat the command", chain(&*error)).into()
+}
+
+/// The backup as of `--at`. Fails unless it is a backup of `db`.
+fn moment_of(args: &PutBackArgs, backup: Backup, db: &Db) -> Result<Source, Box<dyn Error>> {
+    if db.verify()?.database != backup.database() {
+        return Err(format!(
+            "{} is a backup of another database: check the address, or bring the rows over with `seriatim tables \
+             export --backup` and `seriatim tables import`",
+            args.backup.display()
+        )
+        .into());
+    }
+    backup.at(&args.at)
+}
+
+/// Reads the selected rows of the moment.
+fn read_wanted(
+    args: &PutBackArgs,
+    source: &mut Source,
+    selection: &Selection,
+    db: &Db,
+) -> Result<Wanted, Box<dyn Error>> {
+    let unpacked = Unpacked::from_backup(source, selection, args.temp_dir.as_deref())?;
+    let view = transfer::lasting_view(&unpacked.db)?;
+    let earlier_tables = choose_tables(transfer::all_tables(&unpacked.db)?, selection, "that moment of the backup")?;
+    let present_tables = db.tables()?;
+    // Values expire by write pointers, which need not agree with this machine's clock.
+    let now = db.run_with(RunOptions::default(), |_| Ok(()))?.tx;
+    let rows = Spool::new(&temp_dir_or_default(args.temp_dir.as_deref()))?;
+    let mut wanted =
+        Wanted { as_of: unpacked.as_of, tables: Vec::new(), rows, counts: Vec::new(), expired: Named::default() };
+    let mut progress = Progress::new();
+    for (index, earlier) in earlier_tables.iter().enumerate() {
+        let table = present_kind(earlier, &present_tables)?;
+        let mut count = 0;
+        scan_keys(&view, earlier, &selection.keys, |entry| {
+            if entry.version.is_some_and(|version| transfer::has_expired(&table, version, now)) {
+                wanted.expired.add(|| name(&table, &entry.key));
+                return Ok(());
+            }
+            count += 1;
+            progress.bar("sorting", count, || None);
+            Ok(wanted.rows.push(index, &entry.key, &entry.value, 0)?)
+        })?;
+        wanted.counts.push(TableRows::of(&table, count));
+        wanted.tables.push(table);
+    }
+    wanted.rows.finish()?;
+    Ok(wanted)
+}
+
+/// A table of the backup, with the kind that it has among the `present` tables. Fails if only one of both has counters.
+fn present_kind(earlier: &Table, present: &[Table]) -> Result<Table, String> {
+    let table = present.iter().find(|table| table.name() == earlier.name()).unwrap_or(earlier);
+    if table.is_counters() == earlier.is_counters() {
+        return Ok(table.clone());
+    }
+    Err(format!(
+        "table {} was of kind {} at that moment, and is {} now: choose a later moment, or get the rows with \
+         `seriatim tables export --backup`, and import them into another table",
+        quote(table.name()),
+        Kind::of(earlier),
+        Kind::of(table),
+    ))
+}
+
+impl Differences {
+    /// What the comparison has found `after` the writes, apart from what they were to leave as it was `before`.
+    fn between(before: &Found, after: Found, newer: Named, overwrites: bool) -> Differences {
+        // An expiring value that was there already has an age of its own, and may have expired meanwhile.
+        let unwritten_expiring = before.equal_expiring + if overwrites { 0 } else { before.different_expiring };
+        let may_have_expired =
+            after.missing.count == after.missing_expiring && after.missing.count <= unwritten_expiring;
+        Differences {
+            missing: if may_have_expired { Named::default() } else { after.missing },
+            // Without `--overwrite`, another value is later work, even if it was written during the command.
+            different: if overwrites { after.different } else { Named::default() },
+            newer,
+        }
+    }
+
+    /// Each kind of difference, with the words that precede its keys.
+    fn each(&self) -> [(&'static str, &Named); 3] {
+        [
+            ("the tables lack", &self.missing),
+            ("the tables have other values for", &self.different),
+            ("the moment did not have", &self.newer),
+        ]
+    }
+}
+
+impl Report {
+    fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+        let rows: u64 = self.tables.iter().map(|table| table.rows).sum();
+        let done = if self.dry_run { "would put back" } else { "put back" };
+        writeln!(out, "{done} {} of {rows} rows as of {}", self.put_back.count + self.overwritten.count, self.as_of)?;
+        self.tables.iter().try_for_each(|table| writeln!(out, "  {table}"))?;
+        let groups = [
+            ("absent, so written", &self.put_back),
+            ("changed since, so overwritten", &self.overwritten),
+            ("changed since, and kept without --overwrite", &self.kept),
+            ("created since, so deleted", &self.deleted),
+            ("expired since, so left out", &self.expired),
+        ];
+        for (what, keys) in groups.into_iter().filter(|(_, keys)| keys.count > 0) {
+            writeln!(out, "{what}: {keys}")?;
+        }
+        if self.unchanged > 0 {
+            writeln!(out, "unchanged: {}", self.unchanged)?;
+        }
+        if self.dry_run {
+            return writeln!(out, "no row was written");
+        }
+        if self.ok {
+            return writeln!(out, "compared: a second read of the tables found these rows");
+        }
+        for (what, keys) in self.differences.each().into_iter().filter(|(_, keys)| keys.count > 0) {
+            writeln!(out, "FAILED: {what} {keys}")?;
+        }
+        writeln!(out, "stop the programs that write these keys, and repeat the command")
+    }
+}

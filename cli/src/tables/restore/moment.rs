@@ -1,0 +1,129 @@
+//! Restores a logged database as of one moment, from a copy of its rows and the entries since.
+//!
+//! Such a backup has nothing of the original sequencer. The restore creates a new one, which counts every write pointer
+//! up to the source's newest as committed, and hands out only greater pointers. Its log is dated now, so the age of the
+//! backup is no jump of the clock. The database gets a new identity and an empty feed. So no store, sequencer or
+//! consumer of the original passes for a part of the restored database, and both can run side by side.
+
+use std::error::Error;
+use std::path::Path;
+use std::{fmt, iter};
+
+use rustix::rand::{GetRandomFlags, getrandom};
+use serde::{Serialize, Serializer};
+use seriatim_core::feed::FeedPosition;
+use seriatim_core::{CommitNumber, OUTCOMES_MAX_DEFAULT, Published, WritePointer};
+use seriatim_kv::backup::{self, BackupSource, Loaded};
+use seriatim_kv::transfer::Selection;
+use seriatim_kv::{BoxError, Identity};
+use seriatim_net::{Clock, SavedState, SystemClock};
+use seriatim_wire::SequencerId;
+
+use super::target::{Contents, Intended, Loading, Target, TargetDatabase};
+use crate::directory::storage_in;
+use crate::format::utc;
+use crate::tables::backup::Source;
+use crate::tables::progress::Progress;
+use crate::tables::stores::Stores;
+
+/// The moment of a backup that a command has read.
+#[derive(Clone, Copy, Serialize)]
+pub struct AsOf {
+    /// The position in the original's feed.
+    #[serde(serialize_with = "as_text")]
+    pub position: FeedPosition,
+    #[serde(rename = "as_of_ms")]
+    pub time_ms: u64,
+}
+
+fn as_text<S: Serializer>(position: &FeedPosition, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(position)
+}
+
+impl AsOf {
+    pub fn of(source: &Source) -> AsOf {
+        AsOf { position: source.extent().end, time_ms: source.at_ms() }
+    }
+}
+
+impl fmt::Display for AsOf {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}, position {}", utc(self.time_ms), self.position)
+    }
+}
+
+/// What a restored database is for.
+#[derive(Clone, Copy)]
+pub enum Purpose<'a> {
+    /// A server will serve all rows, and tell each consumer that the feed was restored. Values expire by today's time.
+    Serving,
+    /// This process will read the selected rows. Values expire as of the moment, until a transaction ends.
+    Reading(&'a Selection),
+}
+
+/// The directory and the stores for a database with so many partitions. Without stores, it is an embedded database.
+pub fn target_for<'a>(partitions: usize, directory: &'a Path, stores: Option<&'a Stores>) -> Target<'a> {
+    Target { directory, databases: vec![TargetDatabase { stores, partitions: Some(partitions) }] }
+}
+
+/// Creates a database with the rows of `source`, in a target from [`target_for`].
+pub fn restore_source(source: &mut Source, purpose: Purpose<'_>, target: &Target<'_>) -> Result<(), Box<dyn Error>> {
+    let mut id = [0; size_of::<u128>()];
+    getrandom(&mut id, GetRandomFlags::empty())?;
+    let newest = match purpose {
+        Purpose::Serving => source.extent().newest,
+        Purpose::Reading(_) => source.extent().newest.max(WritePointer::at_ms(source.at_ms())),
+    };
+    let intended = Intended { id: SequencerId(u128::from_ne_bytes(id)), commits: CommitNumber(0), newest };
+    target.fill(&mut SourceContents { source, purpose, intended })
+}
+
+struct SourceContents<'a> {
+    source: &'a mut Source,
+    purpose: Purpose<'a>,
+    intended: Intended,
+}
+
+impl Contents for SourceContents<'_> {
+    fn intended(&self) -> Intended {
+        self.intended
+    }
+
+    fn write_sequencer(&mut self, directory: &Path, identities: &[Identity]) -> Result<(), Box<dyn Error>> {
+        let identity = &identities[0];
+        let mut state = Published::continuing(self.intended.newest, iter::empty(), OUTCOMES_MAX_DEFAULT);
+        // A feed that exists in this state starts on a new timeline. Opening a database with such a feed ends a
+        // transaction, which would move the time by which values expire to the present.
+        if let Purpose::Serving = self.purpose {
+            backup::create_feed(&mut state, identity);
+        }
+        // The stores that an interrupted attempt has left name that attempt's sequencer, which has never served.
+        let id = identity.sequencer;
+        SavedState::create_with_id(storage_in(directory), &state, id, SystemClock::default().wall_ms())?;
+        Ok(())
+    }
+
+    fn load(&mut self, _: usize, database: Loading<'_>) -> Result<(), Box<dyn Error>> {
+        let Loading::Logged(restore) = database else { unreachable!("the target has partitions") };
+        let everything = Selection::default();
+        let (step, selection) = match self.purpose {
+            Purpose::Serving => ("restoring", &everything),
+            Purpose::Reading(selection) => ("reading the backup", selection),
+        };
+        let total = self.source.rows() + self.source.entries();
+        let mut progress = Progress::new();
+        let mut draw = |loaded: &Loaded| {
+            let done = loaded.rows + loaded.entries;
+            progress.bar(step, done, || Some((done, total)));
+            Ok::<(), BoxError>(())
+        };
+        let loaded =
+            restore.load_source(&mut *self.source, selection, &mut draw).map_err(|error| error as Box<dyn Error>)?;
+        if loaded.newest > self.intended.newest {
+            // The new sequencer would hide such a version at first, and could later hand out its pointer again.
+            let pointer = loaded.newest;
+            return Err(format!("the backup has the version {pointer}, above its newest: report this as a bug").into());
+        }
+        Ok(())
+    }
+}

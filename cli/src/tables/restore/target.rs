@@ -1,0 +1,245 @@
+//! The directory and the stores that a restore fills, and the steps in which it fills them.
+//!
+//! | step | what a kill, a crash or a full disk leaves |
+//! |---|---|
+//! | 1. Check the stores and the directory. | nothing |
+//! | 2. Choose the databases' new identities, and note them in the directory's journal. | a journal |
+//! | 3. Write the sequencer into a temporary directory. | no directory that a server would take for it |
+//! | 4. Mark the stores as incomplete, empty them, and load them. | stores that every client refuses |
+//! | 5. Attach them to that sequencer, or register a logged database there. | stores that other sequencers refuse |
+//! | 6. Move the sequencer into place, and remove the journal. | with the identity file, a complete restore |
+//!
+//! A repetition starts over. It empties only stores that are incomplete, or whose identity is in the journal. An
+//! embedded database has its store and its sequencer in two folders of the directory, which a repetition removes.
+
+use std::error::Error;
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Write};
+use std::path::Path;
+use std::sync::Arc;
+
+use seriatim_core::{CommitNumber, Published, WritePointer};
+use seriatim_kv::backup::{self, LoggedRestore};
+use seriatim_kv::{Db, Durability, FjallStore, Identity, Mismatch, StoreError};
+use seriatim_net::{Embedded, Options};
+use seriatim_wal::FileName;
+use seriatim_wire::SequencerId;
+
+use crate::directory::{RESTORE_JOURNAL, check_empty_except, has_unfinished_restore, is_part, write_directory};
+use crate::tables::stores::{Stores, is_mismatch};
+
+/// The folders of an embedded database.
+const STORE: &str = "store";
+const LOG: &str = "log";
+
+/// Where a restore puts a sequencer and its databases.
+pub struct Target<'a> {
+    pub directory: &'a Path,
+    pub databases: Vec<TargetDatabase<'a>>,
+}
+
+pub struct TargetDatabase<'a> {
+    /// `None` for an embedded database, which is then the only database of its target.
+    pub stores: Option<&'a Stores>,
+    /// `None` for a direct database.
+    pub partitions: Option<usize>,
+}
+
+/// A database whose stores are being loaded.
+pub enum Loading<'a> {
+    Direct(&'a Db),
+    Logged(&'a mut LoggedRestore),
+}
+
+/// What a backup gives to a restore.
+pub trait Contents {
+    fn intended(&self) -> Intended;
+
+    /// Creates the sequencer's data directory, for databases with these identities.
+    fn write_sequencer(&mut self, directory: &Path, identities: &[Identity]) -> Result<(), Box<dyn Error>>;
+
+    /// Loads the rows of the database with this index.
+    fn load(&mut self, index: usize, database: Loading<'_>) -> Result<(), Box<dyn Error>>;
+}
+
+/// The sequencer that a restore is to create.
+#[derive(Clone, Copy)]
+pub struct Intended {
+    pub id: SequencerId,
+    /// The sequencer's last commit.
+    pub commits: CommitNumber,
+    /// The sequencer hands out only greater write pointers.
+    pub newest: WritePointer,
+}
+
+impl Target<'_> {
+    /// Refuses a directory or a store with anything but the remains of an unfinished restore. It changes nothing.
+    pub fn check(&self) -> Result<(), Box<dyn Error>> {
+        self.check_directory()?;
+        if self.is_embedded() { Ok(()) } else { self.choose_identities(SequencerId(0)).map(drop) }
+    }
+
+    /// Restores `contents`. After a failure, the directory and the stores are left as after a kill.
+    pub fn fill(&self, contents: &mut dyn Contents) -> Result<(), Box<dyn Error>> {
+        match self.attempt(contents) {
+            // A Redis Cluster shows the identity from a cut-off restore only once this attempt has completed the
+            // creation of that database.
+            Err(error) if is_mismatch(error.as_ref()) => self.attempt(contents),
+            restored => restored,
+        }
+    }
+
+    fn attempt(&self, contents: &mut dyn Contents) -> Result<(), Box<dyn Error>> {
+        let directory = self.directory;
+        let named = |error: io::Error| format!("write {}: {error}", directory.display());
+        // Verifying the backup took time. The first check keeps the journal out of a directory that has been filled
+        // meanwhile, and the second check sees what another restore has done until this one has got the lock.
+        self.check_directory()?;
+        let mut journal = open_journal(directory).map_err(named)?;
+        self.check_directory()?;
+        remove_unfinished(directory).map_err(named)?;
+        let Intended { id, commits, newest } = contents.intended();
+        let identities = self.choose_identities(id)?;
+        // The line end comes first, because the line before may be torn.
+        let notes: String = identities.iter().map(|identity| format!("\n{}", note(identity))).collect();
+        journal.write_all(notes.as_bytes()).and_then(|()| journal.sync_all()).map_err(named)?;
+        let log = if self.is_embedded() { directory.join(LOG) } else { directory.to_owned() };
+        let is_right = |replayed: &Published| {
+            replayed.csn() == commits && replayed.first_free() > newest && replayed.open_len() == 0
+        };
+        let write = |part: &Path| {
+            contents.write_sequencer(part, &identities)?;
+            self.load(part, &identities, &mut *contents)
+        };
+        write_directory(&log, write, is_right)?;
+        fs::remove_file(directory.join(RESTORE_JOURNAL)).map_err(named)?;
+        Ok(File::open(directory).and_then(|directory| directory.sync_all()).map_err(named)?)
+    }
+
+    /// Steps 4 and 5, with the sequencer in the directory `log`.
+    fn load(&self, log: &Path, identities: &[Identity], contents: &mut dyn Contents) -> Result<(), Box<dyn Error>> {
+        let sequencer = Arc::new(Embedded::open(log, &Options::default())?);
+        let mut started = Vec::new();
+        for (database, identity) in self.databases.iter().zip(identities) {
+            let db = match database.stores {
+                Some(stores) => Db::sharded(stores.connect()?, Arc::clone(&sequencer)),
+                None => self.open_embedded(&sequencer)?,
+            };
+            let logged = match database.partitions {
+                Some(partitions) => Some(LoggedRestore::start(&db, identity.clone(), partitions)?),
+                None => backup::clear(&db, identity.clone()).map(|()| None)?,
+            };
+            started.push((db, logged));
+        }
+        for (index, (db, logged)) in started.iter_mut().enumerate() {
+            refuse_repeated_store(db, &identities[index])?;
+            contents.load(index, logged.as_mut().map_or(Loading::Direct(db), Loading::Logged))?;
+        }
+        for (db, logged) in started {
+            match logged {
+                Some(logged) => logged.finish().and_then(|()| db.catch_up())?,
+                None => drop(db.attach()?),
+            }
+        }
+        Ok(())
+    }
+
+    fn is_embedded(&self) -> bool {
+        self.databases.iter().any(|database| database.stores.is_none())
+    }
+
+    fn open_embedded(&self, sequencer: &Arc<Embedded>) -> Result<Db, Box<dyn Error>> {
+        Ok(Db::new(FjallStore::open(self.directory.join(STORE), Durability::Sync)?, Arc::clone(sequencer)))
+    }
+
+    fn check_directory(&self) -> Result<(), Box<dyn Error>> {
+        let is_repeated = has_unfinished_restore(self.directory);
+        check_empty_except(self.directory, |name| is_repeated && (name == RESTORE_JOURNAL || is_unfinished(name)))
+    }
+
+    /// An identity for each database. Fails if a store has anything but the remains of an unfinished restore.
+    fn choose_identities(&self, sequencer: SequencerId) -> Result<Vec<Identity>, Box<dyn Error>> {
+        let journal = fs::read_to_string(self.directory.join(RESTORE_JOURNAL)).unwrap_or_default();
+        let is_noted = |identity: &Identity| journal.lines().any(|line| line == note(identity));
+        let unused = Arc::new(Embedded::in_memory(&Options::default())?);
+        let mut identities = Vec::new();
+        for database in &self.databases {
+            let Some(stores) = database.stores else {
+                identities.push(backup::new_identity(&self.open_embedded(&unused)?, sequencer));
+                continue;
+            };
+            let stores = stores.connect()?;
+            let empty = stores.iter().map(|(_, store)| store.is_empty()).collect::<Vec<_>>();
+            let db = Db::sharded(stores, Arc::clone(&unused));
+            let mut identity = backup::new_identity(&db, sequencer);
+            for ((name, record), is_empty) in db.identities()?.into_iter().zip(empty) {
+                let holds = match record {
+                    // A logged store keeps its identity for good.
+                    Some(record) if is_noted(&record.identity) && record.identity.feed.is_some() => {
+                        identity = record.identity;
+                        continue;
+                    }
+                    Some(record) if is_noted(&record.identity) => continue,
+                    // A truncated PostgreSQL table keeps the layout of a logged database.
+                    None if is_empty.as_ref().is_err_and(StoreError::is_logged) => match database.partitions {
+                        Some(_) => continue,
+                        None => return Err(Mismatch::Wiped { store: name }.into()),
+                    },
+                    None if is_empty? => continue,
+                    Some(record) => format!("belongs to the database {}", record.identity.registration),
+                    None => "has rows".to_owned(),
+                };
+                let why = format!("store {name} {holds}, and a restore overwrites nothing: name an empty store");
+                return Err(why.into());
+            }
+            identities.push(identity);
+        }
+        Ok(identities)
+    }
+}
+
+/// Fails unless each store of `db` has been given its own place in the database with this identity.
+fn refuse_repeated_store(db: &Db, identity: &Identity) -> Result<(), Box<dyn Error>> {
+    for (place, (name, record)) in db.identities()?.into_iter().enumerate() {
+        if record.is_none_or(|record| record.identity.database != identity.database || record.place != place) {
+            return Err(format!("store {name} is listed twice, under two names: give each a store of its own").into());
+        }
+    }
+    Ok(())
+}
+
+fn note(identity: &Identity) -> String {
+    format!("{:016x}", identity.database)
+}
+
+/// Opens the journal, and locks it against a second restore.
+fn open_journal(directory: &Path) -> io::Result<File> {
+    seriatim_wal::create_directory(directory)?;
+    let journal = File::options().append(true).create(true).open(directory.join(RESTORE_JOURNAL))?;
+    journal.try_lock().map_err(|error| match error {
+        TryLockError::WouldBlock => io::Error::other("another restore into it is running"),
+        TryLockError::Error(error) => error,
+    })?;
+    File::open(directory)?.sync_all().map(|()| journal)
+}
+
+/// Whether a file of the directory may be left from steps 3 to 6.
+fn is_unfinished(name: &str) -> bool {
+    is_unfinished_folder(name) || FileName::parse(name).is_some_and(|name| name != FileName::Identity)
+}
+
+fn is_unfinished_folder(name: &str) -> bool {
+    is_part(name) || name == STORE || name == LOG
+}
+
+fn remove_unfinished(directory: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        match entry.file_name().to_str().filter(|name| is_unfinished(name)) {
+            Some(name) if is_unfinished_folder(name) => fs::remove_dir_all(entry.path())?,
+            Some(_) => fs::remove_file(entry.path())?,
+            None => {}
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,122 @@
+//! Some rows of a backup in a temporary embedded database, for an export or a put-back. These commands so read counters
+//! and times to live with the same code as any program.
+//!
+//! The database is in a directory of its own, which its process keeps locked. The directory is removed when the command
+//! ends, also by SIGINT or SIGTERM. After any other kill, the next command that unpacks rows in the same place
+//! finds the directory unlocked, and removes it.
+
+use std::error::Error;
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::thread;
+
+use seriatim_kv::Db;
+use seriatim_kv::backup::BackupSource;
+use seriatim_kv::transfer::Selection;
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+
+use super::moment::{AsOf, Purpose, restore_source, target_for};
+use crate::directory::temp_dir_or_default;
+use crate::tables::backup::Source;
+use crate::tables::stores::{History, Place};
+
+/// The start of the names of the temporary directories.
+const PREFIX: &str = "seriatim-unpacked-";
+/// How often a signal's removal is tried. The store may create a file while its directory is being removed.
+const REMOVALS_MAX: usize = 10;
+
+pub struct Unpacked {
+    /// The rows. No transaction may run here: its end would move the time by which values expire to the present.
+    pub db: Db,
+    pub as_of: AsOf,
+    /// Declared after `db`, so that the database is closed before its files are removed.
+    _directory: LockedDirectory,
+}
+
+impl Unpacked {
+    /// Unpacks the selected rows below `temp_dir`, which is the value of the flag `--temp-dir`.
+    pub fn from_backup(
+        source: &mut Source,
+        selection: &Selection,
+        temp_dir: Option<&Path>,
+    ) -> Result<Unpacked, Box<dyn Error>> {
+        let parent = temp_dir_or_default(temp_dir);
+        let directory = LockedDirectory::create_in(&parent).map_err(|error| {
+            let parent = parent.display();
+            format!("unpack the rows in {parent}: {error}: choose a directory with room for them with --temp-dir")
+        })?;
+        let target = target_for(source.extent().partitions, &directory.path, None);
+        restore_source(source, Purpose::Reading(selection), &target)?;
+        let db = Place::Embedded(&directory.path).open(History::ReadOnly)?;
+        Ok(Unpacked { db, as_of: AsOf::of(source), _directory: directory })
+    }
+}
+
+/// A private directory, which is removed when this value is dropped.
+struct LockedDirectory {
+    path: PathBuf,
+    /// The directory that holds `path`. It carries the lock, because opening a database locks `path` itself.
+    outer: PathBuf,
+    _lock: File,
+}
+
+impl LockedDirectory {
+    fn create_in(parent: &Path) -> io::Result<LockedDirectory> {
+        remove_abandoned(parent)?;
+        loop {
+            let private = Permissions::from_mode(0o700);
+            let outer = tempfile::Builder::new().prefix(PREFIX).permissions(private).tempdir_in(parent)?.keep();
+            let locked = File::open(&outer).and_then(|lock| lock.lock().map(|()| lock));
+            // Until the lock was taken, another command could take the new directory for an abandoned one.
+            if outer.exists() {
+                let directory = LockedDirectory { path: outer.join("rows"), outer, _lock: locked? };
+                remove_on_signals(directory.outer.clone())?;
+                return Ok(directory);
+            }
+        }
+    }
+}
+
+impl Drop for LockedDirectory {
+    fn drop(&mut self) {
+        if let Err(error) = fs::remove_dir_all(&self.outer) {
+            tracing::warn!("{} still has rows of the backup: {error}: remove it", self.outer.display());
+        }
+    }
+}
+
+/// Removes the directories that killed commands of this user have left in `parent`.
+fn remove_abandoned(parent: &Path) -> io::Result<()> {
+    let user = rustix::process::geteuid().as_raw();
+    for entry in fs::read_dir(parent)? {
+        let entry = entry?;
+        let has_prefix = entry.file_name().to_string_lossy().starts_with(PREFIX);
+        if has_prefix
+            && entry.metadata().is_ok_and(|found| found.is_dir() && found.uid() == user)
+            && let Ok(lock) = File::open(entry.path())
+            && lock.try_lock().is_ok()
+        {
+            // A directory that cannot be removed is no reason to refuse the command.
+            let _ = fs::remove_dir_all(entry.path());
+        }
+    }
+    Ok(())
+}
+
+/// Makes the signals that end the command remove the directory first.
+fn remove_on_signals(directory: PathBuf) -> io::Result<()> {
+    let mut signals = Signals::new([SIGINT, SIGTERM])?;
+    thread::Builder::new().name("signals".into()).spawn(move || {
+        let Some(signal) = signals.forever().next() else { return };
+        for _ in 0..REMOVALS_MAX {
+            if fs::remove_dir_all(&directory).is_ok() || !directory.exists() {
+                break;
+            }
+        }
+        let _ = signal_hook::low_level::emulate_default_handler(signal);
+    })?;
+    Ok(())
+}

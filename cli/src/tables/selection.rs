@@ -1,0 +1,78 @@
+//! The flags that limit `tables export` and `tables put-back` to some keys, and the scan of those keys.
+
+use std::error::Error;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+
+use clap::Args;
+use seriatim_core::text::quote;
+use seriatim_kv::transfer::{Keys, Selection};
+use seriatim_kv::{Entry, Table, View};
+
+use crate::bytes::from_hex;
+
+/// A refusal lists at most this many of the tables that exist.
+const KNOWN_TABLES_MAX: usize = 20;
+
+#[derive(Args)]
+pub struct KeysArgs {
+    /// Only keys that start with this
+    #[arg(long, conflicts_with_all = ["prefix_hex", "keys", "keys_hex"])]
+    prefix: Option<OsString>,
+    /// The same, in hexadecimal digits
+    #[arg(long, value_name = "HEX", value_parser = hex_key, conflicts_with_all = ["keys", "keys_hex"])]
+    prefix_hex: Option<HexKey>,
+    /// Only this key; may be repeated
+    #[arg(long = "key", value_name = "KEY", allow_negative_numbers = true)]
+    keys: Vec<OsString>,
+    /// The same, in hexadecimal digits
+    #[arg(long = "key-hex", value_name = "HEX", value_parser = hex_key)]
+    keys_hex: Vec<HexKey>,
+}
+
+#[derive(Clone)]
+struct HexKey(Vec<u8>);
+
+fn hex_key(text: &str) -> Result<HexKey, String> {
+    from_hex(text.as_bytes()).map(HexKey).ok_or_else(|| "write two hexadecimal digits for each byte".to_owned())
+}
+
+impl KeysArgs {
+    /// These keys in the named tables, or in all tables if none is named.
+    pub fn in_tables(&self, tables: &[String]) -> Selection {
+        let given = |text: &OsString| text.as_bytes().to_vec();
+        let decoded = |key: &HexKey| key.0.clone();
+        let prefix = self.prefix.as_ref().map(given).or_else(|| self.prefix_hex.as_ref().map(decoded));
+        let keys = match prefix {
+            Some(prefix) => Keys::Prefix(prefix),
+            None if self.keys.is_empty() && self.keys_hex.is_empty() => Keys::All,
+            None => Keys::Listed(self.keys.iter().map(given).chain(self.keys_hex.iter().map(decoded)).collect()),
+        };
+        Selection { tables: tables.to_vec(), keys }
+    }
+}
+
+/// The selected tables among `all`, which are the tables that `owner` has. Fails if a named table is not among them.
+pub fn choose_tables(all: Vec<Table>, selection: &Selection, owner: &str) -> Result<Vec<Table>, String> {
+    if let Some(missing) = selection.tables.iter().find(|name| !all.iter().any(|table| table.name() == *name)) {
+        let known: Vec<_> = all.iter().take(KNOWN_TABLES_MAX).map(|table| quote(table.name())).collect();
+        let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+        return Err(format!("there is no table {}: choose one that {owner} has ({known})", quote(missing)));
+    }
+    Ok(all.into_iter().filter(|table| selection.has_table(table.name())).collect())
+}
+
+/// Passes the selected entries of a table to `each`, in the order of their keys.
+pub fn scan_keys(
+    view: &View,
+    table: &Table,
+    keys: &Keys,
+    mut each: impl FnMut(Entry) -> Result<(), Box<dyn Error>>,
+) -> Result<(), Box<dyn Error>> {
+    for range in keys.ranges() {
+        for entry in view.scan(table, range)? {
+            each(entry?)?;
+        }
+    }
+    Ok(())
+}
