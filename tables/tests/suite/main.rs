@@ -3,5 +3,6 @@
 mod failures;
 mod limits;
 mod reads;
+mod sequencer;
 mod support;
 mod transactions;
