@@ -14,7 +14,7 @@ use serde::Serialize;
 use seriatim_net::SavedState;
 use seriatim_wal::{Inspection, LogRange, Lsn, OpenError, archive};
 
-use crate::directory::require_directory;
+use crate::directory::{is_embedded_log, log_in, require_directory};
 use crate::format::{SequencerIdKeys, utc};
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape};
 
@@ -37,7 +37,8 @@ pub enum BackupCommand {
 
 #[derive(Args)]
 pub struct CreateArgs {
-    /// Data directory to back up
+    /// Data directory to back up. Of an embedded database only the log is copied; `seriatim tables backup` saves its
+    /// tables
     #[arg(long, value_name = "DIR", default_value = "seriatim-data")]
     data: PathBuf,
     /// Archive directory, created if missing. Each data directory needs its own archive
@@ -196,26 +197,41 @@ struct Created {
     copied_images: u64,
     copied_bytes: u64,
     notes: Vec<String>,
+    /// The log is that of an embedded database, which the archive is not enough to restore.
+    lacks_tables: bool,
     #[serde(flatten)]
     contents: Contents,
 }
 
 fn create(args: &CreateArgs) -> Outcome {
-    crate::directory::require_directory(&args.data)?;
-    let copied = archive(&args.data, &args.to)?;
+    require_directory(&args.data)?;
+    let log = log_in(&args.data);
+    let copied = archive(&log, &args.to)?;
+    let lacks_tables = is_embedded_log(&log);
+    if lacks_tables {
+        tracing::warn!(
+            "the archive has only the sequencer's log of this embedded database, and restores none of its tables: \
+             use `seriatim tables backup --to DIR` to back them up"
+        );
+    }
     let created = Created {
         copied_segments: copied.segments,
         copied_images: copied.images,
         copied_bytes: copied.bytes,
         notes: copied.bad_images.iter().map(|image| format!("{image} is damaged and was skipped")).collect(),
+        lacks_tables,
         contents: Contents::of(&mut open_archive(&args.to)?)?,
     };
     args.output.finish(&created, |created, out| {
-        let Created { copied_segments, copied_images, copied_bytes, notes, contents } = created;
+        let Created { copied_segments, copied_images, copied_bytes, notes, lacks_tables, contents } = created;
         let megabytes = *copied_bytes as f64 / 1e6;
         writeln!(out, "copied {copied_segments} segments and {copied_images} images, {megabytes:.1} MB")?;
         notes.iter().try_for_each(|note| writeln!(out, "note: {}", escape(note)))?;
-        contents.text(out)
+        contents.text(out)?;
+        if *lacks_tables {
+            writeln!(out, "NO TABLES: this is only the sequencer's log; `seriatim tables backup` saves the tables")?;
+        }
+        Ok(())
     })
 }
 

@@ -17,7 +17,7 @@ pub const RESTORE_JOURNAL: &str = "restoring";
 
 #[derive(Args)]
 pub struct DirectoryArgs {
-    /// Data directory of a stopped server, or a copy
+    /// Data directory of a stopped server or table server, or a copy
     #[arg(value_name = "DIR")]
     pub data: PathBuf,
     #[command(flatten)]
@@ -32,10 +32,27 @@ pub fn require_directory(directory: &Path) -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// Opens a data directory read-only.
+/// The folder of an embedded database that is the data directory of its sequencer.
+const EMBEDDED_LOG: &str = "log";
+/// The folder of an embedded database that has its tables.
+const EMBEDDED_STORE: &str = "store";
+
+/// The directory with a sequencer's log: `directory` itself, unless that is the directory of an embedded database.
+pub fn log_in(directory: &Path) -> PathBuf {
+    let has_log = |directory: &Path| directory.join(FileName::Identity.to_string()).exists();
+    let embedded_log = directory.join(EMBEDDED_LOG);
+    if !has_log(directory) && has_log(&embedded_log) { embedded_log } else { directory.to_owned() }
+}
+
+/// Whether the log in this directory is one half of an embedded database, whose tables are in the other half.
+pub fn is_embedded_log(log: &Path) -> bool {
+    fs::canonicalize(log).is_ok_and(|log| log.ends_with(EMBEDDED_LOG) && log.with_file_name(EMBEDDED_STORE).is_dir())
+}
+
+/// Opens the log of a data directory or of an embedded database read-only.
 pub fn open_directory(directory: &Path) -> Result<Inspection, Box<dyn Error>> {
     require_directory(directory)?;
-    Inspection::open(directory).map_err(|error| match error {
+    Inspection::open(log_in(directory)).map_err(|error| match error {
         OpenError::Locked { directory } => {
             format!("{directory} is in use by a server: stop it, or inspect a copy of the directory").into()
         }
