@@ -119,7 +119,7 @@ pub fn run(command: &BatchCommand) -> Outcome {
 }
 
 fn list(args: &ListArgs) -> Outcome {
-    let client = args.common.target.connect()?;
+    let client = args.common.target.find()?;
     let mut list = List { batches: Vec::new(), more: false };
     let mut after = WritePointer(0);
     loop {
@@ -184,7 +184,7 @@ fn retry(args: &RetryArgs) -> Outcome {
     if let Some(tx) = args.tx {
         return manage(tx, &args.common, BatchAction::Retry);
     }
-    let client = args.common.target.connect()?;
+    let client = args.common.target.find()?;
     let is_for = |line: &BatchInfo, store: &str| {
         let mut parts = line.parts.iter().enumerate();
         parts.any(|(number, part)| part.store.as_str() == store && line.applied >> number & 1 == 0)

@@ -177,8 +177,14 @@ fn change(args: &CommonArgs, change: MembersChange<'_>, done: &'static str, next
 pub fn fetch_status(target: &TargetArgs, client: &TimedClient) -> Result<Report, Box<dyn Error>> {
     let (first, asked) = (client.members()?, client.address().to_string());
     let others: Vec<&str> = target.server.addr.split(',').map(str::trim).filter(|address| *address != asked).collect();
-    // A frozen member must leave time for the next.
-    let mut ask = |address: &str| target.server.connect_timed(address, client.time_left() / 2).ok()?.members().ok();
+    let mut ask = |address: &str| {
+        // A table server's token is not for the members of its sequencer, and it has looked for their leader itself.
+        if client.is_via_tables() && !others.contains(&address) {
+            return None;
+        }
+        // A frozen member must leave time for the next.
+        target.server.connect_timed(address, client.time_left() / 2).ok()?.members().ok()
+    };
     Ok(best_view(first, &others, &mut ask).into())
 }
 

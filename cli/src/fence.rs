@@ -28,7 +28,7 @@ struct Report {
 
 /// Runs the command; exit code 1 on timeout.
 pub fn run(args: &FenceArgs) -> Outcome {
-    let fenced = args.common.target.connect()?.fence(Duration::from_secs(args.wait_secs))?;
+    let fenced = args.common.target.find()?.fence(Duration::from_secs(args.wait_secs))?;
     let report = match fenced {
         Fenced::Passed => Report { passed: true, open: 0 },
         Fenced::TimedOut(open) => Report { passed: false, open },

@@ -185,7 +185,7 @@ enum Origin {
 impl Origin {
     fn of(args: &DumpArgs) -> Result<Origin, Box<dyn Error>> {
         Ok(match &args.data {
-            None => Origin::Server(Box::new(args.target.connect()?)),
+            None => Origin::Server(Box::new(args.target.find()?)),
             Some(directory) => {
                 Origin::Directory(Box::new(SavedState::replay(&open_directory(directory)?.recover()?, |_| {})?))
             }

@@ -192,7 +192,7 @@ fn blocked_text(blocked: &Blocked, out: &mut dyn Write) -> io::Result<()> {
 }
 
 fn truncate(args: &TruncateArgs) -> Outcome {
-    let client = args.common.target.connect()?;
+    let client = args.common.target.find()?;
     let before = match args.before {
         Some(moment) => Some(moment.pointer(client.state()?.server_time_ms)),
         None => None,

@@ -55,8 +55,8 @@ use seriatim_server::{VERSION, entry, serve, settings};
 const GUIDE: &str = "Examples:
   seriatim tables serve               serve tables from the directory seriatim-tables
   seriatim serve --dev                run an in-memory server for experiments
-  seriatim status                     show its status
-  seriatim bench tx                   measure its throughput and latency
+  seriatim status                     show the status of either
+  seriatim bench tx                   measure the throughput and latency of `serve`
 
 Exit codes: 0 done, 1 error, 2 wrong usage, 3 a check failed, 101 a panic, 130 a check was interrupted";
 

@@ -17,6 +17,8 @@ use seriatim_console::output::{Outcome, escape, quoted};
 #[derive(Serialize)]
 struct Report {
     address: String,
+    /// The address is that of a table server, and all else describes its sequencer.
+    via_tables: bool,
     version: String,
     #[serde(flatten)]
     sequencer: SequencerIdKeys,
@@ -79,6 +81,7 @@ pub fn run(args: &CommonArgs) -> Outcome {
     let feeds = if cluster.has_leader() { list::feeds(&ask, None).ok() } else { None };
     let report = Report {
         address,
+        via_tables: client.is_via_tables(),
         version: state.version,
         sequencer: SequencerIdKeys::of(state.store),
         durable: state.durable,
@@ -128,8 +131,9 @@ fn text(report: &Report, out: &mut dyn Write) -> io::Result<()> {
     let durable = if report.durable { "durable" } else { "NOT durable" };
     writeln!(
         out,
-        "seriatim {} at {}, up {}",
+        "seriatim {} {} {}, up {}",
         escape(&report.version),
+        if report.via_tables { "behind the table server at" } else { "at" },
         escape(&report.address),
         duration(report.uptime_ms)
     )?;

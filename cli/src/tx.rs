@@ -198,7 +198,7 @@ pub fn run(command: &TxCommand) -> Outcome {
 
 /// Lists transactions, page by page.
 pub fn list(args: &PageArgs, kind: ListKind) -> Outcome {
-    let client = args.common.target.connect()?;
+    let client = args.common.target.find()?;
     let mut list = List { transactions: Vec::new(), more: true };
     let mut after = WritePointer(args.after);
     while list.more && list.transactions.len() < args.max {

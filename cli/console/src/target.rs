@@ -4,17 +4,18 @@ use std::error::Error;
 use std::io::{self, ErrorKind};
 use std::ops::Deref;
 use std::path::PathBuf;
-use std::sync::OnceLock;
+use std::sync::{Once, OnceLock};
 use std::time::{Duration, Instant};
 
-use clap::Args;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, Command, FromArgMatches};
 use seriatim_client::tables::Tables;
 use seriatim_client::{Cause, Client, ClientOptions, Tls, TlsError, Token};
 use seriatim_files::secret::printable;
 use seriatim_files::secret::without_passwords;
 use seriatim_files::tls::{explain, explain_io, explain_pem};
 
-use crate::output::chain;
+use crate::output::{chain, print_note};
 use crate::small_file;
 
 /// A token is never an argument, because all users of a machine can read the process list.
@@ -25,6 +26,13 @@ const LEADER_WITHIN: Duration = Duration::from_secs(5);
 
 /// The command that starts a sequencer.
 const SERVE: &str = "seriatim serve";
+/// The command that starts a table server.
+const SERVE_TABLES: &str = "seriatim tables serve";
+
+/// Where `seriatim tables serve` listens by default.
+pub const TABLE_SERVER_ADDRESS: &str = "127.0.0.1:7650";
+/// The end of an address that most likely means a table server.
+const TABLE_SERVER_PORT: &str = ":7650";
 
 /// Pause between two attempts to reach a server that is starting.
 const CONNECT_AGAIN: Duration = Duration::from_millis(100);
@@ -53,12 +61,41 @@ type Credentials = (Option<Token>, Option<Tls>);
 /// The server to talk to.
 #[derive(Args, Debug)]
 pub struct TargetArgs {
+    // First, because each later field removes its argument from the matches.
+    #[command(flatten)]
+    source: AddressSource,
     /// The address and the credentials.
     #[command(flatten)]
     pub server: ServerArgs,
     /// Seconds to wait for the server: in total, or for each answer if the command reads pages or keeps running
     #[arg(long, value_name = "S", default_value_t = 5.0, value_parser = seconds)]
     timeout_secs: f64,
+}
+
+/// Whether the command line has left `--addr` at its default.
+#[derive(Debug)]
+struct AddressSource {
+    is_default: bool,
+}
+
+impl FromArgMatches for AddressSource {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<AddressSource, clap::Error> {
+        Ok(AddressSource { is_default: matches.value_source("addr") == Some(ValueSource::DefaultValue) })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        AddressSource::from_arg_matches(matches).map(|source| *self = source)
+    }
+}
+
+impl Args for AddressSource {
+    fn augment_args(command: Command) -> Command {
+        command
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        command
+    }
 }
 
 /// A client whose calls share one deadline: each use of it gets the time that is left.
@@ -84,17 +121,48 @@ impl Deref for TimedClient {
 }
 
 impl TargetArgs {
-    /// Connects, for a command that makes a few calls. The timeout covers all of it.
+    /// As [`TargetArgs::find`], for a command that makes a few calls. The timeout covers all of it.
     pub fn connect_timed(&self) -> Result<TimedClient, Box<dyn Error>> {
-        self.server.connect_timed(&self.server.addr, Duration::from_secs_f64(self.timeout_secs))
+        // A pipe may take its time to deliver them.
+        self.server.credentials()?;
+        let deadline = Instant::now() + Duration::from_secs_f64(self.timeout_secs);
+        Ok(TimedClient { client: self.find()?, deadline })
     }
 
-    /// Connects, for a command whose calls grow with the data or go on. Each gets the whole timeout.
+    /// As [`TargetArgs::connect`]. Without `--addr`, it turns to the default table server if no sequencer listens at the
+    /// default address. A command that names stores must not do that: they belong to one particular sequencer.
+    pub fn find(&self) -> Result<Client, Box<dyn Error>> {
+        self.connect_or_turn_to(TABLE_SERVER_ADDRESS)
+    }
+
+    fn connect_or_turn_to(&self, table_server: &str) -> Result<Client, Box<dyn Error>> {
+        static SAID: Once = Once::new();
+        let options = self.server.lasting_options(Duration::from_secs_f64(self.timeout_secs))?;
+        let addr = &self.server.addr;
+        match Client::connect_via_tables(addr.as_str(), options.clone()) {
+            Err(error) if self.source.is_default && is_not_listening(&error) => {}
+            connected => return connected.map_err(|error| self.server.with_advice_for_admin(addr, error)),
+        }
+        let connected = Client::connect_via_tables(table_server, options);
+        if connected.as_ref().is_err_and(is_not_listening) {
+            return Err(format!(
+                "no server is listening at {addr} or {table_server}: start a server with `{SERVE_TABLES}` or \
+                 `{SERVE}`, or give the address of one that runs"
+            )
+            .into());
+        }
+        SAID.call_once(|| print_note(&format!("note: using the table server at {table_server}")));
+        connected.map_err(|error| self.server.with_advice_for_admin(table_server, error))
+    }
+
+    /// Connects to a sequencer, or to a table server that speaks for one, for a command whose calls grow with the data
+    /// or go on. Each gets the whole timeout.
     pub fn connect(&self) -> Result<Client, Box<dyn Error>> {
         self.connect_to(&self.server.addr)
     }
 
-    /// As [`TargetArgs::connect`], but waits up to the timeout for a server that is still starting.
+    /// Connects to the sequencer of a table server, which must not be another table server. Waits up to the timeout for
+    /// a sequencer that is still starting.
     pub fn connect_patiently(&self) -> Result<Client, Box<dyn Error>> {
         let (started, timeout) = (Instant::now(), Duration::from_secs_f64(self.timeout_secs));
         loop {
@@ -108,8 +176,7 @@ impl TargetArgs {
     /// As [`TargetArgs::connect`], to a table server.
     pub fn open_tables(&self) -> Result<Tables, Box<dyn Error>> {
         let options = self.server.lasting_options(Duration::from_secs_f64(self.timeout_secs))?;
-        Tables::open(&self.server.addr, options)
-            .map_err(|error| self.server.with_advice(error, "seriatim tables serve"))
+        Tables::open(&self.server.addr, options).map_err(|error| self.server.with_advice(error, SERVE_TABLES))
     }
 
     /// The options with which [`TargetArgs::connect`] connects.
@@ -135,7 +202,21 @@ impl ServerArgs {
     /// Fails as soon as every candidate has failed. Later calls outlast a restart or an election, each for `timeout`.
     fn connect(&self, addresses: &str, timeout: Duration) -> Result<Client, Box<dyn Error>> {
         Client::connect_via_tables(addresses, self.lasting_options(timeout)?)
-            .map_err(|error| self.with_advice(error, SERVE))
+            .map_err(|error| self.with_advice_for_admin(addresses, error))
+    }
+
+    /// As [`ServerArgs::with_advice`], for a client of these addresses that accepts a table server too.
+    fn with_advice_for_admin(&self, addresses: &str, error: seriatim_client::Error) -> Box<dyn Error> {
+        if !matches!(error, seriatim_client::Error::Connect { cause: Cause::NotSequencer, .. }) {
+            let serve = if addresses.ends_with(TABLE_SERVER_PORT) { SERVE_TABLES } else { SERVE };
+            return ServerArgs::new(addresses, None, self.tls_ca.clone()).with_advice(error, serve);
+        }
+        let addr = without_passwords(addresses);
+        format!(
+            "{addr} is a table server of an earlier release, which lets no command reach its sequencer: upgrade it, or \
+             give a sequencer's address, by default with port 7600"
+        )
+        .into()
     }
 
     fn lasting_options(&self, timeout: Duration) -> Result<ClientOptions, Box<dyn Error>> {
@@ -273,6 +354,11 @@ impl ServerArgs {
     }
 }
 
+fn is_not_listening(error: &seriatim_client::Error) -> bool {
+    let seriatim_client::Error::Connect { cause: Cause::Io(io), .. } = error else { return false };
+    io.kind() == ErrorKind::ConnectionRefused
+}
+
 /// A client error with its causes; a TLS failure is explained.
 pub fn describe(error: &seriatim_client::Error) -> String {
     let tls = match error {
@@ -291,7 +377,26 @@ fn seconds(text: &str) -> Result<f64, String> {
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpListener;
+
     use super::*;
+
+    #[test]
+    fn only_a_default_address_gives_way_to_the_table_server() {
+        // Nothing can listen on port 0.
+        let unused = "127.0.0.1:0";
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        let table_server = silent.local_addr().unwrap().to_string();
+        let error = |flags: &[&str], table_server: &str| {
+            let command = TargetArgs::augment_args(Command::new("status").no_binary_name(true));
+            let command = command.mut_arg("addr", |addr| addr.default_value(unused));
+            let matches = command.get_matches_from([flags, &["--timeout-secs", "0.05"]].concat());
+            TargetArgs::from_arg_matches(&matches).unwrap().connect_or_turn_to(table_server).unwrap_err().to_string()
+        };
+        assert!(error(&[], &table_server).starts_with(&format!("{table_server} did not answer")));
+        assert!(error(&[], unused).starts_with(&format!("no server is listening at {unused} or {unused}:")));
+        assert!(error(&["--addr", unused], &table_server).starts_with(&format!("no server is listening at {unused}:")));
+    }
 
     #[test]
     fn connection_errors_name_the_next_step() {

@@ -111,7 +111,6 @@ fn mistakes_are_named_and_create_nothing() {
             .fails(code, words);
     }
     assert_eq!(fs::read_dir(&home).unwrap().count(), 1);
-    served.run("status").fails(1, "is a table server: give");
     sequencer.run("tables ls").fails(1, "is a sequencer: give");
     run(&format!("tables ls --addr {}", closed.address())).fails(1, "`seriatim tables serve`");
 }

@@ -1,0 +1,75 @@
+//! The sequencer's commands with the address of a table server, and with the directory of an embedded database.
+
+use seriatim_client::tables::{FollowOptions, Tables};
+use seriatim_client::{Client, ClientOptions};
+use seriatim_core::{BeginOptions, ChangeSet};
+use seriatim_wire::MemberRole;
+
+use super::*;
+use crate::common::run;
+
+/// Uses each command of the sequencer through a table server.
+fn operate(served: &Served) {
+    served.run("tables put t k v").prints(0, "committed");
+    let tables = Tables::open(served.address.as_str(), ClientOptions::default()).unwrap();
+    tables.follow(FollowOptions { holder: StoreName::new("mailer").ok(), after: None }).unwrap();
+    let stuck = tables.with_label("stuck report").snapshot().unwrap();
+    assert_eq!(stuck.get("t", "k").unwrap().as_deref(), Some(&b"v"[..]));
+
+    served.run("status").prints(0, "behind the table server at");
+    let listed = served.run("tx ls -o json").ok();
+    let open = listed["transactions"].as_array().unwrap();
+    let tx = open.iter().find(|tx| tx["label"] == "stuck report").unwrap()["tx_str"].as_str().unwrap();
+    served.run("fence --wait-secs 0").prints(1, "still open");
+    served.run(&format!("tx invalidate {tx} --yes")).prints(0, "invalid");
+    served.run("invalid ls").prints(0, tx);
+    served.run("feed ls").prints(0, "mailer");
+    served.run("feed remove-consumer mailer --yes").prints(0, "mailer");
+    served.run("store ls").prints(0, "tables/");
+    for line in ["tx conflicts", "invalid blocked", "ts get", "batch ls", "cluster status", "image dump /dev/null"] {
+        served.run(line).prints(0, "");
+    }
+}
+
+#[test]
+fn commands_reach_the_sequencer_of_an_embedded_database() {
+    let home = tempfile::tempdir().unwrap();
+    let in_home = |line: &str| Ended::after(command(line).current_dir(&home));
+    let served = Served::tables(command("tables serve --data db --conflict-index-mb 4").current_dir(&home));
+    operate(&served);
+    served.run("cluster transfer 2").fails(1, "cluster");
+    for data in ["db", "db/log"] {
+        let created = in_home(&format!("backup create --data {data} --to archive"));
+        created.prints(0, "NO TABLES");
+        created.fails(0, "`seriatim tables backup");
+    }
+    in_home("wal verify db").fails(1, "is in use");
+    served.stop();
+    in_home("wal verify db").prints(0, "sequencer ID");
+    in_home("image dump image --data db").prints(0, "");
+    run(&format!("image show {}/image", home.path().display())).prints(0, "sequencer ID");
+}
+
+#[test]
+fn commands_follow_the_leader_through_a_table_server() {
+    let Some(site) = Site::start() else { return };
+    let member = ["--admin", "off", "--conflict-index-mb", "4", "--peers", "127.0.0.1:0"];
+    let first = Served::start(&[&member[..], &["--cluster-init"]].concat());
+    let second = Served::start(&[&member[..], &["--join", &first.address]].concat());
+    let successor = until("both vote", || {
+        let members = first.connect().members().ok()?;
+        members.lines.iter().find(|line| line.id != members.me && line.role == MemberRole::Voter).map(|line| line.id)
+    });
+    site.list("bank.toml", "redis", BANK);
+    let line = format!("tables serve --stores bank.toml --addr {},{}", second.address, first.address);
+    let served = Served::tables(command(&line).current_dir(&site.directory));
+    operate(&served);
+
+    let admin = Client::connect_via_tables(served.address.as_str(), ClientOptions::default()).unwrap();
+    admin.snapshot().unwrap();
+    served.run(&format!("cluster transfer {successor}")).prints(0, "made leader");
+    until("the successor leads", || second.connect().members().ok().filter(|members| members.leader == successor));
+    until("a commit", || admin.begin(BeginOptions::default()).and_then(|tx| tx.commit(&ChangeSet::default())).ok());
+    assert_eq!(admin.address().to_string(), served.address, "no redirect leads past the table server");
+    assert_eq!(served.run("cluster status -o json").ok()["told_by"], successor);
+}
