@@ -15,6 +15,7 @@ mod progress;
 mod put_back;
 mod restore;
 mod rows;
+mod salvage;
 mod selection;
 pub mod serve;
 mod status;
@@ -86,6 +87,9 @@ pub enum TablesCommand {
         seriatim tables export --data bank --table accounts --format csv\n  \
         seriatim tables export --backup /backup/shop --at '1 hour ago' --table users --key alice")]
     Export(Box<export::ExportArgs>),
+    /// Make a backup from the stores of a database whose sequencer is lost; exit code 3 until the loss is accepted
+    #[command(after_help = salvage::EXAMPLES)]
+    Salvage(salvage::SalvageArgs),
     /// Accept stores as they are, although they do not match the sequencer or each other
     #[command(after_help = "Example: seriatim tables attach --stores bank.toml --dry-run")]
     Attach(attach::AttachArgs),
@@ -109,6 +113,7 @@ pub fn run(command: &TablesCommand) -> Outcome {
         TablesCommand::RemoveStore(args) => moves::run(args, StoreChange::Remove),
         TablesCommand::Import(args) => import::run(args),
         TablesCommand::Export(args) => export::run(args),
+        TablesCommand::Salvage(args) => salvage::run(args),
         TablesCommand::Attach(args) => attach::run(args),
     }
 }

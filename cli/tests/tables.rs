@@ -10,6 +10,7 @@ mod mismatches;
 mod moves;
 mod pauses;
 mod restores;
+mod salvages;
 mod sequencer;
 mod server;
 mod transfers;

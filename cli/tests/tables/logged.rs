@@ -25,7 +25,7 @@ fn states(report: &Value) -> Vec<String> {
 }
 
 /// Copies the store in Redis database 0 into another database.
-fn copy_first_store(site: &Site, to: &str) {
+pub fn copy_first_store(site: &Site, to: &str) {
     let script = "for _, key in ipairs(redis.call('KEYS', '*')) do redis.call('COPY', key, key, 'DB', ARGV[1]) end";
     site.redis.run(&["EVAL", script, "0", to]).unwrap();
 }

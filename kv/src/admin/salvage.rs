@@ -28,7 +28,7 @@ use crate::logged::garbage::dependency;
 use crate::read::row::Table;
 use crate::read::{Entry, NO_WRITES, Reader, Source, ready};
 use crate::store::partitions::{Header, Partition, Partitions, Position, Query, Read, StoreScan};
-use crate::store::{PAGE_BYTES_MAX, Page, PageLimits, StoreError, Version, Versions, is_reserved};
+use crate::store::{AnyStore, PAGE_BYTES_MAX, Page, PageLimits, StoreError, Version, Versions, is_reserved};
 
 /// Why the stores cannot be salvaged as they are.
 #[derive(Debug, thiserror::Error)]
@@ -61,6 +61,9 @@ pub enum SalvageError {
     Mismatch(#[from] Box<Mismatch>),
 }
 
+/// A store with the database's manifest, under the name that the operator has given it.
+type LoggedStore<'a> = (StoreName, &'a dyn Partitions);
+
 /// A whole copy of a partition.
 #[derive(Clone, Copy)]
 struct Found {
@@ -73,7 +76,7 @@ struct Found {
 
 /// What the stores have of a logged database.
 pub struct Remains<'a> {
-    stores: Vec<(StoreName, &'a dyn Partitions)>,
+    stores: Vec<LoggedStore<'a>>,
     manifest: Manifest,
     /// For each partition, its most advanced whole copy.
     partitions: Vec<Option<Found>>,
@@ -95,12 +98,11 @@ fn failed(store: &StoreName, error: impl Into<Error>) -> SalvageError {
 }
 
 /// The manifest of the stores that have any, and these stores.
-fn common_manifest<'a>(
-    stores: &[(StoreName, &'a dyn Partitions)],
-) -> Result<(Manifest, Vec<(StoreName, &'a dyn Partitions)>), SalvageError> {
+fn common_manifest(stores: &[(StoreName, AnyStore)]) -> Result<(Manifest, Vec<LoggedStore<'_>>), SalvageError> {
     let mut common: Option<Manifest> = None;
     let mut logged = Vec::new();
     for (name, store) in stores {
+        let Some(store) = store.0.partitions() else { continue };
         let Some(bytes) = store.manifest().map_err(|error| failed(name, error))? else { continue };
         let (manifest, _) = Manifest::decode(name, &bytes).map_err(|error| failed(name, error))?;
         let expected = common.get_or_insert_with(|| manifest.clone()).identity.database;
@@ -108,7 +110,7 @@ fn common_manifest<'a>(
         if stored != expected {
             return Err(Box::new(Mismatch::Database { store: name.clone(), stored, expected }).into());
         }
-        logged.push((name.clone(), *store));
+        logged.push((name.clone(), store));
     }
     Ok((common.ok_or(SalvageError::NoDatabase)?, logged))
 }
@@ -118,7 +120,7 @@ impl<'a> Remains<'a> {
     ///
     /// # Errors
     /// See [`SalvageError`].
-    pub fn survey(stores: &[(StoreName, &'a dyn Partitions)]) -> Result<Remains<'a>, SalvageError> {
+    pub fn survey(stores: &'a [(StoreName, AnyStore)]) -> Result<Remains<'a>, SalvageError> {
         let (manifest, stores) = common_manifest(stores)?;
         let mut partitions: Vec<Option<Found>> = vec![None; manifest.places.len()];
         let numbers = 0..partitions.len() as Partition;

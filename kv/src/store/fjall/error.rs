@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 /// log, loses no commit, whereas restoring the whole database does.
 const ONLY_THE_STORE: &str = "if the database is logged and its folder `log` is intact, \
     first try a copy of the folder `store` alone, which the history repairs";
+/// The way out if the store of a logged database is intact.
+const ONLY_THE_LOG: &str = "If only the log is lost, `seriatim tables salvage --data DIR` gets the rows out";
 
 /// The reason why a store's directory was not opened. It is the source of an [`Error::Open`](crate::Error::Open) or a
 /// [`StoreError::Refused`](crate::StoreError::Refused).
@@ -29,7 +31,7 @@ pub enum OpenError {
     /// A part of the database is gone. Nothing was changed.
     #[error(
         "{} is missing or empty, although {evidence}: put it back, or restore the database from a copy; \
-         {ONLY_THE_STORE}",
+         {ONLY_THE_STORE}. {ONLY_THE_LOG}",
         file.display()
     )]
     Missing {
@@ -41,7 +43,7 @@ pub enum OpenError {
     /// The store of a logged database has a commit that the log beside it lacks. Nothing was changed.
     #[error(
         "the log {} ends at commit {log}, although the store beside it has commit {store}: \
-         put its last segments back, or restore the database from a copy",
+         put its last segments back, or restore the database from a copy. {ONLY_THE_LOG}",
         directory.display()
     )]
     LogBehind {

@@ -1,0 +1,77 @@
+//! `seriatim tables salvage`: the rows of a database whose sequencer is lost.
+
+use serde_json::json;
+
+use super::logged::bank;
+use super::*;
+
+/// Restores the backup `salvaged`, and returns the contents.
+fn restored(site: &Site) -> BTreeMap<(String, Vec<u8>), Vec<u8>> {
+    site.run("restore salvaged --to restored").ok();
+    contents(&Db::open(site.path("restored")).unwrap())
+}
+
+#[test]
+fn stores_of_a_lost_sequencer_become_a_database() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&STEADY);
+    let (db, _) = bank(&site, &served);
+    (1..=3).for_each(|round| write(&db, round));
+    let expected = contents(&db);
+    db.catch_up().unwrap();
+    drop((db, served));
+
+    let new = Served::start(&STEADY);
+    site.run(&format!("status --stores bank.toml --addr {}", new.address)).prints(3, "seriatim tables salvage");
+    site.run("salvage --stores bank.toml --to salvaged").prints(3, r#""written":false"#);
+    assert!(!site.path("salvaged").exists());
+    let report = site.run("salvage --stores bank.toml --to salvaged --accept-loss").ok();
+    assert_eq!((&report["whole_to"], &report["missing"]), (&report["reached"], &json!([])));
+    assert_eq!(restored(&site), expected);
+}
+
+#[test]
+fn partial_commits_and_lost_partitions_are_named() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&STEADY);
+    let (db, _) = bank(&site, &served);
+    write(&db, 1);
+    let older = contents(&db);
+    db.catch_up().unwrap();
+    super::logged::copy_first_store(&site, "2");
+    write(&db, 2);
+    let newer = contents(&db);
+    db.catch_up().unwrap();
+    drop((db, served));
+
+    site.list("rome.toml", "redis", &[("empty", 3), ("rome", 1)]);
+    let report = site.run("salvage --stores rome.toml --dry-run").ok();
+    assert_eq!(report["missing"], json!([0, 2, 4, 6, 8, 10, 12, 14]));
+    site.list("all.toml", "redis", &[("bern", 0), ("old", 2), ("rome", 1)]);
+    let report = site.run("salvage --stores all.toml --dry-run").ok();
+    assert_eq!(report["whole_to"], report["reached"], "the most advanced copy of each partition counts");
+
+    site.list("torn.toml", "redis", &[("bern", 2), ("rome", 1)]);
+    let salvage = "salvage --stores torn.toml --to salvaged --accept-loss";
+    site.run(salvage).prints(3, r#""written":false"#);
+    let report = site.run(&format!("{salvage} --accept-partial-commits")).ok();
+    assert!(report["whole_to"].as_u64() < report["reached"].as_u64());
+    let found = restored(&site);
+    assert!(found != older && found != newer);
+    assert!(found.iter().all(|(key, value)| [&older, &newer].iter().any(|state| state.get(key) == Some(value))));
+}
+
+#[test]
+fn embedded_store_without_its_log_becomes_a_database() {
+    let Some(site) = Site::start() else { return };
+    site.run("init --data bank").ok();
+    let db = Db::open(site.path("bank")).unwrap();
+    (1..=3).for_each(|round| write(&db, round));
+    let expected = contents(&db);
+    db.catch_up().unwrap();
+    drop(db);
+    std::fs::remove_dir_all(site.path("bank/log")).unwrap();
+    site.run("export --data bank").fails(1, "seriatim tables salvage");
+    site.run("salvage --data bank --to salvaged --accept-loss").ok();
+    assert_eq!(restored(&site), expected);
+}
