@@ -25,6 +25,7 @@ mod mistakes;
 mod once;
 mod perf;
 mod pointers;
+pub mod recovery;
 mod shards;
 mod storm;
 pub mod workload;

@@ -67,8 +67,17 @@ impl Postgres {
         self.wait_for_an_answer()
     }
 
+    pub fn address(&self) -> String {
+        postgres::address(&self.0, postgres::USER)
+    }
+
     pub fn store(&self) -> Result<PostgresStore, StoreError> {
-        PostgresStore::connect(&postgres::address(&self.0, postgres::USER), Durability::Sync)
+        PostgresStore::connect(&self.address(), Durability::Sync)
+    }
+
+    /// Runs an SQL statement as the server's owner.
+    pub fn execute(&self, statement: &str) -> io::Result<()> {
+        postgres::query(&self.0, statement).map(drop)
     }
 
     fn wait_for_an_answer(&self) -> Result<(), CheckError> {
