@@ -12,6 +12,7 @@ mod full;
 mod history;
 mod idle;
 mod listing;
+mod moments;
 mod moves;
 mod overwrites;
 mod programs;

@@ -55,11 +55,7 @@ pub struct Sequencer {
 
 impl Default for Sequencer {
     fn default() -> Sequencer {
-        Sequencer {
-            sequencer: TestSequencer::new(WritePointer(1)),
-            script: Mutex::default(),
-            readers: Mutex::default(),
-        }
+        Sequencer::starting_at(WritePointer(1))
     }
 }
 
@@ -72,6 +68,11 @@ impl Deref for Sequencer {
 }
 
 impl Sequencer {
+    /// A sequencer whose first transaction gets this pointer.
+    pub fn starting_at(first: WritePointer) -> Sequencer {
+        Sequencer { sequencer: TestSequencer::new(first), script: Mutex::default(), readers: Mutex::default() }
+    }
+
     pub fn script(&self) -> MutexGuard<'_, Script> {
         self.script.lock().unwrap()
     }
