@@ -138,6 +138,14 @@ impl Run {
         self.queue
     }
 
+    /// Keeps the next attempt from reserving the keys that the last attempt has only read. Call it before
+    /// [`Host::note_failure`].
+    pub fn forget_reads(&mut self) {
+        if let Some(changes) = &mut self.changes {
+            changes.reads.clear();
+        }
+    }
+
     /// Takes the current attempt apart for its commit. If the attempt has waited in the queue of a contended key, its
     /// hashed keys are kept, so that a later attempt can reserve them if the commit fails.
     #[inline(always)]

@@ -73,6 +73,7 @@ use self::applier::standing::Examiner;
 use self::applier::{Applied, Applier, PartitionCopy};
 use self::feed::entry::Decoded;
 pub use self::feed::entry::{Change, Pieces, add_row, changes, encode, kind_write, row};
+pub(crate) use self::feed::entry::{add_token_name, token_name};
 use self::feed::mirror::Mirror;
 use self::garbage::collector::Collector;
 use self::injected_bugs::Hooks;

@@ -466,7 +466,14 @@ impl<'a> Tx<'a> {
                 reads.adds.extend(added_to.range(start.clone()..end.clone()).cloned());
             }
         }
-        Touched { writes: self.writes, marks: self.marks, reads, tables: self.tables, messages: self.messages }
+        Touched {
+            writes: self.writes,
+            marks: self.marks,
+            reads,
+            tables: self.tables,
+            messages: self.messages,
+            token_name: None,
+        }
     }
 
     fn reader<'s>(&'s self, started: &'s Started<'s>, table: &Table) -> Result<Reader<'s, Stores<'s>>, Error> {

@@ -68,6 +68,8 @@ pub struct Held<'h> {
     /// The tables in which the transaction has added to, set or read a counter. If such a table is new, the first write
     /// to it makes it a table of counters.
     counted: BTreeSet<Box<str>>,
+    /// The name of the client's token, which the commit records.
+    token_name: Option<Arc<str>>,
 }
 
 impl<'h> Held<'h> {
@@ -78,7 +80,16 @@ impl<'h> Held<'h> {
         isolation: Isolation,
     ) -> Held<'h> {
         let tx = Tx::new(host.db.shards(), mode, Origin::Owned(started), isolation);
-        Held { host, mode, tx, open, memory: None, written: SmallVec::new(), counted: BTreeSet::new() }
+        Held {
+            host,
+            mode,
+            tx,
+            open,
+            memory: None,
+            written: SmallVec::new(),
+            counted: BTreeSet::new(),
+            token_name: None,
+        }
     }
 
     /// Lets transactions that have just begun read from memory. May wait for the sequencer, to fetch the commits that
@@ -119,6 +130,11 @@ impl<'h> Held<'h> {
     /// The transaction's write pointer, which is its ID.
     pub fn tx(&self) -> WritePointer {
         self.open.tx()
+    }
+
+    /// Has the commit record the name of the client's token in the feed. A direct database records nothing.
+    pub fn record_token(&mut self, name: Arc<str>) {
+        self.token_name = Some(name);
     }
 
     /// The time at which the transaction's timeout is over.
@@ -382,7 +398,9 @@ impl<'h> Held<'h> {
     #[inline(always)]
     pub(super) fn into_commit(self: Box<Self>) -> ToCommit<'h> {
         let snapshot = Arc::clone(&self.tx.started().snapshot);
-        ToCommit { open: self.open, snapshot, touched: self.tx.into_touched() }
+        let mut touched = self.tx.into_touched();
+        touched.token_name = self.token_name;
+        ToCommit { open: self.open, snapshot, touched }
     }
 
     /// Whether a table has any rows at the transaction's snapshot. A table without a stored kind has rows only if an

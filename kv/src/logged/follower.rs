@@ -24,6 +24,13 @@ const PAGE_BYTES: u32 = 1 << 20;
 /// One request waits at most 10 s for new entries. A longer poll sends several requests, so that it notices when the
 /// server is gone.
 const REQUEST_WAIT_MAX: Duration = Duration::from_secs(10);
+/// Transactions that are withheld from a consumer are acknowledged for it once they have this age or this size. Each
+/// acknowledgement is a write to the sequencer's log, so it is not made for every transaction.
+const WITHHELD_MAX: HolderLimits = HolderLimits { age_ms: 1_000, bytes: 256 << 10 };
+/// The ID of a map of stores that no database has. The sequencer ignores the map in a consumer's acknowledgement, and
+/// refuses that of a store unless the map is current. A follower with the name of a store can therefore not release
+/// entries that the store still lacks.
+const NO_MAP: u64 = u64::MAX;
 
 /// Options of [`Db::follow`].
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
@@ -57,6 +64,9 @@ pub struct Committed {
     pub at_ms: u64,
     /// The [label](Db::with_label) that the application gave the transaction, if any.
     pub label: Option<Arc<str>>,
+    /// The name of the token with which a table server's client has made the transaction. `None` if that server has no
+    /// tokens, or if the transaction did not go through a table server.
+    pub token_name: Option<String>,
     /// One change for each key that the transaction wrote.
     pub changes: Vec<Change>,
     /// The transaction's messages, in the order in which it [emitted](crate::Tx::emit) them.
@@ -112,6 +122,8 @@ pub struct Follower {
     /// The pieces received so far of the entry after `position`, if that entry is too large for one page.
     pieces: Pieces,
     origin: Origin,
+    /// Whether the last page has reached the end of the feed.
+    is_at_end: bool,
 }
 
 /// Where a follower's position came from, which decides how the follower detects a restore of the sequencer. A restore
@@ -172,7 +184,7 @@ impl Follower {
             (Ok(Some(held)), None) => (held, Origin::Holder),
             (Ok(None), None) => (end(sequencer, feed)?, Origin::Consumer),
         };
-        Ok(Follower { db, feed, options, position, pieces: Pieces::default(), origin })
+        Ok(Follower { db, feed, options, position, pieces: Pieces::default(), origin, is_at_end: false })
     }
 
     /// Encodes the follower's state as text. A table server hands this text to its client, which sends it back to
@@ -189,7 +201,15 @@ impl Follower {
         let by_discriminant = [Origin::Consumer, Origin::Holder, Origin::RestoreUnreported, Origin::RestoreReported];
         let origin = *by_discriminant.get(origin.parse::<usize>().ok()?)?;
         let options = FollowOptions { holder, ..FollowOptions::default() };
-        Some(Follower { db, feed, options, position: position.parse().ok()?, pieces: Pieces::default(), origin })
+        Some(Follower {
+            db,
+            feed,
+            options,
+            position: position.parse().ok()?,
+            pieces: Pieces::default(),
+            origin,
+            is_at_end: false,
+        })
     }
 
     /// Asks the sequencer whether the consumer can still rely on the position that the sequencer remembers for it.
@@ -246,10 +266,11 @@ impl Follower {
                 }
             };
             self.position = at(complete_to.max(self.position.csn));
+            self.is_at_end = self.position.csn >= last;
             if !all.is_empty() {
                 return Ok(all);
             }
-            if self.position.csn >= last {
+            if self.is_at_end {
                 // A failure of this housekeeping is ignored, and the next poll tries again. Returning the error would
                 // hide from the caller that the position has advanced.
                 let _ = self.release_hidden_entries();
@@ -281,16 +302,12 @@ impl Follower {
     /// such transaction would therefore stay unacknowledged until the consumer's age limit, at which the sequencer
     /// forgets the consumer. So these entries are acknowledged once they have reached half of that age.
     fn release_hidden_entries(&self) -> Result<(), Error> {
-        let Some(name) = &self.options.holder else { return Ok(()) };
-        if self.origin == Origin::RestoreReported {
+        let Some(holder) = self.holder()? else { return Ok(()) };
+        let HolderKind::Consumer(limits) = holder.kind else { return Ok(()) };
+        if lag_ms(&holder) <= limits.age_ms / 2 {
             return Ok(());
         }
         let sequencer = self.db.shards().sequencer();
-        let FeedReply::Feeds(feeds) = sequencer.feed(FeedRequest::List(Some(self.feed)))? else { return Ok(()) };
-        let mut holders = feeds.iter().flat_map(|feed| &feed.holders);
-        let Some(holder) = holders.find(|holder| holder.name == *name && is_half_expired(holder)) else {
-            return Ok(());
-        };
         let held = FeedPosition { csn: holder.released, ..self.position };
         let follow =
             Follow { feed: self.feed, after: Some(held), skip: 0, needs: None, wait_ms: 0, bytes_max: PAGE_BYTES };
@@ -305,6 +322,40 @@ impl Follower {
             to = position;
         }
         if to == held { Ok(()) } else { self.release(to) }
+    }
+
+    /// Acknowledges, on the consumer's behalf, the transactions that a table server has polled and has not passed on.
+    /// `last_shown` is the last transaction that the consumer did get. Nothing happens until the consumer has
+    /// acknowledged that transaction. Not a stable API.
+    ///
+    /// # Errors
+    /// As for [`Follower::acknowledge`].
+    #[doc(hidden)]
+    pub fn release_withheld(&self, last_shown: CommitNumber) -> Result<(), Error> {
+        let Some(holder) = self.holder()? else { return Ok(()) };
+        let HolderKind::Consumer(limits) = holder.kind else { return Ok(()) };
+        let is_due = lag_ms(&holder) > WITHHELD_MAX.age_ms.min(limits.age_ms / 2)
+            || holder.bytes > WITHHELD_MAX.bytes.min(limits.bytes / 2);
+        let has_only_withheld = (last_shown..self.position.csn).contains(&holder.released);
+        if is_due && has_only_withheld { self.release(self.position) } else { Ok(()) }
+    }
+
+    /// The sequencer's record of this consumer. `None` if there is none, or if only the consumer itself may acknowledge,
+    /// because that also accepts a restore.
+    fn holder(&self) -> Result<Option<HolderInfo>, Error> {
+        let Some(name) = &self.options.holder else { return Ok(None) };
+        if self.origin == Origin::RestoreReported {
+            return Ok(None);
+        }
+        let listed = self.db.shards().sequencer().feed(FeedRequest::List(Some(self.feed)))?;
+        let FeedReply::Feeds(feeds) = listed else { return Ok(None) };
+        Ok(feeds.into_iter().flat_map(|feed| feed.holders).find(|holder| holder.name == *name))
+    }
+
+    /// Whether the last [`Follower::poll`] has reached the end of the feed. Not a stable API.
+    #[doc(hidden)]
+    pub fn is_at_end(&self) -> bool {
+        self.is_at_end
     }
 
     /// The position up to which [`Follower::poll`] has returned every transaction.
@@ -330,10 +381,11 @@ impl Follower {
 
     fn release(&self, to: FeedPosition) -> Result<(), Error> {
         let Some(holder) = self.options.holder.clone() else { return Ok(()) };
-        let release = Release { feed: self.feed, holder, to, replicas: 0, confirmed: 0, map: 0 };
-        match self.db.shards().sequencer().feed(FeedRequest::Release(release)) {
+        let release = Release { feed: self.feed, holder: holder.clone(), to, replicas: 0, confirmed: 0, map: NO_MAP };
+        match self.db.shards().sequencer().feed(FeedRequest::Release(release)).map_err(Error::from) {
             Ok(_) => Ok(()),
-            Err(error) => Err(undone_by_copy(error.into(), to)),
+            Err(Error::Feed(FeedError::MapChanged)) => Err(FeedError::WrongKind(holder).into()),
+            Err(error) => Err(undone_by_copy(error, to)),
         }
     }
 
@@ -376,13 +428,12 @@ impl Follower {
     }
 }
 
-/// Whether the oldest entry that a consumer has not acknowledged is older than half of the consumer's age limit. At the
-/// full limit, the sequencer forgets the consumer's position.
-fn is_half_expired(holder: &HolderInfo) -> bool {
+/// The age of the oldest entry that a consumer has not acknowledged, or 0 if there is none. At the consumer's age limit,
+/// the sequencer forgets the consumer's position.
+fn lag_ms(holder: &HolderInfo) -> u64 {
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
-    let HolderKind::Consumer(limits) = holder.kind else { return false };
     // The entry's time comes from the sequencer's clock, which may be ahead of this machine's clock or behind it.
-    holder.bytes > 0 && now_ms.abs_diff(holder.oldest_ms) > limits.age_ms / 2
+    if holder.bytes > 0 { now_ms.abs_diff(holder.oldest_ms) } else { 0 }
 }
 
 /// Has the sequencer remember a consumer's position under the name in `options` (the holder), and returns that
@@ -446,5 +497,6 @@ fn decode(position: FeedPosition, entry: FeedPiece) -> Result<Committed, Error> 
         };
         changes.push(Change { table, key, kind });
     }
-    Ok(Committed { position, tx: entry.tx, at_ms: entry.at_ms, label: entry.label, changes, messages })
+    let token_name = logged::token_name(&entry.bytes)?;
+    Ok(Committed { position, tx: entry.tx, at_ms: entry.at_ms, label: entry.label, token_name, changes, messages })
 }

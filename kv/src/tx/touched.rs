@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 use seriatim_core::ChangeId;
 use smallvec::SmallVec;
@@ -51,6 +52,8 @@ pub(crate) struct Touched {
     pub tables: WrittenTables,
     /// The topic and the payload of each message that the transaction has emitted for the feed.
     pub messages: Vec<(String, Vec<u8>)>,
+    /// The name of the token with which a table server's client commits, which a logged database records in the feed.
+    pub token_name: Option<Arc<str>>,
 }
 
 impl Touched {

@@ -202,7 +202,7 @@ impl Driver {
         // again here, and the commit fails if the mismatch is still there. A transaction that only writes reads no
         // store, so it would not notice, and would add writes that can never be applied.
         self.process().io.failures.resolve(|| self.check(|problem| problem.mismatch().is_some()))?;
-        let Touched { mut writes, marks, reads, tables, messages } = touched;
+        let Touched { mut writes, marks, reads, tables, messages, token_name } = touched;
         let mut changes = changes_of(&writes, marks, &reads)?;
         self.check_rows(&writes, &mut changes)?;
         for table in new_kinds {
@@ -210,7 +210,10 @@ impl Driver {
             let (row, kind) = logged::kind_write(table);
             writes.insert(&row, kind.as_deref());
         }
-        let entry = logged::encode(&writes, &tables, &messages);
+        let mut entry = logged::encode(&writes, &tables, &messages);
+        if let Some(name) = token_name {
+            logged::add_token_name(&mut entry, &name)?;
+        }
         if writes.bytes() > KEPT_TWICE_BYTES_MAX {
             writes.drop_values();
         }

@@ -13,8 +13,14 @@
 //! ```
 //!
 //! No row starts with one of these tag bytes, because the names of tables are UTF-8.
+//!
+//! A table server with tokens ends each entry with the *name of the token* that has committed it. Earlier releases refuse
+//! an entry with a new tag, and show a consumer every write but a fold. So the name has the form of a fold without a
+//! value, whose row is the name as a key of the table `seriatim.token`. This release writes that fold to no store. An
+//! earlier release stores a tombstone that hides nothing, and collects it later. The name comes last, so both count the
+//! entry's other writes alike.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use seriatim_core::feed::FeedPiece;
 use seriatim_core::{CommitNumber, WritePointer};
@@ -36,6 +42,11 @@ const COUNTER: u8 = 0xfb;
 const EXPIRING: u8 = 0xfc;
 const FOLD: u8 = 0xfd;
 const MESSAGE: u8 = 0xfe;
+
+/// The table whose keys are the names of tokens. No client can write to it.
+static TOKEN_NAMES: LazyLock<Table> = LazyLock::new(|| Table::new("seriatim.token"));
+/// The version of the fold that has a token's name. It is below every transaction, so it raises no bound in a store.
+const TOKEN_VERSION: WritePointer = WritePointer(1);
 
 /// An estimate of the memory that an entry takes in the mirror besides its own bytes: its place in the queue, and the
 /// bookkeeping of its allocation.
@@ -144,6 +155,29 @@ pub(crate) fn encode_folds(folds: &[(&[u8], Version)]) -> Vec<u8> {
         put_write(&mut out, &[&[FOLD][..], &pointer.0.to_be_bytes(), *row].concat(), value.as_deref());
     }
     out
+}
+
+/// Ends an encoded entry with the name of the token that commits it.
+pub(crate) fn add_token_name(entry: &mut Vec<u8>, name: &str) -> Result<(), Error> {
+    let row = TOKEN_NAMES.row(name.as_bytes())?;
+    put_write(entry, &[&[FOLD][..], &TOKEN_VERSION.0.to_be_bytes(), &row].concat(), None);
+    Ok(())
+}
+
+/// The name of the token that has committed an entry, if a table server has recorded one.
+pub(crate) fn token_name(bytes: &[u8]) -> Result<Option<String>, Error> {
+    match items(bytes)?.last().transpose()? {
+        Some(Item { kind: Kind::Fold(_), row, .. }) if is_token_name(row) => {
+            let (_, name) = split(row)?;
+            String::from_utf8(name).map(Some).map_err(|_| corrupt(row))
+        }
+        _ => Ok(None),
+    }
+}
+
+/// Whether a fold with this row is only the name of a token.
+fn is_token_name(row: &[u8]) -> bool {
+    row.starts_with(TOKEN_NAMES.prefix())
 }
 
 /// Encodes the entry of a transaction that puts one reserved row.
@@ -337,6 +371,7 @@ impl Decoded {
             let Item { kind, row, value } = item?;
             let version = match kind {
                 Kind::Message => continue,
+                Kind::Fold(_) if is_token_name(row) => continue,
                 Kind::Fold(version) => version,
                 _ => tx,
             };
@@ -505,6 +540,20 @@ mod tests {
         {
             assert!(changes(bytes).is_err(), "{bytes:?}");
         }
+    }
+
+    #[test]
+    fn token_name_is_a_last_fold_that_no_store_gets() {
+        let writes = Buffer::from_iter([(row(&Table::new("t"), b"k").unwrap(), None)]);
+        let plain = encode(&writes, &[], &[("seriatim.token".into(), b"forged".into())]);
+        let mut named = plain.clone();
+        add_token_name(&mut named, "shop").unwrap();
+        assert_eq!(&named[plain.len()..], b"\x1f\xfd\0\0\0\0\0\0\0\x01seriatim.token\0\x01shop\0\x01\0");
+        assert_eq!([token_name(&plain).unwrap(), token_name(&named).unwrap()], [None, Some("shop".to_owned())]);
+        assert_eq!(changes(&named).unwrap(), changes(&plain).unwrap());
+        let stores = vec![seriatim_core::StoreName::new("a").unwrap()];
+        let manifest = Manifest::new(seriatim_core::feed::FeedId(1), None, stores, 1).unwrap();
+        assert_eq!(Decoded::new(&manifest, CommitNumber(1), TX, &named).unwrap().write_count(), 1);
     }
 
     #[test]
