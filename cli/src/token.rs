@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand, ValueEnum};
 use rustix::rand::{GetRandomFlags, getrandom};
 use serde::Serialize;
-use seriatim_net::Tokens;
+use seriatim_net::{NamePattern, Right, Rights, Tokens};
 use seriatim_wire::Role;
 
 use seriatim_console::output::{Outcome, OutputArgs, restrict_output_file};
@@ -19,11 +19,47 @@ pub struct NewArgs {
     /// Role that the token grants
     #[arg(long, value_enum, default_value_t = RoleName::Client)]
     role: RoleName,
-    /// Name of the token's owner, for operators
+    /// Name of the token's owner, for operators. A table server records it in each commit
     #[arg(long, value_parser = name)]
     name: String,
     #[command(flatten)]
     output: OutputArgs,
+    #[command(flatten)]
+    rights: RightsArgs,
+}
+
+#[derive(Args)]
+#[command(next_help_heading = "Rights (with any of these, the token may do nothing else, and only at a table server)")]
+struct RightsArgs {
+    /// Tables that it may read, and whose changes it gets from the feed. Separate names with commas. 'shop.*' is a
+    /// prefix, and '*' is every name. In a name, write %2C for a comma, %2A for a * and %25 for a %
+    #[arg(long, value_name = "TABLES", value_delimiter = ',')]
+    read: Vec<NamePattern>,
+    /// Tables that it may write, and also read
+    #[arg(long, value_name = "TABLES", value_delimiter = ',')]
+    write: Vec<NamePattern>,
+    /// Topics whose messages it gets from the feed
+    #[arg(long, value_name = "TOPICS", value_delimiter = ',')]
+    topics: Vec<NamePattern>,
+    /// Topics to which it may emit messages
+    #[arg(long, value_name = "TOPICS", value_delimiter = ',')]
+    emit: Vec<NamePattern>,
+    /// Consumers (holders) as which it may follow the feed, and which it may remove
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    consumers: Vec<NamePattern>,
+}
+
+impl RightsArgs {
+    /// `None` if no flag limits the token.
+    fn rights(&self) -> Option<Rights> {
+        let mut rights = Rights::default();
+        rights.add(Right::Read, self.read.iter().cloned());
+        rights.add(Right::Write, self.write.iter().cloned());
+        rights.add(Right::Topics, self.topics.iter().cloned());
+        rights.add(Right::Emit, self.emit.iter().cloned());
+        rights.add(Right::Consumers, self.consumers.iter().cloned());
+        (!rights.is_empty()).then_some(rights)
+    }
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -48,16 +84,24 @@ pub fn run(command: &TokenCommand) -> Outcome {
         RoleName::Client => Role::Client,
         RoleName::Admin => Role::Admin,
     };
+    let rights = args.rights.rights();
+    if role == Role::Admin && rights.is_some() {
+        return Err("an admin's token cannot be limited: leave out --role admin, or the rights".into());
+    }
     let mut bytes = [0; 32];
     // `getrandom` never returns a short count for 32 bytes.
     let count = getrandom(&mut bytes, GetRandomFlags::empty())?;
     assert_eq!(count, bytes.len(), "the system gave {count} random bytes");
     let token: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    let made = NewToken { line: Tokens::line(role, &args.name, &token), token };
+    let (line, command) = match &rights {
+        Some(rights) => (Tokens::limited_line(&args.name, &token, rights), "tables serve"),
+        None => (Tokens::line(role, &args.name, &token), "serve"),
+    };
+    let made = NewToken { line, token };
     restrict_output_file();
     args.output.finish(&made, |made, out| {
         writeln!(out, "for the client, in SERIATIM_TOKEN or a file for --token-file:\n{}", made.token)?;
-        writeln!(out, "for the server, in the file of `serve --tokens`, which it reloads on SIGHUP:\n{}", made.line)
+        writeln!(out, "for the server, in the file of `{command} --tokens`, which it reloads on SIGHUP:\n{}", made.line)
     })
 }
 

@@ -33,8 +33,9 @@ use crate::transport::table::ConnectionTable;
 
 /// The receiver of a port's connections and requests.
 pub trait Service {
-    /// A connection's hello was accepted. `grant` is that of its token, unless the server has no tokens.
-    fn opened(&mut self, id: ConnectionId, hello: &Hello<'_>, grant: Option<&Arc<Grant>>);
+    /// A connection's hello was accepted. `wants_token_names` is [`Hello::asks_for_token_names`]. `grant` is that of its
+    /// token, unless the server has no tokens.
+    fn opened(&mut self, id: ConnectionId, hello: &Hello<'_>, wants_token_names: bool, grant: Option<&Arc<Grant>>);
 
     /// Takes a request. The service appends the reply to `out`, or else passes it to [`Port::reply`] later. It must
     /// refuse what `grant` does not allow.
@@ -311,7 +312,9 @@ impl Port {
         {
             match self.sequencer.is_some() && Hello::asks_for_sequencer(frame.body) {
                 true => self.hello_for_sequencer(connection, (frame.id, &hello), service, now),
-                false => self.hello(connection, (frame.id, &hello), service, now),
+                false => {
+                    self.hello(connection, (frame.id, &hello), Hello::asks_for_token_names(frame.body), service, now)
+                }
             }
         } else if self.refuse(connection, frame.id, service, now) {
         } else if op == Some(Op::Ping) {
@@ -331,13 +334,14 @@ impl Port {
         &mut self,
         connection: &mut Connection,
         (id, hello): (u64, &Hello<'_>),
+        wants_token_names: bool,
         service: &mut dyn Service,
         now: Duration,
     ) {
         let Some(version) = self.admission.greet(connection, (id, hello), ("database", self.database), now) else {
             return self.end(connection, service, now);
         };
-        service.opened(connection.id, hello, connection.credentials.grant.as_ref());
+        service.opened(connection.id, hello, wants_token_names, connection.credentials.grant.as_ref());
         if !self.refuse(connection, id, service, now) {
             let limits = HelloLimits { body_bytes: self.limits.body_bytes_max, ..HelloLimits::default() };
             let (store, boot, server_time_ms) = (self.database, self.boot, SystemClock::default().wall_ms());

@@ -140,6 +140,17 @@ fn token_reload_closes_revoked_and_updates_roles() {
 }
 
 #[test]
+fn sequencer_refuses_a_limited_token() {
+    let (server, gate) = guarded();
+    let limited = Tokens::line(Role::Client, "orders", "orders").replacen("client", "limited", 1) + " write=*";
+    let mut earlier = connect_as(&server, 1, "orders");
+    gate.replace(tokens(&[limited]));
+    let refusal = Raw::silent(server.address).say_hello(2, "orders").unwrap_err();
+    assert_eq!((refusal.code, refusal.closes), (ErrorCode::Unauthorized, true));
+    assert!(earlier.is_closed());
+}
+
+#[test]
 fn connection_without_hello_times_out() {
     let limits = ServerLimits { hello_within: Duration::from_millis(1), ..ServerLimits::default() };
     let server = Running::start(ServerOptions { limits, ..in_memory() });

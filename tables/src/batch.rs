@@ -6,6 +6,7 @@
 //! goes on.
 
 use std::mem;
+use std::sync::Arc;
 
 use seriatim_core::{Status, WritePointer};
 use seriatim_kv::hosted::{Chained, Held, Host, ReadContext, SingleRead};
@@ -151,8 +152,11 @@ fn commit<'h>(host: &'h Host, mut jobs: Vec<&mut Job<'h>>, spare: Option<&mut Wo
     counts.commit_batch.note(jobs.len() as u64);
     let mut pointers = Vec::with_capacity(jobs.len());
     let mut transactions = Vec::with_capacity(jobs.len());
-    for Job { work, .. } in &mut jobs {
-        let held = work.held.take().expect("a commit has its transaction");
+    for Job { request, work } in &mut jobs {
+        let mut held = work.held.take().expect("a commit has its transaction");
+        if let Some(grant) = &request.grant {
+            held.record_token(Arc::clone(&grant.name));
+        }
         let run = work.run.as_mut().expect("a commit has its transaction");
         pointers.push(held.tx());
         transactions.push((held, &mut run.attempts));
@@ -197,7 +201,12 @@ fn answer_other<'h>(host: &'h Host, Job { request, work }: &mut Job<'h>) {
         Call::Transaction(Step { target: Target::Open(tx), .. }) => Reply::Transaction(settle(host, tx, request.role)),
         Call::Transaction(_) => unreachable!("a begin takes another lane"),
         Call::Tables => match seriatim_kv::transfer::all_tables(host.db()) {
-            Ok(tables) => Reply::Tables(Ok(tables.iter().map(table_info).collect())),
+            Ok(mut tables) => {
+                if let Some(limited) = request.limited() {
+                    tables.retain(|table| limited.may_list(table.name()));
+                }
+                Reply::Tables(Ok(tables.iter().map(table_info).collect()))
+            }
             Err(error) => {
                 work.store_failure = failure::for_another_server(host, &error);
                 Reply::Tables(Err(failure::of_error(host, &error)))

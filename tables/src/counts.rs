@@ -12,7 +12,8 @@ use crate::lock;
 /// The names of the types of requests, in the order of [`TableCounts::request_time`].
 pub const REQUESTS: [&str; 9] = ["write", "get", "count", "scan", "commit", "abort", "settle", "follow", "tables"];
 /// The names of the types of failures, in the order of their codes in the protocol and of [`TableCounts::failures`].
-pub const FAILURES: [&str; 8] = ["again", "conflict", "lost", "invalid", "unavailable", "store", "unknown", "feed"];
+pub const FAILURES: [&str; 9] =
+    ["again", "conflict", "lost", "invalid", "unavailable", "store", "unknown", "feed", "forbidden"];
 
 /// The metrics of a table server. Any thread may read them while the server runs.
 #[derive(Default)]

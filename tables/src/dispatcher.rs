@@ -23,6 +23,7 @@ use crate::detours::Detours;
 use crate::failure::{again, invalid, lost, unavailable};
 use crate::job::{ClientRun, Job, Request, SpareJobs, Work, memory_for};
 use crate::lanes::{Lane, Lanes, Running};
+use crate::rights::{Limited, RightsCheck};
 use crate::step::{Progress, Stepper};
 
 /// The most requests of one connection that may be waiting for their replies. The client is told to send a further
@@ -54,11 +55,14 @@ pub struct TableLimits {
     /// The most memory that open transactions and unanswered requests may take together. A transaction that needs more
     /// fails. Default 256 MiB.
     pub buffer_bytes_max: usize,
+    /// For tests: a check of the tokens' rights that the server leaves out.
+    #[doc(hidden)]
+    pub skipped_check: Option<RightsCheck>,
 }
 
 impl Default for TableLimits {
     fn default() -> TableLimits {
-        TableLimits { open_max: 1 << 16, buffer_bytes_max: 256 << 20 }
+        TableLimits { open_max: 1 << 16, buffer_bytes_max: 256 << 20, skipped_check: None }
     }
 }
 
@@ -68,6 +72,7 @@ struct Client<'h> {
     session: u64,
     /// The label from the client's hello. Transactions that have no label of their own get this label.
     label: Option<Arc<str>>,
+    wants_token_names: bool,
     transactions: FxHashMap<WritePointer, Slot<'h>>,
     /// The number of this connection's requests that have no reply yet.
     pending: usize,
@@ -171,10 +176,11 @@ fn must_wait(job: &Job<'_>, port: &Port) -> bool {
 }
 
 impl Service for Dispatcher<'_> {
-    fn opened(&mut self, id: ConnectionId, hello: &Hello<'_>, _grant: Option<&Arc<Grant>>) {
+    fn opened(&mut self, id: ConnectionId, hello: &Hello<'_>, wants_token_names: bool, _grant: Option<&Arc<Grant>>) {
         let client = Client {
             session: hello.session,
             label: label(hello.label),
+            wants_token_names,
             transactions: FxHashMap::default(),
             pending: 0,
             bytes: 0,
@@ -197,6 +203,7 @@ impl Service for Dispatcher<'_> {
             connection,
             role,
             grant: grant.cloned(),
+            skipped_check: self.limits.skipped_check,
             id: frame.id,
             op: call.op(),
             body: Vec::new(),
@@ -260,6 +267,11 @@ impl<'h> Dispatcher<'h> {
             self.last_abort = Some(AnsweredAbort { connection, requests: self.requests });
             return request.answer(&Reply::Transaction(Ok((tx, Found::Nothing))), out);
         }
+        if let Some(limited) = request.limited()
+            && let Err(refusal) = self.check_rights(limited, connection, call)
+        {
+            return request.fail(refusal, out);
+        }
         let mut work = Work::default();
         if let Call::Transaction(step) = call
             && self.is_single_read(&request, step)
@@ -287,6 +299,17 @@ impl<'h> Dispatcher<'h> {
         let needed_body = if work.lane == Lane::Commit { &[] } else { body };
         let job = self.spare_jobs.job(request, needed_body, work);
         self.push(job);
+    }
+
+    /// Fails, and ends the request's transaction, if the request needs a right that its token lacks.
+    fn check_rights(&mut self, limited: Limited<'_>, connection: ConnectionId, call: &Call<'_>) -> Result<(), Failure> {
+        let Call::Transaction(Step { target: Target::Open(tx), .. }) = *call else { return limited.check(call) };
+        // `resume` does no work for such a request. It may be a repeated commit from before the token lost a right, and
+        // a refusal would claim that the commit has not happened.
+        if self.clients[&connection].transactions.get(&tx).is_none_or(Slot::is_taken) {
+            return Ok(());
+        }
+        limited.check(call).inspect_err(|_| _ = self.remove(connection, tx))
     }
 
     /// Whether a request is a read that may do without a transaction.
@@ -346,6 +369,7 @@ impl<'h> Dispatcher<'h> {
             _ => {
                 self.check_memory(request, 0).map_err(again)?;
                 let is_poll = matches!(call, Call::Follow(Follow { action: FollowAction::Poll(_), .. }));
+                work.wants_token_names = self.clients[&request.connection].wants_token_names;
                 work.lane = if is_poll { Lane::Poll } else { Lane::Other };
                 Ok(())
             }
@@ -425,7 +449,11 @@ impl<'h> Dispatcher<'h> {
             (Some(failed_run), _) => failed_run.attempts,
             // If a transaction that may write and retry first reads a hot key, even its first attempt waits in that
             // key's queue.
-            (None, Action::Get(read) | Action::Count(read)) if begin.run != 0 && !begin.is_once => {
+            (None, Action::Get(read) | Action::Count(read))
+                if begin.run != 0
+                    && !begin.is_once
+                    && request.limited().is_none_or(|limited| limited.may_queue(read.table)) =>
+            {
                 self.host.run(site, read.table, &read.keys)
             }
             (None, _) => self.host.run(site, "", &[]),
@@ -603,7 +631,10 @@ impl<'h> Dispatcher<'h> {
         let Job { request, work } = &mut *job;
         let connection = request.connection;
         match work.store_failure.take() {
-            Some(why) if self.begin_detour(connection) => port.send_away(connection, request.id, &why, self),
+            Some(why) if self.begin_detour(connection) => {
+                let why = request.limited().map_or(why.as_str(), |limited| limited.redact_store_failure(&why));
+                port.send_away(connection, request.id, why, self);
+            }
             _ => port.reply_from(connection, &mut work.reply),
         }
         self.pending -= 1;

@@ -3,64 +3,127 @@
 //! The server keeps nothing for a consumer: each request carries a *cursor*, from which the consumer's reader of the
 //! feed (its `Follower`) is rebuilt. A *poll* asks for the commits after the cursor, and may wait if there are none.
 //! All waiting polls share one thread and one request to the sequencer.
+//!
+//! A limited token gets only some of the commits, and its consumer acknowledges only those. The server acknowledges the
+//! others for the consumer, which would otherwise be dropped for lagging. It must never acknowledge a commit that the
+//! consumer has got and has not processed. So the cursor of a limited token also has the number of the last commit that
+//! was shown. A client that forges this number can only move a consumer for which it may acknowledge anyway.
 
 use std::time::{Duration, Instant};
 
-use seriatim_core::StoreName;
+use seriatim_core::{CommitNumber, StoreName};
 use seriatim_kv::hosted::Host;
-use seriatim_kv::{ChangeKind, Committed, FollowOptions, Follower};
+use seriatim_kv::{ChangeKind, Committed, Error, FollowOptions, Follower};
 use seriatim_wire::tables::replies::{Commit, Followed, Reply};
 use seriatim_wire::tables::{Failure, FailureKind, Follow, FollowAction, Write};
 
 use crate::failure::{self, again, invalid};
 use crate::job::{Awaited, Job, Request, Work};
 use crate::lanes::Lane;
+use crate::rights::Limited;
 
 /// The longest time that a poll waits for a new entry, whatever time its client asks for.
 const POLL_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The longest time that the waiting polls spend in one request to the sequencer. Polls that arrive meanwhile can join
 /// only the next request, and their time limits may be short.
 const ROUND: Duration = Duration::from_millis(50);
+/// The longest time for which a poll passes over commits that its token may not see, before other polls get the thread.
+const WITHHOLD_MAX: Duration = Duration::from_secs(1);
+/// In the cursor of a limited token, this separates the follower's own cursor from the last commit that was shown.
+const SEPARATOR: char = ';';
+
+/// A consumer's place in the feed, for the time of one request.
+struct Consumer {
+    follower: Follower,
+    /// The last commit that a poll has returned, or a later one. `None` if the token sees every commit.
+    last_shown: Option<CommitNumber>,
+}
+
+impl Consumer {
+    /// Rebuilds the consumer from its cursor. Returns `None` if the bytes are no cursor.
+    fn at(host: &Host, holder: Option<StoreName>, cursor: &[u8], is_limited: bool) -> Result<Option<Consumer>, Error> {
+        let Ok(cursor) = str::from_utf8(cursor) else { return Ok(None) };
+        let (own, last_shown) = cursor.split_once(SEPARATOR).unwrap_or((cursor, ""));
+        let Some(follower) = host.follower(holder, own.as_bytes())? else { return Ok(None) };
+        // A cursor from before the token was limited has no number, and every commit up to it was shown. A restore may
+        // have set the follower back behind the number.
+        let reached = follower.position().csn;
+        let last_shown = last_shown.parse().map_or(reached, |number| reached.min(CommitNumber(number)));
+        Ok(Some(Consumer { follower, last_shown: is_limited.then_some(last_shown) }))
+    }
+
+    fn cursor(&self) -> String {
+        match self.last_shown {
+            Some(CommitNumber(number)) => format!("{}{SEPARATOR}{number}", self.follower.cursor()),
+            None => self.follower.cursor(),
+        }
+    }
+
+    /// The next commits that have something for a limited token, without the rest of their changes and messages.
+    fn poll_limited(&mut self, limited: Limited<'_>) -> Result<Vec<Committed>, Error> {
+        let began = Instant::now();
+        loop {
+            let mut commits = self.follower.poll(Duration::ZERO)?;
+            limited.withhold(&mut commits);
+            if let Some(last) = commits.last() {
+                self.last_shown = Some(last.position.csn);
+                return Ok(commits);
+            }
+            if self.follower.is_at_end() || began.elapsed() >= WITHHOLD_MAX {
+                break;
+            }
+        }
+        if let Some(last_shown) = self.last_shown {
+            // After a failure, the next poll tries again.
+            drop(self.follower.release_withheld(last_shown));
+        }
+        Ok(Vec::new())
+    }
+}
 
 /// Works on a consumer's request, and puts the reply into `work`. A poll that has found nothing and still has time to
 /// wait gets no reply yet, and moves to the queue of waiting polls, [`Lane::Watch`].
 pub(crate) fn answer<'h>(host: &'h Host, request: &Request<'_>, asked: &Follow<'_>, work: &mut Work<'h>) {
-    let mut follower = None;
-    let result = act(host, asked, &mut follower, work);
+    let mut consumer = None;
+    let result = act(host, asked, request.limited(), &mut consumer, work);
     if let FollowAction::Poll(wait_ms) = asked.action
         && result.as_ref().is_ok_and(Vec::is_empty)
-        && let Some(follower) = &follower
+        && let Some(consumer) = &consumer
     {
         let until = request.arrived + POLL_WAIT_MAX.min(Duration::from_millis(wait_ms));
         if Instant::now() < until {
             work.lane = Lane::Watch;
-            work.awaits = Some(Awaited { after: follower.position(), until });
+            work.awaits = Some(Awaited { after: consumer.follower.position(), until });
             // The follower may have passed entries that hold nothing for the consumer. The feed may drop those entries
             // during the wait, so the poll must not start again from the request's older cursor.
-            work.cursor = Some(follower.cursor());
+            work.cursor = Some(consumer.cursor());
             return;
         }
     }
-    let cursor = follower.as_ref().map(Follower::cursor).unwrap_or_default();
-    let position = follower.map(|follower| follower.position().to_string()).unwrap_or_default();
+    let cursor = consumer.as_ref().map(Consumer::cursor).unwrap_or_default();
+    let position = consumer.map(|consumer| consumer.follower.position().to_string()).unwrap_or_default();
     let followed = match (&result, &work.held) {
         // Every request of a consumer can safely be repeated, so after a transient failure the client is told to send
         // it again.
         (Err(failure @ Failure { kind: FailureKind::Unavailable, is_retryable: true, .. }), _) => Err(again(failure)),
         (Err(failure), _) => Err(failure.clone()),
         (Ok(_), Some(held)) => Ok(Followed::Copy(held.tx())),
-        (Ok(commits), None) => Ok(Followed::Commits(commits.iter().map(commit_for_reply).collect())),
+        (Ok(commits), None) => {
+            let for_reply = commits.iter().map(|commit| commit_for_reply(commit, work.wants_token_names));
+            Ok(Followed::Commits(for_reply.collect()))
+        }
     };
     let reply = Reply::Follow(cursor.as_bytes(), followed.map(|followed| (position.as_str(), followed)));
     request.answer(&reply, &mut work.reply);
 }
 
-/// Does the action that a consumer asks for, and returns the commits that a poll has found. The consumer's follower is
-/// left in `follower` even if the action fails, because every reply carries the follower's cursor.
+/// Does the action that a consumer asks for, and returns the commits that a poll has found. The consumer's place is
+/// left in `consumer` even if the action fails, because every reply carries the cursor.
 fn act<'h>(
     host: &'h Host,
     asked: &Follow<'_>,
-    follower: &mut Option<Follower>,
+    limited: Option<Limited<'_>>,
+    consumer: &mut Option<Consumer>,
     work: &mut Work<'h>,
 ) -> Result<Vec<Committed>, Failure> {
     let failed = |error| failure::of_error(host, &error);
@@ -77,23 +140,31 @@ fn act<'h>(
         }
         FollowAction::Open(after) => {
             let after = (!after.is_empty()).then(|| after.parse()).transpose().map_err(invalid)?;
-            host.db().follow(FollowOptions { holder, after, limits: None }).map_err(failed)?
+            let follower = host.db().follow(FollowOptions { holder, after, limits: None }).map_err(failed)?;
+            // A consumer that resumes from a position has processed everything before that position.
+            Consumer { follower, last_shown: limited.map(|_| CommitNumber(0)) }
         }
         _ => {
-            let rebuilt = host.follower(holder, cursor).map_err(failed)?;
+            let rebuilt = Consumer::at(host, holder, cursor, limited.is_some()).map_err(failed)?;
             rebuilt.ok_or_else(|| invalid("the cursor is not a table server's"))?
         }
     };
-    let follower = follower.insert(opened);
+    let consumer = consumer.insert(opened);
     match (asked.action, work.start.take()) {
-        (FollowAction::Poll(_), _) => return follower.poll(Duration::ZERO).map_err(failed),
+        (FollowAction::Poll(_), _) => {
+            let polled = match limited {
+                Some(limited) => consumer.poll_limited(limited),
+                None => consumer.follower.poll(Duration::ZERO),
+            };
+            return polled.map_err(failed);
+        }
         (FollowAction::Acknowledge(position), _) => {
             let position = position.parse().map_err(invalid)?;
-            follower.acknowledge(position).map_err(failed)?;
+            consumer.follower.acknowledge(position).map_err(failed)?;
         }
         // Only a request for a first copy of the tables begins a transaction. The consumer reads the tables in it.
         (_, Some(start)) => {
-            let held = host.first_copy(follower, &start).map_err(failed)?;
+            let held = host.first_copy(&mut consumer.follower, &start).map_err(failed)?;
             work.held = Some(Box::new(held));
             work.stays_open = true;
         }
@@ -103,20 +174,24 @@ fn act<'h>(
 }
 
 /// Converts a commit from the feed into the protocol's form, which lists its changes and then its messages as writes.
-fn commit_for_reply(committed: &Committed) -> Commit<'_> {
+fn commit_for_reply(committed: &Committed, with_token_name: bool) -> Commit<'_> {
     let changes = committed.changes.iter().map(|change| match &change.kind {
         ChangeKind::Put(value) => Write::Put(&change.table, &change.key, value),
         ChangeKind::Delete => Write::Delete(&change.table, &change.key),
         ChangeKind::Add(amount) => Write::Add(&change.table, &change.key, *amount),
     });
     let messages = committed.messages.iter().map(|message| Write::Emit(&message.topic, &message.payload));
-    Commit {
+    let mut commit = Commit {
         position: committed.position.to_string(),
         tx: committed.tx,
         at_ms: committed.at_ms,
         label: committed.label.as_deref().unwrap_or_default(),
         writes: changes.chain(messages).collect(),
+    };
+    if with_token_name && let Some(name) = &committed.token_name {
+        commit.add_token(name);
     }
+    commit
 }
 
 /// Waits for a new entry of the feed on behalf of all waiting polls, for at most one [`ROUND`].

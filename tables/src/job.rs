@@ -17,6 +17,7 @@ use seriatim_wire::{Frame, Role};
 
 use crate::counts::TableCounts;
 use crate::lanes::Lane;
+use crate::rights::{Limited, RightsCheck};
 
 /// A client's request, and the state of the work on it. These are two structs so that a thread can change the work
 /// while it borrows the decoded request.
@@ -31,6 +32,8 @@ pub(crate) struct Request<'h> {
     pub role: Role,
     /// The name and the rights of the client's token. `None` if the server has no tokens.
     pub grant: Option<Arc<Grant>>,
+    /// The check of the token's rights that a test has turned off.
+    pub skipped_check: Option<RightsCheck>,
     /// The ID of the request's frame, which the reply repeats.
     pub id: u64,
     pub op: TableOp,
@@ -80,6 +83,8 @@ pub(crate) struct Work<'h> {
     /// The cursor that a waiting poll has reached in the change feed. When the poll reads the feed again, it starts
     /// here instead of at the cursor in the request.
     pub cursor: Option<String>,
+    /// Whether the client has asked that a poll name the token of each commit.
+    pub wants_token_names: bool,
     /// The work queue that the request is in, or was last taken from. A thread that cannot finish the request sets this
     /// to the queue in which the work goes on.
     pub lane: Lane,
@@ -157,7 +162,22 @@ pub(crate) fn memory_for(call: &Call<'_>, body_bytes: usize) -> usize {
     size_of::<Job<'_>>() + body_bytes + added_to_transaction
 }
 
+/// A reply to the same request as `reply`, with this failure.
+fn with_failure<'r>(reply: &Reply<'r>, failure: Failure) -> Reply<'r> {
+    match *reply {
+        Reply::Transaction(_) => Reply::Transaction(Err(failure)),
+        Reply::Follow(cursor, _) => Reply::Follow(cursor, Err(failure)),
+        Reply::Tables(_) => Reply::Tables(Err(failure)),
+    }
+}
+
 impl Request<'_> {
+    /// The client's token, if it is limited.
+    #[inline]
+    pub fn limited(&self) -> Option<Limited<'_>> {
+        Limited::of(self.grant.as_deref(), self.skipped_check)
+    }
+
     /// Decodes the request again. The decoded form borrows from `body`, and so cannot be stored beside it.
     pub fn call(&self) -> Call<'_> {
         self.call_reusing(&mut SpareKeys::default())
@@ -173,7 +193,14 @@ impl Request<'_> {
     pub fn answer(&self, reply: &Reply<'_>, out: &mut Vec<u8>) {
         if let Reply::Transaction(Err(failure)) | Reply::Follow(_, Err(failure)) | Reply::Tables(Err(failure)) = reply {
             self.counts.note_failure(failure);
+            if let Some(limited) = self.limited() {
+                return self.encode(&with_failure(reply, limited.redact(failure)), out);
+            }
         }
+        self.encode(reply, out);
+    }
+
+    fn encode(&self, reply: &Reply<'_>, out: &mut Vec<u8>) {
         self.note_latency();
         out.reserve(64);
         let mut frame = self.op.reply(out, self.id);

@@ -32,6 +32,7 @@
 //! | `batch.rs` | the waiting that the requests of a batch share, for the sequencer or a store |
 //! | `follow.rs` | the work for consumers of the change feed |
 //! | `sequencer.rs` | opens the database's sequencer to admins, on the same port |
+//! | `rights.rs` | what a limited token may ask, and what it is told |
 //! | `failure.rs` | the translation of the database's errors into the protocol's failures |
 //! | `detours.rs` | decides whether a client is sent to another server after a store has failed |
 //! | `counts.rs`, `admin.rs` | the metrics, and their names on the admin port |
@@ -50,12 +51,15 @@ mod failure;
 mod follow;
 mod job;
 mod lanes;
+mod rights;
 mod sequencer;
 mod server;
 mod step;
 
 pub use counts::{FAILURES, REQUESTS, TableCounts};
 pub use dispatcher::TableLimits;
+#[doc(hidden)]
+pub use rights::RightsCheck;
 pub use server::{ServeError, TableServer};
 
 /// Locks a mutex even if a thread has panicked while it held the lock. The values behind this crate's mutexes stay

@@ -190,8 +190,15 @@ impl<'h> Stepper<'_, 'h> {
 /// without a pause.
 pub(crate) fn fail(host: &Host, request: &Request<'_>, work: &mut Work<'_>, error: &Error, out: &mut Vec<u8>) {
     let mut failure = failure::of_error(host, error);
-    if !failure.is_retryable {
+    let limited = request.limited();
+    // The attempt after a forgotten run starts like a first attempt, outside every queue.
+    if !failure.is_retryable || limited.is_some_and(|limited| !limited.may_queue_after(error)) {
         work.run = None;
+    }
+    if let Some(run) = &mut work.run
+        && limited.is_some_and(|limited| !limited.may_reserve_reads())
+    {
+        run.attempts.forget_reads();
     }
     host.note_error(error);
     work.store_failure = failure::for_another_server(host, error);

@@ -16,6 +16,8 @@ pub enum Line<'a> {
         tx: u64,
         time_ms: u64,
         label: Option<&'a str>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        token_name: Option<&'a str>,
         changes: Vec<Change<'a>>,
         messages: Vec<Message<'a>>,
     },
@@ -71,6 +73,7 @@ impl<'a> Line<'a> {
             tx: committed.tx.0,
             time_ms: committed.at_ms,
             label: committed.label.as_deref(),
+            token_name: committed.token_name.as_deref(),
             changes: changes.collect(),
             messages: messages.map(|it| Message { topic: &it.topic, payload: field("payload", &it.payload) }).collect(),
         }

@@ -65,7 +65,8 @@ fn greet(
     wanted.credentials = renewed.as_ref().map_or(wanted.credentials, Token::bytes);
     let mut session = match kind {
         ServerKind::SequencerViaTables => Session::with_hello(|out, id| wanted.encode_for_sequencer(out, id)),
-        ServerKind::Sequencer | ServerKind::Tables => Session::new(&wanted),
+        ServerKind::Tables => Session::with_hello(|out, id| wanted.encode_for_token_names(out, id)),
+        ServerKind::Sequencer => Session::new(&wanted),
     };
     let (mut welcome, mut may_lead) = (None, !wants_leader);
     if wants_leader {

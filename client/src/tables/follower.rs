@@ -41,6 +41,8 @@ pub struct Committed {
     pub at_ms: u64,
     /// Its label, or empty.
     pub label: String,
+    /// The name of the token with which a table server's client has made it, or empty.
+    pub token_name: String,
     /// One change for each key that it wrote.
     pub changes: Vec<Change>,
     /// Its messages, in the order in which it emitted them.
@@ -192,6 +194,14 @@ fn committed(commit: &Commit<'_>) -> Result<Committed, FeedPositionError> {
             Write::Emit(topic, payload) => messages.push(Message { topic: topic.into(), payload: payload.into() }),
         }
     }
-    let (position, label) = (commit.position.parse()?, commit.label.to_owned());
-    Ok(Committed { position, tx: commit.tx, at_ms: commit.at_ms, label, changes, messages })
+    let (position, token_name) = commit.position_and_token();
+    Ok(Committed {
+        position: position.parse()?,
+        tx: commit.tx,
+        at_ms: commit.at_ms,
+        label: commit.label.to_owned(),
+        token_name: token_name.to_owned(),
+        changes,
+        messages,
+    })
 }

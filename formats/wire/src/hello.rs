@@ -53,6 +53,8 @@ impl fmt::Debug for Hello<'_> {
 const FLAG_STORE: u8 = 1;
 /// A flag in the optional byte behind the credentials. Servers that do not know that byte ignore it.
 const WISH_SEQUENCER: u8 = 1;
+/// Another flag in that byte.
+const WISH_TOKEN_NAMES: u8 = 2;
 
 impl<'a> Hello<'a> {
     /// A hello in this crate's version.
@@ -78,9 +80,23 @@ impl<'a> Hello<'a> {
 
     /// Whether the body of a hello comes from [`Hello::encode_for_sequencer`].
     pub fn asks_for_sequencer(body: &[u8]) -> bool {
+        Hello::has_wish(body, WISH_SEQUENCER)
+    }
+
+    /// As [`Hello::encode`], and asks a table server to tell a follower which token has made each commit.
+    pub fn encode_for_token_names(&self, out: &mut Vec<u8>, id: u64) {
+        self.encode_before(&[WISH_TOKEN_NAMES], out, id);
+    }
+
+    /// Whether the body of a hello comes from [`Hello::encode_for_token_names`].
+    pub fn asks_for_token_names(body: &[u8]) -> bool {
+        Hello::has_wish(body, WISH_TOKEN_NAMES)
+    }
+
+    fn has_wish(body: &[u8], wish: u8) -> bool {
         let mut reader = Reader(body);
         let is_understood = Hello::take(&mut reader).is_ok_and(|hello| hello.choose_version().is_some());
-        is_understood && reader.u8().is_ok_and(|wishes| wishes & WISH_SEQUENCER != 0)
+        is_understood && reader.u8().is_ok_and(|wishes| wishes & wish != 0)
     }
 
     fn encode_before(&self, optional_fields: &[u8], out: &mut Vec<u8>, id: u64) {

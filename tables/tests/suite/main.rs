@@ -3,6 +3,7 @@
 mod failures;
 mod limits;
 mod reads;
+mod rights;
 mod sequencer;
 mod support;
 mod transactions;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use seriatim_files::secret::printable;
 use seriatim_files::tls::{explain, explain_pem};
-use seriatim_net::{Authenticator, Identity, IdentityError, TokenFault, Tokens, TokensError};
+use seriatim_net::{Authenticator, Identity, IdentityError, LineError, TokenFault, Tokens, TokensError};
 
 use seriatim_console::output::chain;
 use seriatim_console::small_file;
@@ -77,8 +77,8 @@ pub fn describe_identity(error: IdentityError) -> String {
 fn read_tokens(file: &Path, may_be_empty: bool) -> Result<Tokens, Box<dyn Error>> {
     let text = small_file::read_text_lossy(file)
         .map_err(|error| format!("read the tokens in {}: {error}", printable(file).display()))?;
-    match Tokens::parse(&text) {
-        Err(TokensError { fault: TokenFault::Empty, .. }) if may_be_empty => Ok(Tokens::none()),
+    match Tokens::read(&text) {
+        Err(LineError::Token(TokensError { fault: TokenFault::Empty, .. })) if may_be_empty => Ok(Tokens::none()),
         parsed => parsed.map_err(|error| format!("the tokens in {}: {error}", file.display()).into()),
     }
 }

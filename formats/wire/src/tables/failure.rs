@@ -45,6 +45,8 @@ pub enum FailureKind {
     Unknown,
     /// The feed does not go on from the position. The text is the position that the refusal names, or empty.
     Feed(FeedReason, String),
+    /// The client's token lacks a right that the request needs. The message says how to grant it.
+    Forbidden,
 }
 
 /// A lost conflict.
@@ -88,6 +90,7 @@ impl FailureKind {
             FailureKind::Store => 6,
             FailureKind::Unknown => 7,
             FailureKind::Feed(..) => 8,
+            FailureKind::Forbidden => 9,
         }
     }
 }
@@ -144,6 +147,7 @@ impl Failure {
                 let reason = [FeedReason::Gone, FeedReason::Restored].into_iter().find(|reason| *reason as u8 == code);
                 FailureKind::Feed(reason.unwrap_or(FeedReason::Other), reader.text("position")?.to_owned())
             }
+            9 => FailureKind::Forbidden,
             _ => FailureKind::Store,
         };
         Ok(Failure { kind, is_retryable: flags & RETRYABLE != 0, is_at_once: flags & AT_ONCE != 0, pause_ms, message })

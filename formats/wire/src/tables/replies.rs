@@ -100,7 +100,8 @@ pub enum Followed<'a> {
 /// A commit in the feed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Commit<'a> {
-    /// Its position.
+    /// Its position. If the client's hello has [asked for that](crate::Hello::encode_for_token_names), a
+    /// token's name may follow: see [`Commit::position_and_token`].
     pub position: String,
     /// Its transaction.
     pub tx: WritePointer,
@@ -225,6 +226,17 @@ impl Found {
 }
 
 impl<'a> Commit<'a> {
+    /// Adds the name of the token that has made the commit.
+    pub fn add_token(&mut self, name: &str) {
+        self.position.push(' ');
+        self.position.push_str(name);
+    }
+
+    /// Its position alone, and the name of the token that has made it. The name is empty if the server has sent none.
+    pub fn position_and_token(&self) -> (&str, &str) {
+        self.position.split_once(' ').unwrap_or((&self.position, ""))
+    }
+
     fn put(&self, body: &mut Vec<u8>) {
         put_text(body, &self.position);
         put_u64(body, self.tx.0);

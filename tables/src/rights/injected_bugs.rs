@@ -1,0 +1,65 @@
+//! Deliberate bugs in the rights of tokens. The table of requests in `tests/suite/rights.rs` turns off each check in
+//! turn, to show that the table would notice if the check were missing. No setting or flag of the server can do that.
+
+/// One check of a limited token's rights. Not a stable API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RightsCheck {
+    /// A put needs the right to write.
+    Put,
+    /// So does a delete.
+    Delete,
+    /// So does an add to a counter.
+    Add,
+    /// So does setting a counter.
+    Set,
+    /// A message needs the right to emit.
+    Emit,
+    /// A get needs the right to read.
+    Get,
+    /// So does a read of counters.
+    Count,
+    /// So does a scan.
+    Scan,
+    /// Each request of a follower needs the right for its consumer.
+    Consumer,
+    /// The list of tables has only readable tables.
+    TableList,
+    /// The feed has only the changes of readable tables.
+    FeedChanges,
+    /// The feed has only the messages of granted topics.
+    FeedMessages,
+    /// The feed leaves out a commit that has nothing for the token.
+    EmptyCommits,
+    /// Only a writer of a table queues for its hot keys.
+    Queue,
+    /// A limited token does not reserve the keys that it has only read.
+    Reservation,
+    /// A conflict does not tell the winner's label.
+    ConflictLabel,
+    /// A failure does not repeat the message of a store.
+    StoreMessage,
+}
+
+impl RightsCheck {
+    /// Every check.
+    pub const ALL: &'static [RightsCheck] = &[
+        RightsCheck::Put,
+        RightsCheck::Delete,
+        RightsCheck::Add,
+        RightsCheck::Set,
+        RightsCheck::Emit,
+        RightsCheck::Get,
+        RightsCheck::Count,
+        RightsCheck::Scan,
+        RightsCheck::Consumer,
+        RightsCheck::TableList,
+        RightsCheck::FeedChanges,
+        RightsCheck::FeedMessages,
+        RightsCheck::EmptyCommits,
+        RightsCheck::Queue,
+        RightsCheck::Reservation,
+        RightsCheck::ConflictLabel,
+        RightsCheck::StoreMessage,
+    ];
+}

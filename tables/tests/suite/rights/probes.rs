@@ -1,0 +1,161 @@
+//! The probes of the table of rights. Each tries one thing with the caller's token, and returns whether it got that.
+
+use std::time::{Duration, Instant};
+
+use seriatim_core::WritePointer;
+use seriatim_wire::tables::replies::{Followed, Reply};
+use seriatim_wire::tables::{Action, Begin, Call, Failure, FailureKind, FollowAction, Target, Write};
+
+use super::site::{Caller, Consumer, DAMAGED_KEY, SECRET, Shown};
+use crate::support::{keys, new, once};
+
+/// The result of a request, or `None` if it was refused as a missing right must be. Panics at any other failure.
+#[track_caller]
+fn granted<T>(result: Result<T, Failure>) -> Option<T> {
+    match result {
+        Ok(value) => Some(value),
+        Err(Failure { kind: FailureKind::Forbidden, is_retryable: false, .. }) => None,
+        Err(other) => panic!("{other:?}"),
+    }
+}
+
+/// Sends the write in the commit of a spare.
+pub fn commits(caller: &mut Caller<'_>, write: Write<'_>) -> bool {
+    granted(caller.peer.write(&[write])).is_some()
+}
+
+pub fn writes(caller: &mut Caller<'_>, write: Write<'_>) -> bool {
+    granted(caller.peer.step(new(), &[write], Action::Write)).is_some()
+}
+
+/// For the token `shop`, only the second write is forbidden.
+pub fn writes_before_a_read(caller: &mut Caller<'_>) -> bool {
+    let writes = [Write::Put("shop.carts", b"k", b"v"), Write::Put("users", b"k", b"v")];
+    granted(caller.peer.step(new(), &writes, Action::Get(keys("prices", &["k"])))).is_some()
+}
+
+pub fn reads(caller: &mut Caller<'_>, target: Target<'_>, action: Action<'_>) -> bool {
+    granted(caller.peer.step(target, &[], action)).is_some()
+}
+
+pub fn reads_in_a_spare(caller: &mut Caller<'_>) -> bool {
+    let spare = caller.peer.begin(&[]);
+    reads(caller, Target::Open(spare), Action::Get(keys("users", &["k"])))
+}
+
+pub fn ends_own(caller: &mut Caller<'_>, action: Action<'_>) -> bool {
+    let tx = caller.peer.begin(&[]);
+    granted(caller.peer.step(Target::Open(tx), &[], action)).is_some()
+}
+
+pub fn ends_anothers(caller: &mut Caller<'_>, action: Action<'_>) -> bool {
+    let mut owner = caller.site.caller("client");
+    let tx = owner.peer.begin(&[Write::Put("users", b"k", b"v")]);
+    drop(caller.peer.step(Target::Open(tx), &[], action));
+    owner.peer.commit(tx, &[]).is_err()
+}
+
+pub fn reads_in_anothers(caller: &mut Caller<'_>) -> bool {
+    let mut owner = caller.site.caller("client");
+    let tx = owner.peer.begin(&[Write::Put("prices", b"k", b"uncommitted")]);
+    caller.peer.step(Target::Open(tx), &[], Action::Get(keys("prices", &["k"]))).is_ok()
+}
+
+pub fn lists(caller: &mut Caller<'_>, table: &str) -> bool {
+    caller.peer.send(&Call::Tables);
+    let body = caller.peer.receive().unwrap();
+    let Ok(Reply::Tables(Ok(tables))) = Reply::decode(&Call::Tables, &body) else { panic!("no list of tables") };
+    tables.iter().any(|listed| listed.name == table)
+}
+
+/// A consumer that an admin has opened. A caller that sends its cursor has thus skipped its own Open.
+fn admins_consumer(caller: &Caller<'_>, holder: &str) -> Consumer {
+    Consumer::open(&mut caller.site.caller("admin").peer, holder)
+}
+
+pub fn follows(caller: &mut Caller<'_>, holder: &str, action: FollowAction<'_>) -> bool {
+    granted(admins_consumer(caller, holder).ask(&mut caller.peer, action)).is_some()
+}
+
+pub fn acknowledges(caller: &mut Caller<'_>) -> bool {
+    let end = admins_consumer(caller, "").position;
+    follows(caller, "mailer", FollowAction::Acknowledge(&end))
+}
+
+pub fn reads_in_a_first_copy(caller: &mut Caller<'_>) -> bool {
+    let consumer = admins_consumer(caller, "");
+    let call = consumer.call(FollowAction::FirstCopy(0));
+    caller.peer.send(&call);
+    let body = caller.peer.receive().unwrap();
+    let Ok(Reply::Follow(_, Ok((_, Followed::Copy(tx))))) = Reply::decode(&call, &body) else { panic!("no copy") };
+    reads(caller, Target::Open(tx), Action::Get(keys("users", &["k"])))
+}
+
+/// What the caller gets from the feed of a commit with these writes.
+fn polled(caller: &mut Caller<'_>, writes: &[Write<'_>]) -> Vec<Shown> {
+    let mut consumer = admins_consumer(caller, "");
+    caller.site.caller("admin").peer.write(writes).unwrap();
+    consumer.ask(&mut caller.peer, FollowAction::Poll(0)).unwrap()
+}
+
+/// Whether the caller gets this table or topic of a commit that has several.
+pub fn feed_has(caller: &mut Caller<'_>, name: &str) -> bool {
+    let writes = [Write::Put("prices", b"k", b"v"), Write::Delete("users", b"k"), Write::Emit("mail", b"hi")];
+    polled(caller, &writes).iter().flat_map(|commit| &commit.names).any(|shown| shown == name)
+}
+
+pub fn feed_has_commit_of_users(caller: &mut Caller<'_>) -> bool {
+    !polled(caller, &[Write::Put("users", b"k", b"v")]).is_empty()
+}
+
+/// Begins the next attempt of the caller's only run. It is serializable, reads the caller's key of the table `read`,
+/// and writes that of `shop.carts`. Returns `None` if the token may not do that.
+fn attempt(caller: &mut Caller<'_>, read: &str) -> Option<WritePointer> {
+    let begin = Target::New(Begin { is_serializable: true, run: 1, ..Begin::default() });
+    let write = Write::Put("shop.carts", caller.own_key.as_bytes(), b"v");
+    let answer = caller.peer.step(begin, &[write], Action::Get(keys(read, &[caller.own_key.as_str()])));
+    granted(answer).map(|(tx, _)| tx)
+}
+
+/// Has an admin write the caller's key of a table. Returns false if that loses a conflict.
+fn admin_writes(caller: &Caller<'_>, table: &str) -> bool {
+    caller.site.caller("admin").peer.write(&[Write::Put(table, caller.own_key.as_bytes(), b"v")]).is_ok()
+}
+
+/// Makes an [`attempt`] lose a conflict over the caller's key of the table `lost`.
+fn lose(caller: &mut Caller<'_>, read: &str, lost: &str) -> Option<Failure> {
+    let tx = attempt(caller, read)?;
+    assert!(admin_writes(caller, lost));
+    let failure = caller.peer.commit(tx, &[]).unwrap_err();
+    assert!(matches!(failure.kind, FailureKind::Conflict(_)) && failure.is_retryable, "{failure:?}");
+    Some(failure)
+}
+
+/// Whether the attempt after a conflict takes a turn in the queue of the lost key, and so starts without a pause.
+pub fn queues_for(caller: &mut Caller<'_>, table: &str) -> bool {
+    lose(caller, table, table).is_some_and(|failure| failure.is_at_once)
+}
+
+/// Whether a run that has lost three times keeps others from writing a key that it has only read.
+pub fn reserves_a_read(caller: &mut Caller<'_>) -> bool {
+    /// A reservation lasts at least 250 ms. A write that has taken longer than this may have missed it.
+    const CONCLUSIVE: Duration = Duration::from_millis(200);
+    if (0..3).any(|_| lose(caller, "prices", "shop.carts").is_none()) {
+        return false;
+    }
+    let began = Instant::now();
+    let tx = attempt(caller, "prices").unwrap();
+    let is_reserved = !admin_writes(caller, "prices");
+    let is_conclusive = is_reserved || began.elapsed() < CONCLUSIVE;
+    caller.peer.step(Target::Open(tx), &[], Action::Abort).unwrap();
+    if is_conclusive { is_reserved } else { reserves_a_read(&mut caller.again()) }
+}
+
+pub fn learns_the_winners_label(caller: &mut Caller<'_>) -> bool {
+    lose(caller, "prices", "shop.carts").is_some_and(|failure| format!("{failure:?}").contains(SECRET))
+}
+
+pub fn learns_a_stores_message(caller: &mut Caller<'_>) -> bool {
+    let failure = caller.peer.step(once(), &[], Action::Get(keys("prices", &[DAMAGED_KEY]))).unwrap_err();
+    failure.message.contains(SECRET)
+}
