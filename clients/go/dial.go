@@ -65,6 +65,9 @@ func (c *Client) open(t turn, expected *SequencerID) (*conn, error) {
 
 func (c *Client) hello(stream io.Writer, frames *frameReader, expected *SequencerID) (welcome, error) {
 	body := helloBody(c.id, expected, c.settings.label, c.settings.token())
+	if c.tables {
+		body = append(body, wishTokenNames)
+	}
 	if _, err := stream.Write(appendFrame(nil, opHello, 0, 1, body)); err != nil {
 		return welcome{}, err
 	}

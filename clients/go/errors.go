@@ -26,6 +26,8 @@ var (
 
 	// ErrStore means that a store of the table server has failed, or does not belong to the database.
 	ErrStore = finalKind("a store has failed")
+	// ErrForbidden means that the token lacks a right for a table, a topic or a consumer. The message says how to grant it.
+	ErrForbidden = finalKind("forbidden")
 	// ErrFeed matches a [FeedError].
 	ErrFeed = finalKind("the feed cannot go on")
 	// ErrUnknownOutcome matches an [UnknownOutcomeError].

@@ -18,6 +18,9 @@ type SequencerID [16]byte
 
 func (id SequencerID) String() string { return fmt.Sprintf("%x", id[:]) }
 
+// At the end of a hello, wishTokenNames asks a table server to tell a follower the token of each commit.
+const wishTokenNames = 2
+
 func helloBody(session uint64, expected *SequencerID, label, token string) []byte {
 	b := le.AppendUint16(le.AppendUint16([]byte("SRTM"), protocolVersion), protocolVersion)
 	b = append(appendU64(b, session), bit(expected != nil, 1))

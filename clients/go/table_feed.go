@@ -3,6 +3,7 @@ package seriatim
 import (
 	"context"
 	"math"
+	"strings"
 	"sync/atomic"
 	"time"
 	"unicode/utf8"
@@ -18,6 +19,9 @@ type Commit struct {
 	Label    string
 	Changes  []Change  // one for each key
 	Messages []Message // in the order of [TableTx.Emit]
+
+	// TokenName is the name of the token that has made the commit, or empty.
+	TokenName string
 }
 
 // A Change is the last put or delete of a key in a transaction, or else the sum of its adds.
@@ -230,6 +234,7 @@ func (f *Follower) ask(call *call, at *place, action byte, fields func() []byte,
 func (d *decoder) commits() (all []Commit) {
 	for len(d.rest) > 0 {
 		c := Commit{Position: d.text(), ID: d.u64(), Time: time.UnixMilli(int64(d.varint())), Label: d.text()}
+		c.Position, c.TokenName, _ = strings.Cut(c.Position, " ")
 		for count := d.varint(); count > 0 && d.err == nil; count-- {
 			switch kind, name := d.u8(), d.text(); kind {
 			case writePut:

@@ -42,6 +42,7 @@ const (
 	failureStore
 	failureUnknown
 	failureFeed
+	failureForbidden
 )
 
 const (
@@ -91,6 +92,8 @@ func (c *call) tableResult(d *decoder, pointer uint64) (err error) {
 		err = &UnknownOutcomeError{ID: pointer, cause: errors.New(message)}
 	case failureFeed:
 		err = &FeedError{Reason: min(FeedReason(d.u8()), FeedOther), Position: d.text(), message: message}
+	case failureForbidden:
+		err = plain(ErrForbidden)
 	default:
 		d.rest, err = nil, plain(ErrStore) // A new kind may have further fields.
 	}

@@ -20,6 +20,7 @@ var kinds = []struct {
 	{seriatim.ErrSnapshotTooOld, "snapshot-too-old"},
 	{seriatim.ErrLost, "lost"},
 	{seriatim.ErrStore, "store"},
+	{seriatim.ErrForbidden, "forbidden"},
 	{seriatim.ErrFeed, "feed"},
 	{seriatim.ErrHeld, "held"},
 	{seriatim.ErrExpired, "expired"},

@@ -169,7 +169,10 @@ func entriesOf(ctx context.Context, scan *seriatim.Scan, count int) [][2]any {
 
 func commitOf(c seriatim.Commit) object {
 	messages := each(c.Messages, func(m seriatim.Message) object { return object{"topic": m.Topic, "payload": textOf(m.Payload)} })
-	return object{"position": c.Position, "pointer": number(c.ID), "label": c.Label, "changes": each(c.Changes, changeOf), "messages": messages}
+	return object{
+		"position": c.Position, "pointer": number(c.ID), "label": c.Label, "token_name": c.TokenName,
+		"changes": each(c.Changes, changeOf), "messages": messages,
+	}
 }
 
 func changeOf(c seriatim.Change) object {

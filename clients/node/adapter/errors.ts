@@ -8,6 +8,7 @@ const KINDS: [abstract new (...args: never[]) => Error, string][] = [
   [seriatim.ConflictError, "conflict"],
   [seriatim.LostError, "lost"],
   [seriatim.StoreError, "store"],
+  [seriatim.ForbiddenError, "forbidden"],
   [seriatim.FeedError, "feed"],
   [seriatim.TooOldError, "too-old"],
   [seriatim.SnapshotTooOldError, "snapshot-too-old"],

@@ -75,11 +75,12 @@ function writes(tx: seriatim.TableTransaction): Operations {
   };
 }
 
-function showCommit({ position, pointer, label, changes, messages }: seriatim.Commit): object {
+function showCommit({ position, pointer, label, tokenName, changes, messages }: seriatim.Commit): object {
   return {
     position,
     pointer,
     label,
+    token_name: tokenName ?? "",
     changes: changes.map((change) => ({
       table: change.table,
       key: shown(change.keyBytes),

@@ -108,6 +108,11 @@ export class StoreError extends SeriatimError {
   override name = "StoreError";
 }
 
+/** The client's token lacks a right for a table, a topic or a consumer. The message says how to grant it. */
+export class ForbiddenError extends SeriatimError {
+  override name = "ForbiddenError";
+}
+
 /** The feed does not go on from the follower's position. */
 export class FeedError extends SeriatimError {
   override name = "FeedError";

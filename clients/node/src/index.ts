@@ -11,6 +11,7 @@ export {
   DecodeError,
   ExpiredError,
   FeedError,
+  ForbiddenError,
   HeldError,
   InvalidArgumentError,
   InvalidStateError,

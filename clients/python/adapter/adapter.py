@@ -33,6 +33,7 @@ KINDS: list[tuple[type[BaseException], str]] = [
     (seriatim.TransactionLost, "lost"),
     (seriatim.StoreFailed, "store"),
     (seriatim.FeedError, "feed"),
+    (seriatim.Forbidden, "forbidden"),
     (seriatim.TooOld, "too-old"),
     (seriatim.SnapshotTooOld, "snapshot-too-old"),
     (seriatim.Held, "held"),
@@ -152,7 +153,12 @@ def commit_of(commit: seriatim.Committed) -> Json:
         return {"table": it.table, "key": shown(it.key), "kind": it.kind, **more[it.kind]}
 
     messages = [{"topic": topic, "payload": shown(payload)} for topic, payload in commit.messages]
-    head = {"position": commit.position, "pointer": str(commit.pointer), "label": commit.label}
+    head = {
+        "position": commit.position,
+        "pointer": str(commit.pointer),
+        "label": commit.label,
+        "token_name": commit.token_name,
+    }
     return {**head, "changes": list(map(change, commit.changes)), "messages": messages}
 
 

@@ -163,6 +163,10 @@ class StoreFailed(SeriatimError):
     """A store of the table server has failed, or does not belong to the database."""
 
 
+class Forbidden(SeriatimError):
+    """The client's token lacks a right for a table, a topic or a consumer. The message says how to grant it."""
+
+
 class FeedError(SeriatimError):
     """The feed does not go on from the follower's position."""
 

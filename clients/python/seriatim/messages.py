@@ -50,6 +50,8 @@ class Op(IntEnum):
 
 
 VERSION = 1
+WISH_TOKEN_NAMES = b"\2"
+"""At the end of a hello, this asks a table server to tell a follower the token of each commit."""
 
 
 def hello(session: int, store: Optional[bytes], label: str, token: str = "") -> bytes:

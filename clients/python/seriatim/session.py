@@ -197,7 +197,8 @@ class Session:
 
     def hello(self) -> Ask:
         """The first request of every connection."""
-        return Ask(Op.HELLO, messages.hello(self._id, self._store, self._label, self._token))
+        wishes = messages.WISH_TOKEN_NAMES if self._tables else b""
+        return Ask(Op.HELLO, messages.hello(self._id, self._store, self._label, self._token) + wishes)
 
     def welcome(self, reply: Reader) -> int:
         """Processes the reply to a hello, and returns the features of its connection.

@@ -19,7 +19,7 @@ OPEN, POLL, ACKNOWLEDGE, FIRST_COPY, REMOVE = (bytes((code,)) for code in range(
 _NAME_BYTES_MAX = 255
 _KEY_BYTES_MAX = 16 << 10
 _TIMEOUT_SECONDS_MAX = 24 * 3600
-_FAILURES = {1: errors.Overloaded, 3: errors.TransactionLost, 4: InvalidArgument, 5: errors.Unavailable}
+_FAILURES = {1: errors.Overloaded, 3: errors.TransactionLost, 4: InvalidArgument, 5: errors.Unavailable, 9: errors.Forbidden}
 
 
 def name(value: str, what: str = "a table name") -> bytes:
@@ -164,9 +164,7 @@ class Message(NamedTuple):
     payload: bytes
 
 
-class Committed(NamedTuple):
-    """A transaction in the feed."""
-
+class _CommittedFields(NamedTuple):
     position: str
     pointer: int
     time: float
@@ -176,8 +174,18 @@ class Committed(NamedTuple):
     messages: list[Message]
 
 
+class Committed(_CommittedFields):
+    """A transaction in the feed."""
+
+    # It is no field of the tuple, because programs may unpack the six fields.
+    token_name: str = ""
+    """The name of the token that has made the commit, or empty."""
+
+
 def read_committed(reply: Reader) -> Committed:
-    committed = Committed(reply.text(), reply.u64(), reply.varint() / 1000, reply.text(), [], [])
+    position, _, token_name = reply.text().partition(" ")
+    committed = Committed(position, reply.u64(), reply.varint() / 1000, reply.text(), [], [])
+    committed.token_name = token_name
     for _ in range(reply.varint()):
         kind, where, data = reply.take(1), reply.text(), reply.sized()
         if kind == EMIT:

@@ -51,9 +51,9 @@ class Stage:
         self._started.append(impostor)
         return await impostor.start()
 
-    async def token(self) -> Json:
+    async def token(self, *rights: str) -> Json:
         """A new `token`, and its `line` for a server's file."""
-        made = await command("token", "new", "--name", "suite")
+        made = await command("token", "new", "--name", "suite", *rights)
         assert made is not None
         return made
 

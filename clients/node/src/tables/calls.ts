@@ -5,6 +5,7 @@ import type { Connection } from "../connection.js";
 import type { Dispatcher } from "../dispatcher.js";
 import {
   FeedError,
+  ForbiddenError,
   InvalidArgumentError,
   inDoubt,
   LostError,
@@ -18,7 +19,7 @@ import type { Refusal } from "../replies.js";
 import { malformed, Op, printable, type Reader, type Writer } from "../wire.js";
 import { textOrBytes } from "./records.js";
 
-const Fault = { again: 1, conflict: 2, lost: 3, invalid: 4, unavailable: 5, unknown: 7, feed: 8 } as const;
+const Fault = { again: 1, conflict: 2, lost: 3, invalid: 4, unavailable: 5, unknown: 7, feed: 8, forbidden: 9 } as const;
 
 export interface Failure {
   readonly error: SeriatimError;
@@ -50,6 +51,8 @@ function readError(reader: Reader, kind: number): SeriatimError {
       return new UnavailableError(message);
     case Fault.feed:
       return new FeedError(message, (["gone", "restored"] as const)[reader.u8() - 1] ?? "other", reader.text() || undefined);
+    case Fault.forbidden:
+      return new ForbiddenError(message);
     default:
       reader.skip(reader.remaining); // A newer kind may have further fields.
       return new StoreError(message);

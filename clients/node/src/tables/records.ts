@@ -97,7 +97,8 @@ class Emitted extends Shown implements Message {
 export function readCommit(reader: Reader): Commit {
   const changes: Change[] = [];
   const messages: Message[] = [];
-  const head = { position: reader.text(), pointer: reader.u64(), time: new Date(reader.varint()), label: reader.text() };
+  const [position = "", tokenName] = reader.text().split(" ");
+  const head = { position, pointer: reader.u64(), time: new Date(reader.varint()), label: reader.text() };
   for (let count = reader.varint(); count > 0; count--) {
     const [kind, table, bytes] = [reader.u8(), reader.text(), reader.blob()];
     if (kind === Kind.put) changes.push(Object.assign(new Row(bytes, reader.blob()), { table, kind: "put" as const }));
@@ -106,7 +107,7 @@ export function readCommit(reader: Reader): Commit {
     else if (kind === Kind.emit) messages.push(new Emitted(table, bytes));
     else throw malformed(`the unknown write ${kind}`);
   }
-  return { ...head, changes, messages };
+  return { ...head, ...(tokenName === undefined ? {} : { tokenName }), changes, messages };
 }
 
 /** The items up to the end of a reply. */

@@ -66,6 +66,8 @@ export interface Commit {
   readonly pointer: bigint;
   readonly time: Date;
   readonly label: string;
+  /** The name of the token that has made the commit. It is absent if the table server has recorded none. */
+  readonly tokenName?: string;
   readonly changes: readonly Change[];
   readonly messages: readonly Message[];
 }

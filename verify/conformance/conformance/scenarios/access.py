@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 
+from ..handles import NEVER
 from ..scenario import Stage, equal, expect, fails, scenario
 from ..servers import CERTIFICATES, Server, TableServer, tls
 
@@ -55,3 +56,20 @@ async def table_tls_and_tokens(stage: Stage) -> None:
     equal(await db.get("a"), ["x" * 50_000], "the value")
     await fails(stage.tables(server.address, ca_file=str(CERTIFICATE)), "unauthorized", retryable=False)
     await fails(stage.tables(server.address, ca_file=str(CERTIFICATES / "second.pem"), token=token), "untrusted")
+
+
+@scenario()
+async def table_token_is_limited_and_named(stage: Stage) -> None:
+    made = await stage.token("--write", stage.name)
+    (stage.directory / "tokens").write_text(made["line"] + "\n")
+    server = await stage.server("--tokens", str(stage.directory / "tokens"), "--dev", kind=TableServer)
+    db = await stage.tables(server.address, token=made["token"])
+    follower = await db.follow()
+    tx = await (await db.run()).put(a="refused with the message")
+    await tx.do("emit", topic="mail", payload="")
+    error = await fails(tx.end(), "forbidden", retryable=False)
+    expect("`emit=mail`" in error["message"], "the error says how to grant the right")
+    await db.put(b="1")
+    (commit,) = (await follower.do("poll", wait_ms=NEVER))["commits"]
+    equal((commit["token_name"], commit["changes"][0]["key"]), ("suite", "b"), "the token and the key of the commit")
+    await db.follow(after=commit["position"])

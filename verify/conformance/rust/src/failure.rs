@@ -140,6 +140,7 @@ fn of_table_failure(failure: &FailureKind) -> Value {
         FailureKind::Invalid => kind("invalid-argument"),
         FailureKind::Again | FailureKind::Unavailable => kind("unavailable"),
         FailureKind::Store => kind("store"),
+        FailureKind::Forbidden => kind("forbidden"),
         FailureKind::Feed(reason, position) => {
             let reason = match reason {
                 FeedReason::Gone => "gone",

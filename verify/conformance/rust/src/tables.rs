@@ -117,6 +117,7 @@ fn commit(commit: &Committed) -> Value {
     let messages = commit.messages.iter().map(|it| json!({"topic": it.topic, "payload": bytes_text(&it.payload)}));
     json!({
         "position": commit.position.to_string(), "pointer": commit.tx.to_string(), "label": commit.label,
+        "token_name": commit.token_name,
         "changes": Value::from_iter(changes), "messages": Value::from_iter(messages),
     })
 }

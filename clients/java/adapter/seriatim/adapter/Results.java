@@ -7,6 +7,7 @@ import seriatim.CommitRefusedException;
 import seriatim.ConflictException;
 import seriatim.ExpiredException;
 import seriatim.FeedException;
+import seriatim.ForbiddenException;
 import seriatim.HeldException;
 import seriatim.InvalidRequestException;
 import seriatim.LostException;
@@ -43,6 +44,7 @@ final class Results {
                     Map.entry(SnapshotTooOldException.class, "snapshot-too-old"),
                     Map.entry(LostException.class, "lost"),
                     Map.entry(StoreException.class, "store"),
+                    Map.entry(ForbiddenException.class, "forbidden"),
                     Map.entry(FeedException.class, "feed"),
                     Map.entry(InvalidRequestException.class, "invalid-argument"),
                     Map.entry(NumberFormatException.class, "invalid-argument"),

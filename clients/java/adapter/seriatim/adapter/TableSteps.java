@@ -218,6 +218,8 @@ final class TableSteps {
                 Results.unsigned(commit.id()),
                 "label",
                 commit.label(),
+                "token_name",
+                commit.tokenName(),
                 "changes",
                 map(commit.changes(), TableSteps::change),
                 "messages",

@@ -91,11 +91,14 @@ public final class Commit {
     private final long id;
     private final Instant time;
     private final String label;
+    private final String tokenName;
     private final List<Change> changes = new ArrayList<>();
     private final List<Message> messages = new ArrayList<>();
 
     Commit(Decoder in) {
-        position = in.text();
+        String[] positionAndToken = in.text().split(" ", 2);
+        position = positionAndToken[0];
+        tokenName = positionAndToken.length == 2 ? positionAndToken[1] : "";
         id = in.u64();
         time = Instant.ofEpochMilli(in.varint());
         label = in.text();
@@ -129,6 +132,11 @@ public final class Commit {
     /** The transaction's label, or the empty string. */
     public String label() {
         return label;
+    }
+
+    /** The name of the token that has made the commit, or the empty string. */
+    public String tokenName() {
+        return tokenName;
     }
 
     /** One change for each key. */

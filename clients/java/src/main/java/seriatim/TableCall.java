@@ -132,6 +132,8 @@ class TableCall<T> extends Call<T> {
                 return new UnavailableException(message, null, retryable);
             case 8:
                 return new FeedException(message, retryable, in);
+            case 9:
+                return new ForbiddenException(message);
             default:
                 return new StoreException(message, retryable);
         }

@@ -4,6 +4,9 @@ import java.nio.charset.StandardCharsets;
 
 /** The reply to a Hello. */
 final class Welcome {
+    /** Asks a table server to tell a follower the token of each commit. */
+    private static final int WISH_TOKEN_NAMES = 2;
+
     static final int VERSION = 1;
 
     private final byte[] sequencerId;
@@ -46,7 +49,11 @@ final class Welcome {
         } else {
             out.u8(1).bytes(sequencerId);
         }
-        out.text(options.label()).text(options.token()).endFrame(start);
+        out.text(options.label()).text(options.token());
+        if (options.isForTables()) {
+            out.u8(WISH_TOKEN_NAMES);
+        }
+        out.endFrame(start);
         return out.toArray();
     }
 
