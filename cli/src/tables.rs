@@ -18,6 +18,7 @@ mod rows;
 mod salvage;
 mod selection;
 pub mod serve;
+mod setup;
 mod status;
 pub mod stores;
 mod upgrade;
@@ -32,6 +33,9 @@ pub enum TablesCommand {
     /// Serve tables to programs in Python, Java, Go, Node and Rust
     #[command(after_help = serve::EXAMPLES)]
     Serve(Box<serve::TableServerArgs>),
+    /// Write the settings, certificates and tokens for a cluster of table servers. It can be repeated
+    #[command(after_help = setup::EXAMPLES)]
+    Setup(setup::SetupArgs),
     #[command(flatten)]
     Entries(entries::EntriesCommand),
     /// Create a logged database in empty stores: its commits carry their writes. It can be repeated
@@ -99,6 +103,7 @@ pub enum TablesCommand {
 pub fn run(command: &TablesCommand) -> Outcome {
     match command {
         TablesCommand::Serve(args) => serve::run(args),
+        TablesCommand::Setup(args) => setup::run(args),
         TablesCommand::Entries(command) => entries::run(command),
         TablesCommand::Init(args) => init::run(args),
         TablesCommand::Convert(args) => convert::run(args),

@@ -77,6 +77,15 @@ struct NewToken {
     line: String,
 }
 
+/// 256 random bits, in hexadecimal.
+pub fn random_token() -> std::io::Result<String> {
+    let mut bytes = [0; 32];
+    // `getrandom` never returns a short count for 32 bytes.
+    let count = getrandom(&mut bytes, GetRandomFlags::empty())?;
+    assert_eq!(count, bytes.len(), "the system gave {count} random bytes");
+    Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+}
+
 /// Runs the command.
 pub fn run(command: &TokenCommand) -> Outcome {
     let TokenCommand::New(args) = command;
@@ -88,11 +97,7 @@ pub fn run(command: &TokenCommand) -> Outcome {
     if role == Role::Admin && rights.is_some() {
         return Err("an admin's token cannot be limited: leave out --role admin, or the rights".into());
     }
-    let mut bytes = [0; 32];
-    // `getrandom` never returns a short count for 32 bytes.
-    let count = getrandom(&mut bytes, GetRandomFlags::empty())?;
-    assert_eq!(count, bytes.len(), "the system gave {count} random bytes");
-    let token: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let token = random_token()?;
     let (line, command) = match &rights {
         Some(rights) => (Tokens::limited_line(&args.name, &token, rights), "tables serve"),
         None => (Tokens::line(role, &args.name, &token), "serve"),

@@ -52,6 +52,8 @@ use crate::options::Options;
 use crate::recovery::{Check, RecoveryReport, recover_if};
 use crate::testing::{BatchBug, BugFlags};
 
+/// How long a sync of a lossy log takes, like a disk's.
+const LOSSY_SYNC: Duration = Duration::from_millis(2);
 const MAINTENANCE_EVERY: Duration = Duration::from_millis(10);
 /// Maximum time that a waiting thread sleeps before it checks again without being woken.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
@@ -131,7 +133,10 @@ impl Embedded {
         options: &Options,
         check: &Check<'_>,
     ) -> Result<Embedded, StartError> {
-        let storage = Box::new(DiskStorage::growing(directory.into(), DiskOptions::default()));
+        let storage = Box::new(match options.lossy_log {
+            true => DiskStorage::lossy(directory.into(), LOSSY_SYNC),
+            false => DiskStorage::growing(directory.into(), DiskOptions::default()),
+        });
         Embedded::start(Some(storage), options, check).map(|(embedded, _)| embedded)
     }
 

@@ -37,7 +37,9 @@ pub enum StartError {
         ahead_days: u64,
     },
     /// A cluster member's directory was opened as a standalone one.
-    #[error("the data directory belongs to a member of a cluster: serve it with `seriatim serve`")]
+    #[error(
+        "the data directory belongs to a member of a cluster: serve it with `seriatim serve`, or with `seriatim tables serve --stores FILE`"
+    )]
     IsMember,
     /// The operation requires a cluster member's directory.
     #[error("the data directory does not belong to a cluster member")]

@@ -56,6 +56,10 @@ pub struct Options {
     /// commit little. It is meant for the operator's commands, and is not a stable API. Default false.
     #[doc(hidden)]
     pub read_only_history: bool,
+    /// Have [`Embedded::open`](crate::Embedded::open) keep unsynced writes in the process, so that a kill loses what a
+    /// power cut would. It is meant for crash tests, and is not a stable API. Default false.
+    #[doc(hidden)]
+    pub lossy_log: bool,
 }
 
 impl Default for Options {
@@ -76,6 +80,7 @@ impl Default for Options {
             panicked_ms: 0,
             on_replay: |_| (),
             read_only_history: false,
+            lossy_log: false,
         }
     }
 }

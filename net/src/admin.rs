@@ -22,6 +22,7 @@
 mod http;
 mod internal_client;
 mod metrics;
+mod starting;
 mod status;
 pub mod tables;
 
@@ -96,6 +97,21 @@ impl Admin {
     /// The bound address.
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Until the returned value is dropped, passes `/healthz`, and answers all other requests with 503 and the text of
+    /// `obstacle`. Not a stable API.
+    ///
+    /// # Errors
+    /// As [`Admin::serve`].
+    #[doc(hidden)]
+    pub fn serve_while_starting(
+        &self,
+        obstacle: impl Fn() -> String + Send + Sync + 'static,
+    ) -> Result<AdminThread, StartError> {
+        let listener = self.listener.try_clone().map_err(|source| StartError::Thread { source })?;
+        let site = starting::Starting { obstacle: Box::new(obstacle) };
+        AdminThread::start(listener, self.address.ip().is_loopback(), site)
     }
 
     /// Serves the port for `server` on a new thread until the returned value is dropped. `revision` identifies the

@@ -28,6 +28,9 @@ use seriatim_console::small_file;
 
 /// The flag that names the settings file; it is not a setting itself.
 const FILE_FLAG: &str = "config";
+/// The setting that names a stores file. Under the header `[stores]`, the settings file lists the stores itself, and
+/// so becomes the value of this setting.
+const STORES: &str = "stores";
 /// `SERIATIM_*` variables that are not settings: for logging, a client's token, builds and tests.
 const OTHER_VARIABLES: [&str; 8] = [FILE_FLAG, "log", "token", "bin", "revision", "seed", "commit", "bless"];
 /// An unknown key of more than 30 bytes is not printed: it is no misspelt setting, and may be a secret.
@@ -188,7 +191,11 @@ impl Layers {
         let mut entries = Vec::new();
         for (key, value) in read(&file)? {
             let arg = setting(settings, &command, &key).map_err(|error| format!("{}: {error}", file.display()))?;
-            let value = text(&value).ok_or_else(|| format!("{}: {key} takes one value", file.display()))?;
+            let value = match key == STORES && value.is_table() {
+                true => Some(file.display().to_string()),
+                false => text(&value),
+            };
+            let value = value.ok_or_else(|| format!("{}: {key} takes one value", file.display()))?;
             if value.contains(char::REPLACEMENT_CHARACTER) {
                 return Err(format!("{}: the value of {key} is {NOT_UTF8}", file.display()).into());
             }

@@ -5,31 +5,52 @@
 //! | `serve.rs` | the order of the start |
 //! | `serve/flags.rs` | the flags, and the settings that they make |
 //! | `serve/database.rs` | opening or creating the database, and reaching its sequencer |
+//! | `serve/built_in.rs` | the sequencer of a server with `--stores` and a data directory, alone or in a cluster |
+//! | `serve/log_directory.rs` | where that sequencer's log is, and what it holds |
+//! | `serve/member_list.rs` | the value of `--members`, and this server's entry in it |
+//! | `serve/founding.rs` | whether a new member joins its cluster or creates it |
+//! | `serve/waiting.rs` | what a member waits for before it serves |
+//! | `serve/lifecycle.rs` | stopping the tables and the sequencer; the service manager's watchdog |
 //! | `serve/running.rs` | the parts that run beside the open database, and their end |
 //! | `serve/started.rs` | the start message |
 
+mod built_in;
 mod database;
 mod flags;
+mod founding;
+mod lifecycle;
+mod log_directory;
+mod member_list;
 mod running;
 mod started;
+mod waiting;
 
+use std::error::Error;
 use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Args;
-use seriatim_console::output::Outcome;
+use seriatim_console::output::{Outcome, chain};
+use seriatim_net::Admin;
 use seriatim_net::port::Port;
 use seriatim_server::entry;
 use seriatim_server::serve::listeners::not_started;
 use seriatim_server::serve::panics;
+use seriatim_server::serve::process::handle_signals;
 use seriatim_server::serve::reload::Reload;
 use seriatim_server::settings::{Settings, TABLES_PREFIX};
 use seriatim_wire::SequencerId;
 
-use self::database::Database;
+use self::built_in::{BuiltIn, OwnSequencer};
+use self::database::{Database, Served};
+use self::flags::Mode;
 pub use self::flags::{ADDRESS, TableServerArgs};
+use self::lifecycle::Lifecycle;
+use self::log_directory::LogDirectory;
+pub use self::member_list::MemberList;
 use self::running::Running;
-use super::stores::{check_embedded, fail_on_mismatch};
+use self::waiting::Waiting;
+use super::stores::{Stores, check_embedded, fail_on_mismatch};
 
 pub const SETTINGS: Settings = Settings {
     serve: "tables serve",
@@ -40,8 +61,21 @@ pub const SETTINGS: Settings = Settings {
 
 pub const EXAMPLES: &str = "Examples:
   seriatim tables serve                             serve the tables in the directory seriatim-tables
+  seriatim tables serve --stores bank.toml --data bank
   seriatim tables serve --stores bank.toml --addr a:7600,b:7600,c:7600
   seriatim tables serve -c /etc/seriatim/tables.toml";
+
+impl TableServerArgs {
+    /// Checks the settings and the files that they name. It does not look into the data directory, which may be in use.
+    pub fn check(&self) -> Result<(), Box<dyn Error>> {
+        let mut reload = Reload::default();
+        let (options, _) = self.read(&mut reload)?;
+        if self.mode() == Mode::BuiltInSequencer {
+            BuiltIn::read(self, LogDirectory::new_in(&self.data), &options, &mut reload)?;
+        }
+        Ok(())
+    }
+}
 
 /// Runs the command.
 pub fn run(args: &TableServerArgs) -> Outcome {
@@ -52,7 +86,9 @@ pub fn run(args: &TableServerArgs) -> Outcome {
 fn serve(args: &TableServerArgs) -> Outcome {
     crate::allocator::refuse_unasked_huge_pages();
     let (directory, mut reload) = (args.directory(), Reload::default());
-    directory.map_or(Ok(()), check_embedded)?;
+    if args.mode() == Mode::Embedded {
+        check_embedded(&args.data)?;
+    }
     panics::exit_on_panic(directory.map(Path::to_owned));
     let (mut options, stores) = args.read(&mut reload)?;
     options.pipeline.panicked_ms = directory.map_or(0, panics::last_panic_ms);
@@ -62,8 +98,48 @@ fn serve(args: &TableServerArgs) -> Outcome {
     Port::listen(&options, SequencerId(0)).map_err(|error| not_started(error, "--listen"))?;
     let admin = admin?;
 
-    let database = Database::open(args, stores.as_ref())?;
-    Running { args, options, stores, database, admin, reload }.serve()?;
-    tracing::info!("stopped; everything acknowledged is {}", if args.dev { "discarded" } else { "kept" });
+    let built_in = match args.mode() {
+        Mode::BuiltInSequencer => Some(BuiltIn::read(args, LogDirectory::inspect(&args.data)?, &options, &mut reload)?),
+        _ => None,
+    };
+
+    let lifecycle = Lifecycle::default();
+    let signalled = lifecycle.clone();
+    handle_signals(move || signalled.begin_shutdown(), reload)?;
+    let opened = match (&stores, built_in) {
+        (Some(stores), Some(built_in)) => open_with_built_in(built_in, stores, admin.as_ref(), &lifecycle),
+        (Some(stores), None) => Ok((Database::connect(stores, Served::separate(&args.sequencer)?)?, None)),
+        (None, _) => Ok((Database::embedded(args)?, None)),
+    };
+    let served = opened.and_then(|(database, own_sequencer)| {
+        Running { args, options, stores, database, own_sequencer, admin, lifecycle: &lifecycle }.serve()
+    });
+    // Also after a failure, so that a leader hands over.
+    lifecycle.stop_sequencer();
+    served?;
+    tracing::info!("stopped; everything acknowledged is {}", if args.is_durable() { "kept" } else { "discarded" });
     Ok(ExitCode::SUCCESS)
+}
+
+/// Starts the built-in sequencer, and opens the database in the stores.
+fn open_with_built_in(
+    built_in: BuiltIn<'_>,
+    stores: &Stores,
+    admin: Option<&Admin>,
+    lifecycle: &Lifecycle,
+) -> Result<(Database, Option<OwnSequencer>), Box<dyn Error>> {
+    let waiting = Waiting::default();
+    if !built_in.is_member {
+        let (own, served) = built_in.start(stores, lifecycle, &waiting)?;
+        return Ok((Database::connect(stores, served)?, Some(own)));
+    }
+    // The wait may last until the operator has started the next machine, so the service manager must not wait with it.
+    lifecycle.report_to_supervisor()?;
+    let shown = waiting.clone();
+    let _probes = admin.map(|admin| admin.serve_while_starting(move || shown.obstacle())).transpose()?;
+    let (own, served) = built_in.start(stores, lifecycle, &waiting)?;
+    // The other members need this one's vote, and the commands that repair a store need the cluster. So a member
+    // outlasts any trouble with the stores.
+    let connect = || Database::connect(stores, served.clone()).map_err(|error| chain(error.as_ref()));
+    Ok((waiting.until(connect), Some(own)))
 }

@@ -325,6 +325,15 @@ impl Stores {
         self.all.iter().map(|(name, _)| name)
     }
 
+    /// The name and the address of each store. An address may contain a password.
+    pub fn addresses(&self) -> impl Iterator<Item = (&StoreName, &str)> {
+        self.all.iter().map(|(name, address)| (name, address.as_str()))
+    }
+
+    pub fn accepts_volatile(&self) -> bool {
+        matches!(self.durability, Durability::Process)
+    }
+
     /// Connects to one store after the other.
     pub fn connect_each(
         &self,

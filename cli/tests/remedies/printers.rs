@@ -61,6 +61,7 @@ const SHARED: &[(&str, &str, Readers)] = &[
     ("cli/server/src/serve/listeners.rs", "", SERVERS),
     ("cli/server/src/serve/reload.rs", "", SERVERS),
     ("cli/server/src/serve/warnings.rs", "", SERVERS),
+    ("cli/server/src/serve/", "", SERVERS),
     ("cli/server/src/serve", "", SEQUENCER),
     ("verify/check/src/workload", "", Among(&["bench", "check"])),
     ("cli/src/config.rs", "", Among(&["config", "serve"])),
@@ -75,7 +76,7 @@ const SHARED: &[(&str, &str, Readers)] = &[
     ("cli/src/tables/restore/unpacked.rs", "", These(&["tables export", "tables put-back"])),
     ("cli/src/tables/rows", "", These(&["tables import"])),
     // These are added to the commands that the start message suggests.
-    ("cli/src/tables/serve.rs", " FILE", These(&["tables put", "tables scan", "tables ls"])),
+    ("cli/src/tables/serve/started.rs", " FILE", These(&["tables put", "tables scan", "tables ls"])),
     ("cli/src/tables/stores.rs", "--store:", WithFlag("store", &[])),
     ("cli/src/tables/stores.rs", "", WithFlag("stores", &["tables restore"])),
 ];

@@ -97,7 +97,12 @@ fn mistakes_are_named_and_create_nothing() {
     for (flags, code, words) in [
         (&*format!("--addr {}", sequencer.address), 2, "--stores"),
         (&format!("--dev --addr {}", sequencer.address), 2, "cannot be used with"),
-        ("--data d --stores s.toml", 2, "cannot be used with"),
+        (&format!("--data d --stores s.toml --addr {}", sequencer.address), 2, "cannot be used with"),
+        ("--data d --stores s.toml", 1, "store a"),
+        ("--data d --stores s.toml --storage memory", 1, "would outlive"),
+        ("--members 127.0.0.1", 2, "--stores"),
+        ("--stores s.toml --members 127.0.0.1,127.0.0.1", 2, "listed twice"),
+        ("--stores s.toml --members 127.0.0.2,127.0.0.3", 1, "no entry of --members"),
         ("--data .", 1, "is not empty"),
         (&format!("--data {}", sequencer.data().display()), 1, "data directory of a sequencer"),
         (&format!("--listen {} --admin off", served.address), 1, "address in use"),

@@ -6,7 +6,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, SyncSender};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use seriatim_core::{
@@ -22,6 +22,8 @@ pub(super) struct SharedQueues {
     queues: Mutex<Queues<Waiter>>,
     /// There may be a queue. Relaxed: it is set before the holder begins, and so before any writer publishes its end.
     is_used: AtomicBool,
+    /// The longest reservation, if it is not [`LEASE_MAX`].
+    lease_max: OnceLock<Duration>,
     pub counts: Arc<QueueCounts>,
 }
 
@@ -45,6 +47,13 @@ impl SharedQueues {
 }
 
 impl Embedded {
+    /// Limits how long a transaction may reserve its keys, as a server's `set_reservation_max` does. Only the first call
+    /// has an effect. Not a stable API.
+    #[doc(hidden)]
+    pub fn set_reservation_max(&self, time: Duration) {
+        self.inner.shared.queues.lease_max.get_or_init(|| time);
+    }
+
     /// Begins a transaction once the one queued before it for this change ID has ended, on a snapshot that includes it. It
     /// waits at most 250 ms for each open predecessor, and [`BeginOptions::queue_wait_ms`] in all. The commit is checked as
     /// always.
@@ -98,7 +107,8 @@ impl Embedded {
         let owner = shared.owner(label);
         let (begun, received) = mpsc::sync_channel(1);
         let waiter = Waiter { options: *options, owner, writer, begun };
-        let entrant = Entrant::new(id, Duration::from_millis(options.queue_wait_ms()), priority, LEASE_MAX);
+        let lease_max = shared.queues.lease_max.get().copied().unwrap_or(LEASE_MAX);
+        let entrant = Entrant::new(id, Duration::from_millis(options.queue_wait_ms()), priority, lease_max);
         let wait = entrant.wait;
         shared.tick_if_idle();
         let mut queues = shared.queues.lock();

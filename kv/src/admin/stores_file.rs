@@ -13,11 +13,16 @@ use crate::store::partitions::Partitions;
 use crate::store::{AnyStore, Durability, StoreError};
 
 /// Parses the text of a stores file into the name and the address of each store. `file` is used only in error messages.
+///
+/// The settings file of a table server is a stores file too, if it lists the stores under the header `[stores]`.
 pub fn parse(file: &Path, text: &str) -> Result<Vec<(StoreName, String)>, String> {
-    let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
+    let mut table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
         let line = error.span().and_then(|span| text.get(..span.start)).map_or(1, |before| before.split('\n').count());
         format!("the stores in {}, line {line}: {}", file.display(), error.message())
     })?;
+    if let Some(toml::Value::Table(listed)) = table.get("stores") {
+        table = listed.clone();
+    }
     if table.is_empty() {
         return Err(format!("{} names no store", file.display()));
     }

@@ -166,6 +166,14 @@ impl Tokens {
         format!("{LIMITED} {name} {} {rights}", TokenHash::of(token.as_bytes()).to_hex())
     }
 
+    /// The tokens that have the role admin, together with all of `others`. Not a stable API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn admins_and(&self, others: &Tokens) -> Tokens {
+        let admins = self.0.iter().filter(|entry| entry.role == Role::Admin);
+        Tokens(admins.chain(&others.0).cloned().collect())
+    }
+
     /// The number of tokens.
     pub fn len(&self) -> usize {
         self.0.len()

@@ -11,9 +11,6 @@ pub struct ConflictIndexArgs {
 }
 
 impl ConflictIndexArgs {
-    /// The name of the setting.
-    pub const NAME: &str = "conflict-index-mb";
-
     /// The size in bytes.
     pub fn bytes(&self) -> usize {
         (self.conflict_index_mb as usize) << 20

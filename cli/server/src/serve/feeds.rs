@@ -35,16 +35,6 @@ pub struct FeedArgs {
 }
 
 impl FeedArgs {
-    /// The names of all these settings.
-    pub const NAMES: [&str; 6] = [
-        "feed-tail-mb",
-        "feed-history-secs",
-        "feed-history-mb",
-        "feed-strict-replicas",
-        "feed-consumer-secs",
-        "feed-consumer-mb",
-    ];
-
     /// The settings for a sequencer.
     pub fn settings(&self) -> FeedSettings {
         let mut settings = FeedSettings::default();

@@ -13,7 +13,7 @@ use seriatim_files::secret::printable;
 use seriatim_files::secret::without_passwords;
 use seriatim_files::tls::explain_io;
 use seriatim_net::{ClusterOptions, ClusterStart, PeerSecret, PeerTls, Server, ServerOptions};
-use seriatim_wire::{ErrorCode, MemberRole, Members, MembersChange, MembersRefusal};
+use seriatim_wire::{ErrorCode, MemberInfo, MemberRole, Members, MembersChange, MembersRefusal};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use super::listen_address::ListenAddress;
@@ -28,7 +28,14 @@ const LATER_WAIT: Duration = Duration::from_secs(60);
 /// The pauses between two steps of a join, and after a failed one.
 const STEP_PAUSE: Duration = Duration::from_millis(50);
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+/// How long the leader must not have heard from a member before its successor at the same address removes it.
+const SILENT_MS_MIN: u64 = 2000;
+/// The lines around a cluster secret that shares its file with a certificate and a key.
+pub const SECRET_BEGINS: &str = "-----BEGIN SERIATIM CLUSTER SECRET-----";
+/// See [`SECRET_BEGINS`].
+pub const SECRET_ENDS: &str = "-----END SERIATIM CLUSTER SECRET-----";
 
+/// The flags of a cluster's member.
 #[derive(Args)]
 pub struct MemberArgs {
     /// Create a cluster with this server and its existing data as the first member. Use it for the first start only;
@@ -75,7 +82,8 @@ pub struct MemberArgs {
 
 /// A pending join, which proceeds once the server runs.
 pub struct Joining {
-    servers: ServerArgs,
+    /// The members' addresses for clients, with commas.
+    addresses: String,
     options: ClientOptions,
     /// One client serves the whole join, so that it keeps the answers of its lookups.
     client: Option<Client>,
@@ -84,6 +92,9 @@ pub struct Joining {
     learner: bool,
     rack: String,
     advertise: Option<String>,
+    /// Whether the addresses are the fixed list of all members. This server then replaces a silent member that has its
+    /// address: that was this machine, before it lost its disk.
+    is_listed: bool,
 }
 
 fn host(text: &str) -> Result<String, &'static str> {
@@ -102,6 +113,40 @@ impl MemberArgs {
     /// Reads the files that joining needs, without connecting.
     pub fn check_join_files(&self) -> Result<(), Box<dyn Error>> {
         self.servers_to_join().map_or(Ok(()), |servers| servers.options(JOIN_TIMEOUT).map(drop))
+    }
+
+    /// The value of `--advertise`.
+    pub fn advertise(&self) -> Option<&str> {
+        self.advertise.as_deref()
+    }
+
+    /// The addresses of `--join`.
+    pub fn addresses_to_join(&self) -> Option<&str> {
+        self.join.as_deref()
+    }
+
+    /// The options for a client of the cluster, with the token of `--join-token-file` if there is one. The client
+    /// trusts `--join-tls-ca`, or else `--cluster-ca`.
+    pub fn client_options(&self, timeout: Duration) -> Result<ClientOptions, Box<dyn Error>> {
+        let authorities = self.join_tls_ca.as_ref().or(self.cluster_ca.as_ref());
+        let mut options = ServerArgs::new("", self.join_token_file.clone(), authorities.cloned()).options(timeout)?;
+        // A token in the environment is meant for commands.
+        options.token = options.token.filter(|_| self.join_token_file.is_some());
+        Ok(options)
+    }
+
+    /// A join of the cluster at these addresses. Nothing happens until [`Joining::find_cluster`] or [`Joining::start`].
+    pub fn joining(&self, addresses: &str, options: ClientOptions) -> Joining {
+        Joining {
+            addresses: addresses.to_owned(),
+            options,
+            client: None,
+            exits_on_signal: Arc::new(true.into()),
+            learner: self.learner,
+            rack: self.rack.clone(),
+            advertise: self.advertise.clone(),
+            is_listed: false,
+        }
     }
 
     fn servers_to_join(&self) -> Option<ServerArgs> {
@@ -146,34 +191,29 @@ impl MemberArgs {
         directory: Option<&Path>,
     ) -> Result<Option<Joining>, Box<dyn Error>> {
         let Some(servers) = self.servers_to_join() else { return Ok(None) };
-        let mut joining = Joining {
-            options: servers.options(JOIN_TIMEOUT)?,
-            servers,
-            client: None,
-            exits_on_signal: Arc::new(true.into()),
-            learner: self.learner,
-            rack: self.rack.clone(),
-            advertise: self.advertise.clone(),
-        };
-        if directory.is_some_and(|directory| directory.join("identity").exists()) {
-            // A restarting member already knows its peers, which may be waiting for it.
-            if let Err(error) = joining.discover_once(options) {
-                tracing::warn!("cannot reach the cluster at {} yet: {error}", without_passwords(&joining.servers.addr));
-            }
-        } else {
+        let mut joining = self.joining(&servers.addr, servers.options(JOIN_TIMEOUT)?);
+        let is_restart = directory.is_some_and(|directory| directory.join("identity").exists());
+        if !is_restart {
             for signal in [SIGTERM, SIGINT] {
                 signal_hook::flag::register_conditional_shutdown(signal, 0, Arc::clone(&joining.exits_on_signal))?;
             }
-            joining.discover(options).map_err(|error| format!("cannot join the cluster: {error}"))?;
         }
+        joining.find_cluster(options, is_restart)?;
         Ok(Some(joining))
     }
+}
+
+/// The secret in a file that has other sections too, which may change while the secret stays.
+fn secret_section(text: &str) -> Option<&str> {
+    let (_, rest) = text.split_once(SECRET_BEGINS)?;
+    rest.split_once(SECRET_ENDS).map(|(secret, _)| secret.trim())
 }
 
 fn read_secret(file: &Path) -> Result<PeerSecret, Box<dyn Error>> {
     let text = seriatim_files::read(file)
         .map_err(|error| format!("read the cluster secret in {}: {error}", printable(file).display()))?;
-    PeerSecret::new(&text).ok_or_else(|| {
+    let secret = str::from_utf8(&text).ok().and_then(secret_section).map_or(text.as_slice(), str::as_bytes);
+    PeerSecret::new(secret).ok_or_else(|| {
         let least = PeerSecret::BYTES_MIN;
         format!("{}: the secret is too short: give {least} bytes or more, the same for all members", file.display())
             .into()
@@ -218,9 +258,33 @@ fn with_hint(error: &ClientError) -> String {
 }
 
 impl Joining {
+    /// For a server that is on the fixed list of its cluster's members, under the name `host`.
+    #[must_use]
+    pub fn listed_as(self, host: &str) -> Joining {
+        Joining { advertise: Some(host.to_owned()), is_listed: true, ..self }
+    }
+
+    /// Puts the cluster's sequencer ID and peer addresses into the options of a server that is about to start. Unless
+    /// the server restarts, it waits for a member to answer.
+    pub fn find_cluster(&mut self, options: &mut ServerOptions, is_restart: bool) -> Result<(), String> {
+        if !is_restart {
+            return self.discover(options).map_err(|error| format!("cannot join the cluster: {error}"));
+        }
+        // A restarting member already knows its peers, which may be waiting for it.
+        if let Err(error) = self.discover_once(options) {
+            tracing::warn!("cannot reach the cluster at {} yet: {error}", without_passwords(&self.addresses));
+        }
+        Ok(())
+    }
+
+    /// Why a step has failed. The hints about `--join` do not fit a server with a list of members.
+    fn explain(&self, error: &ClientError) -> String {
+        if self.is_listed { describe(error) } else { with_hint(error) }
+    }
+
     fn discover_once(&mut self, options: &mut ServerOptions) -> Result<(), String> {
-        let client = Client::connect(&self.servers.addr, self.options.clone()).map_err(|error| with_hint(&error))?;
-        adopt(&client, known_members(&client).map_err(|error| with_hint(&error))?, options)?;
+        let client = Client::connect(&self.addresses, self.options.clone()).map_err(|error| self.explain(&error))?;
+        adopt(&client, known_members(&client).map_err(|error| self.explain(&error))?, options)?;
         self.client = Some(client);
         Ok(())
     }
@@ -232,8 +296,8 @@ impl Joining {
         loop {
             match known_members(&client) {
                 Ok(members) => return adopt(&client, members, options),
-                Err(error) if error.is_retryable() => log(&with_hint(&error)),
-                Err(error) => return Err(with_hint(&error)),
+                Err(error) if error.is_retryable() => log(&self.explain(&error)),
+                Err(error) => return Err(self.explain(&error)),
             }
             std::thread::sleep(FAILURE_PAUSE);
         }
@@ -247,11 +311,11 @@ impl Joining {
                 return Ok(client.clone());
             }
             let started = Instant::now();
-            match Client::connect_within(&self.servers.addr, self.options.clone(), wait) {
+            match Client::connect_within(&self.addresses, self.options.clone(), wait) {
                 Ok(client) => self.client = Some(client),
                 // It ends early only if every candidate refuses. The error itself may be the refusal of just one.
-                Err(error) if started.elapsed() < wait => return Err(with_hint(&error)),
-                Err(error) => log(&with_hint(&error)),
+                Err(error) if started.elapsed() < wait => return Err(self.explain(&error)),
+                Err(error) => log(&self.explain(&error)),
             }
             wait = LATER_WAIT;
         }
@@ -287,7 +351,7 @@ impl Joining {
 
     /// Takes the next step of the join. Returns true if the join is complete.
     fn try_to_join(&self, connection: &Client, id: u64, peer: &str, client: &str) -> Result<bool, String> {
-        let members = connection.members().map_err(|error| with_hint(&error))?;
+        let members = connection.members().map_err(|error| self.explain(&error))?;
         let rack = self.rack.as_str();
         let known = members.lines.iter().find(|line| line.id == id);
         let change = match known {
@@ -309,11 +373,43 @@ impl Joining {
             (Err(ClientError::Members(MembersRefusal::NotCaughtUp { .. } | MembersRefusal::ChangeUnderWay)), _) => {
                 Ok(false)
             }
+            (Err(ClientError::Members(MembersRefusal::AlreadyThere)), Some(old))
+                if self.is_listed && self.is_newcomer(client) =>
+            {
+                self.remove_predecessor(connection, old, peer).map(|()| false)
+            }
+            (Err(ClientError::Members(MembersRefusal::AlreadyThere)), _) if self.is_listed && known.is_none() => Err(
+                "the cluster has removed this member: stop the server, empty its data directory, and start it again"
+                    .to_owned(),
+            ),
             (Err(ClientError::Members(MembersRefusal::AlreadyThere)), Some(old)) => Err(format!(
                 "member {old} has the address {peer}: if that was this server before its directory was emptied, run \
                  `seriatim cluster remove {old} --yes`; otherwise change --peers or --advertise"
             )),
-            (Err(error), _) => Err(with_hint(&error)),
+            (Err(error), _) => Err(self.explain(&error)),
         }
+    }
+
+    /// Whether this server, which clients reach at `own_address`, has never been a member. A removed member that comes
+    /// back with its old disk cannot join again, and so must not remove its successor.
+    fn is_newcomer(&self, own_address: &str) -> bool {
+        let members = Client::connect(own_address, self.options.clone()).and_then(|own| own.members());
+        members.is_ok_and(|members| members.lines.is_empty())
+    }
+
+    /// Removes the member `old`, which has this server's address `peer`, unless the leader still hears from it.
+    fn remove_predecessor(&self, connection: &Client, old: u64, peer: &str) -> Result<(), String> {
+        // The refused change has led the client to the leader, which alone knows when it has last heard from a member.
+        let members = connection.members().map_err(|error| describe(&error))?;
+        let is_heard = |line: &MemberInfo| line.id == old && line.heard_ms.is_some_and(|ms| ms < SILENT_MS_MIN);
+        if members.me != members.leader || members.leader == old || members.lines.iter().any(is_heard) {
+            return Err(format!(
+                "member {old} has the address {peer}, and has answered lately: if this message repeats, stop the other \
+                 server that has this address"
+            ));
+        }
+        connection.change_members(MembersChange::Remove { id: old }).map_err(|error| describe(&error))?;
+        tracing::info!("removed member {old}, which had this server's address before its data was lost");
+        Ok(())
     }
 }

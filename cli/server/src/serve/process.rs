@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use serde::Serialize;
 use seriatim_console::output::OutputArgs;
-use seriatim_net::Stop;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
@@ -39,8 +38,8 @@ pub fn print_started<T: Serialize + Send + 'static>(
     Ok(())
 }
 
-/// Stops the server on SIGTERM and SIGINT, and reloads its files on SIGHUP.
-pub fn handle_signals(stop: Stop, reload: Reload) -> io::Result<()> {
+/// Calls `stop` on SIGTERM and SIGINT, and reloads the server's files on SIGHUP. `stop` must not wait.
+pub fn handle_signals(stop: impl Fn() + Send + 'static, reload: Reload) -> io::Result<()> {
     let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])?;
     // Reading may block, on a pipe or a network mount, and must not delay SIGTERM. One queued request covers all later ones.
     let (request_reload, requests) = mpsc::sync_channel(1);
@@ -61,7 +60,7 @@ pub fn handle_signals(stop: Stop, reload: Reload) -> io::Result<()> {
                 }
                 _ => {
                     supervisor::stopping();
-                    stop.stop();
+                    stop();
                     // The process exits during this sleep, unless the disk hangs.
                     std::thread::sleep(STOP_WITHIN);
                     tracing::error!(

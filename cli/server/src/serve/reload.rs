@@ -14,15 +14,34 @@ use seriatim_console::small_file;
 #[derive(Default)]
 pub struct Reload {
     tokens: Option<(PathBuf, Authenticator)>,
+    /// The tokens that the file had at the start.
+    first_tokens: Option<Tokens>,
+    admins: Option<Admins>,
     identity: Option<(PathBuf, PathBuf, Identity)>,
+}
+
+/// A second port, which accepts only the file's admin tokens, and tokens of its own.
+struct Admins {
+    own: Tokens,
+    authenticator: Authenticator,
 }
 
 impl Reload {
     /// Loads the tokens and registers their file for reloading.
     pub fn tokens(&mut self, file: &Path) -> Result<Authenticator, Box<dyn Error>> {
-        let authenticator = Authenticator::new(read_tokens(file, false)?);
+        let tokens = read_tokens(file, false)?;
+        self.first_tokens = Some(tokens.clone());
+        let authenticator = Authenticator::new(tokens);
         self.tokens = Some((file.to_owned(), authenticator.clone()));
         Ok(authenticator)
+    }
+
+    /// An authenticator for a second port. It accepts the admin tokens of the tokens file, also after a reload, and the
+    /// tokens in `own`. `None` if there is no tokens file.
+    pub fn admins_and(&mut self, own: Tokens) -> Option<Authenticator> {
+        let authenticator = Authenticator::new(self.first_tokens.as_ref()?.admins_and(&own));
+        self.admins = Some(Admins { own, authenticator: authenticator.clone() });
+        Some(authenticator)
     }
 
     /// Loads the certificate and key and registers their files for reloading.
@@ -41,7 +60,11 @@ impl Reload {
     pub fn run(&self) {
         if let Some((file, authenticator)) = &self.tokens {
             // A pipe is empty whenever it is read again, which does not mean that its tokens are revoked.
-            match read_tokens(file, file.is_file()) {
+            let tokens = read_tokens(file, file.is_file());
+            if let (Ok(tokens), Some(admins)) = (&tokens, &self.admins) {
+                admins.authenticator.replace(tokens.admins_and(&admins.own));
+            }
+            match tokens {
                 Ok(tokens) if tokens.is_empty() => {
                     authenticator.replace(tokens);
                     tracing::warn!(

@@ -22,8 +22,9 @@ impl Given {
     }
 
     /// Warns about each of `settings` that is set.
-    pub fn warn_ignored(&self, settings: &[&str], why: &str) {
-        for setting in self.0.iter().filter(|given| settings.contains(&given.as_str())) {
+    pub fn warn_ignored(&self, settings: &[impl AsRef<str>], why: &str) {
+        let is_listed = |given: &str| settings.iter().any(|setting| setting.as_ref() == given);
+        for setting in self.0.iter().filter(|given| is_listed(given)) {
             tracing::warn!("--{setting} is ignored: {why}");
         }
     }

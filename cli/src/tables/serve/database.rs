@@ -6,7 +6,8 @@ use std::path::Path;
 use seriatim_client::{Client, ClientOptions};
 use seriatim_console::target::TargetArgs;
 use seriatim_kv::{AnyStore, Db, MemoryStore, Mismatch, upgrade};
-use seriatim_net::{Embedded, Options};
+use seriatim_net::Embedded;
+use seriatim_server::serve::sequencer::Adjustable;
 use seriatim_server::serve::warnings::check_directory;
 
 use super::flags::TableServerArgs;
@@ -38,25 +39,29 @@ pub struct Served {
     pub options: ClientOptions,
 }
 
+impl Served {
+    /// Connects to the sequencer at `--addr`.
+    pub fn separate(target: &TargetArgs) -> Result<Served, Box<dyn Error>> {
+        let client = target.connect_patiently()?;
+        Ok(Served { client, addresses: target.server.addr.clone(), options: target.client_options()? })
+    }
+}
+
 impl Database {
-    /// Opens the database that the flags name, and creates it if it is new.
-    pub fn open(args: &TableServerArgs, stores: Option<&Stores>) -> Result<Database, Box<dyn Error>> {
-        let db = match (stores, args.directory()) {
-            (Some(stores), _) => return Database::connect(stores, &args.sequencer),
-            (None, Some(directory)) => {
+    /// Opens the database in the data directory or in memory, and creates it if it is new.
+    pub fn embedded(args: &TableServerArgs) -> Result<Database, Box<dyn Error>> {
+        let db = match args.directory() {
+            Some(directory) => {
                 let db = open_or_create(directory, &args.embedded_options(), u64::from(args.store_cache_mb) << 20)?;
                 refuse_half_upgraded(&db, directory)?;
                 check_directory(directory);
                 db
             }
-            (None, None) => {
-                let options = Options { limits: args.sequencer_limits(), ..Options::default() };
-                Db::new(MemoryStore::new(), Embedded::in_memory(&options)?)
-            }
+            None => Db::new(MemoryStore::new(), Embedded::in_memory(&args.embedded_options())?),
         };
-        // Before the database is created: a new feed must not begin a history that the flags turn off.
-        db.set_feed_settings(args.feed_settings())?;
         let embedded = db.embedded_sequencer().expect("the database was opened with an embedded sequencer");
+        // Before the database is created: a new feed must not begin a history that the flags turn off.
+        args.built_in.adjust(&args.given, Adjustable::Embedded(&embedded))?;
         Database::prepare(db, Sequencer::Embedded(embedded))
     }
 
@@ -80,11 +85,10 @@ impl Database {
         Ok(Database { db, sequencer, is_logged, is_new })
     }
 
-    /// Connects to sequencer and stores. A logged database opens while some of its stores are down.
-    fn connect(stores: &Stores, target: &TargetArgs) -> Result<Database, Box<dyn Error>> {
-        let (client, mut failures) = (target.connect_patiently()?, Vec::new());
-        let (addresses, options) = (target.server.addr.clone(), target.client_options()?);
-        let sequencer = Sequencer::Served(Box::new(Served { client: client.clone(), addresses, options }));
+    /// Connects to the stores. A logged database opens while some of its stores are down.
+    pub fn connect(stores: &Stores, served: Served) -> Result<Database, Box<dyn Error>> {
+        let (client, mut failures) = (served.client.clone(), Vec::new());
+        let sequencer = Sequencer::Served(Box::new(served));
         let each = stores.connect_each(AnyStore::connect_lazily);
         let connected = Vec::from_iter(each.filter_map(|store| store.map_err(|why| failures.push(why)).ok()));
         if connected.is_empty() {

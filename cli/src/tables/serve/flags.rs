@@ -11,13 +11,14 @@ use seriatim_console::target::TargetArgs;
 use seriatim_core::Limits;
 use seriatim_kv::store::fjall::CACHE_BYTES_DEFAULT;
 use seriatim_net::{Options, ServerOptions, StorageKind};
-use seriatim_server::serve::conflict_index::ConflictIndexArgs;
-use seriatim_server::serve::feeds::FeedArgs;
+use seriatim_server::serve::listen_address::ListenAddress;
 use seriatim_server::serve::listeners::ListenArgs;
 use seriatim_server::serve::reload::Reload;
-use seriatim_server::serve::warnings::Given;
+use seriatim_server::serve::sequencer::{SequencerArgs, names_of};
+use seriatim_server::serve::warnings::{DISK_ONLY, Given};
 use seriatim_tables::TableLimits;
 
+use super::member_list::MemberList;
 use crate::tables::stores::{DurabilityArgs, Stores};
 
 /// The default address of a table server.
@@ -30,32 +31,41 @@ const STORE_FILES: u64 = 1024;
 const RUNS_WITH_OPEN_TRANSACTIONS: u32 = 3;
 /// The built-in sequencer's further room, for the server's own transactions and for ends that are not durable yet.
 const OTHER_TRANSACTIONS: u32 = 1 << 16;
+/// The flags that make sense only for a built-in sequencer with `--stores`, by their IDs.
+const OF_OWN_PORT: [&str; 4] = ["members", "cluster_init", "join", "sequencer_listen"];
+
+/// Where the rows and the sequencer of the served database are.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    /// Both are in this process's memory.
+    InMemory,
+    /// Both are in the data directory.
+    Embedded,
+    /// The rows are in external stores. The sequencer runs in this process, alone or as a member of a cluster.
+    BuiltInSequencer,
+    /// The rows are in external stores, and the sequencer is at `--addr`.
+    SeparateSequencer,
+}
 
 #[derive(Args)]
 #[command(args_override_self = true, mut_args = adapt)]
 pub struct TableServerArgs {
     // First, because each later field removes its argument from the matches.
     #[command(flatten)]
-    given: Given,
+    pub(super) given: Given,
     /// Settings file (TOML); its keys are these flags without the leading dashes. `seriatim config tables default` prints a
     /// template
     #[arg(short = 'c', long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Directory of the embedded database, created if missing
+    /// Directory of the embedded database, or with --stores of the built-in sequencer's log; created if missing
     #[arg(long, value_name = "DIR", default_value = "seriatim-tables")]
-    data: PathBuf,
+    pub(super) data: PathBuf,
     /// Keep all tables in memory, for development
-    #[arg(long)]
-    pub(super) dev: bool,
-    /// Accept the wall clock even if it is more than 300 days ahead of the last time in the embedded database
-    #[arg(long)]
-    accept_clock: bool,
-    /// Seconds for which the embedded database keeps overwritten values for snapshots outside a transaction. Unless
-    /// this is set, it may overwrite a value after 1 s
-    #[arg(long, value_name = "S", default_value_t = 60, value_parser = value_parser!(u32).range(..=86_400))]
-    snapshot_age_secs: u32,
-    /// Serve the stores in this TOML file, through the sequencer at --addr. Empty stores become a logged database
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["data", "dev"])]
+    #[arg(long, conflicts_with = "storage")]
+    dev: bool,
+    /// Serve the stores in this TOML file; empty stores become a logged database. The sequencer is built in if there is
+    /// --data or --members, and otherwise at --addr. A settings file may list the stores itself, under `[stores]`
+    #[arg(long, value_name = "FILE", conflicts_with = "dev")]
     pub(super) stores: Option<PathBuf>,
     #[command(flatten)]
     pub(super) sequencer: TargetArgs,
@@ -79,25 +89,30 @@ pub struct TableServerArgs {
     #[arg(long, value_name = "MB", default_value_t = (CACHE_BYTES_DEFAULT >> 20) as u32)]
     #[arg(value_parser = value_parser!(u32).range(1..=1 << 20))]
     pub(super) store_cache_mb: u32,
-    #[command(flatten)]
-    conflict_index: ConflictIndexArgs,
-    #[command(flatten)]
-    feeds: FeedArgs,
-    /// Do not busy-poll for the next request of a lone, quick client; saves CPU time, and adds a wake-up to each request
-    #[arg(long)]
-    pub(super) no_busy_poll: bool,
     /// Format of log messages on stderr. SERIATIM_LOG sets the filter
     #[arg(long, value_enum, default_value_t)]
     pub(super) log_format: LogFormat,
     #[command(flatten)]
     pub output: OutputArgs,
+    /// All machines of the cluster, the same on each, as HOST or HOST:PORT with the sequencer's port (7600). This server
+    /// finds its own entry. The cluster is created once, when all of them run
+    #[arg(long, value_name = "HOST,HOST,HOST", conflicts_with_all = ["cluster_init", "join"], help_heading = "Cluster")]
+    pub(super) members: Option<MemberList>,
+    /// Address of the built-in sequencer for the other members, and for admins. Default: with --members the IP address
+    /// of --listen at this member's port, for other members 127.0.0.1:7600, and otherwise a free port on loopback
+    #[arg(long, value_name = "ADDR", help_heading = "Cluster")]
+    pub(super) sequencer_listen: Option<ListenAddress>,
+    // Last, because its headings in the help would cover later flags.
+    #[command(flatten)]
+    pub(super) built_in: SequencerArgs,
 }
 
 /// Fits the flags that other commands have too.
 fn adapt(arg: Arg) -> Arg {
     // Ignoring one of these would serve another database than the operator means.
-    let of_stores =
-        |arg: Arg, help: &'static str| arg.help(help).requires("stores").conflicts_with_all(["data", "dev"]);
+    let of_stores = |arg: Arg, help: &'static str| {
+        arg.help(help).requires("stores").conflicts_with_all(["data", "dev"]).conflicts_with_all(OF_OWN_PORT)
+    };
     match arg.get_id().as_str() {
         "listen" => arg.default_value(ADDRESS),
         "addr" => {
@@ -106,37 +121,77 @@ fn adapt(arg: Arg) -> Arg {
         "token_file" => of_stores(arg, "File with the token for the sequencer. Default: the value of SERIATIM_TOKEN"),
         "tls_ca" => of_stores(arg, "Connect to the sequencer over TLS, and verify it against this CA file (PEM)"),
         "conflict_index_mb" => arg.help("Size of the built-in sequencer's conflict index in megabytes"),
+        "no_busy_poll" => arg.help(
+            "Do not busy-poll for fast syncs, or for the next request of a lone, quick client; saves CPU time, and adds \
+             a wake-up to each request",
+        ),
+        "peers" => arg.help(
+            "Address to listen on for other members. With --members the default is the sequencer's address, at its port \
+             plus 2",
+        ),
+        "advertise" => arg.help(
+            "Host name or IP address under which the other members reach this one. With --members it picks this server's \
+             entry, and is needed only if the server cannot tell by its addresses",
+        ),
+        id if OF_OWN_PORT.contains(&id) => arg.requires("stores").conflicts_with("dev"),
         "timeout_secs" => arg.help("Seconds to wait for the sequencer, at the start and in each call"),
         _ => arg,
     }
 }
 
 impl TableServerArgs {
-    /// The directory of the database, if that is embedded and durable.
-    pub(super) fn directory(&self) -> Option<&Path> {
-        (!self.dev && self.stores.is_none()).then_some(&self.data)
+    pub(super) fn mode(&self) -> Mode {
+        let has_own_port =
+            self.members.is_some() || self.sequencer_listen.is_some() || self.built_in.member().asks_for_cluster();
+        match &self.stores {
+            Some(_) if has_own_port || self.given.has("data") => Mode::BuiltInSequencer,
+            Some(_) => Mode::SeparateSequencer,
+            None if self.dev || self.built_in.is_in_memory() => Mode::InMemory,
+            None => Mode::Embedded,
+        }
     }
 
-    /// Reads all files and checks all settings, but starts nothing.
+    /// The data directory, if the server has one.
+    pub(super) fn directory(&self) -> Option<&Path> {
+        matches!(self.mode(), Mode::Embedded | Mode::BuiltInSequencer).then_some(&self.data)
+    }
+
+    /// Whether acknowledged commits outlast the process.
+    pub(super) fn is_durable(&self) -> bool {
+        self.mode() != Mode::InMemory
+    }
+
+    /// Warns about each given setting that has no effect in this mode.
+    fn warn_ignored(&self) {
+        let (given, mode) = (&self.given, self.mode());
+        if mode == Mode::InMemory {
+            given.warn_ignored(&DISK_ONLY, "with --dev nothing is written to disk");
+        }
+        if mode != Mode::Embedded {
+            given.warn_ignored(&["store-cache-mb"], "with --dev or --stores there is no embedded store");
+        }
+        match mode {
+            Mode::InMemory | Mode::Embedded => {
+                given.warn_ignored(&["timeout-secs", "accept-volatile"], "there is no --stores");
+                SequencerArgs::warn_ignored_by_embedded(given);
+            }
+            Mode::BuiltInSequencer => {}
+            Mode::SeparateSequencer => {
+                let mut of_sequencer = names_of::<SequencerArgs>();
+                // The tables have a loop of their own.
+                of_sequencer.retain(|name| name != "no-busy-poll");
+                given.warn_ignored(&of_sequencer, "the sequencer is at --addr; set it there");
+            }
+        }
+    }
+
+    /// Reads the files and checks the settings of the tables' port, but starts nothing.
     pub(super) fn read(&self, reload: &mut Reload) -> Result<(ServerOptions, Option<Stores>), Box<dyn Error>> {
-        if self.dev {
-            self.given.warn_ignored(
-                &["data", "feed-history-secs", "feed-history-mb"],
-                "with --dev nothing is written to disk",
+        self.warn_ignored();
+        if self.mode() == Mode::BuiltInSequencer && self.built_in.is_in_memory() {
+            return Err(
+                "the stores would outlive a sequencer in memory: leave out --storage, or use --dev alone".into()
             );
-        }
-        if self.directory().is_none() {
-            self.given.warn_ignored(
-                &["accept-clock", "snapshot-age-secs"],
-                "with --dev or --stores there is no embedded log",
-            );
-            self.given.warn_ignored(&["store-cache-mb"], "with --dev or --stores there is no embedded store");
-        }
-        if self.stores.is_none() {
-            self.given.warn_ignored(&["timeout-secs", "accept-volatile"], "there is no --stores");
-        } else {
-            self.given.warn_ignored(&FeedArgs::NAMES, "the sequencer at --addr keeps the feed; set it there");
-            self.given.warn_ignored(&[ConflictIndexArgs::NAME], "the sequencer at --addr has the index; set it there");
         }
         let mut options = ServerOptions::new(StorageKind::Memory);
         self.listeners.describe(&mut options, reload)?;
@@ -144,11 +199,6 @@ impl TableServerArgs {
         self.listeners.check_admin()?;
         self.sequencer.server.credentials()?;
         Ok((options, self.stores.as_deref().map(|file| Stores::in_file(file, self.durability)).transpose()?))
-    }
-
-    /// Checks the settings and the files that they name.
-    pub fn check(&self) -> Result<(), Box<dyn Error>> {
-        self.read(&mut Reload::default()).map(drop)
     }
 
     pub(super) fn connections_max(&self) -> usize {
@@ -161,32 +211,24 @@ impl TableServerArgs {
         asked.min(possible)
     }
 
-    /// The limits of the built-in sequencer, with `--data` or `--dev`.
-    pub(super) fn sequencer_limits(&self) -> Limits {
-        let defaults = Limits::default();
-        let wanted = self.open_max.saturating_mul(RUNS_WITH_OPEN_TRANSACTIONS).saturating_add(OTHER_TRANSACTIONS);
+    /// The open transactions for which the built-in sequencer has room. A cluster's leader has those of all members.
+    pub(super) fn sequencer_open_max(&self) -> u32 {
+        let most = Limits::default().open_max;
+        let servers = match &self.members {
+            Some(members) => members.all().len() as u32,
+            // The number of table servers is unknown.
+            None if self.sequencer_listen.is_some() || self.built_in.member().asks_for_cluster() => return most,
+            None => 1,
+        };
+        let wanted = self.open_max.saturating_mul(servers * RUNS_WITH_OPEN_TRANSACTIONS);
         // The whole table is used in turn. Without the upper limit, a huge `--open-max` that is meant as "no limit"
         // would take gigabytes. The table's size is a power of two, so rounding up costs nothing.
-        let open_max = wanted.min(defaults.open_max).next_power_of_two();
-        Limits { open_max, conflict_index_bytes: self.conflict_index.bytes(), ..defaults }
+        wanted.saturating_add(OTHER_TRANSACTIONS).min(most).next_power_of_two()
     }
 
-    /// The settings of an embedded database's sequencer.
+    /// The options of an embedded database's sequencer.
     pub(super) fn embedded_options(&self) -> Options {
-        Options {
-            limits: self.sequencer_limits(),
-            accept_clock: self.accept_clock,
-            snapshot_age_ms: self.snapshot_age_secs * 1000,
-            ..Options::default()
-        }
-    }
-
-    /// The settings of an embedded database's feed.
-    pub(super) fn feed_settings(&self) -> seriatim_net::FeedSettings {
-        let has_chosen_age = self.directory().is_some() && self.given.has("snapshot-age-secs");
-        let mut settings = self.feeds.settings();
-        settings.short_age_ms = has_chosen_age.then_some(self.snapshot_age_secs * 1000);
-        settings
+        self.built_in.options(self.sequencer_open_max())
     }
 
     pub(super) fn limits(&self) -> TableLimits {
@@ -199,6 +241,8 @@ impl TableServerArgs {
 #[cfg(test)]
 mod tests {
     use clap::{Command, FromArgMatches};
+    use seriatim_core::LabelRetention;
+    use seriatim_server::serve::ServeArgs;
 
     use super::*;
 
@@ -214,8 +258,24 @@ mod tests {
 
     #[test]
     fn snapshot_age_that_is_set_to_its_default_keeps_versions() {
-        assert_eq!(parse(&[]).feed_settings().short_age_ms, None);
-        assert_eq!(parse(&["--snapshot-age-secs", "60"]).feed_settings().short_age_ms, Some(60_000));
+        let short_age_ms = |args: TableServerArgs| args.built_in.feed_settings(&args.given).short_age_ms;
+        assert_eq!(short_age_ms(parse(&[])), None);
+        assert_eq!(short_age_ms(parse(&["--snapshot-age-secs", "60"])), Some(60_000));
+    }
+
+    #[test]
+    fn every_flag_of_serve_is_one_of_tables_serve() {
+        let own = names_of::<TableServerArgs>();
+        let missing: Vec<_> = names_of::<ServeArgs>().into_iter().filter(|name| !own.contains(name)).collect();
+        assert!(missing.is_empty(), "move these flags into `SequencerArgs`: {missing:?}");
+    }
+
+    #[test]
+    fn settings_of_serve_reach_the_embedded_sequencer() {
+        let options = parse(&["--labels", "off", "--write-delay-secs", "7", "--storage", "lossy"]).embedded_options();
+        assert_eq!(options.limits.labels, LabelRetention::Off);
+        assert_eq!(options.write_delay_ms, 7000);
+        assert!(options.lossy_log);
     }
 
     #[test]

@@ -7,13 +7,13 @@ use std::path::Path;
 use seriatim_net::table_admin::About;
 use seriatim_net::{Admin, ServerOptions};
 use seriatim_server::REVISION;
-use seriatim_server::serve::process::{handle_signals, print_started};
-use seriatim_server::serve::reload::Reload;
-use seriatim_server::serve::supervisor::{self, Progress};
+use seriatim_server::serve::process::print_started;
 use seriatim_tables::TableServer;
 
+use super::built_in::OwnSequencer;
 use super::database::Database;
 use super::flags::TableServerArgs;
+use super::lifecycle::Lifecycle;
 use super::started::{Started, write_started};
 use crate::tables::stores::Stores;
 
@@ -25,22 +25,24 @@ pub struct Running<'a> {
     /// The external stores, unless the database has its own.
     pub stores: Option<Stores>,
     pub database: Database,
+    /// The built-in sequencer of external stores.
+    pub own_sequencer: Option<OwnSequencer>,
     pub admin: Option<Admin>,
-    pub reload: Reload,
+    pub lifecycle: &'a Lifecycle,
 }
 
 impl Running<'_> {
     /// Serves until a signal or a failure. The database is closed when this call returns.
     pub fn serve(self) -> Result<(), Box<dyn Error>> {
-        let Running { args, options, stores, database, admin, reload } = self;
+        let Running { args, options, stores, database, own_sequencer, admin, lifecycle } = self;
         let Database { db, sequencer, is_logged, is_new } = database;
         db.set_cache_bytes((args.cache_mb as usize) << 20);
         let mut server = TableServer::start(db.clone(), &options, args.limits())?;
-        if args.no_busy_poll {
+        if args.built_in.no_busy_poll {
             server.disable_busy_poll();
         }
         let stop = server.stop_handle();
-        handle_signals(stop.clone(), reload)?;
+        lifecycle.add_tables(stop.clone(), server.counts());
 
         let (address, database, counts) = (server.address(), server.database_id(), server.counts());
         let started = Started {
@@ -56,6 +58,10 @@ impl Running<'_> {
             connections_max: options.limits.connections_max,
             tls: options.identity.is_some(),
             tokens: options.gate.is_some(),
+            sequencer: own_sequencer.as_ref().map(|own| own.address),
+            member: own_sequencer.as_ref().and_then(|own| own.member),
+            peers: own_sequencer.as_ref().and_then(|own| own.peers),
+            tephra: own_sequencer.as_ref().and_then(|own| own.tephra),
         };
         let place = match (&stores, args.directory()) {
             (Some(_), _) => "external stores",
@@ -63,16 +69,17 @@ impl Running<'_> {
             (None, None) => "memory",
         };
         let storage = format!("{} database in {place}", started.kind);
-        let about = About { revision: REVISION, address, database, storage, durable: !args.dev };
+        let about = About { revision: REVISION, address, database, storage, durable: args.is_durable() };
         let _admin = admin.map(|admin| admin.serve_tables(counts.clone(), about, &options)).transpose()?;
-        args.listeners.write_ports(&[("client", Some(address)), ("admin", started.admin)])?;
+        args.listeners.write_ports(&[
+            ("client", Some(address)),
+            ("admin", started.admin),
+            ("sequencer", started.sequencer),
+            ("peers", started.peers),
+            ("tephra", started.tephra),
+        ])?;
         print_started(args.output, address, started, write_started)?;
-        supervisor::start(move || Progress {
-            ticks: counts.ticks.get(),
-            commits: counts.committed.get(),
-            open: counts.open.get(),
-            state: if counts.obstacle().is_none() { "serving" } else { "not ready" },
-        })?;
+        lifecycle.report_to_supervisor()?;
         server.run()?;
         // The database stops its threads first, because they still call the sequencer.
         drop(db);

@@ -23,12 +23,24 @@ pub struct Started {
     pub connections_max: usize,
     pub tls: bool,
     pub tokens: bool,
+    /// The address of the built-in sequencer of external stores.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sequencer: Option<SocketAddr>,
+    /// Member ID and peer address, in a cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub member: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub peers: Option<SocketAddr>,
+    /// The address for Tephra's clients.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tephra: Option<SocketAddr>,
 }
 
 pub fn write_started(started: &Started, out: &mut dyn Write) -> io::Result<()> {
     let Started { version, address, kind, connections_max, .. } = started;
     let place = match (&started.data, &started.stores[..]) {
-        (Some(directory), _) => directory.display().to_string(),
+        (Some(directory), []) => directory.display().to_string(),
+        (Some(directory), stores) => format!("{}, with its log in {}", stores.join(", "), directory.display()),
         (None, []) => "memory: all tables are lost at exit".to_owned(),
         (None, stores) => stores.join(", "),
     };
@@ -40,6 +52,12 @@ pub fn write_started(started: &Started, out: &mut dyn Write) -> io::Result<()> {
     writeln!(out, "listening on {address} for up to {connections_max} connections")?;
     if let Some(path) = &started.unix {
         writeln!(out, "         and unix:{}", path.display())?;
+    }
+    if let (Some(member), Some(sequencer), Some(peers)) = (started.member, started.sequencer, started.peers) {
+        writeln!(out, "member {member} of a cluster, sequencer at {sequencer}, peer address {peers}")?;
+    }
+    if let Some(tephra) = &started.tephra {
+        writeln!(out, "listening for Tephra's clients on {tephra}")?;
     }
     if let Some(admin) = &started.admin {
         writeln!(out, "live page at http://{admin}/, metrics at /metrics")?;

@@ -69,6 +69,16 @@ impl PeerSecret {
         Some(secret)
     }
 
+    /// A token with which members can use each other's ports for clients. It reveals nothing about the secret. Not a
+    /// stable API.
+    #[doc(hidden)]
+    pub fn member_token(&self) -> String {
+        // Members whose files have different encodings must arrive at the same token.
+        let plain = self.decoded().unwrap_or(self);
+        let token = sum(Some(plain), b"client", &[]).finalize().into_bytes();
+        token.iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
     pub(super) fn decoded(&self) -> Option<&PeerSecret> {
         self.decoded.as_deref()
     }

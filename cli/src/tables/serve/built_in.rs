@@ -1,0 +1,277 @@
+//! The built-in sequencer of a table server with `--stores`: a server like that of `serve`, on a thread of this
+//! process. It runs alone, or as a member of a cluster. The tables reach it, or the cluster's leader, as a client.
+//!
+//! **Access.** A client of a sequencer can read and write every table. With `--tokens`, the sequencer's port therefore
+//! accepts only the admin tokens, and the token with which the tables connect. In a cluster that token is derived from
+//! the cluster's secret, so that each member can compute it. A sequencer that runs alone gets a random token.
+
+use std::error::Error;
+use std::net::{Ipv4Addr, SocketAddr};
+
+use seriatim_client::{Client, ClientOptions};
+use seriatim_console::open_files::{OTHER_FILES, connections_beside};
+use seriatim_console::target::describe;
+use seriatim_kv::Db;
+use seriatim_net::{Authenticator, ClusterStart, Embedded, Options, Server, ServerOptions, Tokens};
+use seriatim_server::serve::listen_address::ListenAddress;
+use seriatim_server::serve::membership::Joining;
+use seriatim_server::serve::reload::Reload;
+use seriatim_wire::{MemberRole, Role};
+
+use super::database::Served;
+use super::flags::TableServerArgs;
+use super::founding::{Candidate, STORES_WITHOUT_LOG, Step, create_cluster, holds_database};
+use super::lifecycle::Lifecycle;
+use super::log_directory::{Content, LogDirectory};
+use super::member_list::{ListedMember, MemberList, OwnMarks, SEQUENCER_PORT};
+use super::waiting::Waiting;
+use crate::tables::stores::Stores;
+use crate::token::random_token;
+
+/// The flags that choose the sequencer's TCP addresses.
+const ADDRESS_FLAGS: &str = "--members, --sequencer-listen, --peers or --tephra";
+
+/// A built-in sequencer whose settings are checked.
+pub struct BuiltIn<'a> {
+    args: &'a TableServerArgs,
+    log: LogDirectory,
+    options: ServerOptions,
+    client_options: ClientOptions,
+    listed: Option<Listed<'a>>,
+    /// Whether the server is a member of a cluster, or is to become one.
+    pub is_member: bool,
+}
+
+/// The value of `--members`, and this server's entry in it.
+#[derive(Clone, Copy)]
+struct Listed<'a> {
+    members: &'a MemberList,
+    own: &'a ListedMember,
+}
+
+/// A built-in sequencer that runs.
+pub struct OwnSequencer {
+    /// Where its clients connect.
+    pub address: SocketAddr,
+    /// Its ID in a cluster.
+    pub member: Option<u64>,
+    /// Where the other members connect.
+    pub peers: Option<SocketAddr>,
+    /// Where Tephra's clients connect.
+    pub tephra: Option<SocketAddr>,
+    /// The announcement in ZooKeeper, which lasts until this is dropped.
+    _announcement: Box<dyn std::any::Any>,
+}
+
+impl<'a> BuiltIn<'a> {
+    /// Reads the files of the sequencer and checks its settings, but starts nothing. `tables` are the options of the
+    /// tables' port, whose credentials the sequencer shares.
+    pub fn read(
+        args: &'a TableServerArgs,
+        log: LogDirectory,
+        tables: &ServerOptions,
+        reload: &mut Reload,
+    ) -> Result<BuiltIn<'a>, Box<dyn Error>> {
+        let member = args.built_in.member();
+        let is_member = args.members.is_some() || member.asks_for_cluster() || log.content == Content::Member;
+        let given_listen = args.sequencer_listen.as_ref().map(ListenAddress::resolve).transpose()?;
+        let marks = OwnMarks {
+            host: member.advertise(),
+            port: given_listen.map(|address| address.port()),
+            listen: given_listen.unwrap_or(tables.listen).ip(),
+        };
+        let listed = match &args.members {
+            Some(members) => Some(Listed { members, own: members.own_entry(&marks)? }),
+            None => None,
+        };
+
+        let mut options = ServerOptions::new(args.built_in.storage(&log.path));
+        options.trust_network = tables.trust_network;
+        // The tokens follow below, once the cluster's secret has been read.
+        options.gate = tables.gate.as_ref().map(|_| Authenticator::new(Tokens::none()));
+        // Otherwise the sequencer keeps a free port on loopback, which only this process has reason to use.
+        let is_reached_by_others = is_member || given_listen.is_some();
+        if is_reached_by_others {
+            options.identity = tables.identity.clone();
+            options.listen = match listed {
+                Some(listed) => SocketAddr::new(marks.listen, listed.own.sequencer_port()),
+                None => given_listen.unwrap_or((Ipv4Addr::LOCALHOST, SEQUENCER_PORT).into()),
+            };
+        }
+        args.built_in.describe(&args.given, args.sequencer_open_max(), &mut options)?;
+        options.pipeline.panicked_ms = tables.pipeline.panicked_ms;
+        options.limits.connections_max = options.limits.connections_max.min(connections_beside(OTHER_FILES));
+        if let Some(listed) = listed {
+            listed.describe(args, &mut options)?;
+        }
+
+        let mut client_options = member.client_options(args.sequencer.client_options()?.request_timeout)?;
+        if !is_reached_by_others {
+            client_options.tls = None;
+        } else if options.identity.is_some() && client_options.tls.is_none() {
+            return Err("the tables connect to their sequencer over TLS: give --cluster-ca the certificate of the \
+                        authority that has signed --tls-cert"
+                .into());
+        }
+        let own_token = match &options.peers.options.secret {
+            Some(secret) => secret.member_token(),
+            None if is_member && options.gate.is_some() && client_options.token.is_none() => {
+                return Err("with --tokens, members recognise each other by a secret: give all members the same \
+                            --cluster-secret"
+                    .into());
+            }
+            None => random_token()?,
+        };
+        options.gate = reload.admins_and(Tokens::parse(&Tokens::line(Role::Admin, "member", &own_token))?);
+        client_options.token.get_or_insert_with(|| own_token.as_str().into());
+        Ok(BuiltIn { args, log, options, client_options, listed, is_member })
+    }
+
+    /// Starts the sequencer, and connects to it. A member first waits for its cluster, and then for a leader.
+    pub fn start(
+        mut self,
+        stores: &Stores,
+        lifecycle: &Lifecycle,
+        waiting: &Waiting,
+    ) -> Result<(OwnSequencer, Served), Box<dyn Error>> {
+        let (given, settings) = (&self.args.given, &self.args.built_in);
+        settings.check_marks(&self.log.path)?;
+        let joining = match self.listed {
+            Some(listed) => Some(self.join_or_create(listed, stores, waiting)?),
+            None => self.follow_flags(stores)?,
+        };
+        let server = settings.start(given, self.options.clone(), ADDRESS_FLAGS)?;
+        let own = OwnSequencer {
+            address: server.address(),
+            member: server.member().map(|(id, _)| id),
+            peers: server.member().map(|(_, peers)| peers),
+            tephra: server.tephra_address(),
+            _announcement: Box::new(settings.announce(&server)?),
+        };
+        let addresses = self.addresses(&server);
+        // A server of another cluster at one of the addresses must not be taken for a member.
+        let options =
+            ClientOptions { store: Some(server.store()), attempts_max: u32::MAX, ..self.new_client_options() };
+        joining.map_or(Ok(()), |joining| joining.start(&server))?;
+        lifecycle.run_sequencer(server.stop_handle(), server.counts(), settings.runner(server))?;
+
+        let connect = || Client::connect(addresses.as_str(), options.clone());
+        let client = match self.is_member {
+            true => {
+                let client = waiting.until(|| connect().map_err(|error| describe(&error)));
+                waiting.until(|| self.check_cluster(&client));
+                client
+            }
+            false => connect().map_err(|error| describe(&error))?,
+        };
+        Ok((own, Served { client, addresses, options }))
+    }
+
+    /// Options for one more client, with a session of its own.
+    fn new_client_options(&self) -> ClientOptions {
+        ClientOptions { session: ClientOptions::default().session, ..self.client_options.clone() }
+    }
+
+    /// The addresses at which the tables look for the leader.
+    fn addresses(&self, server: &Server) -> String {
+        if let Some(listed) = self.listed {
+            return listed.members.sequencer_addresses();
+        }
+        let member = self.args.built_in.member();
+        let own = match member.advertise().filter(|_| self.is_member) {
+            Some(host) => format!("{host}:{}", server.address().port()),
+            None => server.address().to_string(),
+        };
+        member.addresses_to_join().map_or(own.clone(), |others| format!("{own},{others}"))
+    }
+
+    /// Prepares the start of a server with `--members`.
+    fn join_or_create(
+        &mut self,
+        Listed { members, own }: Listed<'_>,
+        stores: &Stores,
+        waiting: &Waiting,
+    ) -> Result<Joining, Box<dyn Error>> {
+        let joining = self.args.built_in.member().joining(&members.sequencer_addresses(), self.new_client_options());
+        let mut joining = joining.listed_as(&own.host);
+        let is_restart = self.log.content == Content::Member;
+        if !is_restart {
+            let client_options = self.new_client_options();
+            let candidate = Candidate { members, own, log: &self.log, stores, options: &self.options, client_options };
+            if candidate.decide(waiting)? == Step::Create {
+                self.check_stores_fit(stores)?;
+                create_cluster(&self.options)?;
+                return Ok(joining);
+            }
+        }
+        joining.find_cluster(&mut self.options, is_restart)?;
+        Ok(joining)
+    }
+
+    /// Prepares the start of a server with `--join`, with `--cluster-init`, or with neither.
+    fn follow_flags(&mut self, stores: &Stores) -> Result<Option<Joining>, Box<dyn Error>> {
+        let member = self.args.built_in.member();
+        let Some(addresses) = member.addresses_to_join() else {
+            return self.check_stores_fit(stores).map(|()| None);
+        };
+        let mut joining = member.joining(addresses, self.new_client_options());
+        joining.find_cluster(&mut self.options, self.log.content != Content::Nothing)?;
+        Ok(Some(joining))
+    }
+
+    /// Refuses stores that do not belong to the directory, before the start changes either.
+    fn check_stores_fit(&self, stores: &Stores) -> Result<(), Box<dyn Error>> {
+        let is_about_to_found = self.is_member && self.log.content == Content::Standalone;
+        match self.log.content {
+            Content::Nothing if holds_database(stores)? => return Err(STORES_WITHOUT_LOG.into()),
+            Content::Standalone if self.log.was_embedded && !holds_database(stores)? => {
+                return Err(
+                    "the data directory holds an embedded database, and the stores are empty: serve it without \
+                            --stores, and move its rows with `seriatim tables move-to-stores` first"
+                        .into(),
+                );
+            }
+            _ => {}
+        }
+        if is_about_to_found {
+            // An embedded database can never open a member's log again, so no row may be left in its store.
+            let options = Options { cluster: None, read_only_history: true, ..self.options.pipeline.clone() };
+            Db::sharded(stores.connect()?, Embedded::open(&self.log.path, &options)?).examine()?;
+        }
+        Ok(())
+    }
+
+    /// Fails while the cluster cannot serve the tables.
+    fn check_cluster(&self, client: &Client) -> Result<(), String> {
+        // Only a leader that is in contact with a majority answers.
+        if let Err(error) = client.snapshot() {
+            return Err(format!("no leader answers ({}): start a majority of the members", describe(&error)));
+        }
+        let Some(listed) = self.listed.filter(|_| self.log.content != Content::Member) else { return Ok(()) };
+        // A cluster begins with one voter, whose commits would be on one disk only.
+        let members = client.members().map_err(|error| describe(&error))?;
+        let voters = members.lines.iter().filter(|line| line.role == MemberRole::Voter).count();
+        match voters < listed.members.majority() {
+            true => Err("the other members are still joining the new cluster: see their logs if this lasts".to_owned()),
+            false => Ok(()),
+        }
+    }
+}
+
+impl Listed<'_> {
+    /// Gives the options the addresses of this server's entry.
+    fn describe(self, args: &TableServerArgs, options: &mut ServerOptions) -> Result<(), Box<dyn Error>> {
+        let peer_port = self.own.peer_port();
+        if !args.given.has("peers") {
+            options.peers.listen = SocketAddr::new(options.listen.ip(), peer_port);
+        } else if options.peers.listen.port() != peer_port {
+            return Err(format!("the other members expect this one at port {peer_port}: give --peers that port").into());
+        }
+        if let Some(cluster) = &mut options.pipeline.cluster {
+            cluster.birth = ClusterStart::Joiner;
+            cluster.clients = self.own.sequencer_address();
+            cluster.peers = self.own.peer_address();
+        }
+        Ok(options.check()?)
+    }
+}

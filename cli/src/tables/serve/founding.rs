@@ -1,0 +1,284 @@
+//! How a server with `--members` that is no member yet decides between joining its cluster and creating it.
+//!
+//! A second cluster would accept commits that the first knows nothing of. A server with an empty disk cannot tell by
+//! itself whether the cluster is new, or whether its disk was lost while the others are away. So silence never counts:
+//!
+//! - If any other server answers as a member of a cluster, this server joins that cluster.
+//! - A server creates the cluster only if **every** other server answers that its disk is empty. The creator is the
+//!   server that has data, such as a restored directory, or else the first of the list.
+//! - A server with an empty disk creates no cluster for stores that hold a database. All disks are then lost or not
+//!   mounted, and a new sequencer would not fit those stores.
+//!
+//! **The answers.** A server that waits has no log to open. It runs a *waiting room* on its port for the other members:
+//! a tiny sequencer in memory, whose sequencer ID says whether the disk is empty. That gives the answer the TLS and
+//! the tokens of any other, and no client of the real cluster ever connects to that port.
+//!
+//! **Two creators.** Lists that differ, or a restore between two questions, could let two servers each see the other as
+//! empty. A server therefore closes its room before it creates the cluster, and then asks all others again. Of two such
+//! servers, at least one finds the other's room closed, and goes on waiting.
+//!
+//! **A crash.** The creation is one image in the log. Before that image is on disk, the directory is empty or a
+//! standalone sequencer's, and the next start decides again. Afterwards it is a member's, and never comes here again.
+
+use std::error::Error;
+use std::io::ErrorKind;
+use std::thread::{self, JoinHandle};
+
+use seriatim_client::{Cause, Client, ClientOptions};
+use seriatim_console::output::chain;
+use seriatim_console::target::describe;
+use seriatim_core::Limits;
+use seriatim_kv::{AnyStore, Db};
+use seriatim_net::{ClusterStart, Embedded, Failure, Options, Server, ServerOptions, Stop, StorageKind};
+use seriatim_server::serve::listeners::not_started;
+use seriatim_wire::ErrorCode;
+
+use super::log_directory::{Content, LogDirectory};
+use super::member_list::{ListedMember, MemberList};
+use super::waiting::Waiting;
+use crate::tables::stores::Stores;
+
+/// The sequencer IDs of the two kinds of waiting rooms. Real IDs are random.
+const EMPTY_ROOM: u128 = 1;
+const ROOM_WITH_DATA: u128 = 2;
+
+/// Why an empty directory must not get a new sequencer.
+pub const STORES_WITHOUT_LOG: &str = "the stores hold a database, but the log of its sequencer is missing: give --data the \
+    directory with that log, and check that its disk is mounted; if the log is lost for good, restore a backup with \
+    `seriatim tables restore`";
+
+/// What another server has answered.
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Answer {
+    InCluster,
+    Empty,
+    HasData,
+    /// It has given no answer to rely on, for this reason.
+    Unclear(String),
+}
+
+/// What a server does about its cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Step {
+    Join,
+    Create,
+}
+
+/// A server that is on the list of members, but whose directory is not a member's.
+pub struct Candidate<'a> {
+    pub members: &'a MemberList,
+    pub own: &'a ListedMember,
+    pub log: &'a LogDirectory,
+    pub stores: &'a Stores,
+    /// The options of the sequencer that it will run.
+    pub options: &'a ServerOptions,
+    /// The options for asking the others.
+    pub client_options: ClientOptions,
+}
+
+impl Candidate<'_> {
+    /// Waits until the cluster exists, or until this server may create it.
+    pub fn decide(&self, waiting: &Waiting) -> Result<Step, Box<dyn Error>> {
+        let mut room = None;
+        waiting.until(|| {
+            let step = self.ask_all().and_then(|step| match step {
+                Step::Join => Ok(step),
+                Step::Create => {
+                    self.check_stores_answer()?;
+                    drop(room.take());
+                    self.ask_all()
+                }
+            });
+            if step.is_err() && room.is_none() {
+                match WaitingRoom::open(self.options, self.log.content) {
+                    Ok(opened) => room = Some(opened),
+                    // Waiting does not help against this failure.
+                    Err(error) => return Ok(Err(error)),
+                }
+            }
+            step.map(Ok)
+        })
+    }
+
+    /// The next step, or the reason for waiting.
+    fn ask_all(&self) -> Result<Step, String> {
+        let others = self.members.all().iter().filter(|member| *member != self.own);
+        let answers = others.map(|member| (member.sequencer_address(), self.ask(member)));
+        let first = &self.members.all()[0];
+        choose(self.log.content, (first != self.own).then_some(first.host.as_str()), answers)
+    }
+
+    fn ask(&self, member: &ListedMember) -> Answer {
+        let connect = |address: String| Client::connect(address.as_str(), self.client_options.clone());
+        let answer = match connect(member.sequencer_address()) {
+            Ok(sequencer) => sequencer.members().map(|members| match members.me {
+                0 => Answer::Unclear("runs a sequencer outside any cluster: start it with --members".to_owned()),
+                _ if members.lines.is_empty() => Answer::Unclear("is itself joining a cluster".to_owned()),
+                _ => Answer::InCluster,
+            }),
+            Err(error) if is_closed_port(&error) => {
+                connect(member.peer_address()).map(|room| match room.hello().store.0 {
+                    EMPTY_ROOM => Answer::Empty,
+                    ROOM_WITH_DATA => Answer::HasData,
+                    _ => Answer::Unclear("has another server on its port for members: stop that server".to_owned()),
+                })
+            }
+            Err(error) => Err(error),
+        };
+        answer.unwrap_or_else(|error| Answer::Unclear(explain(&error)))
+    }
+
+    /// Fails while the stores cannot be asked, or forbid a cluster that starts empty.
+    fn check_stores_answer(&self) -> Result<(), String> {
+        let holds_database = holds_database(self.stores).map_err(|error| chain(error.as_ref()))?;
+        match holds_database && self.log.content == Content::Nothing {
+            true => Err(format!("no member has data; {STORES_WITHOUT_LOG}")),
+            false => Ok(()),
+        }
+    }
+}
+
+/// The rule of this file's header. `first` is the first host of the list, unless that is this server. Returns as soon
+/// as one answer shows a cluster.
+fn choose(own: Content, first: Option<&str>, answers: impl Iterator<Item = (String, Answer)>) -> Result<Step, String> {
+    let mut obstacles = Vec::new();
+    for (member, answer) in answers {
+        match answer {
+            Answer::InCluster => return Ok(Step::Join),
+            Answer::Empty => {}
+            Answer::HasData if own == Content::Nothing => {
+                obstacles.push(format!("{member} has data, and is to create the cluster: see its log if this lasts"));
+            }
+            Answer::HasData => obstacles.push(format!(
+                "{member} has data too, but a cluster starts from one directory: empty the other directories"
+            )),
+            Answer::Unclear(why) => obstacles.push(format!("{member} {why}")),
+        }
+    }
+    if !obstacles.is_empty() {
+        return Err(format!("it finds no cluster, and a new one needs all members; {}", obstacles.join("; ")));
+    }
+    match first.filter(|_| own == Content::Nothing) {
+        Some(first) => Err(format!("{first} is to create the cluster: see its log if this lasts")),
+        None => Ok(Step::Create),
+    }
+}
+
+fn is_closed_port(error: &seriatim_client::Error) -> bool {
+    matches!(
+        error,
+        seriatim_client::Error::Connect { cause: Cause::Io(io), .. } if io.kind() == ErrorKind::ConnectionRefused
+    )
+}
+
+/// Why a server has not answered, as the rest of a sentence about that server.
+fn explain(error: &seriatim_client::Error) -> String {
+    match error {
+        error if is_closed_port(error) => "is not running: start it".to_owned(),
+        seriatim_client::Error::Connect { cause: Cause::Server(reply), .. }
+            if reply.code == ErrorCode::Unauthorized =>
+        {
+            "refuses this server: give all members the same --cluster-secret".to_owned()
+        }
+        error => format!("cannot be reached ({})", describe(error)),
+    }
+}
+
+/// The options of a sequencer that serves no transactions.
+fn tiny_sequencer() -> Options {
+    let limits = Limits {
+        open_max: 1 << 10,
+        conflict_index_bytes: 1 << 12,
+        event_ring_slots: 1 << 10,
+        winners: 1,
+        ..Limits::default()
+    };
+    Options { limits, ..Options::default() }
+}
+
+/// Whether any store has the identity record of a database. Fails if none has, and a store cannot be asked.
+pub fn holds_database(stores: &Stores) -> Result<bool, Box<dyn Error>> {
+    let unrelated = Embedded::in_memory(&tiny_sequencer())?;
+    let mut failure: Option<Box<dyn Error>> = None;
+    for store in stores.connect_each(AnyStore::connect_lazily) {
+        let records = store.map_err(Box::<dyn Error>::from);
+        match records.and_then(|store| Ok(Db::sharded([store], unrelated.clone()).identities()?)) {
+            Ok(records) if records.iter().any(|(_, record)| record.is_some()) => return Ok(true),
+            Ok(_) => {}
+            Err(error) => failure = Some(error),
+        }
+    }
+    failure.map_or(Ok(false), Err)
+}
+
+/// Makes the directory that of the first member of a new cluster, which inherits the directory's data.
+///
+/// The server then starts once more, like any other member. A founder that went on running would warn the operator to
+/// remove a flag that was never given.
+pub fn create_cluster(options: &ServerOptions) -> Result<(), Box<dyn Error>> {
+    let mut options = options.clone();
+    options.pipeline.limits.large_pages = false;
+    options.pipeline.cluster.iter_mut().for_each(|cluster| cluster.birth = ClusterStart::Founder);
+    let founder = Server::start(options).map_err(|error| not_started(error, "--members"))?;
+    founder.stop_handle().stop();
+    founder.run()?;
+    tracing::info!("created the cluster");
+    Ok(())
+}
+
+/// Tells the other servers whether this one has data, until it is dropped.
+struct WaitingRoom {
+    stop: Stop,
+    thread: Option<JoinHandle<Result<(), Failure>>>,
+}
+
+impl WaitingRoom {
+    fn open(member: &ServerOptions, content: Content) -> Result<WaitingRoom, Box<dyn Error>> {
+        let mut options = ServerOptions::new(StorageKind::Memory);
+        options.listen = member.peers.listen;
+        options.trust_network = member.trust_network;
+        options.identity = member.identity.clone();
+        options.gate = member.gate.clone();
+        options.pipeline = tiny_sequencer();
+        let id = if content == Content::Nothing { EMPTY_ROOM } else { ROOM_WITH_DATA };
+        options.pipeline.log.store = Some(seriatim_wal::SequencerId(id));
+        let mut server = Server::start(options).map_err(|error| not_started(error, "--members"))?;
+        server.set_threads(1);
+        server.disable_busy_poll();
+        let stop = server.stop_handle();
+        let thread = thread::Builder::new().name("waiting room".to_owned()).spawn(move || server.run())?;
+        Ok(WaitingRoom { stop, thread: Some(thread) })
+    }
+}
+
+impl Drop for WaitingRoom {
+    fn drop(&mut self) {
+        self.stop.stop();
+        // The port is closed once the thread has ended, whatever its result.
+        drop(self.thread.take().map(JoinHandle::join));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Answer::{Empty, HasData, InCluster, Unclear};
+    use super::*;
+
+    #[test]
+    fn cluster_is_created_only_if_all_others_say_they_are_empty() {
+        let answers = [InCluster, Empty, HasData, Unclear("is not running".to_owned())];
+        for (own, first) in
+            [Content::Nothing, Content::Standalone].into_iter().flat_map(|own| [(own, None), (own, Some("a"))])
+        {
+            for pair in answers.iter().flat_map(|one| answers.iter().map(move |other| [one.clone(), other.clone()])) {
+                let expected = match pair {
+                    [InCluster, _] | [_, InCluster] => Some(Step::Join),
+                    [Empty, Empty] if own == Content::Standalone || first.is_none() => Some(Step::Create),
+                    _ => None,
+                };
+                let named = pair.iter().map(|answer| ("b".to_owned(), answer.clone()));
+                assert_eq!(choose(own, first, named).ok(), expected, "{own:?} {first:?} {pair:?}");
+            }
+        }
+    }
+}

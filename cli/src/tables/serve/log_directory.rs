@@ -1,0 +1,70 @@
+//! Where a table server with `--stores` keeps the log of its built-in sequencer, and what that log holds.
+
+use std::error::Error;
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use seriatim_quorum::raft::Memory;
+use seriatim_wal::{Inspection, OpenError};
+
+use crate::directory::check_empty_except;
+
+/// A server that was just killed holds its directory until its last write has finished.
+const PREDECESSOR_GONE_AFTER: Duration = Duration::from_secs(1);
+const RETRY_EVERY: Duration = Duration::from_millis(20);
+
+/// The log of a built-in sequencer.
+pub struct LogDirectory {
+    pub path: PathBuf,
+    pub content: Content,
+    /// Whether an embedded store lies beside the log. Its rows may have moved to other stores since.
+    pub was_embedded: bool,
+}
+
+/// What a log holds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Content {
+    /// There is no log yet.
+    Nothing,
+    /// The data of a sequencer that belongs to no cluster, for example after a restore.
+    Standalone,
+    /// The data of a cluster's member.
+    Member,
+}
+
+impl LogDirectory {
+    /// The log that a new directory `data` gets.
+    pub fn new_in(data: &Path) -> LogDirectory {
+        LogDirectory { path: data.join("log"), content: Content::Nothing, was_embedded: false }
+    }
+
+    /// Finds the log in `data`, which is either a sequencer's own directory or has one named `log`. Changes nothing.
+    pub fn inspect(data: &Path) -> Result<LogDirectory, Box<dyn Error>> {
+        let is_log = |path: &Path| path.join("identity").is_file();
+        let Some(path) = [data.to_owned(), data.join("log")].into_iter().find(|path| is_log(path)) else {
+            check_empty_except(data, |name| name == "log" || name == "panicked")?;
+            return Ok(LogDirectory::new_in(data));
+        };
+        let content = content_of(&path)?;
+        Ok(LogDirectory { path, content, was_embedded: data.join("store").is_dir() })
+    }
+}
+
+/// A directory becomes a member's by an image with the member's ID, and every later image has that ID too.
+fn content_of(log: &Path) -> Result<Content, Box<dyn Error>> {
+    let recovered = open_when_free(log)?.recover()?;
+    let Some(image) = &recovered.image else { return Ok(Content::Standalone) };
+    let (raft_state, _) = Memory::of_image(image.bytes())?;
+    Ok(if raft_state.member()?.is_some() { Content::Member } else { Content::Standalone })
+}
+
+fn open_when_free(log: &Path) -> Result<Inspection, OpenError> {
+    let started = Instant::now();
+    loop {
+        match Inspection::open(log) {
+            Err(OpenError::Locked { .. }) if started.elapsed() < PREDECESSOR_GONE_AFTER => thread::sleep(RETRY_EVERY),
+            opened => return opened,
+        }
+    }
+}
