@@ -45,7 +45,8 @@ NEXT_STEP = re.compile(
     rf"[:;,.] (?:{'|'.join(REMEDIES)}) |: `seriatim |\bmust (?:be|have) |^expected |, or write |did you mean", re.IGNORECASE
 )
 # Files with user-facing errors. A message without a next step needs a row in one of the pages above.
-MESSAGES = """engine/src/failure.rs net/src/transport/tokens.rs net/src/transport/tls.rs wal/src/error.rs wal/src/options.rs client/src/error.rs
+MESSAGES = """engine/src/failure.rs net/src/transport/tokens.rs net/src/transport/rights.rs
+    net/src/transport/tls.rs wal/src/error.rs wal/src/options.rs client/src/error.rs
     client/src/context/failure.rs client/src/context/executor.rs client/src/config/tls.rs client/src/config/address.rs
     core/types/src/transaction.rs core/types/src/store.rs core/src/limits.rs
     kv/src/error.rs kv/src/identity/mismatch.rs
