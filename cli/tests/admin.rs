@@ -208,7 +208,8 @@ fn abort_over_http_requires_an_admin_token() {
     let file = directory.path().join("tokens");
     let line = |role, name, token| seriatim_net::Tokens::line(role, name, token);
     let tokens = [line(seriatim_wire::Role::Admin, "me", "boss"), line(seriatim_wire::Role::Client, "you", "guest")];
-    std::fs::write(&file, tokens.join("\n")).unwrap();
+    let limited = line(seriatim_wire::Role::Client, "it", "limited").replacen("client", "limited", 1) + " write=*";
+    std::fs::write(&file, format!("{}\n{limited}", tokens.join("\n"))).unwrap();
     let served = Served::start(&["--tokens", file.to_str().unwrap()]);
     let options = seriatim_client::ClientOptions { token: Some("guest".into()), ..Default::default() };
     let client = seriatim_client::Client::connect(served.address.as_str(), options).unwrap();
@@ -220,7 +221,7 @@ fn abort_over_http_requires_an_admin_token() {
         let bearer = format!("Authorization: Bearer {token}");
         end(&served, &tx, &["Host: localhost", "x-seriatim: 1", &bearer]).0
     };
-    for (token, status) in [("", "401"), ("wrong", "401"), ("guest", "401"), ("boss", "200")] {
+    for (token, status) in [("", "401"), ("wrong", "401"), ("guest", "401"), ("limited", "401"), ("boss", "200")] {
         let head = asked(token);
         assert!(head.starts_with(&format!("HTTP/1.1 {status} ")), "{token}: {head}");
     }

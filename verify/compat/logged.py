@@ -19,7 +19,7 @@ class Shop:
         """The values that a round puts, with None for a deletion. Fixtures hold these values, so they must not change."""
         return {b"%d" % key: None if (key + number) % 3 == 0 else b"%d" % (100 * number + key) for key in range(number, 30)}
 
-    def write(self, server: kit.Server) -> None:
+    def write(self, server: kit.Server, token: str | None = None) -> None:
         number = self.rounds
 
         def change(tx: seriatim.TableTransaction) -> None:
@@ -31,7 +31,7 @@ class Shop:
             tx.add("counters", "orders", number + 1)
             tx.emit("rounds", str(number))
 
-        with seriatim.open_tables(server.address, timeout=60) as db:
+        with seriatim.open_tables(server.address, timeout=60, token=token) as db:
             db.run(change)
         self.rounds += 1
 

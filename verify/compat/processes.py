@@ -124,10 +124,10 @@ class Sandbox(contextlib.ExitStack):
         """Starts a table server for the embedded database in `data`."""
         return self.enter_context(kit.TableServer(binary, data, *options)).start()
 
-    def serve_stores(self, binary: Path, stores: dict[str, str], sequencer: str) -> kit.Server:
+    def serve_stores(self, binary: Path, stores: dict[str, str], sequencer: str, *more: str) -> kit.Server:
         """Starts a table server for these stores, which are given as names with their addresses."""
         options = ("--stores", self.stores_file(stores), "--addr", sequencer, "--accept-volatile", "--timeout-secs", "60")
-        return self.serve_tables(binary, self.new_path(), *options)
+        return self.serve_tables(binary, self.new_path(), *options, *more)
 
     def stores_file(self, stores: dict[str, str]) -> str:
         file = self.new_path().with_name("shop.toml")

@@ -25,6 +25,26 @@ class TableServers(Case):
             shop.assert_continues(server)
             shop.assert_consumer_gets_every_round(server)
 
+    def test_old_programs_apply_and_follow_commits_with_a_token_name(self) -> None:
+        stores, sequencer = {"bern": self.box.start_redis(), "oslo": self.box.start_postgres()}, self.box.serve(OLD, "data")
+        db = Database(sequencer.data, stores, sequencer.address)
+        old_server = self.box.serve_stores(OLD, stores, sequencer.address)
+        shop = Shop().fill(old_server)
+        made = run_json(NEW, "token", "new", "--name", "shop", "--write", "plain,counters", "--emit", "rounds")
+        tokens = self.box.new_path()
+        tokens.write_text(made["line"])
+        new_server = self.box.serve_stores(NEW, stores, sequencer.address, "--tokens", str(tokens))
+        for _ in range(3):
+            shop.write(new_server, made["token"])
+        # The last commits are left for the old programs to apply.
+        new_server.kill()
+        run(OLD, "tables", "clean", "--once", *db.options())
+        shop.assert_continues(old_server)
+        shop.assert_consumer_gets_every_round(old_server)
+        with seriatim.open_tables(old_server.address, timeout=60) as tables:
+            self.assertEqual([table.name for table in tables.tables()], ["counters", "plain"])
+        self.assertIn('"token_name":"shop"', run(NEW, "feed", "follow", "--holder", "mail", "--once", *db.options()))
+
     def test_old_program_uses_a_database_that_this_tree_created(self) -> None:
         sequencer = self.box.serve(NEW, "data")
         writers: list[Program] = [NEW_PROGRAM, OLD_PROGRAM, NEW_PROGRAM]

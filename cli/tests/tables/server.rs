@@ -163,6 +163,29 @@ fn tokens_are_reloaded_and_systemd_is_notified() {
 }
 
 #[test]
+fn refused_token_gets_its_right_as_the_message_says() {
+    let home = tempfile::tempdir().unwrap();
+    let file = home.path().join("tokens");
+    run("token new --name boss --role admin --read t").fails(1, "cannot be limited");
+    run("token new --name app --read a*b").fails(2, "%2A");
+    let made = run("token new --name app --read shop.*,größe#1 -o json").ok();
+    let line = made["line"].as_str().unwrap();
+    assert!(line.starts_with("limited app ") && line.ends_with(" read=shop.*,größe%231"), "{line}");
+    fs::write(&file, format!("\n{line} write")).unwrap();
+    Ended::after(command("tables serve --dev --tokens tokens").current_dir(&home)).fails(1, "line 2: write each right");
+
+    fs::write(&file, line).unwrap();
+    let served = serve(&home, "--dev --tokens tokens");
+    let token = made["token"].as_str().unwrap();
+    let put =
+        || Ended::after(command("tables put größe#1 k v --addr").arg(&served.address).env("SERIATIM_TOKEN", token));
+    put().fails(1, "token \"app\" may not write to table \"größe#1\": add `write=größe%231` to its line");
+    fs::write(&file, format!("{line} write=größe%231")).unwrap();
+    served.signal(Signal::HUP);
+    wait_until("the token has the right", || put().code == 0);
+}
+
+#[test]
 fn bytes_and_counters_come_back_whole_and_escaped() {
     let (served, all) = (serve(".", "--dev"), Vec::from_iter(0..=255));
     feed(&format!("tables put files 00ff --hex --value-file - --addr {}", served.address), &all).prints(0, "committed");

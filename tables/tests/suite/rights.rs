@@ -83,6 +83,7 @@ const TABLE: &[Row] = &[
     row("queues for a writable", "ac.s.", None, |c| queues_for(c, "shop.carts")),
     row("queues for a readable", "ac...", Some(Queue), |c| queues_for(c, "prices")),
     row("reserves a readable", "ac...", Some(Reservation), reserves_a_read),
+    row("speaks to the sequencer", "a....", None, speaks_to_the_sequencer),
     row("learns winner's label", "ac...", Some(ConflictLabel), learns_the_winners_label),
     row("learns store's message", "ac...", Some(StoreMessage), learns_a_stores_message),
 ];

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use seriatim_client::{Client, ClientOptions};
 use seriatim_core::WritePointer;
 use seriatim_wire::tables::replies::{Followed, Reply};
 use seriatim_wire::tables::{Action, Begin, Call, Failure, FailureKind, FollowAction, Target, Write};
@@ -158,4 +159,9 @@ pub fn learns_the_winners_label(caller: &mut Caller<'_>) -> bool {
 pub fn learns_a_stores_message(caller: &mut Caller<'_>) -> bool {
     let failure = caller.peer.step(once(), &[], Action::Get(keys("prices", &[DAMAGED_KEY]))).unwrap_err();
     failure.message.contains(SECRET)
+}
+
+pub fn speaks_to_the_sequencer(caller: &mut Caller<'_>) -> bool {
+    let options = ClientOptions { token: Some(caller.token.as_str().into()), ..ClientOptions::default() };
+    Client::connect_via_tables(caller.site.served.address, options).is_ok()
 }

@@ -71,7 +71,7 @@ pub struct Caller<'s> {
     pub peer: Peer,
     /// A key that no other caller uses.
     pub own_key: String,
-    token: String,
+    pub token: String,
 }
 
 impl<'s> Caller<'s> {
