@@ -35,6 +35,11 @@ pub fn duration(ms: u64) -> String {
     }
 }
 
+/// Formats a size, such as `12.5 MB`.
+pub fn megabytes(bytes: u64) -> String {
+    format!("{:.1} MB", bytes as f64 / 1e6)
+}
+
 /// Formats ms since the Unix epoch as RFC 3339, in UTC.
 pub fn utc(ms: u64) -> String {
     let timestamp = i64::try_from(ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());

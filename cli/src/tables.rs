@@ -2,6 +2,7 @@
 
 mod attach;
 mod backup;
+mod backups;
 mod clean;
 mod convert;
 mod entries;
@@ -64,9 +65,13 @@ pub enum TablesCommand {
     #[command(after_help = "Examples:\n  seriatim tables clean --stores bank.toml\n  \
         seriatim tables clean --data bank --once")]
     Clean(clean::CleanArgs),
-    /// Copy the sequencer and the tables as of one moment, while transactions go on
-    #[command(after_help = "Example: seriatim tables backup --stores bank.toml --stores shop.toml --to /backup/monday")]
+    /// Take a backup from which any moment can be restored, or bring it up to date, while transactions go on. It can be
+    /// killed and repeated
+    #[command(after_help = backup::EXAMPLES)]
     Backup(backup::BackupArgs),
+    /// List the moments that a backup can restore; exit code 3 if it is damaged
+    #[command(after_help = "Example: seriatim tables backups /backup/shop --verify")]
+    Backups(backups::BackupsArgs),
     /// Create a new database from a backup, as of any moment, beside the original. It can be killed and repeated
     #[command(after_help = restore::EXAMPLES)]
     Restore(restore::RestoreArgs),
@@ -112,6 +117,7 @@ pub fn run(command: &TablesCommand) -> Outcome {
         TablesCommand::Status(args) => status::run(args),
         TablesCommand::Clean(args) => clean::run(args),
         TablesCommand::Backup(args) => backup::run(args),
+        TablesCommand::Backups(args) => backups::run(args),
         TablesCommand::Restore(args) => restore::run(args),
         TablesCommand::PutBack(args) => put_back::run(args),
         TablesCommand::AddStore(args) => moves::run(args, StoreChange::Add),

@@ -110,7 +110,7 @@ fn ago(text: &str) -> Option<TimeArg> {
 }
 
 /// Parses a duration such as `1h30m` into ms.
-fn span_ms(text: &str) -> Result<u64, TimeArgError> {
+pub fn span_ms(text: &str) -> Result<u64, TimeArgError> {
     let no_number = || TimeArgError::NoNumber(text.to_owned());
     let (mut rest, mut sum) = (text, 0u64);
     while !rest.is_empty() || text.is_empty() {

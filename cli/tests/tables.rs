@@ -5,6 +5,7 @@ mod cleaning;
 mod conversions;
 mod elections;
 mod feeds;
+mod kept_backups;
 mod logged;
 mod mismatches;
 mod moves;

@@ -1,166 +1,175 @@
-//! `seriatim tables backup`: an image of the sequencer, and the versions that the image's snapshot sees.
+//! `seriatim tables backup`: copies of the tables and the feed since then, from which any moment can be restored.
 //!
-//! A [`Holder`] begins before the image is taken, and keeps those versions.
+//! | file | job |
+//! |---|---|
+//! | `backup.rs` | the flags, and the choice between the two kinds of backup |
+//! | `backup/catalog.rs` | the list of a backup's files |
+//! | `backup/blocks.rs` | the bytes of copies and of entries |
+//! | `backup/moment.rs` | a moment, as an operator writes it |
+//! | `backup/ranges.rs` | the moments that can be restored |
+//! | `backup/reader.rs` | reading a backup as of one moment, and verifying all of it |
+//! | `backup/writer.rs` | the lock, and the order in which files become durable |
+//! | `backup/retention.rs` | when a new copy is due, and what is pruned |
+//! | `backup/appender.rs` | appending the feed's entries |
+//! | `backup/copying.rs` | taking a copy while the feed is appended |
+//! | `backup/update.rs` | bringing a backup up to date once, and the dry run |
+//! | `backup/follow.rs` | keeping a backup up to date through failures |
+//! | `backup/background.rs` | the flags and the thread with which `tables serve` does that |
+//! | `backup/report.rs` | the command's output |
+//! | `backup/image.rs` | the older kind of backup, with one moment and an image of the sequencer |
+//! | `backup/tests.rs` | tests against a model, with damaged files, and with killed writers |
 
+mod appender;
+pub mod background;
 mod blocks;
-mod catalog;
+pub mod catalog;
+mod copying;
+mod follow;
+mod image;
 mod moment;
-mod ranges;
+pub mod ranges;
 mod reader;
+mod report;
+mod retention;
+#[cfg(test)]
+mod tests;
+mod update;
 mod writer;
 
 use std::error::Error;
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::atomic::Ordering;
 
-use clap::Args;
-use serde::Serialize;
-use seriatim_client::Client;
-use seriatim_console::output::{Outcome, escape};
-use seriatim_core::event::Event;
+use clap::builder::ArgPredicate;
+use clap::{Arg, Args};
+use seriatim_console::output::{Outcome, note};
 use seriatim_kv::Db;
-use seriatim_net::SavedState;
 
+use self::copying::Interrupted;
+use self::follow::Follower;
 pub use self::moment::Moment;
 pub use self::reader::{Backup, Source};
+use self::report::Report;
+use self::retention::Age;
+use self::update::Settings;
+pub use self::update::bring_up_to_date;
 pub use self::writer::CopyWriter;
 pub use super::files::Damaged;
-use super::files::{self, Database, FORMAT, IMAGE, MANIFEST, Manifest, rows_file};
-use super::holder::{DeadlineArgs, Holder};
+use super::holder::DeadlineArgs;
 use super::progress::Progress;
-use super::stores::{DurabilityArgs, Stores};
+use super::stores::{
+    DurabilityArgs, EXIT_INTERRUPTED, Place, SEQUENCER_ADDRESS, Stores, TABLE_SERVER_ADDRESS, stop_on_signals,
+};
 use crate::args::CommonArgs;
-use crate::directory::once_created;
-use crate::format::utc;
 
-/// How often a backup tries to get its transaction and its image.
-const STARTS_MAX: u32 = 3;
+pub const EXAMPLES: &str = "Examples:
+  seriatim tables backup --to /backup/shop --keep 7d             from the running table server; repeat it to add the rest
+  seriatim tables backup --to /backup/shop --keep 7d --follow    and stay to add each second's commits
+  seriatim tables backup --stores shop.toml --to /backup/shop --keep 7d
+
+With --stores, but without --keep and --follow, a new directory gets the older kind of backup: one moment, with an
+image of the sequencer.";
 
 #[derive(Args)]
+#[command(mut_arg("addr", table_server_by_default))]
 pub struct BackupArgs {
-    /// TOML file with the stores of a database, one per line. Repeat it for each database of the sequencer
-    #[arg(long, value_name = "FILE", required = true)]
-    stores: Vec<PathBuf>,
-    /// Directory to create; it must be missing or empty
+    /// Directory of the backup, created if missing. Each database needs its own
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
+    /// Prune what is not needed to restore the moments of this last period, such as 7d or 12h [default: prune nothing]
+    #[arg(long, value_name = "AGE")]
+    keep: Option<Age>,
+    /// Stay, and add the new commits about every second, until Ctrl-C or SIGTERM
+    #[arg(long, conflicts_with_all = ["data", "dry_run"])]
+    follow: bool,
+    /// Take a new copy of the tables although none is due, for example after a file of the backup was damaged
+    #[arg(long)]
+    new_copy: bool,
+    /// Say what the command would do, and write nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// TOML file with the stores of a database, one per line, in place of a table server. For the older kind of
+    /// backup, repeat it for each database of the sequencer
+    #[arg(long, value_name = "FILE")]
+    stores: Vec<PathBuf>,
+    /// Directory of an embedded database, in place of a table server. No program may have it open
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["stores", "addr"])]
+    data: Option<PathBuf>,
     #[command(flatten)]
     deadline: DeadlineArgs,
     #[command(flatten)]
     common: CommonArgs,
 }
 
-#[derive(Serialize)]
-struct Report {
-    #[serde(flatten)]
-    manifest: Manifest,
-    /// Stores that the sequencer has registered, and that are not in the backup.
-    not_copied: Vec<String>,
+fn table_server_by_default(addr: Arg) -> Arg {
+    addr.default_value(TABLE_SERVER_ADDRESS)
+        .default_value_if("stores", ArgPredicate::IsPresent, SEQUENCER_ADDRESS)
+        .help(
+            "The running table server: HOST:PORT or unix:PATH, or several with commas. With --stores, the sequencer, \
+         which is at 127.0.0.1:7600 by default",
+        )
+}
+
+impl BackupArgs {
+    /// Whether the command line is one that has always written the older kind of backup.
+    fn asks_for_image(&self) -> bool {
+        let has_newer_flag = self.keep.is_some() || self.follow || self.new_copy;
+        !self.stores.is_empty() && !has_newer_flag && !Backup::is_in(&self.to)
+    }
+
+    fn open_database(&self) -> Result<Db, Box<dyn Error>> {
+        let target = &self.common.target;
+        let place = match (&self.data, &self.stores[..]) {
+            (Some(data), _) => Place::embedded(data)?,
+            (None, []) => Place::Running(target),
+            (None, [file]) => Place::Served(Stores::in_file(file, DurabilityArgs { accept_volatile: true })?, target),
+            (None, _) => {
+                let why = "such a backup has one database: give --stores once, and each database its own directory";
+                return Err(why.into());
+            }
+        };
+        Ok(place.open_for_reading()?.db)
+    }
 }
 
 /// Runs the command.
 pub fn run(args: &BackupArgs) -> Outcome {
-    if fs::read_dir(once_created(&args.to))
-        .is_ok_and(|mut all| all.any(|entry| entry.is_ok_and(|it| it.file_name() != "lost+found")))
-    {
-        return Err(format!("{} is not empty: choose a new directory", args.to.display()).into());
-    }
-    let client = args.common.target.connect()?;
-    let mut databases = Vec::new();
-    for (name, file) in files::database_names(&args.stores)?.into_iter().zip(&args.stores) {
-        // A reader relies on no durability.
-        let stores = Stores::in_file(file, DurabilityArgs { accept_volatile: true })?;
-        databases.push((name, stores.open(client.clone())?, stores));
-    }
-    seriatim_wal::create_directory(&args.to).map_err(|error| format!("write {}: {error}", args.to.display()))?;
-    let report = copy(args, &client, &databases).inspect_err(|_| {
-        let names = (0..databases.len()).map(rows_file).chain([MANIFEST, IMAGE].map(String::from));
-        names.for_each(|name| drop(fs::remove_file(args.to.join(name))));
-    })?;
-    args.common.output.finish(&report, |Report { manifest, not_copied }, out| {
-        let (Manifest { sequencer_id, commit, .. }, time) = (manifest, utc(manifest.as_of_ms));
-        writeln!(out, "copied sequencer ID {sequencer_id} as of {time}, with {commit} commits")?;
-        for Database { name, rows, digest, .. } in &manifest.databases {
-            writeln!(out, "  database {}: {rows} rows, {:.1} MB", escape(name), digest.bytes as f64 / 1e6)?;
+    let BackupArgs { to, stores, common, .. } = args;
+    if args.asks_for_image() {
+        if args.dry_run {
+            return Err("the older kind of backup has no dry run: leave out --dry-run, or add --keep 7d".into());
         }
-        not_copied
-            .iter()
-            .try_for_each(|name| writeln!(out, "note: the registered store {} was not copied", escape(name)))
-    })
-}
-
-fn copy(args: &BackupArgs, client: &Client, databases: &[(String, Db, Stores)]) -> Result<Report, Box<dyn Error>> {
-    databases.iter().try_for_each(|(_, db, _)| super::stores::require_database(db))?;
-    let identities = databases.iter().map(|(_, db, _)| db.verify()).collect::<Result<Vec<_>, _>>()?;
-    if let Some(at) =
-        (1..identities.len()).find(|at| identities[..*at].iter().any(|it| it.database == identities[*at].database))
-    {
-        return Err(format!("{} names a database that is listed already", args.stores[at].display()).into());
+        return image::run(&image::Request { stores, to, deadline: args.deadline, common });
     }
-    let (holder, mut state) = hold_and_dump(args, client)?;
-    let snapshot = state.published.next_snapshot();
-    // A restore would make it invalid, and so block cleaning until its deadline.
-    if state.published.open_transaction(holder.id()).is_some() {
-        state.published.apply(&Event::Aborted { tx: holder.id() })?;
-    }
-    let mut manifest = Manifest {
-        format: FORMAT,
-        sequencer_id: state.store.to_string(),
-        commit: snapshot.csn.0,
-        as_of_ms: state.written_ms,
-        image: files::write(&args.to.join(IMAGE), |out| Ok(state.write(out)?))?,
-        databases: Vec::new(),
+    writer::check_directory(to)?;
+    let db = args.open_database()?;
+    let settings = Settings {
+        directory: to.clone(),
+        keep: args.keep,
+        deadline_ms: args.deadline.timeout_ms(),
+        wants_copy: args.new_copy,
     };
-    let mut progress = Progress::new();
-    for (at, ((name, db, stores), identity)) in databases.iter().zip(&identities).enumerate() {
-        let mut rows = 0;
-        let digest = files::write(&args.to.join(rows_file(at)), |out| {
-            seriatim_kv::backup::copy(db, &snapshot, |row, version| {
-                rows += 1;
-                if progress.is_due() {
-                    progress.draw(&format!("database {name}: copied {rows} rows"));
-                    holder.check_early()?;
-                }
-                Ok(files::put_version(out, row, version)?)
-            })
-        })?;
-        let database_id = format!("{:016x}", identity.database);
-        let stores = stores.names().map(|name| name.as_str().to_owned()).collect();
-        let partitions = seriatim_kv::backup::partitions(db)?;
-        manifest.databases.push(Database { name: name.clone(), stores, database_id, partitions, rows, digest });
+    if args.dry_run {
+        return common.output.finish(&update::plan(&db, &settings)?, Report::write);
     }
-    holder.check()?;
-    databases.iter().try_for_each(|(_, db, _)| db.verify().map(drop))?;
-    holder.end();
-    seal(&args.to, &manifest)?;
-    let is_copied = |name: &str| identities.iter().any(|identity| identity.registration.as_str() == name);
-    let registered = state.published.stores().iter().map(|(name, _)| name.as_str());
-    Ok(Report { not_copied: registered.filter(|name| !is_copied(name)).map(String::from).collect(), manifest })
-}
-
-/// Begins the transaction that holds back cleaning, and reads an image. A change of leader may lose either, and both start over.
-fn hold_and_dump(args: &BackupArgs, client: &Client) -> Result<(Holder, SavedState), Box<dyn Error>> {
-    let mut starts = 0;
-    loop {
-        starts += 1;
-        let (holder, mut image) = (Holder::begin(client, args.deadline, "backup")?, Vec::new());
-        let error: Box<dyn Error> = match client.dump_image(&mut image) {
-            Ok(_) if holder.is_open()? => return Ok((holder, SavedState::read(&image)?)),
-            Ok(_) => holder.ended(),
-            Err(error @ seriatim_client::Error::ImageGone { .. }) => error.into(),
-            Err(error) => return Err(error.into()),
-        };
-        if starts == STARTS_MAX {
-            return Err(error);
+    let stop = stop_on_signals()?;
+    let is_stopping = || stop.load(Ordering::SeqCst);
+    let updated = match args.follow {
+        true => update::run_and_stay(&db, &settings, &is_stopping, &mut Progress::new())
+            .map(|(report, appender)| (report, Some(appender))),
+        false => update::run(&db, &settings, &is_stopping, &mut Progress::new()).map(|report| (report, None)),
+    };
+    let (report, appender) = match updated {
+        Err(error) if error.is::<Interrupted>() => {
+            note!("seriatim: {error}");
+            return Ok(ExitCode::from(EXIT_INTERRUPTED));
         }
+        updated => updated?,
+    };
+    common.output.print(&report, Report::write)?;
+    if appender.is_some() {
+        Follower::new(db, Settings { wants_copy: false, ..settings }, appender).run(&is_stopping)?;
     }
-}
-
-/// Writes the manifest, once the names of the other files are durable.
-fn seal(directory: &Path, manifest: &Manifest) -> Result<(), Box<dyn Error>> {
-    let named = |error| format!("write {}: {error}", directory.display());
-    let sync = || File::open(directory).and_then(|directory| directory.sync_all()).map_err(named);
-    sync()?;
-    files::write(&directory.join(MANIFEST), |out| Ok(writeln!(out, "{}", serde_json::to_string_pretty(manifest)?)?))?;
-    Ok(sync()?)
+    Ok(ExitCode::SUCCESS)
 }

@@ -16,6 +16,12 @@ pub struct DeadlineArgs {
     deadline_secs: u64,
 }
 
+impl DeadlineArgs {
+    pub fn timeout_ms(self) -> u64 {
+        self.deadline_secs * 1000
+    }
+}
+
 pub struct Holder {
     client: Client,
     tx: Tx,
@@ -24,7 +30,7 @@ pub struct Holder {
 
 impl Holder {
     pub fn begin(client: &Client, deadline: DeadlineArgs, command: &'static str) -> Result<Holder, Box<dyn Error>> {
-        let timeout_ms = Some(deadline.deadline_secs * 1000);
+        let timeout_ms = Some(deadline.timeout_ms());
         let options = BeginOptions { timeout_ms, deferred: true, ..Default::default() };
         let tx = client.begin_as(options, &format!("seriatim tables {command}"))?;
         Ok(Holder { client: client.clone(), tx, command })

@@ -28,7 +28,7 @@ pub const EXIT_INTERRUPTED: u8 = 130;
 /// Where `tables serve` listens by default.
 pub const TABLE_SERVER_ADDRESS: &str = "127.0.0.1:7650";
 /// Where `serve` listens by default.
-const SEQUENCER_ADDRESS: &str = "127.0.0.1:7600";
+pub const SEQUENCER_ADDRESS: &str = "127.0.0.1:7600";
 
 /// The stores of one database.
 #[derive(Args)]

@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use seriatim_core::feed::FeedPiece;
 use seriatim_core::{CommitNumber, WritePointer};
+use seriatim_kv::backup::EachRow;
 use seriatim_kv::{BoxError, Version};
 
 use super::catalog::Blocks;
@@ -243,7 +244,7 @@ impl BlockFile {
         Ok(())
     }
 
-    pub fn read_rows(&self, each: &mut dyn FnMut(&[u8], &Version) -> Result<(), BoxError>) -> Result<(), BoxError> {
+    pub fn read_rows(&self, each: EachRow<'_>) -> Result<(), BoxError> {
         let mut cursor = self.start();
         while let Some(block) = self.next_records(&mut cursor)? {
             let mut records = &block[..];

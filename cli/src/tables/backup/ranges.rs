@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use serde::{Serialize, Serializer};
 use seriatim_core::feed::FeedPosition;
 
 use super::catalog::{Catalog, EntriesFile, Point, Stretch};
@@ -12,12 +13,18 @@ use crate::format::utc;
 pub type Damage = BTreeMap<String, Option<Point>>;
 
 /// Consecutive moments that can all be restored.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Serialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Range {
+    #[serde(serialize_with = "as_text")]
     pub from: FeedPosition,
     pub from_ms: u64,
+    #[serde(serialize_with = "as_text")]
     pub to: FeedPosition,
     pub to_ms: u64,
+}
+
+fn as_text<S: Serializer>(position: &FeedPosition, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(position)
 }
 
 impl fmt::Display for Range {

@@ -8,7 +8,9 @@
 //! a file. A [`Source`] keeps its files open, and so is not affected. If a file goes before it is opened, the reader
 //! starts over with the new catalog.
 
+use std::collections::BTreeSet;
 use std::error::Error;
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use seriatim_console::output::note;
@@ -17,7 +19,7 @@ use seriatim_kv::BoxError;
 use seriatim_kv::backup::{BackupSource, EachEntry, EachRow, Extent};
 
 use super::blocks::BlockFile;
-use super::catalog::{CATALOG, Catalog, CopyFile, Point, Stretch, is_backup};
+use super::catalog::{Blocks, CATALOG, Catalog, CopyFile, Point, Stretch, is_backup};
 use super::moment::Moment;
 use super::ranges::{self, Damage};
 use crate::directory::require_directory;
@@ -27,8 +29,8 @@ use crate::tables::progress::Progress;
 
 /// The directory of a backup, with its catalog as of the time at which it was opened.
 pub struct Backup {
-    pub(super) directory: PathBuf,
-    pub(super) catalog: Catalog,
+    directory: PathBuf,
+    catalog: Catalog,
 }
 
 /// A backup as of one moment.
@@ -69,7 +71,7 @@ impl Limit {
 }
 
 /// `?` cannot drop the bounds of a boxed error.
-pub fn widen(error: BoxError) -> Box<dyn Error> {
+fn widen(error: BoxError) -> Box<dyn Error> {
     error
 }
 
@@ -115,6 +117,51 @@ impl Backup {
         self.catalog.partitions
     }
 
+    pub fn catalog(&self) -> &Catalog {
+        &self.catalog
+    }
+
+    /// Finds the files that are missing or too short, and with `reads_all` those that have any damage. Returns them with
+    /// the backup that lists them, which is a newer one if a writer has pruned meanwhile.
+    pub fn inspect(self, reads_all: bool) -> Result<(Backup, Damage), Box<dyn Error>> {
+        let mut damage = Damage::new();
+        let mut progress = Progress::new();
+        let is_suspect = |name: &str, listed: Blocks| {
+            reads_all || !fs::metadata(self.directory.join(name)).is_ok_and(|file| file.len() >= listed.bytes)
+        };
+        for stretch in self.catalog.restorable() {
+            for copy in stretch.copies.iter().filter(|copy| is_suspect(&copy.name(), copy.blocks)) {
+                match self.verify_copy(copy, &mut progress) {
+                    Ok(_) => {}
+                    Err(error) if error.is::<Damaged>() => drop(damage.insert(copy.name(), None)),
+                    Err(error) => return Err(widen(error)),
+                }
+            }
+            for listed in stretch.entries.iter().filter(|file| is_suspect(&file.name(), file.blocks)) {
+                let mut last_intact = None;
+                let read = BlockFile::open(self.directory.join(listed.name()), listed.blocks).and_then(|file| {
+                    file.read_entries(&mut |entry| {
+                        last_intact = Some(Point { commit: entry.csn.0, at_ms: entry.at_ms });
+                        if progress.is_due() {
+                            progress.draw(&format!("verifying commit {} of {}", entry.csn.0, stretch.end.commit));
+                        }
+                        Ok(true)
+                    })
+                });
+                match read {
+                    Ok(_) => {}
+                    Err(error) if error.is::<Damaged>() => drop(damage.insert(listed.name(), last_intact)),
+                    Err(error) => return Err(widen(error)),
+                }
+            }
+        }
+        let Some(newer) = self.after_pruning(&damage) else { return Ok((self, damage)) };
+        // Reading all again might never end beside a writer, so the files that it has added since stay unread.
+        let listed = BTreeSet::from_iter(newer.catalog.stretches.iter().flat_map(Stretch::files).map(|(name, _)| name));
+        damage.retain(|name, _| listed.contains(name));
+        Ok((newer, damage))
+    }
+
     /// The backup as of a moment. The error is a [`Damaged`] if the moment needs a damaged file.
     pub fn at(&self, moment: &Moment) -> Result<Source, Box<dyn Error>> {
         let mut damage = Damage::new();
@@ -132,7 +179,7 @@ impl Backup {
     }
 
     /// The backup as it is now, if a writer has pruned a file that seemed damaged.
-    pub(super) fn after_pruning(&self, damage: &Damage) -> Option<Backup> {
+    fn after_pruning(&self, damage: &Damage) -> Option<Backup> {
         let newer = Backup::open(&self.directory).ok()?;
         let listed = newer.catalog.stretches.iter().flat_map(Stretch::files);
         let still_listed = listed.filter(|(name, _)| damage.contains_key(name)).count();
@@ -163,7 +210,7 @@ impl Backup {
         Ok(None)
     }
 
-    pub(super) fn verify_copy(&self, copy: &CopyFile, progress: &mut Progress) -> Result<BlockFile, BoxError> {
+    fn verify_copy(&self, copy: &CopyFile, progress: &mut Progress) -> Result<BlockFile, BoxError> {
         let file = BlockFile::open(self.directory.join(copy.name()), copy.blocks)?;
         let step = format!("verifying {}", copy.name());
         file.verify(&mut |bytes| {

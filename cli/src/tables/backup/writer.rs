@@ -14,6 +14,7 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use rustix::rand::{GetRandomFlags, getrandom};
 use seriatim_kv::Version;
@@ -25,6 +26,7 @@ use super::catalog::{
     Blocks, CATALOG, COPY_PREFIX, Catalog, Cause, CopyFile, Point, Stretch, file_name, is_backup, is_file_of_blocks,
 };
 use crate::directory::check_empty_except;
+use crate::tables::files::MANIFEST;
 
 const LOCK: &str = "lock";
 const NEW_CATALOG: &str = "backup.json.new";
@@ -40,6 +42,8 @@ pub struct Locked(PathBuf);
 pub struct Writer {
     directory: PathBuf,
     lock: File,
+    /// When the file `lock` was last changed, as far as this writer has seen.
+    asked_at: Option<SystemTime>,
     /// The catalog that [`Writer::save`] writes.
     pub catalog: Catalog,
 }
@@ -48,6 +52,10 @@ pub struct Writer {
 pub fn check_directory(directory: &Path) -> Result<(), Box<dyn Error>> {
     if is_backup(directory) {
         return Ok(());
+    }
+    if directory.join(MANIFEST).exists() {
+        let shown = directory.display();
+        return Err(format!("{shown} has a backup of the older kind, which cannot grow: choose a new directory").into());
     }
     check_empty_except(directory, |name| name == LOCK || name == NEW_CATALOG)
 }
@@ -78,6 +86,13 @@ fn open_lock(directory: &Path) -> io::Result<File> {
     Ok(file)
 }
 
+/// Asks the process that writes a backup to bring it up to date at once, by changing the time of the file `lock`.
+pub fn ask_for_round(directory: &Path) {
+    // Without the request, the writer's next regular round serves.
+    let lock = File::options().write(true).open(directory.join(LOCK));
+    let _ = lock.and_then(|lock| lock.set_modified(SystemTime::now()));
+}
+
 impl Writer {
     /// Locks a backup, which is created if the directory is missing or empty. The error may be [`Locked`].
     pub fn open(directory: &Path) -> Result<Writer, Box<dyn Error>> {
@@ -93,7 +108,7 @@ impl Writer {
         let is_new = !is_backup(directory);
         let catalog =
             if is_new { Catalog::new(new_holder_name(directory).map_err(named)?) } else { Catalog::read(directory)? };
-        let mut writer = Writer { directory: directory.to_owned(), lock, catalog };
+        let mut writer = Writer { directory: directory.to_owned(), lock, asked_at: None, catalog };
         if is_new {
             writer.save()?;
         }
@@ -105,6 +120,12 @@ impl Writer {
 
     pub fn directory(&self) -> &Path {
         &self.directory
+    }
+
+    /// Whether [`ask_for_round`] may have been called since the last call.
+    pub fn was_asked_for_round(&mut self) -> bool {
+        let asked_at = self.lock.metadata().and_then(|lock| lock.modified()).ok();
+        std::mem::replace(&mut self.asked_at, asked_at) != asked_at
     }
 
     /// Fails if the directory was moved or removed, or its disk was unmounted. The lock then protects nothing.

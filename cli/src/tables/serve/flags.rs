@@ -19,6 +19,7 @@ use seriatim_server::serve::warnings::{DISK_ONLY, Given};
 use seriatim_tables::TableLimits;
 
 use super::member_list::MemberList;
+use crate::tables::backup::background::BackgroundArgs;
 use crate::tables::stores::{DurabilityArgs, Stores};
 
 /// The default address of a table server.
@@ -89,6 +90,8 @@ pub struct TableServerArgs {
     #[arg(long, value_name = "MB", default_value_t = (CACHE_BYTES_DEFAULT >> 20) as u32)]
     #[arg(value_parser = value_parser!(u32).range(1..=1 << 20))]
     pub(super) store_cache_mb: u32,
+    #[command(flatten)]
+    pub(super) backup: BackgroundArgs,
     /// Format of log messages on stderr. SERIATIM_LOG sets the filter
     #[arg(long, value_enum, default_value_t)]
     pub(super) log_format: LogFormat,
@@ -197,6 +200,7 @@ impl TableServerArgs {
         self.listeners.describe(&mut options, reload)?;
         options.check()?;
         self.listeners.check_admin()?;
+        self.backup.check()?;
         self.sequencer.server.credentials()?;
         Ok((options, self.stores.as_deref().map(|file| Stores::in_file(file, self.durability)).transpose()?))
     }

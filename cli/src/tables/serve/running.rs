@@ -37,6 +37,7 @@ impl Running<'_> {
         let Running { args, options, stores, database, own_sequencer, admin, lifecycle } = self;
         let Database { db, sequencer, is_logged, is_new } = database;
         db.set_cache_bytes((args.cache_mb as usize) << 20);
+        let backup = args.backup.start(&db, is_logged)?;
         let mut server = TableServer::start(db.clone(), &options, args.limits())?;
         if args.built_in.no_busy_poll {
             server.disable_busy_poll();
@@ -81,6 +82,8 @@ impl Running<'_> {
         print_started(args.output, address, started, write_started)?;
         lifecycle.report_to_supervisor()?;
         server.run()?;
+        // After the last commit, so that the backup has it.
+        drop(backup);
         // The database stops its threads first, because they still call the sequencer.
         drop(db);
         drop(sequencer);

@@ -123,6 +123,15 @@ impl Copier {
         if self.parts.is_empty() || (self.pages + 1).is_multiple_of(PAGES_PER_CHECK) {
             self.check_transaction()?;
         }
+        let page = self.read_page();
+        if matches!(page, Err(Error::SnapshotTooOld { .. })) {
+            // The end of the transaction is the better explanation.
+            self.check_transaction()?;
+        }
+        page
+    }
+
+    fn read_page(&mut self) -> Result<Option<Vec<CopiedRow>>, Error> {
         let Some(part) = self.parts.front_mut() else { return Ok(None) };
         let snapshot = &*self.begun.snapshot;
         let source = self.db.backend().logged(ACTION)?.view(snapshot).held_by(Some(self.begun.tx));
@@ -148,7 +157,8 @@ impl Copier {
 
     fn check_transaction(&self) -> Result<(), Error> {
         let tx = self.begun.tx;
-        let built_in = self.db.shards().sequencer().built_in().expect("only such a sequencer has feeds");
+        // Only tests copy through another kind of sequencer, which has no call for a transaction's status.
+        let Some(built_in) = self.db.shards().sequencer().built_in() else { return Ok(()) };
         if built_in.status(tx).map_err(Error::Transport)? == Status::Open {
             return Ok(());
         }

@@ -4,6 +4,7 @@ use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 
 use seriatim_kit::wait_until;
+use seriatim_kv::backup::Copier;
 use seriatim_kv::store::partitions::Layout;
 use seriatim_kv::{Db, Error, Table};
 
@@ -230,6 +231,21 @@ fn fold_that_a_delete_overtakes_revives_no_key() {
         database.fold_around(|database| database.delete(b"late"));
         assert_eq!(database.read(&plain(), b"late"), None);
     });
+}
+
+/// A copy has no tombstones, so the add would count again after a restore.
+#[test]
+fn copy_leaves_out_an_add_that_only_a_tombstone_hides() {
+    let database = Database::new(Layout::Two);
+    let copied_adds = || {
+        let mut copier = Copier::begin(&database.open(), 60_000).unwrap();
+        let rows = std::iter::from_fn(|| copier.next_page().unwrap()).flatten();
+        rows.filter(|copied| copied.version.value == Some(number(3))).count()
+    };
+    database.interrupt_altering();
+    assert_eq!(copied_adds(), 1);
+    database.delete(b"late");
+    assert_eq!(copied_adds(), 0);
 }
 
 #[test]

@@ -9,10 +9,9 @@ use std::time::Duration;
 
 use seriatim_core::feed::{FeedId, FeedPiece, FeedPosition, FeedReply, FeedRequest, Follow};
 use seriatim_core::{CommitNumber, WritePointer};
-use seriatim_kv::backup::{self, BackupSource, EachEntry, EachRow, Extent, LoggedRestore};
-use seriatim_kv::store::partitions::{Query, Read};
+use seriatim_kv::backup::{self, BackupSource, Copier, EachEntry, EachRow, Extent, LoggedRestore};
 use seriatim_kv::transfer::{self, Keys, Selection};
-use seriatim_kv::{BoxError, Coordinator, Db, FollowOptions, MemoryStore, PageLimits, Store, Table, Version};
+use seriatim_kv::{BoxError, Coordinator, Db, FollowOptions, MemoryStore, Table, Version};
 use seriatim_wire::SequencerId;
 
 use crate::support::{Sequencer, name, version_count};
@@ -77,7 +76,6 @@ struct RowsCopy {
 /// A database with one partition, and all that it has been.
 struct Original {
     db: Db,
-    store: Arc<MemoryStore>,
     sequencer: Arc<Sequencer>,
     start: FeedPosition,
     model: Model,
@@ -87,16 +85,15 @@ struct Original {
 
 impl Original {
     fn new() -> Original {
-        let store = Arc::new(MemoryStore::new());
         let sequencer = Arc::new(Sequencer::default());
-        let db = Db::new(store.clone(), sequencer.clone());
+        let db = Db::new(MemoryStore::new(), sequencer.clone());
         db.init_logged_with(1).unwrap();
         // This holder keeps all entries.
         let start = db.follow(FollowOptions { holder: Some(name("backup")), ..Default::default() }).unwrap().position();
         let tables = vec![Table::new("orders"), sessions(), visits(), Table::new("changing").with_adds()];
         tables.iter().for_each(|table| db.alter_table(table).unwrap());
         let model = Model { commit: CommitNumber(0), tables, values: BTreeMap::new() };
-        Original { db, store, sequencer, start, model, moments: Vec::new(), copies: Vec::new() }
+        Original { db, sequencer, start, model, moments: Vec::new(), copies: Vec::new() }
     }
 
     fn note_moment(&mut self) {
@@ -160,21 +157,20 @@ impl Original {
         self.note_moment();
     }
 
-    fn take_copy(&mut self) {
-        self.db.catch_up().unwrap();
-        let reserved = |tag: u8| [&[0xff; 8][..], &[tag]].concat();
-        let ranges = [reserved(b't')..reserved(b'u'), reserved(b'f')..reserved(b'g'), Vec::new()..vec![0xff]];
-        let limits = PageLimits { rows: 1 << 20, versions: 1 };
+    /// Takes a copy. Between its pages, others write, fold the copy's adds, and remove all that they may.
+    fn take_copy(&mut self, random: &mut fastrand::Rng) {
+        let mut copier = Copier::begin(&self.db, 60_000).unwrap();
         let mut rows = Vec::new();
-        for range in ranges {
-            let at_most = WritePointer::MAX;
-            let query = Query::Range { start: range.start, end: range.end, at_most, limits, share: None };
-            let answer = self.store.partitions().unwrap().read(&[Read { partition: 0, query }]).unwrap().remove(0);
-            rows.extend(answer.page.rows.into_iter().map(|mut found| (found.row, found.versions.newest.remove(0))));
+        while let Some(page) = copier.next_page().unwrap() {
+            rows.extend(page.into_iter().map(|copied| (copied.row, copied.version)));
+            self.write(random);
+            match random.u8(..3) {
+                0 => collect(&self.db, 2),
+                1 => drop(self.db.clean(&name("cleaner")).unwrap()),
+                _ => {}
+            }
         }
-        rows.retain(|(_, version): &(Vec<u8>, Version)| version.value.is_some());
-        let snapshot = Coordinator::snapshot(&*self.sequencer).unwrap();
-        self.copies.push(RowsCopy { commit: snapshot.csn, newest: snapshot.read_pointer, rows });
+        self.copies.push(RowsCopy { commit: copier.position().csn, newest: copier.newest(), rows });
     }
 
     fn entries(&self) -> Vec<FeedPiece> {
@@ -274,7 +270,7 @@ fn restores_to_random_moments_equal_the_model() {
     let mut original = Original::new();
     for step in 0..240 {
         match step {
-            _ if step % 50 == 0 => original.take_copy(),
+            _ if step % 50 == 0 => original.take_copy(&mut random),
             90 => original.change_kind(Table::new("changing")),
             170 => original.change_kind(Table::new("changing").with_adds()),
             _ if step % 11 == 0 => collect(&original.db, 1),

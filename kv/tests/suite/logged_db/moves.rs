@@ -10,6 +10,7 @@ use std::time::Duration;
 use seriatim_core::WritePointer;
 use seriatim_core::feed::FeedError;
 use seriatim_kit::wait_until;
+use seriatim_kv::backup::Copier;
 use seriatim_kv::store::partitions::{Header, Partitions, Put, Query, Read, Step};
 use seriatim_kv::{
     AnyStore, Db, Durability, Error, FjallStore, MemoryStore, Mismatch, MoveError, Moved, StoreChange, Table,
@@ -53,6 +54,19 @@ fn refusal<T: std::fmt::Debug>(result: Result<T, Error>) -> MoveError {
 fn add_c(db: &Db, mut act: impl FnMut(&Moved) -> bool) -> Result<Moved, Error> {
     let mut progress = |moved: &Moved| if act(moved) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) };
     db.change_stores(&StoreChange::Add(name("c")), &mut progress)
+}
+
+#[test]
+fn copy_for_a_backup_follows_a_move() {
+    let (bank, c) = (Bank::new(), Node::default());
+    let db = bank.open_with(&c);
+    set(&db, 1).unwrap();
+    let mut copier = Copier::begin(&bank.open_with(&c), 60_000).unwrap();
+    set(&db, 2).unwrap();
+    assert!(db.add_store(&name("c")).unwrap().is_done);
+    let rows = std::iter::from_fn(|| copier.next_page().unwrap()).flatten();
+    let values = rows.filter(|copied| accounts().key_of(&copied.row).is_some()).map(|copied| copied.version.value);
+    assert_eq!(Vec::from_iter(values), vec![Some(vec![1]); 60]);
 }
 
 #[test]

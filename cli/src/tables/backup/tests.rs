@@ -1,0 +1,353 @@
+//! Backups of a database in memory: their moments, damaged files, killed writers, gaps and pruning.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+
+use seriatim_core::feed::{FeedId, FeedPiece, FeedRequest, HolderKind};
+use seriatim_core::{Status, StoreName};
+use seriatim_kv::backup::{BackupSource, Copier, HOLDER_PREFIX, database_id};
+use seriatim_kv::logged::{Change, changes};
+use seriatim_kv::{Db, MemoryStore, RunOptions, Table};
+use seriatim_net::{Embedded, Options};
+
+use super::appender::Appender;
+use super::catalog::{Blocks, CATALOG, Catalog, Cause, CopyFile, EntriesFile, Point, Stretch};
+use super::follow::Follower;
+use super::report::Report;
+use super::retention::{self, Age, Reason};
+use super::update::{self, Settings};
+use super::{Backup, Damaged, Moment, Source, bring_up_to_date};
+use crate::tables::progress::Progress;
+
+type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
+
+fn table() -> Table {
+    Table::new("t")
+}
+
+/// A database, the directory of its backup, and what the database had after each commit.
+struct Site {
+    sequencer: Embedded,
+    db: Db,
+    home: tempfile::TempDir,
+    model: BTreeMap<u64, Contents>,
+}
+
+impl Site {
+    fn new() -> Site {
+        let mut options = Options::default();
+        options.limits.conflict_index_bytes = 1 << 20;
+        let sequencer = Embedded::in_memory(&options).unwrap();
+        let db = Db::new(MemoryStore::new(), sequencer.clone());
+        db.init_logged().unwrap();
+        Site { sequencer, db, home: tempfile::tempdir().unwrap(), model: BTreeMap::new() }
+    }
+
+    fn directory(&self) -> PathBuf {
+        self.home.path().join("backup")
+    }
+
+    fn settings(&self) -> Settings {
+        Settings { directory: self.directory(), keep: None, deadline_ms: 60_000, wants_copy: false }
+    }
+
+    /// Commits a value, and returns the commit's number.
+    fn put(&mut self, key: u8, value: &[u8]) -> u64 {
+        let done = self.db.run_with(RunOptions::default(), |tx| tx.put(&table(), &[key], value)).unwrap();
+        let mut contents = self.model.values().next_back().cloned().unwrap_or_default();
+        contents.insert(vec![key], value.to_vec());
+        let commit = done.csn.unwrap().0;
+        self.model.insert(commit, contents);
+        commit
+    }
+
+    fn back_up_with(&self, settings: &Settings) -> Report {
+        update::run(&self.db, settings, &|| false, &mut Progress::new()).unwrap()
+    }
+
+    fn back_up(&self) -> Report {
+        self.back_up_with(&self.settings())
+    }
+
+    fn take_copy(&self) -> Report {
+        self.back_up_with(&Settings { wants_copy: true, ..self.settings() })
+    }
+
+    fn at(&self, moment: Moment) -> Result<Source, Box<dyn std::error::Error>> {
+        Backup::open(&self.directory())?.at(&moment)
+    }
+
+    #[track_caller]
+    fn assert_restores(&self, commit: u64) {
+        assert!(contents(&mut self.at(Moment::Commit(commit)).unwrap()) == self.model[&commit], "commit {commit}");
+    }
+
+    #[track_caller]
+    fn refusal(&self, moment: Moment) -> String {
+        self.at(moment).map(drop).unwrap_err().to_string()
+    }
+
+    fn catalog(&self) -> Catalog {
+        Catalog::read(&self.directory()).unwrap()
+    }
+
+    fn appender(&self) -> Appender {
+        Appender::open(&self.db, database_id(&self.db).unwrap(), &self.directory(), None).unwrap()
+    }
+}
+
+fn entries(source: &mut Source) -> Vec<FeedPiece> {
+    let mut all = Vec::new();
+    let read = source.read_entries(&mut |entry| {
+        all.push(entry.clone());
+        Ok(())
+    });
+    read.unwrap();
+    all
+}
+
+fn contents(source: &mut Source) -> Contents {
+    let mut contents = Contents::new();
+    let read = source.read_rows(&mut |row, version| {
+        contents.extend(table().key_of(row).zip(version.value.clone()));
+        Ok(())
+    });
+    read.unwrap();
+    for change in entries(source).iter().flat_map(|entry| changes(&entry.bytes).unwrap()) {
+        let Change::Put { key, value, .. } = change else { panic!("{change:?}") };
+        contents.insert(key, value);
+    }
+    contents
+}
+
+/// Two copies, each followed by entries in two blocks.
+fn site_with_two_copies() -> Site {
+    let mut site = Site::new();
+    for round in 0..2 {
+        site.put(0, &[round]);
+        site.take_copy();
+        for key in 1..3 {
+            site.put(key, &[round]);
+            site.back_up();
+        }
+    }
+    site
+}
+
+#[test]
+fn every_commit_and_time_has_its_state() {
+    let mut site = site_with_two_copies();
+    // This entry has several pieces, and fills more than a block.
+    let last = site.put(9, &vec![7; 1_200_000]);
+    assert_eq!(site.back_up().entries, 1);
+    site.model.keys().for_each(|commit| site.assert_restores(*commit));
+
+    let stretch = site.catalog().stretches.remove(0);
+    let newest_entry = entries(&mut site.at(Moment::End).unwrap()).pop().unwrap();
+    assert_eq!(
+        site.at(Moment::Time(newest_entry.at_ms.max(stretch.copies[1].of.at_ms))).unwrap().extent().end.csn.0,
+        last
+    );
+    assert_eq!(site.at(Moment::Position(stretch.position(last - 1))).unwrap().extent().end.csn.0, last - 1);
+    assert!(site.refusal(Moment::Time(stretch.copies[0].of.at_ms - 1)).contains("choose a later moment"));
+    assert!(site.refusal(Moment::Time(stretch.end.at_ms + 1)).contains("seriatim tables backup --to"));
+    assert!(site.refusal(Moment::Commit(last + 1)).contains("ends at"));
+    assert_eq!(site.db.last_backup_ms().unwrap(), Some(stretch.end.at_ms));
+
+    // An idle database's backup reaches later times without growing.
+    let bytes = site.catalog().bytes();
+    seriatim_kit::wait_until("the clock has moved", || site.back_up().restorable.unwrap().to_ms > stretch.end.at_ms);
+    assert_eq!(site.at(Moment::Time(stretch.end.at_ms + 1)).unwrap().extent().end.csn.0, last);
+    assert_eq!(site.catalog().bytes(), bytes);
+}
+
+#[test]
+fn any_flip_cut_loss_or_swap_is_noticed() {
+    let site = site_with_two_copies();
+    let foreign = site_with_two_copies();
+    let names = Vec::from_iter(site.catalog().stretches[0].files().map(|(name, _)| name));
+    for name in names.iter().map(String::as_str).chain([CATALOG]) {
+        let path = site.directory().join(name);
+        let intact = fs::read(&path).unwrap();
+        let step = if name == CATALOG { 29 } else { 1 };
+        let mut variants = Vec::new();
+        for at in (0..intact.len()).step_by(step) {
+            let mut flipped = intact.clone();
+            flipped[at] ^= 1 << (at % 8);
+            variants.extend([Some(flipped), Some(intact[..at].to_vec())]);
+        }
+        variants.extend([None, fs::read(foreign.directory().join(name)).ok()]);
+        let others = names.iter().filter(|other| *other != name);
+        variants.extend(others.map(|other| fs::read(site.directory().join(other)).ok()));
+        for variant in variants {
+            let _ = fs::remove_file(&path);
+            variant.iter().for_each(|bytes| fs::write(&path, bytes).unwrap());
+            match Backup::open(&site.directory()).and_then(|backup| backup.inspect(true)) {
+                Ok((_, damage)) => assert!(damage.contains_key(name) || name == CATALOG && !damage.is_empty()),
+                Err(error) => assert!(name == CATALOG && error.is::<Damaged>(), "{name}: {error}"),
+            }
+        }
+        fs::write(&path, intact).unwrap();
+    }
+    assert!(Backup::open(&site.directory()).unwrap().inspect(true).unwrap().1.is_empty());
+}
+
+#[test]
+fn damage_costs_only_the_moments_that_need_the_file() {
+    let mut site = site_with_two_copies();
+    let stretch = site.catalog().stretches.remove(0);
+    let last = stretch.end.commit;
+    fs::write(site.directory().join(stretch.copies[1].name()), b"damaged").unwrap();
+    site.assert_restores(last);
+
+    let path = site.directory().join(stretch.entries[1].name());
+    let bytes = fs::read(&path).unwrap();
+    fs::write(&path, &bytes[..bytes.len() - 1]).unwrap();
+    let error = site.at(Moment::End).map(drop).unwrap_err();
+    let remaining = format!("({})", stretch.position(last - 1));
+    assert!(error.is::<Damaged>() && error.to_string().ends_with(&remaining), "{error}");
+    site.assert_restores(last - 1);
+
+    let next = site.put(5, b"later");
+    assert_eq!(site.back_up().copy.unwrap().reason, Reason::Damage);
+    site.assert_restores(next);
+}
+
+#[test]
+fn next_writer_clears_away_what_a_killed_one_left() {
+    let mut site = site_with_two_copies();
+    let mut appender = site.appender();
+    let copier = Copier::begin(&site.db, 60_000).unwrap();
+    appender.writer.catalog.copying = Some(copier.transaction().0);
+    appender.save().unwrap();
+    drop(appender);
+    let entries = site.directory().join(site.catalog().stretches[0].entries[1].name());
+    fs::write(&entries, [fs::read(&entries).unwrap(), vec![0x5a; 5000]].concat()).unwrap();
+    let unfinished = site.directory().join("copy-00000099");
+    fs::write(&unfinished, b"half").unwrap();
+    fs::write(site.directory().join("backup.json.new"), b"half").unwrap();
+    assert!(Backup::open(&site.directory()).unwrap().inspect(true).unwrap().1.is_empty());
+
+    site.put(5, b"later");
+    assert!(site.back_up().copy.is_none() && !unfinished.exists());
+    site.model.keys().for_each(|commit| site.assert_restores(*commit));
+    let status = seriatim_kv::Coordinator::settle(&site.sequencer, copier.transaction()).unwrap();
+    assert_eq!(status, Status::Aborted);
+}
+
+#[test]
+fn copy_fails_if_its_transaction_has_ended() {
+    let mut site = Site::new();
+    site.put(0, b"a");
+    let mut copier = Copier::begin(&site.db, 60_000).unwrap();
+    seriatim_kv::Coordinator::abort(&site.sequencer, copier.transaction()).unwrap();
+    let error = std::iter::from_fn(|| copier.next_page().transpose()).find_map(Result::err).unwrap();
+    assert!(error.to_string().contains("has ended before the copy"), "{error}");
+}
+
+#[test]
+fn lost_history_leaves_a_gap_and_a_new_copy() {
+    let mut site = Site::new();
+    let before = site.put(0, b"before");
+    site.back_up();
+    let feed = FeedId(database_id(&site.db).unwrap());
+    let holder = StoreName::new(&site.catalog().holder).unwrap();
+    site.sequencer.feed(FeedRequest::RemoveHolder { feed, holder }).unwrap();
+    let lost = site.put(1, b"lost");
+    let after = site.put(1, b"after");
+    site.db.catch_up().unwrap();
+
+    assert!(bring_up_to_date(&site.db, &site.directory()).unwrap_err().to_string().contains("leaves a gap"));
+    assert_eq!(update::plan(&site.db, &site.settings()).unwrap().copy_due, Some(Reason::Gap));
+    assert_eq!(site.back_up().copy.unwrap().reason, Reason::Gap);
+    let refusal = site.refusal(Moment::Commit(lost));
+    assert!([":1)", ":3)", "has a gap"].iter().all(|words| refusal.contains(words)), "{refusal}");
+    let next = site.put(2, b"next");
+    bring_up_to_date(&site.db, &site.directory()).unwrap();
+    [before, after, next].into_iter().for_each(|commit| site.assert_restores(commit));
+}
+
+#[test]
+fn reader_outlasts_pruning() {
+    let site = site_with_two_copies();
+    let first = *site.model.keys().next().unwrap();
+    let (mut open, stale) = (site.at(Moment::Commit(first + 1)).unwrap(), Backup::open(&site.directory()).unwrap());
+    let pruning = Settings { keep: Some(Age { ms: 0 }), ..site.settings() };
+    assert!(site.back_up_with(&pruning).pruned_bytes > 0);
+    assert_eq!(contents(&mut open), site.model[&(first + 1)]);
+    let refusal = stale.at(&Moment::Commit(first + 1)).map(drop).unwrap_err();
+    assert!(refusal.to_string().contains("choose a later moment"), "{refusal}");
+    assert!(stale.inspect(true).unwrap().1.is_empty());
+    site.assert_restores(*site.model.keys().next_back().unwrap());
+}
+
+#[test]
+fn follower_resumes_when_its_directory_is_back() {
+    let mut site = Site::new();
+    site.put(0, b"first");
+    let mut follower = Follower::new(site.db.clone(), site.settings(), None);
+    follower.turn(&|| false);
+    let away = site.home.path().join("away");
+    fs::rename(site.directory(), &away).unwrap();
+    let meanwhile = site.put(1, b"meanwhile");
+    (0..2).for_each(|_| follower.turn(&|| false));
+    assert!(!site.directory().exists());
+    fs::rename(&away, site.directory()).unwrap();
+    follower.turn(&|| false);
+    site.assert_restores(meanwhile);
+    let last = site.put(2, b"last");
+    follower.run(&|| true).unwrap();
+    site.assert_restores(last);
+}
+
+#[test]
+fn thrown_away_backups_do_not_use_up_the_holders() {
+    let site = Site::new();
+    let tap = seriatim_kv::backup::Tap::new(&site.db, database_id(&site.db).unwrap());
+    for number in 0..40 {
+        tap.acknowledge(&StoreName::new(&format!("{HOLDER_PREFIX}{number}")).unwrap(), tap.end().unwrap()).unwrap();
+    }
+    let holders = site.db.feed_report().unwrap().feed.holders;
+    assert_eq!(holders.iter().filter(|holder| matches!(holder.kind, HolderKind::Consumer(_))).count(), 16);
+}
+
+/// A stretch with a copy of 10 MB at each of these times, and entries of `entries_mb` after each. A time is also the
+/// number of its commit.
+fn stretch(copied_at: &[u64], end: u64, entries_mb: u64) -> Stretch {
+    let point = |at| Point { commit: at, at_ms: at };
+    let blocks = |mb: u64| Blocks { number: 1, seed: 0, crc32c: 0, bytes: 1, raw_bytes: mb << 20, records: 1 };
+    let copies = copied_at.iter().map(|at| CopyFile { blocks: blocks(10), of: point(*at), newest: 0 }).collect();
+    let ends = copied_at.iter().skip(1).chain([&end]);
+    let entries = copied_at.iter().zip(ends).map(|(copy, end)| EntriesFile {
+        blocks: blocks(entries_mb),
+        first: point(copy + 1),
+        last: point(*end),
+    });
+    Stretch { cause: Cause::Gap, timeline: 1, end: point(end), copies, entries: entries.collect() }
+}
+
+#[test]
+fn copy_is_due_by_size_or_age_but_not_when_idle() {
+    let keep = Some(Age { ms: 100 });
+    assert_eq!(retention::copy_due(&stretch(&[10], 20, 10), keep, 110), None);
+    assert_eq!(retention::copy_due(&stretch(&[10], 20, 11), None, 20), Some(Reason::Size));
+    assert_eq!(retention::copy_due(&stretch(&[10], 20, 1), keep, 111), Some(Reason::Age));
+    assert_eq!(retention::copy_due(&stretch(&[10], 20, 0), keep, 9_999), None);
+}
+
+#[test]
+fn pruning_keeps_every_moment_within_the_age() {
+    let kept = |now_ms, damaged: u64| {
+        let mut catalog = Catalog::new(String::new());
+        catalog.stretches = vec![stretch(&[10], 20, 1), stretch(&[30, 40, 50], 60, 1)];
+        retention::prune(&mut catalog, Age { ms: 100 }, now_ms, |copy| copy.of.at_ms != damaged);
+        assert!(catalog.stretches.iter().all(|stretch| stretch.entries.len() == stretch.copies.len()));
+        Vec::from_iter(catalog.stretches.iter().flat_map(|stretch| &stretch.copies).map(|copy| copy.of.at_ms))
+    };
+    assert_eq!(kept(120, 0), [10, 30, 40, 50]);
+    assert_eq!(kept(139, 0), [30, 40, 50]);
+    assert_eq!(kept(140, 0), [40, 50]);
+    assert_eq!(kept(9_999, 0), [50]);
+    assert_eq!(kept(9_999, 50), [40, 50]);
+}
