@@ -8,6 +8,7 @@ mod feeds;
 mod kept_backups;
 mod logged;
 mod mismatches;
+mod moments;
 mod moves;
 mod pauses;
 mod restores;

@@ -27,7 +27,7 @@ use seriatim_core::text::quote;
 use seriatim_kv::transfer::{self, Selection};
 use seriatim_kv::{Db, RunOptions, Table};
 
-use super::backup::{Backup, Moment, Source};
+use super::backup::{Backup, Moment, Source, bring_up_to_date};
 use super::import::apply_feed;
 use super::import::load::{Command, Duplicates, Existing, Load, Step};
 use super::import::report::{Found, Named};
@@ -64,6 +64,9 @@ pub struct PutBackArgs {
     /// Also delete the selected rows that the moment did not have, so that all are exactly as they were
     #[arg(long, requires = "overwrite")]
     delete_newer: bool,
+    /// Accept a backup of another database, such as the original of a restored one
+    #[arg(long)]
+    other_database: bool,
     /// Show what would change, and write no row
     #[arg(long)]
     dry_run: bool,
@@ -121,13 +124,12 @@ pub fn run(args: &PutBackArgs) -> Outcome {
 }
 
 fn put_back(args: &PutBackArgs) -> Outcome {
-    let backup = Backup::open(&args.backup)?;
     let place = args.database.place()?;
     // A cache would answer the comparison in place of the stores.
     let open = || place.open(History::unless_dry_run(args.dry_run)).inspect(|db| db.set_cache_bytes(0));
     let db = open()?;
     require_database(&db)?;
-    let mut source = moment_of(args, backup, &db)?;
+    let mut source = moment_of(args, &db)?;
     let selection = args.keys.in_tables(&args.tables);
     let Wanted { as_of, tables, rows, counts, expired } = read_wanted(args, &mut source, &selection, &db)?;
 
@@ -184,15 +186,18 @@ fn cut_off(error: Box<dyn Error>) -> Box<dyn Error> {
     format!("{}. Some rows may be written: remove the cause, and repeat the command", chain(&*error)).into()
 }
 
-/// The backup as of `--at`. Fails unless it is a backup of `db`.
-fn moment_of(args: &PutBackArgs, backup: Backup, db: &Db) -> Result<Source, Box<dyn Error>> {
-    if db.verify()?.database != backup.database() {
-        return Err(format!(
-            "{} is a backup of another database: check the address, or bring the rows over with `seriatim tables \
-             export --backup` and `seriatim tables import`",
-            args.backup.display()
-        )
-        .into());
+/// The backup as of `--at`. A backup of `db` that ends before that moment first gets the newest commits.
+fn moment_of(args: &PutBackArgs, db: &Db) -> Result<Source, Box<dyn Error>> {
+    let backup = Backup::open(&args.backup)?;
+    let is_of_db = db.verify()?.database == backup.database();
+    if !is_of_db && !args.other_database {
+        let backup = args.backup.display();
+        let advice = "check which database the command names, or add --other-database";
+        return Err(format!("{backup} is a backup of another database: {advice}").into());
+    }
+    if is_of_db && backup.ends_before(&args.at) {
+        bring_up_to_date(db, &args.backup)?;
+        return Backup::open(&args.backup)?.at(&args.at);
     }
     backup.at(&args.at)
 }
@@ -206,7 +211,7 @@ fn read_wanted(
 ) -> Result<Wanted, Box<dyn Error>> {
     let unpacked = Unpacked::from_backup(source, selection, args.temp_dir.as_deref())?;
     let view = transfer::lasting_view(&unpacked.db)?;
-    let earlier_tables = choose_tables(transfer::all_tables(&unpacked.db)?, selection, "that moment of the backup")?;
+    let earlier_tables = choose_tables(transfer::all_tables(&unpacked.db)?, selection, "the chosen moment")?;
     let present_tables = db.tables()?;
     // Values expire by write pointers, which need not agree with this machine's clock.
     let now = db.run_with(RunOptions::default(), |_| Ok(()))?.tx;

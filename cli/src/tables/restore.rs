@@ -26,7 +26,7 @@ use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, print_error};
 use self::moment::{AsOf, Purpose};
 use self::target::Target;
 use super::backup::{Backup, Moment};
-use super::files::{self, MANIFEST};
+use super::files;
 use super::stores::{DurabilityArgs, Stores};
 
 pub const EXAMPLES: &str = "Examples:
@@ -78,8 +78,7 @@ struct Report {
 
 /// Runs the command.
 pub fn run(args: &RestoreArgs) -> Outcome {
-    let has_older_format = !Backup::is_in(&args.backup) && args.backup.join(MANIFEST).exists();
-    let outcome = if has_older_format { image::restore(args) } else { restore(args) };
+    let outcome = if Backup::is_in(&args.backup) { restore(args) } else { image::restore(args) };
     match outcome {
         // A dry run is a check, and has then done its work.
         Err(error) if args.dry_run && error.is::<files::Damaged>() => {

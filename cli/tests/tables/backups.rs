@@ -17,7 +17,7 @@ use seriatim_wire::{ImagePage, Op, reply};
 
 use super::*;
 
-const RESTORED: List<'_> = &[("bern", 2), ("rome", 3)];
+pub const RESTORED: List<'_> = &[("bern", 2), ("rome", 3)];
 
 /// Starts a backup whose requests crawl from its image on, until the returned function is called.
 fn slow_backup(site: &Site, served: &Served) -> impl FnOnce() -> Ended + use<> {
@@ -178,7 +178,7 @@ fn killed_logged_restore_is_refused_and_starts_over() {
 }
 
 /// Lists the restored stores behind a proxy. The result restores the backup `later`, and is killed at that request to a store.
-fn killing_proxy(site: &Site) -> impl Fn(u32) -> Ended {
+pub fn killing_proxy(site: &Site) -> impl Fn(u32) -> Ended {
     // The process to kill, and the requests that it may still make.
     let victim = Arc::new([0, 0].map(AtomicU32::new));
     let shared = Arc::clone(&victim);

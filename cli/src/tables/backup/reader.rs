@@ -162,6 +162,19 @@ impl Backup {
         Ok((newer, damage))
     }
 
+    /// Whether a moment is later than the last moment that the backup has.
+    pub fn ends_before(&self, moment: &Moment) -> bool {
+        let newest = self.catalog.restorable().next_back().expect("an open backup has a copy");
+        match *moment {
+            Moment::End => false,
+            Moment::Time(at_ms) => Limit::Time(at_ms).is_after(newest.end),
+            Moment::Commit(commit) => Limit::Commit(commit).is_after(newest.end),
+            Moment::Position(position) => {
+                position.timeline.0 == newest.timeline && Limit::Commit(position.csn.0).is_after(newest.end)
+            }
+        }
+    }
+
     /// The backup as of a moment. The error is a [`Damaged`] if the moment needs a damaged file.
     pub fn at(&self, moment: &Moment) -> Result<Source, Box<dyn Error>> {
         let mut damage = Damage::new();

@@ -1,0 +1,226 @@
+//! `tables restore`, `tables export --backup` and `tables put-back`, with a backup that has many moments.
+
+use std::path::PathBuf;
+use std::time::Duration;
+use std::{fs, iter};
+
+use serde_json::Value;
+use seriatim_core::feed::FeedError;
+use seriatim_core::{Published, WritePointer};
+use seriatim_kit::wait_until;
+use seriatim_kv::{Db, Error, FeedPosition, FollowOptions, RunOptions, StoreName, Table, Tx};
+use seriatim_net::{Clock, SavedState, SystemClock};
+use seriatim_wal::{DiskOptions, DiskStorage};
+
+use super::backups::{RESTORED, killing_proxy, serve_restored};
+use super::{Site, contents, write};
+use crate::common::{Ended, Served, command};
+
+/// A directory with the embedded database `shop`, whose backup `backup` begins before the first commit.
+struct Shop {
+    home: tempfile::TempDir,
+}
+
+impl Shop {
+    fn new() -> Shop {
+        Shop::dated(SystemClock::default().wall_ms())
+    }
+
+    /// A shop whose sequencer goes on from this time, if the clock is far from it.
+    fn dated(ms: u64) -> Shop {
+        let shop = Shop { home: tempfile::tempdir().unwrap() };
+        let state = Published::continuing(WritePointer::at_ms(ms), iter::empty(), 16);
+        SavedState::create(DiskStorage::new(shop.path("shop/log"), DiskOptions::default()), &state, ms).unwrap();
+        fs::create_dir(shop.path("temp")).unwrap();
+        shop.open("shop").init_logged().unwrap();
+        shop.back_up();
+        shop
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.home.path().join(name)
+    }
+
+    fn open(&self, name: &str) -> Db {
+        Db::open(self.path(name)).unwrap()
+    }
+
+    fn run(&self, line: &str) -> Ended {
+        Ended::after(command(&format!("tables {line}")).current_dir(&self.home).env("TMPDIR", self.path("temp")))
+    }
+
+    fn back_up(&self) {
+        self.run("backup --data shop --to backup -o json").ok();
+    }
+
+    fn serve(&self, name: &str) -> Served {
+        Served::tables(command(&format!("tables serve --data {name} --conflict-index-mb 4")).current_dir(&self.home))
+    }
+}
+
+/// The position after the last commit.
+fn end(db: &Db) -> FeedPosition {
+    db.follow(FollowOptions::default()).unwrap().position()
+}
+
+/// Runs a transaction, and returns its commit number.
+fn commit(db: &Db, work: impl FnMut(&mut Tx<'_>) -> Result<(), Error>) -> u64 {
+    db.run_with(RunOptions::default(), work).unwrap().csn.unwrap().0
+}
+
+fn count(report: &Value, group: &str) -> u64 {
+    report[group]["count"].as_u64().unwrap()
+}
+
+#[test]
+fn restore_gives_a_moment_as_a_database_of_its_own() {
+    let shop = Shop::new();
+    let db = shop.open("shop");
+    write(&db, 1);
+    write(&db, 2);
+    let (moment, earlier) = (end(&db), contents(&db));
+    write(&db, 3);
+    let (last, latest) = (end(&db), contents(&db));
+    drop(db);
+    shop.back_up();
+
+    assert_eq!(shop.run("restore backup --to restored --dry-run -o json").ok()["written"], false);
+    assert!(!shop.path("restored").exists());
+    let report = shop.run(&format!("restore backup --at before:{last} --to restored -o json")).ok();
+    assert_eq!(report["position"], moment.to_string());
+    shop.run("restore backup --to restored").fails(1, "is not empty");
+
+    // A kill before the last step leaves the journal, and no identity file.
+    fs::write(shop.path("restored/restoring"), "").unwrap();
+    fs::remove_file(shop.path("restored/log/identity")).unwrap();
+    shop.run("serve --data restored --listen 127.0.0.1:0").fails(1, "has not finished");
+    shop.run(&format!("restore backup --at {moment} --to restored -o json")).ok();
+
+    let restored = shop.open("restored");
+    assert_eq!(contents(&restored), earlier);
+    let first_poll = |options| restored.follow(options).and_then(|mut follower| follower.poll(Duration::ZERO));
+    let by_position = first_poll(FollowOptions { after: Some(moment), ..Default::default() });
+    assert!(matches!(by_position, Err(Error::Feed(FeedError::UnknownTimeline(_)))), "{by_position:?}");
+    let by_name = first_poll(FollowOptions { holder: StoreName::new("mailer").ok(), ..Default::default() });
+    assert!(matches!(by_name, Err(Error::Feed(FeedError::Restored { .. }))), "{by_name:?}");
+    write(&restored, 3);
+    assert_eq!(contents(&restored), latest);
+    drop(restored);
+
+    let put_back = format!("put-back --backup backup --at {moment} --table accounts --data restored -o json");
+    shop.run(&put_back).fails(1, "another database");
+    assert_eq!(count(&shop.run(&format!("{put_back} --other-database")).ok(), "put_back"), 4);
+
+    let files = fs::read_dir(shop.path("backup")).unwrap().map(|file| file.unwrap().path());
+    let entries = files.max_by_key(|file| (file.to_string_lossy().contains("entries"), file.metadata().unwrap().len()));
+    let entries = entries.unwrap();
+    fs::write(&entries, &fs::read(&entries).unwrap()[..100]).unwrap();
+    shop.run("restore backup --to second").fails(1, "is damaged");
+    shop.run("restore backup --dry-run").fails(3, "is damaged");
+    assert!(!shop.path("second").exists());
+}
+
+#[test]
+fn restored_pointers_pass_both_the_backup_and_the_clock() {
+    const YEAR_MS: u64 = 365 * 24 * 3_600_000;
+    let now_ms = SystemClock::default().wall_ms();
+    let orders = Table::new("orders");
+    for backup_ms in [now_ms - YEAR_MS, now_ms + YEAR_MS] {
+        let shop = Shop::dated(backup_ms);
+        let written = shop.open("shop").run(|tx| tx.put(&orders, b"k", b"v").map(|()| tx.write_pointer())).unwrap();
+        assert!(written.ms_since_epoch().abs_diff(backup_ms) < YEAR_MS / 2);
+        shop.back_up();
+        shop.run("restore backup --to restored -o json").ok();
+        let read = shop.open("restored").run(|tx| Ok((tx.write_pointer(), tx.get(&orders, b"k")?)));
+        let (pointer, value) = read.unwrap();
+        assert_eq!(value.as_deref(), Some(&b"v"[..]));
+        assert!(pointer > written.max(WritePointer::at_ms(now_ms)), "{pointer} after {written}");
+    }
+}
+
+#[test]
+fn killed_restore_into_other_stores_is_repeated() {
+    let Some(site) = Site::start() else { return };
+    let shop = Shop::new();
+    let db = shop.open("shop");
+    write(&db, 1);
+    let before = contents(&db);
+    drop(db);
+    shop.back_up();
+    fs::rename(shop.path("backup"), site.path("later")).unwrap();
+
+    let attempt = killing_proxy(&site);
+    let killed = (20..).step_by(40).take_while(|requests| attempt(*requests).code == -1).count();
+    assert!(killed > 0);
+    let served = serve_restored(&site);
+    assert_eq!(contents(&site.db(RESTORED, &served)), before);
+}
+
+#[test]
+fn export_and_put_back_judge_expiry_then_and_now() {
+    let shop = Shop::new();
+    let db = shop.open("shop");
+    let sessions = Table::new("sessions").with_time_to_live(Duration::from_secs(2));
+    let visits = Table::new("visits").with_adds();
+    commit(&db, |tx| [&b"home"[..], b"help", b"\xff"].into_iter().try_for_each(|key| tx.add(&visits, key, 5)));
+    let moment = commit(&db, |tx| tx.put(&sessions, b"f81d", b"alice").and_then(|()| tx.add(&visits, b"home", 2)));
+    commit(&db, |tx| tx.add(&visits, b"home", 100));
+    wait_until("the session has expired", || db.run(|tx| tx.get(&sessions, b"f81d")).unwrap().is_none());
+    drop(db);
+    shop.back_up();
+    // The directory of a killed command.
+    fs::create_dir_all(shop.path("temp/seriatim-unpacked-killed/rows")).unwrap();
+
+    let export = |flags: &str| shop.run(&format!("export --backup backup --at commit:{moment} --format csv {flags}"));
+    let rows = |ended: Ended| Vec::from_iter(ended.prints(0, "table,").lines().skip(1).map(str::to_owned));
+    assert_eq!(rows(export("--key f81d --key home")), ["sessions,ttl=2s,f81d,,alice,", "visits,counters,home,,7,"]);
+    assert_eq!(rows(export("--table visits --prefix-hex ff")), ["visits,counters,,ff,5,"]);
+    export("--table orders").fails(1, "there is no table");
+    let live = shop.run("export --data shop --format csv --prefix h");
+    assert_eq!(rows(live), ["visits,counters,help,,5,", "visits,counters,home,,107,"]);
+
+    let report =
+        shop.run(&format!("put-back --backup backup --at commit:{moment} --table sessions --data shop -o json")).ok();
+    assert_eq!((count(&report, "put_back"), count(&report, "expired")), (0, 1));
+    assert_eq!(fs::read_dir(shop.path("temp")).unwrap().count(), 0);
+}
+
+#[test]
+fn put_back_undoes_a_delete_and_keeps_later_work() {
+    let shop = Shop::new();
+    let db = shop.open("shop");
+    let (orders, visits) = (Table::new("orders"), Table::new("visits").with_adds());
+    let moment = commit(&db, |tx| {
+        ["a1", "a2", "a3", "b1"].into_iter().try_for_each(|key| tx.put(&orders, key.as_bytes(), b"old"))?;
+        ["help", "home"].into_iter().try_for_each(|key| tx.add(&visits, key.as_bytes(), 5))
+    });
+    commit(&db, |tx| {
+        ["a1", "b1"].into_iter().try_for_each(|key| tx.delete(&orders, key.as_bytes()))?;
+        ["help", "home"].into_iter().try_for_each(|key| tx.delete(&visits, key.as_bytes()))
+    });
+    commit(&db, |tx| {
+        ["a2", "a4", "b2"].into_iter().try_for_each(|key| tx.put(&orders, key.as_bytes(), b"new"))?;
+        tx.add(&visits, b"home", 1)
+    });
+    drop(db);
+
+    // The backup ends before the moment, so the command has to bring it up to date.
+    let served = shop.serve("shop");
+    let put_back = |flags: &str| {
+        let address = &served.address;
+        shop.run(&format!("put-back --backup backup --at commit:{moment} --addr {address} -o json {flags}")).ok()
+    };
+    let scan = |table: &str| served.run(&format!("tables scan {table}")).out().replace('\t', "=").replace('\n', " ");
+    let planned = put_back("--table orders --overwrite --delete-newer --dry-run");
+    assert_eq!(["put_back", "overwritten", "deleted"].map(|group| count(&planned, group)), [2, 1, 2]);
+    assert_eq!(scan("orders"), "a2=new a3=old a4=new b2=new ");
+
+    for absent in [3, 0] {
+        let report = put_back("--table orders --table visits");
+        assert_eq!(["put_back", "kept"].map(|group| count(&report, group)), [absent, 2]);
+        assert_eq!(scan("orders"), "a1=old a2=new a3=old a4=new b1=old b2=new ");
+        assert_eq!(scan("visits"), "help=5 home=1 ");
+    }
+    put_back("--table orders --prefix a --overwrite --delete-newer");
+    assert_eq!(scan("orders"), "a1=old a2=old a3=old b1=old b2=new ");
+}
