@@ -24,12 +24,14 @@
 //! | `hosted/single.rs` | reads without a transaction |
 //! | `hosted/memory.rs` | answers reads from memory, and keeps the rows that a request has missed |
 //! | `hosted/kinds.rs` | guesses at table kinds (plain, counters, expiring), for a database without a catalog |
+//! | `hosted/sizes.rs` | counts or estimates the rows and bytes of a table |
 //! | `hosted/watch.rs` | decides whether the server reaches enough of its stores to be ready |
 
 mod held;
 mod kinds;
 mod memory;
 mod single;
+mod sizes;
 mod watch;
 
 use std::collections::BTreeSet;
@@ -51,7 +53,8 @@ use self::kinds::KnownKinds;
 use self::memory::Memory;
 pub use self::memory::{Misses, ReadContext, Recalled};
 pub use self::single::SingleRead;
-pub use self::watch::{Reach, StoreWatch, Usage};
+pub use self::sizes::{Accuracy, TableSize};
+pub use self::watch::{Reach, StoreTrouble, StoreWatch, Usage};
 use crate::db::backend::Mode;
 use crate::db::{Db, contended_id};
 use crate::error::Error;

@@ -14,6 +14,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use seriatim_core::feed::FeedInfo;
 use seriatim_core::{CommitNumber, StoreName};
 
 use super::Host;
@@ -49,11 +50,23 @@ pub enum Reach {
     Lost(Error),
 }
 
+/// The reason why a table server cannot use a store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoreTrouble {
+    /// True if the store answers, but lacks the database's rows. False if the store cannot be read.
+    pub has_lost_data: bool,
+    /// The error's message.
+    pub why: String,
+}
+
 /// Watches the stores of a table server over repeated calls of [`StoreWatch::look`].
 #[derive(Default)]
 pub struct StoreWatch {
     /// The stores that the last call could not read.
     outages: BTreeMap<StoreName, Outage>,
+    /// The failure of each store whose last read has failed. Unlike `outages`, it is kept up while the sequencer refuses
+    /// the stores.
+    troubles: BTreeMap<StoreName, StoreTrouble>,
     last_read: Option<LastRead>,
 }
 
@@ -75,19 +88,41 @@ struct Outage {
     releases: u32,
 }
 
+impl Host {
+    /// The state of the database's feed, with the positions of its stores and consumers. Asks only the sequencer.
+    /// Returns `None` for a direct database.
+    ///
+    /// # Errors
+    /// If the sequencer does not answer, or does not know the feed.
+    pub fn feed_info(&self) -> Result<Option<FeedInfo>, Error> {
+        let Mode::Logged(driver) = self.db.backend().known_mode() else { return Ok(None) };
+        driver.feed_info().map(Some)
+    }
+}
+
 impl StoreWatch {
+    /// The stores whose last read has failed.
+    pub fn troubles(&self) -> &BTreeMap<StoreName, StoreTrouble> {
+        &self.troubles
+    }
+
     /// Reads from each store if that is due, and decides whether the server reaches enough of them.
     ///
     /// # Errors
     /// Fails if the sequencer does not answer. Such an error says nothing about the stores.
     pub fn look(&mut self, host: &Host, usage: Usage) -> Result<Reach, Error> {
         let depth = self.claim_read(usage, Instant::now());
-        let depth_of = |store: &StoreName| if self.outages.contains_key(store) { Some(Depth::Thorough) } else { depth };
+        let depth_of =
+            |store: &StoreName| if self.troubles.contains_key(store) { Some(Depth::Thorough) } else { depth };
         let probed = match host.db.backend().known_mode() {
             Mode::Logged(driver) => driver.probe_stores(depth_of),
             Mode::Direct(_) if depth.is_none() => Ok(Vec::new()),
             Mode::Direct(shards) => Ok(shards.all().iter().map(|store| probe_direct(store)).collect()),
         };
+        if let Ok(probed) = &probed {
+            // Every store with a trouble was read again, unless it has left the database.
+            self.troubles = probed.iter().filter_map(trouble_of).collect();
+        }
         // Taking a snapshot fails if a store or the sequencer is the wrong one or an older copy, as every begin of a
         // transaction then would.
         let snapshot_error = host.db.check_snapshot().err();
@@ -105,7 +140,7 @@ impl StoreWatch {
             None => Depth::Thorough,
             Some(last) if last.usage.failures != usage.failures => Depth::Thorough,
             // While one store is lost, the verdict depends on whether the others answer.
-            Some(_) if !self.outages.is_empty() => Depth::Light { turn },
+            Some(_) if !self.outages.is_empty() || !self.troubles.is_empty() => Depth::Light { turn },
             Some(last) if last.usage != usage || now >= last.at + IDLE_READ_EVERY => Depth::Light { turn },
             Some(_) => return None,
         };
@@ -137,6 +172,11 @@ impl StoreWatch {
         }
         reach
     }
+}
+
+fn trouble_of(probed: &Probed) -> Option<(StoreName, StoreTrouble)> {
+    let failure = probed.failure.as_ref()?;
+    Some((probed.store.clone(), StoreTrouble { has_lost_data: failure.mismatch().is_some(), why: failure.to_string() }))
 }
 
 /// Probes a store of a direct database by reading the record that identifies the store. If the record is missing, the

@@ -1,5 +1,6 @@
 //! Finds out which stores this process can read, and whether a store needs repair.
 
+use seriatim_core::feed::FeedInfo;
 use seriatim_core::{CommitNumber, StoreName};
 
 use super::{Driver, Process};
@@ -43,6 +44,13 @@ pub(crate) struct Probed {
 }
 
 impl Driver {
+    /// The state of the feed at the sequencer.
+    pub fn feed_info(&self) -> Result<FeedInfo, Error> {
+        let Process { core, io, .. } = self.process();
+        let (info, _) = ready(core.learn_map(io))?;
+        Ok(info)
+    }
+
     /// Tests each store that has partitions, and for which `depth_of` returns a depth. The failure of a store is part
     /// of the result; the call itself fails only if the request to the sequencer fails. If a store has failed or has
     /// fallen back, the background threads look at it in their next round.
