@@ -51,6 +51,8 @@ pub use cluster::peers::{MemberId, PeerFault, PeerOptions, PeerRefusal, PeerSecr
 #[doc(hidden)]
 pub use deprecated::*;
 #[doc(hidden)]
+pub use monitoring::process::ProcessAlarms;
+#[doc(hidden)]
 pub use pipeline::waiting::{Wait, Waiting};
 pub use pipeline::{Pipeline, ServerLimits, Started};
 pub use seriatim_engine::{

@@ -1,14 +1,61 @@
-//! The names and descriptions of the table server's metrics on the admin port.
+//! The table server's reports on the admin port: the names and descriptions of its metrics, and in `admin/reports.rs`
+//! the JSON of its other findings.
 //!
 //! `docs/metrics.md` lists the metrics, and a test compares that page with this list.
 
+mod reports;
+
 use std::sync::Arc;
 
-use seriatim_net::Count;
+use serde_json::Value;
 use seriatim_net::table_admin::Metric::{self, Counter, Counters, Gauge, Sizes, Times};
-use seriatim_net::table_admin::Observed;
+use seriatim_net::table_admin::{About, Observed, Reporter, Sequencer, SequencerPlace};
+use seriatim_net::{Count, ServerOptions};
 
 use crate::counts::{FAILURES, REQUESTS, TableCounts};
+use crate::lock;
+use crate::monitoring::{Setup, Thresholds};
+use crate::server::{ServeError, TableServer};
+
+impl TableServer {
+    /// Turns on the alarms and warnings of this server and of its built-in sequencer, and returns the source of the admin
+    /// port's reports, which the caller keeps while the server runs. Call it once, before [`TableServer::run`]. `member`
+    /// is the database's sequencer, if that is a server in this process. Not a stable API.
+    ///
+    /// # Errors
+    /// [`ServeError::Embedded`].
+    #[doc(hidden)]
+    pub fn observe(
+        &self,
+        about: About,
+        options: &ServerOptions,
+        member: Option<Sequencer>,
+        thresholds: Thresholds,
+    ) -> Result<Arc<Reporter>, ServeError> {
+        let embedded = self.host().embedded_sequencer();
+        let place = match (embedded, member) {
+            (Some(embedded), _) => SequencerPlace::BuiltIn(embedded),
+            (None, Some(member)) => SequencerPlace::Member(Box::new(member)),
+            (None, None) => SequencerPlace::Elsewhere,
+        };
+        let counts = self.counts();
+        let reporter = Reporter::new(counts.clone(), about, options, place);
+        let reporter = Arc::new(reporter.map_err(|failure| ServeError::Embedded(failure.to_string()))?);
+        // The reporter owns the counts, so a strong reference from the counts would keep both, and the sequencer, for good.
+        let weak_reporter = Arc::downgrade(&reporter);
+        let overview = move || {
+            let reporter = weak_reporter.upgrade().ok_or_else(|| "the table server is stopping".to_owned())?;
+            reporter.overview().map_err(|error| error.to_string())
+        };
+        counts.monitoring.setup.get_or_init(|| Setup {
+            thresholds,
+            alarms: reporter.alarms(),
+            built_in: embedded.map(|embedded| Arc::clone(embedded.counts())),
+            overview: Box::new(overview),
+        });
+        Ok(reporter)
+    }
+}
 
 impl Observed for TableCounts {
     fn ticks(&self) -> &Count {
@@ -28,11 +75,17 @@ impl Observed for TableCounts {
     }
 
     fn metrics(&self) -> Vec<(&'static str, &'static str, Metric<'_>)> {
+        let database = lock(&self.monitoring.database);
+        let (lost_stores, last_backup_s) =
+            (database.troubles.len() as u64, database.last_backup_ms.unwrap_or(0) / 1000);
+        drop(database);
+        let slow = self.monitoring.slow_transactions.get();
         vec![
             ("ready", "1 while the server accepts work, else 0", Gauge(self.obstacle().is_none().into())),
             ("begun_transactions", "Transactions begun since the start", Counter(self.begun.get())),
             ("committed_transactions", "Transactions committed since the start", Counter(self.committed.get())),
             ("abandoned_transactions", "Aborts at a timeout or a lost connection", Counter(self.abandoned.get())),
+            ("slow_transactions", "Transactions that stayed open for longer than the server's limit", Counter(slow)),
             ("failed_requests", "Requests that failed since the start, by kind", Counters(&FAILURES, &self.failures)),
             ("request", "Time from a request to its reply, by kind", Times(&REQUESTS, &self.request_time)),
             ("batch_commits", "Commits per round trip to the sequencer", Sizes(&self.commit_batch)),
@@ -41,6 +94,20 @@ impl Observed for TableCounts {
             ("pending_requests", "Requests without a reply", Gauge(self.pending.get())),
             ("buffered_bytes", "Memory of open transactions and requests", Gauge(self.buffered_bytes.get())),
             ("threads", "Worker threads", Gauge(self.threads.get())),
+            ("lost_stores", "Stores that are unreachable or have lost data", Gauge(lost_stores)),
+            (
+                "last_backup_timestamp_seconds",
+                "Unix time up to which the last backup is complete; 0 if there is none",
+                Gauge(last_backup_s),
+            ),
         ]
+    }
+
+    fn database(&self) -> Value {
+        reports::database(&self.monitoring)
+    }
+
+    fn details(&self) -> Value {
+        reports::details(&self.monitoring)
     }
 }

@@ -73,7 +73,8 @@ fn begin<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>]) -> Option<Si
     for job in jobs.iter_mut().filter(|job| !job.work.is_single) {
         if let Some(start) = job.work.start.take() {
             // A single read that needs a transaction after all has no run (series of attempts) yet.
-            job.work.run.get_or_insert_with(|| Box::new(ClientRun { number: 0, attempts: host.run(0, "", &[]) }));
+            let new_run = || ClientRun { number: 0, attempts: host.run(0, "", &[]), label: start.label.clone() };
+            job.work.run.get_or_insert_with(|| Box::new(new_run()));
             starts.push(start);
             beginning_jobs.push(job);
         }
@@ -84,6 +85,9 @@ fn begin<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>]) -> Option<Si
         Some(run) if lane == Lane::Queue => vec![host.begin(&starts[0], &mut run.attempts).map(Box::new)],
         _ => host.begin_all(&starts),
     };
+    if let Some(first) = beginning_jobs.first() {
+        first.request.counts.monitoring.note_begins(first.request.arrived, starts.len());
+    }
     let shared_snapshot = results.iter().flatten().next().and_then(|held| held.share_snapshot());
     for (job, result) in beginning_jobs.into_iter().zip(results) {
         match result {

@@ -2,12 +2,14 @@
 
 use std::mem;
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use seriatim_kv::hosted::Usage;
 use seriatim_net::{Count, Histogram};
 use seriatim_wire::tables::{Action, Call, Failure, FailureKind};
 
 use crate::lock;
+use crate::monitoring::Monitoring;
 
 /// The names of the types of requests, in the order of [`TableCounts::request_time`].
 pub const REQUESTS: [&str; 9] = ["write", "get", "count", "scan", "commit", "abort", "settle", "follow", "tables"];
@@ -47,6 +49,7 @@ pub struct TableCounts {
     pub ticks: Count,
     /// Requests for the readiness route of the admin port.
     pub readiness_probes: Count,
+    pub(crate) monitoring: Monitoring,
     /// The reason why the server refuses every request: it is stopping, or its sequencer has failed. `None` while it
     /// accepts requests.
     refusal: Mutex<Option<String>>,
@@ -111,8 +114,10 @@ impl TableCounts {
     pub(crate) fn note_failure(&self, Failure { kind, message, .. }: &Failure) {
         // The protocol's failure codes start at 1.
         self.failures[usize::from(kind.code()) - 1].add(1);
-        if *kind == FailureKind::Store {
-            *lock(&self.store_failure) = Some(message.clone());
+        match kind {
+            FailureKind::Store => *lock(&self.store_failure) = Some(message.clone()),
+            FailureKind::Conflict(conflict) => lock(&self.monitoring.contended_keys).note(conflict, Instant::now()),
+            _ => {}
         }
     }
 

@@ -5,6 +5,8 @@
 //! transaction aborts it, which may wait. The dispatcher therefore hands each ended transaction to a thread that drops
 //! it without the mutex.
 
+mod watch;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,11 +20,13 @@ use seriatim_wire::tables::replies::{Found, Reply};
 use seriatim_wire::tables::{Action, Begin, Call, Failure, Follow, FollowAction, SpareKeys, Step, Target};
 use seriatim_wire::{DecodeError, Frame, Hello, Role};
 
+use self::watch::Watch;
 use crate::counts::TableCounts;
 use crate::detours::Detours;
 use crate::failure::{again, invalid, lost, unavailable};
 use crate::job::{ClientRun, Job, Request, SpareJobs, Work, memory_for};
 use crate::lanes::{Lane, Lanes, Running};
+use crate::monitoring::transactions::Origin;
 use crate::rights::{Limited, RightsCheck};
 use crate::step::{Progress, Stepper};
 
@@ -72,6 +76,7 @@ struct Client<'h> {
     session: u64,
     /// The label from the client's hello. Transactions that have no label of their own get this label.
     label: Option<Arc<str>>,
+    token: Option<Arc<str>>,
     wants_token_names: bool,
     transactions: FxHashMap<WritePointer, Slot<'h>>,
     /// The number of this connection's requests that have no reply yet.
@@ -91,6 +96,7 @@ struct Slot<'h> {
     deadline: Instant,
     /// Whether the transaction's commit request is under way. The client can then no longer abort it.
     is_committing: bool,
+    origin: Origin,
 }
 
 impl Slot<'_> {
@@ -142,6 +148,7 @@ pub(crate) struct Dispatcher<'h> {
     /// Ended transactions whose aborts are not urgent. The next [`Dispatcher::tick`] hands them over to be dropped.
     ended: Vec<Held<'h>>,
     detours: Detours,
+    watch: Watch,
     context: ReadContext,
     spare_keys: SpareKeys,
     spare_jobs: SpareJobs<'h>,
@@ -176,10 +183,11 @@ fn must_wait(job: &Job<'_>, port: &Port) -> bool {
 }
 
 impl Service for Dispatcher<'_> {
-    fn opened(&mut self, id: ConnectionId, hello: &Hello<'_>, wants_token_names: bool, _grant: Option<&Arc<Grant>>) {
+    fn opened(&mut self, id: ConnectionId, hello: &Hello<'_>, wants_token_names: bool, grant: Option<&Arc<Grant>>) {
         let client = Client {
             session: hello.session,
             label: label(hello.label),
+            token: grant.map(|grant| Arc::clone(&grant.name)),
             wants_token_names,
             transactions: FxHashMap::default(),
             pending: 0,
@@ -241,6 +249,7 @@ impl<'h> Dispatcher<'h> {
             failed_runs: HashMap::new(),
             ended: Vec::new(),
             detours: Detours::default(),
+            watch: Watch::default(),
             context: ReadContext::for_loop(),
             spare_keys: SpareKeys::default(),
             spare_jobs: SpareJobs::default(),
@@ -465,7 +474,8 @@ impl<'h> Dispatcher<'h> {
         } else {
             Lane::Begin
         };
-        work.run = Some(Box::new(ClientRun { number: begin.run, attempts }));
+        let label = work.start.as_ref().and_then(|start| start.label.clone());
+        work.run = Some(Box::new(ClientRun { number: begin.run, attempts, label }));
         Ok(())
     }
 
@@ -522,29 +532,29 @@ impl<'h> Dispatcher<'h> {
             Some(run) if job.work.lane == Lane::Queue => run.attempts.queue(),
             _ => None,
         };
+        self.watch.note_queued(&job);
         self.lanes.push(job.work.lane, hot_key, Task::Request(job));
     }
 
-    /// Removes a transaction from its connection, and has it aborted. Returns false if the connection did not have the
+    /// Removes a transaction from its connection, and has it aborted. Returns `None` if the connection did not have the
     /// transaction.
     ///
     /// If a request of the transaction is under way, only the transaction's record (slot) is removed.
     /// [`Dispatcher::reply`] finds the slot gone when that request ends, and aborts the transaction then.
-    fn remove(&mut self, connection: ConnectionId, tx: WritePointer) -> bool {
-        let Some(client) = self.clients.get_mut(&connection) else { return false };
-        let Some(slot) = client.transactions.remove(&tx) else { return false };
-        self.free(connection, slot);
-        true
+    fn remove(&mut self, connection: ConnectionId, tx: WritePointer) -> Option<Origin> {
+        let slot = self.clients.get_mut(&connection)?.transactions.remove(&tx)?;
+        Some(self.free(connection, slot))
     }
 
     /// Stops counting a removed transaction against the limits, and has it aborted. If a request of the transaction is
     /// still under way, the abort is left to the end of that request.
-    fn free(&mut self, connection: ConnectionId, slot: Slot<'h>) {
+    fn free(&mut self, connection: ConnectionId, slot: Slot<'h>) -> Origin {
         self.open -= 1;
         self.subtract_bytes(connection, slot.bytes);
         if let Some(held) = slot.held {
             self.abort_later(held);
         }
+        slot.origin
     }
 
     /// Passes a transaction on to be dropped, and so aborted, outside the server's mutex: by a worker if the abort is
@@ -650,23 +660,24 @@ impl<'h> Dispatcher<'h> {
     /// connection. Otherwise the transaction is aborted, unless it has committed.
     fn take_back(&mut self, request: &Request<'h>, work: &mut Work<'h>) {
         let mut held = work.held.take();
-        let run = work.run.take();
+        let mut run = work.run.take();
         let connection = request.connection;
         // If the connection no longer has the transaction, it was ended while this request was under way, for example
         // by the client's abort.
-        let is_wanted = match request.taken {
+        let origin_if_wanted = match request.taken {
             Some(tx) => self.remove(connection, tx),
-            None => true,
+            None => Some(self.watch.origin_of(request, run.as_deref_mut())),
         };
         if let Some(client) = self.clients.get_mut(&connection) {
             if work.stays_open
-                && is_wanted
+                && let Some(origin) = origin_if_wanted
                 && let Some(held) = held.take()
             {
                 let tx = held.tx();
                 let bytes = held.bytes();
                 let deadline = held.deadline();
-                client.transactions.insert(tx, Slot { held: Some(held), run, bytes, deadline, is_committing: false });
+                let slot = Slot { held: Some(held), run, bytes, deadline, is_committing: false, origin };
+                client.transactions.insert(tx, slot);
                 self.open += 1;
                 self.add_bytes(connection, bytes);
             } else if let Some(run) = run {
@@ -691,7 +702,7 @@ impl<'h> Dispatcher<'h> {
 
     /// Remembers a failed transaction's conflicts for its next attempt, unless the client will not retry or too many
     /// failed transactions are remembered already.
-    fn keep_for_retry(&mut self, connection: ConnectionId, ClientRun { number, attempts }: ClientRun) {
+    fn keep_for_retry(&mut self, connection: ConnectionId, ClientRun { number, attempts, .. }: ClientRun) {
         if number != 0 && self.failed_runs.len() < RUNS_MAX {
             self.failed_runs.insert(RunId { connection, number }, FailedRun { attempts, failed_at: Instant::now() });
         }
@@ -715,7 +726,7 @@ impl<'h> Dispatcher<'h> {
 
     /// Does the periodic work: resumes the requests that were postponed until clients had read earlier replies, fails
     /// the requests that have waited too long for a thread, and updates the gauges. With `checks_expiry`, it also
-    /// searches all clients for transactions whose timeout is over.
+    /// searches all clients for transactions that are slow, or whose timeout is over.
     ///
     /// Returns the ended transactions, which the caller aborts by dropping them after it has released the mutex.
     pub fn tick(&mut self, port: &mut Port, checks_expiry: bool) -> Vec<Held<'h>> {
@@ -723,6 +734,7 @@ impl<'h> Dispatcher<'h> {
         self.resume_deferred(port);
         self.fail_overdue(now, port);
         if checks_expiry {
+            self.watch_transactions(now);
             self.expire(now);
         }
         self.counts.connections.set(port.connections() as u64);

@@ -101,6 +101,8 @@ pub(crate) struct ClientRun {
     pub number: u64,
     /// The conflicts of the earlier attempts, which decide whether the next attempt waits in the queue of a hot key.
     pub attempts: Run,
+    /// The label of the current attempt, until its first request has a reply.
+    pub label: Option<Arc<str>>,
 }
 
 /// The wait of a poll for a new entry in the change feed.

@@ -35,7 +35,8 @@
 //! | `rights.rs` | what a limited token may ask, and what it is told |
 //! | `failure.rs` | the translation of the database's errors into the protocol's failures |
 //! | `detours.rs` | decides whether a client is sent to another server after a store has failed |
-//! | `counts.rs`, `admin.rs` | the metrics, and their names on the admin port |
+//! | `monitoring.rs` | slow transactions, contended keys, the sizes of tables, and the alarms about stores and backups |
+//! | `counts.rs`, `admin.rs` | the metrics, and all reports on the admin port |
 //!
 //! **Durability.** The server keeps only open transactions. It answers a commit only after the sequencer has answered
 //! it. If that reply is lost, any other table server can ask the sequencer for the outcome.
@@ -51,6 +52,8 @@ mod failure;
 mod follow;
 mod job;
 mod lanes;
+#[cfg_attr(not(feature = "admin"), allow(dead_code, reason = "only the admin port reads the findings"))]
+mod monitoring;
 mod rights;
 mod sequencer;
 mod server;
@@ -58,6 +61,7 @@ mod step;
 
 pub use counts::{FAILURES, REQUESTS, TableCounts};
 pub use dispatcher::TableLimits;
+pub use monitoring::Thresholds;
 #[doc(hidden)]
 pub use rights::RightsCheck;
 pub use server::{ServeError, TableServer};

@@ -11,6 +11,7 @@
 //!
 //! The thread that calls [`TableServer::run`] enforces the time limits. Three further threads probe the sequencer,
 //! watch the stores and maintain the database. Another serves the admins who use the sequencer through this server.
+//! Two more collect what `monitoring.rs` shows: the state of the database, and the sizes of its tables.
 //!
 //! **Concurrency.** One mutex guards the port and the dispatcher. Its holder runs the loop, and nothing blocks under it. A transaction is either
 //! in the dispatcher or with one request that is under way, and moves between them only under that mutex. A thread that
@@ -50,6 +51,7 @@ const BUSY_POLL_TURN: Duration = Duration::from_millis(5);
 /// The pause between two checks that the sequencer answers.
 const PROBE_EVERY: Duration = Duration::from_millis(500);
 const WATCH_STORES_EVERY: Duration = Duration::from_secs(1);
+const WATCH_DATABASE_EVERY: Duration = Duration::from_secs(1);
 const MAINTAIN_EVERY: Duration = Duration::from_secs(2);
 /// The least time between two warnings in the log about failed work on the stores.
 const WARN_EVERY: Duration = Duration::from_secs(10);
@@ -126,6 +128,11 @@ impl TableServer {
         Arc::clone(&self.counts)
     }
 
+    #[cfg(feature = "admin")]
+    pub(crate) fn host(&self) -> &Host {
+        &self.host
+    }
+
     /// A handle with which any thread can stop the server.
     pub fn stop_handle(&self) -> Stop {
         self.stop.clone()
@@ -159,6 +166,7 @@ impl TableServer {
             let sequencer_stop = sequencer_port.as_ref().map(SequencerPort::stop_handle);
             let served = shared.serve_sequencer(scope, sequencer_port).and_then(|()| shared.serve(scope));
             sequencer_stop.iter().for_each(Stop::stop);
+            counts.monitoring.sizes.stop();
             shared.lock().is_over = true;
             // The workers have to wake up and see `is_over` even after an error, or the scope would never end.
             let woken = shared.readiness.wake();
@@ -256,11 +264,12 @@ impl<'h> Shared<'h> {
     /// The work of the main thread: starts the other threads, and then enforces the time limits until the server has
     /// stopped.
     fn serve<'s>(&'s self, scope: &'s Scope<'s, '_>) -> io::Result<()> {
-        // Nothing is sent on these channels. The return from this function drops the senders, which ends the three
+        // Nothing is sent on these channels. The return from this function drops the senders, which ends the
         // periodic threads.
         let (_keep_probing, probing) = mpsc::channel();
         let (_keep_watching, watching) = mpsc::channel();
         let (_keep_maintaining, maintaining) = mpsc::channel();
+        let (_keep_monitoring, monitoring_lasts) = mpsc::channel();
         let named = |name: &str| thread::Builder::new().name(name.to_owned());
         named("tables-probe").spawn_scoped(scope, move || repeat(PROBE_EVERY, &probing, || self.probe()))?;
         if !self.host.is_embedded() {
@@ -273,6 +282,14 @@ impl<'h> Shared<'h> {
         let mut last_warning = None;
         let maintain = move || repeat(MAINTAIN_EVERY, &maintaining, || self.maintain(&mut last_warning));
         named("tables-maintain").spawn_scoped(scope, maintain)?;
+        let monitoring = &self.counts.monitoring;
+        if monitoring.setup.get().is_some() {
+            let started = Instant::now();
+            let watch_database = move || monitoring.watch_database(self.host, started.elapsed());
+            let monitor = move || repeat(WATCH_DATABASE_EVERY, &monitoring_lasts, watch_database);
+            named("tables-monitor").spawn_scoped(scope, monitor)?;
+            named("tables-sizes").spawn_scoped(scope, move || monitoring.sizes.run(self.host))?;
+        }
         self.add_worker(scope, &mut self.lock().idle_workers)?;
         loop {
             let mut state = self.lock();
@@ -446,6 +463,7 @@ impl<'h> Shared<'h> {
     /// port while it cannot reach the stores that it needs.
     fn watch_stores(&self, watch: &mut StoreWatch) {
         let reach = watch.look(self.host, self.counts.usage());
+        self.counts.monitoring.note_store_troubles(watch.troubles());
         let is_upgrading = matches!(&reach, Ok(Reach::Lost(Error::Store(cause))) if cause.is_upgrading());
         let obstacle = match reach {
             Ok(Reach::Lost(error)) => Some(not_ready(&error)),

@@ -11,6 +11,7 @@
 //! | `serve/founding.rs` | whether a new member joins its cluster or creates it |
 //! | `serve/waiting.rs` | what a member waits for before it serves |
 //! | `serve/lifecycle.rs` | stopping the tables and the sequencer; the service manager's watchdog |
+//! | `serve/monitoring.rs` | the flags for warnings and alarms |
 //! | `serve/running.rs` | the parts that run beside the open database, and their end |
 //! | `serve/started.rs` | the start message |
 
@@ -21,6 +22,7 @@ mod founding;
 mod lifecycle;
 mod log_directory;
 mod member_list;
+mod monitoring;
 mod running;
 mod started;
 mod waiting;

@@ -215,14 +215,34 @@ impl AlarmInfo {
         next_step: "free disk space; a member fetches what it lacks by itself, so remove no other member meanwhile",
     };
 
+    /// A table server cannot read a store, or finds that the store has lost data.
+    pub const STORE_LOST: AlarmInfo = AlarmInfo {
+        bit: 23,
+        name: "store_lost",
+        what: "a store is unreachable or has lost data: reads of its rows fail",
+        next_step: "the live page and `seriatim tables status` name the store, the cause and the remedy",
+    };
+
+    /// The last backup of a table server's database is older than the server allows.
+    pub const BACKUP_OLD: AlarmInfo = AlarmInfo {
+        bit: 24,
+        name: "backup_old",
+        what: "the database has no recent backup",
+        next_step: "check the log of the program that takes the backups, or take one with `seriatim tables backup`",
+    };
+
+    /// The alarms that only a table server raises.
+    pub const OF_TABLES: [AlarmInfo; 2] = [AlarmInfo::STORE_LOST, AlarmInfo::BACKUP_OLD];
+
     /// Every alarm, the most urgent first.
     pub fn all() -> impl Iterator<Item = AlarmInfo> {
         [AlarmInfo::DISK_FAILING, AlarmInfo::DISK_STALLED, AlarmInfo::REPLICATION_STALLED]
             .into_iter()
             .chain(Alarm::ALL.map(AlarmInfo::from))
+            .chain([AlarmInfo::STORE_LOST])
             .chain([AlarmInfo::TAIL_FULL, AlarmInfo::TAIL_HALF_FULL, AlarmInfo::REPLICAS_ABSENT])
             .chain([AlarmInfo::REPLICA_GIVEN_UP, AlarmInfo::HISTORY_DAMAGED, AlarmInfo::HISTORY_INCOMPLETE])
-            .chain([AlarmInfo::CONSUMER_DROPPED, AlarmInfo::TEPHRA_INVALID_LIST])
+            .chain([AlarmInfo::BACKUP_OLD, AlarmInfo::CONSUMER_DROPPED, AlarmInfo::TEPHRA_INVALID_LIST])
             .chain([AlarmInfo::STORE_NOT_CLEANED, AlarmInfo::CLEANING_HELD_BACK, AlarmInfo::INVALID_PILE_UP])
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
-use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, HeaderValue};
+use hyper::header::{ALLOW, AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
@@ -37,12 +37,11 @@ pub(super) type Reply = Response<Full<Bytes>>;
 /// The handlers of one kind of server.
 pub(super) trait Routes: Send + Sync + 'static {
     fn answer(&self, request: Request<Incoming>) -> impl Future<Output = Reply> + Send;
-
-    /// Background work, which never ends.
-    fn watch(&self) -> impl Future<Output = ()> {
-        std::future::pending()
-    }
 }
+
+/// Marks a request whose connection comes from this machine.
+#[derive(Clone, Copy)]
+struct FromLoopback;
 
 /// The files of the live page that differ between the kinds of servers.
 pub(super) struct Page {
@@ -119,10 +118,14 @@ async fn answer_all(
         loop {
             let slot = slots.clone().acquire_owned().await.expect("the semaphore is never closed");
             match listener.accept().await {
-                Ok((stream, _)) => {
+                Ok((stream, peer)) => {
+                    let from_loopback = peer.ip().to_canonical().is_loopback();
                     let site = site.clone();
                     tokio::spawn(async move {
-                        let service = service_fn(|request| {
+                        let service = service_fn(|mut request: Request<Incoming>| {
+                            if from_loopback {
+                                request.extensions_mut().insert(FromLoopback);
+                            }
                             let site = site.clone();
                             async move { Ok::<_, Infallible>(answer(&*site, on_loopback, request).await) }
                         });
@@ -145,7 +148,7 @@ async fn answer_all(
             }
         }
     };
-    until(accept, until(site.watch(), &mut stopped)).await;
+    until(accept, &mut stopped).await;
 }
 
 async fn answer(site: &impl Routes, on_loopback: bool, request: Request<Incoming>) -> Reply {
@@ -176,6 +179,15 @@ pub(super) async fn health(ticks: &Count) -> Reply {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     text(StatusCode::OK, "ok\n")
+}
+
+/// Whether a request comes from this machine, and not from a page of another site whose name leads here.
+pub(super) fn is_local(request: &Request<Incoming>) -> bool {
+    request.extensions().get::<FromLoopback>().is_some() && names_an_address(request)
+}
+
+pub(super) fn bearer_token(request: &Request<Incoming>) -> Option<&str> {
+    request.headers().get(AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ")
 }
 
 /// Whether `Host` is absent, an IP address or `localhost`. Any other name could result from DNS rebinding.

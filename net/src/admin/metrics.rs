@@ -14,7 +14,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
 use seriatim_core::feed::HolderKind;
-use seriatim_engine::driver::{FeedReport, QueueCounts, SharedCleaning, SharedFeedReport};
+use seriatim_engine::driver::{FeedReport, SequencerReports};
 use seriatim_engine::{Clock, Count, Counts, Histogram, REFUSALS, SystemClock};
 
 use seriatim_tephra::Method;
@@ -23,25 +23,7 @@ use seriatim_wire::{AlarmInfo, Alarms};
 use super::http::{Reply, text, typed};
 use crate::monitoring::rejections::REASONS;
 use crate::mutex::lock;
-use crate::server::Server;
 use crate::tephra::TephraCounts;
-
-/// A registry of all metrics, with the prefix `seriatim`.
-pub(super) fn registry(server: &Server, revision: &str, dropped_log_lines: fn() -> u64) -> Registry {
-    let (counts, rejections) = (server.counts(), server.internal().rejections);
-    let process = Process { has_alarm: |_| true, counts: counts.clone(), rejections, dropped_log_lines };
-    let mut registry = process.registry(revision, server.write_path(), server.is_durable());
-    let worker_requests = server.worker_requests();
-    registry.register_collector(Box::new(ServerMetrics {
-        counts,
-        worker_requests,
-        queues: server.internal().reports.queues,
-        cleaning: server.internal().reports.cleaning,
-        feeds: server.internal().reports.feeds,
-        tephra: server.internal().tephra,
-    }));
-    registry
-}
 
 /// The response to `GET /metrics`.
 pub(super) fn reply(registry: &Registry, request: &Request<Incoming>) -> Reply {
@@ -61,8 +43,9 @@ pub(super) struct Process {
     /// Only alarms, certificate and panic are read.
     pub counts: Arc<Counts>,
     /// Whether this server watches for an alarm. A 0 for any other would pass for health.
-    pub has_alarm: fn(&str) -> bool,
-    pub rejections: Arc<[Count]>,
+    pub has_alarm: fn(AlarmInfo) -> bool,
+    /// The rejected connections of each port, by reason.
+    pub rejections: Vec<Arc<[Count]>>,
     pub dropped_log_lines: fn() -> u64,
 }
 
@@ -102,8 +85,9 @@ impl Collector for Process {
 
         let help = "Client connections refused or closed by the server since the start, by reason";
         let mut rejected = out.encode_descriptor("rejected_connections", help, None, MetricType::Counter)?;
-        for (reason, count) in REASONS.iter().zip(&*self.rejections) {
-            ConstCounter::new(count.get()).encode(rejected.encode_family(&[("reason", *reason)])?)?;
+        for (index, reason) in REASONS.iter().enumerate() {
+            let count: u64 = self.rejections.iter().filter_map(|of_port| of_port.get(index)).map(Count::get).sum();
+            ConstCounter::new(count).encode(rejected.encode_family(&[("reason", *reason)])?)?;
         }
 
         for (name, help, value) in [
@@ -131,7 +115,7 @@ impl Collector for Process {
 
         let (help, alarms) = ("1 while the alarm is active, else 0", Alarms(counts.alarms.get()));
         let mut family = out.encode_descriptor("alarm", help, None, MetricType::Gauge)?;
-        for alarm in AlarmInfo::all().filter(|alarm| (self.has_alarm)(alarm.name())) {
+        for alarm in AlarmInfo::all().filter(|alarm| (self.has_alarm)(*alarm)) {
             ConstGauge::new(u64::from(alarms.contains(alarm)))
                 .encode(family.encode_family(&[("name", alarm.name())])?)?;
         }
@@ -226,13 +210,11 @@ fn feeds(out: &mut DescriptorEncoder<'_>, report: &FeedReport) -> fmt::Result {
     Ok(())
 }
 
-struct ServerMetrics {
-    counts: Arc<Counts>,
-    worker_requests: Arc<Count>,
-    queues: Arc<QueueCounts>,
-    cleaning: SharedCleaning,
-    feeds: SharedFeedReport,
-    tephra: Option<Arc<TephraCounts>>,
+/// The metrics of a sequencer, whether that is a server or is built into a table server.
+pub(super) struct ServerMetrics {
+    pub reports: SequencerReports,
+    pub worker_requests: Arc<Count>,
+    pub tephra: Option<Arc<TephraCounts>>,
 }
 
 impl fmt::Debug for ServerMetrics {
@@ -243,8 +225,8 @@ impl fmt::Debug for ServerMetrics {
 
 impl Collector for ServerMetrics {
     fn encode(&self, mut out: DescriptorEncoder<'_>) -> fmt::Result {
-        let counts = &*self.counts;
-        let cleaning = lock(&self.cleaning).clone();
+        let SequencerReports { counts, queues, cleaning, .. } = &self.reports;
+        let cleaning = lock(cleaning).clone();
         for (name, help, value) in [
             ("begun_transactions", "Transactions begun since the start", counts.begun.get()),
             ("refused_begins", "Begins refused since the start", counts.begins_refused.get()),
@@ -252,17 +234,13 @@ impl Collector for ServerMetrics {
             ("aborted_transactions", "Transactions that their clients aborted since the start", counts.aborted.get()),
             ("committed_transactions", "Durable commits, including those of earlier runs", counts.commits.get()),
             ("worker_requests", "Requests decided by workers since the start", self.worker_requests.get()),
-            ("queued_begins", "Begins that waited in the queue of a hot key since the start", self.queues.waited.get()),
+            ("queued_begins", "Begins that waited in the queue of a hot key since the start", queues.waited.get()),
             (
                 "expired_queue_leases",
                 "Queues that went on without their open transaction since the start",
-                self.queues.expired_leases.get(),
+                queues.expired_leases.get(),
             ),
-            (
-                "reservations",
-                "Transactions that began with reserved keys since the start",
-                self.queues.reservations.get(),
-            ),
+            ("reservations", "Transactions that began with reserved keys since the start", queues.reservations.get()),
             ("log_images", "Images of the published state saved since the start", counts.images.get()),
         ] {
             let counter = ConstCounter::new(value);
@@ -290,7 +268,7 @@ impl Collector for ServerMetrics {
                 counts.batches_aside.get(),
             ),
             ("stores", "Registered stores and holds; 0 on a follower", cleaning.uncleaned_ms.len() as u64),
-            ("waiting_begins", "Begins in the queues of hot keys", self.queues.waiting.get()),
+            ("waiting_begins", "Begins in the queues of hot keys", queues.waiting.get()),
             ("known_outcomes", "Ended transactions whose outcome is known", counts.outcomes.get()),
             ("connections", "Open client connections", counts.connections.get()),
             ("log_segments", "Log segments in use", counts.log_segments.get()),
@@ -342,7 +320,7 @@ impl Collector for ServerMetrics {
             gauge.encode(out.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Gauge)?)?;
         }
 
-        feeds(&mut out, &self.feeds.get())?;
+        feeds(&mut out, &self.reports.feeds.get())?;
         if let Some(counts) = &self.tephra {
             tephra(&mut out, counts)?;
         }
@@ -436,14 +414,8 @@ mod tests {
     fn term_is_exported_under_both_names() {
         let counts = Arc::new(Counts::default());
         counts.token.set(7);
-        let metrics = ServerMetrics {
-            counts,
-            worker_requests: Arc::default(),
-            tephra: None,
-            queues: Arc::default(),
-            cleaning: Arc::default(),
-            feeds: SharedFeedReport::default(),
-        };
+        let reports = seriatim_engine::driver::Monitor::default().reports(counts, Arc::default());
+        let metrics = ServerMetrics { reports, worker_requests: Arc::default(), tephra: None };
         let mut registry = Registry::with_prefix("seriatim");
         registry.register_collector(Box::new(metrics));
         let mut page = String::new();

@@ -4,20 +4,32 @@
 //! `docs/metrics.md` describes each value.
 
 use serde_json::{Value, json};
+use seriatim_core::Status;
 use seriatim_core::feed::{HolderInfo, HolderKind};
-use seriatim_core::{Status, WritePointer};
 use seriatim_engine::driver::{Cause, CleaningReport, FeedReport, FeedStatus};
 use seriatim_engine::{Counts, Histogram, REFUSALS};
 use seriatim_wire::{AlarmInfo, Alarms, Members, TransactionInfo};
 
 /// Properties of a server that are fixed while it runs.
 pub(super) struct About {
-    pub revision: &'static str,
     pub address: String,
     pub store: String,
     pub storage: String,
     pub durable: bool,
     pub asks_for_tokens: bool,
+}
+
+/// Whether a reply has the texts that clients have chosen, such as labels and the names of consumers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Names {
+    Shown,
+    Hidden,
+}
+
+impl Names {
+    pub fn show(self, name: Option<&str>) -> Option<&str> {
+        name.filter(|_| self == Names::Shown)
+    }
 }
 
 /// The body of `/status`. `members` is `None` on a standalone server.
@@ -29,7 +41,6 @@ pub(super) fn status(about: &About, counts: &Counts, uptime_ms: u64, wall_ms: u6
         .collect();
     json!({
         "version": env!("CARGO_PKG_VERSION"),
-        "revision": about.revision,
         "address": about.address,
         "sequencer_id": about.store,
         "store": about.store,
@@ -93,7 +104,7 @@ pub(super) fn cleaning(report: &CleaningReport) -> Value {
 }
 
 /// The part `feeds` of `/status`. It shows no entry.
-pub(super) fn feeds(report: &FeedReport) -> Value {
+pub(super) fn feeds(report: &FeedReport, names: Names) -> Value {
     let holder = |feed: &FeedStatus, holder: &HolderInfo| {
         let (kind, replicas) = match holder.kind {
             HolderKind::Store { replicas } => ("store", Some(replicas)),
@@ -104,8 +115,11 @@ pub(super) fn feeds(report: &FeedReport) -> Value {
         let store = feed.history.stores.iter().find(|store| store.name == holder.name);
         let this = Cause::Holder(holder.name.clone());
         let causes = report.causes.iter().filter(|(_, id, cause)| (*id, cause) == (feed.info.feed, &this));
+        // The operator has named the stores.
+        let name = Some(holder.name.as_str());
+        let name = if kind == "store" { name } else { names.show(name) };
         json!({
-            "name": holder.name.as_str(),
+            "name": name,
             "kind": kind,
             "bytes": holder.bytes,
             "lag_ms": report.lag_ms(holder),
@@ -164,11 +178,11 @@ fn cluster(members: &Members, counts: &Counts) -> Value {
 
 /// An open transaction. The session ID is omitted because it grants ownership. 64-bit IDs are strings because some JSON
 /// parsers round large numbers.
-pub(super) fn transaction(listed: &TransactionInfo, wall_ms: u64) -> Value {
+pub(super) fn transaction(listed: &TransactionInfo, wall_ms: u64, names: Names) -> Value {
     json!({
         "tx": listed.tx.0.to_string(),
         "tx_str": listed.tx.0.to_string(),
-        "label": listed.label.as_deref(),
+        "label": names.show(listed.label.as_deref()),
         "kind": kind(listed),
         "age_ms": wall_ms.saturating_sub(listed.tx.ms_since_epoch()),
         "remaining_ms": listed.remaining_ms,
@@ -194,11 +208,4 @@ pub(super) fn name(status: Status) -> &'static str {
         Status::Recorded => "recorded",
         Status::Forgotten => "forgotten",
     }
-}
-
-/// The transaction that a path names: `/transactions/TX/invalidate`, or its alias `/transactions/TX/abort`.
-pub(super) fn invalidation_target(path: &str) -> Option<Option<WritePointer>> {
-    let named = path.strip_prefix("/transactions/")?;
-    let named = named.strip_suffix("/invalidate").or_else(|| named.strip_suffix("/abort"))?;
-    Some(named.parse().ok().map(WritePointer))
 }

@@ -1,12 +1,17 @@
 //! The admin port of a table server. Not a stable API.
 //!
-//! The server lists its metrics once, and `/metrics` and `/status` both show that list. Neither has a table's name, key or value,
-//! because reading the port needs no token.
+//! The server lists its metrics once, and `/metrics` and `/status` both show that list. If a sequencer runs in the same
+//! process, the port also has that sequencer's metrics, alarms and routes.
+//!
+//! **Names.** Reading the port needs no token, but only an admin sees the name of a table, a key, a consumer or a
+//! token, or a label. `/details` has those names, and the other routes show `null` in their place. An admin's request
+//! comes from loopback, because tokens would travel unencrypted otherwise. If the server has tokens, the request also
+//! carries an admin token. Metrics never have such a name.
 
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use hyper::body::Incoming;
 use hyper::{Request, StatusCode};
@@ -17,18 +22,23 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{Registry, Unit};
 use serde_json::{Value, json};
-use seriatim_engine::driver::alarms;
-use seriatim_engine::{Clock, Count, Counts, Histogram, Now, SystemClock};
-use seriatim_wire::SequencerId;
+use seriatim_core::WritePointer;
+use seriatim_engine::{Count, Counts, Embedded, Failure, Histogram};
+use seriatim_wire::{AlarmInfo, Role, SequencerId};
 
-use super::http::{Page, Reply, Routes, health, text, typed};
+use super::http::{Page, Reply, Routes, bearer_token, health, is_local, text};
+use super::internal_client::Refused;
+use super::json::{check_csrf, invalidation, json_or_error, json_text};
 use super::metrics::{self, Process};
-use super::status;
+pub use super::sequencer::Sequencer;
+use super::status::{self, Names};
+use crate::monitoring::process::ProcessAlarms;
 use crate::server::ServerOptions;
+use crate::transport::tokens::Authenticator;
 
 const PAGE: Page = Page { html: include_str!("page/tables.html"), script: include_str!("page/tables.js") };
-const ROUTES: [&str; 4] = ["/metrics", "/status", "/healthz", "/readyz"];
-const UPDATE_ALARMS_EVERY: Duration = Duration::from_secs(1);
+const ROUTES: [&str; 8] =
+    ["/metrics", "/status", "/details", "/transactions", "/conflicts", "/healthz", "/readyz", "/caughtupz"];
 
 /// A running table server. No method may wait.
 pub trait Observed: Send + Sync {
@@ -42,6 +52,10 @@ pub trait Observed: Send + Sync {
     fn rejections(&self) -> Arc<[Count]>;
     /// The name, description and value of each metric.
     fn metrics(&self) -> Vec<(&'static str, &'static str, Metric<'_>)>;
+    /// The part `database` of `/status`, which has nothing that the server's clients have named.
+    fn database(&self) -> Value;
+    /// The body of `/details`, which only admins get.
+    fn details(&self) -> Value;
 }
 
 /// The value of a metric.
@@ -72,36 +86,124 @@ pub struct About {
     pub durable: bool,
 }
 
-pub(super) struct Site {
+/// The place of a table server's sequencer.
+pub enum SequencerPlace<'a> {
+    /// Built into the table server.
+    BuiltIn(&'a Embedded),
+    /// A server in the same process, which may be a member of a cluster.
+    Member(Box<Sequencer>),
+    /// Another process, with an admin port of its own.
+    Elsewhere,
+}
+
+/// Makes the reports about a table server, for its admin port and for `seriatim top`.
+pub struct Reporter {
     server: Arc<dyn Observed>,
     about: About,
-    /// For the alarms about certificate and panic.
-    counts: Arc<Counts>,
-    registry: Registry,
+    sequencer: Option<Sequencer>,
+    alarms: Arc<ProcessAlarms>,
+    tokens: Option<Authenticator>,
     started: Instant,
 }
 
-impl Site {
+/// Whether the sender of a request may see names.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Access {
+    Admin,
+    NeedsToken,
+    NeedsLoopback,
+}
+
+impl Access {
+    fn name(self) -> &'static str {
+        match self {
+            Access::Admin => "admin",
+            Access::NeedsToken => "needs_token",
+            Access::NeedsLoopback => "needs_loopback",
+        }
+    }
+
+    fn names(self) -> Names {
+        if self == Access::Admin { Names::Shown } else { Names::Hidden }
+    }
+
+    fn require_admin(self) -> Result<(), Refused> {
+        let (status, why) = match self {
+            Access::Admin => return Ok(()),
+            Access::NeedsToken => {
+                (StatusCode::UNAUTHORIZED, "this needs an admin token: send the header `authorization: Bearer TOKEN`")
+            }
+            Access::NeedsLoopback => (
+                StatusCode::FORBIDDEN,
+                "this is only for admins on the server's own machine: forward the port, or use `seriatim top --addr` or \
+                 `seriatim tx invalidate --addr` with the table server's address",
+            ),
+        };
+        Err(Refused(status, why.to_owned()))
+    }
+}
+
+impl Reporter {
+    /// Reports on a table server that was started with these options. Turns on the metrics and alarms of a built-in
+    /// sequencer.
+    ///
+    /// # Errors
+    /// If the log of a built-in sequencer has failed.
     pub fn new(
         server: Arc<dyn Observed>,
         about: About,
         options: &ServerOptions,
-        dropped_log_lines: fn() -> u64,
-    ) -> Site {
-        let counts = Arc::new(Counts {
-            #[cfg(feature = "tls")]
-            certificate_until_s: options.identity.as_ref().map(|identity| identity.until_s()).unwrap_or_default(),
-            ..Counts::default()
-        });
-        counts.panicked_ms.set(options.pipeline.panicked_ms);
-        let has_alarm = |name: &str| name.starts_with("certificate") || name == "panicked";
-        let process = Process { has_alarm, counts: counts.clone(), rejections: server.rejections(), dropped_log_lines };
-        let mut registry = process.registry(about.revision, &about.storage, about.durable);
-        registry.sub_registry_with_prefix("tables").register_collector(Box::new(TableMetrics(server.clone())));
-        Site { server, about, counts, registry, started: Instant::now() }
+        place: SequencerPlace<'_>,
+    ) -> Result<Reporter, Failure> {
+        let tokens = options.gate.clone();
+        let sequencer = match place {
+            SequencerPlace::BuiltIn(embedded) => {
+                Some(Sequencer::of_embedded(embedded, about.address.to_string(), about.durable, tokens.is_some())?)
+            }
+            SequencerPlace::Member(member) => Some(*member),
+            SequencerPlace::Elsewhere => None,
+        };
+        let counts: Option<Arc<Counts>> = sequencer.as_ref().map(|sequencer| sequencer.counts().clone());
+        let alarms = Arc::new(ProcessAlarms::new(options, counts));
+        Ok(Reporter { server, about, sequencer, alarms, tokens, started: Instant::now() })
     }
 
-    fn status(&self) -> Value {
+    /// The alarms of the process, which the table server has to keep current.
+    pub fn alarms(&self) -> Arc<ProcessAlarms> {
+        self.alarms.clone()
+    }
+
+    /// The JSON of `/status` and `/details` in one object, as an admin gets them. May wait briefly for a member in this
+    /// process.
+    ///
+    /// # Errors
+    /// If the process has no descriptors left.
+    pub fn overview(&self) -> std::io::Result<String> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build()?;
+        let status = runtime.block_on(self.status(Access::Admin));
+        Ok(json_text(&json!({ "status": status, "details": self.server.details() })))
+    }
+
+    fn access(&self, request: &Request<Incoming>) -> Access {
+        if !is_local(request) {
+            return Access::NeedsLoopback;
+        }
+        let Some(tokens) = &self.tokens else { return Access::Admin };
+        let credentials = bearer_token(request).and_then(|token| tokens.admit(token.as_bytes()));
+        if credentials.is_some_and(|known| known.role == Role::Admin) { Access::Admin } else { Access::NeedsToken }
+    }
+
+    /// The sequencer in this process, for a route that needs it.
+    fn sequencer(&self) -> Result<&Sequencer, Refused> {
+        let why = "this table server's sequencer is another process: ask the sequencer's admin port, or see /details";
+        self.sequencer.as_ref().ok_or_else(|| Refused(StatusCode::NOT_FOUND, why.to_owned()))
+    }
+
+    async fn status(&self, access: Access) -> Value {
+        let sequencer = match &self.sequencer {
+            Some(sequencer) => sequencer.status(self.about.revision, access.names()).await,
+            None => Value::Null,
+        };
         let next = "check the disk of an embedded database; otherwise check the sequencer with `seriatim status`, and \
                     the stores with `seriatim tables status`";
         let not_ready = self.server.obstacle().map(|why| json!({ "name": "not_ready", "what": why, "next": next }));
@@ -114,7 +216,11 @@ impl Site {
             "uptime_ms": self.started.elapsed().as_millis() as u64,
             "storage": self.about.storage,
             "durable": self.about.durable,
-            "alarms": Vec::from_iter(not_ready.into_iter().chain(status::alarms(&self.counts))),
+            "asks_for_tokens": self.tokens.is_some(),
+            "access": access.name(),
+            "alarms": Vec::from_iter(not_ready.into_iter().chain(status::alarms(self.alarms.counts()))),
+            "database": self.server.database(),
+            "sequencer": sequencer,
         });
         for (name, _, metric) in self.server.metrics() {
             match metric {
@@ -132,29 +238,103 @@ impl Site {
         }
         all
     }
+
+    async fn transactions(&self, access: Access) -> Result<Value, Refused> {
+        self.sequencer()?.transactions(access.names()).await
+    }
+
+    async fn invalidate(&self, request: &Request<Incoming>, tx: WritePointer) -> Result<Value, Refused> {
+        check_csrf(request)?;
+        self.access(request).require_admin()?;
+        self.sequencer()?.invalidate(tx, None).await
+    }
+
+    /// Readiness probe: whether this server accepts work. A member serves tables whether or not it leads.
+    async fn readiness(&self, writes: bool) -> Reply {
+        self.server.note_readiness_probe();
+        if let Some(why) = self.server.obstacle() {
+            return text(StatusCode::SERVICE_UNAVAILABLE, why + "\n");
+        }
+        if let Some(sequencer) = &self.sequencer {
+            if sequencer.is_embedded()
+                && let Some(failure) = sequencer.failure(&[]).await
+            {
+                return failure;
+            }
+            if writes
+                && sequencer.counts().leads.get() == 1
+                && let Some(failure) = sequencer.failure_to_commit().await
+            {
+                return failure;
+            }
+        }
+        health(self.server.ticks()).await
+    }
+
+    /// Liveness probe. A member whose event loop is stuck needs a restart too.
+    async fn health(&self) -> Reply {
+        let own = health(self.server.ticks()).await;
+        match &self.sequencer {
+            Some(member) if own.status() == StatusCode::OK && !member.is_embedded() => {
+                health(&member.counts().keeps).await
+            }
+            _ => own,
+        }
+    }
+}
+
+/// The routes of the port.
+pub(super) struct Site {
+    reporter: Arc<Reporter>,
+    registry: Registry,
+}
+
+impl Site {
+    pub fn new(reporter: Arc<Reporter>, dropped_log_lines: fn() -> u64) -> Site {
+        let Reporter { server, about, sequencer, alarms, .. } = &*reporter;
+        let has_alarm: fn(AlarmInfo) -> bool = match sequencer {
+            Some(_) => |_: AlarmInfo| true,
+            None => |alarm: AlarmInfo| {
+                let name = alarm.name();
+                AlarmInfo::OF_TABLES.contains(&alarm) || name.starts_with("certificate") || name == "panicked"
+            },
+        };
+        let of_member = sequencer.as_ref().and_then(Sequencer::rejections);
+        let rejections = Vec::from_iter([server.rejections()].into_iter().chain(of_member));
+        let process = Process { has_alarm, counts: alarms.counts().clone(), rejections, dropped_log_lines };
+        let mut registry = process.registry(about.revision, &about.storage, about.durable);
+        if let Some(sequencer) = sequencer {
+            sequencer.register(&mut registry);
+        }
+        registry.sub_registry_with_prefix("tables").register_collector(Box::new(TableMetrics(server.clone())));
+        Site { reporter, registry }
+    }
 }
 
 impl Routes for Site {
     async fn answer(&self, request: Request<Incoming>) -> Reply {
+        let reporter = &*self.reporter;
+        match invalidation(&request) {
+            Some(Ok(tx)) => return json_or_error(reporter.invalidate(&request, tx).await),
+            Some(Err(refusal)) => return *refusal,
+            None => {}
+        }
         if let Some(reply) = PAGE.answer_except(&ROUTES, &request) {
             return reply;
         }
-        if request.uri().path() == "/readyz" {
-            self.server.note_readiness_probe();
-        }
-        match (request.uri().path(), self.server.obstacle()) {
-            ("/metrics", _) => metrics::reply(&self.registry, &request),
-            ("/status", _) => typed("application/json", format!("{}\n", self.status())),
-            ("/readyz", Some(why)) => text(StatusCode::SERVICE_UNAVAILABLE, why + "\n"),
-            _ => health(self.server.ticks()).await,
-        }
-    }
-
-    async fn watch(&self) {
-        loop {
-            let (wall_ms, monotonic) = (SystemClock::default().wall_ms(), self.started.elapsed());
-            alarms::update(&self.counts, Now { wall_ms, monotonic, sequencer: Default::default() });
-            tokio::time::sleep(UPDATE_ALARMS_EVERY).await;
+        let access = reporter.access(&request);
+        match request.uri().path() {
+            "/metrics" => metrics::reply(&self.registry, &request),
+            "/status" => json_or_error(Ok(reporter.status(access).await)),
+            "/details" => json_or_error(access.require_admin().map(|()| reporter.server.details())),
+            "/transactions" => json_or_error(reporter.transactions(access).await),
+            "/conflicts" => json_or_error(reporter.sequencer().map(|sequencer| sequencer.conflicts(access.names()))),
+            "/readyz" => reporter.readiness(request.uri().query() == Some("write=1")).await,
+            "/caughtupz" => match &reporter.sequencer {
+                Some(sequencer) => sequencer.caught_up().await,
+                None => reporter.health().await,
+            },
+            _ => reporter.health().await,
         }
     }
 }

@@ -12,6 +12,7 @@ use seriatim_client::{Client, ClientOptions};
 use seriatim_console::open_files::{OTHER_FILES, connections_beside};
 use seriatim_console::target::describe;
 use seriatim_kv::Db;
+use seriatim_net::table_admin::Sequencer;
 use seriatim_net::{Authenticator, ClusterStart, Embedded, Options, Server, ServerOptions, Tokens};
 use seriatim_server::serve::listen_address::ListenAddress;
 use seriatim_server::serve::membership::Joining;
@@ -59,6 +60,8 @@ pub struct OwnSequencer {
     pub peers: Option<SocketAddr>,
     /// Where Tephra's clients connect.
     pub tephra: Option<SocketAddr>,
+    /// Its metrics and routes, until the table server's admin port takes them.
+    pub observed: Option<Sequencer>,
     /// The announcement in ZooKeeper, which lasts until this is dropped.
     _announcement: Box<dyn std::any::Any>,
 }
@@ -146,6 +149,7 @@ impl<'a> BuiltIn<'a> {
             member: server.member().map(|(id, _)| id),
             peers: server.member().map(|(_, peers)| peers),
             tephra: server.tephra_address(),
+            observed: Some(Sequencer::of_server(&server)),
             _announcement: Box::new(settings.announce(&server)?),
         };
         let addresses = self.addresses(&server);

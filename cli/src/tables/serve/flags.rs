@@ -19,6 +19,7 @@ use seriatim_server::serve::warnings::{DISK_ONLY, Given};
 use seriatim_tables::TableLimits;
 
 use super::member_list::MemberList;
+use super::monitoring::MonitoringArgs;
 use crate::tables::backup::background::BackgroundArgs;
 use crate::tables::stores::{DurabilityArgs, Stores};
 
@@ -92,6 +93,8 @@ pub struct TableServerArgs {
     pub(super) store_cache_mb: u32,
     #[command(flatten)]
     pub(super) backup: BackgroundArgs,
+    #[command(flatten)]
+    pub(super) monitoring: MonitoringArgs,
     /// Format of log messages on stderr. SERIATIM_LOG sets the filter
     #[arg(long, value_enum, default_value_t)]
     pub(super) log_format: LogFormat,

@@ -34,7 +34,7 @@ pub struct Running<'a> {
 impl Running<'_> {
     /// Serves until a signal or a failure. The database is closed when this call returns.
     pub fn serve(self) -> Result<(), Box<dyn Error>> {
-        let Running { args, options, stores, database, own_sequencer, admin, lifecycle } = self;
+        let Running { args, options, stores, database, mut own_sequencer, admin, lifecycle } = self;
         let Database { db, sequencer, is_logged, is_new } = database;
         db.set_cache_bytes((args.cache_mb as usize) << 20);
         let backup = args.backup.start(&db, is_logged)?;
@@ -45,7 +45,7 @@ impl Running<'_> {
         let stop = server.stop_handle();
         lifecycle.add_tables(stop.clone(), server.counts());
 
-        let (address, database, counts) = (server.address(), server.database_id(), server.counts());
+        let (address, database) = (server.address(), server.database_id());
         let started = Started {
             version: env!("CARGO_PKG_VERSION"),
             address,
@@ -71,7 +71,9 @@ impl Running<'_> {
         };
         let storage = format!("{} database in {place}", started.kind);
         let about = About { revision: REVISION, address, database, storage, durable: args.is_durable() };
-        let _admin = admin.map(|admin| admin.serve_tables(counts.clone(), about, &options)).transpose()?;
+        let member = own_sequencer.as_mut().and_then(|own| own.observed.take());
+        let reporter = server.observe(about, &options, member, args.monitoring.thresholds())?;
+        let _admin = admin.map(|admin| admin.serve_tables(reporter.clone())).transpose()?;
         args.listeners.write_ports(&[
             ("client", Some(address)),
             ("admin", started.admin),

@@ -1,0 +1,221 @@
+//! The thread that measures the tables. `kv/src/hosted/sizes.rs` does the reading, whose amount for a table is limited.
+//!
+//! The thread works only while an admin looks at the sizes, and otherwise sleeps without a timer. After a first burst,
+//! which makes a small database appear at once, it works for at most a twentieth of the time. A table is measured again
+//! after a hundred times as long as its last measurement took, and not at all while nothing commits.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::{Condvar, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use seriatim_core::CommitNumber;
+use seriatim_kv::hosted::{Host, TableSize};
+use seriatim_kv::{Error, Table};
+
+use crate::lock;
+
+/// The thread works for this long after each request for the sizes.
+const WATCHED_FOR: Duration = Duration::from_secs(15);
+/// The thread rests for this many times as long as it has worked.
+const REST_FACTOR: u32 = 19;
+/// The rest that the thread may owe before it has to take any. It allows for 250 ms of work at once.
+const REST_OWED_MAX: Duration = Duration::from_millis(250 * REST_FACTOR as u64);
+/// Work is repeated after this many times as long as it took, but not sooner than [`REPEAT_AFTER_MIN`].
+const REPEAT_FACTOR: u32 = 100;
+const REPEAT_AFTER_MIN: Duration = Duration::from_secs(2);
+/// The pause between two looks for work that is due.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The most tables that are measured and listed: the first, by name.
+const TABLES_MAX: usize = 1000;
+
+/// The known sizes, and the signal for their thread.
+#[derive(Default)]
+pub(crate) struct Sizes {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    found: Findings,
+    asked_at: Option<Instant>,
+    is_stopping: bool,
+}
+
+/// All that is known of the tables.
+#[derive(Clone, Default)]
+pub(crate) struct Findings {
+    /// The number of tables, which may exceed the length of `tables`. `None` until the tables have been listed.
+    pub count: Option<usize>,
+    pub tables: BTreeMap<String, KnownTable>,
+    /// The reason why the latest work has failed.
+    pub problem: Option<String>,
+}
+
+#[derive(Clone)]
+pub(crate) struct KnownTable {
+    pub table: Table,
+    /// `None` until the table has been measured.
+    pub size: Option<TableSize>,
+    /// The last attempt to measure the table.
+    attempt: Option<Attempt>,
+    /// The time at which `size` was last known to be current.
+    pub measured_at: Option<Instant>,
+}
+
+/// A piece of work that was done.
+#[derive(Clone, Copy)]
+struct Attempt {
+    /// The time from which the work may be repeated.
+    due_at: Instant,
+    /// The database's last commit before the work. `None` if the work has failed.
+    after_commit: Option<CommitNumber>,
+}
+
+impl Attempt {
+    /// The record of work that has taken `took`, and ends now.
+    fn new(took: Duration, after_commit: Option<CommitNumber>) -> Attempt {
+        Attempt { due_at: Instant::now() + REPEAT_AFTER_MIN.max(REPEAT_FACTOR * took), after_commit }
+    }
+
+    fn is_due(attempt: Option<Attempt>, last_commit: CommitNumber) -> bool {
+        attempt.is_none_or(|attempt| attempt.after_commit != Some(last_commit) && Instant::now() >= attempt.due_at)
+    }
+}
+
+impl Sizes {
+    /// The sizes as far as they are known. The thread keeps them current for a while from now on.
+    pub fn ask(&self) -> Findings {
+        let mut state = lock(&self.state);
+        state.asked_at = Some(Instant::now());
+        self.changed.notify_all();
+        state.found.clone()
+    }
+
+    /// Ends [`Sizes::run`], as soon as its current read has returned.
+    pub fn stop(&self) {
+        lock(&self.state).is_stopping = true;
+        self.changed.notify_all();
+    }
+
+    /// The life of the thread.
+    pub fn run(&self, host: &Host) {
+        let mut pace = Pace::new(self);
+        let mut listing = None;
+        while self.rest(Duration::ZERO).is_continue() {
+            if let Err(error) = self.update(host, &mut listing, &mut pace) {
+                lock(&self.state).found.problem = Some(error.to_string());
+            }
+            if self.rest(LOOK_EVERY).is_break() {
+                return;
+            }
+        }
+    }
+
+    /// Sleeps for `time`, and then until somebody looks at the sizes. Breaks if the server stops.
+    fn rest(&self, time: Duration) -> ControlFlow<()> {
+        let rested = self.changed.wait_timeout_while(lock(&self.state), time, |state| !state.is_stopping);
+        let (state, _) = rested.unwrap_or_else(PoisonError::into_inner);
+        let is_unwatched =
+            |state: &mut State| !state.is_stopping && state.asked_at.is_none_or(|at| at.elapsed() > WATCHED_FOR);
+        let state = self.changed.wait_while(state, is_unwatched).unwrap_or_else(PoisonError::into_inner);
+        if state.is_stopping { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+
+    /// Lists the tables and measures each, as far as that is due. `listing` is the last attempt to list them.
+    fn update(&self, host: &Host, listing: &mut Option<Attempt>, pace: &mut Pace<'_>) -> Result<(), Error> {
+        let looked_at = Instant::now();
+        let last_commit = host.last_commit()?;
+        if Attempt::is_due(*listing, last_commit) {
+            pace.start();
+            let listed = host.tables_to_measure();
+            *listing = Some(Attempt::new(pace.finish(), listed.is_ok().then_some(last_commit)));
+            self.set_tables(listed?);
+        }
+        for table in self.due_tables(last_commit, looked_at) {
+            let began = Instant::now();
+            pace.start();
+            let measured = host.measure(&table, &mut || pace.pause());
+            let attempt = Attempt::new(pace.finish(), measured.is_ok().then_some(last_commit));
+            let mut state = lock(&self.state);
+            let Some(known) = state.found.tables.get_mut(table.name()) else { continue };
+            known.attempt = Some(attempt);
+            let Some(size) = measured? else { return Ok(()) };
+            known.size = Some(size);
+            known.measured_at = Some(began);
+            state.found.problem = None;
+        }
+        Ok(())
+    }
+
+    fn set_tables(&self, tables: Vec<Table>) {
+        let found = &mut lock(&self.state).found;
+        let mut before = std::mem::take(&mut found.tables);
+        found.count = Some(tables.len());
+        found.problem = None;
+        for table in tables.into_iter().take(TABLES_MAX) {
+            let name = table.name().to_owned();
+            let known = before.remove(&name).filter(|known| known.table == table);
+            found
+                .tables
+                .insert(name, known.unwrap_or(KnownTable { table, size: None, attempt: None, measured_at: None }));
+        }
+    }
+
+    /// The tables to measure, those without a size first. A size from after `last_commit` is still current at `now`.
+    fn due_tables(&self, last_commit: CommitNumber, now: Instant) -> Vec<Table> {
+        let tables = &mut lock(&self.state).found.tables;
+        let is_current = |attempt: Attempt| attempt.after_commit == Some(last_commit);
+        for known in tables.values_mut().filter(|known| known.attempt.is_some_and(is_current)) {
+            known.measured_at = known.size.map(|_| now);
+        }
+        let mut due = Vec::from_iter(tables.values().filter(|known| Attempt::is_due(known.attempt, last_commit)));
+        due.sort_by_key(|known| known.attempt.map(|attempt| attempt.due_at));
+        due.into_iter().map(|known| known.table.clone()).collect()
+    }
+}
+
+/// Limits the share of the time in which the thread works.
+struct Pace<'a> {
+    sizes: &'a Sizes,
+    /// The start of the work that is not accounted for yet.
+    working_since: Instant,
+    /// The time that the current piece of work has taken, without its rests.
+    worked: Duration,
+    /// The time at which all work so far will have had its rest.
+    rested_at: Instant,
+}
+
+impl<'a> Pace<'a> {
+    fn new(sizes: &'a Sizes) -> Pace<'a> {
+        Pace { sizes, working_since: Instant::now(), worked: Duration::ZERO, rested_at: Instant::now() }
+    }
+
+    fn start(&mut self) {
+        self.working_since = Instant::now();
+        self.worked = Duration::ZERO;
+    }
+
+    /// Rests if too much rest is owed, and while nobody looks. Breaks if the server stops.
+    fn pause(&mut self) -> ControlFlow<()> {
+        self.account();
+        let owed = self.rested_at.saturating_duration_since(Instant::now());
+        let flow = self.sizes.rest(owed.saturating_sub(REST_OWED_MAX));
+        self.working_since = Instant::now();
+        flow
+    }
+
+    /// Returns the time that the work since [`Pace::start`] has taken, without its rests.
+    fn finish(&mut self) -> Duration {
+        self.account();
+        self.worked
+    }
+
+    fn account(&mut self) {
+        let now = Instant::now();
+        let took = now - std::mem::replace(&mut self.working_since, now);
+        self.worked += took;
+        self.rested_at = self.rested_at.max(now) + REST_FACTOR * took;
+    }
+}
