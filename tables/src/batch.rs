@@ -6,7 +6,6 @@
 //! goes on.
 
 use std::mem;
-use std::sync::Arc;
 
 use seriatim_core::{Status, WritePointer};
 use seriatim_kv::hosted::{Chained, Held, Host, ReadContext, SingleRead};
@@ -159,7 +158,7 @@ fn commit<'h>(host: &'h Host, mut jobs: Vec<&mut Job<'h>>, spare: Option<&mut Wo
     for Job { request, work } in &mut jobs {
         let mut held = work.held.take().expect("a commit has its transaction");
         if let Some(grant) = &request.grant {
-            held.record_token(Arc::clone(&grant.name));
+            held.record_token(&grant.name);
         }
         let run = work.run.as_mut().expect("a commit has its transaction");
         pointers.push(held.tx());

@@ -21,6 +21,7 @@ use super::single::SingleRead;
 use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::identity::Mismatch;
+use crate::logged::TokenName;
 use crate::logged::blocking::ToCommit;
 use crate::logged::reads::catalog::Known;
 use crate::read::key_range::end_of_prefix;
@@ -69,7 +70,7 @@ pub struct Held<'h> {
     /// to it makes it a table of counters.
     counted: BTreeSet<Box<str>>,
     /// The name of the client's token, which the commit records.
-    token_name: Option<Arc<str>>,
+    token_name: Option<TokenName>,
 }
 
 impl<'h> Held<'h> {
@@ -132,9 +133,15 @@ impl<'h> Held<'h> {
         self.open.tx()
     }
 
-    /// Has the commit record the name of the client's token in the feed. A direct database records nothing.
-    pub fn record_token(&mut self, name: Arc<str>) {
-        self.token_name = Some(name);
+    /// Has the commit record the name of the client's token in the feed. Call it after the last write. A direct
+    /// database records nothing.
+    pub fn record_token(&mut self, name: &str) {
+        // A transaction that only emits has no table of its own, and the database may have none at all.
+        let known = self.written.first().cloned().or_else(|| self.memory.as_ref()?.catalog.any());
+        self.token_name = Some(match known {
+            Some(known) => TokenName::new(name, &known.table),
+            None => TokenName::new(name, &Table::new("seriatim.token")),
+        });
     }
 
     /// The time at which the transaction's timeout is over.

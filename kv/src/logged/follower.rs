@@ -497,6 +497,6 @@ fn decode(position: FeedPosition, entry: FeedPiece) -> Result<Committed, Error> 
         };
         changes.push(Change { table, key, kind });
     }
-    let token_name = logged::token_name(&entry.bytes)?;
+    let token_name = logged::TokenName::of_entry(&entry.bytes)?;
     Ok(Committed { position, tx: entry.tx, at_ms: entry.at_ms, label: entry.label, token_name, changes, messages })
 }

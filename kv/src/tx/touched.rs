@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::Arc;
 
 use seriatim_core::ChangeId;
 use smallvec::SmallVec;
 
 use crate::error::Error;
+use crate::logged::feed::entry::TokenName;
 use crate::read::Buffer;
 use crate::read::row::Table;
 use crate::tx::predicate::Predicate;
@@ -53,7 +53,7 @@ pub(crate) struct Touched {
     /// The topic and the payload of each message that the transaction has emitted for the feed.
     pub messages: Vec<(String, Vec<u8>)>,
     /// The name of the token with which a table server's client commits, which a logged database records in the feed.
-    pub token_name: Option<Arc<str>>,
+    pub token_name: Option<TokenName>,
 }
 
 impl Touched {

@@ -212,7 +212,7 @@ impl Driver {
         }
         let mut entry = logged::encode(&writes, &tables, &messages);
         if let Some(name) = token_name {
-            logged::add_token_name(&mut entry, &name)?;
+            name.append_to(&mut entry);
         }
         if writes.bytes() > KEPT_TWICE_BYTES_MAX {
             writes.drop_values();

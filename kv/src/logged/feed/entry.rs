@@ -16,11 +16,11 @@
 //!
 //! A table server with tokens ends each entry with the *name of the token* that has committed it. Earlier releases refuse
 //! an entry with a new tag, and show a consumer every write but a fold. So the name has the form of a fold without a
-//! value, whose row is the name as a key of the table `seriatim.token`. This release writes that fold to no store. An
-//! earlier release stores a tombstone that hides nothing, and collects it later. The name comes last, so both count the
-//! entry's other writes alike.
+//! value, whose version is below every transaction, and whose key has the name. This release writes that fold to no store.
+//! An earlier release stores a tombstone that hides nothing, and collects it later. The name comes last, so both count
+//! the entry's other writes alike.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use seriatim_core::feed::FeedPiece;
 use seriatim_core::{CommitNumber, WritePointer};
@@ -43,8 +43,8 @@ const EXPIRING: u8 = 0xfc;
 const FOLD: u8 = 0xfd;
 const MESSAGE: u8 = 0xfe;
 
-/// The table whose keys are the names of tokens. No client can write to it.
-static TOKEN_NAMES: LazyLock<Table> = LazyLock::new(|| Table::new("seriatim.token"));
+/// The start of the key that has a token's name.
+const TOKEN_KEY: &[u8] = b"\xfftoken\xff";
 /// The version of the fold that has a token's name. It is below every transaction, so it raises no bound in a store.
 const TOKEN_VERSION: WritePointer = WritePointer(1);
 
@@ -157,27 +157,31 @@ pub(crate) fn encode_folds(folds: &[(&[u8], Version)]) -> Vec<u8> {
     out
 }
 
-/// Ends an encoded entry with the name of the token that commits it.
-pub(crate) fn add_token_name(entry: &mut Vec<u8>, name: &str) -> Result<(), Error> {
-    let row = TOKEN_NAMES.row(name.as_bytes())?;
-    put_write(entry, &[&[FOLD][..], &TOKEN_VERSION.0.to_be_bytes(), &row].concat(), None);
-    Ok(())
-}
+/// The name of a token, encoded as the last write of an entry.
+pub(crate) struct TokenName(Vec<u8>);
 
-/// The name of the token that has committed an entry, if a table server has recorded one.
-pub(crate) fn token_name(bytes: &[u8]) -> Result<Option<String>, Error> {
-    match items(bytes)?.last().transpose()? {
-        Some(Item { kind: Kind::Fold(_), row, .. }) if is_token_name(row) => {
-            let (_, name) = split(row)?;
-            String::from_utf8(name).map(Some).map_err(|_| corrupt(row))
-        }
-        _ => Ok(None),
+impl TokenName {
+    /// `table` should be a table that exists anyway, because an earlier release lists the table of every tombstone.
+    ///
+    /// # Panics
+    /// If the name is longer than a key may be. That of a token has at most 64 bytes.
+    pub fn new(name: &str, table: &Table) -> TokenName {
+        let row = table.row(&[TOKEN_KEY, name.as_bytes()].concat()).expect("a token's name is short");
+        TokenName([&[FOLD][..], &TOKEN_VERSION.0.to_be_bytes(), &row].concat())
     }
-}
 
-/// Whether a fold with this row is only the name of a token.
-fn is_token_name(row: &[u8]) -> bool {
-    row.starts_with(TOKEN_NAMES.prefix())
+    pub fn append_to(&self, entry: &mut Vec<u8>) {
+        put_write(entry, &self.0, None);
+    }
+
+    /// The name of the token that has committed an entry, if a table server has recorded one.
+    pub fn of_entry(bytes: &[u8]) -> Result<Option<String>, Error> {
+        let Some(Item { kind: Kind::Fold(TOKEN_VERSION), row, .. }) = items(bytes)?.last().transpose()? else {
+            return Ok(None);
+        };
+        let (_, key) = split(row)?;
+        Ok(key.strip_prefix(TOKEN_KEY).map(|name| String::from_utf8_lossy(name).into_owned()))
+    }
 }
 
 /// Encodes the entry of a transaction that puts one reserved row.
@@ -371,7 +375,7 @@ impl Decoded {
             let Item { kind, row, value } = item?;
             let version = match kind {
                 Kind::Message => continue,
-                Kind::Fold(_) if is_token_name(row) => continue,
+                Kind::Fold(TOKEN_VERSION) if value.is_none() => continue,
                 Kind::Fold(version) => version,
                 _ => tx,
             };
@@ -545,11 +549,11 @@ mod tests {
     #[test]
     fn token_name_is_a_last_fold_that_no_store_gets() {
         let writes = Buffer::from_iter([(row(&Table::new("t"), b"k").unwrap(), None)]);
-        let plain = encode(&writes, &[], &[("seriatim.token".into(), b"forged".into())]);
+        let plain = encode(&writes, &[], &[("m".into(), b"x".into())]);
         let mut named = plain.clone();
-        add_token_name(&mut named, "shop").unwrap();
-        assert_eq!(&named[plain.len()..], b"\x1f\xfd\0\0\0\0\0\0\0\x01seriatim.token\0\x01shop\0\x01\0");
-        assert_eq!([token_name(&plain).unwrap(), token_name(&named).unwrap()], [None, Some("shop".to_owned())]);
+        TokenName::new("shop", &Table::new("t")).append_to(&mut named);
+        assert_eq!(&named[plain.len()..], b"\x19\xfd\0\0\0\0\0\0\0\x01t\0\x01\xfftoken\xffshop\0\x01\0");
+        assert_eq!([&plain, &named].map(|entry| TokenName::of_entry(entry).unwrap()), [None, Some("shop".to_owned())]);
         assert_eq!(changes(&named).unwrap(), changes(&plain).unwrap());
         let stores = vec![seriatim_core::StoreName::new("a").unwrap()];
         let manifest = Manifest::new(seriatim_core::feed::FeedId(1), None, stores, 1).unwrap();

@@ -85,6 +85,11 @@ impl Catalog {
         self.by_name.read().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
     }
 
+    /// Any one of the tables.
+    pub fn any(&self) -> Option<Arc<Known>> {
+        self.by_name.read().unwrap_or_else(PoisonError::into_inner).values().next().cloned()
+    }
+
     /// Calls [`Known::age`] for every table.
     pub fn age(&self) {
         for known in self.by_name.read().unwrap_or_else(PoisonError::into_inner).values() {
