@@ -172,7 +172,8 @@ fn refused_token_gets_its_right_as_the_message_says() {
     let line = made["line"].as_str().unwrap();
     assert!(line.starts_with("limited app ") && line.ends_with(" read=shop.*,größe%231"), "{line}");
     fs::write(&file, format!("\n{line} write")).unwrap();
-    Ended::after(command("tables serve --dev --tokens tokens").current_dir(&home)).fails(1, "line 2: write each right");
+    Ended::after(command("tables serve --dev --tokens tokens").current_dir(&home))
+        .fails(1, "line 2: a word is no right");
 
     fs::write(&file, line).unwrap();
     let served = serve(&home, "--dev --tokens tokens");

@@ -77,7 +77,9 @@ impl Right {
 #[non_exhaustive]
 pub enum RightsError {
     /// A word is not a right.
-    #[error("write each right as read=, write=, topics=, emit= or consumers=, and names with commas between them")]
+    #[error(
+        "a word is no right: write each right as read=, write=, topics=, emit= or consumers=, and names with commas between them"
+    )]
     NoRight,
     /// A limited token has no rights.
     #[error("a limited token needs rights after its SHA-256: add one, such as read=orders")]

@@ -157,7 +157,7 @@ pub fn learns_the_winners_label(caller: &mut Caller<'_>) -> bool {
 }
 
 pub fn learns_a_stores_message(caller: &mut Caller<'_>) -> bool {
-    let failure = caller.peer.step(once(), &[], Action::Get(keys("prices", &[DAMAGED_KEY]))).unwrap_err();
+    let failure = caller.peer.step(once(), &[], Action::Get(keys("shop.carts", &[DAMAGED_KEY]))).unwrap_err();
     failure.message.contains(SECRET)
 }
 
