@@ -195,6 +195,10 @@ def imports(run: Run) -> Iterator[str]:
             yield row(title, round(time.monotonic() - started), used.ru_maxrss >> 10, cpu, disturbance([steal_since(before)]))
 
 
+def backups(run: Run) -> Iterator[str]:
+    yield run.script("clients/backups.py", run.size("", "--megabytes 1 2 --rounds 1 --secs 0.3"))
+
+
 def clients(run: Run, *options: str) -> Iterator[str]:
     sizes = run.size("--rounds 5 --secs 1.5", "--rounds 1 --secs 0.3 --clients rust go")
     yield run.script("clients/run.py", sizes, *options, "--no-build" * run.arguments.no_client_build)
@@ -322,6 +326,7 @@ SECTIONS: dict[str, Callable[[Run], Iterator[str]]] = {
     "background-work": background_work,
     "startup": startup,
     "imports": imports,
+    "backups": backups,
     "long-runs": long_runs,
 }
 
