@@ -11,11 +11,13 @@ mod files;
 mod holder;
 mod import;
 mod init;
+mod move_to_stores;
 mod moves;
 mod progress;
 mod put_back;
 mod restore;
 mod rows;
+mod running;
 mod salvage;
 mod selection;
 pub mod serve;
@@ -88,6 +90,11 @@ pub enum TablesCommand {
     #[command(after_help = "The command can be killed and repeated.\n\n\
         Example: seriatim tables remove-store bern --stores bank.toml")]
     RemoveStore(moves::MoveArgs),
+    /// Move the embedded database of a running table server to Redis or PostgreSQL, while transactions go on
+    #[command(after_help = "Consumers keep their place. The command can be killed and repeated.\n\n\
+        Examples:\n  seriatim tables move-to-stores --stores bank.toml --dry-run\n  \
+        seriatim tables move-to-stores --stores bank.toml")]
+    MoveToStores(move_to_stores::MoveToStoresArgs),
     /// Copy rows from CSV, JSON, Redis or PostgreSQL into tables; exit code 3 if both sides differ afterwards. It can be repeated
     #[command(after_help = import::EXAMPLES)]
     Import(Box<import::ImportArgs>),
@@ -122,6 +129,7 @@ pub fn run(command: &TablesCommand) -> Outcome {
         TablesCommand::PutBack(args) => put_back::run(args),
         TablesCommand::AddStore(args) => moves::run(args, StoreChange::Add),
         TablesCommand::RemoveStore(args) => moves::run(args, StoreChange::Remove),
+        TablesCommand::MoveToStores(args) => move_to_stores::run(args),
         TablesCommand::Import(args) => import::run(args),
         TablesCommand::Export(args) => export::run(args),
         TablesCommand::Salvage(args) => salvage::run(args),

@@ -4,7 +4,8 @@
 //! multiplexes callers on one [`stream`]. The [`keeper`] connects it to the server that [`route`] selects, and
 //! [`waiters`] returns each reply to its caller. [`table_calls`] has the requests to a table server, [`spares`] the
 //! transactions that are begun there in advance, and [`spare_calls`] the requests for those. A table server passes
-//! requests on to its sequencer over a [`relay`] connection.
+//! requests on to its sequencer over a [`relay`] connection. [`store_calls`] has an admin's calls to the
+//! stores of a table server.
 
 pub(crate) mod background;
 pub(crate) mod bulk_connection;
@@ -24,6 +25,7 @@ pub(crate) mod signal;
 pub(crate) mod silence;
 pub(crate) mod spare_calls;
 pub(crate) mod spares;
+pub(crate) mod store_calls;
 pub(crate) mod stream;
 pub(crate) mod table_calls;
 pub(crate) mod timestamp_cache;

@@ -35,3 +35,6 @@ pub use seriatim_types::feed::FeedPosition;
 pub use seriatim_wire::tables::replies::TableInfo;
 pub use seriatim_wire::tables::{Conflict, Failure, FailureKind, FeedReason};
 pub use tx::{Tx, View};
+
+#[doc(hidden)]
+pub use crate::connection::store_calls::StoreCall;

@@ -20,6 +20,8 @@
 //! | `admin/upgrade/error.rs` | the errors of an upgrade |
 //! | `admin/change_stores.rs` | the methods of `Db` that add and remove stores |
 //! | `admin/salvage.rs` | reads the rows of a logged database whose sequencer is lost |
+//! | `admin/running.rs` | opens the database of a running table server, and moves an embedded one to other stores |
+//! | `admin/moved_stores.rs` | the file in which an embedded database keeps the addresses of those stores |
 //! | `admin/transfer.rs` | what import and export need beyond transactions |
 //! | `admin/selection.rs` | the tables and keys to which an export or a restore is limited |
 //! | `admin/catalog.rs` | finds all tables by scanning the rows |
@@ -33,6 +35,10 @@ pub mod backup;
 pub(crate) mod catalog;
 pub(crate) mod change_stores;
 pub mod convert;
+#[cfg(feature = "_servers")]
+pub(crate) mod moved_stores;
+#[cfg(feature = "client")]
+pub mod running;
 pub mod salvage;
 mod selection;
 #[cfg(feature = "_servers")]

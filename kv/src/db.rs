@@ -184,8 +184,12 @@ impl Db {
         let db = Db::over(sequencer, |sequencer| {
             let mut shards = Shards::one(store.into(), sequencer);
             shards.owns_sequencer = true;
+            #[cfg(feature = "_servers")]
+            shards.directory.replace(directory.to_owned());
             shards
         });
+        #[cfg(feature = "_servers")]
+        let db = db.with_moved_stores(directory);
         db.check_snapshot().map_err(|error| failed(error.into()))?;
         Ok(db)
     }

@@ -25,6 +25,7 @@
 //! | `hosted/memory.rs` | answers reads from memory, and keeps the rows that a request has missed |
 //! | `hosted/kinds.rs` | guesses at table kinds (plain, counters, expiring), for a database without a catalog |
 //! | `hosted/sizes.rs` | counts or estimates the rows and bytes of a table |
+//! | `hosted/store_calls.rs` | calls the stores on behalf of an operator's command |
 //! | `hosted/watch.rs` | decides whether the server reaches enough of its stores to be ready |
 
 mod held;
@@ -32,6 +33,7 @@ mod kinds;
 mod memory;
 mod single;
 mod sizes;
+mod store_calls;
 mod watch;
 
 use std::collections::BTreeSet;
@@ -64,6 +66,7 @@ use crate::logged::follower::{self, Follower};
 use crate::read::row::{TABLE_BYTES_MAX, Table};
 use crate::sequencer::TransportError;
 use crate::sequencer::registry::{BuiltInSequencer, ChainedBegin};
+pub use crate::store::calls::encoding::Unreadable;
 use crate::tx::attempt::Beginning;
 use crate::tx::finish::{End, changes_of};
 use crate::tx::hot_keys::CallSite;
@@ -213,6 +216,12 @@ impl Host {
     /// process is restarted.
     pub fn is_embedded(&self) -> bool {
         self.db.shards().owns_sequencer
+    }
+
+    /// Whether the database has a store outside this process. An embedded database may have moved to such stores.
+    pub fn has_external_stores(&self) -> bool {
+        !self.is_embedded()
+            || matches!(self.db.backend().known_mode(), Mode::Logged(driver) if driver.has_further_stores())
     }
 
     /// The reason why the store inside this process accepts no more writes, if it has failed. Commits do not show that

@@ -26,6 +26,8 @@
 //! | `redis.rs`, `redis/` | Redis and Valkey: addresses, keys, scripts, Sentinels and clusters |
 //! | `postgres.rs`, `postgres/` | PostgreSQL: addresses, the table, statements and standbys |
 //! | `memory.rs`, `tree.rs` | the store in memory, and its sorted map of versions |
+//! | `remote.rs` | a store of a running table server, for an operator's command |
+//! | `calls.rs`, `calls/` | the bytes of the calls to such a store, and the server's answers |
 //! | `connections.rs` | which failed requests to a server are repeated, and how large writes are split |
 //! | `pool.rs` | idle connections, and the queue of callers that wait for a connection |
 //! | `socket.rs` | timeouts, keepalives and other options of sockets |
@@ -38,6 +40,7 @@
 //! stores' addresses belongs to `admin/`.
 
 mod any;
+pub(crate) mod calls;
 #[cfg(any(feature = "redis", feature = "postgres"))]
 mod connections;
 #[cfg(feature = "fjall")]
@@ -53,6 +56,8 @@ mod pool;
 pub mod postgres;
 #[cfg(feature = "redis")]
 pub mod redis;
+#[cfg(feature = "client")]
+pub(crate) mod remote;
 #[cfg(any(feature = "redis", feature = "postgres"))]
 mod socket;
 #[cfg(any(feature = "redis", feature = "postgres"))]
@@ -456,6 +461,11 @@ impl StoreError {
             StoreError::Doubtful { action, source } => StoreError::Doubtful { action, source: named(source) },
             corrupt @ StoreError::Corrupt { .. } => corrupt,
         }
+    }
+
+    /// Whether [`StoreError::in_store`] has added a store's name to this error.
+    pub(crate) fn names_its_store(&self) -> bool {
+        matches!(self, StoreError::Refused { source, .. } | StoreError::Doubtful { source, .. } if source.is::<InStore>())
     }
 
     /// Returns the cause of this error if it has the type `E`. It looks through the wrapper that

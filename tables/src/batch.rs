@@ -12,6 +12,7 @@ use seriatim_kv::hosted::{Chained, Held, Host, ReadContext, SingleRead};
 use seriatim_kv::{Error, Table};
 use seriatim_wire::Role;
 use seriatim_wire::tables::replies::{Found, Reply, TableInfo};
+use seriatim_wire::tables::store_calls::begin_answer;
 use seriatim_wire::tables::{Call, Failure, FailureKind, SpareKeys, Step, Target};
 
 use crate::failure::{self, again, lost};
@@ -31,6 +32,7 @@ pub(crate) fn run<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], con
                 answer_other(host, job);
             }
         }
+        Lane::StoreCall => jobs.iter_mut().for_each(|job| call_store(host, job)),
         Lane::Commit => {
             let has_spare = jobs.first().is_some_and(|first| first.work.is_spare);
             let (spare, commits) = jobs.split_at_mut(usize::from(has_spare));
@@ -217,6 +219,21 @@ fn answer_other<'h>(host: &'h Host, Job { request, work }: &mut Job<'h>) {
         },
     };
     request.answer(&reply, &mut work.reply);
+}
+
+/// Makes the call of an operator's command to a store.
+fn call_store(host: &Host, Job { request, work }: &mut Job<'_>) {
+    let mut frame = request.op.reply(&mut work.reply, request.id);
+    begin_answer(frame.body());
+    let answered = host.call_store(&request.body, &|| request.counts.is_refusing(), frame.body());
+    frame.finish();
+    match answered {
+        Ok(()) => request.note_latency(),
+        Err(unreadable) => {
+            work.reply.clear();
+            request.fail(failure::invalid(unreadable), &mut work.reply);
+        }
+    }
 }
 
 fn table_info(table: &Table) -> TableInfo {

@@ -71,6 +71,11 @@ impl TableCounts {
         current(&self.refusal).or_else(|| current(&self.lost_stores))
     }
 
+    /// Whether the server refuses every request, because it is stopping or its sequencer has failed.
+    pub(crate) fn is_refusing(&self) -> bool {
+        lock(&self.refusal).is_some()
+    }
+
     /// The counts by which the watch of the stores notices that the server is used. A consumer that waits for the feed
     /// does not count, because it needs no store.
     pub(crate) fn usage(&self) -> Usage {

@@ -5,6 +5,7 @@
 //! transaction aborts it, which may wait. The dispatcher therefore hands each ended transaction to a thread that drops
 //! it without the mutex.
 
+mod store_calls;
 mod watch;
 
 use std::collections::HashMap;
@@ -17,7 +18,7 @@ use seriatim_kv::hosted::{Held, Host, ReadContext, Run, Start};
 use seriatim_net::port::{Port, Service};
 use seriatim_net::{ConnectionId, Grant};
 use seriatim_wire::tables::replies::{Found, Reply};
-use seriatim_wire::tables::{Action, Begin, Call, Failure, Follow, FollowAction, SpareKeys, Step, Target};
+use seriatim_wire::tables::{Action, Begin, Call, Failure, Follow, FollowAction, SpareKeys, Step, TableOp, Target};
 use seriatim_wire::{DecodeError, Frame, Hello, Role};
 
 use self::watch::Watch;
@@ -79,6 +80,8 @@ struct Client<'h> {
     token: Option<Arc<str>>,
     wants_token_names: bool,
     transactions: FxHashMap<WritePointer, Slot<'h>>,
+    /// The pieces that have arrived of each long call to a store, by the call's number.
+    unfinished_calls: FxHashMap<u64, Vec<u8>>,
     /// The number of this connection's requests that have no reply yet.
     pending: usize,
     /// The memory of this connection's open transactions and unanswered requests.
@@ -176,10 +179,11 @@ fn has_long_timeout(begin: &Begin<'_>) -> bool {
 /// Whether the work on a request has to wait until clients have read earlier replies, so that unread replies do not
 /// fill the memory.
 ///
-/// Any request waits while its own connection has too many unread replies. A poll of the change feed also waits while
-/// all connections together have too many, because only the reply to a poll can be longer than a frame.
+/// Any request waits while its own connection has too many unread replies. A poll of the change feed and a call to a
+/// store also wait while all connections together have too many, because only their replies can be longer than a frame.
 fn must_wait(job: &Job<'_>, port: &Port) -> bool {
-    port.is_full(job.request.connection) || (job.work.lane == Lane::Poll && port.is_over_limit())
+    port.is_full(job.request.connection)
+        || (matches!(job.work.lane, Lane::Poll | Lane::StoreCall) && port.is_over_limit())
 }
 
 impl Service for Dispatcher<'_> {
@@ -190,6 +194,7 @@ impl Service for Dispatcher<'_> {
             token: grant.map(|grant| Arc::clone(&grant.name)),
             wants_token_names,
             transactions: FxHashMap::default(),
+            unfinished_calls: FxHashMap::default(),
             pending: 0,
             bytes: 0,
         };
@@ -204,6 +209,9 @@ impl Service for Dispatcher<'_> {
         frame: &Frame<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), DecodeError> {
+        if frame.op == TableOp::Store as u8 {
+            return self.take_piece(connection, role, frame, out);
+        }
         let call = Call::decode_reusing(frame, &mut self.spare_keys)?;
         let arrived = Instant::now();
         self.requests += 1;
@@ -228,6 +236,7 @@ impl Service for Dispatcher<'_> {
 
     fn ended(&mut self, id: ConnectionId) {
         let Some(client) = self.clients.remove(&id) else { return };
+        self.subtract_bytes(id, client.memory_of_unfinished_calls());
         for slot in client.transactions.into_values() {
             if !slot.is_taken() {
                 self.counts.abandoned.add(1);

@@ -49,6 +49,9 @@ pub(crate) enum Lane {
     /// Rare requests: finding the outcome of a commit in doubt, listing the tables, and all requests of the feed's
     /// consumers other than polls.
     Other,
+    /// The calls of an operator's command to the stores. Only a few run at a time, so that an import or an export
+    /// leaves the stores and the processors to the applications.
+    StoreCall,
     /// Polls that have found no new entry, and wait until the feed has one.
     Watch,
 }
@@ -76,7 +79,7 @@ impl Lane {
             |batches, batches_if_slow| Limits { jobs_per_batch: 1, batches, batches_if_slow, slow_after: SLOW_AFTER };
         match self {
             Lane::Commit | Lane::Begin => Limits { jobs_per_batch: 256, ..one_by_one(1, 8) },
-            Lane::Fetch(_) if is_embedded => {
+            Lane::Fetch(0) if is_embedded => {
                 Limits { jobs_per_batch: 32, slow_after: DISK_READ_AFTER, ..one_by_one(2, 16) }
             }
             Lane::Fetch(_) => Limits { jobs_per_batch: 128, ..one_by_one(2, 8) },
@@ -85,6 +88,7 @@ impl Lane {
             Lane::Abort => one_by_one(16, 16),
             Lane::Poll => one_by_one(2, 2),
             Lane::Other => one_by_one(4, 16),
+            Lane::StoreCall => one_by_one(2, 8),
             Lane::Watch => Limits { jobs_per_batch: usize::MAX, ..one_by_one(1, 1) },
         }
     }
@@ -132,7 +136,7 @@ impl<J> Queue<J> {
 pub(crate) struct Lanes<J> {
     /// The queues that have ever had a job, in the order of their lanes.
     queues: Vec<Queue<J>>,
-    /// Whether the store runs in this process.
+    /// Whether the store with the number 0 runs in this process.
     is_embedded: bool,
 }
 

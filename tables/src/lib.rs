@@ -26,6 +26,7 @@
 //! |---|---|
 //! | `server.rs` | the threads, the stop, and the checks of readiness. Start reading there |
 //! | `dispatcher.rs` | the clients, their open transactions and the limits; turns requests into jobs |
+//! | `dispatcher/store_calls.rs` | joins the pieces of the calls that an operator's command makes to the stores |
 //! | `job.rs` | a request on its way from arrival to reply |
 //! | `lanes.rs` | the queues that form batches and limit the threads |
 //! | `step.rs` | the work on one request of a transaction, and the choice of its next lane |

@@ -272,13 +272,11 @@ impl<'h> Shared<'h> {
         let (_keep_monitoring, monitoring_lasts) = mpsc::channel();
         let named = |name: &str| thread::Builder::new().name(name.to_owned());
         named("tables-probe").spawn_scoped(scope, move || repeat(PROBE_EVERY, &probing, || self.probe()))?;
-        if !self.host.is_embedded() {
-            // The stores are watched by a thread of their own, because a store that hangs must not delay the probe of
-            // the sequencer.
-            let mut watch = StoreWatch::default();
-            let watch_stores = move || repeat(WATCH_STORES_EVERY, &watching, || self.watch_stores(&mut watch));
-            named("tables-watch").spawn_scoped(scope, watch_stores)?;
-        }
+        // The stores are watched by a thread of their own, because a store that hangs must not delay the probe of the
+        // sequencer.
+        let mut watch = StoreWatch::default();
+        let watch_stores = move || repeat(WATCH_STORES_EVERY, &watching, || self.watch_stores(&mut watch));
+        named("tables-watch").spawn_scoped(scope, watch_stores)?;
         let mut last_warning = None;
         let maintain = move || repeat(MAINTAIN_EVERY, &maintaining, || self.maintain(&mut last_warning));
         named("tables-maintain").spawn_scoped(scope, maintain)?;
@@ -462,7 +460,12 @@ impl<'h> Shared<'h> {
     /// Reads from each store as often as the server's use calls for, and reports this server as not ready on the admin
     /// port while it cannot reach the stores that it needs.
     fn watch_stores(&self, watch: &mut StoreWatch) {
-        let reach = watch.look(self.host, self.counts.usage());
+        // An embedded database gets external stores when it moves, which it does while the server runs.
+        let reach = if self.host.has_external_stores() {
+            watch.look(self.host, self.counts.usage())
+        } else {
+            Ok(Reach::Enough)
+        };
         self.counts.monitoring.note_store_troubles(watch.troubles());
         let is_upgrading = matches!(&reach, Ok(Reach::Lost(Error::Store(cause))) if cause.is_upgrading());
         let obstacle = match reach {

@@ -14,7 +14,7 @@ use seriatim_kv::logged::{PARTITIONS_DEFAULT, PARTITIONS_MAX};
 use seriatim_kv::{Db, backup};
 
 use super::progress::Progress;
-use super::stores::{DatabaseArgs, History, Sequencer, fail_on_mismatch};
+use super::stores::{DatabaseArgs, History, Place, Sequencer, fail_on_mismatch};
 use crate::confirm::ConfirmArgs;
 
 #[derive(Args)]
@@ -105,7 +105,16 @@ fn open_and_run(args: &ConvertArgs) -> Outcome {
     if !yes && !dry_run {
         return args.confirm.unless_confirmed(what, args.output).expect("it is not confirmed");
     }
-    let (db, sequencer) = args.database.place()?.open_unchecked(History::unless_dry_run(dry_run))?;
+    let place = args.database.place()?;
+    let (db, sequencer) = place.open_unchecked(History::unless_dry_run(dry_run))?;
+    // A table server with a direct database has been refused by now.
+    if let Place::Running(_) = place {
+        return Err(
+            "the table server's database is logged already. To finish an interrupted conversion, or to remove its \
+                    markers, name the database with --stores, or stop the server and use --data"
+                .into(),
+        );
+    }
     let partitions = args.partitions.map_or(PARTITIONS_DEFAULT, usize::from);
     let options = Options { partitions, wait: Duration::from_secs(args.wait_secs), force: args.force };
     let mut line = Progress::new();

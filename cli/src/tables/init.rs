@@ -9,6 +9,7 @@ use seriatim_kv::store::fjall::CACHE_BYTES_DEFAULT;
 use seriatim_kv::upgrade::{self, UpgradeStage};
 use seriatim_net::Options;
 
+use super::running::advise_if_locked;
 use super::stores::{DatabaseArgs, History, Place, fail_on_mismatch, open_or_create};
 
 #[derive(Args)]
@@ -43,7 +44,8 @@ pub fn run(args: &InitArgs) -> Outcome {
 
 fn init(args: &InitArgs) -> Outcome {
     let db = match args.database.place_to_create()? {
-        Place::Embedded(data) => open_or_create(data, &Options::default(), CACHE_BYTES_DEFAULT)?,
+        Place::Embedded(data) => open_or_create(data, &Options::default(), CACHE_BYTES_DEFAULT)
+            .map_err(|error| advise_if_locked(error, data))?,
         served => served.open(History::Maintained)?,
     };
     let changed = db.feed_report().is_err();

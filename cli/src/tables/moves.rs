@@ -11,38 +11,43 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape, print_error, quoted};
-use seriatim_console::target::TargetArgs;
 use seriatim_core::feed::FeedError;
 use seriatim_kv::{Db, MoveError, Moved, PartitionMove, StoreChange, StoreName};
 
 use super::progress::{Progress, bar};
-use super::stores::{EXIT_INTERRUPTED, StoresArgs, fail_on_mismatch, stop_on_signals};
+use super::running;
+use super::stores::{DatabaseArgs, EXIT_INTERRUPTED, History, Place, fail_on_mismatch, stop_on_signals};
 
 pub const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Args)]
 pub struct MoveArgs {
-    /// The store. List it with all stores of the database, unless it is gone and has no partition
+    /// The store. The stores file must list it, unless it is gone and has no partition
     #[arg(value_name = "NAME", value_parser = |name: &str| StoreName::new(name))]
     name: StoreName,
     #[command(flatten)]
-    stores: StoresArgs,
+    database: DatabaseArgs,
+    #[command(flatten)]
+    options: MoveOptions,
+}
+
+/// The flags of every command that moves partitions.
+#[derive(Args)]
+pub struct MoveOptions {
     /// Check the stores and show the moves, without changing anything
     #[arg(long)]
-    dry_run: bool,
+    pub dry_run: bool,
     /// How long to try again after the server, a store or a replica has failed, as in a failover
     #[arg(long, value_name = "S", default_value_t = 60)]
     retry_secs: u32,
     #[command(flatten)]
-    target: TargetArgs,
-    #[command(flatten)]
-    output: OutputArgs,
+    pub output: OutputArgs,
 }
 
 #[derive(Clone, Default, Serialize)]
-struct Report {
+pub struct Report {
     /// False for a dry run, and while the command is at work.
-    done: bool,
+    pub done: bool,
     store: String,
     /// The moves that were left at the start, and how many of them are made.
     moves: Vec<Move>,
@@ -71,7 +76,12 @@ impl Move {
 
 /// Runs either command.
 pub fn run(args: &MoveArgs, change: fn(StoreName) -> StoreChange) -> Outcome {
-    match fail_on_mismatch(change_stores(args, &change(args.name.clone()))) {
+    fail_on_difference(change_stores(args, &change(args.name.clone())))
+}
+
+/// Gives a mismatch, and a copy that differs from its original, the exit code of a failed check.
+pub fn fail_on_difference(outcome: Outcome) -> Outcome {
+    match fail_on_mismatch(outcome) {
         Err(error) if matches!(error.downcast_ref(), Some(seriatim_kv::Error::Move(why)) if matches!(**why, MoveError::Differs { .. })) =>
         {
             print_error(error.as_ref());
@@ -82,25 +92,67 @@ pub fn run(args: &MoveArgs, change: fn(StoreName) -> StoreChange) -> Outcome {
 }
 
 fn change_stores(args: &MoveArgs, change: &StoreChange) -> Outcome {
-    let (stores, is_added) = (args.stores.read()?, matches!(change, StoreChange::Add(_)));
-    if is_added && !stores.names().any(|name| *name == args.name) {
-        let name = quoted(args.name.as_str());
-        return Err(format!("store {name} has no address: add it to the stores file, or name it with --store").into());
+    let options = &args.options;
+    let is_added = matches!(change, StoreChange::Add(_));
+    let place = args.database.place()?;
+    let db = if is_added {
+        open_to_add(&place, &args.name)?
+    } else {
+        place.open(History::unless_dry_run(options.dry_run))?
+    };
+    let mut report = Report::planned(&args.name, &db.plan_stores(change)?);
+    if !options.dry_run {
+        report = options.make(&db, change, report)?;
     }
-    let db = stores.open(args.target.connect()?)?;
-    let moves = db.plan_stores(change)?.iter().map(Move::of).collect();
-    let mut report = Report { store: args.name.to_string(), moves, ..Report::default() };
-    if !args.dry_run {
-        report = keep_moving(args, &db, change, report, &*stop_on_signals()?)?;
+    options.output.print(&report, |report, out| report.text(options.dry_run, is_added, out))?;
+    Ok(options.exit_code(&report))
+}
+
+/// Opens the database, and fails unless the store that is to be added has an address.
+fn open_to_add(place: &Place<'_>, store: &StoreName) -> Result<Db, Box<dyn Error>> {
+    let name = quoted(store.as_str());
+    match place {
+        Place::Served(stores, _) if !stores.names().any(|listed| listed == store) => {
+            Err(format!("store {name} has no address: add it to the stores file, or name it with --store").into())
+        }
+        Place::Served(..) => place.open(History::Maintained),
+        Place::Running(target) => {
+            let server = running::connect(target)?;
+            let db = running::open(&server)?;
+            if server.has_store(store)? {
+                return Ok(db);
+            }
+            Err(format!(
+                "the table server has no address for store {name}: add it to the stores file of every table server, or \
+                 move an embedded database with `seriatim tables move-to-stores`"
+            )
+            .into())
+        }
+        Place::Embedded(_) => {
+            Err("an embedded database gets further stores through its table server: start the server, \
+                                   and use `seriatim tables move-to-stores`, or this command without --data"
+                .into())
+        }
     }
-    // Each move has left an entry in the feed, and no other program may be running. `tables verify` shows what fails here.
-    drop(report.done.then(|| db.catch_up()));
-    args.output.print(&report, |report, out| report.text(args.dry_run, is_added, out))?;
-    Ok(if report.done || args.dry_run { ExitCode::SUCCESS } else { ExitCode::from(EXIT_INTERRUPTED) })
+}
+
+impl MoveOptions {
+    /// Makes a change, and returns `planned` with the work that was done. SIGINT and SIGTERM end the work early.
+    pub fn make(&self, db: &Db, change: &StoreChange, planned: Report) -> Result<Report, Box<dyn Error>> {
+        let report = keep_moving(self, db, change, planned, &*stop_on_signals()?)?;
+        // Each move has left an entry in the feed, and no other program may be running. `tables verify` shows what
+        // fails here.
+        drop(report.done.then(|| db.catch_up()));
+        Ok(report)
+    }
+
+    pub fn exit_code(&self, report: &Report) -> ExitCode {
+        if report.done || self.dry_run { ExitCode::SUCCESS } else { ExitCode::from(EXIT_INTERRUPTED) }
+    }
 }
 
 fn keep_moving(
-    args: &MoveArgs,
+    args: &MoveOptions,
     db: &Db,
     change: &StoreChange,
     mut report: Report,
@@ -152,6 +204,11 @@ pub fn is_passing(error: &seriatim_kv::Error) -> bool {
 }
 
 impl Report {
+    /// The report before any work, on a change that adds or removes `store` by these moves.
+    pub fn planned(store: &StoreName, moves: &[PartitionMove]) -> Report {
+        Report { store: store.to_string(), moves: moves.iter().map(Move::of).collect(), ..Report::default() }
+    }
+
     /// This with the work of one more attempt.
     fn with(&self, attempt: &Moved) -> Report {
         Report {
@@ -175,8 +232,9 @@ impl Report {
         format!("{line} copied, {} compared", self.keys_compared)
     }
 
-    fn text(&self, is_dry_run: bool, is_added: bool, out: &mut dyn Write) -> io::Result<()> {
-        let (store, count) = (quoted(&self.store), self.moves.len());
+    /// Writes a line for each move that was made, or that a dry run has planned.
+    pub fn write_moves(&self, is_dry_run: bool, out: &mut dyn Write) -> io::Result<()> {
+        let count = self.moves.len();
         for Move { partition, from, to } in &self.found {
             writeln!(out, "partition {partition} was not in {}, and was found in {}", quoted(from), quoted(to))?;
         }
@@ -194,8 +252,18 @@ impl Report {
                 self.versions_copied, self.keys_compared
             )?;
         }
+        Ok(())
+    }
+
+    pub fn write_interruption(&self, out: &mut dyn Write) -> io::Result<()> {
+        writeln!(out, "interrupted after {} of {} partitions: run the command again", self.moved, self.moves.len())
+    }
+
+    fn text(&self, is_dry_run: bool, is_added: bool, out: &mut dyn Write) -> io::Result<()> {
+        let store = quoted(&self.store);
+        self.write_moves(is_dry_run, out)?;
         match (is_dry_run, is_added) {
-            (true, _) if count == 0 => writeln!(out, "dry run: no partition has to move"),
+            (true, _) if self.moves.is_empty() => writeln!(out, "dry run: no partition has to move"),
             (true, true) => writeln!(
                 out,
                 "dry run: nothing was changed. FIRST let every program reach store {store}: add it to their stores file, or to \
@@ -204,9 +272,7 @@ impl Report {
             (true, false) => {
                 writeln!(out, "dry run: nothing was changed. Keep store {store} running until the command has ended")
             }
-            _ if !self.done => {
-                writeln!(out, "interrupted after {} of {count} partitions: run the command again", self.moved)
-            }
+            _ if !self.done => self.write_interruption(out),
             (_, true) => writeln!(out, "store {store} is a part of the database, and has its share"),
             (_, false) => writeln!(
                 out,

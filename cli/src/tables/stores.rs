@@ -20,6 +20,7 @@ use seriatim_kv::{AnyStore, Db, Durability, FjallStore, Mismatch, StoreError, St
 use seriatim_net::{Embedded, Options};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
+use super::running;
 use crate::directory::{check_empty_except, refuse_unfinished_restore};
 
 /// Exit code of work that a signal ended.
@@ -58,7 +59,7 @@ pub struct DurabilityArgs {
 pub struct DatabaseArgs {
     #[command(flatten)]
     stores: StoresArgs,
-    /// Directory of an embedded database, in place of stores and a server. No program may have it open
+    /// Directory of an embedded database that no server or program has open
     #[arg(long, value_name = "DIR", group = "which", conflicts_with_all = ["given", "file", "addr"])]
     data: Option<PathBuf>,
     #[command(flatten)]
@@ -177,7 +178,7 @@ pub fn open_halves(data: &Path, with_log: bool, history: History) -> Result<(Db,
         true => Embedded::open(data.join("log"), &history.options())?,
         false => Embedded::in_memory(&Options::default())?,
     });
-    Ok((Db::new(store, Arc::clone(&embedded)), Sequencer::Embedded(embedded)))
+    Ok((Db::new(store, Arc::clone(&embedded)).with_moved_stores(data), Sequencer::Embedded(embedded)))
 }
 
 /// Refuses a directory that holds anything but an embedded database.
@@ -237,7 +238,9 @@ impl Place<'_> {
     /// Opens the database as a program does.
     pub fn open(&self, history: History) -> Result<Db, Box<dyn Error>> {
         match self {
-            Place::Embedded(data) => Ok(Db::open_with(data, &history.options())?),
+            Place::Embedded(data) => {
+                Db::open_with(data, &history.options()).map_err(|error| running::advise_if_locked(error.into(), data))
+            }
             Place::Served(..) | Place::Running(_) => Ok(self.open_unchecked(history)?.0),
         }
     }
@@ -250,7 +253,7 @@ impl Place<'_> {
                 if let Err(error) = Db::open_with(data, &history.options())
                     && error.mismatch().is_none()
                 {
-                    return Err(error.into());
+                    return Err(running::advise_if_locked(error.into(), data));
                 }
                 open_halves(data, true, history)
             }
@@ -258,7 +261,10 @@ impl Place<'_> {
                 let client = target.connect()?;
                 Ok((stores.open(client.clone())?, Sequencer::Served(client)))
             }
-            Place::Running(_) => Err("this build cannot go through a table server: use --data or --stores".into()),
+            Place::Running(target) => {
+                let server = running::connect(target)?;
+                Ok((running::open(&server)?, Sequencer::Served(server.sequencer)))
+            }
         }
     }
 
@@ -319,6 +325,15 @@ impl Stores {
     /// A reader relies on no durability.
     pub fn for_reading(self) -> Stores {
         Stores { durability: Durability::Process, ..self }
+    }
+
+    /// Each store's name with its address, which may contain a password.
+    pub fn addresses(&self) -> &[(StoreName, String)] {
+        &self.all
+    }
+
+    pub fn durability(&self) -> Durability {
+        self.durability
     }
 
     pub fn names(&self) -> impl ExactSizeIterator<Item = &StoreName> {

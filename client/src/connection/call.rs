@@ -8,6 +8,7 @@ use seriatim_types::{
     Submission, WritePointer,
 };
 use seriatim_wire::tables::replies::{Followed, Reply};
+use seriatim_wire::tables::store_calls::StorePiece;
 use seriatim_wire::tables::{self, Follow, FollowAction, TableOp};
 use seriatim_wire::{
     BatchReply, BatchRequest, Block, ErrorCode, Fenced, ImageRequest, ListRequest, Members, MembersChange,
@@ -54,6 +55,7 @@ pub(crate) enum Call<'c> {
     Batch(&'c BatchRequest<'c>),
     Feed(&'c FeedRequest),
     Table(&'c tables::Call<'c>),
+    StorePiece(&'c StorePiece<'c>),
     Ping,
 }
 
@@ -109,6 +111,7 @@ impl Call<'_> {
             Call::Batch(batch) => session.batch(batch),
             Call::Feed(request) => session.feed(request)?,
             Call::Table(call) => session.table(call),
+            Call::StorePiece(piece) => session.store_piece(piece),
             Call::Ping => session.ping(&[]),
         })
     }

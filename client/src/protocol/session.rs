@@ -18,6 +18,7 @@ use seriatim_types::{
     WritePointer,
 };
 use seriatim_wire::feed::FeedOp;
+use seriatim_wire::tables::store_calls::StorePiece;
 use seriatim_wire::tables::{self, TableOp};
 use seriatim_wire::{
     BLOCK_MAX_DEFAULT, BODY_BYTES_MAX, BatchReply, BatchRequest, Block, Bools, DecodeError, ErrorReply, FLAG_MORE,
@@ -488,6 +489,15 @@ impl Session {
         self.requests.alone(AnyOp::Table(call.op()), |out, id| {
             let mut frame = call.op().request(out, id);
             call.put(frame.body());
+            frame.finish();
+        })
+    }
+
+    /// Sends a piece of a call to a store of a table server.
+    pub(crate) fn store_piece(&mut self, piece: &StorePiece<'_>) -> AnswerPlace {
+        self.requests.alone(AnyOp::Table(TableOp::Store), |out, id| {
+            let mut frame = TableOp::Store.request(out, id);
+            piece.put(frame.body());
             frame.finish();
         })
     }

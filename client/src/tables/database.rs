@@ -21,6 +21,7 @@ use crate::connection::handle::Handle;
 use crate::connection::handshake::ServerKind;
 use crate::connection::route::Patience;
 use crate::connection::shared::SharedConnection;
+use crate::connection::store_calls::{self, StoreCall};
 use crate::connection::table_calls::{self, other_reply};
 use crate::error::{Cause, Error};
 use crate::tables::attempt::{Attempt, timeout_ms};
@@ -241,6 +242,12 @@ impl Tables {
             Reply::Tables(result) => Ok(result),
             _ => other_reply(),
         })
+    }
+
+    /// Makes an admin's call to one of the server's stores, and returns the answer. Not a stable API.
+    #[doc(hidden)]
+    pub fn call_store(&self, call: StoreCall<'_>) -> Result<Vec<u8>, Error> {
+        store_calls::ask(self.connection.link(), call, self.connection.timeout())
     }
 
     /// Resolves an [`Error::Unknown`]: the commit number, or `None` if the transaction did not commit and never will.

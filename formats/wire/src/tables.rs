@@ -3,6 +3,8 @@
 mod failure;
 pub mod replies;
 mod requests;
+#[doc(hidden)]
+pub mod store_calls;
 mod writes;
 
 pub use failure::{Conflict, Failure, FailureKind, FeedReason};
@@ -27,12 +29,16 @@ pub enum TableOp {
     Follow = 37,
     /// Lists the tables.
     Tables = 38,
+    /// An admin's call to one of the server's stores. It is no [`Call`].
+    Store = 39,
 }
 
 impl TableOp {
     /// The operation of a request with this code.
     pub fn from_u8(code: u8) -> Option<TableOp> {
-        [TableOp::Transaction, TableOp::Follow, TableOp::Tables].into_iter().find(|op| *op as u8 == code)
+        [TableOp::Transaction, TableOp::Follow, TableOp::Tables, TableOp::Store]
+            .into_iter()
+            .find(|op| *op as u8 == code)
     }
 
     /// Opens a request.

@@ -37,10 +37,14 @@ pub fn parse(file: &Path, text: &str) -> Result<Vec<(StoreName, String)>, String
     table.into_iter().map(store).collect()
 }
 
-fn read(file: &Path) -> Result<Vec<(StoreName, String)>, StoreError> {
+pub(super) fn read_text(file: &Path) -> Result<String, String> {
     let text = seriatim_files::read(file).and_then(|bytes| seriatim_files::text::decode(&bytes));
-    let text = text.map_err(|error| format!("read the stores in {}: {error}", file.display()));
-    text.and_then(|text| parse(file, &text))
+    text.map_err(|error| format!("read the stores in {}: {error}", file.display()))
+}
+
+fn read(file: &Path) -> Result<Vec<(StoreName, String)>, StoreError> {
+    read_text(file)
+        .and_then(|text| parse(file, &text))
         .map_err(|why| StoreError::Refused { action: "connect", source: why.into() })
 }
 
@@ -56,6 +60,14 @@ fn follow_login(store: Option<&dyn Partitions>, file: &Path, name: &StoreName) {
     if let Some(store) = store {
         store.follow_login(Box::new(move || address_of(&file, &name).ok()?));
     }
+}
+
+/// Connects to the store that the file now lists under this name. Returns `None` if the file has no such store.
+pub(super) fn connect(file: &Path, name: &StoreName, durability: Durability) -> Result<Option<AnyStore>, StoreError> {
+    let Some(address) = address_of(file, name)? else { return Ok(None) };
+    let store = AnyStore::connect_lazily(&address, durability)?;
+    follow_login(store.0.partitions(), file, name);
+    Ok(Some(store))
 }
 
 impl Db {
@@ -89,11 +101,6 @@ impl Db {
         for store in self.shards().all() {
             follow_login(store.unguarded().partitions(), &file, &store.name);
         }
-        self.with_connector(move |name| {
-            let Some(address) = address_of(&file, name)? else { return Ok(None) };
-            let store = AnyStore::connect_lazily(&address, durability)?;
-            follow_login(store.0.partitions(), &file, name);
-            Ok(Some(store))
-        })
+        self.with_connector(move |name| connect(&file, name, durability))
     }
 }

@@ -37,6 +37,9 @@ pub(crate) struct Shards {
     sequencer: Arc<dyn Coordinator>,
     /// Whether no other database uses the sequencer.
     pub owns_sequencer: bool,
+    /// The directory of an embedded database, in which it can keep the addresses of external stores.
+    #[cfg(feature = "_servers")]
+    pub directory: Option<std::path::PathBuf>,
     pub binding: Binding,
     pub kinds: Kinds,
     pub connector: Connector,
@@ -73,6 +76,8 @@ impl Shards {
             are_named: true,
             sequencer,
             owns_sequencer: false,
+            #[cfg(feature = "_servers")]
+            directory: None,
             binding: Binding::default(),
             kinds: Kinds::default(),
             connector: Connector::default(),

@@ -28,6 +28,7 @@
 //! | `blocking/batches.rs` | atomic batches that arrive after a direct database was converted |
 //! | `blocking/failures.rs` | warnings about background work, and the check after a store has looked wrong |
 //! | `blocking/unlisted.rs` | connects to stores that the program did not pass to its `Db`, such as new ones |
+//! | `blocking/lending.rs` | finds a store by its name, for the calls of an operator's command to a table server |
 //! | `blocking/listing.rs` | lists all tables, including those without a stored table kind |
 //! | `blocking/probe.rs` | finds out which stores answer |
 //! | `blocking/report.rs` | the report that compares the stores with the feed |
@@ -42,6 +43,7 @@ mod failures;
 mod fork_witness;
 pub(crate) mod holds;
 pub(crate) mod io;
+mod lending;
 mod listing;
 mod memory;
 mod own_commits;
@@ -302,8 +304,8 @@ impl Driver {
         applied.and(released)
     }
 
-    /// The message of the first I/O error that a store has returned while this process applied writes, made them
-    /// durable or collected garbage. It is never cleared.
+    /// The message of the first I/O error that a store without a name has returned while this process applied writes,
+    /// made them durable or collected garbage. It is never cleared.
     pub fn store_failure(&self) -> Option<&str> {
         self.process().io.failures.first_of_store.get().map(String::as_str)
     }

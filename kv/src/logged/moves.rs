@@ -18,6 +18,7 @@
 //! | `moves/mover.rs` | the state of a mover, and its request that the sequencer keep entries for the new copy |
 //! | `moves/transfer.rs` | the stages of one partition's move: announce, switch and drop |
 //! | `moves/copy.rs` | fills and empties a copy of a partition |
+//! | `moves/handover.rs` | lets several stores join at once, to replace one store |
 //! | `moves/compare.rs` | compares the new copy with the original |
 //!
 //! A store's copy of a partition is either *whole*, with a header of the feed's timeline, or a *draft*, whose header no
@@ -56,6 +57,8 @@
 pub(crate) mod change;
 pub(crate) mod compare;
 pub(crate) mod copy;
+#[cfg(feature = "client")]
+pub(crate) mod handover;
 pub(crate) mod map;
 pub(crate) mod mover;
 pub(crate) mod routes;

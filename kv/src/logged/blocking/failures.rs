@@ -27,7 +27,8 @@ pub(super) struct Failures {
     has_mismatch: AtomicBool,
     warned: Warnings,
     warned_of_replicas: Warnings,
-    /// The message of the first I/O error of a store after which the store's state was in doubt. It is never cleared.
+    /// The message of the first I/O error after which the state of a store without a name was in doubt. It is never
+    /// cleared. An embedded store has no name, and does not recover. The external stores beside it have names, and do.
     pub first_of_store: OnceLock<String>,
 }
 
@@ -35,7 +36,9 @@ impl Failures {
     pub fn note(&self, error: &Error) {
         if error.mismatch().is_some() {
             self.has_mismatch.store(true, Ordering::Relaxed);
-        } else if let Error::Store(error @ StoreError::Doubtful { .. }) = error {
+        } else if let Error::Store(error @ StoreError::Doubtful { .. }) = error
+            && !error.names_its_store()
+        {
             self.first_of_store.get_or_init(|| error.to_string());
         }
     }

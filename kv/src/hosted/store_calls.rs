@@ -1,0 +1,72 @@
+//! Answers the calls with which an operator's command uses the stores of a table server. `store/calls.rs` has their
+//! bytes.
+
+use seriatim_core::StoreName;
+use seriatim_core::text::with_causes;
+
+use super::Host;
+use crate::db::backend::Mode;
+use crate::error::Error;
+use crate::identity::Mismatch;
+use crate::logged::blocking::Driver;
+use crate::store::StoreError;
+use crate::store::calls::answer::{StoreCall, fail, succeed};
+use crate::store::calls::encoding::{Encode, Input, Unreadable};
+use crate::store::calls::{Description, FORMAT, Offer, Operation};
+
+impl Host {
+    /// Makes a call for an operator's command, and appends the answer to `out`. The call may wait for a store, and a
+    /// long wait ends once `is_stopping` returns true. The caller must have checked that the client is an admin.
+    ///
+    /// # Errors
+    /// If `call` is not a call of this release. No store was called then, and `out` is unchanged.
+    pub fn call_store(&self, call: &[u8], is_stopping: &dyn Fn() -> bool, out: &mut Vec<u8>) -> Result<(), Unreadable> {
+        let mut input = Input(call.strip_prefix(&[FORMAT]).ok_or(Unreadable)?);
+        let operation: Operation = input.take()?;
+        let driver = match self.db.backend().known_mode() {
+            Mode::Logged(driver) => Some(driver),
+            Mode::Direct(_) => None,
+        };
+        match (operation, driver) {
+            (Operation::ListStores, _) => {
+                driver.map(Driver::store_names).transpose().map_err(|error| with_causes(&error)).encode_to(out);
+            }
+            (Operation::KeepAddresses, _) => self.keep_addresses(&input.take_last()?).encode_to(out),
+            (_, Some(driver)) => {
+                let name: StoreName = input.take()?;
+                let side = input.take()?;
+                match driver.store_named(&name) {
+                    Ok(store) => {
+                        StoreCall { operation, side, arguments: input, is_stopping }.answer(store.unguarded(), out)?
+                    }
+                    Err(error) if operation == Operation::Describe && lacks_address(&error) => {
+                        succeed(None::<Description>, out);
+                    }
+                    Err(error) => fail(error, out),
+                }
+            }
+            (_, None) => {
+                let source = Error::NotLogged { action: "use the stores of a table server" }.into();
+                fail(StoreError::Refused { action: "connect", source }, out);
+            }
+        }
+        Ok(())
+    }
+
+    #[cfg(feature = "_servers")]
+    fn keep_addresses(&self, offer: &Offer) -> Result<StoreName, String> {
+        crate::admin::moved_stores::keep(&self.db, offer).map_err(|error| with_causes(error.as_ref()))
+    }
+
+    #[cfg(not(feature = "_servers"))]
+    fn keep_addresses(&self, _: &Offer) -> Result<StoreName, String> {
+        Err("the table server has no driver for external stores: build it with the feature `redis` or `postgres`"
+            .into())
+    }
+}
+
+/// Whether the server could not connect to a store because it knows no store of that name.
+fn lacks_address(error: &StoreError) -> bool {
+    let StoreError::Refused { source, .. } = error else { return false };
+    matches!(source.downcast_ref::<Error>().and_then(Error::mismatch), Some(Mismatch::Unlisted { .. }))
+}

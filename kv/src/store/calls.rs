@@ -1,0 +1,126 @@
+//! The calls that an operator's command makes to the stores of a table server, as bytes. Not a stable API.
+//!
+//! The command has an ordinary `Db`, whose stores are those of `remote.rs`. Each call to such a store travels to the
+//! table server, which makes the same call to its own store. So the command needs neither the stores' addresses nor
+//! their passwords, and can use an embedded store that the server has locked.
+//!
+//! ```text
+//! call   = FORMAT · operation · [store's name · side] · arguments
+//! answer = result, or error
+//! ```
+//!
+//! The arguments and the result are those of the method that the [`Operation`] is named after. The *side* is a layout
+//! during an upgrade, and otherwise absent. Only the rows of a logged database can be written, because a direct
+//! database trusts each of its processes to notice a wiped store within each call.
+//!
+//! | file in `calls/` | job |
+//! |---|---|
+//! | `encoding.rs` | the bytes of each type |
+//! | `errors.rs` | the bytes of a store's error, which keep the causes that callers act on |
+//! | `answer.rs` | makes a call to a store, in the table server |
+
+pub(crate) mod answer;
+pub(crate) mod encoding;
+mod errors;
+
+use seriatim_core::StoreName;
+
+use super::Location;
+use super::partitions::Confirmation;
+
+/// The first byte of each call. Command and server must agree on it, so it changes with the bytes of any call.
+pub(crate) const FORMAT: u8 = 1;
+
+/// What a call asks for. All but the first two concern one store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Operation {
+    /// The names of the database's stores. The result is `None` for a direct database.
+    ListStores,
+    /// Tells an embedded database the addresses of external stores, in an [`Offer`]. The result is the name of the
+    /// embedded store.
+    KeepAddresses,
+    /// The store's [`Description`], or `None` if the server has no address for it.
+    Describe,
+    Versions,
+    Scan,
+    Manifest,
+    CheckCreation,
+    Create,
+    Layout,
+    Add,
+    /// The result may answer only the first reads, but at least one.
+    Read,
+    ScanPartitions,
+    Apply,
+    ReplaceHeader,
+    /// The result is a [`Confirmed`].
+    Confirm,
+    Risk,
+    Reconnect,
+    ReclaimSpace,
+    UpgradeStage,
+    UpgradeRoom,
+    CheckUpgradeRights,
+    Fence,
+    DropOld,
+    FinishUpgrade,
+}
+
+impl Operation {
+    /// All operations, in the order of their numbers.
+    const ALL: [Operation; 24] = [
+        Operation::ListStores,
+        Operation::KeepAddresses,
+        Operation::Describe,
+        Operation::Versions,
+        Operation::Scan,
+        Operation::Manifest,
+        Operation::CheckCreation,
+        Operation::Create,
+        Operation::Layout,
+        Operation::Add,
+        Operation::Read,
+        Operation::ScanPartitions,
+        Operation::Apply,
+        Operation::ReplaceHeader,
+        Operation::Confirm,
+        Operation::Risk,
+        Operation::Reconnect,
+        Operation::ReclaimSpace,
+        Operation::UpgradeStage,
+        Operation::UpgradeRoom,
+        Operation::CheckUpgradeRights,
+        Operation::Fence,
+        Operation::DropOld,
+        Operation::FinishUpgrade,
+    ];
+}
+
+/// The facts about a store that a `Db` asks for without expecting a failure.
+#[derive(Clone, Debug)]
+pub(crate) struct Description {
+    pub row_bytes_max: usize,
+    pub location: Location,
+    pub syncs_slowly: bool,
+}
+
+/// A confirmation, with the store's explanation if a replica has not confirmed.
+pub(crate) struct Confirmed {
+    pub confirmation: Confirmation,
+    pub why_unconfirmed: Option<String>,
+}
+
+/// The external stores to which an embedded database is to move.
+pub(crate) struct Offer {
+    pub stores: Vec<NamedAddress>,
+    /// Whether the stores may lose acknowledged writes in a power failure.
+    pub is_volatile: bool,
+    /// Whether the server only checks the stores.
+    pub is_dry_run: bool,
+}
+
+/// A store of an [`Offer`]. The address may contain a password.
+pub(crate) struct NamedAddress {
+    pub name: StoreName,
+    pub address: String,
+}

@@ -1,0 +1,111 @@
+//! The bytes of a store's error. The command that receives the error acts on it as the server would: it keeps its
+//! variant, and each cause that callers recognise by its type. Any other cause arrives as its message.
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+
+use seriatim_core::text::with_causes;
+
+use super::encoding::{Decode, Encode, Input, Unreadable, put_variant};
+use crate::error::boxed::BoxError;
+use crate::lock;
+use crate::store::partitions::{StoreIsDirect, StoreIsLogged, StoreIsUpgrading, Unconfirmable};
+use crate::store::{InStore, StoreError};
+
+impl Encode for StoreError {
+    fn encode_to(&self, out: &mut Vec<u8>) {
+        match self {
+            StoreError::Refused { action, source } => put_variant(out, 0, &[action, &Cause(source)]),
+            StoreError::Doubtful { action, source } => put_variant(out, 1, &[action, &Cause(source)]),
+            StoreError::Corrupt { what, bytes } => put_variant(out, 2, &[what, bytes]),
+        }
+    }
+}
+
+impl<'a> Decode<'a> for StoreError {
+    fn decode_from(input: &mut Input<'a>) -> Result<Self, Unreadable> {
+        let variant = input.variant()?;
+        let words = interned(input.take()?);
+        match variant {
+            0 => Ok(StoreError::Refused { action: words, source: take_cause(input)? }),
+            1 => Ok(StoreError::Doubtful { action: words, source: take_cause(input)? }),
+            2 => Ok(StoreError::Corrupt { what: words, bytes: input.take()? }),
+            _ => Err(Unreadable),
+        }
+    }
+}
+
+struct Cause<'a>(&'a BoxError);
+
+impl Encode for Cause<'_> {
+    fn encode_to(&self, out: &mut Vec<u8>) {
+        // The command adds the store's name itself.
+        let cause = self.0.downcast_ref::<InStore>().map_or(self.0, |named| &named.cause);
+        if cause.is::<StoreIsLogged>() {
+            put_variant(out, 1, &[]);
+        } else if cause.is::<StoreIsDirect>() {
+            put_variant(out, 2, &[]);
+        } else if cause.is::<StoreIsUpgrading>() {
+            put_variant(out, 3, &[]);
+        } else if let Some(Unconfirmable(why)) = cause.downcast_ref::<Unconfirmable>() {
+            put_variant(out, 4, &[why]);
+        } else {
+            put_variant(out, 0, &[&with_causes(cause.as_ref())]);
+        }
+    }
+}
+
+fn take_cause(input: &mut Input<'_>) -> Result<BoxError, Unreadable> {
+    match input.variant()? {
+        0 => Ok(input.take::<String>()?.into()),
+        1 => Ok(StoreIsLogged.into()),
+        2 => Ok(StoreIsDirect.into()),
+        3 => Ok(StoreIsUpgrading.into()),
+        4 => Ok(Unconfirmable(input.take()?).into()),
+        _ => Err(Unreadable),
+    }
+}
+
+/// The same words, for the life of the process, as the fields of a [`StoreError`] need them. A server has only a few
+/// dozen such texts, and each is kept once.
+fn interned(words: String) -> &'static str {
+    static ALL: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
+    let mut all = lock(&ALL);
+    if let Some(known) = all.get(words.as_str()).copied() {
+        return known;
+    }
+    let kept: &'static str = words.leak();
+    all.insert(kept);
+    kept
+}
+
+#[cfg(test)]
+mod tests {
+    use seriatim_core::StoreName;
+
+    use super::*;
+
+    fn sent(error: &StoreError) -> StoreError {
+        let mut bytes = Vec::new();
+        error.encode_to(&mut bytes);
+        Input(&bytes).take_last().unwrap()
+    }
+
+    #[test]
+    fn errors_keep_their_variant_cause_and_message() {
+        let upgrading = || StoreError::Refused { action: "read", source: StoreIsUpgrading.into() };
+        let name = StoreName::new("bern").unwrap();
+        assert!(sent(&upgrading().in_store(&name)).is_upgrading());
+        assert!(sent(&StoreIsLogged::refusal("scan")).is_logged());
+        assert!(sent(&StoreIsDirect::refusal()).is_direct());
+        for error in [
+            upgrading(),
+            StoreError::Doubtful { action: "apply a step", source: "it timed out".into() },
+            StoreError::Refused { action: "confirm", source: Unconfirmable("grant a right".to_owned()).into() },
+            StoreError::Corrupt { what: "header", bytes: vec![0, 255] },
+        ] {
+            assert_eq!(sent(&error).to_string(), error.to_string());
+            assert_eq!(sent(&error).is_definite(), error.is_definite());
+        }
+    }
+}

@@ -1,0 +1,328 @@
+//! The driver for a store of a running table server, which makes each call on the driver's behalf. `calls.rs` has the
+//! bytes of the calls.
+//!
+//! The server is only another hop on the way to the store, and keeps nothing between two calls. So the rules of
+//! [`Partitions`] hold as for Redis or PostgreSQL: a call without an answer may still take effect, and every call but
+//! [`Partitions::replace_header`] is sent again after a lost connection.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
+
+use seriatim_client::tables::{StoreCall, Tables};
+use seriatim_core::text::with_causes;
+use seriatim_core::{StoreName, WritePointer};
+
+use super::calls::encoding::{Decode, Encode, Input, Unreadable};
+use super::calls::{Confirmed, Description, FORMAT, Operation};
+use super::partitions::convertible::{Room, Size};
+use super::partitions::{
+    ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Layout, Partition, Partitions, READ, REPLACE, Read,
+    Scanned, Step, StoreIsLogged, StoreScan, Upgradable, UpgradeStage, Wait,
+};
+use super::{AnyStore, DynStore, Location, Page, PageLimits, RowVersion, StoreError, Versions, Write};
+use crate::error::boxed::BoxError;
+use crate::lock;
+
+/// The time that the server may take for a call. Its drivers have shorter timeouts of their own.
+const TIMEOUT: Duration = Duration::from_secs(10 * 60);
+/// The time for a call whose work grows with the data.
+const LONG_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+/// A call takes no further step once it has this many bytes, so that it needs little of the server's memory.
+const STEPS_BYTES: usize = 2 << 20;
+/// How often a caller that waits for a long call is asked whether it wants to stop.
+const STOP_CHECK_EVERY: Duration = Duration::from_millis(100);
+const UPGRADE: &str = "be upgraded";
+
+/// Sends a call with these fields to a table server, and returns the answer. An error means that there is no answer.
+pub(crate) fn call_server<T>(server: &Tables, operation: Operation, fields: &[&dyn Encode]) -> Result<T, BoxError>
+where
+    T: for<'a> Decode<'a>,
+{
+    let mut bytes = vec![FORMAT];
+    operation.encode_to(&mut bytes);
+    fields.iter().for_each(|field| field.encode_to(&mut bytes));
+    let is_long = matches!(operation, Operation::ReclaimSpace | Operation::DropOld | Operation::FinishUpgrade);
+    let call = StoreCall {
+        bytes: &bytes,
+        is_repeatable: operation != Operation::ReplaceHeader,
+        timeout: if is_long { LONG_TIMEOUT } else { TIMEOUT },
+    };
+    let answer = server.call_store(call).map_err(|error| format!("the table server: {}", with_causes(&error)))?;
+    let decoded = Input(&answer).take_last::<T>()?;
+    Ok(decoded)
+}
+
+/// The way to one store of a table server.
+#[derive(Clone)]
+struct Route {
+    server: Tables,
+    store: StoreName,
+    /// The layout whose partitions the calls mean, during an upgrade.
+    side: Option<Layout>,
+}
+
+impl Route {
+    fn call<T>(&self, operation: Operation, arguments: &[&dyn Encode]) -> Result<Result<T, StoreError>, BoxError>
+    where
+        T: for<'a> Decode<'a>,
+    {
+        let mut fields: Vec<&dyn Encode> = vec![&self.store, &self.side];
+        fields.extend_from_slice(arguments);
+        call_server(&self.server, operation, &fields)
+    }
+
+    /// Makes a call that changes nothing.
+    fn ask<T>(&self, operation: Operation, action: &'static str, arguments: &[&dyn Encode]) -> Result<T, StoreError>
+    where
+        T: for<'a> Decode<'a>,
+    {
+        self.call(operation, arguments).map_err(|source| StoreError::Refused { action, source })?
+    }
+
+    /// Makes a call that may take effect even if no answer arrives.
+    fn change<T>(&self, operation: Operation, action: &'static str, arguments: &[&dyn Encode]) -> Result<T, StoreError>
+    where
+        T: for<'a> Decode<'a>,
+    {
+        self.call(operation, arguments).map_err(|source| StoreError::Doubtful { action, source })?
+    }
+}
+
+/// A store of a running table server.
+pub(crate) struct RemoteStore {
+    route: Route,
+    description: Description,
+    /// Whether the store is known to have [`Layout::Two`], which no upgrade changes. Accesses are relaxed, because the
+    /// flag only saves a call.
+    has_second_layout: AtomicBool,
+    why_unconfirmed: Mutex<Option<String>>,
+}
+
+impl RemoteStore {
+    /// Finds the server's store with this name. Returns `None` if the server has no address for it.
+    pub fn find(server: &Tables, store: &StoreName) -> Result<Option<AnyStore>, StoreError> {
+        let route = Route { server: server.clone(), store: store.clone(), side: None };
+        let description: Option<Description> = route.ask(Operation::Describe, "connect", &[])?;
+        Ok(description.map(|description| AnyStore(Box::new(RemoteStore::new(route, description)))))
+    }
+
+    fn new(route: Route, description: Description) -> RemoteStore {
+        RemoteStore { route, description, has_second_layout: AtomicBool::new(false), why_unconfirmed: Mutex::default() }
+    }
+}
+
+/// Fails unless an answer has one item for each item of its call, on which callers rely.
+fn one_for_each<T>(action: &'static str, items: Vec<T>, asked: usize) -> Result<Vec<T>, StoreError> {
+    if items.len() == asked { Ok(items) } else { Err(StoreError::Doubtful { action, source: Unreadable.into() }) }
+}
+
+/// About the bytes that a step takes in a call.
+fn bytes_of(step: &Step<'_>) -> usize {
+    const OTHER_FIELDS_BYTES: usize = 16;
+    let puts = step.puts.iter().chain(&step.overwrites).map(|put| put.row.len() + put.value.map_or(0, <[u8]>::len));
+    let removals = step.removals.iter().map(|removal| removal.row.len());
+    puts.chain(removals).map(|bytes| bytes + OTHER_FIELDS_BYTES).sum()
+}
+
+/// The calls of a direct database. Only the reads are made, by which a `Db` tells an empty store from a used one.
+impl DynStore for RemoteStore {
+    fn row_bytes_max(&self) -> usize {
+        self.description.row_bytes_max
+    }
+
+    fn put_all(&self, _: WritePointer, _: &[Write<'_>]) -> Result<(), StoreError> {
+        Err(StoreIsLogged::refusal("write a version"))
+    }
+
+    fn remove_all(&self, _: &[RowVersion<'_>]) -> Result<(), StoreError> {
+        Err(StoreIsLogged::refusal("remove a version"))
+    }
+
+    fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
+        self.versions_page(row, at_most, limit)
+    }
+
+    fn versions_page(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
+        self.route.ask(Operation::Versions, "read a row", &[&row, &at_most, &limit])
+    }
+
+    fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
+        self.route.ask(Operation::Scan, "scan", &[&start, &end, &at_most, &limits])
+    }
+
+    fn flush(&self) -> Result<(), StoreError> {
+        Err(StoreIsLogged::refusal("sync"))
+    }
+
+    fn location(&self) -> Location {
+        self.description.location.clone()
+    }
+
+    fn partitions(&self) -> Option<&dyn Partitions> {
+        Some(self)
+    }
+}
+
+impl Partitions for RemoteStore {
+    fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
+        self.route.ask(Operation::Manifest, READ, &[])
+    }
+
+    fn check_creation(&self) -> Result<String, StoreError> {
+        self.route.ask(Operation::CheckCreation, CREATE, &[])
+    }
+
+    fn create(
+        &self,
+        layout: Layout,
+        manifest: &[u8],
+        partitions: &[Partition],
+        header: Header,
+    ) -> Result<Vec<u8>, StoreError> {
+        self.has_second_layout.store(false, Ordering::Relaxed);
+        self.route.change(Operation::Create, CREATE, &[&layout, &manifest, &partitions, &header])
+    }
+
+    fn layout(&self) -> Result<Option<Layout>, StoreError> {
+        if self.has_second_layout.load(Ordering::Relaxed) {
+            return Ok(Some(Layout::Two));
+        }
+        let layout: Option<Layout> = self.route.ask(Operation::Layout, READ, &[])?;
+        self.has_second_layout.store(layout == Some(Layout::Two), Ordering::Relaxed);
+        Ok(layout)
+    }
+
+    fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
+        self.route.change(Operation::Add, ADD, &[&partition, &header])
+    }
+
+    fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
+        let mut answers = Vec::with_capacity(reads.len());
+        while answers.len() < reads.len() {
+            let unanswered = &reads[answers.len()..];
+            let further: Vec<Answer> = self.route.ask(Operation::Read, READ, &[&unanswered])?;
+            if further.is_empty() {
+                break;
+            }
+            answers.extend(further);
+        }
+        one_for_each(READ, answers, reads.len())
+    }
+
+    fn scan_partitions(&self, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
+        let StoreScan { partitions, start, end, at_most, limits, bytes } = scan;
+        let Scanned { headers, page } = self.route.ask::<Scanned>(
+            Operation::ScanPartitions,
+            READ,
+            &[partitions, start, end, at_most, limits, bytes],
+        )?;
+        Ok(Scanned { headers: one_for_each(READ, headers, partitions.len())?, page })
+    }
+
+    fn apply(&self, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
+        let mut headers = Vec::with_capacity(steps.len());
+        let mut unsent = steps;
+        while !unsent.is_empty() {
+            let mut count = 0;
+            let mut bytes = 0;
+            while count < unsent.len() && bytes < STEPS_BYTES {
+                bytes += bytes_of(&unsent[count]);
+                count += 1;
+            }
+            let (sent, rest) = unsent.split_at(count);
+            headers.extend(self.route.change::<Vec<Option<Header>>>(Operation::Apply, APPLY, &[&sent])?);
+            unsent = rest;
+        }
+        one_for_each(APPLY, headers, steps.len())
+    }
+
+    fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError> {
+        self.route.change(Operation::ReplaceHeader, REPLACE, &[&partition, &old, &new])
+    }
+
+    fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Wait<'_>) -> Result<Confirmation, StoreError> {
+        let wait_ms = u32::try_from(wait().as_millis()).unwrap_or(u32::MAX);
+        let Confirmed { confirmation, why_unconfirmed } =
+            self.route.change::<Confirmed>(Operation::Confirm, CONFIRM, &[&partitions, &replicas, &wait_ms])?;
+        *lock(&self.why_unconfirmed) = why_unconfirmed;
+        let headers = one_for_each(CONFIRM, confirmation.headers, partitions.len())?;
+        Ok(Confirmation { headers, replicas: confirmation.replicas, confirmed: confirmation.confirmed })
+    }
+
+    fn why_unconfirmed(&self) -> Option<String> {
+        lock(&self.why_unconfirmed).clone()
+    }
+
+    fn risk(&self) -> Option<String> {
+        self.route.ask::<Option<String>>(Operation::Risk, READ, &[]).unwrap_or_default()
+    }
+
+    fn is_remote(&self) -> bool {
+        true
+    }
+
+    fn reconnect(&self) {
+        self.has_second_layout.store(false, Ordering::Relaxed);
+        // The next call to the store meets the same failure.
+        drop(self.route.ask::<()>(Operation::Reconnect, "connect", &[]));
+    }
+
+    fn syncs_slowly(&self) -> bool {
+        self.description.syncs_slowly
+    }
+
+    /// The call waits on a thread of its own, so that the caller can stop waiting. The server then goes on alone.
+    fn reclaim_space(&self, is_stopping: &mut dyn FnMut() -> bool) {
+        let (is_waiting, has_ended) = mpsc::channel::<()>();
+        let route = self.route.clone();
+        let reclaim = move || {
+            if let Err(error) = route.ask::<()>(Operation::ReclaimSpace, "give space back", &[]) {
+                tracing::warn!("{error}");
+            }
+            drop(is_waiting);
+        };
+        match thread::Builder::new().name("seriatim-reclaim".into()).spawn(reclaim) {
+            Ok(_) => {
+                while has_ended.recv_timeout(STOP_CHECK_EVERY) == Err(RecvTimeoutError::Timeout) && !is_stopping() {}
+            }
+            Err(error) => tracing::warn!("cannot start a thread that waits for the store's space: {error}"),
+        }
+    }
+
+    fn upgradable(&self) -> Option<&dyn Upgradable> {
+        Some(self)
+    }
+}
+
+impl Upgradable for RemoteStore {
+    fn stage(&self) -> Result<UpgradeStage, StoreError> {
+        self.route.ask(Operation::UpgradeStage, UPGRADE, &[])
+    }
+
+    fn room(&self, at_once: Size, all: Size) -> Result<Room, StoreError> {
+        self.route.ask(Operation::UpgradeRoom, UPGRADE, &[&at_once, &all])
+    }
+
+    fn check_rights(&self, partitions: &[Partition]) -> Result<(), StoreError> {
+        self.route.ask(Operation::CheckUpgradeRights, UPGRADE, &[&partitions])
+    }
+
+    fn fence(&self, partitions: &[Partition]) -> Result<(), StoreError> {
+        self.route.change(Operation::Fence, UPGRADE, &[&partitions])
+    }
+
+    fn side(&self, layout: Layout) -> Box<dyn Partitions + '_> {
+        Box::new(RemoteStore::new(Route { side: Some(layout), ..self.route.clone() }, self.description.clone()))
+    }
+
+    fn drop_old(&self, partition: Partition) -> Result<(), StoreError> {
+        self.route.change(Operation::DropOld, UPGRADE, &[&partition])
+    }
+
+    fn finish(&self) -> Result<(), StoreError> {
+        self.route.change(Operation::FinishUpgrade, UPGRADE, &[])
+    }
+}
