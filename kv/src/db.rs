@@ -179,8 +179,24 @@ impl Db {
         options: &seriatim_engine::Options,
         cache_bytes: u64,
     ) -> Result<Db, Error> {
+        let outlasts_losses = false;
+        Db::open_embedded(directory, options, cache_bytes, outlasts_losses)
+    }
+
+    /// As [`Db::open_with_store_cache`]. With `outlasts_losses`, a logged database also opens if its store has lost
+    /// partitions or is gone, as [`outlast_losses`](crate::logged::rebuild::outlast_losses) describes. Not a stable API.
+    #[cfg(all(feature = "fjall", feature = "embedded"))]
+    #[doc(hidden)]
+    pub fn open_embedded(
+        directory: &Path,
+        options: &seriatim_engine::Options,
+        cache_bytes: u64,
+        outlasts_losses: bool,
+    ) -> Result<Db, Error> {
         let failed = |source: BoxError| Error::Open { directory: directory.to_path_buf(), source };
-        let (store, sequencer) = crate::store::fjall::open_database(directory, options, cache_bytes).map_err(failed)?;
+        let halves =
+            crate::store::fjall::open_database(directory, options, cache_bytes, outlasts_losses).map_err(failed)?;
+        let (store, sequencer, is_store_lost) = (halves.store, halves.sequencer, halves.is_store_lost);
         let db = Db::over(sequencer, |sequencer| {
             let mut shards = Shards::one(store.into(), sequencer);
             shards.owns_sequencer = true;
@@ -190,7 +206,15 @@ impl Db {
         });
         #[cfg(feature = "_servers")]
         let db = db.with_moved_stores(directory);
+        if outlasts_losses {
+            db.shards().losses.outlast();
+        }
         db.check_snapshot().map_err(|error| failed(error.into()))?;
+        // An empty store must not pass for a new database if the log cannot tell the number of partitions.
+        if is_store_lost && !db.backend.known_mode().is_logged() {
+            let wiped = crate::Mismatch::Wiped { store: db.shards().all()[0].name.clone() };
+            return Err(failed(Error::from(wiped).into()));
+        }
         Ok(db)
     }
 

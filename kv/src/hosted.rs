@@ -177,6 +177,8 @@ impl Host {
             Mode::Logged(driver) => {
                 // If this fails, `maintain` repeats it, and requests ask the stores for table kinds until then.
                 drop(driver.keep_catalog());
+                // Only a rebuild after the loss of all stores needs this record, and it can be told the number instead.
+                drop(driver.record_partitions());
                 driver.identity()?
             }
             Mode::Direct(_) => db.verify()?,
@@ -265,7 +267,9 @@ impl Host {
 
     /// Makes the next [`Host::probe`] check for disk space, if a full disk at the sequencer may have caused this error.
     /// Transport errors count too, because a sequencer server reports a full disk as a failed request.
+    /// A lost partition is remembered too, for [`rebuild::take_suspicion`](crate::logged::rebuild::take_suspicion).
     pub fn note_error(&self, error: &Error) {
+        self.db.shards().losses.note(error);
         if let Error::Transport(_)
         | Error::Begin(BeginError::Overloaded(Full::Disk))
         | Error::Refused(CommitError::Overloaded(Full::Disk))
@@ -320,6 +324,12 @@ impl Host {
         error.is_retryable()
             || matches!(error.mismatch(), Some(Mismatch::TableKind { .. }))
             || self.db.backend().has_become_logged(error)
+    }
+
+    /// Whether the error reports a missing partition that this server is about to rebuild by itself, so that the client
+    /// should ask again shortly.
+    pub fn may_heal(&self, error: &Error) -> bool {
+        self.db.shards().losses.may_heal(error)
     }
 
     /// Adds a failed attempt to `run`, the history of a transaction's attempts. Returns true if the next attempt will

@@ -23,6 +23,7 @@
 //! | `identity/shards.rs` | routes rows to stores, and merges the scans of several stores |
 //! | `identity/shards/binding.rs` | creates a direct database and runs the full check; `attach` and `detach` |
 //! | `identity/shards/adoption.rs` | the checks of stores that have no identity record |
+//! | `identity/shards/losses.rs` | whether a process goes on while a logged database has lost partitions |
 //! | `identity/shards/kinds.rs` | stores, checks and changes table kinds (plain, with adds, with a time to live) |
 //!
 //! Change this folder to detect another kind of mix-up, to reword such an error, or to change how a direct database is

@@ -31,8 +31,10 @@
 //! | `garbage/` | the removal of old, deleted and expired versions; folding counters; making room in a full store |
 //! | `moves/` | adding and removing stores: the map, each process's copy of it, and the move of a partition |
 //! | `reads/` | the merged view of stores and mirror; the cache of rows; reads from a store that is far behind |
+//! | `rebuild/` | bringing a lost store or partition back, from a backup and the feed's history |
 //! | `setup/` | creating, opening and verifying; the manifest; filling partitions from a backup or a direct database |
 //! | `follower.rs` | the public `Follower`, with which an application consumes the feed |
+//! | `intact.rs` | which partitions of a store stay in service while others are lost |
 //! | `io.rs` | the trait for all that this code does outside its memory, clocks and randomness included |
 //! | `kind_conflicts.rs` | how commits and folds conflict with a change of a table's kind |
 //! | `maintenance.rs` | when to apply, release and collect: periods, idle and hanging stores, help by committers |
@@ -53,11 +55,13 @@ pub(crate) mod feed;
 pub(crate) mod follower;
 pub(crate) mod garbage;
 mod injected_bugs;
+mod intact;
 mod io;
 mod kind_conflicts;
 mod maintenance;
 pub(crate) mod moves;
 pub(crate) mod reads;
+pub mod rebuild;
 pub(crate) mod setup;
 
 use std::ops::ControlFlow;

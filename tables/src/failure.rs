@@ -47,6 +47,7 @@ pub(crate) fn of_error(host: &Host, error: &Error) -> Failure {
         // The commit is in doubt. The client sends the commit again, and the server then asks the sequencer for the
         // outcome.
         Error::Unknown { .. } => return again(error),
+        Error::Mismatch(_) if host.may_heal(error) => return unavailable(error),
         Error::NoAdds { table } => {
             return invalid(format!("table {} holds no counters: keep them in a table of their own", quote(table)));
         }

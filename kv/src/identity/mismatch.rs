@@ -85,8 +85,8 @@ pub enum Mismatch {
     /// The store has no identity record, although the database exists. The store was wiped, or its address leads to
     /// another store.
     #[error(
-        "store {} has no identity record, but should be a part of {}: correct its address, or use `seriatim tables \
-         restore` if it was wiped; {ATTACH}",
+        "store {} has no identity record, but should be a part of {}: correct its address. If it was wiped, use \
+         `seriatim tables rebuild`, or `seriatim tables restore` for a direct database; {ATTACH}",
         name(store),
         name(registration)
     )]
@@ -112,8 +112,8 @@ pub enum Mismatch {
     /// The store has the layout of a logged database, but no manifest (the record that names that database). This
     /// happens when a PostgreSQL table is truncated.
     #[error(
-        "store {} was a part of a logged database, but was wiped: use `seriatim tables restore`. To use it for a \
-         direct database, drop its table seriatim_versions first",
+        "store {} was a part of a logged database, but was wiped: use `seriatim tables rebuild` or `seriatim \
+         tables restore`. To use it for a direct database, drop its table seriatim_versions first",
         name(store)
     )]
     Wiped {
@@ -252,8 +252,8 @@ pub enum Mismatch {
     },
     /// A store of a logged database lacks a partition.
     #[error(
-        "store {} lacks partition {partition}: correct its address, or restore it if it was wiped. If the sequencer \
-         was restored, repeat the last `seriatim tables add-store` or `remove-store`",
+        "store {} lacks partition {partition}: correct its address, or use `seriatim tables rebuild` if it was wiped. \
+         If the sequencer was restored, repeat the last `seriatim tables add-store` or `remove-store`",
         name(store)
     )]
     PartitionMissing {
@@ -266,9 +266,9 @@ pub enum Mismatch {
     /// the feed since, so they cannot be applied again.
     #[error(
         "partition {partition} of store {} is at commit {position}, but the feed's tail starts after {start}, and its \
-         history no earlier: the store is an older copy or a deposed primary. Use the current one, or restore it. If a \
-         cluster's `seriatim status` shows the alarm history_incomplete, first wait until the leader has fetched its \
-         history",
+         history no earlier: the store is an older copy or a deposed primary. Use the current one, or `seriatim \
+         tables rebuild`. If a cluster's `seriatim status` shows the alarm history_incomplete, first wait until the \
+         leader has fetched its history",
         name(store)
     )]
     PartitionBehind {
@@ -341,6 +341,11 @@ pub enum Mismatch {
 }
 
 impl Mismatch {
+    /// Whether a store of a logged database lacks data that a rebuild can bring back. A wrong address looks the same.
+    pub(crate) fn is_loss(&self) -> bool {
+        matches!(self, Mismatch::Missing { .. } | Mismatch::PartitionMissing { .. } | Mismatch::PartitionBehind { .. })
+    }
+
     /// Returns this mismatch as an error. It returns `Ok` only if a test has injected the bug of ignoring the mismatch,
     /// through [`OVERLOOKED`].
     #[expect(clippy::result_large_err, reason = "it is rare, and becomes an `Error` at once")]

@@ -7,6 +7,7 @@
 mod adoption;
 mod binding;
 pub(crate) mod kinds;
+pub(crate) mod losses;
 
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock, atomic};
@@ -15,6 +16,7 @@ use seriatim_core::{ChangeId, StoreName, WritePointer};
 
 use self::binding::Binding;
 use self::kinds::Kinds;
+use self::losses::Losses;
 use crate::counter::rows::{all_of, key_row};
 use crate::error::Error;
 use crate::identity::Identity;
@@ -43,6 +45,7 @@ pub(crate) struct Shards {
     pub binding: Binding,
     pub kinds: Kinds,
     pub connector: Connector,
+    pub losses: Arc<Losses>,
     /// The process that opened the database.
     pub pid: u32,
 }
@@ -81,6 +84,7 @@ impl Shards {
             binding: Binding::default(),
             kinds: Kinds::default(),
             connector: Connector::default(),
+            losses: Arc::default(),
             pid: std::process::id(),
         }
     }

@@ -140,10 +140,27 @@ impl<'a, I: Io> Applier<'a, I> {
             }
             match self.apply_to(store, &partitions, end, last_seen).await {
                 Ok(applied) => return Ok(applied),
-                Err(error) => self.db.reroute(self.io, routing, error).await?,
+                Err(error) => match self.db.reroute(self.io, routing, error).await {
+                    Err(loss) if self.io.outlasts(&loss) => {
+                        // The box keeps this rare future out of the futures of all callers.
+                        Box::pin(self.apply_intact(store, end)).await?;
+                        return Err(loss);
+                    }
+                    rerouted => rerouted?,
+                },
             }
         }
         Err(unsteady())
+    }
+
+    /// Brings the intact partitions of a store up to the position `end`. Otherwise each read of them would have to
+    /// merge more and more entries for as long as another partition of the store is lost.
+    async fn apply_intact(&self, store: usize, end: FeedPosition) -> Result<(), Error> {
+        let intact = self.db.intact_partitions(self.io, store).await?;
+        if !intact.is_empty() {
+            self.apply_to(store, &intact, end, None).await?;
+        }
+        Ok(())
     }
 
     /// Brings a store's copies of the given partitions up to the position `end`, whether or not the map assigns these

@@ -26,6 +26,7 @@
 //! | `blocking/holds.rs` | the holds that keep the values of views from being overwritten |
 //! | `blocking/fork_witness.rs` | notices forked children, whose views still need their parent's holds |
 //! | `blocking/batches.rs` | atomic batches that arrive after a direct database was converted |
+//! | `blocking/bookmarks.rs` | what the sequencer remembers of the database, for the day that all stores are wiped |
 //! | `blocking/failures.rs` | warnings about background work, and the check after a store has looked wrong |
 //! | `blocking/unlisted.rs` | connects to stores that the program did not pass to its `Db`, such as new ones |
 //! | `blocking/lending.rs` | finds a store by its name, for the calls of an operator's command to a table server |
@@ -38,6 +39,7 @@
 //! instead.
 
 mod batches;
+pub(crate) mod bookmarks;
 mod commit;
 mod failures;
 mod fork_witness;
@@ -145,7 +147,30 @@ impl Driver {
     ) -> Result<(), Error> {
         let proposal = Manifest::of(shards.new_identity(), partitions)?;
         let io = Blocking::of(shards, sequencer);
-        ready(logged::create(&io, layout, &proposal)).map_err(|error| io.explain(error))?;
+        let created = ready(logged::create(&io, layout, &proposal)).map_err(|error| io.explain(error));
+        // The proposal's ID is random, so stores that have it got their empty partitions from this call. That holds
+        // even if the call has failed later, and another call completes the creation.
+        let is_own = match &created {
+            Ok(manifest) => *manifest == proposal,
+            Err(Error::Transport(_)) => false,
+            Err(_) => matches!(shards.all()[0].manifest(), Ok(Some(stored)) if stored == proposal.encode(0)),
+        };
+        if is_own && !shards.is_temporary() {
+            for bookmark in [bookmarks::partitions(&proposal), bookmarks::began_empty(proposal.feed())] {
+                if let Err(error) = sequencer.register_store(&bookmark).map_err(Error::from) {
+                    tracing::warn!("cannot record the new database, so a rebuild will need a backup: {error}");
+                }
+            }
+        }
+        created.map(drop)
+    }
+
+    /// Lets the sequencer remember the number of partitions, which otherwise only the stores know.
+    pub fn record_partitions(&self) -> Result<(), Error> {
+        let bookmark = bookmarks::partitions(self.last().core.manifest());
+        if !self.is_temporary && !bookmarks::is_set(self.sequencer(), &bookmark)? {
+            self.sequencer().register_store(&bookmark)?;
+        }
         Ok(())
     }
 
@@ -251,7 +276,7 @@ impl Driver {
                 report::glance(io, core)?.unwrap_or(without_feed);
             // A store that is down is no error here. The next read from that store compares its position with the feed.
             if !looks_sound {
-                self.check(|problem| problem.mismatch().is_some())?;
+                self.check_mismatches()?;
             }
             // A new timeline means that the sequencer was restored, which may have undone the commit that stored a
             // table kind.
@@ -270,6 +295,16 @@ impl Driver {
     pub fn verify(&self) -> Result<Identity, Error> {
         self.check(|_| true)?;
         self.identity()
+    }
+
+    /// Fails if a store does not match the database, unless that is a loss which this process outlasts.
+    #[cold]
+    fn check_mismatches(&self) -> Result<(), Error> {
+        let losses = &self.process().io.losses;
+        match self.check(|problem| problem.mismatch().is_some() && !losses.excuse(problem)) {
+            Err(loss) if losses.excuse(&loss) => Ok(()),
+            checked => checked,
+        }
     }
 
     /// Looks for stores that are down, hold the wrong data, or are ahead of the feed or too far behind it, and fails
@@ -294,7 +329,7 @@ impl Driver {
         let Process { core, io, .. } = self.process();
         let applied = ready(core.apply(io));
         if let Err(error) = &applied {
-            io.failures.note(error);
+            io.note(error);
         }
         if matches!(applied, Err(Error::Transport(_))) {
             return applied;

@@ -24,11 +24,13 @@
 //! | `entry.rs` | encoding and decoding an entry, and joining the pieces of a large entry |
 //! | `follow.rs` | the requests to the sequencer that fill the mirror |
 //! | `holdback.rs` | which entries wait in the mirror, so that a store can later take them as overwrites |
+//! | `loss.rs` | the entry which says that an operator has accepted the loss of rows |
 //! | `mirror.rs` | the mirror's state: which entries it has, its memory limit, and when it drops entries |
 //! | `recent.rs` | the queue of entries inside the mirror, and the search for a row's versions in that queue |
 
 pub(crate) mod entry;
 pub(crate) mod follow;
 pub(crate) mod holdback;
+pub(crate) mod loss;
 pub(crate) mod mirror;
 pub(crate) mod recent;

@@ -15,6 +15,7 @@ use seriatim_core::{CommitNumber, StoreName, WritePointer};
 
 use crate::db::Db;
 use crate::error::Error;
+use crate::logged::feed::loss;
 use crate::logged::{self, Pieces};
 use crate::sequencer::{Coordinator, TransportError};
 use crate::tx::view::View;
@@ -126,6 +127,13 @@ pub struct Follower {
     is_at_end: bool,
 }
 
+/// The complete entries of one page of the feed.
+struct Assembled {
+    transactions: Vec<Committed>,
+    /// The commit number of the notice of a loss, if such a notice follows the transactions.
+    loss: Option<CommitNumber>,
+}
+
 /// Where a follower's position came from, which decides how the follower detects a restore of the sequencer. A restore
 /// undoes the last commits, and a consumer that may have seen them must be told.
 ///
@@ -230,6 +238,8 @@ impl Follower {
     /// [`FeedError::Restored`] after any restore, until it makes a [first copy](Follower::first_copy) or
     /// [acknowledges](Follower::acknowledge) the position in that error. After any error, the follower is still at the
     /// same commit number as before the call.
+    ///
+    /// A follower gets the same errors where `seriatim tables rebuild --accept-loss` has given up rows.
     pub fn poll(&mut self, wait: Duration) -> Result<Vec<Committed>, Error> {
         let began = Instant::now();
         loop {
@@ -258,13 +268,21 @@ impl Follower {
                 self.origin = Origin::RestoreUnreported;
                 continue;
             }
-            let all = match self.assemble(timeline, pieces) {
-                Ok(all) => all,
+            let Assembled { transactions: all, loss } = match self.assemble(timeline, pieces) {
+                Ok(assembled) => assembled,
                 Err(error) => {
                     self.pieces = Pieces::default();
                     return Err(error);
                 }
             };
+            if let Some(notice) = loss {
+                if all.is_empty() {
+                    self.pass_loss(at(notice))?;
+                    continue;
+                }
+                self.position = at(CommitNumber(notice.0 - 1));
+                return Ok(all);
+            }
             self.position = at(complete_to.max(self.position.csn));
             self.is_at_end = self.position.csn >= last;
             if !all.is_empty() {
@@ -282,17 +300,37 @@ impl Follower {
     }
 
     /// Joins the pieces of a page into entries, and returns the complete transactions that a consumer gets to see. The
-    /// pieces of an incomplete last entry are kept for the next page.
-    fn assemble(&mut self, timeline: Timeline, pieces: Vec<FeedPiece>) -> Result<Vec<Committed>, Error> {
+    /// pieces of an incomplete last entry are kept for the next page. The notice of a loss ends the page.
+    fn assemble(&mut self, timeline: Timeline, pieces: Vec<FeedPiece>) -> Result<Assembled, Error> {
         let mut transactions = Vec::new();
         for piece in pieces {
             let Some(entry) = self.pieces.push(piece)? else { continue };
+            if entry.bytes == loss::notice() {
+                return Ok(Assembled { transactions, loss: Some(entry.csn) });
+            }
             let committed = decode(FeedPosition { timeline, csn: entry.csn }, entry)?;
             if !committed.is_hidden() {
                 transactions.push(committed);
             }
         }
-        Ok(transactions)
+        Ok(Assembled { transactions, loss: None })
+    }
+
+    /// Moves the follower past the notice of a loss, if the consumer has acknowledged that position. Otherwise fails
+    /// as after a restore, because the consumer's copy may have rows that the database has lost.
+    fn pass_loss(&mut self, notice: FeedPosition) -> Result<(), Error> {
+        let Some(name) = self.options.holder.clone() else {
+            return Err(FeedError::Forked { at: notice, settled: WritePointer(0) }.into());
+        };
+        let FeedReply::Feeds(feeds) = self.db.shards().sequencer().feed(FeedRequest::List(Some(self.feed)))? else {
+            return Err(unexpected_reply());
+        };
+        let mut holders = feeds.iter().flat_map(|feed| &feed.holders);
+        if !holders.any(|holder| holder.name == name && holder.released >= notice.csn) {
+            return Err(FeedError::Restored { holder: name, at: notice }.into());
+        }
+        self.position = notice;
+        Ok(())
     }
 
     /// Acknowledges, on the consumer's behalf, the hidden entries that directly follow its acknowledged position. A

@@ -12,6 +12,7 @@ use seriatim_core::feed::{
 };
 use seriatim_core::{ChangeId, ChangeIds, CleanBound, CommitNumber, Snapshot, StoreName, WritePointer};
 
+use super::setup::manifest::Manifest;
 use crate::error::Error;
 use crate::sequencer::{Begun, TransportError};
 use crate::store::StoreError;
@@ -67,6 +68,23 @@ pub trait Io {
     /// Whether this process is shutting down. It then leaves long work, such as the repair of a store, to other
     /// processes.
     fn is_ending(&self) -> bool {
+        false
+    }
+
+    /// Whether `error` reports lost partitions, and this process goes on with the others, as it does while a store is
+    /// down.
+    fn outlasts(&self, _error: &Error) -> bool {
+        false
+    }
+
+    /// The manifest to assume for stores of which none has a manifest, because they were all wiped. With `None` they
+    /// count as no logged database.
+    async fn lost_manifest(&self) -> Result<Option<Manifest>, Error> {
+        Ok(None)
+    }
+
+    /// Whether an operator can change rows without any entry in the feed, by accepting their loss (`feed/loss.rs`).
+    fn may_lose_rows(&self) -> bool {
         false
     }
 

@@ -43,6 +43,7 @@ pub(crate) mod restore;
 use std::sync::Arc;
 
 use seriatim_core::feed::{FeedError, FeedInfo, FeedPosition, FeedRequest, Release, Timeline};
+use seriatim_core::text::escape;
 use seriatim_core::{CommitNumber, StoreName};
 use seriatim_wire::SequencerId;
 
@@ -132,7 +133,7 @@ impl Expected<'_> {
         let identity = &self.manifest.identity;
         let mismatch = match stored {
             None => Mismatch::Missing { store, registration: identity.registration.clone() },
-            Some(stored) if stored.manifest != *self.manifest => {
+            Some(stored) if !stored.manifest.is_of_same_database(self.manifest) => {
                 Mismatch::Database { store, stored: stored.manifest.identity.database, expected: identity.database }
             }
             Some(stored) if stored.own_name != *member => self.misplaced(store, &stored.own_name),
@@ -180,8 +181,8 @@ fn choose(
         }
         return Ok(Some(manifest.clone()));
     }
-    match all.drain(..).find_map(Result::err) {
-        Some(error) => Err(error),
+    match all.iter().position(Result::is_err) {
+        Some(failed) => all.remove(failed).map(|_| None),
         None => Ok(None),
     }
 }
@@ -313,7 +314,7 @@ pub(crate) async fn join(io: &impl Io, db: &Logged, map: &Map, name: &StoreName)
 ///
 /// A store that is down is passed over, because the change of stores may not need that store. If another store has the
 /// second layout, the programs that know only the first are shut out already.
-async fn lowest_layout(io: &impl Io, db: &Logged) -> Result<Layout, Error> {
+pub(crate) async fn lowest_layout(io: &impl Io, db: &Logged) -> Result<Layout, Error> {
     let mut layouts = Vec::new();
     let mut failure = None;
     for store in db.members() {
@@ -353,6 +354,14 @@ fn names_in_map(manifest: &Manifest, map: &Map, listed: &[StoreName], all: &[Sto
             names[at] = own_name.clone();
         }
     }
+    // The only store may have been wiped, and then cannot tell its name either. If the stores were ever changed, the
+    // program's store may instead be one that has left.
+    if let ([Ok(None)], Some(only)) = (all, map.stores.first())
+        && map.id == 0
+        && map.is_only_store(only)
+    {
+        names[0] = only.clone();
+    }
     // The store with which the database was created may be down, so that its manifest cannot tell its name. If exactly
     // one failing store has a name that the map does not know, it is taken to be that store.
     if let [founder] = manifest.stores()
@@ -378,7 +387,11 @@ pub(crate) async fn survey(
 ) -> Result<Option<Survey>, Error> {
     for _ in 0..ATTEMPTS_MAX {
         let mut all = read_manifests(io, listed).await;
-        let Some(manifest) = choose(&mut all, listed, sequencer)? else { return Ok(None) };
+        let manifest = match choose(&mut all, listed, sequencer)? {
+            None => io.lost_manifest().await?,
+            stored => stored,
+        };
+        let Some(manifest) = manifest else { return Ok(None) };
         let info = existing_feed(io, &manifest).await?;
         let map = Arc::new(Map::of(&manifest, &info.map)?);
         let names = names_in_map(&manifest, &map, listed, &all);
@@ -437,7 +450,8 @@ impl Logged {
     ///
     /// A store that is down does not keep the database from opening, although its manifest cannot be read. That is safe
     /// because every read refuses a partition whose header does not name a timeline of this database's feed. So a store
-    /// of another database cannot pass for the missing store later.
+    /// of another database cannot pass for the missing store later. For the same reason, a process that
+    /// [outlasts](Io::outlasts) losses opens the database although a store has no manifest.
     pub async fn open(
         io: &impl Io,
         stores: &[StoreName],
@@ -450,6 +464,7 @@ impl Logged {
         for (_, checked) in stores {
             match checked {
                 Ok(()) | Err(Error::Store(_)) => {}
+                Err(loss) if io.outlasts(&loss) => tracing::warn!("{}", escape(&loss.to_string())),
                 Err(error) => return Err(error),
             }
         }

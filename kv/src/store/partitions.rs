@@ -99,6 +99,8 @@ pub struct Header {
 
 /// The position of a draft that is known to have no rows. No other draft reaches it by counting its writes.
 const KNOWN_EMPTY: Position = Position { csn: CommitNumber(0), writes: 1 << 29 };
+/// The position of a [replacement](Header::replacement), which no other draft reaches either.
+const REPLACING: Position = Position { csn: CommitNumber(0), writes: KNOWN_EMPTY.writes + 1 };
 
 impl Header {
     /// The first header of a *draft*. A draft is a copy of a partition that is not in use, because a move between
@@ -117,6 +119,18 @@ impl Header {
     /// Whether this is the header of an [empty draft](Header::empty_draft). Any other draft may or may not have rows.
     pub(crate) fn is_empty_draft(&self) -> bool {
         self.is_draft() && self.position == KNOWN_EMPTY
+    }
+
+    /// The header of a draft that takes the place of a lost partition. With this header, [`Partitions::create`] and
+    /// [`Partitions::add`] are not stopped by what a store has left of its manifest or of the partition. Nobody writes
+    /// under this header, and the draft may have old rows.
+    pub(crate) fn replacement(number: Timeline) -> Header {
+        Header { position: REPLACING, ..Header::draft(number) }
+    }
+
+    /// Whether this is the header of a [replacement](Header::replacement).
+    pub(crate) fn is_replacement(&self) -> bool {
+        self.is_draft() && self.position == REPLACING
     }
 
     /// Whether this header belongs to a draft: a copy of a partition that a move between stores is filling or emptying.
@@ -334,7 +348,7 @@ pub trait Partitions: Send + Sync {
     fn layout(&self) -> Result<Option<Layout>, StoreError>;
 
     /// Adds an empty partition to a logged store, unless the store already has that partition or a part of it. Returns
-    /// the partition's header afterwards.
+    /// the partition's header afterwards. If a rebuild adds the partition, a mere part of it is deleted first.
     ///
     /// # Errors
     /// If the store cannot answer.

@@ -30,6 +30,7 @@
 //! | `chunks.rs`, `chunks/` | their work in the second layout, which cuts each partition into keys of a limited size |
 //! | `upgrade.rs` | upgrading a store from the first layout to the second |
 //! | `create.rs`, `convert.rs` | creating a logged database, in an empty store or from a direct database |
+//! | `remains.rs` | replacing a lost manifest, or a partition that has lost some of its keys |
 //! | `confirm.rs`, `rounds.rs`, `replication.rs` | proving that a write is durable on the primary and its replicas |
 //! | `source.rs` | reading other programs' keys, for `seriatim tables import` |
 //! | `plain.rs` | bare connections on which benchmarks send any commands |
@@ -49,6 +50,7 @@ mod partitions;
 #[doc(hidden)]
 pub mod plain;
 mod read;
+mod remains;
 mod replication;
 mod reply;
 mod rounds;

@@ -201,7 +201,7 @@ impl Driver {
         // If background work has found a store that does not match the database, the stores are compared with the feed
         // again here, and the commit fails if the mismatch is still there. A transaction that only writes reads no
         // store, so it would not notice, and would add writes that can never be applied.
-        self.process().io.failures.resolve(|| self.check(|problem| problem.mismatch().is_some()))?;
+        self.process().io.failures.resolve(|| self.check_mismatches())?;
         let Touched { mut writes, marks, reads, tables, messages, token_name } = touched;
         let mut changes = changes_of(&writes, marks, &reads)?;
         self.check_rows(&writes, &mut changes)?;

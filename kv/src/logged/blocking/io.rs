@@ -17,6 +17,7 @@ use seriatim_core::{
 };
 use seriatim_wire::SequencerId;
 
+use super::bookmarks::Recorded;
 use super::failures::Failures;
 use super::own_commits::OwnCommits;
 use super::shared_reads::{QueuedScan, SharedReads};
@@ -24,9 +25,11 @@ use super::unlisted::Unlisted;
 use crate::error::Error;
 use crate::identity::guard::Guarded;
 use crate::identity::records;
+use crate::identity::shards::losses::Losses;
 use crate::identity::shards::{Connector, Shards};
 use crate::lock;
 use crate::logged::Io;
+use crate::logged::setup::manifest::Manifest;
 use crate::sequencer::registry::{BRIEFLY, Entries};
 use crate::sequencer::{Begun, CommitFailure, Coordinator, TransportError, WritesFailure};
 use crate::store::StoreError;
@@ -75,6 +78,11 @@ pub(crate) struct Blocking {
     /// The time at which every wait for the replicas of a store ends, if the caller has a deadline.
     waits_until: Option<Instant>,
     pub(super) failures: Arc<Failures>,
+    pub(super) losses: Arc<Losses>,
+    /// Whether no other database uses the sequencer.
+    owns_sequencer: bool,
+    /// The manifest that a rebuild assumes for stores that were all wiped.
+    pub assumed_manifest: Option<Arc<Manifest>>,
 }
 
 impl Blocking {
@@ -95,13 +103,21 @@ impl Blocking {
             is_background: false,
             waits_until: None,
             failures: Arc::default(),
+            losses: Arc::default(),
+            owns_sequencer: false,
+            assumed_manifest: None,
         }
     }
 
     /// The I/O for the stores that the program passed when it opened the `Db`, with the program's function for
     /// connecting to any other store of the database.
     pub fn of(shards: &Shards, sequencer: &Arc<dyn Coordinator>) -> Blocking {
-        Blocking { connector: Arc::clone(&shards.connector), ..Blocking::new(shards.all(), sequencer) }
+        Blocking {
+            connector: Arc::clone(&shards.connector),
+            losses: Arc::clone(&shards.losses),
+            owns_sequencer: shards.owns_sequencer,
+            ..Blocking::new(shards.all(), sequencer)
+        }
     }
 
     /// A new I/O for a forked child process. This call takes none of the parent's locks, which the child may have
@@ -201,10 +217,16 @@ impl Blocking {
         }
     }
 
+    /// Remembers a failure of work on the stores. A mismatch makes further commits fail, unless it is a loss that this
+    /// process outlasts.
+    pub fn note(&self, error: &Error) {
+        if self.losses.excuse(error) { self.losses.note(error) } else { self.failures.note(error) }
+    }
+
     /// Records a failure to apply writes, report them to the sequencer as durable, or collect garbage, and logs a
     /// warning unless the database is closing. `store` is the number of the store that has failed, if that is known.
     pub fn report(&self, store: Option<usize>, error: &Error) {
-        self.failures.note(error);
+        self.note(error);
         if self.is_stopping() {
             return;
         }
@@ -309,6 +331,28 @@ impl Io for Blocking {
 
     async fn report_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), Error> {
         Ok(self.sequencer.store_cleaned(name, bound)?)
+    }
+
+    fn outlasts(&self, error: &Error) -> bool {
+        self.losses.excuse(error)
+    }
+
+    /// Only a database that the sequencer knows at the address of a store is assumed. Empty stores at any other address
+    /// are new, or their address is wrong.
+    async fn lost_manifest(&self) -> Result<Option<Manifest>, Error> {
+        if self.assumed_manifest.is_some() || !self.losses.are_outlasted() {
+            return Ok(self.assumed_manifest.as_deref().cloned());
+        }
+        let mut databases = Recorded::all(&*self.sequencer, &self.stores)?;
+        databases.retain(|database| database.is_at_address || self.owns_sequencer);
+        match &databases[..] {
+            [only] => only.partitions.map(|count| only.manifest(self.sequencer_id(), count)).transpose(),
+            _ => Ok(None),
+        }
+    }
+
+    fn may_lose_rows(&self) -> bool {
+        true
     }
 
     fn unlisted(&self, name: &StoreName) -> usize {

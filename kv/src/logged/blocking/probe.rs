@@ -61,17 +61,26 @@ impl Driver {
         for (store, number) in map.stores.iter().zip(core.members()) {
             let partitions = core.partitions_in(number);
             let Some(depth) = depth_of(store).filter(|_| !partitions.is_empty()) else { continue };
-            let reads = depth.reads(&partitions);
+            let mut reads = depth.reads(&partitions);
             let released = info.holders.iter().find(|holder| holder.name == *store).map(|holder| holder.released);
             let has_released_entries = |answer: &Answer| {
                 let header = answer.header.filter(|header| header.timeline == info.timeline);
                 header.is_some_and(|header| Some(header.position.csn) >= released)
             };
-            let answers = ready(io.read(number, &reads));
+            let mut answers = ready(io.read(number, &reads));
             if !answers.as_ref().is_ok_and(|answers| answers.iter().all(has_released_entries)) {
                 core.maintenance.suspect(number, io.now());
             }
+            let lacks_partition = answers.iter().flatten().any(|answer| answer.header.is_none());
+            if lacks_partition && io.losses.are_outlasted() && depth != Depth::Thorough {
+                reads = Depth::Thorough.reads(&partitions);
+                answers = ready(io.read(number, &reads));
+            }
             let failure = match answers {
+                // Every table server lacks the same partitions, and all must stay in service for the other partitions.
+                Ok(answers) if io.losses.are_outlasted() && answers.iter().any(|answer| answer.header.is_some()) => {
+                    None
+                }
                 Ok(answers) => match reads.iter().zip(answers).find(|(_, answer)| answer.header.is_none()) {
                     Some((read, _)) => {
                         // The partition may only seem to be missing, because the store's address has led to another

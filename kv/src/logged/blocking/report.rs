@@ -178,7 +178,7 @@ pub(super) fn problems(io: &Blocking, core: &Logged) -> Result<Vec<Error>, Error
     let identity = &manifest.identity;
     let missing = |store| Error::from(Mismatch::Missing { store, registration: identity.registration.clone() });
     match compare(io) {
-        Ok(Some(report)) if report.manifest == *manifest => {
+        Ok(Some(report)) if report.manifest.is_of_same_database(manifest) => {
             Ok(report.stores.into_iter().flat_map(|store| store.problems).collect())
         }
         Ok(Some(other)) => {

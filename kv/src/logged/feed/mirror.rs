@@ -18,6 +18,7 @@ use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 
 use super::entry::{Decoded, Kind, VersionRef};
 use super::holdback::{Holdback, Limits};
+use super::loss;
 use super::recent::{Found, Recent};
 use crate::counter::horizon::Horizon;
 use crate::logged::Settings;
@@ -96,6 +97,9 @@ pub(crate) struct Mirror {
     /// The time at which a reply from the sequencer last updated the mirror.
     pub followed_at: Duration,
     pub cache: Cache,
+    /// The mirror has seen every entry after this one, and no notice of a loss among them. What this process has
+    /// computed at an earlier snapshot may include rows that are lost.
+    pub lossless_since: CommitNumber,
     /// The kinds of all tables as of the mirror's end. `None` unless they were loaded after the mirror last skipped
     /// entries.
     catalog: Option<Arc<Catalog>>,
@@ -183,6 +187,7 @@ impl Mirror {
             self.bytes = 0;
             self.start = page.last;
             self.cache.clear(page.last);
+            self.lossless_since = page.last;
             self.catalog = None;
         }
         self.complete_to = page.complete_to.max(page.last);
@@ -272,6 +277,10 @@ impl Mirror {
     fn note_reserved_rows(&mut self, entry: &Decoded) {
         // A horizon of a table of counters changes no value.
         for write in entry.writes().filter(|write| write.partition.is_none() && !Horizon::is_row(write.row)) {
+            if loss::is_row(write.row) {
+                self.catalog = None;
+                self.lossless_since = entry.csn;
+            }
             match self.catalog.as_ref().map(|catalog| catalog.note(write)) {
                 Some(Ok(true)) => continue,
                 // The kind cannot be decoded. Without a catalog, the next use of the table reports that.

@@ -51,7 +51,8 @@ impl Map {
         Map { id: 0, stores: manifest.stores().iter().cloned().collect(), places, change: None, moving: None }
     }
 
-    fn decode(stored: &FeedMap) -> Option<Map> {
+    /// Decodes a map that the sequencer has. Returns `None` if the bytes are malformed.
+    pub(crate) fn decode(stored: &FeedMap) -> Option<Map> {
         let name = |bytes| StoreName::new(str::from_utf8(bytes).ok()?).ok();
         let mut map = Map { id: stored.id, stores: BTreeSet::new(), places: Vec::new(), change: None, moving: None };
         for (field, value) in Writes::new(&stored.bytes).ok()? {

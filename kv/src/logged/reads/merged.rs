@@ -384,6 +384,8 @@ impl<I: Io> Merged<'_, I> {
                                     return Ok(pages);
                                 }
                             }
+                            // The intact partitions of the store have got their entries.
+                            Err(loss) if io.outlasts(&loss) => {}
                             Err(error) => return Err(error),
                         }
                     }
@@ -542,7 +544,8 @@ impl<I: Io> Merged<'_, I> {
             // are all in the counter's partition, and the totals are in this process's memory.
             let read = Read { partition: manifest.partition_of(&counter), query };
             let mut pages = self.fetch(&[read]).await?;
-            pages.push(lock(&self.logged.totals).page(start, end));
+            let since = if self.io.may_lose_rows() { self.logged.mirror().lossless_since } else { CommitNumber(0) };
+            pages.push(lock(&self.logged.totals).page(start, end, since));
             pages
         } else {
             // The rows of a table are spread over all partitions, so the headers of all of them have to be checked.
@@ -563,13 +566,19 @@ impl<I: Io> Merged<'_, I> {
         let count = manifest.places.len();
         let mut first_error = None;
         let mut failed_stores = Vec::new();
+        // The partitions that are still worth a try although their store has failed.
+        let mut intact = Vec::new();
         for partition in (first..count).chain(0..first) {
             let store = self.logged.store_of(partition as Partition);
-            if failed_stores.contains(&store) {
+            if failed_stores.contains(&store) && !intact.contains(&(partition as Partition)) {
                 continue;
             }
             match self.fetch(&[Read { partition: partition as Partition, query: query.clone() }]).await {
                 Err(error @ (Error::Store(_) | Error::Mismatch(_))) => {
+                    if self.io.outlasts(&error) && !failed_stores.contains(&store) {
+                        intact
+                            .extend(Box::pin(self.logged.intact_partitions(self.io, store)).await.unwrap_or_default());
+                    }
                     first_error = first_error.or(Some(error));
                     failed_stores.push(store);
                 }
@@ -636,7 +645,7 @@ impl<I: Io> Source for Merged<'_, I> {
     }
 
     async fn keep_total(&self, row: &[u8], pointer: WritePointer, value: &[u8]) {
-        lock(&self.logged.totals).keep(row, Version { pointer, value: Some(value.to_vec()) });
+        lock(&self.logged.totals).keep(row, Version { pointer, value: Some(value.to_vec()) }, self.snapshot.csn);
     }
 
     async fn horizon(&self, row: &[u8]) -> Result<WritePointer, Error> {

@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use seriatim_core::CommitNumber;
+
 use crate::counter::rows::{all_of, key_row};
 use crate::store::{Page, Row, Version, Versions};
 
@@ -17,8 +19,14 @@ const TOTALS_PER_COUNTER: usize = 4;
 
 #[derive(Default)]
 pub(crate) struct Totals {
-    rows: BTreeMap<Vec<u8>, Version>,
+    rows: BTreeMap<Vec<u8>, Kept>,
     bytes: usize,
+}
+
+struct Kept {
+    total: Version,
+    /// The last commit in the snapshot at which the total was summed.
+    summed_at: CommitNumber,
 }
 
 fn size(row: &[u8], total: &Version) -> usize {
@@ -27,7 +35,7 @@ fn size(row: &[u8], total: &Version) -> usize {
 
 impl Totals {
     /// Caches a total under its row, and evicts other totals as the limits require.
-    pub fn keep(&mut self, row: &[u8], total: Version) {
+    pub fn keep(&mut self, row: &[u8], total: Version, summed_at: CommitNumber) {
         let Some(counter) = key_row(row).filter(|_| size(row, &total) <= BYTES_MAX) else { return };
         self.remove(row);
         if let Some((oldest, _)) = self.rows.range(all_of(&counter)).nth(TOTALS_PER_COUNTER - 1) {
@@ -41,21 +49,22 @@ impl Totals {
             self.remove(&neighbour.clone());
         }
         self.bytes += size(row, &total);
-        self.rows.insert(row.to_vec(), total);
+        self.rows.insert(row.to_vec(), Kept { total, summed_at });
     }
 
     fn remove(&mut self, row: &[u8]) {
-        if let Some(total) = self.rows.remove(row) {
-            self.bytes -= size(row, &total);
+        if let Some(kept) = self.rows.remove(row) {
+            self.bytes -= size(row, &kept.total);
         }
     }
 
     /// The cached totals whose rows lie from `start` up to but not including `end`. `start` must be below `end`.
-    pub fn page(&self, start: &[u8], end: &[u8]) -> Page {
-        let rows = self.rows.range(start.to_vec()..end.to_vec());
+    /// Totals that were summed before the commit `since` are left out.
+    pub fn page(&self, start: &[u8], end: &[u8], since: CommitNumber) -> Page {
+        let rows = self.rows.range(start.to_vec()..end.to_vec()).filter(|(_, kept)| kept.summed_at >= since);
         let versions = |total: &Version| Versions { newest: vec![total.clone()], more: false };
         Page {
-            rows: rows.map(|(row, total)| Row { row: row.clone(), versions: versions(total) }).collect(),
+            rows: rows.map(|(row, kept)| Row { row: row.clone(), versions: versions(&kept.total) }).collect(),
             next: None,
         }
     }

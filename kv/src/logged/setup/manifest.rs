@@ -77,6 +77,22 @@ impl Manifest {
         (0..).zip(&self.places).filter(|(_, place)| **place == store).map(|(partition, _)| partition).collect()
     }
 
+    /// Whether both manifests describe one database. They may still name different founders, if a rebuild has had to
+    /// write the manifest anew after stores were added or removed.
+    pub(crate) fn is_of_same_database(&self, other: &Manifest) -> bool {
+        self.identity.database == other.identity.database
+            && self.identity.sequencer == other.identity.sequencer
+            && self.places.len() == other.places.len()
+    }
+
+    /// Encodes the manifest for the store with this name, whether it is a founder or was added later.
+    pub(crate) fn encode_for(&self, store: &StoreName) -> Vec<u8> {
+        match self.stores().iter().position(|founder| founder == store) {
+            Some(place) => self.encode(place),
+            None => self.encode_added(store),
+        }
+    }
+
     pub(crate) fn first_store_of(&self, partition: Partition) -> usize {
         self.places[usize::from(partition)]
     }

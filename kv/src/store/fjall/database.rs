@@ -37,13 +37,27 @@ use crate::store::{Durability, Store, StoreError};
 
 const BOOKMARK_PREFIX: &str = "fjall/";
 const STORE_HAS_DATA: &str = "the store beside it has data";
+const LOG_WAS_USED: &str = "the log beside it was used with it";
+const LOG_HAS_FEED: &str = "the log beside it was used with it, and `seriatim tables rebuild` can fill it again";
+
+/// The open halves of an embedded database.
+pub(crate) struct Halves {
+    pub store: FjallStore,
+    pub sequencer: Embedded,
+    /// Whether the store is empty, although the log shows that it had data.
+    pub is_store_lost: bool,
+}
 
 /// Opens or creates the store and the sequencer below `directory`. The store gets a cache of `cache_bytes`.
+///
+/// With `accepts_lost_store`, a logged database also opens if its store is missing or empty. The log then keeps no
+/// bookmark for the empty store, so that every other opening goes on refusing the database until it is rebuilt.
 pub(crate) fn open_database(
     directory: &Path,
     options: &Options,
     cache_bytes: u64,
-) -> Result<(FjallStore, Embedded), BoxError> {
+    accepts_lost_store: bool,
+) -> Result<Halves, BoxError> {
     create_private(directory)?;
     // Without this lock on the directory, two processes that open the database at once could lock one half each, and
     // both would fail. A failure to lock is ignored, because the log and the store each have a lock of their own that
@@ -54,13 +68,16 @@ pub(crate) fn open_database(
     let open_store = |verified| FjallStore::open_verified(&store_path, verified, Durability::Sync, cache_bytes);
     let identity = log_path.join("identity");
     let has_log = if_found(identity.metadata()).map_err(failed_to("read", &identity))?.is_some();
+    let is_store_lost = Cell::new(false);
     let (mut store, sequencer) = if has_log {
         let opened = Cell::new(None);
         // The sequencer calls this closure after it has read its log, and before it changes the log. It fails the
         // opening if the store or the log has lost data that cannot be repaired, and otherwise opens the store.
         let check = |state: &Published, report: &RecoveryReport| {
             let mut store = Verified::beside_log(&store_path)?;
-            if let Err(refusal) = check_halves(&store, &store_path, state, report, &log_path) {
+            if accepts_lost_store && !store.has_data() && !state.feeds().is_empty() {
+                is_store_lost.set(true);
+            } else if let Err(refusal) = check_halves(&store, &store_path, state, report, &log_path) {
                 if !is_repairable_copy(&store, &store_path, state)? {
                     return Err(refusal.into());
                 }
@@ -108,10 +125,12 @@ pub(crate) fn open_database(
             Ok::<_, BoxError>((store?, sequencer))
         })?
     };
-    let durable = store.durable.get_mut().unwrap_or_else(PoisonError::into_inner);
-    durable.has_log = true;
-    sequencer.track_bookmark(bookmark(&durable.mark), durable.position.clone())?;
-    Ok((store, sequencer))
+    if !is_store_lost.get() {
+        let durable = store.durable.get_mut().unwrap_or_else(PoisonError::into_inner);
+        durable.has_log = true;
+        sequencer.track_bookmark(bookmark(&durable.mark), durable.position.clone())?;
+    }
+    Ok(Halves { store, sequencer, is_store_lost: is_store_lost.get() })
 }
 
 /// The name under which the sequencer's log keeps the store's synced position. The name contains the store's ID,
@@ -181,7 +200,8 @@ fn check_halves(
     let had_store = state.stores().bookmarks().any(|(name, _)| is_of_store(name));
     let was_used = state.csn().0 > 0 || (store.mark.is_none() && had_store);
     if was_used && !store.has_data() {
-        return Err(missing(store_path, "the log beside it was used with it"));
+        let evidence = if state.feeds().is_empty() { LOG_WAS_USED } else { LOG_HAS_FEED };
+        return Err(missing(store_path, evidence));
     }
     Ok(())
 }

@@ -110,6 +110,18 @@ const MAKE_ONE: &str = concat!(
 const ADD_ONE: &str =
     concat!(fill!(), "if call('EXISTS', unpack(KEYS)) > 0 then return 0 end fill(1, ARGV[1]) return 1");
 
+/// The script that deletes all `KEYS`, which begin with those of an empty partition, and creates that partition with
+/// the header `ARGV[1]`. It does nothing unless the first key still has the header `ARGV[2]` and the mark `ARGV[3]`,
+/// where an empty text stands for none.
+pub(super) const REPLACE_ONE: &str = concat!(
+    fill!(),
+    "local found = call('HMGET', KEYS[1], '', 'mark') \
+    if (found[1] or '') ~= ARGV[2] or (found[2] or '') ~= ARGV[3] then return 0 end \
+    for _, key in ipairs(KEYS) do call('UNLINK', key) end \
+    fill(1, ARGV[1]) \
+    return 1"
+);
+
 pub(super) fn add(store: &RedisStore, layout: Layout, partition: Partition, header: Header) -> Result<(), StoreError> {
     let keys = store.keys();
     let mut add = cmd("EVAL");

@@ -164,6 +164,15 @@ impl Keys {
         self.add_all(self.add_all(command, layout, partition), other, partition)
     }
 
+    /// The text with which the names of all keys of a partition begin.
+    pub fn start_of(&self, partition: Partition) -> String {
+        let prefix = &self.prefix;
+        match self.is_cluster.then(|| tag_of(partition).number) {
+            Some(tag) => format!("{prefix}{{{tag}}}:{partition}:"),
+            None => format!("{prefix}{{{partition}}}:"),
+        }
+    }
+
     /// Adds one key of a partition to a command. `name` is the last part of the key.
     pub fn add<'c>(&self, command: &'c mut Cmd, partition: Partition, name: &str) -> &'c mut Cmd {
         let prefix = &self.prefix;

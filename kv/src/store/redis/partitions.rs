@@ -31,7 +31,7 @@ use redis::{Cmd, Value};
 use super::read::{self, header};
 use super::rounds::{Plan, Proof, Round};
 use super::session::{Call, Script};
-use super::{END, RedisStore, TOMBSTONE, UnprovedWrite, VALUE, add_joined, chunks, create, place};
+use super::{END, RedisStore, TOMBSTONE, UnprovedWrite, VALUE, add_joined, chunks, create, place, remains};
 use crate::store::connections::Request;
 use crate::store::partitions::convertible::Convertible;
 use crate::store::partitions::{
@@ -49,7 +49,13 @@ impl RedisStore {
         header: Header,
     ) -> Result<Option<Header>, StoreError> {
         create::add(self, layout, partition, header)?;
-        Ok(self.read_in(layout, &[Read { partition, query: Query::Header }])?.remove(0).header)
+        let read_header = || -> Result<Option<Header>, StoreError> {
+            Ok(self.read_in(layout, &[Read { partition, query: Query::Header }])?.remove(0).header)
+        };
+        match read_header()? {
+            None if header.is_replacement() => remains::replace(self, layout, partition, header, &read_header),
+            found => Ok(found),
+        }
     }
 
     pub(super) fn read_in(&self, layout: Layout, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
@@ -191,6 +197,9 @@ impl Partitions for RedisStore {
         partitions: &[Partition],
         header: Header,
     ) -> Result<Vec<u8>, StoreError> {
+        if header.is_replacement() {
+            return remains::restore_manifest(self, layout, manifest, partitions);
+        }
         create::create(self, layout, manifest, partitions, header)
     }
 

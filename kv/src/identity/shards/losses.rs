@@ -1,0 +1,59 @@
+//! What a process does about stores and partitions that have lost their data.
+//!
+//! A program refuses to open such a database, and stops committing once it notices the loss. A table server instead
+//! *outlasts* the loss: it treats the lost partitions like a store that is down, until a rebuild has brought them back
+//! (`logged/rebuild.rs`).
+//!
+//! **Concurrency.** The flags are hints that guard no other memory, so all accesses are relaxed.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::error::Error;
+use crate::identity::Mismatch;
+
+/// The state that all handles of one database share.
+#[derive(Default)]
+pub(crate) struct Losses {
+    are_outlasted: AtomicBool,
+    /// Whether a call has met a loss since [`Losses::take_suspicion`].
+    is_suspected: AtomicBool,
+    /// Whether this process rebuilds missing partitions by itself, and has not found that it cannot.
+    may_heal: AtomicBool,
+}
+
+impl Losses {
+    /// From now on, a loss fails only the reads that need the lost rows.
+    pub fn outlast(&self) {
+        self.are_outlasted.store(true, Ordering::Relaxed);
+    }
+
+    pub fn are_outlasted(&self) -> bool {
+        self.are_outlasted.load(Ordering::Relaxed)
+    }
+
+    /// Whether `error` reports a loss that is no reason for this process to refuse the whole database.
+    pub fn excuse(&self, error: &Error) -> bool {
+        self.are_outlasted() && error.mismatch().is_some_and(Mismatch::is_loss)
+    }
+
+    /// Remembers if `error` reports a loss.
+    pub fn note(&self, error: &Error) {
+        if self.excuse(error) {
+            self.is_suspected.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether a call has met a loss since the last call of this function.
+    pub fn take_suspicion(&self) -> bool {
+        self.is_suspected.swap(false, Ordering::Relaxed)
+    }
+
+    pub fn expect_healing(&self, may_heal: bool) {
+        self.may_heal.store(may_heal, Ordering::Relaxed);
+    }
+
+    /// Whether `error` reports a missing partition that this process is about to rebuild.
+    pub fn may_heal(&self, error: &Error) -> bool {
+        self.may_heal.load(Ordering::Relaxed) && matches!(error.mismatch(), Some(Mismatch::PartitionMissing { .. }))
+    }
+}

@@ -1,0 +1,408 @@
+//! One attempt at a rebuild: takes the lost partitions over as drafts, fills them, and puts them into service. The
+//! header of `rebuild.rs` explains why that is safe.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use seriatim_core::feed::{FeedPosition, FeedRequest, Timeline};
+use seriatim_core::{CommitNumber, WritePointer};
+
+use super::coverage::{Coverage, first_writer_after};
+use super::gap;
+use super::report::{Base, Damage, Halt, Progress, RebuildError, Request, Stage, Tracker};
+use super::search::{Found, Lost};
+use crate::admin::backup::{BackupSource, EachEntry, EachRow, Extent};
+use crate::error::Error;
+use crate::error::boxed::BoxError;
+use crate::logged::applier::PartitionCopy;
+use crate::logged::blocking::bookmarks;
+use crate::logged::feed::loss;
+use crate::logged::io::Io;
+use crate::logged::setup::loader::{Follows, Loaded, Loader, Target};
+use crate::logged::setup::lowest_layout;
+use crate::logged::unsteady;
+use crate::read::ready;
+use crate::store::partitions::{Header, Layout, Partition, Position};
+
+/// The pause between two looks at another rebuild's drafts, or at the sequencer's bounds.
+const POLL: Duration = Duration::from_millis(100);
+/// A draft whose header stays the same for this many looks counts as abandoned. After setbacks it takes up to five
+/// times as many, so that two slow rebuilds do not keep taking the drafts from each other.
+const LOOKS_AT_DRAFTS: u32 = 20;
+/// The sequencer keeps its history for a minute after each request. The request is repeated this often.
+const KEEP_HISTORY_EVERY: Duration = Duration::from_secs(2);
+/// While the backup is only being checked, the progress is reported after this many rows or entries.
+const CHECKS_PER_REPORT: u64 = 1 << 14;
+
+/// The work on the partitions that one search has found lost.
+pub(super) struct Attempt<'a, 't> {
+    pub found: &'a Found,
+    pub coverage: &'a Coverage,
+    pub tracker: &'a mut Tracker<'t>,
+}
+
+/// Keeps the history after a position from expiring, through the request with which a store's repair does that. A
+/// consumer's holder would not do, because the history passes consumers when it reaches its limits.
+struct HistoryKeeper<'a> {
+    found: &'a Found,
+    due: Duration,
+}
+
+impl HistoryKeeper<'_> {
+    fn keep_if_due(&mut self, after: CommitNumber) {
+        if self.found.io.now() >= self.due {
+            self.keep(after);
+        }
+    }
+
+    /// A failure is ignored. If the history expires, the rebuild notices that, and makes a new plan.
+    fn keep(&mut self, after: CommitNumber) {
+        let Found { db, io, end, .. } = self.found;
+        self.due = io.now() + KEEP_HISTORY_EVERY;
+        for (store, _) in self.found.lost_by_store() {
+            let at = FeedPosition { csn: after, ..*end };
+            drop(ready(io.feed(FeedRequest::Repair { feed: db.manifest.feed(), holder: db.name_of(store), at })));
+        }
+    }
+}
+
+/// The error with which a callback ends the reading of a backup, because the caller has asked to stop.
+#[derive(Debug, thiserror::Error)]
+#[error("the rebuild was stopped: repeat it")]
+struct Stopped;
+
+/// Sorts out an error that has come through the reader of a backup.
+fn halt_of(error: BoxError) -> Halt {
+    match error.downcast::<Error>() {
+        Ok(error) => Halt::from(*error),
+        Err(error) if error.is::<Stopped>() => Halt::Stopped,
+        Err(error) => Halt::Failed(RebuildError::Backup(error)),
+    }
+}
+
+/// A backup without its last entries, where those are undone or too recent.
+struct Shortened<'a> {
+    backup: &'a mut dyn BackupSource,
+    /// No entry after this one is passed on.
+    reach: CommitNumber,
+    /// All entries up to this one are passed on, because the history lacks them.
+    needed_up_to: CommitNumber,
+    /// The other entries end before the first whose transaction is above this pointer.
+    bound: WritePointer,
+    has_notice_of_loss: bool,
+}
+
+impl BackupSource for Shortened<'_> {
+    fn extent(&self) -> Extent {
+        self.backup.extent()
+    }
+
+    fn read_rows(&mut self, each: EachRow<'_>) -> Result<(), BoxError> {
+        self.backup.read_rows(each)
+    }
+
+    fn read_entries(&mut self, each: EachEntry<'_>) -> Result<(), BoxError> {
+        let Shortened { backup, reach, needed_up_to, bound, has_notice_of_loss } = self;
+        let mut has_ended = false;
+        backup.read_entries(&mut |entry| {
+            has_ended |= entry.csn > *reach || (entry.csn > *needed_up_to && entry.tx > *bound);
+            if has_ended {
+                return Ok(());
+            }
+            *has_notice_of_loss |= entry.bytes == loss::notice();
+            each(entry)
+        })
+    }
+}
+
+impl Attempt<'_, '_> {
+    /// Makes the empty stores parts of the database again. Their partitions are still lost afterwards.
+    pub fn give_manifests(&mut self) -> Result<(), Halt> {
+        let Found { db, io, empty_stores, own_stores, .. } = self.found;
+        let mut identities = BTreeMap::new();
+        for &store in empty_stores {
+            let identity = io.store(store)?.call_logged(|store| store.check_creation())?;
+            if let Some(other) = identities.insert(identity, db.name_of(store)) {
+                return Err(Error::from(crate::Mismatch::ListedTwice { store: db.name_of(store), other }).into());
+            }
+        }
+        let has_layout = own_stores.iter().any(|store| !db.partitions_in(*store).is_empty());
+        let layout = if has_layout { ready(lowest_layout(io, db))? } else { Layout::Two };
+        io.sequencer.register_store(&bookmarks::partitions(&db.manifest)).map_err(Error::from)?;
+        for &store in empty_stores {
+            // By its address, the store will be recognised if it is wiped again.
+            if let Some(address) = db.manifest.identity.location_bookmark(&io.store(store)?.unguarded().location()) {
+                io.sequencer.register_store(&address).map_err(Error::from)?;
+            }
+            let name = db.name_of(store);
+            let header = Header::replacement(Timeline(io.random()));
+            ready(io.create(store, layout, &db.manifest.encode_for(&name), &db.partitions_in(store), header))?;
+            self.tracker.rebuilt.joined.push(name);
+        }
+        Ok(())
+    }
+
+    /// Watches the drafts that the search has found, and returns whether another rebuild changes them.
+    pub fn is_another_at_work(&mut self) -> Result<bool, Halt> {
+        let found = self.found;
+        let may_be_in_use = |header: Header| header.is_draft() && !header.is_replacement() && !header.is_empty_draft();
+        if !found.lost.iter().any(|lost| lost.header.is_some_and(may_be_in_use)) {
+            return Ok(false);
+        }
+        for _ in 0..LOOKS_AT_DRAFTS * (1 + self.tracker.setbacks.min(4)) {
+            self.tracker.report(Stage::Watching)?;
+            ready(found.io.pause(POLL));
+            let mut headers = Vec::new();
+            for (store, partitions) in found.lost_by_store() {
+                headers.extend(found.headers(store, &partitions)?);
+            }
+            if !headers.into_iter().eq(found.lost.iter().map(|lost| lost.header)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Rebuilds all lost partitions. Their stores must have the manifest.
+    pub fn rebuild(&mut self, request: &mut Request<'_>) -> Result<(), Halt> {
+        let (found, coverage) = (self.found, self.coverage);
+        let keeps_rows = |lost: &&Lost| matches!(coverage.base_of(lost), Base::OlderCopy(_));
+        let (kept, emptied): (Vec<&Lost>, Vec<&Lost>) = found.lost.iter().partition(keeps_rows);
+        // The history starts here or earlier, and so does the part of the backup that could be left out.
+        let based_at = found.history_start.max(coverage.backup.map(|backup| backup.copied_at).unwrap_or_default());
+        self.tracker.rebuilt.progress = Progress { goal: found.end.csn, ..Progress::default() };
+        let mut history = HistoryKeeper { found, due: Duration::ZERO };
+        history.keep(based_at);
+        if let Some(backup) = &mut request.backup
+            && emptied.iter().any(|lost| matches!(lost.damage, Damage::Behind(_)))
+        {
+            self.check_backup(&mut **backup, &mut history, based_at)?;
+        }
+        let witness = self.await_readers(&mut history, based_at)?;
+
+        let mut loader = self.take_over(&emptied)?;
+        let mut has_changed_rows = !coverage.is_complete;
+        let mut position = based_at;
+        if let (Some(backup), Some(usable), false) = (&mut request.backup, coverage.backup, emptied.is_empty()) {
+            let mut shortened = Shortened {
+                backup: &mut **backup,
+                reach: usable.reach,
+                needed_up_to: based_at,
+                bound: self.short_bound()?,
+                has_notice_of_loss: false,
+            };
+            let loaded = self.load_backup(&mut loader, &mut shortened, &mut history, based_at)?;
+            position = position.max(loaded.min(found.end.csn));
+            // These entries lead to rows that the database has since done without.
+            has_changed_rows |= shortened.has_notice_of_loss;
+        }
+        if !coverage.is_complete {
+            let copies = Vec::from_iter(kept.iter().chain(emptied.first()).map(|lost| lost.copy));
+            let rows = gap::reserved_rows(found, &copies, self.tracker)?;
+            ready(loader.load_rows(&found.io, &rows))?;
+            for lost in &kept {
+                gap::add_rows(found, lost, &rows)?;
+            }
+        }
+        if !emptied.is_empty() {
+            position = self.load_history(&mut loader, &mut history, position)?;
+        }
+
+        if !found.is_current()? {
+            return Err(Halt::Setback);
+        }
+        if has_changed_rows {
+            gap::note_loss(found, &mut self.tracker.rebuilt)?;
+        }
+        for lost in &emptied {
+            self.put_into_service(
+                lost.copy,
+                loader.header(lost.copy.partition),
+                position,
+                witness.max(loader.newest()),
+            )?;
+        }
+        for lost in &kept {
+            let header = lost.header.expect("an older copy has a header");
+            self.put_into_service(lost.copy, header, found.history_start, witness.max(header.bound))?;
+        }
+        self.finish(&mut history)
+    }
+
+    /// Reads the whole backup, so that an older copy is not given up for a backup that turns out to be damaged.
+    fn check_backup(
+        &mut self,
+        backup: &mut dyn BackupSource,
+        history: &mut HistoryKeeper<'_>,
+        based_at: CommitNumber,
+    ) -> Result<(), Halt> {
+        let mut count = 0_u64;
+        let mut note = || -> Result<(), BoxError> {
+            count += 1;
+            if count.is_multiple_of(CHECKS_PER_REPORT) {
+                history.keep_if_due(based_at);
+                self.tracker.report(Stage::Checking).map_err(|_| Stopped)?;
+            }
+            Ok(())
+        };
+        backup.read_rows(&mut |_, _| note()).map_err(halt_of)?;
+        backup.read_entries(&mut |_| note()).map_err(halt_of)
+    }
+
+    /// The write pointer up to which every open transaction and every view sees all commits.
+    fn short_bound(&self) -> Result<WritePointer, Error> {
+        let io = &self.found.io;
+        match ready(io.short_bound())? {
+            Some(bound) => Ok(bound),
+            None => Ok(ready(io.clean_bound())?.visible),
+        }
+    }
+
+    /// Waits until every open transaction and every view sees the commits up to `based_at`. Returns a *witness* for the
+    /// header's bound: a write pointer above the settled pointer of each snapshot that lacks one of these commits.
+    ///
+    /// A snapshot that sees a later entry sees these commits too, so the transaction of the next entry is a witness.
+    /// So is the read pointer of a new snapshot, which serves if no entry follows.
+    fn await_readers(&mut self, history: &mut HistoryKeeper<'_>, based_at: CommitNumber) -> Result<WritePointer, Halt> {
+        let found = self.found;
+        let io = &found.io;
+        if based_at == CommitNumber(0) {
+            return Ok(WritePointer(0));
+        }
+        // Earlier releases, which can use only the first layout, rely on the snapshot age without holding the bound.
+        let mut has_first_layout = false;
+        for (store, _) in found.lost_by_store() {
+            has_first_layout |= ready(io.layout(store))? == Some(Layout::One);
+        }
+        let read_pointer = ready(io.snapshot())?.read_pointer;
+        loop {
+            let witness = first_writer_after(found, based_at)?.map_or(read_pointer, |next| next.min(read_pointer));
+            let bound = if has_first_layout { ready(io.clean_bound())?.visible } else { self.short_bound()? };
+            if bound >= witness {
+                return Ok(witness);
+            }
+            history.keep_if_due(based_at);
+            self.tracker.report(Stage::Waiting)?;
+            ready(io.pause(POLL));
+        }
+    }
+
+    /// Makes these partitions empty drafts that only this attempt can write.
+    fn take_over(&self, lost: &[&Lost]) -> Result<Loader, Halt> {
+        let io = &self.found.io;
+        let mut headers = Vec::new();
+        for Lost { copy, header, damage } in lost {
+            let header = match header.filter(|_| *damage != Damage::Missing) {
+                Some(header) => header,
+                // Any other header is that of a rebuild which has come in between.
+                None => ready(io.add(copy.store, copy.partition, Header::replacement(Timeline(io.random()))))?
+                    .filter(Header::is_replacement)
+                    .ok_or(Halt::Setback)?,
+            };
+            headers.push((*copy, header));
+        }
+        let mut emptying = self.seize(&headers)?;
+        ready(emptying.empty(io))?;
+        // A store makes the removals of a step again if the step is repeated. So the drafts get another number before
+        // they get rows, and a late repetition is refused.
+        self.seize(&Vec::from_iter(headers.iter().map(|(copy, _)| (*copy, emptying.header(copy.partition)))))
+    }
+
+    /// Replaces the given headers with that of a new draft. Two rebuilds do so in the same order, so the one that loses
+    /// the first partition leaves the others alone.
+    fn seize(&self, headers: &[(PartitionCopy, Header)]) -> Result<Loader, Halt> {
+        let Found { db, io, .. } = self.found;
+        let header = Header::draft(Timeline(io.random()));
+        let mut targets = BTreeMap::<Partition, Target>::new();
+        for &(PartitionCopy { store, partition }, old) in headers {
+            if ready(io.replace_header(store, partition, old, header))? != Some(header) {
+                return Err(Halt::Setback);
+            }
+            let layout = ready(io.layout(store))?.ok_or_else(unsteady)?;
+            targets.insert(partition, Target { store, store_name: db.name_of(store), layout, header });
+        }
+        Ok(Loader::new(db.manifest.clone(), targets, Follows::SameFeed))
+    }
+
+    /// Returns the last commit that was loaded.
+    fn load_backup(
+        &mut self,
+        loader: &mut Loader,
+        backup: &mut Shortened<'_>,
+        history: &mut HistoryKeeper<'_>,
+        based_at: CommitNumber,
+    ) -> Result<CommitNumber, Halt> {
+        let io = &self.found.io;
+        let tracker = &mut *self.tracker;
+        let mut note = |loaded: &Loaded| -> Result<(), BoxError> {
+            let Loaded { rows, entries, position, .. } = *loaded;
+            tracker.rebuilt.progress = Progress { rows, entries, position, ..tracker.rebuilt.progress };
+            history.keep_if_due(based_at);
+            Ok(tracker.report(Stage::Backup).map_err(|_| Stopped)?)
+        };
+        let loaded = loader.load_source(io, backup, &|_| true, &mut note).map_err(halt_of)?;
+        note(&loaded).map_err(halt_of)?;
+        Ok(loaded.position)
+    }
+
+    /// Loads the entries after `position`, as far as every open transaction sees them. Returns the last of them.
+    fn load_history(
+        &mut self,
+        loader: &mut Loader,
+        history: &mut HistoryKeeper<'_>,
+        mut position: CommitNumber,
+    ) -> Result<CommitNumber, Halt> {
+        let Found { db, io, end, .. } = self.found;
+        loop {
+            let bound = self.short_bound()?;
+            let (mut entries, page) =
+                ready(db.fetch(io, FeedPosition { csn: position, ..*end }, None))?.ok_or(Halt::Setback)?;
+            let fetched_count = entries.len();
+            entries.truncate(entries.iter().take_while(|entry| entry.tx <= bound).count());
+            ready(loader.load_entries(io, &entries, &|_| true))?;
+            position = entries.last().map_or(position, |last| last.csn);
+            let progress = &mut self.tracker.rebuilt.progress;
+            progress.entries += entries.len() as u64;
+            progress.position = position;
+            progress.goal = page.last;
+            history.keep_if_due(position);
+            self.tracker.report(Stage::History)?;
+            if entries.is_empty() || entries.len() < fetched_count || position >= page.last {
+                return Ok(position);
+            }
+        }
+    }
+
+    /// Gives a partition a header that clients accept. From there, any applier brings the partition up to date.
+    fn put_into_service(
+        &self,
+        copy: PartitionCopy,
+        old: Header,
+        csn: CommitNumber,
+        bound: WritePointer,
+    ) -> Result<(), Halt> {
+        let Found { io, end, .. } = self.found;
+        let header = Header { timeline: end.timeline, position: Position { csn, writes: 0 }, bound, undoing: None };
+        // An applier may have advanced the partition before the store has read the header back.
+        let after = ready(io.replace_header(copy.store, copy.partition, old, header))?;
+        let is_in_service = after.is_some_and(|after| after.timeline == end.timeline && after.position.csn >= csn);
+        if is_in_service { Ok(()) } else { Err(Halt::Setback) }
+    }
+
+    /// Applies the remaining entries, makes the partitions durable, and lets the sequencer shorten its tail.
+    fn finish(&mut self, history: &mut HistoryKeeper<'_>) -> Result<(), Halt> {
+        let Found { db, io, .. } = self.found;
+        let end = ready(db.refresh(io))?;
+        for (store, partitions) in self.found.lost_by_store() {
+            ready(db.apply_store(io, store, end, None))?;
+            let confirmation = ready(io.confirm(store, &partitions, 0, db.settings.confirm_wait))?;
+            if confirmation.confirmed < confirmation.replicas {
+                self.tracker.rebuilt.unconfirmed.push(db.name_of(store));
+            }
+        }
+        history.keep(end.csn);
+        // The background work of the running programs does the same a little later, and reports any failure.
+        drop(ready(db.shorten_tail(io)));
+        Ok(())
+    }
+}

@@ -1,0 +1,178 @@
+//! What a rebuild does besides if an operator has accepted that commits are missing.
+//!
+//! A key that was put or deleted after the gap gets its right value, and so does a counter that was set, deleted or
+//! folded since. Any other key has its value from the base, or is absent. Any other counter lacks the missing adds.
+//!
+//! **Table kinds and horizons** must be the same in all partitions, because any partition may be asked for them. They
+//! are copied from an intact partition. If none is left, they come from the bases, and the kinds of other tables are
+//! inferred from the writes in the history. A time to live cannot be inferred, so such a table gets no kind.
+//!
+//! **The notice** (`feed/loss.rs`) is committed after the partitions are in service, because until then the tail may be
+//! too full for any commit. A bookmark from before that tells the next rebuild that the notice is still due.
+
+use std::collections::BTreeMap;
+
+use seriatim_core::feed::FeedPosition;
+use seriatim_core::{ChangeIds, WritePointer};
+
+use super::report::{Halt, Rebuilt, Stage, Tracker};
+use super::search::{Found, Lost};
+use crate::counter::horizon;
+use crate::counter::rows::key_row;
+use crate::error::Error;
+use crate::identity::records;
+use crate::identity::shards::kinds;
+use crate::logged::applier::PartitionCopy;
+use crate::logged::blocking::bookmarks;
+use crate::logged::feed::entry::{Kind, Write};
+use crate::logged::feed::loss;
+use crate::logged::io::Io;
+use crate::read::ready;
+use crate::read::row::{Table, table_end};
+use crate::store::Version;
+use crate::store::partitions::{Put, Step};
+
+/// The version of an inferred kind. Any kind that a commit has stored hides it.
+const INFERRED_VERSION: WritePointer = WritePointer(1);
+
+/// What the writes to a table show of its kind. A later variant is the stronger evidence.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Evidence {
+    Plain,
+    Expiring,
+    Counters,
+}
+
+/// The table kinds and horizons that every rebuilt partition must get, each with its older versions first. `bases` are
+/// the copies to take them from if no partition is intact.
+pub(super) fn reserved_rows(
+    found: &Found,
+    bases: &[PartitionCopy],
+    tracker: &mut Tracker<'_>,
+) -> Result<Vec<(Vec<u8>, Version)>, Halt> {
+    let mut versions = BTreeMap::new();
+    let intact = found.intact.first().map(std::slice::from_ref);
+    if let Some([copy]) = intact {
+        // After a restore of the sequencer, this removes the kinds that were undone.
+        ready(found.db.examine(&found.io, copy.partition, &mut 0))?;
+    }
+    for &copy in intact.unwrap_or(bases) {
+        for tag in [kinds::TAG, horizon::TAG] {
+            for stored in found.rows_in(copy, records::row(tag, &[])..records::row(tag + 1, &[]))? {
+                for Version { pointer, value } in stored.versions.newest {
+                    versions.insert((stored.row.clone(), pointer), value);
+                }
+            }
+        }
+    }
+    if intact.is_none() {
+        tracker.rebuilt.without_time_to_live.clear();
+        for (prefix, evidence) in tables_without_kind(found, tracker)? {
+            let table = Table::of_prefix(&prefix)?;
+            let row = kinds::row_of(&table);
+            if versions.range((row.clone(), WritePointer(0))..=(row.clone(), WritePointer::MAX)).next().is_some() {
+                continue;
+            }
+            let table = match evidence {
+                Evidence::Plain => table,
+                Evidence::Counters => table.with_adds(),
+                Evidence::Expiring => {
+                    tracker.rebuilt.without_time_to_live.push(table.name().to_owned());
+                    continue;
+                }
+            };
+            versions.insert((row, INFERRED_VERSION), Some(table.encode_kind()));
+        }
+    }
+    Ok(versions.into_iter().map(|((row, pointer), value)| (row, Version { pointer, value })).collect())
+}
+
+/// Reads the history, and returns the prefix of each table that has writes there but gets no kind there.
+fn tables_without_kind(found: &Found, tracker: &mut Tracker<'_>) -> Result<BTreeMap<Vec<u8>, Evidence>, Halt> {
+    let kind_rows = records::row(kinds::TAG, &[]);
+    let mut tables = BTreeMap::new();
+    let mut with_kind = Vec::new();
+    let mut after = FeedPosition { csn: found.history_start, ..found.end };
+    while after.csn < found.end.csn {
+        let (entries, _) = ready(found.db.fetch(&found.io, after, None))?.ok_or(Halt::Setback)?;
+        after.csn = entries.last().ok_or(Halt::Setback)?.csn;
+        for write in entries.iter().flat_map(|entry| entry.writes()) {
+            if let Some(prefix) = write.row.strip_prefix(&kind_rows[..]) {
+                with_kind.push(prefix.to_vec());
+            } else if let Some((prefix, evidence)) = evidence_in(write) {
+                let known = tables.entry(prefix).or_insert(evidence);
+                *known = evidence.max(*known);
+            }
+        }
+        tracker.report(Stage::Checking)?;
+    }
+    for prefix in with_kind {
+        tables.remove(&prefix);
+    }
+    Ok(tables)
+}
+
+/// The prefix of a write's table, and what the write shows of that table. A delete shows nothing.
+fn evidence_in(write: Write<'_>) -> Option<(Vec<u8>, Evidence)> {
+    if write.partition.is_none() || write.value.is_none() {
+        return None;
+    }
+    let counter = key_row(write.row);
+    let evidence = match write.kind {
+        Kind::Expiring => Evidence::Expiring,
+        Kind::Plain if counter.is_none() => Evidence::Plain,
+        _ => Evidence::Counters,
+    };
+    let row = counter.as_deref().unwrap_or(write.row);
+    Some((row[..=table_end(row)?].to_vec(), evidence))
+}
+
+/// Writes reserved rows to an older copy that stays. Its header does not change, so a crash loses none of its rows.
+pub(super) fn add_rows(found: &Found, lost: &Lost, rows: &[(Vec<u8>, Version)]) -> Result<(), Halt> {
+    let header = lost.header.expect("an older copy has a header");
+    for batch in rows.chunks(found.db.settings.step_rows) {
+        let puts = batch.iter().map(|(row, it)| Put { row, version: it.pointer, value: it.value.as_deref() });
+        let step = Step {
+            partition: lost.copy.partition,
+            timeline: header.timeline,
+            from: header.position,
+            to: header.position,
+            puts: puts.collect(),
+            overwrites: Vec::new(),
+            removals: Vec::new(),
+            bound: WritePointer(0),
+        };
+        if ready(found.io.apply(lost.copy.store, &[step]))? != [Some(header)] {
+            return Err(Halt::Setback);
+        }
+    }
+    Ok(())
+}
+
+/// Records at the sequencer that the notice of a loss is due.
+pub(super) fn note_loss(found: &Found, rebuilt: &mut Rebuilt) -> Result<(), Error> {
+    rebuilt.has_changed_rows = true;
+    ready(found.io.register(&bookmarks::untold_loss(found.db.manifest.feed())))
+}
+
+/// Commits the notice of a loss, if this rebuild or an interrupted one has left it due.
+pub(super) fn tell_loss(found: &Found, rebuilt: &mut Rebuilt) -> Result<(), Error> {
+    let Found { db, io, .. } = found;
+    let bookmark = bookmarks::untold_loss(db.manifest.feed());
+    rebuilt.has_changed_rows |= bookmarks::is_set(&*io.sequencer, &bookmark)?;
+    if !rebuilt.has_changed_rows {
+        return Ok(());
+    }
+    let tx = ready(io.begin())?.tx;
+    let committed = ready(async { io.commit(tx, ChangeIds::default(), db.stage(io, tx, loss::notice()).await?).await });
+    if let Err(error) = committed {
+        ready(io.abort(tx))?;
+        // The tail may be full, and no other program may be running that would shorten it.
+        drop(ready(db.shorten_tail(io)));
+        return Err(error);
+    }
+    if let Some(built_in) = io.sequencer.built_in() {
+        built_in.try_remove(&bookmark);
+    }
+    Ok(())
+}
