@@ -16,6 +16,7 @@ mod moments;
 mod moves;
 mod overwrites;
 mod programs;
+pub(crate) mod rebuilds;
 mod recognition;
 mod replicas;
 mod restores;

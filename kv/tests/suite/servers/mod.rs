@@ -8,6 +8,8 @@ mod postgres;
 mod postgres_access;
 mod postgres_layout;
 mod postgres_tls;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod rebuilds;
 mod reconnects;
 mod redis;
 mod redis_chunks;

@@ -1,0 +1,71 @@
+//! Rebuilds in real servers, which keep parts of a store that has lost data.
+
+use seriatim_kv::logged::rebuild::{Outcome, Request};
+use seriatim_kv::store::partitions::{Layout, Partitions};
+use seriatim_kv::{Db, Durability, RedisStore};
+use seriatim_net::Embedded;
+
+use crate::logged_db::rebuilds::{contents, run, write};
+use crate::support::postgres::Server;
+use crate::support::redis::RedisServer;
+use crate::support::serving::small;
+
+/// Fills a new database, and rebuilds it after each of `losses`. Each loss returns the number of lost partitions.
+fn survives(layout: Layout, open: impl Fn(Embedded) -> Db, losses: &[&dyn Fn() -> usize]) {
+    let directory = tempfile::tempdir().unwrap();
+    let sequencer = Embedded::open(directory.path(), &small()).unwrap();
+    let open = || open(sequencer.clone());
+    let created =
+        if layout == Layout::One { open().init_logged_in_first_layout(2) } else { open().init_logged_with(2) };
+    created.unwrap();
+    for (round, lose) in (1..).zip(losses) {
+        let db = open();
+        write(&db, round);
+        db.catch_up().unwrap();
+        let expected = contents(&db).unwrap();
+        drop(db);
+        let lost_count = lose();
+        assert!(contents(&open()).is_err());
+        let rebuilt = run(&open(), Request::default());
+        assert_eq!((rebuilt.outcome, rebuilt.plan.lost.len()), (Outcome::Done, lost_count), "round {round}");
+        assert_eq!(contents(&open()).unwrap(), expected);
+    }
+}
+
+#[test]
+fn redis_is_rebuilt_after_the_loss_of_any_key() {
+    let Some(server) = RedisServer::start() else { return };
+    let server = &server;
+    let loss = |command: &'static str, lost_count: usize| {
+        move || {
+            server.run(command);
+            lost_count
+        }
+    };
+    // The prefix has characters with a meaning in a pattern of keys.
+    let address = format!("{}?key-prefix=a*:", server.address());
+    let store = || RedisStore::connect(&address, Durability::Process).unwrap();
+    let orphan = || {
+        server.run("HSET a*:{1}:newest.77 row value");
+        server.run("HSET ab:{1}:newest.77 row value");
+        loss("DEL a*:{1}:head", 1)()
+    };
+    let (chunk, manifest) = (loss("DEL a*:{0}:index.0", 1), loss("DEL a*:{manifest}", 0));
+    survives(Layout::Two, |it| Db::new(store(), it), &[&loss("FLUSHALL", 2), &chunk, &manifest, &orphan]);
+    assert_eq!(server.query::<Vec<String>>("KEYS *.77").unwrap(), ["ab:{1}:newest.77"]);
+
+    let (key, manifest) = (loss("DEL seriatim:{1}:index", 1), loss("DEL rows", 0));
+    survives(Layout::One, |it| Db::new(server.store(), it), &[&key, &manifest]);
+    assert_eq!(server.store().layout().unwrap(), Some(Layout::One));
+}
+
+#[test]
+fn postgres_is_rebuilt_after_truncate_and_drop() {
+    let Some(server) = Server::shared() else { return };
+    let role = server.new_role();
+    let loss = |command: &str| {
+        server.run(&format!("{command} {role}.seriatim_versions"));
+        2
+    };
+    survives(Layout::One, |it| Db::new(server.store(&role), it), &[&|| loss("TRUNCATE"), &|| loss("DROP TABLE")]);
+}
