@@ -36,8 +36,11 @@ pub fn duration(ms: u64) -> String {
 }
 
 /// Formats a size, such as `12.5 MB`.
-pub fn megabytes(bytes: u64) -> String {
-    format!("{:.1} MB", bytes as f64 / 1e6)
+pub fn size(bytes: u64) -> String {
+    match bytes {
+        ..1_000_000 => format!("{:.1} kB", bytes as f64 / 1e3),
+        _ => format!("{:.1} MB", bytes as f64 / 1e6),
+    }
 }
 
 /// Formats ms since the Unix epoch as RFC 3339, in UTC.

@@ -15,6 +15,7 @@ mod move_to_stores;
 mod moves;
 mod progress;
 mod put_back;
+mod rebuild;
 mod restore;
 mod rows;
 mod running;
@@ -81,6 +82,10 @@ pub enum TablesCommand {
     /// afterwards. It can be repeated
     #[command(after_help = put_back::EXAMPLES)]
     PutBack(Box<put_back::PutBackArgs>),
+    /// Bring back a wiped store or a lost partition from a backup and the sequencer's history, while the other rows stay
+    /// in service; exit code 3 if commits are missing
+    #[command(after_help = rebuild::EXAMPLES)]
+    Rebuild(rebuild::RebuildArgs),
     /// Add an empty store to a logged database, and move its share of the partitions there, while transactions go on
     #[command(after_help = "First let every program reach the store. The command can be killed and repeated.\n\n\
         Examples:\n  seriatim tables add-store oslo --stores bank.toml --dry-run\n  \
@@ -127,6 +132,7 @@ pub fn run(command: &TablesCommand) -> Outcome {
         TablesCommand::Backups(args) => backups::run(args),
         TablesCommand::Restore(args) => restore::run(args),
         TablesCommand::PutBack(args) => put_back::run(args),
+        TablesCommand::Rebuild(args) => rebuild::run(args),
         TablesCommand::AddStore(args) => moves::run(args, StoreChange::Add),
         TablesCommand::RemoveStore(args) => moves::run(args, StoreChange::Remove),
         TablesCommand::MoveToStores(args) => move_to_stores::run(args),

@@ -11,6 +11,7 @@ mod mismatches;
 mod moments;
 mod moves;
 mod pauses;
+mod rebuilds;
 mod restores;
 mod salvages;
 mod sequencer;

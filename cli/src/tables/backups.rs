@@ -11,7 +11,7 @@ use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, print_error};
 use super::backup::catalog::{Cause, Stretch};
 use super::backup::ranges::{Damage, Range, ranges_of};
 use super::backup::{Backup, Damaged};
-use crate::format::{megabytes, utc};
+use crate::format::{size, utc};
 
 #[derive(Args)]
 pub struct BackupsArgs {
@@ -115,7 +115,7 @@ fn copies_of(stretch: &Stretch) -> Vec<ListedCopy> {
 }
 
 fn write_report(report: &Report, out: &mut dyn Write) -> io::Result<()> {
-    writeln!(out, "backup of database {}, {}", report.database_id, megabytes(report.bytes))?;
+    writeln!(out, "backup of database {}, {}", report.database_id, size(report.bytes))?;
     writeln!(out, "{}", if report.ranges.is_empty() { "no moment can be restored" } else { "restorable:" })?;
     for ListedRange { range, after } in &report.ranges {
         match *after {
@@ -127,8 +127,8 @@ fn write_report(report: &Report, out: &mut dyn Write) -> io::Result<()> {
     }
     writeln!(out, "copies:")?;
     for ListedCopy { file, as_of_ms, rows, bytes, entries, entries_bytes, .. } in &report.copies {
-        let (time, size, entries_size) = (utc(*as_of_ms), megabytes(*bytes), megabytes(*entries_bytes));
-        writeln!(out, "  {file} of {time}: {rows} rows in {size}, then {entries} commits in {entries_size}")?;
+        let (time, copy_size, entries_size) = (utc(*as_of_ms), size(*bytes), size(*entries_bytes));
+        writeln!(out, "  {file} of {time}: {rows} rows in {copy_size}, then {entries} commits in {entries_size}")?;
     }
     for file in &report.damaged {
         writeln!(out, "damaged: {file}")?;

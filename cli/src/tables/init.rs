@@ -44,7 +44,7 @@ pub fn run(args: &InitArgs) -> Outcome {
 
 fn init(args: &InitArgs) -> Outcome {
     let db = match args.database.place_to_create()? {
-        Place::Embedded(data) => open_or_create(data, &Options::default(), CACHE_BYTES_DEFAULT)
+        Place::Embedded(data) => open_or_create(data, &Options::default(), CACHE_BYTES_DEFAULT, false)
             .map_err(|error| advise_if_locked(error, data))?,
         served => served.open(History::Maintained)?,
     };

@@ -122,7 +122,7 @@ impl History {
         if is_dry_run { History::ReadOnly } else { History::Maintained }
     }
 
-    fn options(self) -> Options {
+    pub fn options(self) -> Options {
         Options { read_only_history: matches!(self, History::ReadOnly), ..Options::default() }
     }
 }
@@ -195,9 +195,15 @@ pub fn check_embedded(data: &Path) -> Result<(), Box<dyn Error>> {
 }
 
 /// Opens an embedded database, which may be new. It completes the creation of a logged one that was cut off.
-pub fn open_or_create(data: &Path, options: &Options, store_cache_bytes: u64) -> Result<Db, Box<dyn Error>> {
+/// With `outlasts_losses`, the database also opens if its store has lost partitions or is gone.
+pub fn open_or_create(
+    data: &Path,
+    options: &Options,
+    store_cache_bytes: u64,
+    outlasts_losses: bool,
+) -> Result<Db, Box<dyn Error>> {
     check_embedded(data)?;
-    let open = || Db::open_with_store_cache(data, options, store_cache_bytes);
+    let open = || Db::open_embedded(data, options, store_cache_bytes, outlasts_losses);
     match open() {
         Err(error) if matches!(error.mismatch(), Some(Mismatch::NoFeed { .. } | Mismatch::Unregistered { .. })) => {
             open_halves(data, true, History::Maintained)?.0.init_logged().map_err(|_| error)?;
@@ -229,6 +235,11 @@ impl Place<'_> {
         refuse_unfinished_restore(data)?;
         match data.join("store").is_dir() {
             true => Ok(Place::Embedded(data)),
+            false if data.join("log/identity").is_file() => Err(format!(
+                "the database in {} has no directory `store`: put it back, or use `seriatim tables rebuild`",
+                data.display()
+            )
+            .into()),
             false => {
                 Err(format!("there is no embedded database in {}: it has no directory `store`", data.display()).into())
             }

@@ -122,7 +122,7 @@ impl Appender {
         let stretch = writer.catalog.stretches.last();
         let copied_commit = stretch.and_then(|stretch| stretch.copies.last()).map_or(0, |copy| copy.of.commit);
         let last_file = stretch.and_then(|stretch| stretch.entries.last());
-        let open_file = match last_file.filter(|file| writer.is_whole(&file.name(), file.blocks)) {
+        let open_file = match last_file.filter(|file| file.is_whole(directory)) {
             Some(file) => Some(writer.append_to(&file.name(), file.blocks)?),
             None => None,
         };
@@ -270,7 +270,7 @@ impl Appender {
         let Some(keep) = self.keep.filter(|_| self.writer.catalog.copying.is_none()) else { return Ok(()) };
         self.sync_file()?;
         let mut pruned = self.writer.catalog.clone();
-        retention::prune(&mut pruned, keep, now_ms, |copy| self.writer.is_whole(&copy.name(), copy.blocks));
+        retention::prune(&mut pruned, keep, now_ms, |copy| copy.is_whole(self.writer.directory()));
         if pruned == self.writer.catalog {
             return Ok(());
         }
@@ -286,9 +286,9 @@ impl Appender {
     /// Why the backup needs a new copy, after a round that the feed has continued.
     pub fn copy_due(&self) -> Option<Reason> {
         let stretch = self.writer.catalog.stretches.last()?;
-        let newest = stretch.copies.last()?;
-        let is_whole = self.writer.is_whole(&newest.name(), newest.blocks)
-            && stretch.entries_after(newest).iter().all(|file| self.writer.is_whole(&file.name(), file.blocks));
-        if is_whole { retention::copy_due(stretch, self.keep, stretch.end.at_ms) } else { Some(Reason::Damage) }
+        if stretch.lacks_file(self.writer.directory()) {
+            return Some(Reason::Damage);
+        }
+        retention::copy_due(stretch, self.keep, stretch.end.at_ms)
     }
 }

@@ -5,10 +5,12 @@
 
 use std::error::Error;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use clap::Args;
 use seriatim_console::output::chain;
@@ -21,6 +23,9 @@ use super::writer::check_directory;
 
 /// The time after which a copy fails: a day, which is the longest that a transaction may take.
 const DEADLINE_MS: u64 = 86_400_000;
+/// How long a stop waits for the thread. Only a disk, a store or a sequencer that hangs takes that long, and the
+/// server has just 8 s for its whole stop.
+const STOP_WITHIN: Duration = Duration::from_secs(3);
 
 /// The flags of `tables serve` for its backup.
 #[derive(Args)]
@@ -37,9 +42,15 @@ pub struct BackgroundArgs {
 pub struct Background {
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
+    /// Nothing is sent. The thread drops the sender when it ends.
+    running: Receiver<()>,
 }
 
 impl BackgroundArgs {
+    pub fn directory(&self) -> Option<&Path> {
+        self.backup_to.as_deref()
+    }
+
     /// Refuses a directory with other files. A directory that cannot be read may be on a disk that comes back, and does
     /// not keep the server from starting.
     pub fn check(&self) -> Result<(), Box<dyn Error>> {
@@ -63,12 +74,14 @@ impl BackgroundArgs {
             Settings { directory, keep: Some(self.backup_keep), deadline_ms: DEADLINE_MS, wants_copy: false };
         let stop = Arc::new(AtomicBool::new(false));
         let (db, stop_seen) = (db.clone(), Arc::clone(&stop));
+        let (is_running, running) = mpsc::channel();
         let thread = thread::Builder::new().name("seriatim-backup".into()).spawn(move || {
             if let Err(error) = Follower::new(db, settings, None).run(&|| stop_seen.load(Ordering::SeqCst)) {
                 tracing::warn!("the backup could not be completed before the stop: {}", chain(&*error));
             }
+            drop(is_running);
         })?;
-        Ok(Some(Background { stop, thread: Some(thread) }))
+        Ok(Some(Background { stop, thread: Some(thread), running }))
     }
 }
 
@@ -77,6 +90,12 @@ impl Drop for Background {
         self.stop.store(true, Ordering::SeqCst);
         if let Some(thread) = self.thread.take() {
             thread.thread().unpark();
+            if self.running.recv_timeout(STOP_WITHIN) == Err(RecvTimeoutError::Timeout) {
+                tracing::warn!(
+                    "the backup does not end, and may lack the last commits: check its disk and the sequencer"
+                );
+                return;
+            }
             // If the thread has panicked, it has printed the panic already.
             drop(thread.join());
         }

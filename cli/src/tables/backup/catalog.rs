@@ -4,7 +4,7 @@
 //! is, and the unfinished end that a killed writer leaves is ignored.
 
 use std::error::Error;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
@@ -99,15 +99,30 @@ pub struct EntriesFile {
     pub last: Point,
 }
 
+impl Blocks {
+    /// Whether the file exists, and has at least the listed length.
+    fn is_whole(&self, path: &Path) -> bool {
+        fs::metadata(path).is_ok_and(|file| file.len() >= self.bytes)
+    }
+}
+
 impl CopyFile {
     pub fn name(&self) -> String {
         file_name(COPY_PREFIX, self.blocks.number)
+    }
+
+    pub fn is_whole(&self, directory: &Path) -> bool {
+        self.blocks.is_whole(&directory.join(self.name()))
     }
 }
 
 impl EntriesFile {
     pub fn name(&self) -> String {
         file_name(ENTRIES_PREFIX, self.blocks.number)
+    }
+
+    pub fn is_whole(&self, directory: &Path) -> bool {
+        self.blocks.is_whole(&directory.join(self.name()))
     }
 }
 
@@ -135,6 +150,12 @@ impl Stretch {
     /// The files with entries that a copy lacks.
     pub fn entries_after(&self, copy: &CopyFile) -> &[EntriesFile] {
         &self.entries[self.entries.partition_point(|file| file.last.commit <= copy.of.commit)..]
+    }
+
+    /// Whether a file that the last moment needs is missing or too short.
+    pub fn lacks_file(&self, directory: &Path) -> bool {
+        let are_entries_whole = |copy: &CopyFile| self.entries_after(copy).iter().all(|file| file.is_whole(directory));
+        self.copies.last().is_some_and(|copy| !copy.is_whole(directory) || !are_entries_whole(copy))
     }
 
     /// The name and the listed part of each file.
@@ -166,7 +187,7 @@ impl Catalog {
 
     /// Reads the catalog of a directory for which [`is_backup`] is true.
     pub fn read(directory: &Path) -> Result<Catalog, Box<dyn Error>> {
-        let path: PathBuf = directory.join(CATALOG);
+        let path = directory.join(CATALOG);
         let bytes = match fs::read(&path) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(Damaged::file(&path).into()),

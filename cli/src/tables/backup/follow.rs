@@ -14,7 +14,7 @@ use super::appender::{Appender, IsStopping, SYNC_EVERY, identify};
 use super::copying::{Copying, Interrupted};
 use super::retention::Reason;
 use super::update::Settings;
-use crate::format::megabytes;
+use crate::format::size;
 
 /// The time between two rounds once nothing has been committed for as long. Such a round only records that the backup
 /// is still complete, and costs a write on the backup's disk and on the sequencer's.
@@ -24,7 +24,7 @@ const WARN_EVERY: Duration = Duration::from_secs(60);
 /// The pause after a failed copy doubles up to this limit. It is also at least as long as the failed copy took.
 const COPY_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// How long the last round may go on appending, when the follower is stopped.
-const LAST_ROUND_MAX: Duration = Duration::from_secs(2);
+const LAST_ROUND_MAX: Duration = Duration::from_millis(1500);
 
 pub struct Follower {
     db: Db,
@@ -76,11 +76,20 @@ impl Follower {
             }
         }
         if self.is_append_failing {
-            let directory = self.settings.directory.display();
-            return Err(format!("the backup in {directory} lacks the last commits: run the backup again").into());
+            return Err(self.incomplete());
         }
         let began = Instant::now();
-        self.open()?.catch_up(&|| began.elapsed() > LAST_ROUND_MAX).map(drop)
+        let appender = self.open()?;
+        appender.catch_up(&|| began.elapsed() > LAST_ROUND_MAX)?;
+        if began.elapsed() > LAST_ROUND_MAX && appender.is_behind()? {
+            return Err(self.incomplete());
+        }
+        Ok(())
+    }
+
+    fn incomplete(&self) -> Box<dyn Error> {
+        let directory = self.settings.directory.display();
+        format!("the backup in {directory} lacks the last commits: run the backup again").into()
     }
 
     /// Makes a round if one is due, and then a copy if one is due.
@@ -162,8 +171,8 @@ impl Follower {
             self.copy_pause = COPY_PAUSE_MAX.min(2 * self.copy_pause);
         })?;
         self.copy_pause = SYNC_EVERY;
-        let (directory, size) = (self.settings.directory.display(), megabytes(copied.bytes));
-        let message = format!("the backup in {directory} has a new copy of {size}, because {}", reason.explain());
+        let (directory, copy_size) = (self.settings.directory.display(), size(copied.bytes));
+        let message = format!("the backup in {directory} has a new copy of {copy_size}, because {}", reason.explain());
         match reason {
             Reason::Gap | Reason::Branch | Reason::Damage => tracing::warn!("{message}"),
             Reason::First | Reason::Size | Reason::Age | Reason::Asked => tracing::info!("{message}"),

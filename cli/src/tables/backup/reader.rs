@@ -10,7 +10,6 @@
 
 use std::collections::BTreeSet;
 use std::error::Error;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use seriatim_console::output::note;
@@ -19,7 +18,7 @@ use seriatim_kv::BoxError;
 use seriatim_kv::backup::{BackupSource, EachEntry, EachRow, Extent};
 
 use super::blocks::BlockFile;
-use super::catalog::{Blocks, CATALOG, Catalog, CopyFile, Point, Stretch, is_backup};
+use super::catalog::{CATALOG, Catalog, CopyFile, Point, Stretch, is_backup};
 use super::moment::Moment;
 use super::ranges::{self, Damage};
 use crate::directory::require_directory;
@@ -126,18 +125,15 @@ impl Backup {
     pub fn inspect(self, reads_all: bool) -> Result<(Backup, Damage), Box<dyn Error>> {
         let mut damage = Damage::new();
         let mut progress = Progress::new();
-        let is_suspect = |name: &str, listed: Blocks| {
-            reads_all || !fs::metadata(self.directory.join(name)).is_ok_and(|file| file.len() >= listed.bytes)
-        };
         for stretch in self.catalog.restorable() {
-            for copy in stretch.copies.iter().filter(|copy| is_suspect(&copy.name(), copy.blocks)) {
+            for copy in stretch.copies.iter().filter(|copy| reads_all || !copy.is_whole(&self.directory)) {
                 match self.verify_copy(copy, &mut progress) {
                     Ok(_) => {}
                     Err(error) if error.is::<Damaged>() => drop(damage.insert(copy.name(), None)),
                     Err(error) => return Err(widen(error)),
                 }
             }
-            for listed in stretch.entries.iter().filter(|file| is_suspect(&file.name(), file.blocks)) {
+            for listed in stretch.entries.iter().filter(|file| reads_all || !file.is_whole(&self.directory)) {
                 let mut last_intact = None;
                 let read = BlockFile::open(self.directory.join(listed.name()), listed.blocks).and_then(|file| {
                     file.read_entries(&mut |entry| {

@@ -9,7 +9,7 @@ use super::catalog::Catalog;
 use super::copying::Copied;
 use super::ranges::{Damage, Range, ranges_of};
 use super::retention::Reason;
-use crate::format::megabytes;
+use crate::format::size;
 
 #[derive(Serialize, Debug)]
 pub struct Report {
@@ -59,17 +59,17 @@ impl Report {
             writeln!(out, "another process writes the backup in {directory}, and has brought it up to date")?;
         } else {
             if let Some(Copied { reason, rows, bytes }) = self.copy {
-                writeln!(out, "copied {rows} rows into {}, because {}", megabytes(bytes), reason.explain())?;
+                writeln!(out, "copied {rows} rows into {}, because {}", size(bytes), reason.explain())?;
             }
             writeln!(out, "appended {} commits", self.entries)?;
         }
         if self.pruned_bytes > 0 {
             let verb = if self.dry_run { "would prune" } else { "pruned" };
-            writeln!(out, "{verb} {}", megabytes(self.pruned_bytes))?;
+            writeln!(out, "{verb} {}", size(self.pruned_bytes))?;
         }
         match self.restorable {
             Some(range) => {
-                writeln!(out, "{directory} has {}, and restores any moment from {range}", megabytes(self.bytes))
+                writeln!(out, "{directory} has {}, and restores any moment from {range}", size(self.bytes))
             }
             None => Ok(()),
         }

@@ -175,13 +175,14 @@ pub fn plan(db: &Db, settings: &Settings) -> Result<Report, Box<dyn Error>> {
     let now_ms = SystemClock::default().wall_ms();
     report.copy_due = match next_after(&Tap::new(db, database), stretch.position(stretch.end.commit), 0)? {
         Next::Break(reason) => Some(reason),
+        Next::Page(_) if stretch.lacks_file(directory) => Some(Reason::Damage),
         Next::Page(_) => {
             retention::copy_due(stretch, settings.keep, now_ms).or(settings.wants_copy.then_some(Reason::Asked))
         }
     };
     if let Some(keep) = settings.keep {
         let mut pruned = catalog.clone();
-        retention::prune(&mut pruned, keep, now_ms, |_| true);
+        retention::prune(&mut pruned, keep, now_ms, |copy| copy.is_whole(directory));
         report.pruned_bytes = catalog.bytes() - pruned.bytes();
     }
     Ok(report)

@@ -159,12 +159,7 @@ impl Writer {
         Ok((BlockWriter::new(file, path, empty)?, empty))
     }
 
-    /// Whether a file has at least the length that the catalog lists.
-    pub fn is_whole(&self, name: &str, listed: Blocks) -> bool {
-        fs::metadata(self.directory.join(name)).is_ok_and(|file| file.len() >= listed.bytes)
-    }
-
-    /// Opens a listed file in order to append to it. The file must be [whole](Writer::is_whole).
+    /// Opens a listed file in order to append to it. The file must have at least the listed length.
     pub fn append_to(&self, name: &str, listed: Blocks) -> Result<BlockWriter, String> {
         self.check_place()?;
         let path = self.directory.join(name);

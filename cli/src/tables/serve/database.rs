@@ -5,6 +5,7 @@ use std::path::Path;
 
 use seriatim_client::{Client, ClientOptions};
 use seriatim_console::target::TargetArgs;
+use seriatim_kv::logged::rebuild;
 use seriatim_kv::{AnyStore, Db, MemoryStore, Mismatch, upgrade};
 use seriatim_net::Embedded;
 use seriatim_server::serve::sequencer::Adjustable;
@@ -52,7 +53,8 @@ impl Database {
     pub fn embedded(args: &TableServerArgs) -> Result<Database, Box<dyn Error>> {
         let db = match args.directory() {
             Some(directory) => {
-                let db = open_or_create(directory, &args.embedded_options(), u64::from(args.store_cache_mb) << 20)?;
+                let (cache_bytes, outlasts_losses) = (u64::from(args.store_cache_mb) << 20, true);
+                let db = open_or_create(directory, &args.embedded_options(), cache_bytes, outlasts_losses)?;
                 refuse_half_upgraded(&db, directory)?;
                 check_directory(directory);
                 db
@@ -85,7 +87,7 @@ impl Database {
         Ok(Database { db, sequencer, is_logged, is_new })
     }
 
-    /// Connects to the stores. A logged database opens while some of its stores are down.
+    /// Connects to the stores. A logged database opens while some of its stores are down or wiped.
     pub fn connect(stores: &Stores, served: Served) -> Result<Database, Box<dyn Error>> {
         let (client, mut failures) = (served.client.clone(), Vec::new());
         let sequencer = Sequencer::Served(Box::new(served));
@@ -95,6 +97,7 @@ impl Database {
             return Err(failures.join("; ").into());
         }
         let db = stores.open_with(connected, client);
+        rebuild::outlast_losses(&db);
         if failures.is_empty() {
             return Database::prepare(db, sequencer);
         }

@@ -15,6 +15,7 @@ use super::database::Database;
 use super::flags::TableServerArgs;
 use super::lifecycle::Lifecycle;
 use super::started::{Started, write_started};
+use crate::tables::rebuild::healer::Healer;
 use crate::tables::stores::Stores;
 
 /// Everything that a table server has once its database is open.
@@ -38,6 +39,7 @@ impl Running<'_> {
         let Database { db, sequencer, is_logged, is_new } = database;
         db.set_cache_bytes((args.cache_mb as usize) << 20);
         let backup = args.backup.start(&db, is_logged)?;
+        let healer = Healer::start(&db, args.backup.directory())?;
         let mut server = TableServer::start(db.clone(), &options, args.limits())?;
         if args.built_in.no_busy_poll {
             server.disable_busy_poll();
@@ -84,6 +86,7 @@ impl Running<'_> {
         print_started(args.output, address, started, write_started)?;
         lifecycle.report_to_supervisor()?;
         server.run()?;
+        drop(healer);
         // After the last commit, so that the backup has it.
         drop(backup);
         // The database stops its threads first, because they still call the sequencer.

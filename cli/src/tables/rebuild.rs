@@ -1,0 +1,173 @@
+//! `seriatim tables rebuild`: brings back a wiped store or a lost partition, while the other rows stay in service.
+//!
+//! | file | job |
+//! |---|---|
+//! | `rebuild.rs` | the flags, opening a database that has lost a store, and repeating after a failover |
+//! | `rebuild/report.rs` | what the command prints |
+//! | `rebuild/healer.rs` | the thread with which a table server rebuilds a missing partition by itself |
+
+pub mod healer;
+mod report;
+
+use std::error::Error;
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::atomic::Ordering;
+use std::thread;
+use std::time::Instant;
+
+use clap::{Args, value_parser};
+use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape, print_error};
+use seriatim_kv::backup::BackupSource;
+use seriatim_kv::logged::PARTITIONS_MAX;
+use seriatim_kv::logged::rebuild::{self, RebuildError, Rebuilt, Request};
+use seriatim_kv::store::fjall::CACHE_BYTES_DEFAULT;
+use seriatim_kv::{Db, MemoryStore};
+use seriatim_net::Embedded;
+
+use self::report::{Report, Step};
+use super::backup::{Backup, Damaged, Moment, Source};
+use super::moves::{RETRY_PAUSE, is_passing};
+use super::progress::Progress;
+use super::stores::{DatabaseArgs, EXIT_INTERRUPTED, History, Place, is_mismatch, open_halves, stop_on_signals};
+
+pub const EXAMPLES: &str = "First check the store's address: an empty store at a wrong address looks wiped too. The \
+command can be killed and repeated.
+
+Examples:
+  seriatim tables rebuild --dry-run
+  seriatim tables rebuild --backup /backup/shop
+  seriatim tables rebuild --stores bank.toml --accept-loss";
+
+#[derive(Args)]
+pub struct RebuildArgs {
+    #[command(flatten)]
+    database: DatabaseArgs,
+    /// A backup of the database. It is needed unless the sequencer's history reaches back to the database's creation
+    #[arg(long, value_name = "DIR")]
+    backup: Option<PathBuf>,
+    /// Rebuild from what exists even if commits are missing. Their writes to the lost partitions are gone for good
+    #[arg(long)]
+    accept_loss: bool,
+    /// The number of the database's partitions. The command asks for it if nothing else tells it
+    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=PARTITIONS_MAX as i64))]
+    partitions: Option<u16>,
+    /// Show what is lost and whether all of it can be rebuilt, without changing anything
+    #[arg(long)]
+    dry_run: bool,
+    /// How long to try again after the sequencer, a store or a replica has failed, as in a failover
+    #[arg(long, value_name = "S", default_value_t = 60)]
+    retry_secs: u32,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+impl RebuildArgs {
+    fn request<'a>(&self, backup: Option<&'a mut Source>) -> Request<'a> {
+        Request {
+            backup: backup.map(|source| source as &mut dyn BackupSource),
+            accepts_loss: self.accept_loss,
+            is_unattended: false,
+            partitions: self.partitions.map(usize::from),
+        }
+    }
+}
+
+/// Runs the command.
+pub fn run(args: &RebuildArgs) -> Outcome {
+    match open_and_rebuild(args) {
+        Err(error) if is_mismatch(error.as_ref()) || error.is::<Damaged>() => {
+            print_error(error.as_ref());
+            Ok(ExitCode::from(EXIT_FAILED))
+        }
+        outcome => outcome,
+    }
+}
+
+fn open_and_rebuild(args: &RebuildArgs) -> Outcome {
+    let mut backup = args.backup.as_deref().map(open_backup).transpose()?;
+    let history = History::unless_dry_run(args.dry_run);
+    let db = match args.database.place_to_create()? {
+        Place::Embedded(data) => open_embedded(data, history)?,
+        place => place.open_unchecked(history)?.0,
+    };
+    let report = if args.dry_run {
+        let plan = rebuild::plan(&db, &args.request(backup.as_mut())).map_err(inner_error)?;
+        Report::of_dry_run(&plan, args.accept_loss)
+    } else {
+        Report::of(&keep_rebuilding(args, &db, backup)?)
+    };
+    args.output.print(&report, Report::text)?;
+    Ok(ExitCode::from(if report.is_interrupted() {
+        EXIT_INTERRUPTED
+    } else if report.needs_operator() {
+        EXIT_FAILED
+    } else {
+        0
+    }))
+}
+
+/// A backup up to its newest moment.
+fn open_backup(directory: &Path) -> Result<Source, Box<dyn Error>> {
+    Backup::open(directory)?.at(&Moment::default())
+}
+
+/// Opens an embedded database whose folder `store` may be empty or gone.
+fn open_embedded(data: &Path, history: History) -> Result<Db, Box<dyn Error>> {
+    if !data.join("log/identity").is_file() {
+        let data = data.display();
+        let next = "correct --data, or use `seriatim tables salvage` if the log was lost";
+        return Err(format!("{data} has no log of an embedded database: {next}").into());
+    }
+    if matches!(history, History::ReadOnly) && !data.join("store").exists() {
+        // A dry run must not create the folder.
+        return Ok(Db::new(MemoryStore::new(), Embedded::open(data.join("log"), &history.options())?));
+    }
+    let outlasts_losses = true;
+    match Db::open_embedded(data, &history.options(), CACHE_BYTES_DEFAULT, outlasts_losses) {
+        Err(error) if error.mismatch().is_some() => Ok(open_halves(data, true, history)?.0),
+        opened => Ok(opened?),
+    }
+}
+
+/// The error that a [`RebuildError`] merely wraps, by whose type the exit code is chosen.
+fn inner_error(error: RebuildError) -> Box<dyn Error> {
+    match error {
+        RebuildError::Database(error) => error.into(),
+        RebuildError::Backup(error) => error,
+        error => error.into(),
+    }
+}
+
+/// Rebuilds, and starts over after each failure that a failover may have caused, for up to `--retry-secs`.
+fn keep_rebuilding(args: &RebuildArgs, db: &Db, mut backup: Option<Source>) -> Result<Rebuilt, Box<dyn Error>> {
+    let stop = stop_on_signals()?;
+    let mut progress = Progress::new();
+    let mut failing_since = None;
+    loop {
+        let rows = backup.as_ref().map_or(0, Source::rows);
+        let ended = rebuild::run(db, args.request(backup.as_mut()), &mut |at| {
+            if progress.is_due() {
+                // The report at the end meets the same error.
+                let _ = args.output.print(&Step::of(at, rows), |step, _| {
+                    progress.draw(&step.line());
+                    Ok(())
+                });
+            }
+            if stop.load(Ordering::Relaxed) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        let error = match ended {
+            Err(RebuildError::Database(error)) if is_passing(&error) => error,
+            ended => return ended.map_err(inner_error),
+        };
+        let is_first_failure = failing_since.is_none();
+        let failing_secs = failing_since.get_or_insert_with(Instant::now).elapsed().as_secs();
+        if failing_secs >= u64::from(args.retry_secs) || stop.load(Ordering::Relaxed) {
+            return Err(error.into());
+        } else if is_first_failure {
+            tracing::warn!("the rebuild failed and will be tried again: {}", escape(&chain(&error)));
+        }
+        thread::sleep(RETRY_PAUSE);
+    }
+}

@@ -1,0 +1,67 @@
+//! `tables rebuild`, and table servers that go on while a store or a partition is lost.
+
+use super::*;
+
+fn tables_in(home: &std::path::Path, line: &str) -> Command {
+    let mut command = command(&format!("tables {line}"));
+    command.current_dir(home);
+    command
+}
+
+#[test]
+fn server_outlasts_a_wiped_store_and_heals_a_partition() {
+    let Some(site) = Site::start() else { return };
+    let sequencer = Served::start(&STEADY);
+    let (db, at) = logged::bank(&site, &sequencer);
+    write(&db, 1);
+    db.catch_up().unwrap();
+    let before = contents(&db);
+    drop(db);
+    site.redis.run(&["FLUSHDB"]).unwrap();
+
+    let served = Served::tables(&mut tables_in(site.directory.path(), &format!("serve {at} --cache-mb 0")));
+    served.run("tables put other key value").prints(0, "committed");
+    served.run("tables scan accounts").fails(1, "tables rebuild");
+    assert_eq!(site.redis.ask(&["DBSIZE"]).unwrap().trim(), "0");
+    served.run("tables rebuild --dry-run").prints(0, "8 of 16 partitions");
+    let rebuilt = served.run("tables rebuild -o json").ok();
+    assert_eq!((&rebuilt["result"], &rebuilt["missing"]), (&"rebuilt".into(), &Value::Null));
+    assert_eq!(contents(&site.db(BANK, &sequencer)), before);
+    served.run("tables get other key").prints(0, "value");
+
+    site.redis.run(&["DEL", "seriatim:{2}:head"]).unwrap();
+    until("the server has rebuilt the partition", || (served.run("tables scan accounts").code == 0).then_some(()));
+    assert_eq!(contents(&site.db(BANK, &sequencer)), before);
+    site.run(&format!("rebuild {at}")).prints(0, "nothing_lost");
+}
+
+#[test]
+fn embedded_store_is_rebuilt_from_a_backup_or_with_a_loss() {
+    let home = tempfile::tempdir().unwrap();
+    let run = |line: &str| Ended::after(&mut tables_in(home.path(), line));
+    let serve =
+        || Served::tables(&mut tables_in(home.path(), "serve --data data --conflict-index-mb 4 --feed-history-mb 0"));
+    let wipe = || std::fs::remove_dir_all(home.path().join("data/store")).unwrap();
+    let served = serve();
+    served.run("tables put t kept first").prints(0, "committed");
+    served.stop();
+    run("backup --data data --to backup --keep 1d").prints(0, "");
+    wipe();
+    run("rebuild --data data --dry-run").prints(3, "commits 1 to 1, from the creation");
+    assert!(!home.path().join("data/store").exists());
+
+    let served = serve();
+    served.run("tables get t kept").fails(1, "tables rebuild");
+    let backup = home.path().join("backup");
+    served.run(&format!("tables rebuild --backup {}", backup.display())).prints(0, "no commit was lost");
+    served.run("tables get t kept").prints(0, "first");
+    served.run("tables put t lost second").prints(0, "committed");
+    served.stop();
+
+    run("rebuild --data nowhere").fails(1, "correct --data");
+    wipe();
+    run("rebuild --data data").prints(3, "--accept-loss");
+    run("export --data data").fails(1, "tables rebuild");
+    run("rebuild --data data --accept-loss").prints(0, "consumers of the feed are told");
+    run("verify --data data").prints(0, "");
+}
