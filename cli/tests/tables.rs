@@ -7,6 +7,7 @@ mod elections;
 mod feeds;
 mod kept_backups;
 mod logged;
+mod members;
 mod mismatches;
 mod moments;
 mod moves;

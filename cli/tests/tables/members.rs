@@ -1,0 +1,203 @@
+//! `seriatim tables serve` with a built-in sequencer for external stores, alone and as a member of a cluster; and
+//! `seriatim tables setup`.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Stdio;
+
+use seriatim_client::tables::{FollowOptions, Tables};
+use seriatim_client::{ClientOptions, Tls};
+use seriatim_kit::{Ports, Process, Signal, open_log, until, wait_until};
+
+use super::Site;
+use crate::common::{Ended, Served, command, http};
+
+const SMALL: &str = "--conflict-index-mb 4 --open-max 64 --no-busy-poll";
+
+/// The files of `tables setup`, for members on loopback addresses that no other test has.
+struct Cluster {
+    site: Site,
+    hosts: Vec<String>,
+}
+
+/// A member's process, which is killed when this is dropped.
+struct Member {
+    process: Process,
+    log: PathBuf,
+    ports_file: PathBuf,
+}
+
+impl Cluster {
+    fn set_up(site: Site, count: u8) -> Cluster {
+        let network = format!("127.{}.{}", fastrand::u8(128..), fastrand::u8(..));
+        let cluster = Cluster { site, hosts: (1..=count).map(|number| format!("{network}.{number}")).collect() };
+        cluster.run_setup().ok();
+        cluster
+    }
+
+    fn run_setup(&self) -> Ended {
+        let (members, store) = (self.hosts.join(","), self.site.address("redis", 0));
+        self.site.run(&format!("setup --members {members} --store main={store} --to keys --settings-dir keys/machine"))
+    }
+
+    /// Starts the member with this place in the list, on the data directory `data-PLACE`.
+    fn start(&self, place: usize) -> Member {
+        let (log, ports_file) = (self.site.path(&format!("{place}.log")), self.site.path(&format!("{place}.ports")));
+        let _ = (fs::remove_file(&log), fs::remove_file(&ports_file));
+        let own = format!("--listen {}:0 --data data-{place} --ports-file {place}.ports", self.hosts[place]);
+        let mut serve = command(&format!("tables serve -c keys/machine/tables.toml {own} {SMALL}"));
+        serve.current_dir(&self.site.directory).stdout(Stdio::null()).stderr(open_log(&log).unwrap());
+        Member { process: Process::spawn(&mut serve).unwrap(), log, ports_file }
+    }
+
+    /// Runs a command with the token `admin` or `app`.
+    fn run(&self, token: &str, address: &str, line: &str) -> Ended {
+        let target = format!("--addr {address} --tls-ca keys/ca.pem --token-file keys/{token}.token");
+        Ended::after(command(&format!("{line} {target}")).current_dir(&self.site.directory))
+    }
+
+    fn sequencer(&self, place: usize) -> String {
+        format!("{}:7600", self.hosts[place])
+    }
+}
+
+impl Member {
+    fn log(&self) -> String {
+        fs::read_to_string(&self.log).unwrap()
+    }
+
+    fn wait_for_log(&self, words: &str) {
+        wait_until(words, || self.log().contains(words));
+    }
+
+    /// Waits until it serves, and votes. Returns the address of its tables.
+    fn caught_up(&mut self) -> String {
+        let ports = self.process.ready(|| Ports::read(&self.ports_file));
+        let Ports { client, admin, .. } = ports.unwrap_or_else(|error| panic!("{error}: {}", self.log()));
+        wait_until("it has caught up", || http(admin.as_ref().unwrap(), "GET /caughtupz", &[]).1 == "ok\n");
+        client
+    }
+
+    fn exit_code(&mut self) -> Option<i32> {
+        until("it has ended", || self.process.try_wait().unwrap()).code()
+    }
+
+    fn stop(mut self) {
+        self.process.signal(Signal::TERM).unwrap();
+        assert_eq!(self.exit_code(), Some(0), "{}", self.log());
+    }
+}
+
+#[test]
+fn members_create_one_cluster_and_a_wiped_one_rejoins() {
+    let Some(site) = Site::start() else { return };
+    let cluster = Cluster::set_up(site, 3);
+    let (mut third, mut first) = (cluster.start(2), cluster.start(0));
+    first.wait_for_log(&format!("{} is not running", cluster.sequencer(1)));
+    let mut second = cluster.start(1);
+    let addresses = [&mut first, &mut second, &mut third].map(Member::caught_up);
+    cluster.run("app", &addresses[2], "tables put accounts alice 100").prints(0, "committed");
+
+    // The sequencer's port has no rights for single tables, so it is for admins only, also after a reload.
+    cluster.run("app", &cluster.sequencer(1), "cluster status").fails(1, "does not accept the token");
+    cluster.run("admin", &cluster.sequencer(1), "cluster status").prints(0, "leader");
+    let tokens = cluster.site.path("keys/machine/tokens");
+    fs::write(&tokens, fs::read_to_string(&tokens).unwrap().replace("admin admin", "client admin")).unwrap();
+    second.process.signal(Signal::HUP).unwrap();
+    second.wait_for_log("reloaded 2 tokens");
+    cluster.run("admin", &cluster.sequencer(1), "cluster status").fails(1, "does not accept the token");
+
+    // Alone with an empty disk, the first of the list is in the same position as at the very first start.
+    drop((first, second, third));
+    fs::remove_dir_all(cluster.site.path("data-0")).unwrap();
+    let mut first = cluster.start(0);
+    first.wait_for_log("it finds no cluster");
+    let (mut second, mut third) = (cluster.start(1), cluster.start(2));
+    let addresses = [&mut first, &mut second, &mut third].map(Member::caught_up);
+    assert!(first.log().contains("removed member") && !first.log().contains("created the cluster"));
+    second.stop();
+    assert_eq!(cluster.run("app", &addresses[0], "tables get accounts alice --timeout-secs 60").out(), "100\n");
+
+    // With all disks gone, only the stores show that there was a cluster.
+    drop((first, third));
+    (0..3).for_each(|place| fs::remove_dir_all(cluster.site.path(&format!("data-{place}"))).unwrap());
+    let members = [0, 1, 2].map(|place| cluster.start(place));
+    members[0].wait_for_log("the log of its sequencer is missing");
+    members.into_iter().for_each(Member::stop);
+    assert!(!cluster.site.path("data-0").exists());
+}
+
+fn serve(site: &Site, flags: &str) -> Served {
+    Served::tables(command(&format!("tables serve {flags} {SMALL}")).current_dir(&site.directory))
+}
+
+#[test]
+fn moved_database_becomes_a_cluster_and_keeps_its_consumers() {
+    let Some(site) = Site::start() else { return };
+    let cluster = Cluster::set_up(site, 2);
+    let follow = |address: &str, options| {
+        let holder = seriatim_kv::StoreName::new("mailer").ok();
+        Tables::open(address, options).unwrap().follow(FollowOptions { holder, after: None }).unwrap()
+    };
+    let embedded = serve(&cluster.site, "--data data-1");
+    let mut follower = follow(&embedded.address, ClientOptions::default());
+    embedded.run("tables put orders read 1").prints(0, "committed");
+    let read = follower.commits().next().unwrap().unwrap();
+    follower.acknowledge(read.position).unwrap();
+    drop(follower);
+    embedded.run("tables put orders unread 2").prints(0, "committed");
+    embedded.stop();
+
+    let mut first = cluster.start(0);
+    let mut too_early = cluster.start(1);
+    assert_eq!(too_early.exit_code(), Some(1));
+    assert!(too_early.log().contains("move-to-stores"), "{}", too_early.log());
+    let embedded = serve(&cluster.site, "--data data-1");
+    cluster.site.run(&format!("move-to-stores --stores keys/machine/tables.toml --addr {}", embedded.address)).prints(0, "{");
+    embedded.stop();
+
+    let mut second = cluster.start(1);
+    let [address, _] = [&mut first, &mut second].map(Member::caught_up);
+    assert_eq!(cluster.run("app", &address, "tables scan orders").out(), "read\t1\nunread\t2\n");
+    let file = |name: &str| fs::read_to_string(cluster.site.path(name)).unwrap();
+    let token = Some(file("keys/app.token").as_str().into());
+    let tls = Some(Tls::trusting(file("keys/ca.pem").as_bytes()).unwrap());
+    let next = follow(&address, ClientOptions { token, tls, ..ClientOptions::default() }).commits().next();
+    assert_eq!(next.unwrap().unwrap().changes[0].key, b"unread");
+}
+
+#[test]
+fn single_process_is_backed_up_and_restored_as_a_cluster() {
+    let Some(site) = Site::start() else { return };
+    site.list("single.toml", "redis", &[("old", 1)]);
+    serve(&site, "--stores single.toml --data single").run("tables put accounts alice 100").prints(0, "committed");
+    let without_log = "serve --listen 127.0.0.1:0 --stores single.toml --data other";
+    site.run(without_log).fails(1, "the log of its sequencer is missing");
+    site.run("serve --listen 127.0.0.1:0 --data single").fails(1, "--stores");
+    let single = serve(&site, "--stores single.toml --data single");
+    site.run(&format!("backup --to backup --addr {}", single.address)).prints(0, "{");
+    single.stop();
+
+    let cluster = Cluster::set_up(site, 2);
+    cluster.site.run("restore backup --stores keys/machine/tables.toml --to data-1").prints(0, "{");
+    let (mut first, mut second) = (cluster.start(0), cluster.start(1));
+    let [address, _] = [&mut first, &mut second].map(Member::caught_up);
+    assert_eq!(cluster.run("app", &address, "tables get accounts alice").out(), "100\n");
+}
+
+#[test]
+fn repeated_setup_renews_only_the_certificate() {
+    let Some(site) = Site::start() else { return };
+    let cluster = Cluster::set_up(site, 1);
+    let member_file = || fs::read_to_string(cluster.site.path("keys/machine/member.pem")).unwrap();
+    let before = member_file();
+    assert_eq!(cluster.run_setup().ok()["written"], serde_json::json!(["machine/member.pem"]));
+    let secret = |file: &str| file.split("CLUSTER SECRET").nth(1).unwrap().to_owned();
+    assert!(member_file() != before && secret(&member_file()) == secret(&before));
+    let mut member = cluster.start(0);
+    cluster.run("app", &member.caught_up(), "tables put accounts alice 1").prints(0, "committed");
+
+    fs::remove_file(cluster.site.path("keys/ca.key")).unwrap();
+    cluster.run_setup().fails(1, "put the file back");
+    cluster.site.run("setup --members a --store main=redis://a --to .").fails(1, "is not empty");
+}
