@@ -44,6 +44,7 @@ kubernetes() {
         interpreter=$scratch/yaml/bin/python
     fi
     "$interpreter" packaging/kubernetes/check.py
+    "$interpreter" packaging/kubernetes/check_tables.py
 }
 
 # Deterministic simulation with fixed seeds. Longer runs try new seeds, and their findings become tests.

@@ -12,14 +12,12 @@ import json
 import re
 import shutil
 import signal
-import socket
 import sys
 import tempfile
 import threading
 import time
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
 sys.path[1:1] = [str(ROOT / "clients/python"), str(ROOT / "verify/conformance")]
@@ -30,7 +28,7 @@ from kubelet import Pod, StatefulSet  # noqa: E402
 
 import seriatim  # noqa: E402
 
-PAGE = (ROOT / "docs/kubernetes.md").read_text()
+PAGE = (ROOT / "docs/kubernetes.md").read_text().split("\n## Sequencers alone\n")[1]
 
 
 def documented(pattern: str) -> str:
@@ -171,17 +169,9 @@ class Play:
 
 
 async def main(directory: Path) -> int:
-    cluster, lookup = StatefulSet(Path(__file__).with_name("seriatim.yaml"), directory), socket.getaddrinfo
-
-    def getaddrinfo(host: Any, *more: Any, **named: Any) -> Any:
-        if not (addresses := [host] if host.startswith("127.") else cluster.resolve(host)):
-            raise socket.gaierror(socket.EAI_NONAME, f"{host} has no address")
-        return lookup(addresses[0], *more, **named)
-
-    socket.getaddrinfo = getaddrinfo
+    cluster = StatefulSet(Path(__file__).with_name("seriatim.yaml"), directory)
+    cluster.answer_lookups()
     play = Play(cluster)
-    allowed = cluster.objects["PodDisruptionBudget", "seriatim"]["spec"]["maxUnavailable"]
-    assert 0 < allowed < len(cluster.pods) / 2, "evictions have to leave a majority"
     try:
         for step in (play.first_start, play.rolling_restart, play.all_pods_at_once, play.first_pod_loses_its_volume):
             started = time.monotonic()
@@ -190,8 +180,7 @@ async def main(directory: Path) -> int:
             await asyncio.to_thread(play.verify)
             print(f"{step.__name__}: {len(play.committed)} commits kept, {time.monotonic() - started:.1f} s")
     except Exception:
-        for pod in cluster.pods:
-            print(f"== {pod.name}\n{pod.log.read_text()[-3000:] if pod.log.exists() else ''}", file=sys.stderr)
+        cluster.print_logs()
         raise
     finally:
         await cluster.kill()

@@ -1,6 +1,6 @@
 """The part of Kubernetes that a StatefulSet relies on, played with local processes.
 
-Each pod gets a new loopback address in place of 0.0.0.0, and a directory in place of its volume's mount path. Probes run ten times as
+Each pod gets a new loopback address in place of 0.0.0.0, and a directory in place of each mount path. Probes run ten times as
 often as the manifest says, with its timeouts and thresholds.
 """
 
@@ -11,7 +11,9 @@ import contextlib
 import os
 import re
 import signal
+import socket
 import subprocess
+import sys
 from pathlib import Path
 from typing import Any, Optional
 
@@ -25,7 +27,11 @@ Object = dict[str, Any]
 NAMESPACE = "test"
 """The name service of the tests answers for names that contain ".test"."""
 _FASTER = 10
-_SMALL = {"SERIATIM_CONFLICT_INDEX_MB": "4", "SERIATIM_OPEN_MAX": "16384", "SERIATIM_NO_BUSY_POLL": "true"}
+_SMALL = {
+    f"{prefix}_{setting}": value
+    for prefix in ("SERIATIM", "SERIATIM_TABLES")
+    for setting, value in {"CONFLICT_INDEX_MB": "4", "OPEN_MAX": "16384", "NO_BUSY_POLL": "true"}.items()
+}
 
 
 def _expand(text: str, variables: dict[str, str]) -> str:
@@ -40,10 +46,13 @@ class Pod:
         self.name = f"{owner['metadata']['name']}-{ordinal}"
         self._spec, self._headless = owner["spec"]["template"]["spec"], headless
         (self._container,) = self._spec["containers"]
-        (self._mount,) = self._container["volumeMounts"]
         (claim,) = owner["spec"]["volumeClaimTemplates"]
-        assert claim["metadata"]["name"] == self._mount["name"], "the volume is not persistent"
         self.volume, self.log = directory / self.name, directory / f"{self.name}.log"
+        # A secret is the directory of its name.
+        sources = {each["name"]: directory / each["secret"]["secretName"] for each in self._spec.get("volumes", [])}
+        sources[claim["metadata"]["name"]] = self.volume
+        self.mounts: dict[str, Path] = {each["mountPath"]: sources[each["name"]] for each in self._container["volumeMounts"]}
+        assert self.volume in self.mounts.values(), "the volume is not persistent"
         self._record = Name(text=f"{self.name}.{headless['metadata']['name']}.{NAMESPACE}")
         self._record.remove()
         self.host_name = f"{self._record.text}.svc"
@@ -53,7 +62,9 @@ class Pod:
         self._kubelet: Optional[asyncio.Task[None]] = None
 
     def _local(self, text: str) -> str:
-        return text.replace("0.0.0.0", self.ip).replace(self._mount["mountPath"], str(self.volume))
+        for path, source in self.mounts.items():
+            text = text.replace(path, str(source))
+        return text.replace("0.0.0.0", self.ip)
 
     def _environment(self) -> dict[str, str]:
         fields, variables = {"metadata.name": self.name, "metadata.namespace": NAMESPACE}, dict[str, str]()
@@ -179,6 +190,8 @@ class StatefulSet:
         for key, each in objects.items():
             selector = each["spec"].get("selector") or each["spec"]["podSelector"]
             assert selector.get("matchLabels", selector).items() <= labels.items(), f"{key} selects no pod"
+        allowed = objects["PodDisruptionBudget", owner["metadata"]["name"]]["spec"]["maxUnavailable"]
+        assert 0 < allowed < self._spec["replicas"] / 2, "evictions have to leave a majority"
         headless = objects["Service", self._spec["serviceName"]]
         assert headless["spec"]["clusterIP"] == "None", "only a headless service gives names to pods"
         self.pods = [Pod(owner, ordinal, headless, directory) for ordinal in range(self._spec["replicas"])]
@@ -210,6 +223,21 @@ class StatefulSet:
 
     async def kill(self) -> None:
         await asyncio.gather(*(pod.stop(signal.SIGKILL) for pod in self.pods))
+
+    def print_logs(self) -> None:
+        for pod in self.pods:
+            print(f"== {pod.name}\n{pod.log.read_text()[-3000:] if pod.log.exists() else ''}", file=sys.stderr)
+
+    def answer_lookups(self) -> None:
+        """Lets clients in this process resolve the names of the pods and of the service, and no other name."""
+        lookup = socket.getaddrinfo
+
+        def getaddrinfo(host: Any, *more: Any, **named: Any) -> Any:
+            if not (addresses := [host] if host.startswith("127.") else self.resolve(host)):
+                raise socket.gaierror(socket.EAI_NONAME, f"{host} has no address")
+            return lookup(addresses[0], *more, **named)
+
+        socket.getaddrinfo = getaddrinfo
 
     def resolve(self, host: str) -> list[str]:
         """The addresses behind a name. The service for clients stands for one ready pod, as a proxy would choose it."""

@@ -181,7 +181,9 @@ class Load:
 
     def report(self, what: str) -> None:
         self.wait_for_every_writer()
-        print(f"{what}: {len(self.acknowledged)} commits, {len(self.failures)} failed, longest pause {self.longest_pause:.1f} s")
+        print(
+            f"{what}: {len(self.acknowledged)} commits, {len(self.failures)} failed, longest pause {self.longest_pause:.1f} s"
+        )
         self.longest_pause = 0.0
 
 
