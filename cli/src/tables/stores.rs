@@ -26,6 +26,10 @@ use crate::directory::{check_empty_except, refuse_unfinished_restore};
 /// Exit code of work that a signal ended.
 pub const EXIT_INTERRUPTED: u8 = 130;
 
+/// A file beside the log of a table server whose rows are in external stores. Without it, that directory would look like
+/// an embedded database whose creation was cut off.
+pub const EXTERNAL_STORES_MARK: &str = "external-stores";
+
 /// Where `tables serve` listens by default.
 pub const TABLE_SERVER_ADDRESS: &str = "127.0.0.1:7650";
 /// Where `serve` listens by default.
@@ -186,8 +190,8 @@ pub fn check_embedded(data: &Path) -> Result<(), Box<dyn Error>> {
     refuse_unfinished_restore(data)?;
     if data.join("store").is_dir() {
         Ok(())
-    } else if data.join("identity").is_file() {
-        let next = "choose a new directory, or run `seriatim serve` there and use --stores and --addr";
+    } else if data.join("identity").is_file() || data.join(EXTERNAL_STORES_MARK).exists() {
+        let next = "choose a new directory, or serve it with `seriatim tables serve --data DIR --stores FILE`";
         Err(format!("{} is the data directory of a sequencer, and has no tables: {next}", data.display()).into())
     } else {
         check_empty_except(data, |name| name == "log")

@@ -153,7 +153,10 @@ fn moved_database_becomes_a_cluster_and_keeps_its_consumers() {
     assert_eq!(too_early.exit_code(), Some(1));
     assert!(too_early.log().contains("move-to-stores"), "{}", too_early.log());
     let embedded = serve(&cluster.site, "--data data-1");
-    cluster.site.run(&format!("move-to-stores --stores keys/machine/tables.toml --addr {}", embedded.address)).prints(0, "{");
+    cluster
+        .site
+        .run(&format!("move-to-stores --stores keys/machine/tables.toml --addr {}", embedded.address))
+        .prints(0, "{");
     embedded.stop();
 
     let mut second = cluster.start(1);

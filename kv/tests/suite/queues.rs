@@ -245,6 +245,22 @@ fn waiting_in_a_queue_uses_no_attempt() {
     assert!(done.unwrap().attempts <= 2);
 }
 
+#[test]
+fn embedded_sequencer_can_turn_reservations_off() {
+    for is_off in [false, true] {
+        let (sequencer, changes) = (embedded(), ChangeSet::of_writes([b"n".as_slice()]));
+        if is_off {
+            sequencer.set_reservation_max(std::time::Duration::ZERO);
+        }
+        let mut priority = seriatim_kv::core::Priority::new(seriatim_kv::core::ChangeId::of(b"n"));
+        (priority.lease_ms, priority.reserved) = (60_000, vec![priority.queue]);
+        let options = BeginOptions::default();
+        Coordinator::begin_with_priority(&sequencer, options, None, &priority, None).unwrap().unwrap();
+        let other = sequencer.begin(&options).unwrap().first;
+        assert_eq!(sequencer.commit(other, &changes).is_ok(), is_off);
+    }
+}
+
 /// Commits a write of `n` outside its queue, and returns whether that passed.
 fn writes_beside(service: &dyn TransactionService) -> bool {
     let tx = service.begin(BeginOptions::default(), None).unwrap().id();

@@ -209,7 +209,7 @@ impl SequencerArgs {
 
     /// Warns about each given setting that an embedded sequencer cannot have.
     pub fn warn_ignored_by_embedded(given: &Given) {
-        let why = "the sequencer of an embedded database has no event loop and no port; with --stores it has both";
+        let why = "the sequencer of an embedded database has no event loop and no port";
         given.warn_ignored(&EVENT_LOOP_ONLY, why);
         given.warn_ignored(&names_of::<DiskFaultArgs>(), why);
         given.warn_ignored(&names_of::<TephraArgs>(), why);

@@ -143,6 +143,7 @@ impl<'a> BuiltIn<'a> {
             Some(listed) => Some(self.join_or_create(listed, stores, waiting)?),
             None => self.follow_flags(stores)?,
         };
+        self.log.mark()?;
         let server = settings.start(given, self.options.clone(), ADDRESS_FLAGS)?;
         let own = OwnSequencer {
             address: server.address(),
@@ -204,6 +205,7 @@ impl<'a> BuiltIn<'a> {
             let candidate = Candidate { members, own, log: &self.log, stores, options: &self.options, client_options };
             if candidate.decide(waiting)? == Step::Create {
                 self.check_stores_fit(stores)?;
+                self.log.mark()?;
                 create_cluster(&self.options)?;
                 return Ok(joining);
             }

@@ -1,14 +1,18 @@
 //! Where a table server with `--stores` keeps the log of its built-in sequencer, and what that log holds.
 
 use std::error::Error;
+use std::fs::{DirBuilder, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use seriatim_quorum::raft::Memory;
-use seriatim_wal::{Inspection, OpenError};
+use seriatim_wal::{Inspection, OpenError, create_private_file};
 
-use crate::directory::check_empty_except;
+use crate::directory::{check_empty_except, refuse_unfinished_restore};
+use crate::tables::stores::EXTERNAL_STORES_MARK;
 
 /// A server that was just killed holds its directory until its last write has finished.
 const PREDECESSOR_GONE_AFTER: Duration = Duration::from_secs(1);
@@ -16,6 +20,8 @@ const RETRY_EVERY: Duration = Duration::from_millis(20);
 
 /// The log of a built-in sequencer.
 pub struct LogDirectory {
+    /// The value of `--data`.
+    data: PathBuf,
     pub path: PathBuf,
     pub content: Content,
     /// Whether an embedded store lies beside the log. Its rows may have moved to other stores since.
@@ -36,26 +42,47 @@ pub enum Content {
 impl LogDirectory {
     /// The log that a new directory `data` gets.
     pub fn new_in(data: &Path) -> LogDirectory {
-        LogDirectory { path: data.join("log"), content: Content::Nothing, was_embedded: false }
+        LogDirectory { data: data.to_owned(), path: data.join("log"), content: Content::Nothing, was_embedded: false }
     }
 
     /// Finds the log in `data`, which is either a sequencer's own directory or has one named `log`. Changes nothing.
     pub fn inspect(data: &Path) -> Result<LogDirectory, Box<dyn Error>> {
+        refuse_unfinished_restore(data)?;
         let is_log = |path: &Path| path.join("identity").is_file();
         let Some(path) = [data.to_owned(), data.join("log")].into_iter().find(|path| is_log(path)) else {
-            check_empty_except(data, |name| name == "log" || name == "panicked")?;
+            check_empty_except(data, |name| ["log", "panicked", EXTERNAL_STORES_MARK].contains(&name))?;
             return Ok(LogDirectory::new_in(data));
         };
         let content = content_of(&path)?;
-        Ok(LogDirectory { path, content, was_embedded: data.join("store").is_dir() })
+        Ok(LogDirectory { data: data.to_owned(), path, content, was_embedded: data.join("store").is_dir() })
+    }
+
+    /// Creates the data directory, and marks it so that a start without `--stores` creates no embedded database there.
+    /// The mark is on disk before the log is.
+    pub fn mark(&self) -> Result<(), String> {
+        let mark = self.data.join(EXTERNAL_STORES_MARK);
+        if self.path == self.data || self.was_embedded || mark.exists() {
+            return Ok(());
+        }
+        let create = || -> io::Result<()> {
+            DirBuilder::new().recursive(true).mode(0o700).create(&self.data)?;
+            create_private_file(&mark)?;
+            File::open(&self.data)?.sync_all()
+        };
+        create().map_err(|error| format!("create {}: {error}", mark.display()))
     }
 }
 
-/// A directory becomes a member's by an image with the member's ID, and every later image has that ID too.
+/// Reads the log as a start does, without replaying it.
 fn content_of(log: &Path) -> Result<Content, Box<dyn Error>> {
     let recovered = open_when_free(log)?.recover()?;
-    let Some(image) = &recovered.image else { return Ok(Content::Standalone) };
-    let (raft_state, _) = Memory::of_image(image.bytes())?;
+    let mut raft_state = match &recovered.image {
+        Some(image) => Memory::of_image(image.bytes())?.0,
+        None => Memory::default(),
+    };
+    for group in recovered.groups() {
+        raft_state.take(&group)?;
+    }
     Ok(if raft_state.member()?.is_some() { Content::Member } else { Content::Standalone })
 }
 
