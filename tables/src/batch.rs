@@ -10,7 +10,6 @@ use std::mem;
 use seriatim_core::{Status, WritePointer};
 use seriatim_kv::hosted::{Chained, Held, Host, ReadContext, SingleRead};
 use seriatim_kv::{Error, Table};
-use seriatim_wire::Role;
 use seriatim_wire::tables::replies::{Found, Reply, TableInfo};
 use seriatim_wire::tables::store_calls::begin_answer;
 use seriatim_wire::tables::{Call, Failure, FailureKind, SpareKeys, Step, Target};
@@ -19,6 +18,7 @@ use crate::failure::{self, again, lost};
 use crate::follow;
 use crate::job::{ClientRun, Job, Request, Work};
 use crate::lanes::Lane;
+use crate::rights::RightsCheck;
 use crate::step::{self, Progress, Stepper};
 
 /// Works on the requests of one batch, which was taken from the work queue `lane`.
@@ -203,7 +203,7 @@ fn fail(host: &Host, request: &Request<'_>, work: &mut Work<'_>, error: &Error) 
 fn answer_other<'h>(host: &'h Host, Job { request, work }: &mut Job<'h>) {
     let reply = match request.call() {
         Call::Follow(asked) => return follow::answer(host, request, &asked, work),
-        Call::Transaction(Step { target: Target::Open(tx), .. }) => Reply::Transaction(settle(host, tx, request.role)),
+        Call::Transaction(Step { target: Target::Open(tx), .. }) => Reply::Transaction(settle(host, tx, request)),
         Call::Transaction(_) => unreachable!("a begin takes another lane"),
         Call::Tables => match seriatim_kv::transfer::all_tables(host.db()) {
             Ok(mut tables) => {
@@ -248,8 +248,8 @@ fn table_info(table: &Table) -> TableInfo {
 ///
 /// If the transaction is still open, only a client with the admin role may end it, because this server cannot tell
 /// which client the transaction belongs to. Other clients are told to ask again.
-fn settle(host: &Host, tx: WritePointer, role: Role) -> Result<(WritePointer, Found), Failure> {
-    let may_end = role == Role::Admin;
+fn settle(host: &Host, tx: WritePointer, request: &Request<'_>) -> Result<(WritePointer, Found), Failure> {
+    let may_end = request.is_admin(RightsCheck::Settle);
     match host.settle(tx, may_end).map_err(again)? {
         Status::Committed(csn) => Ok((tx, Found::Committed(csn))),
         Status::Refused | Status::Aborted | Status::Invalid(_) => Err(lost(format!(

@@ -14,6 +14,7 @@ use super::{Client, Dispatcher, PENDING_MAX};
 use crate::failure::{again, invalid};
 use crate::job::{Job, Request, Work};
 use crate::lanes::Lane;
+use crate::rights::RightsCheck;
 
 /// The memory that is counted for a call of which this many bytes have arrived.
 fn memory_of_call(bytes: usize) -> usize {
@@ -44,7 +45,7 @@ impl<'h> Dispatcher<'h> {
             role,
             // Only an admin gets any further, and an admin's rights are not limited.
             grant: None,
-            skipped_check: None,
+            skipped_check: self.limits.skipped_check,
             id: frame.id,
             op: TableOp::Store,
             body: Vec::new(),
@@ -78,7 +79,7 @@ impl<'h> Dispatcher<'h> {
     /// `request.bytes` to the memory of them all, which is not counted as used yet.
     fn join_piece(&mut self, request: &mut Request<'h>, piece: &StorePiece<'_>) -> Result<Vec<u8>, Failure> {
         let connection = request.connection;
-        if request.role != Role::Admin {
+        if !request.is_admin(RightsCheck::StoreCall) {
             let why = "only an admin may use the stores of a table server: use a token with that role";
             return Err(Failure::new(FailureKind::Forbidden, why));
         }

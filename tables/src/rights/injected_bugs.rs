@@ -1,7 +1,7 @@
 //! Deliberate bugs in the rights of tokens. The table of requests in `tests/suite/rights.rs` turns off each check in
 //! turn, to show that the table would notice if the check were missing. No setting or flag of the server can do that.
 
-/// One check of a limited token's rights. Not a stable API.
+/// One check of a token's rights or role. Not a stable API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RightsCheck {
@@ -39,6 +39,10 @@ pub enum RightsCheck {
     ConflictLabel,
     /// A failure does not repeat the message of a store.
     StoreMessage,
+    /// Only an admin calls the stores.
+    StoreCall,
+    /// Only an admin ends another client's transaction by settling it.
+    Settle,
 }
 
 impl RightsCheck {
@@ -61,5 +65,7 @@ impl RightsCheck {
         RightsCheck::Reservation,
         RightsCheck::ConflictLabel,
         RightsCheck::StoreMessage,
+        RightsCheck::StoreCall,
+        RightsCheck::Settle,
     ];
 }

@@ -63,8 +63,8 @@ const TABLE: &[Row] = &[
     row("scan of another", "acr..", Some(Scan), |c| reads(c, once(), Action::Scan(whole("users")))),
     row("abort", "acrsm", None, |c| ends_own(c, Action::Abort)),
     row("commit without writes", "acrsm", None, |c| ends_own(c, Action::Commit)),
-    row("settle ends another's", "a....", None, |c| ends_anothers(c, Action::Settle)),
-    row("commit ends another's", "a....", None, |c| ends_anothers(c, Action::Commit)),
+    row("settle ends another's", "a....", Some(RightsCheck::Settle), |c| ends_anothers(c, Action::Settle)),
+    row("commit ends another's", "a....", Some(RightsCheck::Settle), |c| ends_anothers(c, Action::Commit)),
     row("abort ends another's", ".....", None, |c| ends_anothers(c, Action::Abort)),
     row("get in another's", ".....", None, reads_in_anothers),
     row("list has a readable", "acrs.", Some(TableList), |c| lists(c, "prices")),
@@ -83,9 +83,10 @@ const TABLE: &[Row] = &[
     row("queues for a writable", "ac.s.", None, |c| queues_for(c, "shop.carts")),
     row("queues for a readable", "ac...", Some(Queue), |c| queues_for(c, "prices")),
     row("reserves a readable", "ac...", Some(Reservation), reserves_a_read),
-    row("speaks to the sequencer", "a....", None, speaks_to_the_sequencer),
     row("learns winner's label", "ac...", Some(ConflictLabel), learns_the_winners_label),
     row("learns store's message", "ac...", Some(StoreMessage), learns_a_stores_message),
+    row("calls a store", "a....", Some(RightsCheck::StoreCall), calls_a_store),
+    row("speaks to the sequencer", "a....", None, speaks_to_the_sequencer),
 ];
 
 /// The outcome of a row's probe for each token, in the form of [`Row::expected`].

@@ -1,11 +1,13 @@
 //! The probes of the table of rights. Each tries one thing with the caller's token, and returns whether it got that.
 
+use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 use seriatim_client::{Client, ClientOptions};
 use seriatim_core::WritePointer;
 use seriatim_wire::tables::replies::{Followed, Reply};
-use seriatim_wire::tables::{Action, Begin, Call, Failure, FailureKind, FollowAction, Target, Write};
+use seriatim_wire::tables::store_calls::{StorePiece, decode_answer};
+use seriatim_wire::tables::{Action, Begin, Call, Failure, FailureKind, FollowAction, TableOp, Target, Write};
 
 use super::site::{Caller, Consumer, DAMAGED_KEY, SECRET, Shown};
 use crate::support::{keys, new, once};
@@ -159,6 +161,17 @@ pub fn learns_the_winners_label(caller: &mut Caller<'_>) -> bool {
 pub fn learns_a_stores_message(caller: &mut Caller<'_>) -> bool {
     let failure = caller.peer.step(once(), &[], Action::Get(keys("shop.carts", &[DAMAGED_KEY]))).unwrap_err();
     failure.message.contains(SECRET)
+}
+
+/// Sends the first piece of a call, which the server keeps if the caller may use the stores.
+pub fn calls_a_store(caller: &mut Caller<'_>) -> bool {
+    let mut out = Vec::new();
+    let mut frame = TableOp::Store.request(&mut out, 2);
+    StorePiece { call: 1, offset: 0, is_last: false, bytes: b"" }.put(frame.body());
+    frame.finish();
+    caller.peer.stream.write_all(&out).unwrap();
+    let body = caller.peer.receive().unwrap();
+    granted(decode_answer(&body).unwrap()).is_some()
 }
 
 pub fn speaks_to_the_sequencer(caller: &mut Caller<'_>) -> bool {
