@@ -92,7 +92,7 @@ impl Summary {
         writeln!(
             out,
             "next:  to survive the loss of this machine, restart the server as the first of three members: \
-             `seriatim tables serve --data DIR --stores FILE --cluster-init`"
+             `seriatim tables setup --members HOST,HOST,HOST --stores FILE --data DIR` writes their settings"
         )
     }
 }
