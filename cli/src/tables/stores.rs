@@ -14,6 +14,7 @@ use clap::{Arg, Args};
 use seriatim_client::Client;
 use seriatim_console::output::{EXIT_FAILED, Outcome, chain, escape, print_error};
 use seriatim_console::small_file;
+pub use seriatim_console::target::TABLE_SERVER_ADDRESS;
 use seriatim_console::target::TargetArgs;
 use seriatim_core::feed::{FeedReply, FeedRequest};
 use seriatim_kv::{AnyStore, Db, Durability, FjallStore, Mismatch, StoreError, StoreName, stores_file};
@@ -30,8 +31,6 @@ pub const EXIT_INTERRUPTED: u8 = 130;
 /// an embedded database whose creation was cut off.
 pub const EXTERNAL_STORES_MARK: &str = "external-stores";
 
-/// Where `tables serve` listens by default.
-pub const TABLE_SERVER_ADDRESS: &str = "127.0.0.1:7650";
 /// Where `serve` listens by default.
 pub const SEQUENCER_ADDRESS: &str = "127.0.0.1:7600";
 
@@ -340,11 +339,6 @@ impl Stores {
     /// A reader relies on no durability.
     pub fn for_reading(self) -> Stores {
         Stores { durability: Durability::Process, ..self }
-    }
-
-    /// Each store's name with its address, which may contain a password.
-    pub fn addresses(&self) -> &[(StoreName, String)] {
-        &self.all
     }
 
     pub fn durability(&self) -> Durability {

@@ -68,16 +68,16 @@ impl RunningServer {
     ///
     /// # Errors
     /// If the server has no embedded database, or if a store is unreachable, unsuitable or in use.
-    pub fn offer_stores(
+    pub fn offer_stores<'a>(
         &self,
-        stores: &[(StoreName, String)],
+        stores: impl Iterator<Item = (&'a StoreName, &'a str)>,
         durability: Durability,
         is_dry_run: bool,
     ) -> Result<MoveToStores, BoxError> {
         let named =
-            |(name, address): &(StoreName, String)| NamedAddress { name: name.clone(), address: address.clone() };
+            |(name, address): (&StoreName, &str)| NamedAddress { name: name.clone(), address: address.to_owned() };
         let is_volatile = durability == Durability::Process;
-        let offer = Offer { stores: stores.iter().map(named).collect(), is_volatile, is_dry_run };
+        let offer = Offer { stores: stores.map(named).collect(), is_volatile, is_dry_run };
         let embedded: Result<StoreName, String> = call_server(&self.tables, Operation::KeepAddresses, &[&offer])?;
         Ok(MoveToStores { embedded: embedded?, external: offer.stores.into_iter().map(|store| store.name).collect() })
     }

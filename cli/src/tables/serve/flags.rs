@@ -7,7 +7,7 @@ use clap::{Arg, Args, value_parser};
 use seriatim_console::logs::LogFormat;
 use seriatim_console::open_files::{OTHER_FILES, connections_beside, raise_limit};
 use seriatim_console::output::OutputArgs;
-use seriatim_console::target::TargetArgs;
+use seriatim_console::target::{TABLE_SERVER_ADDRESS, TargetArgs};
 use seriatim_core::Limits;
 use seriatim_kv::store::fjall::CACHE_BYTES_DEFAULT;
 use seriatim_net::{Options, ServerOptions, StorageKind};
@@ -24,7 +24,7 @@ use crate::tables::backup::background::BackgroundArgs;
 use crate::tables::stores::{DurabilityArgs, Stores};
 
 /// The default address of a table server.
-pub const ADDRESS: &str = "127.0.0.1:7650";
+pub const ADDRESS: &str = TABLE_SERVER_ADDRESS;
 
 /// Descriptors that clients leave to the files of the embedded store, or to the connections to other stores.
 const STORE_FILES: u64 = 1024;
