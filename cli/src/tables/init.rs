@@ -12,6 +12,10 @@ use seriatim_net::Options;
 use super::running::advise_if_locked;
 use super::stores::{DatabaseArgs, History, Place, fail_on_mismatch, open_or_create};
 
+/// No table server could serve a second database on the sequencer that is built into an embedded one.
+const SEQUENCER_IS_TAKEN: &str = "this table server's sequencer belongs to its embedded database: give the address of \
+     `seriatim serve`, or move that database to the stores with `seriatim tables move-to-stores`";
+
 #[derive(Args)]
 pub struct InitArgs {
     #[command(flatten)]
@@ -46,7 +50,17 @@ fn init(args: &InitArgs) -> Outcome {
     let db = match args.database.place_to_create()? {
         Place::Embedded(data) => open_or_create(data, &Options::default(), CACHE_BYTES_DEFAULT, false)
             .map_err(|error| advise_if_locked(error, data))?,
-        served => served.open(History::Maintained)?,
+        Place::Served(stores, target) => {
+            let client = target.connect()?;
+            // Of the sequencers behind a table server, only a built-in one offers no queues.
+            let is_built_in = client.is_via_tables() && !client.has_queues();
+            let db = stores.open(client)?;
+            if is_built_in && db.feed_report().is_err() {
+                return Err(SEQUENCER_IS_TAKEN.into());
+            }
+            db
+        }
+        running @ Place::Running(_) => running.open(History::Maintained)?,
     };
     let changed = db.feed_report().is_err();
     let partitions = args.partitions.unwrap_or(PARTITIONS_DEFAULT as u16);

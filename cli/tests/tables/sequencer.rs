@@ -24,6 +24,7 @@ fn operate(served: &Served) {
     served.run(&format!("tx invalidate {tx} --yes")).prints(0, "invalid");
     served.run("invalid ls").prints(0, tx);
     served.run("feed ls").prints(0, "mailer");
+    served.run("feed follow --once").prints(0, "progress");
     served.run("feed remove-consumer mailer --yes").prints(0, "mailer");
     served.run("store ls").prints(0, "tables/");
     for line in ["tx conflicts", "invalid blocked", "ts get", "batch ls", "cluster status", "image dump /dev/null"] {
@@ -48,6 +49,16 @@ fn commands_reach_the_sequencer_of_an_embedded_database() {
     in_home("wal verify db").prints(0, "sequencer ID");
     in_home("image dump image --data db").prints(0, "");
     run(&format!("image show {}/image", home.path().display())).prints(0, "sequencer ID");
+}
+
+#[test]
+fn built_in_sequencer_gets_no_second_database() {
+    let Some(site) = Site::start() else { return };
+    site.list("bank.toml", "redis", BANK);
+    let served = Served::tables(&mut command("tables serve --dev --conflict-index-mb 4"));
+    site.run(&format!("init --stores bank.toml --addr {}", served.address))
+        .fails(1, "belongs to its embedded database");
+    assert_eq!(served.run("feed ls -o json").ok()["feeds"].as_array().unwrap().len(), 1);
 }
 
 #[test]
