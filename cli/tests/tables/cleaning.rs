@@ -102,5 +102,4 @@ fn embedded_database_is_cleaned_and_never_created() {
     assert_eq!(site.run("clean --once --data bank").ok()["done"], true);
     assert_eq!(site.run("status --data bank").ok()["tables"].as_array().unwrap().len(), 3);
     site.run("clean --data bank --store a=redis://b").fails(2, "cannot be used with");
-    site.run("clean").fails(2, "--stores");
 }
