@@ -1,11 +1,21 @@
 //! `seriatim top`: a terminal dashboard with the same data as the admin port's live page.
+//!
+//! | file | job |
+//! |---|---|
+//! | `top/source.rs` | takes samples from an admin port or a client port, of a sequencer or a table server |
+//! | `top/reading.rs` | a sample, and the rates between two |
+//! | `top/tables.rs` | the further reports of a table server, as lists |
+//! | `top/screen.rs`, `top/panels.rs` | draw the screen, and those lists |
 
+mod panels;
 mod reading;
 mod screen;
 mod source;
+mod tables;
 
 use std::error::Error;
 use std::io::{self, IsTerminal, Write};
+use std::net::TcpStream;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -15,26 +25,27 @@ use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
 use reading::{Reading, Status};
 use screen::Screen;
 use seriatim_console::output::{Outcome, escape, stdout_result};
-use seriatim_console::target::TargetArgs;
+use seriatim_console::target::{TABLE_SERVER_ADDRESS, TargetArgs};
 use source::Source;
 
 /// The ports that are tried, in this order, if none is given.
-const ADMIN_DEFAULT: &str = "127.0.0.1:7601";
-const ADDR_DEFAULT: &str = "127.0.0.1:7600";
+const ADMIN_DEFAULTS: [&str; 2] = ["127.0.0.1:7601", "127.0.0.1:7651"];
+const ADDR_DEFAULTS: [&str; 2] = ["127.0.0.1:7600", TABLE_SERVER_ADDRESS];
 
 /// Monitor a server in the terminal
 ///
-/// Shows rates, latencies, syncs, the oldest open transactions and alarms. Press `q` to quit. If the output is not a
-/// terminal, it prints one line per sample.
+/// Shows rates, latencies, the oldest open transactions and alarms. For a table server it also shows the tables, the most
+/// contended keys, the consumers, the stores and the last backup; names need an admin token if the server has tokens.
+/// Press `q` to quit. If the output is not a terminal, it prints one line per sample.
 ///
-/// Latencies, syncs and conflicts come from the admin port only. Without --addr and --admin it tries 127.0.0.1:7601, then
-/// 127.0.0.1:7600.
+/// A sequencer reports latencies, syncs and conflicts only on its admin port. Without --addr and --admin it tries the
+/// default ports on 127.0.0.1: the admin ports 7601 and 7651, and then 7600 and 7650.
 #[derive(Args)]
 #[command(mut_arg("addr", |addr| addr.default_value("").hide_default_value(true)))]
 pub struct TopArgs {
     #[command(flatten)]
     target: TargetArgs,
-    /// The server's admin port, HOST:PORT, in place of --addr: adds latencies, syncs and conflicts. `seriatim serve` prints it
+    /// The server's admin port, HOST:PORT, in place of --addr. The server prints it at its start. It gets a token only on loopback
     #[arg(long, value_name = "ADDR")]
     admin: Option<String>,
     /// Seconds between samples
@@ -57,12 +68,26 @@ fn open(args: &TopArgs) -> Result<(Source<'_>, Status), String> {
     fn sampled(mut source: Source<'_>) -> Result<(Source<'_>, Status), String> {
         source.sample().map(|(status, _)| (source, status))
     }
+    // A token file that cannot be read is a mistake, whichever port answers.
+    args.target.server.credentials().map_err(|error| error.to_string())?;
     match (&args.admin, args.target.server.addr.as_str()) {
-        (Some(admin), _) => sampled(Source::admin(admin)).map_err(|error| {
-            format!("{error}; is this the admin port that `seriatim serve` prints? The client address goes with --addr")
+        (Some(admin), _) => sampled(Source::admin(admin, &args.target)).map_err(|error| {
+            format!("{error}; is this the admin port that the server prints? The client address goes with --addr")
         }),
         (None, "") => {
-            sampled(Source::admin(ADMIN_DEFAULT)).or_else(|_| sampled(Source::client(ADDR_DEFAULT, &args.target)))
+            let admin_ports = ADMIN_DEFAULTS.map(|address| Source::admin(address, &args.target));
+            if let Some(found) = admin_ports.into_iter().find_map(|source| sampled(source).ok()) {
+                return Ok(found);
+            }
+            let [sequencer, tables] = ADDR_DEFAULTS;
+            let is_listening = |address: &str| TcpStream::connect(address).is_ok();
+            match [sequencer, tables].into_iter().find(|address| is_listening(address)) {
+                Some(address) => sampled(Source::client(address, &args.target)),
+                None => Err(format!(
+                    "no server is listening at {sequencer} or {tables}: start a server with `seriatim tables serve` or \
+                     `seriatim serve`, or give its address with --addr"
+                )),
+            }
         }
         (None, address) => sampled(Source::client(address, &args.target)),
     }

@@ -5,7 +5,7 @@
 //! [`waiters`] returns each reply to its caller. [`table_calls`] has the requests to a table server, [`spares`] the
 //! transactions that are begun there in advance, and [`spare_calls`] the requests for those. A table server passes
 //! requests on to its sequencer over a [`relay`] connection. [`store_calls`] has an admin's calls to the
-//! stores of a table server.
+//! stores of a table server, and [`overview`] an admin's request for its reports.
 
 pub(crate) mod background;
 pub(crate) mod bulk_connection;
@@ -18,6 +18,7 @@ pub(crate) mod io_threads;
 pub(crate) mod keeper;
 pub(crate) mod link;
 pub(crate) mod open_transactions;
+pub(crate) mod overview;
 pub(crate) mod relay;
 pub(crate) mod route;
 pub(crate) mod shared;

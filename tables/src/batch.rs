@@ -12,7 +12,7 @@ use seriatim_kv::hosted::{Chained, Held, Host, ReadContext, SingleRead};
 use seriatim_kv::{Error, Table};
 use seriatim_wire::tables::replies::{Found, Reply, TableInfo};
 use seriatim_wire::tables::store_calls::begin_answer;
-use seriatim_wire::tables::{Call, Failure, FailureKind, SpareKeys, Step, Target};
+use seriatim_wire::tables::{Call, Failure, FailureKind, SpareKeys, Step, TableOp, Target};
 
 use crate::failure::{self, again, lost};
 use crate::follow;
@@ -201,6 +201,9 @@ fn fail(host: &Host, request: &Request<'_>, work: &mut Work<'_>, error: &Error) 
 /// Works on a request that has no open transaction here: a request of a consumer of the change feed, a question for the
 /// outcome of a commit, or a request for the list of tables.
 fn answer_other<'h>(host: &'h Host, Job { request, work }: &mut Job<'h>) {
+    if request.op == TableOp::Overview {
+        return answer_overview(request, &mut work.reply);
+    }
     let reply = match request.call() {
         Call::Follow(asked) => return follow::answer(host, request, &asked, work),
         Call::Transaction(Step { target: Target::Open(tx), .. }) => Reply::Transaction(settle(host, tx, request)),
@@ -219,6 +222,24 @@ fn answer_other<'h>(host: &'h Host, Job { request, work }: &mut Job<'h>) {
         },
     };
     request.answer(&reply, &mut work.reply);
+}
+
+/// Gives an admin the reports of the admin port.
+fn answer_overview(request: &Request<'_>, out: &mut Vec<u8>) {
+    let Some(setup) = request.counts.monitoring.setup.get() else {
+        let why = "this table server makes no reports: use one that `seriatim tables serve` has started";
+        return request.fail(failure::invalid(why), out);
+    };
+    match (setup.overview)() {
+        Ok(overview) => {
+            let mut frame = request.op.reply(out, request.id);
+            begin_answer(frame.body());
+            frame.body().extend_from_slice(overview.as_bytes());
+            frame.finish();
+            request.note_latency();
+        }
+        Err(why) => request.fail(again(why), out),
+    }
 }
 
 /// Makes the call of an operator's command to a store.

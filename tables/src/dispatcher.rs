@@ -5,12 +5,14 @@
 //! transaction aborts it, which may wait. The dispatcher therefore hands each ended transaction to a thread that drops
 //! it without the mutex.
 
+mod overview;
+mod periodic;
 mod store_calls;
 mod watch;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use rustc_hash::FxHashMap;
 use seriatim_core::{Isolation, SHORT_TIMEOUT_MS_DEFAULT, WritePointer};
@@ -39,14 +41,9 @@ const SMALL_BYTES: usize = 64 << 10;
 /// A read is not answered at once while its connection has this many bytes of replies to send. The read is queued, and
 /// then waits until its client has taken enough replies.
 const UNSENT_BYTES_MAX: usize = 2 << 20;
-/// A request fails if it is still waiting for a thread this long after it arrived. The limit is above the 10 s that a
-/// poll of the change feed may wait on purpose.
-const WAIT_MAX: Duration = Duration::from_secs(15);
 /// The most runs (series of attempts at one transaction) that are remembered between a failed attempt and the client's
 /// retry. The retry of a run that was not remembered starts like a first attempt.
 const RUNS_MAX: usize = 4096;
-/// How long a transaction's earlier conflicts are remembered after a failed attempt, for the client's retry.
-const RUN_KEPT: Duration = Duration::from_secs(2);
 /// A longer label of a client or a transaction is cut to this length.
 const LABEL_BYTES_MAX: usize = 64;
 
@@ -209,8 +206,8 @@ impl Service for Dispatcher<'_> {
         frame: &Frame<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), DecodeError> {
-        if frame.op == TableOp::Store as u8 {
-            return self.take_piece(connection, role, frame, out);
+        if frame.op > TableOp::Tables as u8 {
+            return self.take_operators_request(connection, role, frame, out);
         }
         let call = Call::decode_reusing(frame, &mut self.spare_keys)?;
         let arrived = Instant::now();
@@ -731,62 +728,6 @@ impl<'h> Dispatcher<'h> {
     /// Whether every request has its reply.
     pub fn is_idle(&self) -> bool {
         self.pending == 0
-    }
-
-    /// Does the periodic work: resumes the requests that were postponed until clients had read earlier replies, fails
-    /// the requests that have waited too long for a thread, and updates the gauges. With `checks_expiry`, it also
-    /// searches all clients for transactions that are slow, or whose timeout is over.
-    ///
-    /// Returns the ended transactions, which the caller aborts by dropping them after it has released the mutex.
-    pub fn tick(&mut self, port: &mut Port, checks_expiry: bool) -> Vec<Held<'h>> {
-        let now = Instant::now();
-        self.resume_deferred(port);
-        self.fail_overdue(now, port);
-        if checks_expiry {
-            self.watch_transactions(now);
-            self.expire(now);
-        }
-        self.counts.connections.set(port.connections() as u64);
-        self.counts.open.set(self.open as u64);
-        self.counts.pending.set(self.pending as u64);
-        self.counts.buffered_bytes.set(self.bytes as u64);
-        std::mem::take(&mut self.ended)
-    }
-
-    /// Returns each request that was postponed because of unread replies to its work queue, if clients have read enough
-    /// replies by now or the request's connection has ended.
-    fn resume_deferred(&mut self, port: &Port) {
-        let is_due = |job: &mut Job<'_>| !must_wait(job, port) || !self.clients.contains_key(&job.request.connection);
-        let due: Vec<_> = self.deferred.extract_if(.., is_due).collect();
-        for job in due {
-            self.push(Box::new(job));
-        }
-    }
-
-    /// Fails the requests that are still waiting in a work queue [`WAIT_MAX`] after they arrived.
-    fn fail_overdue(&mut self, now: Instant, port: &mut Port) {
-        let is_overdue = |task: &Task<'_>| matches!(task, Task::Request(job) if now > job.request.arrived + WAIT_MAX);
-        for task in self.lanes.take_overdue(is_overdue) {
-            let Task::Request(job) = task else { continue };
-            self.fail(job, "the request has waited too long in the table server, for a store or a hot key", port);
-        }
-    }
-
-    /// Aborts the transactions whose timeout is over, except those with a request under way. Also drops the old records
-    /// of clients that were sent to another server, and of failed attempts that were not retried.
-    fn expire(&mut self, now: Instant) {
-        self.detours.forget_old(now);
-        self.failed_runs.retain(|_, run| now < run.failed_at + RUN_KEPT);
-        let mut expired = Vec::new();
-        for (connection, client) in &mut self.clients {
-            for (_, slot) in client.transactions.extract_if(|_, slot| !slot.is_taken() && slot.deadline <= now) {
-                expired.push((*connection, slot));
-            }
-        }
-        for (connection, slot) in expired {
-            self.counts.abandoned.add(1);
-            self.free(connection, slot);
-        }
     }
 
     /// Ends the transactions of all clients, because the server is stopping. Requests that still wait in a work queue

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
+use super::tables::TableReport;
+
 /// The displayed fields of the admin port's `/status`.
 #[derive(Clone, Deserialize, Debug)]
 pub struct Status {
@@ -18,6 +20,9 @@ pub struct Status {
     pub gauges: BTreeMap<String, u64>,
     pub histograms: BTreeMap<String, Histogram>,
     pub cluster: Option<Cluster>,
+    /// `None` for a sequencer.
+    #[serde(skip)]
+    pub tables: Option<Box<TableReport>>,
 }
 
 impl Status {
@@ -121,6 +126,15 @@ impl Reading {
         let [p50, p99, _] = self.commit_us.map(time);
         let gauge = |name: &str| status.gauges.get(name).copied().unwrap_or_default();
         let alarms: String = status.alarms.iter().map(|alarm| format!("  ALARM {}", alarm.what)).collect();
+        if let Some(tables) = &status.tables {
+            return format!(
+                "{:>9} commits/s  p50 {p50:>7}  p99 {p99:>7}  {:>7} conflicts/s  open {}  {}{alarms}",
+                rate(self.commits),
+                rate(self.conflicts),
+                gauge("open"),
+                tables.summary(),
+            );
+        }
         if !status.has_metrics() {
             let [open, invalid, connections] = ["open", "invalid", "connections"].map(gauge);
             let commits = rate(self.commits);
@@ -198,6 +212,7 @@ pub mod tests {
             gauges: BTreeMap::from([("open".to_owned(), 3)]),
             histograms: BTreeMap::from([("commit_us".to_owned(), buckets)]),
             cluster: None,
+            tables: None,
         }
     }
 

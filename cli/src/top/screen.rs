@@ -1,4 +1,5 @@
-//! The screen layout: alarms, then charts of rates and latencies, then the oldest open transactions.
+//! The screen layout: alarms, then charts of rates and latencies, then the oldest open transactions or the lists
+//! of a table server.
 
 use std::collections::VecDeque;
 
@@ -8,6 +9,7 @@ use ratatui::style::{Color, Style, Stylize};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Paragraph, Row, Sparkline, Table, Wrap};
 
+use super::panels;
 use super::reading::{Oldest, Reading, Status, rate, time};
 use crate::format::duration;
 use seriatim_console::output::escape;
@@ -57,12 +59,16 @@ impl Screen {
         let width = usize::from(frame.area().width).max(1);
         let warned: usize = warnings.iter().map(|line| line.width().div_ceil(width)).sum();
         let members = status.cluster.as_ref().map_or(0, |cluster| cluster.members.len() as u16 + 2);
-        let [head, alarms, charts, cluster, oldest, foot] = Layout::vertical([
+        let (charts, lists) = match status.tables {
+            Some(_) => (Constraint::Length((frame.area().height / 8).max(2)), Constraint::Fill(1)),
+            None => (Constraint::Min(8), Constraint::Length(self.oldest.len().min(10) as u16 + 3)),
+        };
+        let [head, alarms, charts, cluster, lists, foot] = Layout::vertical([
             Constraint::Length(2),
             Constraint::Length(warned as u16),
-            Constraint::Min(8),
+            charts,
             Constraint::Length(members),
-            Constraint::Length(self.oldest.len().min(10) as u16 + 3),
+            lists,
             Constraint::Length(1),
         ])
         .areas(frame.area());
@@ -70,8 +76,13 @@ impl Screen {
         frame.render_widget(Paragraph::new(warnings).wrap(Wrap { trim: true }), alarms);
         self.draw_charts(frame, charts, status);
         draw_members(frame, cluster, status);
-        self.draw_oldest(frame, oldest, status);
-        let hint = if status.has_metrics() {
+        match &status.tables {
+            Some(tables) => panels::draw(frame, lists, &tables.panels(), self.colour(Color::Red).bold()),
+            None => self.draw_oldest(frame, lists, status),
+        }
+        let hint = if status.tables.is_some() {
+            "times are p50, p99 and p99.9; ~ is an estimate"
+        } else if status.has_metrics() {
             "times are p50, p99 and p99.9"
         } else {
             "--admin adds latencies, syncs and conflicts"
@@ -113,7 +124,10 @@ impl Screen {
             ),
             (format!("{} conflicts/s", rate(latest.conflicts)), Color::Yellow, |reading| reading.conflicts as u64),
         ];
-        if !status.has_metrics() {
+        if status.tables.is_some() {
+            charts.truncate(2);
+            charts[0].0 = format!("{} commits/s, {} conflicts/s", rate(latest.commits), rate(latest.conflicts));
+        } else if !status.has_metrics() {
             charts.truncate(1);
             charts[0].0 = format!("{} commits/s", rate(latest.commits));
         }
@@ -164,12 +178,13 @@ fn heading(status: &Status) -> Vec<Line<'static>> {
     let durable = if status.durable { "" } else { "NOT DURABLE, " };
     let (version, address, up) = (escape(&status.version), escape(&status.address), duration(status.uptime_ms));
     let segments = status.gauges.get("log_segments").map_or(String::new(), |count| format!("segments {count}  "));
+    let invalid = status.gauges.get("invalid").map_or(String::new(), |count| format!("invalid {count}  "));
+    let backup = status.tables.as_ref().map_or(String::new(), |tables| format!("{}  ", tables.backup()));
     vec![
         Line::from(format!("seriatim {version} at {address}, up {up}{role}")).bold(),
         Line::from(format!(
-            "open {}  invalid {}  connections {}  {segments}{durable}{}",
+            "open {}  {invalid}connections {}  {segments}{backup}{durable}{}",
             gauge("open"),
-            gauge("invalid"),
             gauge("connections"),
             escape(&status.storage)
         )),
@@ -198,6 +213,56 @@ mod tests {
 
     use super::super::reading::{Alarm, tests::status};
     use super::*;
+
+    #[test]
+    fn small_terminal_shows_the_lists_of_a_table_server_as_text() {
+        let evil = "\u{1b}[2J\u{202e}";
+        let database = serde_json::json!({
+            "last_commit": 90,
+            "stores": [{ "name": "bern", "state": "lost", "problem": "wiped", "position": 71, "lag_ms": 2500 }],
+            "last_backup_age_ms": 65_000,
+        });
+        let table = |name: &str, rows: u64, accuracy: &str| serde_json::json!({ "name": name, "rows": rows, "bytes": rows * 100, "accuracy": accuracy, "age_ms": 0 });
+        let details = serde_json::json!({
+            "table_count": 40,
+            "tables": [table(&format!("t{evil}"), 3, "counted"), table("orders", 1_234_567, "estimated")],
+            "slow_after_ms": 5000,
+            "open_transactions": [{ "label": format!("l{evil}"), "token": "shop", "age_ms": 7000, "waits_for": "client" }],
+            "ended_slow_transactions": [],
+            "contended_keys": [{ "table": "orders", "key": "\"next\"", "is_range": false, "conflicts": 9, "overestimate": 0 }],
+            "consumers": [{ "name": "mailer", "dropped": true, "position": 4, "lag_ms": 0, "lag_bytes": 0 }],
+        });
+        let database = serde_json::from_value(database).unwrap();
+        let details = Ok(serde_json::from_value(details).unwrap());
+        let mut sampled = status(0, &[]);
+        sampled.tables = Some(Box::new(super::super::tables::TableReport { database, details }));
+        let mut screen = Screen::new("127.0.0.1:7651");
+        screen.show(Reading::default(), &sampled, Vec::new());
+        let draw = |width, height| {
+            let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
+            terminal.draw(|frame| screen.draw(frame)).unwrap();
+            terminal.backend().to_string()
+        };
+        let expected = [
+            "last backup 1 min 5 s ago",
+            "table (2 of 40)",
+            "~1200000",
+            "~118 MiB",
+            r"t\u{1b}[2J\u{202e}",
+            r"l\u{1b}[2J",
+            "shop",
+            "next",
+            "dropped",
+            "lost: wiped",
+        ];
+        for shown in [draw(80, 24), draw(200, 50)] {
+            assert!(!shown.contains(['\u{1b}', '\u{202e}']));
+            expected.iter().for_each(|text| assert!(shown.contains(text), "{text} is missing:\n{shown}"));
+        }
+        for (width, height) in [(0, 0), (1, 1), (20, 7)] {
+            draw(width, height);
+        }
+    }
 
     #[test]
     fn small_terminal_shows_alarms_rates_and_transactions() {

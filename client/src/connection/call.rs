@@ -56,6 +56,7 @@ pub(crate) enum Call<'c> {
     Feed(&'c FeedRequest),
     Table(&'c tables::Call<'c>),
     StorePiece(&'c StorePiece<'c>),
+    Overview,
     Ping,
 }
 
@@ -112,6 +113,7 @@ impl Call<'_> {
             Call::Feed(request) => session.feed(request)?,
             Call::Table(call) => session.table(call),
             Call::StorePiece(piece) => session.store_piece(piece),
+            Call::Overview => session.overview(),
             Call::Ping => session.ping(&[]),
         })
     }

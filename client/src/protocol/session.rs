@@ -493,6 +493,13 @@ impl Session {
         })
     }
 
+    /// Asks a table server for its overview.
+    pub(crate) fn overview(&mut self) -> AnswerPlace {
+        self.requests.alone(AnyOp::Table(TableOp::Overview), |out, id| {
+            TableOp::Overview.request(out, id).finish();
+        })
+    }
+
     /// Sends a piece of a call to a store of a table server.
     pub(crate) fn store_piece(&mut self, piece: &StorePiece<'_>) -> AnswerPlace {
         self.requests.alone(AnyOp::Table(TableOp::Store), |out, id| {

@@ -19,6 +19,7 @@ use crate::config::address::Addresses;
 use crate::config::options::ClientOptions;
 use crate::connection::handle::Handle;
 use crate::connection::handshake::ServerKind;
+use crate::connection::overview;
 use crate::connection::route::Patience;
 use crate::connection::shared::SharedConnection;
 use crate::connection::store_calls::{self, StoreCall};
@@ -242,6 +243,12 @@ impl Tables {
             Reply::Tables(result) => Ok(result),
             _ => other_reply(),
         })
+    }
+
+    /// The server's reports as JSON, for an admin: the `/status` and the `/details` of its admin port. Not a stable API.
+    #[doc(hidden)]
+    pub fn overview(&self) -> Result<Vec<u8>, Error> {
+        overview::ask(self.connection.link(), self.connection.deadline())
     }
 
     /// Makes an admin's call to one of the server's stores, and returns the answer. Not a stable API.

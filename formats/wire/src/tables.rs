@@ -31,12 +31,14 @@ pub enum TableOp {
     Tables = 38,
     /// An admin's call to one of the server's stores. It is no [`Call`].
     Store = 39,
+    /// An admin's request for the server's reports. It is no [`Call`].
+    Overview = 41,
 }
 
 impl TableOp {
     /// The operation of a request with this code.
     pub fn from_u8(code: u8) -> Option<TableOp> {
-        [TableOp::Transaction, TableOp::Follow, TableOp::Tables, TableOp::Store]
+        [TableOp::Transaction, TableOp::Follow, TableOp::Tables, TableOp::Store, TableOp::Overview]
             .into_iter()
             .find(|op| *op as u8 == code)
     }

@@ -74,7 +74,8 @@ impl Running<'_> {
         let storage = format!("{} database in {place}", started.kind);
         let about = About { revision: REVISION, address, database, storage, durable: args.is_durable() };
         let member = own_sequencer.as_mut().and_then(|own| own.observed.take());
-        let reporter = server.observe(about, &options, member, args.monitoring.thresholds())?;
+        let reporter =
+            server.observe(about, &options, member, args.monitoring.thresholds(args.backup.directory().is_some()))?;
         let _admin = admin.map(|admin| admin.serve_tables(reporter.clone())).transpose()?;
         args.listeners.write_ports(&[
             ("client", Some(address)),

@@ -170,7 +170,7 @@ impl<'a> Call<'a> {
             TableOp::Transaction => Call::Transaction(Step::take(&mut reader, spare)?),
             TableOp::Follow => Call::Follow(Follow::take(&mut reader)?),
             TableOp::Tables => Call::Tables,
-            TableOp::Store => return Err(DecodeError::UnknownOp(frame.op)),
+            TableOp::Store | TableOp::Overview => return Err(DecodeError::UnknownOp(frame.op)),
         };
         reader.finish().map(|()| call)
     }

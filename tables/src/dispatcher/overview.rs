@@ -1,0 +1,66 @@
+//! Takes an admin's request for the server's overview, which `seriatim top` sends.
+//!
+//! The admin port has the same reports, but is not encrypted. This request lets a remote admin read them over TLS.
+
+use std::time::Instant;
+
+use seriatim_net::ConnectionId;
+use seriatim_wire::tables::{Call, Failure, FailureKind, TableOp};
+use seriatim_wire::{DecodeError, Frame, Role};
+
+use super::{Dispatcher, PENDING_MAX};
+use crate::failure::again;
+use crate::job::{Job, Request, Work};
+use crate::lanes::Lane;
+
+impl Dispatcher<'_> {
+    /// Takes a request whose operation is none of an application's.
+    #[cold]
+    pub(super) fn take_operators_request(
+        &mut self,
+        connection: ConnectionId,
+        role: Role,
+        frame: &Frame<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), DecodeError> {
+        match TableOp::from_u8(frame.op) {
+            Some(TableOp::Store) => self.take_piece(connection, role, frame, out),
+            Some(TableOp::Overview) => {
+                self.queue_overview(connection, role, frame.id, out);
+                Ok(())
+            }
+            _ => Err(DecodeError::UnknownOp(frame.op)),
+        }
+    }
+
+    /// Queues the request for a thread, or else writes its failure to `out`.
+    fn queue_overview(&mut self, connection: ConnectionId, role: Role, id: u64, out: &mut Vec<u8>) {
+        self.requests += 1;
+        let request = Request {
+            connection,
+            role,
+            // Only an admin gets any further, and an admin's rights are not limited.
+            grant: None,
+            skipped_check: None,
+            id,
+            op: TableOp::Overview,
+            body: Vec::new(),
+            // An operator must be able to look at a server whose memory is used up.
+            bytes: 0,
+            arrived: Instant::now(),
+            counts: self.counts,
+            time: self.counts.time_of(&Call::Tables),
+            taken: None,
+        };
+        if role != Role::Admin {
+            let why = "only an admin may see the overview of a table server: use a token with that role";
+            return request.fail(Failure::new(FailureKind::Forbidden, why), out);
+        }
+        if self.client(connection).pending >= PENDING_MAX {
+            return request.fail(again("the connection has too many requests without a reply"), out);
+        }
+        self.client(connection).pending += 1;
+        self.pending += 1;
+        self.push(Box::new(Job { request, work: Work { lane: Lane::Other, ..Work::default() } }));
+    }
+}
