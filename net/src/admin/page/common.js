@@ -30,7 +30,8 @@ function duration(us) {
 
 /** Bytes, in binary units as the limits are. */
 function bytesText(bytes) {
-  const [unit, name] = [[2 ** 30, "GiB"], [2 ** 20, "MiB"], [2 ** 10, "KiB"]].find(([unit]) => bytes >= unit) ?? [1, "B"];
+  const units = [[2 ** 40, "TiB"], [2 ** 30, "GiB"], [2 ** 20, "MiB"], [2 ** 10, "KiB"]];
+  const [unit, name] = units.find(([unit]) => bytes >= unit) ?? [1, "B"];
   return `${unit > 1 && bytes < 9.95 * unit ? (bytes / unit).toFixed(1) : Math.round(bytes / unit)} ${name}`;
 }
 
@@ -45,6 +46,12 @@ function span(ms) {
 }
 
 const timeOfDay = (seconds) => new Date(seconds * 1000).toTimeString().slice(0, 8);
+
+/** Shows a range if the count may be too high by more than 5 %. */
+function atMost(count, overestimate) {
+  const [least, greatest] = [count - overestimate, count].map((value) => value.toLocaleString("en"));
+  return overestimate * 20 > count ? `${least} – ${greatest}` : greatest;
+}
 
 // ---- Rates and percentiles between two responses ----
 
@@ -129,7 +136,8 @@ class Chart {
     this.time = figure.querySelector("time");
     this.description = description;
     this.values = description.lines.map(([name, , tint]) => this.addValue(figure.querySelector("dl"), name, tint));
-    byId("charts").append(figure);
+    byId(description.place ?? "charts").append(figure);
+    this.figure = figure;
     this.plot = new uPlot(this.options(), this.columns([]), this.place);
     new ResizeObserver(() => this.plot.setSize(this.size())).observe(this.place);
   }
@@ -208,16 +216,18 @@ function emptyRow(section) {
 }
 
 /**
- * Shows one row per item: `key` identifies an item, `texts` fills its first cells, `finish` completes a new row.
+ * Shows one row per item: `key` identifies an item, `texts` fills its first cells, `finish` completes a new row, and
+ * `mark` names the row's class.
  * Row elements are reused, so that a focused button keeps the focus.
  */
-function fillTable(section, items, { key, texts, finish = () => {} }) {
+function fillTable(section, items, { key, texts, finish = () => {}, mark = () => "" }) {
   const body = section.querySelector("tbody");
   const known = new Map([...body.rows].map((row) => [row.dataset.key, row]));
   const rows = items.map((item) => {
     const row = known.get(String(key(item))) ?? emptyRow(section);
     if (!row.dataset.key) finish(row, item);
     row.dataset.key = key(item);
+    row.className = mark(item);
     texts(item).forEach((text, cell) => {
       setText(row.cells[cell], text);
       row.cells[cell].title = escaped(text);
@@ -233,8 +243,35 @@ function fillTable(section, items, { key, texts, finish = () => {} }) {
 
 /** The first rows of a list, or why there are none. */
 function showList(section, items, description, none) {
-  fillTable(section, items.slice(0, ROWS_MAX), description);
+  fillTable(section, items.slice(0, description.rowsMax ?? ROWS_MAX), description);
   setText(section.querySelector(".none"), items.length > 0 ? "" : none);
+}
+
+// ---- A cluster ----
+
+const MEMBERS = {
+  key: ({ id_str }) => id_str,
+  texts: ({ id_str, client, rack, role, leads, behind }) => [
+    id_str, client, rack || "–", role, leads ? "leader" : behindText(behind),
+  ],
+};
+
+function behindText(records) {
+  if (records === null) return "unknown";
+  return records === 0 ? "none" : `${short(records)} ${records === 1 ? "record" : "records"}`;
+}
+
+function roleIn(cluster) {
+  if (cluster.leads) return `member ${cluster.me_str}, leader`;
+  const leader = cluster.members.find((member) => member.leads);
+  return `member ${cluster.me_str}, ${leader ? `follows ${leader.id_str}` : "no leader"}`;
+}
+
+function showCluster(cluster) {
+  byId("cluster").hidden = !cluster;
+  if (!cluster) return;
+  setText(byId("voters"), `${cluster.voters_heard} of ${cluster.voters} voters reachable`);
+  fillTable(byId("cluster"), cluster.members, MEMBERS);
 }
 
 // ---- The page ----
@@ -266,7 +303,7 @@ function showAlarms(alarms) {
   const shown = JSON.stringify(alarms);
   if (list.dataset.shown === shown) return;
   list.dataset.shown = shown;
-  const items = alarms.map(({ what, next }) => [["strong", what], ["span", next]]);
+  const items = alarms.map(({ what, next }) => [["strong", escaped(what)], ["span", next]]);
   list.classList.toggle("calm", items.length === 0);
   list.replaceChildren(...(items.length > 0 ? items : [[["span", "No alarms"]]]).map((parts) => {
     const item = document.createElement("li");
@@ -292,7 +329,7 @@ function showSilence(isSilent) {
 async function poll(page) {
   const from = performance.now();
   try {
-    const status = await ask("/status").catch(() => null);
+    const status = await ask("/status", page.requestOptions?.()).catch(() => null);
     if (status) {
       showFacts(status);
       showAlarms(status.alarms);
@@ -312,7 +349,10 @@ async function poll(page) {
   }
 }
 
-/** Runs a page: `measure` makes a data point for its `charts` from two responses, and `show` fills in the rest. */
+/**
+ * Runs a page: `measure` makes a data point for its `charts` from two responses, and `show` fills in the rest.
+ * `requestOptions`, if there, gives the options for fetching the status.
+ */
 function start(page) {
   charts = page.charts.map((description) => new Chart(description));
   matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => charts.forEach(({ plot }) => plot.redraw()));

@@ -66,13 +66,6 @@ const CONFLICTS = {
   texts: ({ change_id, conflicts, overestimate, label }) => [change_id, label || "–", atMost(conflicts, overestimate)],
 };
 
-const MEMBERS = {
-  key: ({ id_str }) => id_str,
-  texts: ({ id_str, client, rack, role, leads, behind }) => [
-    id_str, client, rack || "–", role, leads ? "leader" : behindText(behind),
-  ],
-};
-
 const STORES = {
   key: ({ name }) => name,
   texts: ({ name, uncleaned_ms }) => [name, uncleaned_ms > 0 ? span(uncleaned_ms) : "–"],
@@ -87,17 +80,6 @@ function holderState({ kind, replicas, absent_replicas, repaired_to, released, a
   if (repaired_to !== null) return `in repair, at commit ${repaired_to} of ${released}`;
   if (absent_replicas > 0) return `${absent_replicas} of ${replicas} replicas absent`;
   return alarms.includes("tail_half_full") ? "store, fills the tail" : kind;
-}
-
-/** Shows a range if the count may be too high by more than 5 %. */
-function atMost(count, overestimate) {
-  const [least, greatest] = [count - overestimate, count].map((value) => value.toLocaleString("en"));
-  return overestimate * 20 > count ? `${least} – ${greatest}` : greatest;
-}
-
-function behindText(records) {
-  if (records === null) return "unknown";
-  return records === 0 ? "none" : `${short(records)} ${records === 1 ? "record" : "records"}`;
 }
 
 // ---- Invalidating a transaction ----
@@ -129,20 +111,6 @@ async function invalidate(event) {
 }
 
 // ---- The page ----
-
-function roleOf(cluster) {
-  if (!cluster) return "standalone server";
-  if (cluster.leads) return `member ${cluster.me_str}, leader`;
-  const leader = cluster.members.find((member) => member.leads);
-  return `member ${cluster.me_str}, ${leader ? `follows ${leader.id_str}` : "no leader"}`;
-}
-
-function showCluster(cluster) {
-  byId("cluster").hidden = !cluster;
-  if (!cluster) return;
-  setText(byId("voters"), `${cluster.voters_heard} of ${cluster.voters} voters reachable`);
-  fillTable(byId("cluster"), cluster.members, MEMBERS);
-}
 
 /** The stores that have been uncleaned longest, and the remedy for the first while that is an alarm. */
 function showCleaning({ cleaning, cluster, alarms }) {
@@ -199,7 +167,7 @@ async function showQueues() {
 }
 
 async function show(status) {
-  setText(byId("role"), roleOf(status.cluster));
+  setText(byId("role"), status.cluster ? roleIn(status.cluster) : "standalone server");
   showCluster(status.cluster);
   showFeeds(status.feeds);
   showCleaning(status);
