@@ -53,20 +53,20 @@ pub enum TablesCommand {
     /// Take a logged database's stores to layout 2, which is faster. Reads from one store at a time fail meanwhile. It
     /// can be killed and repeated; exit code 3 if a check stops it
     #[command(after_help = "First stop all programs of earlier releases: they cannot use layout 2.\n\n\
-        Examples:\n  seriatim tables upgrade --stores bank.toml --dry-run\n  \
-        seriatim tables upgrade --stores bank.toml --yes\n  seriatim tables upgrade --data bank --yes")]
+        Examples:\n  seriatim tables upgrade --dry-run\n  \
+        seriatim tables upgrade --yes\n  seriatim tables upgrade --data bank --yes")]
     Upgrade(upgrade::UpgradeArgs),
     /// Compare the positions of a logged database's stores with its feed, without reading rows; exit code 3 if a store needs an operator
-    #[command(after_help = "Example: seriatim tables verify --stores bank.toml")]
+    #[command(after_help = "Examples:\n  seriatim tables verify\n  seriatim tables verify --stores bank.toml")]
     Verify(verify::VerifyArgs),
     /// Show each store's identity record and layout, and the kinds of tables; exit code 3 if stores and sequencer do
     /// not match
-    #[command(after_help = "Example: seriatim tables status --stores bank.toml")]
+    #[command(after_help = "Examples:\n  seriatim tables status\n  seriatim tables status --stores bank.toml")]
     Status(status::StatusArgs),
     /// Remove obsolete versions, so that the sequencer can forget invalid transactions; exit code 3 if stores and
     /// sequencer do not match
-    #[command(after_help = "Examples:\n  seriatim tables clean --stores bank.toml\n  \
-        seriatim tables clean --data bank --once")]
+    #[command(after_help = "Examples:\n  seriatim tables clean --once\n  \
+        seriatim tables clean --stores bank.toml")]
     Clean(clean::CleanArgs),
     /// Take a backup from which any moment can be restored, or bring it up to date, while transactions go on. It can be
     /// killed and repeated
@@ -88,12 +88,12 @@ pub enum TablesCommand {
     Rebuild(rebuild::RebuildArgs),
     /// Add an empty store to a logged database, and move its share of the partitions there, while transactions go on
     #[command(after_help = "First let every program reach the store. The command can be killed and repeated.\n\n\
-        Examples:\n  seriatim tables add-store oslo --stores bank.toml --dry-run\n  \
-        seriatim tables add-store oslo --stores bank.toml")]
+        Examples:\n  seriatim tables add-store oslo --dry-run\n  \
+        seriatim tables add-store oslo")]
     AddStore(moves::MoveArgs),
     /// Move a store's partitions to the other stores of a logged database, and take it out, while transactions go on
     #[command(after_help = "The command can be killed and repeated.\n\n\
-        Example: seriatim tables remove-store bern --stores bank.toml")]
+        Example: seriatim tables remove-store bern")]
     RemoveStore(moves::MoveArgs),
     /// Move the embedded database of a running table server to Redis or PostgreSQL, while transactions go on
     #[command(after_help = "Consumers keep their place. The command can be killed and repeated.\n\n\
@@ -104,7 +104,7 @@ pub enum TablesCommand {
     #[command(after_help = import::EXAMPLES)]
     Import(Box<import::ImportArgs>),
     /// Write tables as JSON lines or CSV, as of one moment, while transactions go on; exit code 3 if a second read differs
-    #[command(after_help = "Examples:\n  seriatim tables export --stores bank.toml --to bank.jsonl\n  \
+    #[command(after_help = "Examples:\n  seriatim tables export --to bank.jsonl\n  \
         seriatim tables export --data bank --table accounts --format csv\n  \
         seriatim tables export --backup /backup/shop --at '1 hour ago' --table users --key alice")]
     Export(Box<export::ExportArgs>),

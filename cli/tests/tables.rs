@@ -14,6 +14,7 @@ mod moves;
 mod pauses;
 mod rebuilds;
 mod restores;
+mod running;
 mod salvages;
 mod sequencer;
 mod server;

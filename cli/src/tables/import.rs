@@ -38,9 +38,9 @@ use super::stores::{DatabaseArgs, History, Place, fail_on_mismatch, is_mismatch}
 use crate::directory::temp_dir_or_default;
 
 pub const EXAMPLES: &str = "Examples:
-  seriatim tables import bank.jsonl --stores bank.toml
-  seriatim tables import people.csv --data bank --table people --key id --dry-run
-  seriatim tables import redis://old:6379 --stores bank.toml --table users --strip-prefix user:
+  seriatim tables import bank.jsonl
+  seriatim tables import people.csv --table people --key id --dry-run
+  seriatim tables import redis://old:6379 --data bank --table users --strip-prefix user:
   seriatim tables import postgres://app@old/shop --stores bank.toml --table stock --key sku --query 'SELECT * FROM stock'";
 
 #[derive(Args)]

@@ -75,8 +75,8 @@ fn table_server_by_default(addr: Arg) -> Arg {
         .default_value_if("given", ArgPredicate::IsPresent, SEQUENCER_ADDRESS)
         .default_value_if("file", ArgPredicate::IsPresent, SEQUENCER_ADDRESS)
         .help(
-            "The running table server: HOST:PORT or unix:PATH, or several with commas. With --stores or --store, the \
-             sequencer, which is at 127.0.0.1:7600 by default",
+            "The running table server: HOST:PORT or unix:PATH, or several with commas. If you name the \
+             stores, this is their sequencer, which is at 127.0.0.1:7600 by default",
         )
 }
 
@@ -409,4 +409,26 @@ pub fn stop_on_signals() -> io::Result<Arc<AtomicBool>> {
         signal_hook::flag::register(signal, Arc::clone(&stop))?;
     }
     Ok(stop)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Command, FromArgMatches};
+
+    use super::*;
+
+    fn parsed(flags: &[&str]) -> DatabaseArgs {
+        let command = DatabaseArgs::augment_args(Command::new("status").no_binary_name(true));
+        DatabaseArgs::from_arg_matches(&command.try_get_matches_from(flags).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn default_address_is_a_sequencer_only_beside_stores() {
+        assert!(
+            matches!(parsed(&[]).place(), Ok(Place::Running(target)) if target.server.addr == TABLE_SERVER_ADDRESS)
+        );
+        assert_eq!(parsed(&["--stores", "bank.toml"]).target.server.addr, SEQUENCER_ADDRESS);
+        assert_eq!(parsed(&["--store", "bern=redis://bern"]).target.server.addr, SEQUENCER_ADDRESS);
+        assert_eq!(parsed(&["--stores", "bank.toml", "--addr", "db:1"]).target.server.addr, "db:1");
+    }
 }

@@ -5,5 +5,6 @@ mod limits;
 mod reads;
 mod rights;
 mod sequencer;
+mod store_calls;
 mod support;
 mod transactions;

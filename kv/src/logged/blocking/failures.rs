@@ -98,3 +98,19 @@ impl Warnings {
         !is_repeat
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A table server ends at such a failure, which a timeout of Redis must not cause after a move to external stores.
+    #[test]
+    fn only_the_embedded_store_fails_for_good() {
+        let failures = Failures::default();
+        let timeout = || StoreError::Doubtful { action: "apply a step", source: "it timed out".into() };
+        failures.note(&Error::Store(timeout().in_store(&StoreName::new("bern").unwrap())));
+        assert_eq!(failures.first_of_store.get(), None);
+        failures.note(&Error::Store(timeout()));
+        assert_eq!(failures.first_of_store.get(), Some(&timeout().to_string()));
+    }
+}
