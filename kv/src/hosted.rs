@@ -57,6 +57,7 @@ pub use self::memory::{Misses, ReadContext, Recalled};
 pub use self::single::SingleRead;
 pub use self::sizes::{Accuracy, TableSize};
 pub use self::watch::{Reach, StoreTrouble, StoreWatch, Usage};
+use crate::admin::transfer;
 use crate::db::backend::Mode;
 use crate::db::{Db, contended_id};
 use crate::error::Error;
@@ -324,6 +325,18 @@ impl Host {
         error.is_retryable()
             || matches!(error.mismatch(), Some(Mismatch::TableKind { .. }))
             || self.db.backend().has_become_logged(error)
+    }
+
+    /// Lists the tables. While partitions are lost, the list lacks the rare tables without a stored kind, because only
+    /// a search of all partitions finds those.
+    pub fn tables(&self) -> Result<Vec<Table>, Error> {
+        match transfer::all_tables(&self.db) {
+            Err(loss) if self.db.shards().losses.excuse(&loss) => {
+                self.note_error(&loss);
+                self.db.tables()
+            }
+            listed => listed,
+        }
     }
 
     /// Whether the error reports a missing partition that this server is about to rebuild by itself, so that the client

@@ -208,7 +208,7 @@ fn answer_other<'h>(host: &'h Host, Job { request, work }: &mut Job<'h>) {
         Call::Follow(asked) => return follow::answer(host, request, &asked, work),
         Call::Transaction(Step { target: Target::Open(tx), .. }) => Reply::Transaction(settle(host, tx, request)),
         Call::Transaction(_) => unreachable!("a begin takes another lane"),
-        Call::Tables => match seriatim_kv::transfer::all_tables(host.db()) {
+        Call::Tables => match host.tables() {
             Ok(mut tables) => {
                 if let Some(limited) = request.limited() {
                     tables.retain(|table| limited.may_list(table.name()));

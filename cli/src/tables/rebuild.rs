@@ -30,6 +30,7 @@ use self::report::{Report, Step};
 use super::backup::{Backup, Damaged, Moment, Source};
 use super::moves::{RETRY_PAUSE, is_passing};
 use super::progress::Progress;
+use super::running::advise_if_locked;
 use super::stores::{DatabaseArgs, EXIT_INTERRUPTED, History, Place, is_mismatch, open_halves, stop_on_signals};
 
 pub const EXAMPLES: &str = "First check the store's address: an empty store at a wrong address looks wiped too. The \
@@ -89,7 +90,7 @@ fn open_and_rebuild(args: &RebuildArgs) -> Outcome {
     let mut backup = args.backup.as_deref().map(open_backup).transpose()?;
     let history = History::unless_dry_run(args.dry_run);
     let db = match args.database.place_to_create()? {
-        Place::Embedded(data) => open_embedded(data, history)?,
+        Place::Embedded(data) => open_embedded(data, history).map_err(|error| advise_if_locked(error, data))?,
         place => place.open_unchecked(history)?.0,
     };
     let report = if args.dry_run {

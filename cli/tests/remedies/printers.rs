@@ -54,6 +54,7 @@ const SHARED: &[(&str, &str, Readers)] = &[
     ("tables/", "", These(&["tables serve"])),
     // An alarm speaks of the flags of the server that has raised it.
     ("formats/wire/src/alarm.rs", "", SERVERS),
+    ("kv/src/logged/rebuild", "", These(&["tables rebuild"])),
     // A backup only reads, and so demands no durability.
     ("kv/src/store", "", WithFlag("stores", &["tables backup"])),
     ("cli/console/src/target.rs", "start a server with", SERVERS),

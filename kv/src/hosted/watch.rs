@@ -150,11 +150,12 @@ impl StoreWatch {
 
     /// Updates the outages with the result of one read from each store, and decides whether the server should give up.
     fn judge(&mut self, probed: Vec<Probed>) -> Reach {
-        let reads_any = probed.iter().any(|store| store.failure.is_none());
+        let reads_any = probed.iter().any(|store| store.failure.is_none() || store.has_intact_partition);
         let previous_outages = std::mem::take(&mut self.outages);
         let mut reach = Reach::Enough;
-        for Probed { store, failure, released } in probed {
-            let Some(failure) = failure else { continue };
+        for Probed { store, failure, has_intact_partition, released } in probed {
+            // Every table server lacks the same lost partitions, so no other server would do better.
+            let Some(failure) = failure.filter(|_| !has_intact_partition) else { continue };
             let is_new = !previous_outages.contains_key(&store);
             let releases = match previous_outages.get(&store) {
                 Some(outage) if outage.released != released => outage.releases + 1,
@@ -190,7 +191,7 @@ fn probe_direct(store: &Guarded) -> Probed {
         }
         Err(error) => Some(error),
     };
-    Probed { store: store.name.clone(), failure, released: None }
+    Probed { store: store.name.clone(), failure, has_intact_partition: false, released: None }
 }
 
 #[cfg(test)]
@@ -213,7 +214,7 @@ mod tests {
         assert_eq!(read_at(603, 2, 1), Some(Depth::Thorough));
 
         let store = StoreName::new("a").unwrap();
-        watch.judge(vec![Probed { store, failure: Some(Error::Unnamed), released: None }]);
+        watch.judge(vec![Probed { store, failure: Some(Error::Unnamed), has_intact_partition: false, released: None }]);
         assert!(watch.claim_read(Usage { requests: 2, failures: 1 }, start + Duration::from_secs(604)).is_some());
     }
 
@@ -223,9 +224,18 @@ mod tests {
         let probed = [("a", Some(Error::Store(upgrading))), ("b", None)].map(|(name, failure)| Probed {
             store: StoreName::new(name).unwrap(),
             failure,
+            has_intact_partition: false,
             released: None,
         });
         assert!(matches!(StoreWatch::default().judge(probed.into()), Reach::Enough));
+    }
+
+    #[test]
+    fn lost_partition_of_the_only_store_leaves_the_server_ready() {
+        let store = StoreName::new("a").unwrap();
+        let failure = Some(Mismatch::PartitionMissing { store: store.clone(), partition: 3 }.into());
+        let probed = Probed { store, failure, has_intact_partition: true, released: None };
+        assert!(matches!(StoreWatch::default().judge(vec![probed]), Reach::Enough));
     }
 
     #[test]
@@ -235,6 +245,7 @@ mod tests {
             let probed = ["a", "b"].into_iter().zip(answers).map(|(name, answers)| Probed {
                 store: StoreName::new(name).unwrap(),
                 failure: (!answers).then_some(Error::Unnamed),
+                has_intact_partition: false,
                 released: Some(CommitNumber(released)),
             });
             watch.judge(probed.collect())

@@ -142,6 +142,10 @@ fn advance(db: &Db, request: &mut Request<'_>, tracker: &mut Tracker<'_>) -> Res
     let mut attempt = Attempt { found: &found, coverage: &coverage, tracker };
     if !found.empty_stores.is_empty() {
         attempt.give_manifests()?;
+        // Without its manifest, a store may have hidden partitions that are whole.
+        let plan = &mut attempt.tracker.rebuilt.plan;
+        plan.lost.clear();
+        plan.gap = None;
     } else if attempt.is_another_at_work()? {
         return Ok(None);
     } else {

@@ -13,7 +13,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, TryRecvError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use seriatim_console::output::{chain, escape};
+use seriatim_console::output::{chain, escape, quoted};
 use seriatim_kv::Db;
 use seriatim_kv::backup::BackupSource;
 use seriatim_kv::logged::rebuild::{self, Outcome, Progress, Rebuilt, Request, Stage};
@@ -123,7 +123,7 @@ fn explain(rebuilt: &Rebuilt) -> Option<String> {
         }
         (Outcome::Done | Outcome::Stopped, _) => None,
         (Outcome::Incomplete, _) => Some(format!("no backup and no history here has all commits of {partitions}")),
-        (Outcome::NeedsOperator, Some(store)) => Some(format!("store {} is empty", escape(store.as_str()))),
+        (Outcome::NeedsOperator, Some(store)) => Some(format!("store {} is empty", quoted(store.as_str()))),
         (Outcome::NeedsOperator, None) => Some("a store is an older copy, or a deposed primary".to_owned()),
     }
 }

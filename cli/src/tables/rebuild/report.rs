@@ -253,11 +253,11 @@ impl Report {
         }
         match &self.missing {
             Some(missing) => self.write_missing(missing, out)?,
+            None if self.lost.is_empty() => {}
             None if self.lost.iter().any(|group| group.base == "backup") => {
                 writeln!(out, "the backup and the sequencer's history have every commit")?;
             }
-            None if count > 0 => writeln!(out, "the sequencer's history has every commit since the database began")?,
-            None => {}
+            None => writeln!(out, "the sequencer's history has every commit since the database began")?,
         }
         self.write_result(out)
     }

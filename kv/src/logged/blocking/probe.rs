@@ -38,6 +38,8 @@ pub(crate) struct Probed {
     pub store: StoreName,
     /// The reason why this process cannot use the store. `None` if the read has succeeded.
     pub failure: Option<Error>,
+    /// Whether this process serves some of the store's rows in spite of `failure`, which then concerns other partitions.
+    pub has_intact_partition: bool,
     /// The commit up to which some process has told the sequencer that the store has all writes durably. `None` for a
     /// store of a direct database, which has no such number.
     pub released: Option<CommitNumber>,
@@ -71,17 +73,16 @@ impl Driver {
             if !answers.as_ref().is_ok_and(|answers| answers.iter().all(has_released_entries)) {
                 core.maintenance.suspect(number, io.now());
             }
-            let lacks_partition = answers.iter().flatten().any(|answer| answer.header.is_none());
-            if lacks_partition && io.losses.are_outlasted() && depth != Depth::Thorough {
+            let outlasts_losses = io.losses.are_outlasted();
+            // A draft is what an unfinished rebuild has made of a lost partition.
+            let is_lost = |answer: &Answer| answer.header.is_none_or(|header| outlasts_losses && header.is_draft());
+            if outlasts_losses && depth != Depth::Thorough && answers.iter().flatten().any(is_lost) {
                 reads = Depth::Thorough.reads(&partitions);
                 answers = ready(io.read(number, &reads));
             }
+            let has_intact_partition = outlasts_losses && answers.iter().flatten().any(|answer| !is_lost(answer));
             let failure = match answers {
-                // Every table server lacks the same partitions, and all must stay in service for the other partitions.
-                Ok(answers) if io.losses.are_outlasted() && answers.iter().any(|answer| answer.header.is_some()) => {
-                    None
-                }
-                Ok(answers) => match reads.iter().zip(answers).find(|(_, answer)| answer.header.is_none()) {
+                Ok(answers) => match reads.iter().zip(answers).find(|(_, answer)| is_lost(answer)) {
                     Some((read, _)) => {
                         // The partition may only seem to be missing, because the store's address has led to another
                         // server.
@@ -92,7 +93,8 @@ impl Driver {
                 },
                 Err(error) => Some(error.into()),
             };
-            all.push(Probed { store: store.clone(), failure, released });
+            failure.iter().for_each(|failure| io.losses.note(failure));
+            all.push(Probed { store: store.clone(), failure, has_intact_partition, released });
         }
         Ok(all)
     }

@@ -1,9 +1,10 @@
 //! The *notice of a loss*: the entry that a rebuild commits after it has changed rows without any entry in the feed,
 //! because an operator has accepted that they are lost.
 //!
-//! Everybody who has a copy of such rows must learn of that. A process that meets the notice drops its cached rows, its
-//! running totals and its catalog (`mirror.rs`). A consumer gets the same error as after a restore (`follower.rs`).
-//! Earlier releases take the notice for the database's own bookkeeping, and only drop their cached rows.
+//! Everybody who has a copy of such rows must learn of that. A process that meets the notice drops its earlier
+//! entries, its cached rows, its running totals and its catalog (`mirror.rs`). A consumer gets the same error as after a
+//! restore (`follower.rs`). Earlier releases take the notice for the database's own bookkeeping, and only drop their
+//! cached rows.
 //!
 //! ```text
 //! FF×8 'l'   an empty value

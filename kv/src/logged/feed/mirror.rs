@@ -280,6 +280,10 @@ impl Mirror {
             if loss::is_row(write.row) {
                 self.catalog = None;
                 self.lossless_since = entry.csn;
+                // The earlier entries may have lost writes, which reads would add to the answers of the stores.
+                while !self.recent.entries().is_empty() {
+                    self.pop();
+                }
             }
             match self.catalog.as_ref().map(|catalog| catalog.note(write)) {
                 Some(Ok(true)) => continue,
