@@ -98,15 +98,15 @@ pub fn run(command: &TokenCommand) -> Outcome {
         return Err("an admin's token cannot be limited: leave out --role admin, or the rights".into());
     }
     let token = random_token()?;
-    let (line, command) = match &rights {
-        Some(rights) => (Tokens::limited_line(&args.name, &token, rights), "tables serve"),
-        None => (Tokens::line(role, &args.name, &token), "serve"),
+    let (line, flag) = match &rights {
+        Some(rights) => (Tokens::limited_line(&args.name, &token, rights), "`tables serve --tokens`"),
+        None => (Tokens::line(role, &args.name, &token), "`serve --tokens`"),
     };
     let made = NewToken { line, token };
     restrict_output_file();
     args.output.finish(&made, |made, out| {
         writeln!(out, "for the client, in SERIATIM_TOKEN or a file for --token-file:\n{}", made.token)?;
-        writeln!(out, "for the server, in the file of `{command} --tokens`, which it reloads on SIGHUP:\n{}", made.line)
+        writeln!(out, "for the server, in the file of {flag}, which it reloads on SIGHUP:\n{}", made.line)
     })
 }
 
