@@ -176,11 +176,13 @@ fn refused_token_gets_its_right_as_the_message_says() {
         .fails(1, "line 2: a word is no right");
 
     fs::write(&file, line).unwrap();
-    let served = serve(&home, "--dev --tokens tokens");
+    let served = serve(&home, "--dev --tokens tokens --admin 127.0.0.1:0");
     let token = made["token"].as_str().unwrap();
     let put =
         || Ended::after(command("tables put größe#1 k v --addr").arg(&served.address).env("SERIATIM_TOKEN", token));
     put().fails(1, "token \"app\" may not write to table \"größe#1\": add `write=größe%231` to its line");
+    let (head, _) = served.http("GET /details", &["Host: localhost", &format!("Authorization: Bearer {token}")]);
+    assert!(head.starts_with("HTTP/1.1 401 "), "{head}");
     fs::write(&file, format!("{line} write=größe%231")).unwrap();
     served.signal(Signal::HUP);
     wait_until("the token has the right", || put().code == 0);

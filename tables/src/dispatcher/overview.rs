@@ -12,6 +12,7 @@ use super::{Dispatcher, PENDING_MAX};
 use crate::failure::again;
 use crate::job::{Job, Request, Work};
 use crate::lanes::Lane;
+use crate::rights::RightsCheck;
 
 impl Dispatcher<'_> {
     /// Takes a request whose operation is none of an application's.
@@ -41,7 +42,7 @@ impl Dispatcher<'_> {
             role,
             // Only an admin gets any further, and an admin's rights are not limited.
             grant: None,
-            skipped_check: None,
+            skipped_check: self.limits.skipped_check,
             id,
             op: TableOp::Overview,
             body: Vec::new(),
@@ -52,7 +53,7 @@ impl Dispatcher<'_> {
             time: self.counts.time_of(&Call::Tables),
             taken: None,
         };
-        if role != Role::Admin {
+        if !request.is_admin(RightsCheck::Overview) {
             let why = "only an admin may see the overview of a table server: use a token with that role";
             return request.fail(Failure::new(FailureKind::Forbidden, why), out);
         }

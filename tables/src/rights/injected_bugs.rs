@@ -41,6 +41,8 @@ pub enum RightsCheck {
     StoreMessage,
     /// Only an admin calls the stores.
     StoreCall,
+    /// Only an admin gets the overview, which has the names of all tables.
+    Overview,
     /// Only an admin ends another client's transaction by settling it.
     Settle,
 }
@@ -66,6 +68,7 @@ impl RightsCheck {
         RightsCheck::ConflictLabel,
         RightsCheck::StoreMessage,
         RightsCheck::StoreCall,
+        RightsCheck::Overview,
         RightsCheck::Settle,
     ];
 }

@@ -86,6 +86,7 @@ const TABLE: &[Row] = &[
     row("learns winner's label", "ac...", Some(ConflictLabel), learns_the_winners_label),
     row("learns store's message", "ac...", Some(StoreMessage), learns_a_stores_message),
     row("calls a store", "a....", Some(RightsCheck::StoreCall), calls_a_store),
+    row("asks for the overview", "a....", Some(RightsCheck::Overview), asks_for_the_overview),
     row("speaks to the sequencer", "a....", None, speaks_to_the_sequencer),
 ];
 

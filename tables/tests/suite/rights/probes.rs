@@ -174,6 +174,15 @@ pub fn calls_a_store(caller: &mut Caller<'_>) -> bool {
     granted(decode_answer(&body).unwrap()).is_some()
 }
 
+/// This server makes no reports, and says so only to a caller that may have them.
+pub fn asks_for_the_overview(caller: &mut Caller<'_>) -> bool {
+    let mut out = Vec::new();
+    TableOp::Overview.request(&mut out, 2).finish();
+    caller.peer.stream.write_all(&out).unwrap();
+    let body = caller.peer.receive().unwrap();
+    !decode_answer(&body).unwrap().is_err_and(|failure| failure.kind == FailureKind::Forbidden)
+}
+
 pub fn speaks_to_the_sequencer(caller: &mut Caller<'_>) -> bool {
     let options = ClientOptions { token: Some(caller.token.as_str().into()), ..ClientOptions::default() };
     Client::connect_via_tables(caller.site.served.address, options).is_ok()
