@@ -10,6 +10,7 @@ mod logged;
 mod members;
 mod mismatches;
 mod moments;
+mod monitoring;
 mod moves;
 mod pauses;
 mod rebuilds;

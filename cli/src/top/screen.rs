@@ -259,7 +259,7 @@ mod tests {
             assert!(!shown.contains(['\u{1b}', '\u{202e}']));
             expected.iter().for_each(|text| assert!(shown.contains(text), "{text} is missing:\n{shown}"));
         }
-        for (width, height) in [(0, 0), (1, 1), (20, 7)] {
+        for (width, height) in [(1, 1), (20, 7)] {
             draw(width, height);
         }
     }

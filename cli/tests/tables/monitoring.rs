@@ -1,0 +1,242 @@
+//! The metrics, alarms, log lines and reports of `seriatim tables serve`, and `seriatim top` against it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+use seriatim_client::tables::{FollowOptions, RunOptions, Tables};
+use seriatim_client::{ClientOptions, Error};
+use seriatim_kit::{Ports, Process, open_log, until, wait_until};
+use seriatim_kv::StoreName;
+use seriatim_net::Tokens;
+use seriatim_wire::Role;
+
+use super::{BANK, Site};
+use crate::common::{Ended, Served, command, http};
+
+/// A name with markup, a terminal's escape, a line end and a bidi control.
+const EVIL: &str = "<b>\u{1b}[2J\n\u{202e}x";
+
+/// A table server whose log is in a file. It is killed when this is dropped.
+struct Observed {
+    _process: Process,
+    home: PathBuf,
+    address: String,
+    admin: String,
+}
+
+impl Observed {
+    fn start(home: &Path, flags: &str) -> Observed {
+        let small = "--conflict-index-mb 4 --open-max 64 --no-busy-poll";
+        let mut serve = command(&format!("tables serve --listen 127.0.0.1:0 --admin 127.0.0.1:0 {small} {flags}"));
+        serve.current_dir(home).stderr(open_log(&home.join("server.log")).unwrap());
+        let (process, Ports { client, admin, .. }) = seriatim_kit::serve(&mut serve, &home.join("ports")).unwrap();
+        Observed { _process: process, home: home.to_owned(), address: client, admin: admin.unwrap() }
+    }
+
+    fn open(&self, token: Option<&str>) -> Tables {
+        let options = ClientOptions { token: token.map(Into::into), ..ClientOptions::default() };
+        Tables::open(self.address.as_str(), options).unwrap()
+    }
+
+    /// The status code and the body of a reply of the admin port.
+    fn ask(&self, request: &str, token: Option<&str>) -> (u16, String) {
+        let authorization = format!("authorization: Bearer {}", token.unwrap_or_default());
+        let (head, body) = http(&self.admin, request, &["x-seriatim: 1", &authorization]);
+        (head.split(' ').nth(1).unwrap().parse().unwrap(), body)
+    }
+
+    fn json(&self, path: &str, token: Option<&str>) -> Value {
+        self.ask(&format!("GET {path}"), token).1.parse().unwrap()
+    }
+
+    fn metrics(&self) -> BTreeMap<String, f64> {
+        samples(&self.ask("GET /metrics", None).1)
+    }
+
+    fn has_alarm(&self, name: &str) -> bool {
+        self.metrics()[&format!("seriatim_alarm{{name=\"{name}\"}}")] == 1.0
+    }
+
+    fn lines_with(&self, words: &str) -> Vec<String> {
+        let log = fs::read_to_string(self.home.join("server.log")).unwrap();
+        log.lines().filter(|line| line.contains(words)).map(str::to_owned).collect()
+    }
+
+    fn run(&self, line: &str) -> Ended {
+        Ended::after(command(line).current_dir(&self.home))
+    }
+}
+
+/// The samples of a page of metrics, by their names with their labels.
+fn samples(page: &str) -> BTreeMap<String, f64> {
+    let lines = page.lines().filter(|line| !line.starts_with('#') && !line.starts_with("seriatim_server_info"));
+    let sample = |line: &str| line.rsplit_once(' ').map(|(name, value)| (name.to_owned(), value.parse().unwrap()));
+    lines.filter_map(sample).collect()
+}
+
+fn field_names(object: &Value) -> BTreeSet<String> {
+    object.as_object().unwrap().keys().cloned().collect()
+}
+
+/// Checks that a table server has all that `seriatim serve` has on its admin port, and that the figures move.
+fn assert_has_whole_sequencer(server: &Observed) {
+    let sequencer = Served::start(&["--dev", "--conflict-index-mb", "4"]);
+    let ours = server.metrics();
+    let theirs = samples(&sequencer.http("GET /metrics", &[]).1);
+    let missing = Vec::from_iter(theirs.keys().filter(|name| !ours.contains_key(*name)));
+    assert!(missing.is_empty(), "`tables serve` lacks {missing:?}");
+    let their_status: Value = sequencer.http("GET /status", &[]).1.parse().unwrap();
+    assert_eq!(field_names(&server.json("/status", None)["sequencer"]), field_names(&their_status));
+    let (_, not_found) = sequencer.http("GET /nothing", &[]);
+    let routes = not_found.trim_end().split_once("try ").unwrap().1.split(", ");
+    for route in routes.chain(["/readyz?write=1"]) {
+        assert_eq!(server.ask(&format!("GET {route}"), None).0, 200, "{route}");
+    }
+
+    server.open(None).run(|tx| tx.put("t", "k", "v")).unwrap();
+    let moving = [
+        "seriatim_leads",
+        "seriatim_begun_transactions_total",
+        "seriatim_committed_transactions_total",
+        "seriatim_begin_seconds_count",
+        "seriatim_commit_seconds_count",
+        "seriatim_group_sync_seconds_count",
+        "seriatim_group_records_count",
+        "seriatim_log_written_bytes_total",
+        "seriatim_feed_entries_total",
+    ];
+    for name in moving {
+        wait_until(name, || server.metrics()[name] > 0.0);
+    }
+}
+
+#[test]
+fn embedded_sequencer_has_all_metrics_and_routes_of_serve() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Observed::start(home.path(), "--feed-consumer-secs 1");
+    assert_has_whole_sequencer(&server);
+
+    let db = server.open(None);
+    let mailer = FollowOptions { holder: Some(StoreName::new("mailer").unwrap()), ..FollowOptions::default() };
+    drop(db.follow(mailer).unwrap());
+    db.run(|tx| tx.emit("orders", "first")).unwrap();
+    wait_until("the consumer is dropped", || server.has_alarm("consumer_dropped"));
+    wait_until("the log names it", || !server.lines_with("mailer").is_empty());
+    wait_until("the details show it", || server.json("/details", None)["consumers"][0]["dropped"] == true);
+    assert!(server.run(&format!("status --addr {}", server.address)).out().contains("consumer of a feed was dropped"));
+}
+
+#[test]
+fn tables_are_counted_without_deleted_rows() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Observed::start(home.path(), "--dev");
+    let db = server.open(None);
+    let fill = |tx: &seriatim_client::tables::Tx| {
+        (0..300u16).try_for_each(|key| tx.put("plain", key.to_be_bytes(), "value"))?;
+        (0..300u16).try_for_each(|key| tx.add("visits", key.to_be_bytes(), 1))
+    };
+    db.run(fill).unwrap();
+    db.run(fill).unwrap();
+    db.run(|tx| ["plain", "visits"].into_iter().try_for_each(|table| tx.delete(table, [0u8, 7]))).unwrap();
+    let tables = until("both tables are measured", || {
+        let tables = server.json("/details", None)["tables"].take();
+        tables[1]["rows"].is_u64().then_some(tables).filter(|tables| tables[0]["rows"].is_u64())
+    });
+    let size = |table: &Value| json!([table["name"], table["rows"], table["bytes"], table["accuracy"]]);
+    assert_eq!(size(&tables[0]), json!(["plain", 299, 299 * 7, "counted"]));
+    assert_eq!(size(&tables[1]), json!(["visits", 299, 299 * 10, "counted"]));
+}
+
+#[test]
+fn names_are_for_admins_and_stay_text() {
+    let home = tempfile::tempdir().unwrap();
+    let lines = [Tokens::line(Role::Admin, "boss", "boss-secret"), Tokens::line(Role::Client, "shop", "shop-secret")];
+    fs::write(home.path().join("tokens"), lines.join("\n")).unwrap();
+    fs::write(home.path().join("boss.token"), "boss-secret").unwrap();
+    fs::write(home.path().join("shop.token"), "shop-secret").unwrap();
+    let server = Observed::start(home.path(), "--dev --tokens tokens --slow-transaction-ms 1");
+    let (boss, shop) = (Some("boss-secret"), Some("shop-secret"));
+    let db = server.open(shop);
+    let _follower = db.follow(FollowOptions { holder: Some(StoreName::new("mailer").unwrap()), after: None }).unwrap();
+    let lost = db.run_with(RunOptions { attempts_max: 1, ..RunOptions::default() }, |tx| -> Result<(), Error> {
+        tx.get(EVIL, b"key\xff")?;
+        db.with_label("winner").run(|other| other.put(EVIL, b"key\xff", "1"))?;
+        tx.put(EVIL, b"key\xff", "2")
+    });
+    assert!(lost.is_err());
+    let _stuck = db.with_label(&format!("stuck{EVIL}")).snapshot().unwrap();
+
+    let line = until("the slow transaction is logged", || server.lines_with("stuck").pop());
+    assert!(line.contains("slow transaction") && line.contains("shop") && line.contains("[2J"), "{line}");
+    let details = until("the details are complete", || {
+        let details = server.json("/details", boss);
+        let oldest = &details["open_transactions"][0];
+        let is_older = oldest["age_ms"].as_u64() > Some(500) && oldest["label"] == format!("stuck{EVIL}");
+        let is_complete = details["tables"][0]["rows"] == 1 && details["consumers"][0]["name"] == "mailer";
+        (is_older && is_complete).then_some(details)
+    });
+    assert_eq!(server.lines_with("stuck").len(), 1, "a transaction is logged once, however often it is seen");
+    let (stuck, hot) = (&details["open_transactions"][0], &details["contended_keys"][0]);
+    assert_eq!(json!([stuck["token"], stuck["waits_for"]]), json!(["shop", "client"]));
+    assert_eq!(json!([hot["table"], hot["key"], hot["conflicts"]]), json!([EVIL, r#""key\xff""#, 1]));
+
+    wait_until("the sequencer lists the consumer", || server.ask("GET /status", boss).1.contains("mailer"));
+    let invalidate = format!("POST /transactions/{}/invalidate", stuck["tx"].as_str().unwrap());
+    for token in [None, shop, Some("wrong")] {
+        assert_eq!([server.ask("GET /details", token).0, server.ask(&invalidate, token).0], [401, 401]);
+        for path in ["/status", "/metrics", "/transactions", "/conflicts"] {
+            let (code, body) = server.ask(&format!("GET {path}"), token);
+            let shown = ["[2J", "stuck", "winner", "mailer", "shop"].map(|name| body.contains(name));
+            assert_eq!((code, shown), (200, [false; 5]), "{path}: {body}");
+        }
+    }
+    let (head, _) =
+        http(&server.admin, "GET /details", &["Host: rebound.example", "authorization: Bearer boss-secret"]);
+    assert!(head.contains("421"), "{head}");
+
+    let top = |flags: String| server.run(&format!("top --samples 1 --every-secs 0.1 {flags}"));
+    let (at_admin, at_client) = (format!("--admin {}", server.admin), format!("--addr {}", server.address));
+    let outputs = [
+        top(format!("{at_admin} --token-file boss.token")).prints(0, "stuck"),
+        top(format!("{at_client} --token-file boss.token")).prints(0, "stuck"),
+        server.ask("GET /details", boss).1,
+        server.ask("GET /transactions", boss).1,
+        line,
+    ];
+    for text in outputs {
+        assert!(text.contains("[2J") && !text.trim_end().contains(['\u{1b}', '\n', '\u{202e}']), "{text:?}");
+    }
+    assert!(!top(at_admin).prints(0, "no backup yet").contains("stuck"));
+    top(format!("{at_client} --token-file shop.token")).fails(1, "admin");
+    assert_eq!(server.ask(&invalidate, boss).0, 200);
+}
+
+#[test]
+fn lost_store_and_missing_backup_raise_alarms() {
+    let Some(mut site) = Site::start() else { return };
+    site.list("stores.toml", "redis", BANK);
+    let server = Observed::start(site.directory.path(), "--stores stores.toml --data log --backup-alarm-secs 1");
+    assert_has_whole_sequencer(&server);
+
+    wait_until("the missing backup is an alarm", || server.has_alarm("backup_old"));
+    server.run(&format!("tables backup --to backups --addr {}", server.address)).prints(0, "");
+    wait_until("the backup is known", || server.metrics()["seriatim_tables_last_backup_timestamp_seconds"] > 0.0);
+    assert!(server.json("/status", None)["database"]["last_backup_age_ms"].is_u64());
+
+    site.redis.kill();
+    wait_until("the stores are lost", || {
+        // A server that nobody uses reads its stores only once a minute.
+        server.ask("GET /readyz", None);
+        server.metrics()["seriatim_tables_lost_stores"] == 2.0
+    });
+    wait_until("that is an alarm", || server.has_alarm("store_lost"));
+    let store = server.json("/status", None)["database"]["stores"][0].take();
+    assert_eq!(
+        json!([store["name"], store["state"], store["position"].is_u64()]),
+        json!(["bern", "unreachable", true])
+    );
+    site.redis.restart().unwrap();
+    wait_until("the alarm is cleared", || !server.has_alarm("store_lost"));
+}
