@@ -10,6 +10,8 @@ use seriatim_wire::tables::{Conflict, Failure, FailureKind, FeedReason};
 /// How long a client is told to pause before it repeats a request, or retries a transaction for which the server had no
 /// room.
 pub(crate) const PAUSE_MS: u64 = 20;
+/// The pause before another attempt at a transaction that needs a partition which the server is rebuilding.
+const HEALING_PAUSE_MS: u64 = 250;
 
 /// A failure that tells the client to send the same request again after a pause. Its transaction is not ended.
 pub(crate) fn again(why: impl ToString) -> Failure {
@@ -47,7 +49,14 @@ pub(crate) fn of_error(host: &Host, error: &Error) -> Failure {
         // The commit is in doubt. The client sends the commit again, and the server then asks the sequencer for the
         // outcome.
         Error::Unknown { .. } => return again(error),
-        Error::Mismatch(_) if host.may_heal(error) => return unavailable(error),
+        // The server is rebuilding the missing partition. The transaction has ended, but another attempt may succeed.
+        Error::Mismatch(_) if host.may_heal(error) => {
+            return Failure {
+                is_retryable: true,
+                pause_ms: HEALING_PAUSE_MS,
+                ..Failure::new(FailureKind::Store, error)
+            };
+        }
         Error::NoAdds { table } => {
             return invalid(format!("table {} holds no counters: keep them in a table of their own", quote(table)));
         }

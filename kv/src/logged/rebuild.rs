@@ -123,9 +123,11 @@ fn advance(db: &Db, request: &mut Request<'_>, tracker: &mut Tracker<'_>) -> Res
     let coverage = Coverage::of(&found, request)?;
     let plan = coverage.plan(&found)?;
     if plan.is_whole() {
-        let earlier = std::mem::take(&mut tracker.rebuilt.plan);
-        tracker.rebuilt.plan =
-            if earlier.is_whole() { plan } else { Plan { unreachable: plan.unreachable, ..earlier } };
+        // Without its manifest, a store may have hidden whole partitions. Or another rebuild has come first.
+        if !tracker.rebuilt.has_filled {
+            tracker.rebuilt.plan = plan.clone();
+        }
+        tracker.rebuilt.plan.unreachable = plan.unreachable;
         gap::tell_loss(&found, &mut tracker.rebuilt)?;
         return Ok(Some(Outcome::Done));
     }
@@ -142,10 +144,6 @@ fn advance(db: &Db, request: &mut Request<'_>, tracker: &mut Tracker<'_>) -> Res
     let mut attempt = Attempt { found: &found, coverage: &coverage, tracker };
     if !found.empty_stores.is_empty() {
         attempt.give_manifests()?;
-        // Without its manifest, a store may have hidden partitions that are whole.
-        let plan = &mut attempt.tracker.rebuilt.plan;
-        plan.lost.clear();
-        plan.gap = None;
     } else if attempt.is_another_at_work()? {
         return Ok(None);
     } else {

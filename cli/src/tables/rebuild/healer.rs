@@ -117,7 +117,7 @@ fn explain(rebuilt: &Rebuilt) -> Option<String> {
     let plan = &rebuilt.plan;
     let partitions = list(plan.lost.iter().map(|lost| lost.partition));
     match (rebuilt.outcome, plan.empty_stores.first()) {
-        (Outcome::Done, _) if !plan.is_whole() => {
+        (Outcome::Done, _) if rebuilt.has_filled => {
             tracing::info!("rebuilt {partitions}; no commit was lost");
             None
         }

@@ -108,6 +108,8 @@ struct Missing {
     backup_until_ms: Option<u64>,
     history_from_ms: Option<u64>,
     may_lack_first_rows: bool,
+    /// The consumers by which backups follow the feed.
+    following_backups: Vec<String>,
     /// Null if no partition is left to tell them.
     tables: Option<Vec<String>>,
     counter_tables: Option<Vec<String>>,
@@ -123,6 +125,7 @@ impl Missing {
             backup_until_ms: gap.backup_until_ms,
             history_from_ms: gap.history_from_ms,
             may_lack_first_rows: gap.may_lack_first_rows,
+            following_backups: gap.following_backups.iter().map(ToString::to_string).collect(),
             tables: names(|_| true),
             counter_tables: names(Table::is_counters),
         }
@@ -198,7 +201,7 @@ impl Report {
 
     pub fn of(rebuilt: &Rebuilt) -> Report {
         let result = match rebuilt.outcome {
-            Outcome::Done if rebuilt.plan.is_whole() => Verdict::NothingLost,
+            Outcome::Done if !rebuilt.has_filled && rebuilt.joined.is_empty() => Verdict::NothingLost,
             Outcome::Done => Verdict::Rebuilt,
             Outcome::Incomplete | Outcome::NeedsOperator => Verdict::Incomplete,
             Outcome::Stopped => Verdict::Interrupted,
@@ -278,6 +281,10 @@ impl Report {
         if missing.may_lack_first_rows {
             writeln!(out, "  any rows from a restore or a conversion: nothing proves that the database began empty")?;
         }
+        if !missing.following_backups.is_empty() && self.result != Verdict::Rebuilt {
+            let backups = names(&missing.following_backups);
+            writeln!(out, "a backup follows this database as the consumer {backups}, and probably has these writes")?;
+        }
         writeln!(out, "a key that was put or deleted later is right; any other key has an older value, or is absent")?;
         match (&missing.tables, &missing.counter_tables) {
             (Some(tables), Some(counters)) => {
@@ -317,6 +324,7 @@ impl Report {
             (Verdict::Incomplete, _) => {
                 "nothing was rebuilt: pass --backup with a backup that has these writes, or --accept-loss to do without them"
             }
+            (Verdict::Rebuilt, _) if self.lost.is_empty() => "the store has its manifest again, and all its partitions",
             (Verdict::Rebuilt, false) => "rebuilt; no commit was lost",
             (Verdict::Rebuilt, true) => "rebuilt without these writes: take a new backup",
             (Verdict::Interrupted, _) => "interrupted: run the command again",

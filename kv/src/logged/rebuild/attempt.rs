@@ -226,6 +226,7 @@ impl Attempt<'_, '_> {
             let header = lost.header.expect("an older copy has a header");
             self.put_into_service(lost.copy, header, found.history_start, witness.max(header.bound))?;
         }
+        self.tracker.rebuilt.has_filled = true;
         self.finish(&mut history)
     }
 

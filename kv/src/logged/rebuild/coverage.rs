@@ -4,12 +4,12 @@
 //! the feed's first entry, and the sequencer must have recorded that the database had no rows before that entry. The
 //! history alone cannot prove that, because the rows of a restore or a conversion are in no entry.
 
-use seriatim_core::feed::{FeedError, FeedPosition, Follow};
+use seriatim_core::feed::{FeedError, FeedPosition, Follow, HolderKind};
 use seriatim_core::{CommitNumber, WritePointer};
 
 use super::report::{Base, Damage, Gap, LostPartition, Plan, RebuildError, Request};
 use super::search::{Found, Lost};
-use crate::admin::backup::Extent;
+use crate::admin::backup::{Extent, HOLDER_PREFIX};
 use crate::error::Error;
 use crate::identity::records;
 use crate::identity::shards::kinds;
@@ -93,7 +93,11 @@ impl Coverage {
     fn gap(&self, found: &Found, lost: &[LostPartition]) -> Result<Gap, RebuildError> {
         refuse_if_elsewhere(found)?;
         let tables = found.intact.first().map(|copy| tables_in(found, *copy)).transpose()?;
+        let (info, _) = ready(found.db.learn_map(&found.io))?;
+        let consumers = info.holders.into_iter().filter(|holder| matches!(holder.kind, HolderKind::Consumer(_)));
+        let backups = consumers.map(|holder| holder.name).filter(|name| name.as_str().starts_with(HOLDER_PREFIX));
         Ok(Gap {
+            following_backups: backups.collect(),
             up_to: found.history_start,
             backup_until_ms: self.backup.map(|backup| backup.newest.ms_since_epoch()),
             history_from_ms: first_writer_after(found, found.history_start)?.map(WritePointer::ms_since_epoch),

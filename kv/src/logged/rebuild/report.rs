@@ -98,6 +98,8 @@ pub struct Gap {
     pub history_from_ms: Option<u64>,
     /// Whether the database may have had rows before its first commit, from a restore or a conversion.
     pub may_lack_first_rows: bool,
+    /// The consumers by which backups follow the feed. Such a backup probably has the missing commits.
+    pub following_backups: Vec<StoreName>,
     /// The database's tables. `None` if no intact partition is left to tell them.
     pub tables: Option<Vec<Table>>,
 }
@@ -152,10 +154,12 @@ pub enum Outcome {
 pub struct Rebuilt {
     /// How the rebuild has ended.
     pub outcome: Outcome,
-    /// The last plan that had something to rebuild.
+    /// The plan that the rebuild has carried out, or has stopped at.
     pub plan: Plan,
     /// The empty stores that have got the database's manifest.
     pub joined: Vec<StoreName>,
+    /// Whether this rebuild has put a partition into service. Another rebuild may have come first.
+    pub has_filled: bool,
     /// The counts of the last attempt.
     pub progress: Progress,
     /// Whether the rebuilt rows may differ from those that the database had, so that the feed has got a notice of that.
