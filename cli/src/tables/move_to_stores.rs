@@ -1,21 +1,24 @@
 //! `seriatim tables move-to-stores`: moves the embedded database of a running table server to Redis or PostgreSQL.
 //!
-//! 1. The server checks the stores, and keeps their addresses in its directory. A dry run only has them checked.
-//! 2. The stores join the database, without partitions.
+//! 1. The server checks the stores, and the command checks that they can hold all keys. A dry run ends here.
+//! 2. The server keeps the addresses in its directory, and the stores join the database, without partitions.
 //! 3. The embedded store is removed, as by `remove-store`.
 //!
 //! **Durability.** The command keeps no state, and each step does nothing if it was made before. The sequencer and its
 //! feed stay the same, so consumers keep their place.
 
+use std::error::Error;
 use std::io::{self, Write};
 use std::path::PathBuf;
 
 use clap::Args;
 use serde::Serialize;
-use seriatim_console::output::{Outcome, chain, escape, quoted};
+use seriatim_console::output::{Outcome, quoted};
 use seriatim_console::target::TargetArgs;
+use seriatim_kv::BoxError;
 
 use super::moves::{MoveOptions, Report, fail_on_difference};
+use super::progress::Progress;
 use super::running;
 use super::stores::{DurabilityArgs, Stores, TABLE_SERVER_ADDRESS};
 
@@ -53,12 +56,18 @@ fn move_to_stores(args: &MoveToStoresArgs) -> Outcome {
     let stores = Stores::in_file(&args.file, args.durability)?;
     let server = running::connect(&args.target)?;
     let db = running::open(&server)?;
-    let planned = server.offer_stores(stores.addresses(), stores.durability(), options.dry_run);
-    let planned = planned.map_err(|error| escape(&chain(error.as_ref())).into_owned())?;
-    let mut moves = Report::planned(planned.embedded(), &planned.plan(&db)?);
+    let offer =
+        |is_dry_run| server.offer_stores(stores.addresses(), stores.durability(), is_dry_run).map_err(as_failure);
+    let checked = offer(true)?;
+    let plan = checked.plan(&db)?;
+    if !plan.is_empty() {
+        let mut progress = Progress::new();
+        checked.check_keys(&db, &mut |keys| progress.bar("checking keys", keys, || None)).map_err(as_failure)?;
+    }
+    let mut moves = Report::planned(checked.embedded(), &plan);
     let mut unused = Vec::new();
     if !options.dry_run {
-        let removal = planned.begin(&db)?;
+        let removal = offer(false)?.begin(&db)?;
         moves = options.make(&db, &removal, moves)?;
     }
     if moves.done {
@@ -68,6 +77,11 @@ fn move_to_stores(args: &MoveToStoresArgs) -> Outcome {
     let summary = Summary { moves, unused };
     options.output.print(&summary, |summary, out| summary.text(options.dry_run, out))?;
     Ok(options.exit_code(&summary.moves))
+}
+
+/// The same error, in the type that commands return.
+fn as_failure(error: BoxError) -> Box<dyn Error> {
+    error
 }
 
 impl Summary {

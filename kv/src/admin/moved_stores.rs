@@ -30,7 +30,7 @@ use crate::identity::guard::Guarded;
 use crate::lock;
 use crate::logged::Manifest;
 use crate::logged::moves::change::MoveError;
-use crate::store::calls::{NamedAddress, Offer};
+use crate::store::calls::{Accepted, NamedAddress, Offer};
 use crate::store::{AnyStore, Durability};
 
 /// The file's name in the directory of an embedded database.
@@ -98,8 +98,8 @@ impl Db {
 }
 
 /// Checks that the embedded database `db` can move to the offered stores, and then adds their addresses to its file,
-/// unless the offer is a dry run. Returns the name of the embedded store.
-pub(crate) fn keep(db: &Db, offer: &Offer) -> Result<StoreName, BoxError> {
+/// unless the offer is a dry run.
+pub(crate) fn keep(db: &Db, offer: &Offer) -> Result<Accepted, BoxError> {
     static CHANGING: Mutex<()> = Mutex::new(());
     let Some(directory) = &db.shards().directory else {
         return Err("the table server keeps no database in a directory: change external stores with `seriatim tables \
@@ -112,6 +112,7 @@ pub(crate) fn keep(db: &Db, offer: &Offer) -> Result<StoreName, BoxError> {
     let before = Kept::read(&directory.join(FILE))?;
     let mut after = Kept { is_volatile: before.is_volatile || offer.is_volatile, ..before.clone() };
     let mut empty_stores = BTreeMap::new();
+    let mut row_bytes_max = usize::MAX;
     for NamedAddress { name, address } in &offer.stores {
         let quoted = quote(name.as_str());
         if *name == embedded {
@@ -130,6 +131,7 @@ pub(crate) fn keep(db: &Db, offer: &Offer) -> Result<StoreName, BoxError> {
                 return Err(Error::from(Mismatch::ListedTwice { store: name.clone(), other }).into());
             }
         }
+        row_bytes_max = row_bytes_max.min(store.unguarded().row_bytes_max());
         after.addresses.insert(name.clone(), address.clone());
     }
     if !offer.is_dry_run && !after.addresses.is_empty() {
@@ -141,7 +143,7 @@ pub(crate) fn keep(db: &Db, offer: &Offer) -> Result<StoreName, BoxError> {
         // All clones of a database share their connector.
         drop(db.clone().with_moved_stores(directory));
     }
-    Ok(embedded)
+    Ok(Accepted { embedded, row_bytes_max })
 }
 
 /// Whether a store has joined the database under its name. Fails unless it has, or is empty.

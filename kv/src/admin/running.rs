@@ -4,10 +4,14 @@
 //! commits, and relies on no other process. Its stores are those of `store/remote.rs`. The table server takes over
 //! whatever a killed command leaves undone, as it does for any other process.
 
+use std::ops::Bound;
+
 use seriatim_client::Client;
 use seriatim_client::tables::Tables;
 use seriatim_core::StoreName;
+use seriatim_core::text::quote;
 
+use super::transfer::all_tables;
 use crate::db::Db;
 use crate::error::Error;
 use crate::error::boxed::BoxError;
@@ -16,7 +20,7 @@ use crate::logged::moves::change::{PartitionMove, StoreChange};
 use crate::logged::moves::handover::Handover;
 use crate::logged::{Logged, Settings};
 use crate::read::ready;
-use crate::store::calls::{NamedAddress, Offer, Operation};
+use crate::store::calls::{Accepted, NamedAddress, Offer, Operation};
 use crate::store::remote::{RemoteStore, call_server};
 use crate::store::{Durability, StoreError};
 
@@ -78,8 +82,10 @@ impl RunningServer {
             |(name, address): (&StoreName, &str)| NamedAddress { name: name.clone(), address: address.to_owned() };
         let is_volatile = durability == Durability::Process;
         let offer = Offer { stores: stores.map(named).collect(), is_volatile, is_dry_run };
-        let embedded: Result<StoreName, String> = call_server(&self.tables, Operation::KeepAddresses, &[&offer])?;
-        Ok(MoveToStores { embedded: embedded?, external: offer.stores.into_iter().map(|store| store.name).collect() })
+        let accepted: Result<Accepted, String> = call_server(&self.tables, Operation::KeepAddresses, &[&offer])?;
+        let Accepted { embedded, row_bytes_max } = accepted?;
+        let external = offer.stores.into_iter().map(|store| store.name).collect();
+        Ok(MoveToStores { embedded, external, row_bytes_max })
     }
 }
 
@@ -87,6 +93,8 @@ impl RunningServer {
 pub struct MoveToStores {
     embedded: StoreName,
     external: Vec<StoreName>,
+    /// The longest row that all external stores can hold.
+    row_bytes_max: usize,
 }
 
 impl MoveToStores {
@@ -102,6 +110,16 @@ impl MoveToStores {
     pub fn plan(&self, db: &Db) -> Result<Vec<PartitionMove>, Error> {
         let io = Blocking::of(db.shards(), &db.backend().coordinator);
         ready(self.handover().plan(&open(&io)?, &io))
+    }
+
+    /// Fails if a table has a key that is too long for the external stores. The move would stop at that key, and once the
+    /// stores are members, a commit cannot even delete it. If the stores have a limit, this reads all rows, and calls
+    /// `progress` with their number so far.
+    ///
+    /// # Errors
+    /// Also if a read fails.
+    pub fn check_keys(&self, db: &Db, progress: &mut dyn FnMut(u64)) -> Result<(), BoxError> {
+        if self.row_bytes_max == usize::MAX { Ok(()) } else { check_keys(db, self.row_bytes_max, progress) }
     }
 
     /// Makes the external stores members of the database, without partitions. It can be repeated. Returns the change
@@ -123,4 +141,53 @@ impl MoveToStores {
 fn open(io: &Blocking) -> Result<Logged, Error> {
     let opened = ready(Logged::open(io, &io.names(), io.sequencer_id(), Settings::default()))?;
     opened.ok_or(Error::NotLogged { action: "move to other stores" })
+}
+
+/// Reads all tables, and fails at the first key whose row has more than `row_bytes_max`. `progress` gets the number of
+/// keys so far.
+fn check_keys(db: &Db, row_bytes_max: usize, progress: &mut dyn FnMut(u64)) -> Result<(), BoxError> {
+    /// Each page has a transaction of its own, so that none gets too old.
+    const KEYS_PER_PAGE: usize = 1000;
+    let mut checked = 0;
+    for table in all_tables(db)? {
+        let mut after = Bound::Unbounded;
+        loop {
+            let mut keys = db.run(|tx| {
+                let entries = tx.scan(&table, (after.clone(), Bound::Unbounded))?.take(KEYS_PER_PAGE);
+                entries.map(|entry| entry.map(|entry| entry.key)).collect::<Result<Vec<_>, _>>()
+            })?;
+            for key in &keys {
+                if let Err(too_long) = table.check_row(key, &table.row(key)?, row_bytes_max) {
+                    let key = quote(key);
+                    return Err(
+                        format!("the new stores cannot hold key {key}: {too_long}: delete it, and repeat").into()
+                    );
+                }
+            }
+            checked += keys.len() as u64;
+            progress(checked);
+            let Some(last) = keys.pop() else { break };
+            after = Bound::Excluded(last);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(all(test, feature = "embedded"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_that_the_new_stores_cannot_hold_is_named() {
+        let db = Db::in_memory().unwrap();
+        db.init_logged().unwrap();
+        let table = db.table("files");
+        db.run(|tx| (0..1500_u16).try_for_each(|key| tx.put(&table, &key.to_be_bytes(), b""))).unwrap();
+        let mut checked = 0;
+        check_keys(&db, 100, &mut |keys| checked = keys).unwrap();
+        assert_eq!(checked, 1500);
+        db.run(|tx| tx.put(&table, &[b'x'; 100], b"")).unwrap();
+        let refusal = check_keys(&db, 100, &mut |_| {}).unwrap_err().to_string();
+        assert!(refusal.contains("xxxx") && refusal.contains("\"files\""), "{refusal}");
+    }
 }

@@ -12,7 +12,7 @@ use crate::logged::blocking::Driver;
 use crate::store::StoreError;
 use crate::store::calls::answer::{StoreCall, fail, succeed};
 use crate::store::calls::encoding::{Encode, Input, Unreadable};
-use crate::store::calls::{Description, FORMAT, Offer, Operation};
+use crate::store::calls::{Accepted, Description, FORMAT, Offer, Operation};
 
 impl Host {
     /// Makes a call for an operator's command, and appends the answer to `out`. The call may wait for a store, and a
@@ -54,12 +54,12 @@ impl Host {
     }
 
     #[cfg(feature = "_servers")]
-    fn keep_addresses(&self, offer: &Offer) -> Result<StoreName, String> {
+    fn keep_addresses(&self, offer: &Offer) -> Result<Accepted, String> {
         crate::admin::moved_stores::keep(&self.db, offer).map_err(|error| with_causes(error.as_ref()))
     }
 
     #[cfg(not(feature = "_servers"))]
-    fn keep_addresses(&self, _: &Offer) -> Result<StoreName, String> {
+    fn keep_addresses(&self, _: &Offer) -> Result<Accepted, String> {
         Err("the table server has no driver for external stores: build it with the feature `redis` or `postgres`"
             .into())
     }

@@ -36,8 +36,7 @@ pub(crate) const FORMAT: u8 = 1;
 pub(crate) enum Operation {
     /// The names of the database's stores. The result is `None` for a direct database.
     ListStores,
-    /// Tells an embedded database the addresses of external stores, in an [`Offer`]. The result is the name of the
-    /// embedded store.
+    /// Tells an embedded database the addresses of external stores, in an [`Offer`]. The result is an [`Accepted`].
     KeepAddresses,
     /// The store's [`Description`], or `None` if the server has no address for it.
     Describe,
@@ -117,6 +116,14 @@ pub(crate) struct Offer {
     pub is_volatile: bool,
     /// Whether the server only checks the stores.
     pub is_dry_run: bool,
+}
+
+/// The server's answer to an [`Offer`] that it can take.
+pub(crate) struct Accepted {
+    /// The name of the embedded store.
+    pub embedded: StoreName,
+    /// The longest row that all of the offered stores can hold.
+    pub row_bytes_max: usize,
 }
 
 /// A store of an [`Offer`]. The address may contain a password.

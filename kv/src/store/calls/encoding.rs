@@ -7,7 +7,7 @@ use seriatim_core::feed::Timeline;
 use seriatim_core::{CommitNumber, StoreName, WritePointer};
 use seriatim_wire::tables::store_calls::{put_varint, take_varint};
 
-use super::{Confirmed, Description, NamedAddress, Offer, Operation};
+use super::{Accepted, Confirmed, Description, NamedAddress, Offer, Operation};
 use crate::store::partitions::convertible::{Room, Size};
 use crate::store::partitions::{
     Answer, Confirmation, Header, Layout, Position, Put, Query, Reach, Read, Removal, Scanned, Step, UpgradeStage,
@@ -134,6 +134,7 @@ choices! {
 }
 
 structs! {
+    Accepted { embedded, row_bytes_max }
     Answer { header, page }
     Confirmation { headers, replicas, confirmed }
     Confirmed { confirmation, why_unconfirmed }
@@ -380,6 +381,6 @@ mod tests {
         for (number, operation) in Operation::ALL.into_iter().enumerate() {
             assert_eq!(operation as usize, number);
         }
-        assert_eq!(Operation::ALL.last(), Some(&Operation::FinishUpgrade));
+        assert_eq!(Operation::ALL.last(), Some(&Operation::TokenName));
     }
 }
