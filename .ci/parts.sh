@@ -184,7 +184,7 @@ serve() {
     admin=$(sed 's/.*"admin":"\([^"]*\)".*/\1/' "$data/ports")
 }
 
-# The live page in a browser under load; then each alarm in the page, metrics, log and status.
+# The live page in a browser under load; each alarm in the page, metrics, log and status; and a table server's page.
 page() {
     local data server address admin
     serve
@@ -194,6 +194,7 @@ page() {
     verify/page/test.py --url "http://$admin/" --client "$address"
     kill $load
     verify/page/alarms.py --seriatim "$seriatim"
+    verify/page/tables.py --seriatim "$seriatim"
 }
 
 # Smoke test of the benchmarks. The figures are not enforced.

@@ -9,19 +9,16 @@ Needs `chromium` and `chromedriver` on the path (Debian: chromium, chromium-driv
 from __future__ import annotations
 
 import argparse
-import json
 import sys
 from functools import partial
 from pathlib import Path
 from typing import Callable, Optional
-from urllib.parse import urlsplit
 
 from browser import Browser, chromium, wait_for
+from checks import SIZES, check_console, check_narrow, check_requests, run_checks, take_screenshots
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "clients/python"))
 import seriatim
-
-SIZES = {"phone": (390, 844), "desktop": (1280, 800), "wall": (1920, 1080)}
 
 
 def values(browser: Browser) -> dict[str, str]:
@@ -104,13 +101,6 @@ def check_nothing_jumps(browser: Browser) -> None:
     assert jumped["by"] < 0.1, f"the layout shifts by {jumped['by']:.3f}: {jumped['moved']}"
 
 
-def check_narrow(browser: Browser) -> None:
-    for width in (320, 390):
-        browser.resize(width, 844)
-        needed = browser.run("return document.documentElement.scrollWidth")
-        assert needed <= width, f"the page needs {needed} pixels where there are {width}"
-
-
 def check_silence(browser: Browser) -> None:
     told = 'return document.querySelector("#silence").textContent'
     network = {"latency": 0, "downloadThroughput": -1, "uploadThroughput": -1}
@@ -118,32 +108,6 @@ def check_silence(browser: Browser) -> None:
     wait_for("the offline banner", lambda: "No answer since" in browser.run(told))
     browser.devtools("Network.emulateNetworkConditions", offline=False, **network)
     wait_for("the banner to disappear", lambda: not browser.run(told))
-
-
-def check_console(browser: Browser) -> None:
-    errors = [entry["message"] for entry in browser.log("browser") if entry["level"] == "SEVERE"]
-    assert not errors, "errors on the console:\n" + "\n".join(errors)
-
-
-def check_requests(browser: Browser, url: str) -> None:
-    events = [json.loads(entry["message"])["message"] for entry in browser.log("performance")]
-    asked = [event["params"]["request"]["url"] for event in events if event["method"] == "Network.requestWillBeSent"]
-    assert any(address.endswith("/status") for address in asked), "no request was seen at all"
-    foreign = {address for address in asked if urlsplit(address).netloc != urlsplit(url).netloc}
-    assert not foreign, f"requests to others: {foreign}"
-
-
-def take_screenshots(browser: Browser, directory: Path) -> None:
-    directory.mkdir(parents=True, exist_ok=True)
-    for name, size in SIZES.items():
-        browser.resize(*size)
-        for scheme in ("light", "dark"):
-            browser.prefer(scheme)
-            browser.run("scrollTo(0, 0)")
-            # The charts are drawn again in the next frame.
-            next_frame = "requestAnimationFrame(() => setTimeout(arguments[0]))"
-            browser.call("POST", "/execute/async", {"script": next_frame, "args": []})
-            browser.screenshot(directory / f"{name}-{scheme}.png")
 
 
 def main() -> int:
@@ -154,7 +118,6 @@ def main() -> int:
     parser.add_argument("--screenshots", type=Path, metavar="DIR", help="writes pictures of the page there")
     arguments = parser.parse_args()
     client = seriatim.connect(arguments.client, token=arguments.token or None) if arguments.client else None
-    failed = 0
     with chromium() as browser:
         browser.resize(*SIZES["desktop"])
         browser.call("POST", "/url", {"url": arguments.url})
@@ -169,17 +132,10 @@ def main() -> int:
             "an outage shows a banner until it ends": lambda: check_silence(browser),
             "no request to another host": lambda: check_requests(browser, arguments.url),
         }
-        for name, check in checks.items():
-            try:
-                check()
-                print(f"ok      {name}")
-            except (AssertionError, RuntimeError, TimeoutError) as error:
-                failed += 1
-                print(f"FAILED  {name}: {error}")
+        exit_code = run_checks(checks)
         if arguments.screenshots:
             take_screenshots(browser, arguments.screenshots)
-    print(f"{len(checks) - failed} passed, {failed} failed")
-    return 1 if failed else 0
+    return exit_code
 
 
 if __name__ == "__main__":
