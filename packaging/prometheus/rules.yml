@@ -1,4 +1,5 @@
-# Alert rules for Seriatim servers, most urgent first.
+# Alert rules for Seriatim's sequencers and table servers, most urgent first. The rules about a sequencer also cover one that is
+# built into a table server.
 #
 # Use one job per cluster and one for all standalone servers, each with a name that begins with "seriatim". Where the server
 # raises an alarm itself (seriatim_alarm), the rule uses it, so that each threshold is defined once. Followers export
@@ -45,6 +46,16 @@ groups:
         annotations:
           summary: "Requests at the table server {{ $labels.instance }} fail in a store"
           description: Run `seriatim tables status` with its stores file to find the store.
+
+      - alert: SeriatimStoreLost
+        expr: seriatim_tables_lost_stores and ignoring (name) seriatim_alarm{name="store_lost"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The table server {{ $labels.instance }} cannot use {{ $value }} of its stores"
+          description: >-
+            Reads of their rows fail. The server's log and its live page name each store and the cause. Bring back a store that is
+            unreachable. For one that has lost data, read docs/rebuild.md.
 
       - alert: SeriatimDiskFull
         expr: seriatim_alarm{name="disk_full"} == 1
@@ -246,6 +257,16 @@ groups:
           description: >-
             Free disk space if it is short. A member of a cluster fetches what it lacks from the others, so remove no other member
             meanwhile.
+
+      - alert: SeriatimBackupOld
+        expr: seriatim_alarm{name="backup_old"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The database of {{ $labels.instance }} has no recent backup"
+          description: >-
+            The last backup is older than backup-alarm-secs. Check the log of the program that takes the backups, and the space on
+            their disk. `seriatim tables backup` takes one now.
 
       - alert: SeriatimConsumerDropped
         expr: seriatim_alarm{name="consumer_dropped"} == 1

@@ -256,3 +256,20 @@ tests:
         eval_time: 11m
         exp_samples:
           - {labels: '{instance="new"}', value: 1}
+
+  - name: a table server with a lost store, one without a recent backup, and one that never had a backup
+    interval: 15s
+    input_series:
+      - {series: 'seriatim_tables_lost_stores{instance="lost"}', values: 1x30}
+      - {series: 'seriatim_alarm{instance="lost", name="store_lost"}', values: 1x30}
+      - {series: 'seriatim_alarm{instance="late", name="backup_old"}', values: 1x30}
+      - {series: 'seriatim_tables_lost_stores{instance="new"}', values: 0x30}
+      - {series: 'seriatim_tables_last_backup_timestamp_seconds{instance="new"}', values: 0x30}
+      - {series: 'seriatim_alarm{instance="new", name="store_lost"}', values: 0x30}
+      - {series: 'seriatim_alarm{instance="new", name="backup_old"}', values: 0x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="SeriatimStoreLost", instance="lost"}', value: 1}
+          - {labels: '{alertname="SeriatimBackupOld", instance="late"}', value: 1}

@@ -65,6 +65,13 @@ pub(crate) struct Monitoring {
 }
 
 impl Monitoring {
+    /// Tells a built-in sequencer, which has no port, the number of the table server's connections.
+    pub fn note_connections(&self, connections: u64) {
+        if let Some(Setup { built_in: Some(counts), .. }) = self.setup.get() {
+            counts.connections.set(connections);
+        }
+    }
+
     /// Times the begins of one batch for a built-in sequencer, which reads no requests itself. `arrived` is the arrival
     /// of the batch's first request.
     pub fn note_begins(&self, arrived: Instant, begins: usize) {

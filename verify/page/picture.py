@@ -1,8 +1,11 @@
 #!/usr/bin/env python3
-"""Takes the handbook's picture of the live page, from a server that is already under load.
+"""Takes a picture of a live page for the handbook or the README, from a server that is already under load.
 
     seriatim bench tx --connections 2 --rate 4000 --burst 20 --arrivals poisson --keys 200000 --secs 330 &
     verify/page/picture.py http://127.0.0.1:7601/ docs/images/live-page.png
+
+    verify/page/shop.py --secs 400 &
+    verify/page/picture.py http://127.0.0.1:7651/ docs/images/table-page.png --height 880
 
 Needs `chromium`, `chromedriver` and `pngquant` on the path.
 """
@@ -20,9 +23,10 @@ def main() -> None:
     parser.add_argument("url", help="the server's admin port, as http://HOST:PORT/")
     parser.add_argument("file", type=Path, help="the PNG to write")
     parser.add_argument("--secs", type=float, default=300, help="how long the charts collect samples first")
+    parser.add_argument("--height", type=int, default=720, help="the height of the picture in pixels")
     arguments = parser.parse_args()
     with chromium() as browser:
-        browser.resize(1100, 720)
+        browser.resize(1100, arguments.height)
         browser.prefer("light")
         browser.call("POST", "/url", {"url": arguments.url})
         time.sleep(arguments.secs)

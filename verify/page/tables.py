@@ -47,7 +47,8 @@ def rows(browser: Browser, panel: str) -> list[list[str]]:
 def row_of(browser: Browser, panel: str, first_cell: str) -> list[str]:
     """Waits for the row that starts with this text."""
     found: list[str] = wait_for(
-        f"{first_cell!r} in the panel {panel}", lambda: next((row for row in rows(browser, panel) if row[0] == first_cell), None)
+        f"{first_cell!r} in the panel {panel}",
+        lambda: next((row for row in rows(browser, panel) if row[0] == first_cell), None),
     )
     return found
 
@@ -67,14 +68,16 @@ def check_locked(browser: Browser) -> None:
     enter_token(browser, secret("shop"))
     wait_for("the refusal of a client's token", lambda: "no admin token" in text(browser, "#unlock-error"))
     page = browser.run("return document.documentElement.outerHTML")
-    assert not [name for name in ("orders", "checkout", "mailer") if name in page], "the page has a name without an admin token"
+    assert not [name for name in ("orders", "checkout", "mailer") if name in page], (
+        "the page has a name without an admin token"
+    )
 
 
 def check_unlocked(browser: Browser) -> None:
     enter_token(browser, secret("boss"))
     wait_for("the size of a table", lambda: row_of(browser, "sizes", "customers")[1:4] == ["values", "100", "33 KiB"])
     assert row_of(browser, "sizes", "sales")[1] == "counters"
-    assert row_of(browser, "open", "monthly report")[1:3] == ["shop", "waits for its client"]
+    assert row_of(browser, "open", "monthly report")[1:3] == ["shop", "its client"]
     wait_for("a slow transaction in red", lambda: browser.run('return document.querySelector("#open tr.trouble") !== null'))
     wait_for("a consumer that lags", lambda: row_of(browser, "consumers", "search-index")[3].endswith(" s"))
     kept = browser.run("""

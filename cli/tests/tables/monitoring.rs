@@ -121,7 +121,15 @@ fn embedded_sequencer_has_all_metrics_and_routes_of_serve() {
     let db = server.open(None);
     let mailer = FollowOptions { holder: Some(StoreName::new("mailer").unwrap()), ..FollowOptions::default() };
     drop(db.follow(mailer).unwrap());
-    db.run(|tx| tx.emit("orders", "first")).unwrap();
+    let place_order = || db.run(|tx| tx.emit("orders", "placed")).unwrap();
+    place_order();
+    wait_until("the consumer lags", || {
+        let details = server.json("/details", None);
+        let consumer = &details["consumers"][0];
+        consumer["lag_ms"].as_u64() > Some(1000) || consumer["dropped"] == true
+    });
+    // The sequencer checks the consumers' limits at each commit.
+    place_order();
     wait_until("the consumer is dropped", || server.has_alarm("consumer_dropped"));
     wait_until("the log names it", || !server.lines_with("mailer").is_empty());
     wait_until("the details show it", || server.json("/details", None)["consumers"][0]["dropped"] == true);
@@ -144,6 +152,8 @@ fn tables_are_counted_without_deleted_rows() {
         let tables = server.json("/details", None)["tables"].take();
         tables[1]["rows"].is_u64().then_some(tables).filter(|tables| tables[0]["rows"].is_u64())
     });
+    let (head, _) = http(&server.admin, "GET /details", &["X-Forwarded-For: 192.0.2.1"]);
+    assert!(head.contains("403"), "without tokens, the clients of a proxy are no admins: {head}");
     let size = |table: &Value| json!([table["name"], table["rows"], table["bytes"], table["accuracy"]]);
     assert_eq!(size(&tables[0]), json!(["plain", 299, 299 * 7, "counted"]));
     assert_eq!(size(&tables[1]), json!(["visits", 299, 299 * 10, "counted"]));

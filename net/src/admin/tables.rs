@@ -188,7 +188,12 @@ impl Reporter {
         if !is_local(request) {
             return Access::NeedsLoopback;
         }
-        let Some(tokens) = &self.tokens else { return Access::Admin };
+        let Some(tokens) = &self.tokens else {
+            // A proxy on this machine connects from loopback on behalf of others.
+            let is_forwarded =
+                ["forwarded", "x-forwarded-for"].iter().any(|name| request.headers().contains_key(*name));
+            return if is_forwarded { Access::NeedsLoopback } else { Access::Admin };
+        };
         let credentials = bearer_token(request).and_then(|token| tokens.admit(token.as_bytes()));
         if credentials.is_some_and(|known| known.role == Role::Admin) { Access::Admin } else { Access::NeedsToken }
     }

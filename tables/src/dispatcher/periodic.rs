@@ -29,6 +29,7 @@ impl<'h> Dispatcher<'h> {
             self.expire(now);
         }
         self.counts.connections.set(port.connections() as u64);
+        self.counts.monitoring.note_connections(port.connections() as u64);
         self.counts.open.set(self.open as u64);
         self.counts.pending.set(self.pending as u64);
         self.counts.buffered_bytes.set(self.bytes as u64);

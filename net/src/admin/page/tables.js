@@ -23,8 +23,8 @@ const CHARTS = [
   ...[
     SYNC_CHART,
     { title: "Commits per round trip", format: short, lines: [["mean", "batched", "good"]] },
-    { title: "Under way", format: short, lines: [["transactions", "open", "good"], ["requests", "pending", "middle"]] },
-    { title: "Their memory", format: orDash(bytesText), lines: [["buffered", "buffered", "good"]] },
+    { title: "In progress", format: short, lines: [["transactions", "open", "good"], ["requests", "pending", "middle"]] },
+    { title: "Buffered memory", format: orDash(bytesText), lines: [["transactions and requests", "buffered", "good"]] },
   ].map((chart) => Object.assign(chart, { place: "more-charts" })),
 ];
 
@@ -87,7 +87,7 @@ function showDatabase({ database, sequencer, alarms }) {
   const facts = [lastCommit !== null && `last commit ${whole(lastCommit)}`, history > 0 && `history ${bytesText(history)}`];
   setText(byId("feed"), facts.filter(Boolean).join(", "));
   showList(byId("stores"), stores, STORES, "No positions are known. Only the stores of a logged database have them.");
-  const problems = stores.filter(({ problem }) => problem !== null).map(({ name, problem }) => escaped(`${name}: ${problem}`));
+  const problems = stores.filter(({ problem }) => problem !== null).map(({ problem }) => escaped(problem));
   const list = byId("store-problems");
   // An unchanged text stays selected while the operator copies its command.
   if (list.textContent === problems.join("")) return;
@@ -112,7 +112,7 @@ const TABLES = {
   },
 };
 
-const WAITS = { client: "waits for its client", queue: "queued for a hot key", request: "request under way", commit: "commits" };
+const WAITS = { client: "its client", queue: "a hot key", request: "a reply", commit: "its commit" };
 
 const TRANSACTIONS = {
   rowsMax: Infinity,
@@ -152,7 +152,10 @@ function showTables({ tables, table_count: count, tables_problem: problem }) {
   const isPartial = count > tables.length || tables.some(({ accuracy }) => accuracy === null || accuracy === "at_least");
   const total = SIGNS[isPartial ? "at_least" : isRough ? "estimated" : "counted"] + bytesText(sum(tables.map(({ bytes }) => bytes ?? 0)));
   const listed = count > tables.length ? `the first ${whole(tables.length)} of ${whole(count)}` : whole(count);
-  setText(byId("totals"), count > 0 ? `${listed}, ${total}` : "");
+  // A narrow window has no column for the ages.
+  const oldest = Math.max(0, ...tables.map(({ age_ms }) => age_ms ?? 0));
+  const age = oldest >= 60000 ? `, measured up to ${span(oldest)} ago` : "";
+  setText(byId("totals"), count > 0 ? `${total} in ${listed} ${count === 1 ? "table" : "tables"}${age}` : "");
   const hint = isRough ? "Sizes count keys and values. ≈ marks an estimate from a sample." : "Sizes count keys and values.";
   setText(byId("sizes-hint"), problem === null ? hint : `Cannot measure: ${problem}`);
   byId("sizes-hint").classList.toggle("trouble", problem !== null);
