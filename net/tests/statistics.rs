@@ -11,7 +11,7 @@ use common::harness::{Harness, Machine};
 use seriatim_core::{BeginOptions, LABELS_MAX};
 use seriatim_net::Embedded;
 use seriatim_wal::{MemoryStorage, Stallable};
-use seriatim_wire::{BeginRequest, request};
+use seriatim_wire::{AlarmInfo, Alarms, BeginRequest, request};
 
 static LOGGED: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
@@ -57,15 +57,18 @@ fn embedded_sequencer_warns_while_its_disk_hangs() {
         HANGS.load(Ordering::Relaxed)
     });
     let (sequencer, _) = Embedded::over(Box::new(storage), &common::small()).unwrap();
+    let counts = sequencer.reports().unwrap().counts;
+    let has_alarm = || Alarms(counts.alarms.get()).contains(AlarmInfo::DISK_STALLED);
     let tx = sequencer.begin(&BeginOptions::default()).unwrap().first;
     HANGS.store(true, Ordering::Relaxed);
     thread::scope(|scope| {
         scope.spawn(|| sequencer.commit(tx, &common::change_set(&["k"])).unwrap());
         let has_warned = is_logged("the disk hangs or is slow");
+        let was_alarm = has_warned && has_alarm();
         HANGS.store(false, Ordering::Relaxed);
-        assert!(has_warned);
+        assert!(was_alarm);
     });
-    assert!(is_logged("the stall is over"));
+    assert!(is_logged("the stall is over") && !has_alarm());
 }
 
 #[test]

@@ -9,6 +9,8 @@
 //! | groups and bytes, sync times | the log, which the log writer owns |
 //! | open, checked sets | the decided state, which tracks them anyway |
 //!
+//! A table server turns on the fuller metrics of `monitoring.rs` instead.
+//!
 //! Refusal events carry no reason, so there is one number for all. A request that changes nothing, such as a begin
 //! refused for overload, has no event and is not counted.
 

@@ -34,21 +34,16 @@ impl StallAlarm {
         StallAlarm { alarm, detector: StallDetector::default() }
     }
 
-    /// Records a sample, and logs the start and the end of a stall.
-    fn sample(&mut self, activity: Activity, now: Duration) {
+    /// Records a sample, raises or clears the alarm, and logs the start and the end of a stall.
+    pub fn report(&mut self, activity: Activity, now: Duration, counts: &Counts) {
         let (alarm, was_stalled) = (self.alarm, self.detector.is_stalled());
         self.detector.sample(activity, now);
+        counts.swap_alarm(alarm, self.detector.is_stalled());
         match (was_stalled, self.detector.is_stalled()) {
             (false, true) => warn!(alarm = alarm.name(), "{alarm}; {}", alarm.next_step()),
             (true, false) => warn!(alarm = alarm.name(), "the stall is over"),
             _ => {}
         }
-    }
-
-    /// Records a sample, logs the start and the end of a stall, and raises or clears the alarm.
-    pub fn report(&mut self, activity: Activity, now: Duration, counts: &Counts) {
-        self.sample(activity, now);
-        counts.swap_alarm(self.alarm, self.detector.is_stalled());
     }
 }
 
