@@ -49,7 +49,7 @@ pub(crate) struct Findings {
     /// The number of tables, which may exceed the length of `tables`. `None` until the tables have been listed.
     pub count: Option<usize>,
     pub tables: BTreeMap<String, KnownTable>,
-    /// The reason why the latest work has failed.
+    /// The reason of the latest failure, until all failed work has been repeated.
     pub problem: Option<String>,
 }
 
@@ -144,7 +144,11 @@ impl Sizes {
             let Some(size) = measured? else { return Ok(()) };
             known.size = Some(size);
             known.measured_at = Some(began);
-            state.found.problem = None;
+        }
+        let found = &mut lock(&self.state).found;
+        let mut attempts = found.tables.values().filter_map(|known| known.attempt).chain(*listing);
+        if attempts.all(|attempt| attempt.after_commit.is_some()) {
+            found.problem = None;
         }
         Ok(())
     }
@@ -153,7 +157,6 @@ impl Sizes {
         let found = &mut lock(&self.state).found;
         let mut before = std::mem::take(&mut found.tables);
         found.count = Some(tables.len());
-        found.problem = None;
         for table in tables.into_iter().take(TABLES_MAX) {
             let name = table.name().to_owned();
             let known = before.remove(&name).filter(|known| known.table == table);

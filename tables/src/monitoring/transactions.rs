@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use seriatim_core::WritePointer;
-use seriatim_core::text::quote;
+use seriatim_core::text::escape;
 
 /// The length of the list of open transactions, and of the list of slow ones.
 const LISTED_MAX: usize = 10;
@@ -144,7 +144,7 @@ impl TransactionWatch {
         self.period_began.get_or_insert(slow.seen_at);
         self.slow_in_period = self.slow_in_period.saturating_add(1);
         if self.slow_in_period <= LINES_MAX {
-            let text = |name: &Option<Arc<str>>| name.as_deref().map_or_else(|| "-".to_owned(), quote);
+            let text = |name: &Option<Arc<str>>| escape(name.as_deref().unwrap_or("-")).into_owned();
             tracing::warn!(
                 tx = %slow.tx.map_or_else(|| "-".to_owned(), |tx| tx.0.to_string()),
                 label = %text(&slow.label),
