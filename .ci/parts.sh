@@ -136,6 +136,19 @@ mistakes() {
     "$seriatim" check mistakes --rounds 1 -o json
 }
 
+# A wrong delete, a wiped store and a lost sequencer under load. The three drills mostly wait for backups and stores.
+recovery() {
+    local store drill drills=() code=0
+    local -x SERIATIM_REDIS_SERVER
+    SERIATIM_REDIS_SERVER=$(.ci/redis-server)
+    for store in embedded cluster postgres; do
+        "$seriatim" check recovery --store "$store" --secs 1 --moments 2 -o json &
+        drills+=($!)
+    done
+    for drill in "${drills[@]}"; do wait "$drill" || code=$?; done
+    ((code == 0))
+}
+
 # Counters on four stores under kills and folds, and the queue of a hot key. `cli/tests/hot.rs` runs this check against its injected bugs.
 hot() {
     local store

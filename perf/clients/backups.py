@@ -20,7 +20,19 @@ from statistics import mean, median
 sys.path.extend(str(Path(__file__).resolve().parents[2] / folder) for folder in ("", "verify/kit"))
 import kit
 from accounts import ACCOUNTS, ROOT, InTables, Table, data_directory
-from perf.rounds import Figures, alternate, disturbance, header, medians, memory_mib, ratios, row, steal, steal_since, with_range
+from perf.rounds import (
+    Figures,
+    alternate,
+    disturbance,
+    header,
+    medians,
+    memory_mib,
+    ratios,
+    row,
+    steal,
+    steal_since,
+    with_range,
+)
 from run import bench
 
 VALUE_BYTES = 400
@@ -68,7 +80,9 @@ def turn(arguments: argparse.Namespace, directory: Path, tables: InTables, has_b
     os.sync()
     ticks, started = kit.machine_ticks(), time.monotonic()
     if has_backup:
-        with Command(arguments.seriatim, directory, "backup", "--to", directory / "backup", "--addr", tables.address) as backup:
+        with Command(
+            arguments.seriatim, directory, "backup", "--to", directory / "backup", "--addr", tables.address
+        ) as backup:
             loads = [load()]
             while backup.process.poll() is None:
                 loads.append(load())

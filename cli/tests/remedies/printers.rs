@@ -55,8 +55,8 @@ const SHARED: &[(&str, &str, Readers)] = &[
     // An alarm speaks of the flags of the server that has raised it.
     ("formats/wire/src/alarm.rs", "", SERVERS),
     ("kv/src/logged/rebuild", "", These(&["tables rebuild"])),
-    // A backup only reads, and so demands no durability.
-    ("kv/src/store", "", WithFlag("stores", &["tables backup"])),
+    // These commands only read, and so demand no durability.
+    ("kv/src/store", "", WithFlag("stores", &["tables backup", "tables salvage"])),
     ("cli/console/src/target.rs", "start a server with", SERVERS),
     ("cli/console/src/target.rs", "", WithFlag("token-file", &[])),
     ("cli/server/src/serve/listeners.rs", "", SERVERS),
@@ -65,6 +65,8 @@ const SHARED: &[(&str, &str, Readers)] = &[
     ("cli/server/src/serve/", "", SERVERS),
     ("cli/server/src/serve", "", SEQUENCER),
     ("verify/check/src/workload", "", Among(&["bench", "check"])),
+    // The drill runs an operator's commands.
+    ("verify/check/src/recovery", "", Among(&["tables"])),
     ("cli/src/config.rs", "", Among(&["config", "serve"])),
     ("cli/src/confirm.rs", "", WithFlag("yes", &[])),
     ("cli/src/conflicts.rs", "", These(&["tx conflicts"])),
