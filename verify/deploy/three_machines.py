@@ -136,7 +136,7 @@ class Load:
     def __init__(self, hosts: list[str]) -> None:
         self.acknowledged: list[str] = []
         self.failures: list[str] = []
-        self.longest_pause = 0.0
+        self._longest_pauses: dict[str, float] = {}
         self._done = threading.Event()
         # Each machine is the first choice of some writer.
         orders = [hosts[number % len(hosts) :] + hosts[: number % len(hosts)] for number in range(WRITERS)]
@@ -167,7 +167,7 @@ class Load:
                 except seriatim.SeriatimError as error:
                     self.failures.append(str(error))
                     continue
-                self.longest_pause = max(self.longest_pause, time.monotonic() - last)
+                self._longest_pauses[name] = max(self._longest_pauses.get(name, 0.0), time.monotonic() - last)
                 last = time.monotonic()
 
     def wait_for_every_writer(self) -> None:
@@ -181,10 +181,9 @@ class Load:
 
     def report(self, what: str) -> None:
         self.wait_for_every_writer()
-        print(
-            f"{what}: {len(self.acknowledged)} commits, {len(self.failures)} failed, longest pause {self.longest_pause:.1f} s"
-        )
-        self.longest_pause = 0.0
+        pauses, self._longest_pauses = self._longest_pauses, {}
+        each = ", ".join(f"{seconds:.1f}" for _, seconds in sorted(pauses.items()))
+        print(f"{what}: {len(self.acknowledged)} commits, {len(self.failures)} failed; longest pause of each writer: {each} s")
 
 
 def inject_faults(machines: dict[str, Machine], load: Load) -> None:
