@@ -34,7 +34,7 @@ struct Report {
 }
 
 pub fn run(args: &RecoverArgs) -> Outcome {
-    let storage = DiskStorage::new(args.data.clone(), DiskOptions::default());
+    let storage = DiskStorage::new(crate::directory::log_in(&args.data), DiskOptions::default());
     let mut found = None;
     let recovered = force_new(storage, &Options::default(), |survivor| {
         found = Some(*survivor);

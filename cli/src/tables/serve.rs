@@ -44,7 +44,7 @@ use seriatim_server::settings::{Settings, TABLES_PREFIX};
 use seriatim_wire::SequencerId;
 
 use self::built_in::{BuiltIn, OwnSequencer};
-use self::database::{Database, Served};
+use self::database::Database;
 use self::flags::Mode;
 pub use self::flags::{ADDRESS, TableServerArgs};
 use self::lifecycle::Lifecycle;
@@ -110,7 +110,7 @@ fn serve(args: &TableServerArgs) -> Outcome {
     handle_signals(move || signalled.begin_shutdown(), reload)?;
     let opened = match (&stores, built_in) {
         (Some(stores), Some(built_in)) => open_with_built_in(built_in, stores, admin.as_ref(), &lifecycle),
-        (Some(stores), None) => Ok((Database::connect(stores, Served::separate(&args.sequencer)?)?, None)),
+        (Some(stores), None) => Ok((Database::connect(stores, args.sequencer.connect_patiently()?)?, None)),
         (None, _) => Ok((Database::embedded(args)?, None)),
     };
     let served = opened.and_then(|(database, own_sequencer)| {
@@ -132,16 +132,16 @@ fn open_with_built_in(
 ) -> Result<(Database, Option<OwnSequencer>), Box<dyn Error>> {
     let waiting = Waiting::default();
     if !built_in.is_member {
-        let (own, served) = built_in.start(stores, lifecycle, &waiting)?;
-        return Ok((Database::connect(stores, served)?, Some(own)));
+        let (own, client) = built_in.start(stores, lifecycle, &waiting)?;
+        return Ok((Database::connect(stores, client)?, Some(own)));
     }
     // The wait may last until the operator has started the next machine, so the service manager must not wait with it.
     lifecycle.report_to_supervisor()?;
     let shown = waiting.clone();
     let _probes = admin.map(|admin| admin.serve_while_starting(move || shown.obstacle())).transpose()?;
-    let (own, served) = built_in.start(stores, lifecycle, &waiting)?;
+    let (own, client) = built_in.start(stores, lifecycle, &waiting)?;
     // The other members need this one's vote, and the commands that repair a store need the cluster. So a member
     // outlasts any trouble with the stores.
-    let connect = || Database::connect(stores, served.clone()).map_err(|error| chain(error.as_ref()));
+    let connect = || Database::connect(stores, client.clone()).map_err(|error| chain(error.as_ref()));
     Ok((waiting.until(connect), Some(own)))
 }

@@ -118,8 +118,12 @@ fn members_create_one_cluster_and_a_wiped_one_rejoins() {
     second.stop();
     assert_eq!(cluster.run("app", &addresses[0], "tables get accounts alice --timeout-secs 60").out(), "100\n");
 
+    // Without a majority, the last member cannot tell the cluster that the store has this row.
+    cluster.run("app", &addresses[0], "tables put accounts bob 1").prints(0, "committed");
+    drop(third);
+    first.stop();
+
     // With all disks gone, only the stores show that there was a cluster.
-    drop((first, third));
     (0..3).for_each(|place| fs::remove_dir_all(cluster.site.path(&format!("data-{place}"))).unwrap());
     let members = [0, 1, 2].map(|place| cluster.start(place));
     members[0].wait_for_log("the log of its sequencer is missing");

@@ -19,7 +19,6 @@ use seriatim_server::serve::membership::Joining;
 use seriatim_server::serve::reload::Reload;
 use seriatim_wire::{MemberRole, Role};
 
-use super::database::Served;
 use super::flags::TableServerArgs;
 use super::founding::{Candidate, STORES_WITHOUT_LOG, Step, create_cluster, holds_database};
 use super::lifecycle::Lifecycle;
@@ -136,7 +135,7 @@ impl<'a> BuiltIn<'a> {
         stores: &Stores,
         lifecycle: &Lifecycle,
         waiting: &Waiting,
-    ) -> Result<(OwnSequencer, Served), Box<dyn Error>> {
+    ) -> Result<(OwnSequencer, Client), Box<dyn Error>> {
         let (given, settings) = (&self.args.given, &self.args.built_in);
         settings.check_marks(&self.log.path)?;
         let joining = match self.listed {
@@ -169,7 +168,7 @@ impl<'a> BuiltIn<'a> {
             }
             false => connect().map_err(|error| describe(&error))?,
         };
-        Ok((own, Served { client, addresses, options }))
+        Ok((own, client))
     }
 
     /// Options for one more client, with a session of its own.

@@ -3,8 +3,7 @@
 use std::error::Error;
 use std::path::Path;
 
-use seriatim_client::{Client, ClientOptions};
-use seriatim_console::target::TargetArgs;
+use seriatim_client::Client;
 use seriatim_kv::logged::rebuild;
 use seriatim_kv::{AnyStore, Db, MemoryStore, Mismatch, upgrade};
 use seriatim_net::Embedded;
@@ -17,35 +16,8 @@ use crate::tables::stores::{Stores, open_or_create};
 /// A database that is ready to be served.
 pub struct Database {
     pub db: Db,
-    pub sequencer: Sequencer,
     pub is_logged: bool,
     pub is_new: bool,
-}
-
-/// The sequencer that a served database uses.
-#[derive(Clone)]
-pub enum Sequencer {
-    /// In this process, without a port of its own.
-    Embedded(Embedded),
-    /// A server or a cluster.
-    Served(Box<Served>),
-}
-
-/// The connection of a database to its sequencer, and what further connections need.
-#[derive(Clone)]
-pub struct Served {
-    pub client: Client,
-    /// The sequencer's address, or those of a cluster's members with commas.
-    pub addresses: String,
-    pub options: ClientOptions,
-}
-
-impl Served {
-    /// Connects to the sequencer at `--addr`.
-    pub fn separate(target: &TargetArgs) -> Result<Served, Box<dyn Error>> {
-        let client = target.connect_patiently()?;
-        Ok(Served { client, addresses: target.server.addr.clone(), options: target.client_options()? })
-    }
 }
 
 impl Database {
@@ -64,11 +36,11 @@ impl Database {
         let embedded = db.embedded_sequencer().expect("the database was opened with an embedded sequencer");
         // Before the database is created: a new feed must not begin a history that the flags turn off.
         args.built_in.adjust(&args.given, Adjustable::Embedded(&embedded))?;
-        Database::prepare(db, Sequencer::Embedded(embedded))
+        Database::prepare(db)
     }
 
     /// Creates the database unless it exists. Several servers may do that at once.
-    fn prepare(db: Db, sequencer: Sequencer) -> Result<Database, Box<dyn Error>> {
+    fn prepare(db: Db) -> Result<Database, Box<dyn Error>> {
         let found = db.is_logged().and_then(|is_logged| Ok(is_logged || db.examine()?.is_some()));
         let is_new = match found {
             Ok(true) => false,
@@ -84,13 +56,12 @@ impl Database {
         if is_logged {
             db.warn_of_risks();
         }
-        Ok(Database { db, sequencer, is_logged, is_new })
+        Ok(Database { db, is_logged, is_new })
     }
 
     /// Connects to the stores. A logged database opens while some of its stores are down or wiped.
-    pub fn connect(stores: &Stores, served: Served) -> Result<Database, Box<dyn Error>> {
-        let (client, mut failures) = (served.client.clone(), Vec::new());
-        let sequencer = Sequencer::Served(Box::new(served));
+    pub fn connect(stores: &Stores, client: Client) -> Result<Database, Box<dyn Error>> {
+        let mut failures = Vec::new();
         let each = stores.connect_each(AnyStore::connect_lazily);
         let connected = Vec::from_iter(each.filter_map(|store| store.map_err(|why| failures.push(why)).ok()));
         if connected.is_empty() {
@@ -99,7 +70,7 @@ impl Database {
         let db = stores.open_with(connected, client);
         rebuild::outlast_losses(&db);
         if failures.is_empty() {
-            return Database::prepare(db, sequencer);
+            return Database::prepare(db);
         }
         // Nothing may be created or adopted in a part of the stores.
         let mut records = db.identities()?.into_iter().filter_map(|(_, record)| record);
@@ -110,7 +81,7 @@ impl Database {
             tracing::warn!("{why}; reads of its rows fail meanwhile: start it, or correct the stores file");
         }
         db.warn_of_risks();
-        Ok(Database { db, sequencer, is_logged: true, is_new: false })
+        Ok(Database { db, is_logged: true, is_new: false })
     }
 }
 

@@ -6,6 +6,9 @@
 //! Another thread then stops the sequencer and ends the process. It holds the lock until then, so the main thread can
 //! neither begin to serve nor report the stopped sequencer as a failure.
 //!
+//! The tables may be unable to finish, because the cluster has lost its majority or a store hangs. The other thread
+//! then stops the sequencer and ends the process after a while. What the stores still lack is in the log.
+//!
 //! If the sequencer fails, the process exits at once. That is a crash, which loses no acknowledged commit.
 
 use std::cell::Cell;
@@ -13,12 +16,16 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use seriatim_console::logs;
 use seriatim_console::output::print_error;
 use seriatim_net::{Counts, Failure, Stop};
 use seriatim_server::serve::supervisor::{self, Progress};
 use seriatim_tables::TableCounts;
+
+/// How long a built-in sequencer waits for the tables to stop. It needs the rest of a shutdown's 8 s itself.
+const TABLES_STOP_WITHIN: Duration = Duration::from_secs(4);
 
 /// The halves that run. Clones share them.
 #[derive(Clone, Default)]
@@ -94,10 +101,17 @@ impl Lifecycle {
         thread::spawn(move || {
             let mut halves = lifecycle.halves();
             if let Some(tables) = &halves.tables {
-                return tables.stop();
+                tables.stop();
+                drop(halves);
+                thread::sleep(TABLES_STOP_WITHIN);
+                halves = lifecycle.halves();
+                if halves.sequencer.is_none() {
+                    return;
+                }
+                tracing::info!("the tables still wait for the cluster or for a store, so the sequencer stops first");
             }
             halves.stop_sequencer();
-            tracing::info!("stopped before the tables were served");
+            tracing::info!("stopped; everything acknowledged is kept");
             exit(0);
         });
     }

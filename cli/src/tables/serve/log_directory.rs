@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use seriatim_quorum::raft::Memory;
 use seriatim_wal::{Inspection, OpenError, create_private_file};
 
-use crate::directory::{check_empty_except, refuse_unfinished_restore};
+use crate::directory::{check_empty_except, log_in, refuse_unfinished_restore};
 use crate::tables::stores::EXTERNAL_STORES_MARK;
 
 /// A server that was just killed holds its directory until its last write has finished.
@@ -48,11 +48,11 @@ impl LogDirectory {
     /// Finds the log in `data`, which is either a sequencer's own directory or has one named `log`. Changes nothing.
     pub fn inspect(data: &Path) -> Result<LogDirectory, Box<dyn Error>> {
         refuse_unfinished_restore(data)?;
-        let is_log = |path: &Path| path.join("identity").is_file();
-        let Some(path) = [data.to_owned(), data.join("log")].into_iter().find(|path| is_log(path)) else {
+        let path = log_in(data);
+        if !path.join("identity").exists() {
             check_empty_except(data, |name| ["log", "panicked", EXTERNAL_STORES_MARK].contains(&name))?;
             return Ok(LogDirectory::new_in(data));
-        };
+        }
         let content = content_of(&path)?;
         Ok(LogDirectory { data: data.to_owned(), path, content, was_embedded: data.join("store").is_dir() })
     }

@@ -36,7 +36,7 @@ impl Running<'_> {
     /// Serves until a signal or a failure. The database is closed when this call returns.
     pub fn serve(self) -> Result<(), Box<dyn Error>> {
         let Running { args, options, stores, database, mut own_sequencer, admin, lifecycle } = self;
-        let Database { db, sequencer, is_logged, is_new } = database;
+        let Database { db, is_logged, is_new } = database;
         db.set_cache_bytes((args.cache_mb as usize) << 20);
         let backup = args.backup.start(&db, is_logged)?;
         let healer = Healer::start(&db, args.backup.directory())?;
@@ -90,9 +90,6 @@ impl Running<'_> {
         drop(healer);
         // After the last commit, so that the backup has it.
         drop(backup);
-        // The database stops its threads first, because they still call the sequencer.
-        drop(db);
-        drop(sequencer);
         Ok(())
     }
 }
