@@ -31,6 +31,11 @@ impl Detours {
         is_due
     }
 
+    /// Whether the client with this session was lately sent to another server.
+    pub fn has_sent(&self, session: u64) -> bool {
+        self.sent_at.contains_key(&session)
+    }
+
     pub fn forget_old(&mut self, now: Instant) {
         self.sent_at.retain(|_, sent| now < *sent + STAY);
     }

@@ -509,6 +509,11 @@ impl<'h> Dispatcher<'h> {
                 self.remove(connection, tx);
                 return Ok(false);
             }
+            // A snapshot cannot be tried again, so its reader would never learn of the store's failure.
+            (None, _) if self.detours.has_sent(self.clients[&connection].session) => Err(lost(format!(
+                "transaction {tx} is not open: a store has failed, or lacks rows. `seriatim tables verify` names the \
+                 store, and `seriatim tables rebuild` brings lost rows back"
+            ))),
             (None, _) => {
                 Err(lost(format!("transaction {tx} is not open: its timeout is over, or its connection was lost")))
             }

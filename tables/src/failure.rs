@@ -40,7 +40,7 @@ pub(crate) fn invalid(why: impl ToString) -> Failure {
 pub(crate) fn for_another_server(host: &Host, error: &Error) -> Option<String> {
     let may_be_own = matches!(error, Error::Store(StoreError::Refused { .. } | StoreError::Doubtful { .. }))
         || matches!(error.mismatch(), Some(Mismatch::PartitionMissing { .. } | Mismatch::Unlisted { .. }));
-    (may_be_own && !host.is_embedded() && !host.is_retryable(error)).then(|| error.to_string())
+    (may_be_own && !host.is_embedded() && !host.is_retryable(error) && !host.may_heal(error)).then(|| error.to_string())
 }
 
 /// The failure that a client gets for an error of the database.
