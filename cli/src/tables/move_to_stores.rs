@@ -9,13 +9,13 @@
 
 use std::error::Error;
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{Outcome, quoted};
 use seriatim_console::target::TargetArgs;
-use seriatim_kv::BoxError;
+use seriatim_kv::{BoxError, Mismatch};
 
 use super::moves::{MoveOptions, Report, fail_on_difference};
 use super::progress::Progress;
@@ -77,6 +77,18 @@ fn move_to_stores(args: &MoveToStoresArgs) -> Outcome {
     let summary = Summary { moves, unused };
     options.output.print(&summary, |summary, out| summary.text(options.dry_run, out))?;
     Ok(options.exit_code(&summary.moves))
+}
+
+/// Explains why a table server could not start on the directory `data` with external stores alone, if a move may still
+/// have left partitions in the directory's embedded store.
+pub fn warn_if_unfinished(error: &(dyn Error + 'static), data: &Path) {
+    let mismatch = error.downcast_ref().and_then(seriatim_kv::Error::mismatch);
+    if matches!(mismatch, Some(Mismatch::Unlisted { .. })) && data.join("store").is_dir() {
+        tracing::warn!(
+            "the move to the external stores may be unfinished: start the server with its earlier settings, and repeat \
+             `seriatim tables move-to-stores`"
+        );
+    }
 }
 
 /// The same error, in the type that commands return.

@@ -118,6 +118,11 @@ fn serve(args: &TableServerArgs) -> Outcome {
     });
     // Also after a failure, so that a leader hands over.
     lifecycle.stop_sequencer();
+    if let Err(error) = &served
+        && args.mode() == Mode::BuiltInSequencer
+    {
+        super::move_to_stores::warn_if_unfinished(error.as_ref(), &args.data);
+    }
     served?;
     tracing::info!("stopped; everything acknowledged is {}", if args.is_durable() { "kept" } else { "discarded" });
     Ok(ExitCode::SUCCESS)

@@ -200,6 +200,14 @@ fn killed_move_to_stores_leaves_a_directory_that_serves() {
         assert_eq!(served.run("tables scan log").out(), rows_up_to(count));
     }
     last(Ended::of(start_move(&served)));
+    // Going back half of the way leaves a partition in the embedded store, as an unfinished move does.
+    last(served.run("tables remove-store rome -o json"));
+    last(served.run("tables add-store store -o json"));
+    served.stop();
+    site.run("serve --data data --stores bank.toml --listen 127.0.0.1:0 --admin off --conflict-index-mb 4")
+        .fails(3, "move-to-stores");
+    let served = serve(&site.directory);
+    last(Ended::of(start_move(&served)));
     let stores = served.run("tables verify -o json").ok()["stores"].clone();
     let names = Vec::from_iter(stores.as_array().unwrap().iter().map(|store| store["name"].as_str().unwrap()));
     assert_eq!(names, ["bern", "rome"]);

@@ -159,9 +159,9 @@ fn check_keys(db: &Db, row_bytes_max: usize, progress: &mut dyn FnMut(u64)) -> R
             for key in &keys {
                 if let Err(too_long) = table.check_row(key, &table.row(key)?, row_bytes_max) {
                     let key = quote(key);
-                    return Err(
-                        format!("the new stores cannot hold key {key}: {too_long}: delete it, and repeat").into()
-                    );
+                    // A deletion may leave a tombstone with the same key, until no snapshot needs the old value.
+                    let next = "delete it, and repeat in two minutes, when the embedded store has removed it";
+                    return Err(format!("the new stores cannot hold key {key}: {too_long}: {next}").into());
                 }
             }
             checked += keys.len() as u64;
