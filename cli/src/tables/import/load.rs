@@ -23,6 +23,8 @@ const THREADS: usize = 4;
 /// A batch ends at either size. Other clients of a store wait for at most one.
 const BATCH_ROWS: usize = 1000;
 const BATCH_BYTES: usize = 512 << 10;
+/// A batch of a put-back that has lost a conflict is split into this many parts.
+const PARTS: usize = 8;
 
 #[derive(Clone, Copy, Default, PartialEq, ValueEnum)]
 pub enum Duplicates {
@@ -129,7 +131,7 @@ impl Load<'_> {
                 if batch.is_empty() {
                     return Ok(());
                 }
-                let found = self.transact(&has_warned, |tx| self.look_up(tx, step, &batch))?;
+                let found = self.transact_in_parts(&batch, &has_warned, &|tx, part| self.look_up(tx, step, part))?;
                 let pass = &mut *lock();
                 pass.found.merge(found);
                 pass.done += batch.len() as u64;
@@ -166,7 +168,10 @@ impl Load<'_> {
         let each = |table: &Table, keys: &[Vec<u8>]| {
             keys.iter().for_each(|key| found.add(|| name(table, key)));
             if step == Step::Write && !keys.is_empty() {
-                self.transact(&has_warned, |tx| keys.iter().try_for_each(|key| tx.delete(table, key)))?;
+                self.transact_in_parts(keys, &has_warned, &|tx, part| {
+                    part.iter().try_for_each(|key| tx.delete(table, key))?;
+                    Ok(Found::default())
+                })?;
             }
             Ok(ControlFlow::Continue(()))
         };
@@ -226,9 +231,33 @@ impl Load<'_> {
         Ok(batch)
     }
 
-    /// Runs a transaction. It waits for as long as the feed's tail is full, or the sequencer overloaded.
+    /// Runs `work` on a batch. A put-back writes keys that applications are writing too, so a large batch could lose
+    /// every attempt. Such a batch is split until its parts commit, and only a single row is tried again.
+    fn transact_in_parts<T>(
+        &self,
+        batch: &[T],
+        has_warned: &AtomicBool,
+        work: &impl Fn(&mut Tx<'_>, &[T]) -> Result<Found, seriatim_kv::Error>,
+    ) -> Result<Found, BoxError> {
+        if self.command == Command::Import || batch.len() == 1 {
+            return self.transact(RetryPolicy::default(), has_warned, |tx| work(tx, batch));
+        }
+        match self.transact(RetryPolicy::once(), has_warned, |tx| work(tx, batch)) {
+            Err(error) if matches!(error.downcast_ref(), Some(seriatim_kv::Error::RetriesExhausted { .. })) => {}
+            result => return result,
+        }
+        let mut found = Found::default();
+        for part in batch.chunks(batch.len().div_ceil(PARTS)) {
+            found.merge(self.transact_in_parts(part, has_warned, work)?);
+        }
+        Ok(found)
+    }
+
+    /// Runs a transaction, and retries it by `policy`. It waits for as long as the feed's tail is full, or the
+    /// sequencer overloaded.
     fn transact<T>(
         &self,
+        policy: RetryPolicy,
         has_warned: &AtomicBool,
         work: impl Fn(&mut Tx<'_>) -> Result<T, seriatim_kv::Error>,
     ) -> Result<T, BoxError> {
@@ -246,7 +275,7 @@ impl Load<'_> {
                     }
                     thread::sleep(pause);
                 }
-                Err(RetriesExhausted { .. }) if retry == RetryPolicy::once() => retry = RetryPolicy::default(),
+                Err(RetriesExhausted { .. }) if retry != policy => retry = policy,
                 Err(Closure(reason)) => return Err(reason),
                 result => return Ok(result?.value),
             }
@@ -290,6 +319,41 @@ impl Load<'_> {
         match step == Step::Write && self.existing == Existing::Refuse && found.different.count > 0 {
             true => Err(seriatim_kv::Error::abort(refusal(&found.different))),
             false => Ok(found),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn put_back_gets_past_a_key_that_an_application_writes() {
+        const BUSY: u8 = 37;
+        let db = Db::in_memory().unwrap();
+        let orders = Table::new("orders");
+        db.run(|tx| tx.put(&orders, &[BUSY], b"new")).unwrap();
+        let load = Load {
+            db: &db,
+            command: Command::PutBack,
+            tables: &[],
+            rows: &Spool::new(&std::env::temp_dir()).unwrap(),
+            total: 0,
+            duplicates: Duplicates::Refuse,
+            existing: Existing::Overwrite,
+        };
+        let keys = Vec::from_iter(0..100);
+        let found = load.transact_in_parts(&keys, &AtomicBool::new(false), &|tx, part: &[u8]| {
+            part.iter().try_for_each(|key| tx.put(&orders, &[*key], b"old"))?;
+            // The application is faster than any transaction with several rows.
+            if part.len() > 1 && part.contains(&BUSY) {
+                db.run(|application| application.put(&orders, &[BUSY], b"new"))?;
+            }
+            Ok(Found { equal: part.len() as u64, ..Found::default() })
+        });
+        assert_eq!(found.unwrap().equal, 100, "only the parts that have committed are counted");
+        for key in keys {
+            assert_eq!(db.run(|tx| tx.get(&orders, &[key])).unwrap().as_deref(), Some(&b"old"[..]));
         }
     }
 }
