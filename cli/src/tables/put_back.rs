@@ -297,7 +297,10 @@ impl Report {
         if self.unchanged > 0 {
             writeln!(out, "unchanged: {}", self.unchanged)?;
         }
-        if self.dry_run {
+        if rows == 0 && self.expired.count == 0 {
+            writeln!(out, "that moment has none of the selected rows: check the keys, or choose an earlier moment")?;
+        }
+        if self.dry_run || (self.ok && rows + self.deleted.count == 0) {
             return writeln!(out, "no row was written");
         }
         if self.ok {

@@ -21,7 +21,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
-use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, print_error};
+use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, print_error};
 
 use self::moment::{AsOf, Purpose};
 use self::target::Target;
@@ -101,7 +101,10 @@ fn restore(args: &RestoreArgs) -> Outcome {
     let mut source = backup.at(&args.at.unwrap_or_default())?;
     let target = target.filter(|_| !args.dry_run);
     if let Some(target) = &target {
-        moment::restore_source(&mut source, Purpose::Serving, target)?;
+        moment::restore_source(&mut source, Purpose::Serving, target).map_err(|error| {
+            let advice = "remove the cause, and repeat the command with the same --to";
+            format!("restore into {}: {}; {advice}", target.directory.display(), chain(&*error))
+        })?;
     }
     let as_of = AsOf::of(&source);
     let report = Report {

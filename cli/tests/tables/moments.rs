@@ -215,6 +215,9 @@ fn put_back_undoes_a_delete_and_keeps_later_work() {
     assert_eq!(["put_back", "overwritten", "deleted"].map(|group| count(&planned, group)), [2, 1, 2]);
     assert_eq!(scan("orders"), "a2=new a3=old a4=new b2=new ");
 
+    let mistyped = format!("put-back --backup backup --at end --addr {} --table orders --key a9", served.address);
+    shop.run(&mistyped).prints(0, "has none of the selected rows");
+
     for absent in [3, 0] {
         let report = put_back("--table orders --table visits");
         assert_eq!(["put_back", "kept"].map(|group| count(&report, group)), [absent, 2]);

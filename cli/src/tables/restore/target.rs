@@ -189,8 +189,8 @@ impl Target<'_> {
                     Some(record) => format!("belongs to the database {}", record.identity.registration),
                     None => "has rows".to_owned(),
                 };
-                let why = format!("store {name} {holds}, and a restore overwrites nothing: name an empty store");
-                return Err(why.into());
+                let advice = "name an empty store, or repeat an unfinished restore with its earlier --to";
+                return Err(format!("store {name} {holds}, and a restore overwrites nothing: {advice}").into());
             }
             identities.push(identity);
         }

@@ -12,6 +12,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::thread;
 
+use seriatim_console::output::chain;
 use seriatim_kv::Db;
 use seriatim_kv::backup::BackupSource;
 use seriatim_kv::transfer::Selection;
@@ -44,12 +45,13 @@ impl Unpacked {
         temp_dir: Option<&Path>,
     ) -> Result<Unpacked, Box<dyn Error>> {
         let parent = temp_dir_or_default(temp_dir);
-        let directory = LockedDirectory::create_in(&parent).map_err(|error| {
-            let parent = parent.display();
-            format!("unpack the rows in {parent}: {error}: choose a directory with room for them with --temp-dir")
-        })?;
+        let failed = |error: &(dyn Error + 'static)| {
+            let advice = "if that directory is full or not writable, choose another with --temp-dir";
+            format!("unpack the rows in {}: {}; {advice}", parent.display(), chain(error))
+        };
+        let directory = LockedDirectory::create_in(&parent).map_err(|error| failed(&error))?;
         let target = target_for(source.extent().partitions, &directory.path, None);
-        restore_source(source, Purpose::Reading(selection), &target)?;
+        restore_source(source, Purpose::Reading(selection), &target).map_err(|error| failed(&*error))?;
         let db = Place::Embedded(&directory.path).open(History::ReadOnly)?;
         Ok(Unpacked { db, as_of: AsOf::of(source), _directory: directory })
     }
