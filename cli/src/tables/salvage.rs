@@ -15,7 +15,7 @@ use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, escape};
 use seriatim_core::WritePointer;
 use seriatim_core::feed::{FeedPosition, Timeline};
 use seriatim_kv::backup::Extent;
-use seriatim_kv::salvage::Remains;
+use seriatim_kv::salvage::{MOVED_STORES_FILE, Remains};
 use seriatim_kv::store::partitions::Partition;
 use seriatim_kv::{AnyStore, Durability, FjallStore, StoreName};
 
@@ -123,15 +123,23 @@ pub fn run(args: &SalvageArgs) -> Outcome {
 }
 
 fn open_stores(args: &SalvageArgs) -> Result<Vec<(StoreName, AnyStore)>, Box<dyn Error>> {
-    if let Some(data) = &args.data {
-        Place::embedded(data)?;
-        let store = FjallStore::open(data.join("store"), Durability::Sync)?;
-        return Ok(vec![(StoreName::new("store")?, store.into())]);
-    }
-    let file = args.stores.as_deref().expect("one of the two flags is required");
+    let Some(data) = &args.data else {
+        return connect_stores(args.stores.as_deref().expect("one of the two flags is required"));
+    };
+    Place::embedded(data)?;
+    let embedded = FjallStore::open(data.join("store"), Durability::Sync)?;
+    // After `tables move-to-stores`, some or all partitions are in external stores.
+    let moved = data.join(MOVED_STORES_FILE);
+    let mut stores = if moved.exists() { connect_stores(&moved)? } else { Vec::new() };
+    stores.push((StoreName::new("store")?, embedded.into()));
+    Ok(stores)
+}
+
+fn connect_stores(file: &Path) -> Result<Vec<(StoreName, AnyStore)>, Box<dyn Error>> {
     // A reader relies on no durability.
     let connected = Stores::in_file(file, DurabilityArgs { accept_volatile: true })?.connect();
-    Ok(connected.map_err(|why| format!("{why}; start the store, or remove it from the file to give up its rows"))?)
+    let advice = format!("start the store, or remove it from {} to give up its rows", file.display());
+    Ok(connected.map_err(|why| format!("{why}; {advice}"))?)
 }
 
 /// Returns the number of rows.

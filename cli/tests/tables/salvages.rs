@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use super::logged::bank;
+use super::moves::last;
 use super::*;
 
 /// Restores the backup `salvaged`, and returns the contents.
@@ -73,5 +74,29 @@ fn embedded_store_without_its_log_becomes_a_database() {
     std::fs::remove_dir_all(site.path("bank/log")).unwrap();
     site.run("export --data bank").fails(1, "seriatim tables salvage");
     site.run("salvage --data bank --to salvaged --accept-loss").ok();
+    assert_eq!(restored(&site), expected);
+}
+
+#[test]
+fn database_that_has_half_moved_to_stores_is_salvaged_whole() {
+    let Some(site) = Site::start() else { return };
+    site.run("init --data bank --partitions 2").ok();
+    let db = Db::open(site.path("bank")).unwrap();
+    write(&db, 1);
+    let expected = contents(&db);
+    drop(db);
+    site.list("bank.toml", "redis", &BANK[..1]);
+    let mut serve = command("tables serve --data bank --conflict-index-mb 4");
+    let served = Served::tables(serve.current_dir(&site.directory));
+    last(site.run(&format!("move-to-stores --stores bank.toml --addr {}", served.address)));
+    // Going back half of the way leaves a partition in the embedded store, as an unfinished move does.
+    last(served.run("tables add-store store -o json"));
+    served.stop();
+    Db::open(site.path("bank")).unwrap().catch_up().unwrap();
+
+    std::fs::remove_dir_all(site.path("bank/log")).unwrap();
+    let report = site.run("salvage --data bank --to salvaged --accept-loss").ok();
+    assert_eq!(report["missing"], json!([]));
+    assert_ne!(report["kept"][0]["store"], report["kept"][1]["store"]);
     assert_eq!(restored(&site), expected);
 }

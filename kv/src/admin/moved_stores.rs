@@ -34,7 +34,7 @@ use crate::store::calls::{Accepted, NamedAddress, Offer};
 use crate::store::{AnyStore, Durability};
 
 /// The file's name in the directory of an embedded database.
-const FILE: &str = "stores.toml";
+pub const FILE: &str = "stores.toml";
 const HEADING: &str = "# The external stores of the database in this directory. Keep this file: it may have the only \
                        record of their addresses.";
 /// A stores file has no place for settings. A comment keeps the setting in the same atomic write as the addresses.

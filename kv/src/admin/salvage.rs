@@ -18,6 +18,8 @@ use seriatim_core::{CommitNumber, Snapshot, StoreName, WritePointer};
 
 use crate::admin::backup::EachRow;
 use crate::admin::catalog::all_tables;
+#[cfg(feature = "_servers")]
+pub use crate::admin::moved_stores::FILE as MOVED_STORES_FILE;
 use crate::counter::horizon::Horizon;
 use crate::error::Error;
 use crate::error::boxed::BoxError;
