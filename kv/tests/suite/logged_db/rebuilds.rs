@@ -359,6 +359,21 @@ fn accepted_loss_keeps_an_older_copy() {
 }
 
 #[test]
+fn next_rebuild_commits_the_notice_that_a_killed_one_owes() {
+    let bank = Bank::new();
+    bank.stop_appliers();
+    let db = bank.open();
+    let mut consumer = db.follow(FollowOptions::default()).unwrap();
+    let database = db.verify().unwrap().database;
+    let record = seriatim_core::StoreName::bookmark(&format!("tables/{database:016x}/untold-loss")).unwrap();
+    Coordinator::register_store(&bank.sequencer, &record).unwrap();
+    assert_eq!([(); 2].map(|()| run(&db, Request::default()).has_changed_rows), [true, false]);
+    let Err(Error::Feed(FeedError::Forked { at, .. })) = consumer.poll(Duration::ZERO) else { panic!("not told") };
+    let mut resumed = db.follow(FollowOptions { after: Some(at), ..FollowOptions::default() }).unwrap();
+    assert_eq!(resumed.poll(Duration::ZERO).unwrap(), []);
+}
+
+#[test]
 fn accepted_loss_of_all_stores_infers_the_kinds() {
     let bank = Bank::new();
     bank.stop_appliers();
