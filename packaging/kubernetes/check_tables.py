@@ -44,11 +44,11 @@ class Play:
     def create_secret(self, store: Store) -> None:
         """Runs the page's commands up to `kubectl create secret`, which a link plays."""
         secret, source = documented(r"^\$ kubectl create secret generic (\S+ --from-file=\S+)$").split(" --from-file=")
-        members = documented(r"^\$ (MEMBERS=.*)$").replace(".default.", f".{NAMESPACE}.")
         setup = re.sub(r"redis://\S+", f"redis://{store.address}", documented(r"^\$ (seriatim tables setup .*)$"))
+        setup = setup.replace(".default.", f".{NAMESPACE}.")
         mounted = self.pods[0].mounts["/etc/seriatim"]
         environment = {**os.environ, "PATH": f"{Path(BINARY).resolve().parent}:{os.environ['PATH']}"}
-        script = f"{members}; {setup} --settings-dir {mounted}; ln -s {source} {secret}"
+        script = f"{setup} --settings-dir {mounted}; ln -s {source} {secret}"
         subprocess.run(["bash", "-ec", script], cwd=self.directory, env=environment, check=True, stdout=subprocess.DEVNULL)
 
     def connect(self, address: str) -> seriatim.Tables:

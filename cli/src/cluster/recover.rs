@@ -34,7 +34,8 @@ struct Report {
 }
 
 pub fn run(args: &RecoverArgs) -> Outcome {
-    let storage = DiskStorage::new(crate::directory::log_in(&args.data), DiskOptions::default());
+    let log = crate::directory::log_in(&args.data);
+    let storage = DiskStorage::new(&log, DiskOptions::default());
     let mut found = None;
     let recovered = force_new(storage, &Options::default(), |survivor| {
         found = Some(*survivor);
@@ -61,7 +62,10 @@ pub fn run(args: &RecoverArgs) -> Outcome {
                 "{doubtful_commits} commits were not known to have reached a majority; they now count as committed"
             )?;
         }
-        writeln!(out, "next:  seriatim serve --data {}", args.data.display())?;
+        match log == args.data {
+            true => writeln!(out, "next:  seriatim serve --data {}", args.data.display())?,
+            false => writeln!(out, "next:  start the table server again, with its usual settings")?,
+        }
         writeln!(out, "       empty the other members' data directories before you restart them")
     })
 }
