@@ -80,13 +80,14 @@ impl Observed for TableCounts {
             (database.troubles.len() as u64, database.last_backup_ms.unwrap_or(0) / 1000);
         drop(database);
         let slow = self.monitoring.slow_transactions.get();
+        let failures = FAILURES.into_iter().zip(&self.failures).chain([("forbidden", &self.forbidden)]);
         vec![
             ("ready", "1 while the server accepts work, else 0", Gauge(self.obstacle().is_none().into())),
             ("begun_transactions", "Transactions begun since the start", Counter(self.begun.get())),
             ("committed_transactions", "Transactions committed since the start", Counter(self.committed.get())),
             ("abandoned_transactions", "Aborts at a timeout or a lost connection", Counter(self.abandoned.get())),
             ("slow_transactions", "Transactions that stayed open for longer than the server's limit", Counter(slow)),
-            ("failed_requests", "Requests that failed since the start, by kind", Counters(&FAILURES, &self.failures)),
+            ("failed_requests", "Requests that failed since the start, by kind", Counters(failures.collect())),
             ("request", "Time from a request to its reply, by kind", Times(&REQUESTS, &self.request_time)),
             ("batch_commits", "Commits per round trip to the sequencer", Sizes(&self.commit_batch)),
             ("connections", "Open client connections", Gauge(self.connections.get())),

@@ -14,8 +14,8 @@ use crate::monitoring::Monitoring;
 /// The names of the types of requests, in the order of [`TableCounts::request_time`].
 pub const REQUESTS: [&str; 9] = ["write", "get", "count", "scan", "commit", "abort", "settle", "follow", "tables"];
 /// The names of the types of failures, in the order of their codes in the protocol and of [`TableCounts::failures`].
-pub const FAILURES: [&str; 9] =
-    ["again", "conflict", "lost", "invalid", "unavailable", "store", "unknown", "feed", "forbidden"];
+/// Programs may rely on the length of both arrays, so [`TableCounts::forbidden`] is counted apart.
+pub const FAILURES: [&str; 8] = ["again", "conflict", "lost", "invalid", "unavailable", "store", "unknown", "feed"];
 
 /// The metrics of a table server. Any thread may read them while the server runs.
 #[derive(Default)]
@@ -25,6 +25,8 @@ pub struct TableCounts {
     pub request_time: [Histogram; REQUESTS.len()],
     /// The number of failed requests, for each type in [`FAILURES`].
     pub failures: [Count; FAILURES.len()],
+    /// The number of requests that were refused because their token lacks a right.
+    pub forbidden: Count,
     /// The number of rejected connections for each reason. The reasons are the same as in the sequencer's metrics.
     pub rejections: Arc<[Count]>,
     /// Transactions that have begun.
@@ -81,10 +83,9 @@ impl TableCounts {
     pub(crate) fn usage(&self) -> Usage {
         let timed = REQUESTS.iter().zip(&self.request_time).filter(|(name, _)| **name != "follow");
         let answered: u64 = timed.flat_map(|(_, times)| times.buckets()).map(|(_, count)| count).sum();
-        let failures_of = |kind: FailureKind| self.failures[usize::from(kind.code()) - 1].get();
         Usage {
             requests: answered + self.begun.get() + self.readiness_probes.get(),
-            failures: failures_of(FailureKind::Store) + failures_of(FailureKind::Unavailable),
+            failures: self.failures_of(&FailureKind::Store).get() + self.failures_of(&FailureKind::Unavailable).get(),
         }
     }
 
@@ -116,9 +117,16 @@ impl TableCounts {
         &self.request_time[index]
     }
 
+    fn failures_of(&self, kind: &FailureKind) -> &Count {
+        match kind {
+            FailureKind::Forbidden => &self.forbidden,
+            // The protocol's failure codes start at 1.
+            _ => &self.failures[usize::from(kind.code()) - 1],
+        }
+    }
+
     pub(crate) fn note_failure(&self, Failure { kind, message, .. }: &Failure) {
-        // The protocol's failure codes start at 1.
-        self.failures[usize::from(kind.code()) - 1].add(1);
+        self.failures_of(kind).add(1);
         match kind {
             FailureKind::Store => *lock(&self.store_failure) = Some(message.clone()),
             FailureKind::Conflict(conflict) => lock(&self.monitoring.contended_keys).note(conflict, Instant::now()),

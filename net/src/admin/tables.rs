@@ -67,7 +67,7 @@ pub enum Metric<'a> {
     /// A distribution of sizes.
     Sizes(&'a Histogram),
     /// A counter for each kind.
-    Counters(&'a [&'static str], &'a [Count]),
+    Counters(Vec<(&'static str, &'a Count)>),
     /// A distribution of microseconds for each kind.
     Times(&'a [&'static str], &'a [Histogram]),
 }
@@ -232,8 +232,8 @@ impl Reporter {
                 Metric::Counter(value) => all["counters"][name] = value.into(),
                 Metric::Gauge(value) => all["gauges"][name] = value.into(),
                 Metric::Sizes(sizes) => all["histograms"][name] = status::histogram(sizes),
-                Metric::Counters(kinds, counts) => {
-                    all["counters"][name] = kinds.iter().copied().zip(counts.iter().map(Count::get)).collect();
+                Metric::Counters(counts) => {
+                    all["counters"][name] = counts.into_iter().map(|(kind, count)| (kind, count.get())).collect();
                 }
                 Metric::Times(kinds, times) => {
                     let times = kinds.iter().copied().zip(times.iter().map(status::histogram));
@@ -366,8 +366,8 @@ impl Collector for TableMetrics {
                 Metric::Counter(value) => ConstCounter::new(value).encode(out),
                 Metric::Gauge(value) => ConstGauge::new(value).encode(out),
                 Metric::Sizes(sizes) => metrics::buckets(out, sizes, 1.0),
-                Metric::Counters(kinds, counts) => kinds.iter().zip(counts).try_for_each(|(kind, count)| {
-                    ConstCounter::new(count.get()).encode(out.encode_family(&[("kind", *kind)])?)
+                Metric::Counters(counts) => counts.into_iter().try_for_each(|(kind, count)| {
+                    ConstCounter::new(count.get()).encode(out.encode_family(&[("kind", kind)])?)
                 }),
                 Metric::Times(kinds, times) => kinds.iter().zip(times).try_for_each(|(kind, times)| {
                     metrics::buckets(out.encode_family(&[("kind", *kind)])?, times, 1e-6)
