@@ -4,10 +4,11 @@
 //! feed (its `Follower`) is rebuilt. A *poll* asks for the commits after the cursor, and may wait if there are none.
 //! All waiting polls share one thread and one request to the sequencer.
 //!
-//! A limited token gets only some of the commits, and its consumer acknowledges only those. The server acknowledges the
-//! others for the consumer, which would otherwise be dropped for lagging. It must never acknowledge a commit that the
-//! consumer has got and has not processed. So the cursor of a limited token also has the number of the last commit that
-//! was shown. A client that forges this number can only move a consumer for which it may acknowledge anyway.
+//! A limited token gets only some of the commits. If its consumer acknowledged only those, other services' writes would
+//! make it lag until it is dropped. So a consumer that lags gets an empty commit, the *stand-in* for those left out, and
+//! acknowledges that like any other. The server must not acknowledge for the consumer: the feed would then drop the
+//! entries after a position that the consumer has stored itself. So that a stand-in is not repeated, the cursor of a
+//! limited token also has the number of the last commit that was shown.
 
 use std::time::{Duration, Instant};
 
@@ -35,7 +36,8 @@ const SEPARATOR: char = ';';
 /// A consumer's place in the feed, for the time of one request.
 struct Consumer {
     follower: Follower,
-    /// The last commit that a poll has returned, or a later one. `None` if the token sees every commit.
+    /// The last commit that a poll has returned, or else the one after which the consumer has started. `None`
+    /// if the token sees every commit.
     last_shown: Option<CommitNumber>,
 }
 
@@ -59,7 +61,8 @@ impl Consumer {
         }
     }
 
-    /// The next commits that have something for a limited token, without the rest of their changes and messages.
+    /// The next commits that have something for a limited token, without the rest of their changes and messages. If
+    /// there are none, the result may be a stand-in.
     fn poll_limited(&mut self, limited: Limited<'_>) -> Result<Vec<Committed>, Error> {
         let began = Instant::now();
         loop {
@@ -73,9 +76,13 @@ impl Consumer {
                 break;
             }
         }
-        if let Some(last_shown) = self.last_shown {
+        let reached = Some(self.follower.position().csn);
+        if self.last_shown != reached
             // After a failure, the next poll tries again.
-            drop(self.follower.release_withheld(last_shown));
+            && let Ok(Some(stand_in)) = self.follower.stand_in_for_withheld()
+        {
+            self.last_shown = reached;
+            return Ok(vec![stand_in]);
         }
         Ok(Vec::new())
     }
@@ -141,8 +148,7 @@ fn act<'h>(
         FollowAction::Open(after) => {
             let after = (!after.is_empty()).then(|| after.parse()).transpose().map_err(invalid)?;
             let follower = host.db().follow(FollowOptions { holder, after, limits: None }).map_err(failed)?;
-            // A consumer that resumes from a position has processed everything before that position.
-            Consumer { follower, last_shown: limited.map(|_| CommitNumber(0)) }
+            Consumer { last_shown: limited.map(|_| follower.position().csn), follower }
         }
         _ => {
             let rebuilt = Consumer::at(host, holder, cursor, limited.is_some()).map_err(failed)?;

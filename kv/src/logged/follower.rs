@@ -25,9 +25,9 @@ const PAGE_BYTES: u32 = 1 << 20;
 /// One request waits at most 10 s for new entries. A longer poll sends several requests, so that it notices when the
 /// server is gone.
 const REQUEST_WAIT_MAX: Duration = Duration::from_secs(10);
-/// Transactions that are withheld from a consumer are acknowledged for it once they have this age or this size. Each
-/// acknowledgement is a write to the sequencer's log, so it is not made for every transaction.
-const WITHHELD_MAX: HolderLimits = HolderLimits { age_ms: 1_000, bytes: 256 << 10 };
+/// A consumer gets a stand-in for the transactions that are withheld from it once it lags by this age or this size. Its
+/// acknowledgement is a write to the sequencer's log, so not every transaction gets a stand-in.
+const WITHHELD_MAX: HolderLimits = HolderLimits { age_ms: 10_000, bytes: 256 << 10 };
 /// The ID of a map of stores that no database has. The sequencer ignores the map in a consumer's acknowledgement, and
 /// refuses that of a store unless the map is current. A follower with the name of a store can therefore not release
 /// entries that the store still lacks.
@@ -362,20 +362,26 @@ impl Follower {
         if to == held { Ok(()) } else { self.release(to) }
     }
 
-    /// Acknowledges, on the consumer's behalf, the transactions that a table server has polled and has not passed on.
-    /// `last_shown` is the last transaction that the consumer did get. Nothing happens until the consumer has
-    /// acknowledged that transaction. Not a stable API.
+    /// An empty transaction at the follower's position, which stands in for those that a table server has polled and
+    /// has not passed on. `None` unless the consumer lags enough to need one. Not a stable API.
     ///
     /// # Errors
-    /// As for [`Follower::acknowledge`].
+    /// If the sequencer does not answer.
     #[doc(hidden)]
-    pub fn release_withheld(&self, last_shown: CommitNumber) -> Result<(), Error> {
-        let Some(holder) = self.holder()? else { return Ok(()) };
-        let HolderKind::Consumer(limits) = holder.kind else { return Ok(()) };
+    pub fn stand_in_for_withheld(&self) -> Result<Option<Committed>, Error> {
+        let Some(holder) = self.holder()? else { return Ok(None) };
+        let HolderKind::Consumer(limits) = holder.kind else { return Ok(None) };
         let is_due = lag_ms(&holder) > WITHHELD_MAX.age_ms.min(limits.age_ms / 2)
             || holder.bytes > WITHHELD_MAX.bytes.min(limits.bytes / 2);
-        let has_only_withheld = (last_shown..self.position.csn).contains(&holder.released);
-        if is_due && has_only_withheld { self.release(self.position) } else { Ok(()) }
+        Ok((is_due && holder.released < self.position.csn).then(|| Committed {
+            position: self.position,
+            tx: WritePointer(0),
+            at_ms: holder.oldest_ms,
+            label: None,
+            token_name: None,
+            changes: Vec::new(),
+            messages: Vec::new(),
+        }))
     }
 
     /// The sequencer's record of this consumer. `None` if there is none, or if only the consumer itself may acknowledge,

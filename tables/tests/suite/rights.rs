@@ -167,23 +167,25 @@ fn lost_right_ends_open_writes_and_keeps_past_outcomes() {
 }
 
 #[test]
-fn withheld_commits_are_acknowledged_but_no_shown_one() {
+fn lagging_consumer_gets_a_stand_in_for_withheld_commits() {
     let site = Site::start(None);
     let (mut admin, mut mailer) = (site.caller("admin"), site.caller("mailer"));
     let mut consumer = Consumer::open(&mut mailer.peer, "mailer");
     let mut write_withheld = || admin.peer.write(&[Write::Put("users", b"k", &[0; 300_000])]).unwrap();
     let lag = || site.holders().into_iter().find(|holder| holder.name.as_str() == "mailer").unwrap().bytes;
-    write_withheld();
-    assert!(consumer.ask(&mut mailer.peer, Poll(0)).unwrap().is_empty());
-    assert_eq!(lag(), 0);
-
     site.caller("shop").peer.write(&[Write::Emit("mail", b"hi")]).unwrap();
     write_withheld();
     let shown = consumer.ask(&mut mailer.peer, Poll(0)).unwrap().remove(0);
-    assert!(consumer.ask(&mut mailer.peer, Poll(0)).unwrap().is_empty());
-    assert!(lag() > 300_000, "the message is not processed yet");
+    assert_eq!(shown.names, ["mail"]);
     consumer.ask(&mut mailer.peer, Acknowledge(&shown.position)).unwrap();
-    assert!(consumer.ask(&mut mailer.peer, Poll(0)).unwrap().is_empty());
+
+    let stand_in = consumer.ask(&mut mailer.peer, Poll(0)).unwrap().remove(0);
+    assert!(stand_in.names.is_empty() && stand_in.position == consumer.position);
+    assert!(consumer.ask(&mut mailer.peer, Poll(0)).unwrap().is_empty(), "the stand-in is not repeated");
+    assert!(lag() > 300_000, "the feed keeps all that follows the position which the consumer may have stored");
+    consumer.ask(&mut mailer.peer, Open(&shown.position)).unwrap();
+    let stand_in = consumer.ask(&mut mailer.peer, Poll(0)).unwrap().remove(0);
+    consumer.ask(&mut mailer.peer, Acknowledge(&stand_in.position)).unwrap();
     assert_eq!(lag(), 0);
 }
 
