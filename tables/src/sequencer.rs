@@ -3,22 +3,37 @@
 use std::io;
 use std::sync::Arc;
 
-use seriatim_client::RelayConnection;
+use seriatim_client::{Cause, Error, RelayConnection};
 use seriatim_core::text::with_causes;
 use seriatim_kv::hosted::Host;
 use seriatim_net::port::{HostedSequencer, Upstream};
-use seriatim_wire::{Features, HelloReply};
+use seriatim_wire::{ErrorCode, Features, HelloReply};
+
+/// Why a server without tokens cannot pass a command on to a sequencer that has tokens.
+const TOKEN_NOT_LENT: &str = "the sequencer requires a token, and a table server without tokens lends its own to nobody: \
+                              start it as `seriatim tables serve --tokens FILE`, or give this command the sequencer's \
+                              address and token";
 
 /// The sequencer of a host's database. `None` if it is neither embedded nor reached through the Rust client.
-pub(crate) fn of(host: &Host) -> Option<HostedSequencer> {
+///
+/// The server's token for a separate sequencer also opens that sequencer's other databases. A server that cannot tell
+/// an admin from any other client, because `has_tokens` is false, therefore relays without that token.
+pub(crate) fn of(host: &Host, has_tokens: bool) -> Option<HostedSequencer> {
     if let Some(embedded) = host.embedded_sequencer() {
         return Some(HostedSequencer::BuiltIn(embedded.clone()));
     }
     let client = host.sequencer_client()?.clone();
     let id = client.hello().store;
     let connect = move |session: u64, label: &str| -> Result<Box<dyn Upstream>, String> {
-        let connection = client.open_relay(session, label).map_err(|error| with_causes(&error))?;
-        Ok(Box::new(Relayed(connection)))
+        match client.open_relay(session, label, has_tokens) {
+            Ok(connection) => Ok(Box::new(Relayed(connection))),
+            Err(Error::Connect { cause: Cause::Server(reply), .. })
+                if !has_tokens && reply.code == ErrorCode::Unauthorized =>
+            {
+                Err(TOKEN_NOT_LENT.to_owned())
+            }
+            Err(error) => Err(with_causes(&error)),
+        }
     };
     Some(HostedSequencer::Remote { id, connect: Arc::new(connect) })
 }

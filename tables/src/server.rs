@@ -106,7 +106,9 @@ impl TableServer {
     pub fn start(db: Db, options: &ServerOptions, limits: TableLimits) -> Result<TableServer, ServeError> {
         let host = Host::new(db)?;
         let (mut port, readiness, stop) = Port::listen(options, host.id())?;
-        let sequencer_port = sequencer::of(&host).map(|found| port.offer_sequencer(options, found)).transpose()?;
+        let sequencer_port = sequencer::of(&host, options.gate.is_some())
+            .map(|found| port.offer_sequencer(options, found))
+            .transpose()?;
         let address = port.address()?;
         let counts = Arc::new(TableCounts::new(port.rejections()));
         let may_poll = thread::available_parallelism().is_ok_and(|cores| cores.get() > 1);

@@ -85,10 +85,11 @@ impl Client {
         self.link().lock().session.features().contains(Features::VIA_TABLES)
     }
 
-    /// Opens a further connection to the leader with this client's credentials, for another client's session and label.
+    /// Opens a further connection to the leader, for another client's session and label. The connection has this
+    /// client's token only if `lends_token` is true.
     #[doc(hidden)]
-    pub fn open_relay(&self, session: u64, label: &str) -> Result<RelayConnection, Error> {
-        RelayConnection::open(self.link(), session, label)
+    pub fn open_relay(&self, session: u64, label: &str, lends_token: bool) -> Result<RelayConnection, Error> {
+        RelayConnection::open(self.link(), session, label, lends_token)
     }
 
     pub(crate) fn open(addresses: Addresses, options: ClientOptions, patience: Patience<'_>) -> Result<Client, Error> {

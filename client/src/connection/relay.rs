@@ -28,10 +28,11 @@ pub struct RelayConnection {
 }
 
 impl RelayConnection {
-    /// Connects to the sequencer of `link`, with its credentials, but for another session.
-    pub(crate) fn open(link: &Link, session: u64, label: &str) -> Result<RelayConnection, Error> {
+    /// Connects to the sequencer of `link`, for another session.
+    pub(crate) fn open(link: &Link, session: u64, label: &str, lends_token: bool) -> Result<RelayConnection, Error> {
         let store = Some(link.hello().store);
-        let options = ClientOptions { session, label: label.to_owned(), store, ..link.options().clone() };
+        let token = link.options().token.clone().filter(|_| lends_token);
+        let options = ClientOptions { session, label: label.to_owned(), store, token, ..link.options().clone() };
         let open = |within, wants_leader| {
             Route::open(link.addresses(), ServerKind::Sequencer, &options, Patience::of(within), wants_leader)
         };

@@ -167,11 +167,14 @@ fn built_in_sequencer_refuses_a_reset_and_a_crowd() {
 }
 
 #[test]
-fn relay_names_the_token_that_lacks_the_role() {
-    let (proxy, _running) = remote_sequencer(ServerOptions { gate: Some(gate(Role::Client)), ..options() });
-    let served =
-        Served::of(logged(MemoryStore::new(), Client::connect(proxy.address(), client_options("secret")).unwrap()));
-    let admin = admin_of(&served);
+fn relay_lends_its_token_only_to_an_admin_with_a_token() {
+    let with_tokens = |role| ServerOptions { gate: Some(gate(role)), ..options() };
+    let (proxy, _running) = remote_sequencer(with_tokens(Role::Client));
+    let db = logged(MemoryStore::new(), Client::connect(proxy.address(), client_options("secret")).unwrap());
+    let connect = |served: &Served| Client::connect_via_tables(served.address, client_options("secret"));
+    assert!(refusal(connect(&Served::of(db.clone())).unwrap_err()).1.contains("lends its own to nobody"));
+    let served = Served::with(db, &with_tokens(Role::Admin), Default::default());
+    let admin = connect(&served).unwrap();
     admin.state().unwrap();
     assert!(refusal(admin.hot_ids().unwrap_err()).1.contains("the table server's own token"));
 }
