@@ -52,7 +52,7 @@ use crate::identity::shards::Shards;
 use crate::identity::{Identity, StoreIdentity};
 use crate::logged::blocking::holds::HeldSnapshot;
 use crate::logged::blocking::report::{self, FeedReport};
-use crate::logged::{Manifest, Map, PARTITIONS_DEFAULT};
+use crate::logged::{Manifest, Map, PARTITIONS_DEFAULT, TokenName};
 use crate::read::Lifetime;
 use crate::read::row::Table;
 use crate::sequencer::Coordinator;
@@ -74,6 +74,8 @@ use crate::tx::view::View;
 pub struct Db {
     backend: Arc<Backend>,
     label: Option<Arc<str>>,
+    /// The name that commits record, if this is an operator's command that has shown a token to a table server.
+    pub(crate) token_name: Option<Arc<str>>,
     cleaner: Arc<Cleaner>,
 }
 
@@ -134,7 +136,12 @@ impl Db {
     fn over(coordinator: impl Coordinator, shards: impl FnOnce(Arc<dyn Coordinator>) -> Shards) -> Db {
         let coordinator: Arc<dyn Coordinator> = Arc::new(coordinator);
         let store = shards(Arc::clone(&coordinator));
-        Db { backend: Arc::new(Backend::new(store, coordinator)), label: None, cleaner: Arc::default() }
+        Db {
+            backend: Arc::new(Backend::new(store, coordinator)),
+            label: None,
+            token_name: None,
+            cleaner: Arc::default(),
+        }
     }
 
     /// Opens an embedded database: a fjall store in `store` and a durable sequencer in `log`, below `directory`.
@@ -379,7 +386,10 @@ impl Db {
                     Ok(value) => value,
                     Err(error) => return Err(attempt.fail(error)),
                 };
-                let touched = tx.into_touched();
+                let mut touched = tx.into_touched();
+                if let Some(name) = &self.token_name {
+                    touched.token_name = Some(TokenName::new(name, touched.tables.first()));
+                }
                 if let Some(moved) = attempt.moved() {
                     contender.clone_from(moved);
                 }

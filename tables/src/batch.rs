@@ -246,7 +246,8 @@ fn answer_overview(request: &Request<'_>, out: &mut Vec<u8>) {
 fn call_store(host: &Host, Job { request, work }: &mut Job<'_>) {
     let mut frame = request.op.reply(&mut work.reply, request.id);
     begin_answer(frame.body());
-    let answered = host.call_store(&request.body, &|| request.counts.is_refusing(), frame.body());
+    let token_name = request.grant.as_ref().map(|grant| &*grant.name);
+    let answered = host.call_store(&request.body, token_name, &|| request.counts.is_refusing(), frame.body());
     frame.finish();
     match answered {
         Ok(()) => request.note_latency(),

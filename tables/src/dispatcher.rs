@@ -207,7 +207,7 @@ impl Service for Dispatcher<'_> {
         out: &mut Vec<u8>,
     ) -> Result<(), DecodeError> {
         if frame.op > TableOp::Tables as u8 {
-            return self.take_operators_request(connection, role, frame, out);
+            return self.take_operators_request(connection, role, grant, frame, out);
         }
         let call = Call::decode_reusing(frame, &mut self.spare_keys)?;
         let arrived = Instant::now();

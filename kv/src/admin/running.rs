@@ -55,7 +55,9 @@ impl RunningServer {
             return Err(failure.unwrap_or_else(|| refused("the table server has no store".into())).into());
         }
         let tables = self.tables.clone();
-        let db = Db::sharded(stores, self.sequencer.clone());
+        let token_name: Option<String> = call_server(&self.tables, Operation::TokenName, &[]).map_err(refused)?;
+        let mut db = Db::sharded(stores, self.sequencer.clone());
+        db.token_name = token_name.map(Into::into);
         Ok(Some(db.with_connector(move |name| RemoteStore::find(&tables, name))))
     }
 

@@ -138,10 +138,7 @@ impl<'h> Held<'h> {
     pub fn record_token(&mut self, name: &str) {
         // A transaction that only emits has no table of its own, and the database may have none at all.
         let known = self.written.first().cloned().or_else(|| self.memory.as_ref()?.catalog.any());
-        self.token_name = Some(match known {
-            Some(known) => TokenName::new(name, &known.table),
-            None => TokenName::new(name, &Table::new("seriatim.token")),
-        });
+        self.token_name = Some(TokenName::new(name, known.as_ref().map(|known| &known.table)));
     }
 
     /// The time at which the transaction's timeout is over.

@@ -17,10 +17,17 @@ use crate::store::calls::{Accepted, Description, FORMAT, Offer, Operation};
 impl Host {
     /// Makes a call for an operator's command, and appends the answer to `out`. The call may wait for a store, and a
     /// long wait ends once `is_stopping` returns true. The caller must have checked that the client is an admin.
+    /// `token_name` is the name of that admin's token.
     ///
     /// # Errors
     /// If `call` is not a call of this release. No store was called then, and `out` is unchanged.
-    pub fn call_store(&self, call: &[u8], is_stopping: &dyn Fn() -> bool, out: &mut Vec<u8>) -> Result<(), Unreadable> {
+    pub fn call_store(
+        &self,
+        call: &[u8],
+        token_name: Option<&str>,
+        is_stopping: &dyn Fn() -> bool,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Unreadable> {
         let mut input = Input(call.strip_prefix(&[FORMAT]).ok_or(Unreadable)?);
         let operation: Operation = input.take()?;
         let driver = match self.db.backend().known_mode() {
@@ -31,6 +38,7 @@ impl Host {
             (Operation::ListStores, _) => {
                 driver.map(Driver::store_names).transpose().map_err(|error| with_causes(&error)).encode_to(out);
             }
+            (Operation::TokenName, _) => token_name.encode_to(out),
             (Operation::KeepAddresses, _) => self.keep_addresses(&input.take_last()?).encode_to(out),
             (_, Some(driver)) => {
                 let name: StoreName = input.take()?;

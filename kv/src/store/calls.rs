@@ -31,7 +31,7 @@ use super::partitions::Confirmation;
 /// The first byte of each call. Command and server must agree on it, so it changes with the bytes of any call.
 pub(crate) const FORMAT: u8 = 1;
 
-/// What a call asks for. All but the first two concern one store.
+/// What a call asks for. All but the first two and the last concern one store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
     /// The names of the database's stores. The result is `None` for a direct database.
@@ -63,11 +63,13 @@ pub(crate) enum Operation {
     Fence,
     DropOld,
     FinishUpgrade,
+    /// The name of the caller's token. The result is `None` if the server has no tokens.
+    TokenName,
 }
 
 impl Operation {
     /// All operations, in the order of their numbers.
-    const ALL: [Operation; 24] = [
+    const ALL: [Operation; 25] = [
         Operation::ListStores,
         Operation::KeepAddresses,
         Operation::Describe,
@@ -92,6 +94,7 @@ impl Operation {
         Operation::Fence,
         Operation::DropOld,
         Operation::FinishUpgrade,
+        Operation::TokenName,
     ];
 }
 

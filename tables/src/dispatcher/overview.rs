@@ -2,9 +2,10 @@
 //!
 //! The admin port has the same reports, but is not encrypted. This request lets a remote admin read them over TLS.
 
+use std::sync::Arc;
 use std::time::Instant;
 
-use seriatim_net::ConnectionId;
+use seriatim_net::{ConnectionId, Grant};
 use seriatim_wire::tables::{Call, Failure, FailureKind, TableOp};
 use seriatim_wire::{DecodeError, Frame, Role};
 
@@ -21,11 +22,12 @@ impl Dispatcher<'_> {
         &mut self,
         connection: ConnectionId,
         role: Role,
+        grant: Option<&Arc<Grant>>,
         frame: &Frame<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), DecodeError> {
         match TableOp::from_u8(frame.op) {
-            Some(TableOp::Store) => self.take_piece(connection, role, frame, out),
+            Some(TableOp::Store) => self.take_piece(connection, role, grant, frame, out),
             Some(TableOp::Overview) => {
                 self.queue_overview(connection, role, frame.id, out);
                 Ok(())

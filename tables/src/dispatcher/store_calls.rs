@@ -3,9 +3,10 @@
 //! A long call arrives in pieces. They wait with their connection, and count against the server's limit on memory as a
 //! request does. A failure of any piece drops the earlier ones, so that calls which wait for memory hold none.
 
+use std::sync::Arc;
 use std::time::Instant;
 
-use seriatim_net::ConnectionId;
+use seriatim_net::{ConnectionId, Grant};
 use seriatim_wire::tables::store_calls::{StorePiece, begin_answer};
 use seriatim_wire::tables::{Call, Failure, FailureKind, TableOp};
 use seriatim_wire::{DecodeError, Frame, Role};
@@ -35,6 +36,7 @@ impl<'h> Dispatcher<'h> {
         &mut self,
         connection: ConnectionId,
         role: Role,
+        grant: Option<&Arc<Grant>>,
         frame: &Frame<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), DecodeError> {
@@ -43,8 +45,7 @@ impl<'h> Dispatcher<'h> {
         let mut request = Request {
             connection,
             role,
-            // Only an admin gets any further, and an admin's rights are not limited.
-            grant: None,
+            grant: grant.cloned(),
             skipped_check: self.limits.skipped_check,
             id: frame.id,
             op: TableOp::Store,

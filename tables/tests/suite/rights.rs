@@ -6,7 +6,8 @@ mod probes;
 mod site;
 
 use seriatim_client::tables::{FollowOptions, Tables};
-use seriatim_client::{ClientOptions, Token};
+use seriatim_client::{Client, ClientOptions, Token};
+use seriatim_kv::running::RunningServer;
 use seriatim_tables::RightsCheck::{
     self, Add, ConflictLabel, Count, Delete, Emit, EmptyCommits, FeedChanges, FeedMessages, Get, Put, Queue,
     Reservation, Scan, Set, StoreMessage, TableList,
@@ -215,4 +216,17 @@ fn commit_has_its_tokens_name_for_a_client_that_asks() {
     let commit = follower.poll(seriatim_kit::TIMEOUT).unwrap().remove(0);
     assert_eq!((commit.token_name.as_str(), commit.label.as_str(), commit.changes.len()), ("shop", " admin", 1));
     assert_eq!(consumer.ask(&mut earlier_release.peer, Poll(0)).unwrap()[0].position, commit.position.to_string());
+}
+
+#[test]
+fn commit_of_an_operators_command_has_its_tokens_name() {
+    let site = Site::start(None);
+    let options = || ClientOptions { token: Some(Token::from("admin")), ..ClientOptions::default() };
+    let tables = Tables::open(site.served.address, options()).unwrap();
+    let mut follower = tables.follow(FollowOptions::default()).unwrap();
+    let sequencer = Client::connect_via_tables(site.served.address, options()).unwrap();
+    let db = RunningServer { tables, sequencer }.open().unwrap().unwrap().with_label("import");
+    db.run(|tx| tx.put(&db.table("imported"), b"k", b"v")).unwrap();
+    let commit = follower.poll(seriatim_kit::TIMEOUT).unwrap().remove(0);
+    assert_eq!((commit.token_name.as_str(), commit.changes.len()), ("admin", 1));
 }

@@ -162,11 +162,17 @@ pub(crate) struct TokenName(Vec<u8>);
 
 impl TokenName {
     /// `table` should be a table that exists anyway, because an earlier release lists the table of every tombstone.
+    /// `None` means that the caller knows no such table.
     ///
     /// # Panics
     /// If the name is longer than a key may be. That of a token has at most 64 bytes.
-    pub fn new(name: &str, table: &Table) -> TokenName {
-        let row = table.row(&[TOKEN_KEY, name.as_bytes()].concat()).expect("a token's name is short");
+    pub fn new(name: &str, table: Option<&Table>) -> TokenName {
+        let key = [TOKEN_KEY, name.as_bytes()].concat();
+        let row = match table {
+            Some(table) => table.row(&key),
+            None => Table::new("seriatim.token").row(&key),
+        };
+        let row = row.expect("a token's name is short");
         TokenName([&[FOLD][..], &TOKEN_VERSION.0.to_be_bytes(), &row].concat())
     }
 
@@ -551,7 +557,7 @@ mod tests {
         let writes = Buffer::from_iter([(row(&Table::new("t"), b"k").unwrap(), None)]);
         let plain = encode(&writes, &[], &[("m".into(), b"x".into())]);
         let mut named = plain.clone();
-        TokenName::new("shop", &Table::new("t")).append_to(&mut named);
+        TokenName::new("shop", Some(&Table::new("t"))).append_to(&mut named);
         assert_eq!(&named[plain.len()..], b"\x19\xfd\0\0\0\0\0\0\0\x01t\0\x01\xfftoken\xffshop\0\x01\0");
         assert_eq!([&plain, &named].map(|entry| TokenName::of_entry(entry).unwrap()), [None, Some("shop".to_owned())]);
         assert_eq!(changes(&named).unwrap(), changes(&plain).unwrap());
