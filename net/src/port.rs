@@ -105,12 +105,14 @@ impl Port {
     }
 
     /// Lets admins reach a sequencer through this port. The caller has to run the result on a thread of its own.
+    /// `role_needed` is [`Role::Admin`], except in a test that injects a bug.
     pub fn offer_sequencer(
         &mut self,
         options: &ServerOptions,
         sequencer: HostedSequencer,
+        role_needed: Role,
     ) -> io::Result<SequencerPort> {
-        let (port, entrance) = SequencerPort::new(options, sequencer, self.rejections())?;
+        let (port, entrance) = SequencerPort::new(options, sequencer, role_needed, self.rejections())?;
         self.sequencer = Some(Box::new(entrance));
         Ok(port)
     }
@@ -370,7 +372,7 @@ impl Port {
         // The service never hears of this connection.
         connection.phase = Phase::Ending;
         let role = connection.credentials.role;
-        if role == Role::Admin {
+        if role >= entrance.role_needed {
             let greeting = Greeting { request: id, version, session: hello.session, label: hello.label.to_owned() };
             entrance.greeted.insert(connection.id, greeting);
         } else {

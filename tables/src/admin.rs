@@ -15,6 +15,7 @@ use seriatim_net::{Count, ServerOptions};
 use crate::counts::{FAILURES, REQUESTS, TableCounts};
 use crate::lock;
 use crate::monitoring::{Setup, Thresholds};
+use crate::rights::RightsCheck;
 use crate::server::{ServeError, TableServer};
 
 impl TableServer {
@@ -39,7 +40,8 @@ impl TableServer {
             (None, None) => SequencerPlace::Elsewhere,
         };
         let counts = self.counts();
-        let reporter = Reporter::new(counts.clone(), about, options, place);
+        let role_for_names = RightsCheck::Details.role_needed(self.limits.skipped_check);
+        let reporter = Reporter::new(counts.clone(), about, options, place, role_for_names);
         let reporter = Arc::new(reporter.map_err(|failure| ServeError::Embedded(failure.to_string()))?);
         // The reporter owns the counts, so a strong reference from the counts would keep both, and the sequencer, for good.
         let weak_reporter = Arc::downgrade(&reporter);

@@ -176,7 +176,7 @@ fn with_failure<'r>(reply: &Reply<'r>, failure: Failure) -> Reply<'r> {
 impl Request<'_> {
     /// Whether the client has the role admin, which the request needs because of `check`.
     pub fn is_admin(&self, check: RightsCheck) -> bool {
-        self.role == Role::Admin || self.skipped_check == Some(check)
+        self.role >= check.role_needed(self.skipped_check)
     }
 
     /// The client's token, if it is limited.

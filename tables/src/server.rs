@@ -36,6 +36,7 @@ use seriatim_wire::SequencerId;
 use crate::counts::TableCounts;
 use crate::dispatcher::{Dispatcher, TableLimits, Task};
 use crate::lanes::Lane;
+use crate::rights::RightsCheck;
 use crate::{batch, lock, sequencer};
 
 /// The pause between two *ticks*, in which the main thread enforces the time limits and checks for a stop.
@@ -89,7 +90,7 @@ pub struct TableServer {
     readiness: Readiness,
     stop: Stop,
     address: SocketAddr,
-    limits: TableLimits,
+    pub(crate) limits: TableLimits,
     counts: Arc<TableCounts>,
     /// Whether a worker may spin while it waits for the next request. On a single core, spinning would only keep the
     /// client from running.
@@ -106,9 +107,9 @@ impl TableServer {
     pub fn start(db: Db, options: &ServerOptions, limits: TableLimits) -> Result<TableServer, ServeError> {
         let host = Host::new(db)?;
         let (mut port, readiness, stop) = Port::listen(options, host.id())?;
-        let sequencer_port = sequencer::of(&host, options.gate.is_some())
-            .map(|found| port.offer_sequencer(options, found))
-            .transpose()?;
+        let role_needed = RightsCheck::Sequencer.role_needed(limits.skipped_check);
+        let found = sequencer::of(&host, options.gate.is_some());
+        let sequencer_port = found.map(|found| port.offer_sequencer(options, found, role_needed)).transpose()?;
         let address = port.address()?;
         let counts = Arc::new(TableCounts::new(port.rejections()));
         let may_poll = thread::available_parallelism().is_ok_and(|cores| cores.get() > 1);

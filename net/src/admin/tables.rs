@@ -103,6 +103,7 @@ pub struct Reporter {
     sequencer: Option<Sequencer>,
     alarms: Arc<ProcessAlarms>,
     tokens: Option<Authenticator>,
+    role_for_names: Role,
     started: Instant,
 }
 
@@ -145,7 +146,7 @@ impl Access {
 
 impl Reporter {
     /// Reports on a table server that was started with these options. Turns on the metrics and alarms of a built-in
-    /// sequencer.
+    /// sequencer. `role_for_names` is [`Role::Admin`], except in a test that injects a bug.
     ///
     /// # Errors
     /// If the log of a built-in sequencer has failed.
@@ -154,6 +155,7 @@ impl Reporter {
         about: About,
         options: &ServerOptions,
         place: SequencerPlace<'_>,
+        role_for_names: Role,
     ) -> Result<Reporter, Failure> {
         let tokens = options.gate.clone();
         let sequencer = match place {
@@ -165,7 +167,7 @@ impl Reporter {
         };
         let counts: Option<Arc<Counts>> = sequencer.as_ref().map(|sequencer| sequencer.counts().clone());
         let alarms = Arc::new(ProcessAlarms::new(options, counts));
-        Ok(Reporter { server, about, sequencer, alarms, tokens, started: Instant::now() })
+        Ok(Reporter { server, about, sequencer, alarms, tokens, role_for_names, started: Instant::now() })
     }
 
     /// The alarms of the process, which the table server has to keep current.
@@ -195,7 +197,11 @@ impl Reporter {
             return if is_forwarded { Access::NeedsLoopback } else { Access::Admin };
         };
         let credentials = bearer_token(request).and_then(|token| tokens.admit(token.as_bytes()));
-        if credentials.is_some_and(|known| known.role == Role::Admin) { Access::Admin } else { Access::NeedsToken }
+        if credentials.is_some_and(|known| known.role >= self.role_for_names) {
+            Access::Admin
+        } else {
+            Access::NeedsToken
+        }
     }
 
     /// The sequencer in this process, for a route that needs it.

@@ -74,6 +74,7 @@ struct Arrival {
 /// The port's end of the way to the [`SequencerPort`].
 pub(super) struct Entrance {
     pub id: SequencerId,
+    pub role_needed: Role,
     /// The connections whose hello was accepted, and which the port has not passed on yet.
     pub greeted: FxHashMap<ConnectionId, Greeting>,
     /// The number of the port's own connections, for the sequencer's status.
@@ -98,6 +99,7 @@ pub struct SequencerPort {
     arrivals: Receiver<Arrival>,
     connections: ConnectionTable,
     admission: Admission,
+    role_needed: Role,
     responder: Box<dyn Responder>,
     body_bytes_max: u32,
     started: Instant,
@@ -109,6 +111,7 @@ impl SequencerPort {
     pub(super) fn new(
         options: &ServerOptions,
         sequencer: HostedSequencer,
+        role_needed: Role,
         rejections: RejectionCounts,
     ) -> io::Result<(SequencerPort, Entrance)> {
         let (sockets, stop) = Sockets::without_listener()?;
@@ -129,14 +132,21 @@ impl SequencerPort {
             admission.ask_for_tokens(gate.clone());
         }
         let (sender, arrivals) = mpsc::channel();
-        let entrance =
-            Entrance { id, greeted: FxHashMap::default(), table_connections, arrivals: sender, waker: stop.waker() };
+        let entrance = Entrance {
+            id,
+            role_needed,
+            greeted: FxHashMap::default(),
+            table_connections,
+            arrivals: sender,
+            waker: stop.waker(),
+        };
         let port = SequencerPort {
             sockets,
             stop,
             arrivals,
             connections: ConnectionTable::default(),
             admission,
+            role_needed,
             responder,
             body_bytes_max,
             started: Instant::now(),
@@ -222,7 +232,7 @@ impl SequencerPort {
     fn end_unauthorized(&mut self, now: Duration) {
         let revoked = self.admission.revoked(&mut self.connections, now);
         for connection in self.connections.values_mut() {
-            if revoked.contains(&connection.id) || connection.credentials.role != Role::Admin {
+            if revoked.contains(&connection.id) || connection.credentials.role < self.role_needed {
                 connection.phase = Phase::Ending;
             }
         }

@@ -1,6 +1,8 @@
 //! Deliberate bugs in the rights of tokens. The table of requests in `tests/suite/rights.rs` turns off each check in
 //! turn, to show that the table would notice if the check were missing. No setting or flag of the server can do that.
 
+use seriatim_wire::Role;
+
 /// One check of a token's rights or role. Not a stable API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -45,6 +47,11 @@ pub enum RightsCheck {
     Overview,
     /// Only an admin ends another client's transaction by settling it.
     Settle,
+    /// Only an admin speaks to the sequencer.
+    Sequencer,
+    /// Only an admin gets names from the admin port.
+    #[cfg(feature = "admin")]
+    Details,
 }
 
 impl RightsCheck {
@@ -70,5 +77,13 @@ impl RightsCheck {
         RightsCheck::StoreCall,
         RightsCheck::Overview,
         RightsCheck::Settle,
+        RightsCheck::Sequencer,
+        #[cfg(feature = "admin")]
+        RightsCheck::Details,
     ];
+
+    /// The role that passes this check for an admin, if a test has turned the check `skipped` off.
+    pub(crate) fn role_needed(self, skipped: Option<RightsCheck>) -> Role {
+        if skipped == Some(self) { Role::Client } else { Role::Admin }
+    }
 }

@@ -88,7 +88,9 @@ const TABLE: &[Row] = &[
     row("learns store's message", "ac...", Some(StoreMessage), learns_a_stores_message),
     row("calls a store", "a....", Some(RightsCheck::StoreCall), calls_a_store),
     row("asks for the overview", "a....", Some(RightsCheck::Overview), asks_for_the_overview),
-    row("speaks to the sequencer", "a....", None, speaks_to_the_sequencer),
+    row("speaks to the sequencer", "a....", Some(RightsCheck::Sequencer), speaks_to_the_sequencer),
+    #[cfg(feature = "admin")]
+    row("gets /details", "a....", Some(RightsCheck::Details), gets_the_details),
 ];
 
 /// The outcome of a row's probe for each token, in the form of [`Row::expected`].

@@ -68,7 +68,10 @@ impl Served {
     }
 
     pub fn with(db: Db, options: &ServerOptions, limits: TableLimits) -> Served {
-        let server = TableServer::start(db.clone(), options, limits).unwrap();
+        Served::run(TableServer::start(db.clone(), options, limits).unwrap(), db)
+    }
+
+    pub fn run(server: TableServer, db: Db) -> Served {
         let (address, counts) = (server.address(), server.counts());
         Served { db, address, counts, _running: Running::new(server.stop_handle(), move || server.run().unwrap()) }
     }

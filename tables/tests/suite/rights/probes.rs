@@ -174,7 +174,7 @@ pub fn calls_a_store(caller: &mut Caller<'_>) -> bool {
     granted(decode_answer(&body).unwrap()).is_some()
 }
 
-/// This server makes no reports, and says so only to a caller that may have them.
+/// A server without the feature `admin` makes no reports, and says so only to a caller that may have them.
 pub fn asks_for_the_overview(caller: &mut Caller<'_>) -> bool {
     let mut out = Vec::new();
     TableOp::Overview.request(&mut out, 2).finish();
@@ -186,4 +186,12 @@ pub fn asks_for_the_overview(caller: &mut Caller<'_>) -> bool {
 pub fn speaks_to_the_sequencer(caller: &mut Caller<'_>) -> bool {
     let options = ClientOptions { token: Some(caller.token.as_str().into()), ..ClientOptions::default() };
     Client::connect_via_tables(caller.site.served.address, options).is_ok()
+}
+
+#[cfg(feature = "admin")]
+pub fn gets_the_details(caller: &mut Caller<'_>) -> bool {
+    let mut stream = std::net::TcpStream::connect(caller.site.admin_port.address).unwrap();
+    let headers = format!("Host: localhost\r\nConnection: close\r\nAuthorization: Bearer {}", caller.token);
+    stream.write_all(format!("GET /details HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes()).unwrap();
+    std::io::read_to_string(stream).unwrap().starts_with("HTTP/1.1 200")
 }

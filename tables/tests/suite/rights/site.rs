@@ -7,7 +7,7 @@ use seriatim_kv::store::partitions::Query;
 use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall, StoreCall};
 use seriatim_kv::{Coordinator, MemoryStore, StoreError};
 use seriatim_net::{Authenticator, Embedded, ServerOptions, Tokens};
-use seriatim_tables::{RightsCheck, TableLimits};
+use seriatim_tables::{RightsCheck, TableLimits, TableServer};
 use seriatim_wire::tables::replies::{Commit, Followed, Reply};
 use seriatim_wire::tables::{Call, Failure, Follow, FollowAction, Write};
 use seriatim_wire::{Hello, Role};
@@ -61,8 +61,33 @@ impl Interceptor for Damage {
 pub struct Site {
     pub served: Served,
     pub gate: Authenticator,
+    #[cfg(feature = "admin")]
+    pub admin_port: AdminPort,
     sequencer: Embedded,
     sessions: Cell<u64>,
+}
+
+/// The HTTP port of a server.
+#[cfg(feature = "admin")]
+pub struct AdminPort {
+    pub address: std::net::SocketAddr,
+    _thread: seriatim_net::AdminThread,
+}
+
+#[cfg(feature = "admin")]
+impl AdminPort {
+    fn of(server: &TableServer, options: &ServerOptions) -> AdminPort {
+        let about = seriatim_net::table_admin::About {
+            revision: "test",
+            address: server.address(),
+            database: server.database_id(),
+            storage: "memory".to_owned(),
+            durable: false,
+        };
+        let reporter = server.observe(about, options, None, Default::default()).unwrap();
+        let port = seriatim_net::Admin::listen(([127, 0, 0, 1], 0).into(), false).unwrap();
+        AdminPort { address: port.address(), _thread: port.serve_tables(reporter).unwrap() }
+    }
 }
 
 /// A connection with one of the tokens.
@@ -89,7 +114,15 @@ impl Site {
         limits.skipped_check = skipped_check;
         let sequencer = sequencer();
         let db = logged(Intercepted::<_, Damage>::new(MemoryStore::new(), Damage), sequencer.clone());
-        let site = Site { served: Served::with(db, &options, limits), gate, sequencer, sessions: Cell::new(0) };
+        let server = TableServer::start(db.clone(), &options, limits).unwrap();
+        let site = Site {
+            #[cfg(feature = "admin")]
+            admin_port: AdminPort::of(&server, &options),
+            served: Served::run(server, db),
+            gate,
+            sequencer,
+            sessions: Cell::new(0),
+        };
         let puts = ["users", "prices", "shop.carts"].map(|table| Write::Put(table, b"k", b"v"));
         let adds = ["views", "shop.stock"].map(|table| Write::Add(table, b"k", 1));
         site.caller("admin").peer.write(&[&puts[..], &adds[..]].concat()).unwrap();
