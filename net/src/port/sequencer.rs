@@ -48,8 +48,8 @@ const CONNECTIONS_MAX: usize = 64;
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// The refusal of a token that is not an admin's.
-pub(super) const ONLY_FOR_ADMINS: &str =
-    "a table server opens its sequencer only to a token with the role admin: use such a token";
+pub(super) const ONLY_FOR_ADMINS: &str = "a table server opens its sequencer only to a token with the role admin: use such a token. Other tokens \
+     can read rows with `seriatim tables scan`, and follow the feed with a client library";
 
 /// The sequencer of a table server's database.
 pub enum HostedSequencer {
