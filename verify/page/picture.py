@@ -5,7 +5,7 @@
     verify/page/picture.py http://127.0.0.1:7601/ docs/images/live-page.png
 
     verify/page/shop.py --secs 400 &
-    verify/page/picture.py http://127.0.0.1:7651/ docs/images/table-page.png --height 880
+    verify/page/picture.py http://127.0.0.1:7651/ docs/images/table-page.png --height 885
 
 Needs `chromium`, `chromedriver` and `pngquant` on the path.
 """

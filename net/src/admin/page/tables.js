@@ -8,6 +8,8 @@ const latency = (title, kind) => ({
 /** Has a format show a dash for a value that is not known. */
 const orDash = (format) => (value) => (value === null ? "–" : format(value));
 const whole = orDash((number) => number.toLocaleString("en"));
+/** A time in the past, in its largest unit only. */
+const ago = (ms) => `${span(ms).split(" ", 2).join(" ")} ago`;
 const lag = orDash((ms) => (ms > 0 ? span(ms) : "none"));
 
 /** Only a sequencer in the server's own process has this chart. */
@@ -108,7 +110,7 @@ const TABLES = {
     if (accuracy === null) return [name, holds, "–", "–", "not yet"];
     const sign = SIGNS[accuracy];
     const count = accuracy === "estimated" ? ROUGH.format(rows) : whole(rows);
-    return [name, holds, sign + count, sign + bytesText(bytes), age < 5000 ? "just now" : `${span(age)} ago`];
+    return [name, holds, sign + count, sign + bytesText(bytes), age < 5000 ? "just now" : ago(age)];
   },
 };
 
@@ -118,7 +120,7 @@ const TRANSACTIONS = {
   rowsMax: Infinity,
   key: ({ place }) => place,
   texts: ({ label, token, waits_for: waitsFor, age_ms: age, ended_ms_ago: ended }) => [
-    label ?? "–", token ?? "–", ended === null ? WAITS[waitsFor] : `ended ${span(ended)} ago`, span(age),
+    label ?? "–", token ?? "–", ended === null ? WAITS[waitsFor] : `ended ${ago(ended)}`, span(age),
   ],
   mark: ({ isSlow, ended_ms_ago: ended }) => (ended !== null ? "faint" : isSlow ? "trouble" : ""),
 };
@@ -154,7 +156,7 @@ function showTables({ tables, table_count: count, tables_problem: problem }) {
   const listed = count > tables.length ? `the first ${whole(tables.length)} of ${whole(count)}` : whole(count);
   // A narrow window has no column for the ages.
   const oldest = Math.max(0, ...tables.map(({ age_ms }) => age_ms ?? 0));
-  const age = oldest >= 60000 ? `, measured up to ${span(oldest)} ago` : "";
+  const age = oldest >= 60000 ? `, measured up to ${ago(oldest)}` : "";
   setText(byId("totals"), count > 0 ? `${total} in ${listed} ${count === 1 ? "table" : "tables"}${age}` : "");
   const hint = isRough ? "Sizes count keys and values. ≈ marks an estimate from a sample." : "Sizes count keys and values.";
   setText(byId("sizes-hint"), problem === null ? hint : `Cannot measure: ${problem}`);
