@@ -1,7 +1,8 @@
 //! The *catalog* of a backup: the file `backup.json`, which lists all other files with their lengths and checksums.
 //!
 //! Only what the catalog lists belongs to the backup. So a missing file and a cut file are noticed, wherever the cut
-//! is, and the unfinished end that a killed writer leaves is ignored.
+//! is, and the unfinished end that a killed writer leaves is ignored. No other file can be read without the catalog, so
+//! a backup has the catalog twice.
 
 use std::error::Error;
 use std::path::Path;
@@ -14,6 +15,7 @@ use seriatim_core::feed::{FeedPosition, Timeline};
 use crate::tables::files::Damaged;
 
 pub const CATALOG: &str = "backup.json";
+pub const SPARE_CATALOG: &str = "backup-spare.json";
 pub const COPY_PREFIX: &str = "copy-";
 pub const ENTRIES_PREFIX: &str = "entries-";
 /// The older format of `files.rs` has the number 1.
@@ -139,7 +141,9 @@ pub fn is_file_of_blocks(name: &str) -> bool {
 /// Whether a directory has a backup in this format, which may be damaged or lack its first copy.
 pub fn is_backup(directory: &Path) -> bool {
     let is_known = |entry: fs::DirEntry| entry.file_name().to_str().is_some_and(is_file_of_blocks);
-    directory.join(CATALOG).exists() || fs::read_dir(directory).is_ok_and(|all| all.flatten().any(is_known))
+    directory.join(CATALOG).exists()
+        || directory.join(SPARE_CATALOG).exists()
+        || fs::read_dir(directory).is_ok_and(|all| all.flatten().any(is_known))
 }
 
 impl Stretch {
@@ -185,9 +189,16 @@ impl Catalog {
         with_checksum(&serde_json::to_string(self).expect("a catalog has only numbers and texts"))
     }
 
-    /// Reads the catalog of a directory for which [`is_backup`] is true.
+    /// Reads the catalog of a directory for which [`is_backup`] is true. The spare stands in for a catalog that is
+    /// missing, damaged or unreadable.
     pub fn read(directory: &Path) -> Result<Catalog, Box<dyn Error>> {
-        let path = directory.join(CATALOG);
+        Catalog::read_file(directory, CATALOG)
+            .or_else(|error| Catalog::read_file(directory, SPARE_CATALOG).or(Err(error)))
+    }
+
+    /// Reads either [`CATALOG`] or [`SPARE_CATALOG`].
+    pub fn read_file(directory: &Path, name: &str) -> Result<Catalog, Box<dyn Error>> {
+        let path = directory.join(name);
         let bytes = match fs::read(&path) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(Damaged::file(&path).into()),

@@ -18,7 +18,7 @@ use seriatim_kv::BoxError;
 use seriatim_kv::backup::{BackupSource, EachEntry, EachRow, Extent};
 
 use super::blocks::BlockFile;
-use super::catalog::{CATALOG, Catalog, CopyFile, Point, Stretch, is_backup};
+use super::catalog::{CATALOG, Catalog, CopyFile, Point, SPARE_CATALOG, Stretch, is_backup};
 use super::moment::Moment;
 use super::ranges::{self, Damage};
 use crate::directory::require_directory;
@@ -80,7 +80,7 @@ impl Backup {
         is_backup(directory)
     }
 
-    /// Reads the catalog. The error is a [`Damaged`] if the catalog is damaged.
+    /// Reads the catalog. The error is a [`Damaged`] if both the catalog and its spare are damaged.
     pub fn open(directory: &Path) -> Result<Backup, Box<dyn Error>> {
         require_directory(directory)?;
         let shown = directory.display();
@@ -151,11 +151,17 @@ impl Backup {
                 }
             }
         }
-        let Some(newer) = self.after_pruning(&damage) else { return Ok((self, damage)) };
         // Reading all again might never end beside a writer, so the files that it has added since stay unread.
-        let listed = BTreeSet::from_iter(newer.catalog.stretches.iter().flat_map(Stretch::files).map(|(name, _)| name));
+        let backup = self.after_pruning(&damage).unwrap_or(self);
+        let files = backup.catalog.stretches.iter().flat_map(Stretch::files);
+        let listed = BTreeSet::from_iter(files.map(|(name, _)| name));
         damage.retain(|name, _| listed.contains(name));
-        Ok((newer, damage))
+        for name in [CATALOG, SPARE_CATALOG] {
+            if Catalog::read_file(&backup.directory, name).is_err() {
+                damage.insert(name.to_owned(), None);
+            }
+        }
+        Ok((backup, damage))
     }
 
     /// Whether a moment is later than the last moment that the backup has.

@@ -12,7 +12,7 @@ use seriatim_kv::{Db, MemoryStore, RunOptions, Table};
 use seriatim_net::{Embedded, Options};
 
 use super::appender::Appender;
-use super::catalog::{Blocks, CATALOG, Catalog, Cause, CopyFile, EntriesFile, Point, Stretch};
+use super::catalog::{Blocks, CATALOG, Catalog, Cause, CopyFile, EntriesFile, Point, SPARE_CATALOG, Stretch};
 use super::follow::Follower;
 use super::report::Report;
 use super::retention::{self, Age, Reason};
@@ -183,10 +183,8 @@ fn any_flip_cut_loss_or_swap_is_noticed() {
         for variant in variants {
             let _ = fs::remove_file(&path);
             variant.iter().for_each(|bytes| fs::write(&path, bytes).unwrap());
-            match Backup::open(&site.directory()).and_then(|backup| backup.inspect(true)) {
-                Ok((_, damage)) => assert!(damage.contains_key(name) || name == CATALOG && !damage.is_empty()),
-                Err(error) => assert!(name == CATALOG && error.is::<Damaged>(), "{name}: {error}"),
-            }
+            let (_, damage) = Backup::open(&site.directory()).unwrap().inspect(true).unwrap();
+            assert!(damage.contains_key(name) || name == CATALOG && !damage.is_empty(), "{name}");
         }
         fs::write(&path, intact).unwrap();
     }
@@ -212,6 +210,24 @@ fn damage_costs_only_the_moments_that_need_the_file() {
     let next = site.put(5, b"later");
     assert_eq!(site.back_up().copy.unwrap().reason, Reason::Damage);
     site.assert_restores(next);
+}
+
+#[test]
+fn either_catalog_is_enough_and_mends_the_other() {
+    let mut site = site_with_two_copies();
+    let damaged =
+        |site: &Site| Vec::from_iter(Backup::open(&site.directory()).unwrap().inspect(false).unwrap().1.into_keys());
+    for name in [CATALOG, SPARE_CATALOG] {
+        fs::remove_file(site.directory().join(name)).unwrap();
+        assert_eq!(damaged(&site), [name]);
+        site.model.keys().for_each(|commit| site.assert_restores(*commit));
+        site.put(5, name.as_bytes());
+        assert!(site.back_up().copy.is_none() && damaged(&site).is_empty());
+    }
+    for name in [CATALOG, SPARE_CATALOG] {
+        fs::write(site.directory().join(name), b"damaged").unwrap();
+    }
+    assert!(site.at(Moment::End).map(drop).unwrap_err().is::<Damaged>());
 }
 
 #[test]

@@ -1,10 +1,10 @@
 //! Changes the directory of a backup: its lock, new files, and the replacement of the catalog.
 //!
 //! **Durability.** A writer appends blocks and syncs them. Then it writes a new catalog under a temporary name, syncs
-//! it, renames it, and syncs the directory. A new file's name is synced when the file is created. Files are removed
-//! only after a catalog without them is durable. So a kill or a power cut leaves the old catalog or the new one, with
-//! all bytes that it lists. The next writer removes the files that are not listed, and cuts off an unlisted end before
-//! it appends.
+//! it and renames it. It does the same for the spare catalog, and syncs the directory. A new file's name is synced when
+//! the file is created. Files are removed only after a catalog without them is durable. So a kill or a power cut leaves
+//! the old catalog or the new one, with all bytes that it lists. The next writer removes the files that are not listed,
+//! and cuts off an unlisted end before it appends.
 //!
 //! **Concurrency.** A writer holds an exclusive lock on the file `lock`. Readers take no lock.
 
@@ -23,7 +23,8 @@ use seriatim_net::{Clock, SystemClock};
 
 use super::blocks::{BlockWriter, write_error};
 use super::catalog::{
-    Blocks, CATALOG, COPY_PREFIX, Catalog, Cause, CopyFile, Point, Stretch, file_name, is_backup, is_file_of_blocks,
+    Blocks, CATALOG, COPY_PREFIX, Catalog, Cause, CopyFile, Point, SPARE_CATALOG, Stretch, file_name, is_backup,
+    is_file_of_blocks,
 };
 use crate::directory::check_empty_except;
 use crate::tables::files::MANIFEST;
@@ -167,16 +168,20 @@ impl Writer {
         BlockWriter::new(file, path, listed)
     }
 
-    /// Durably replaces the catalog. All that it lists must be durable.
+    /// Durably replaces the catalog and its spare. All that the catalog lists must be durable.
     pub fn save(&mut self) -> Result<(), String> {
         self.check_place()?;
-        let (new, path) = (self.directory.join(NEW_CATALOG), self.directory.join(CATALOG));
-        let written = seriatim_wal::create_private_file(&new).and_then(|mut file| {
-            file.write_all(self.catalog.encode().as_bytes())?;
-            file.sync_all()?;
-            fs::rename(&new, &path)
-        });
-        written.map_err(|error| write_error(&path, &error))?;
+        let text = self.catalog.encode();
+        let new = self.directory.join(NEW_CATALOG);
+        for name in [CATALOG, SPARE_CATALOG] {
+            let path = self.directory.join(name);
+            let written = seriatim_wal::create_private_file(&new).and_then(|mut file| {
+                file.write_all(text.as_bytes())?;
+                file.sync_all()?;
+                fs::rename(&new, &path)
+            });
+            written.map_err(|error| write_error(&path, &error))?;
+        }
         self.sync_directory()
     }
 
