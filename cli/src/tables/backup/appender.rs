@@ -253,7 +253,8 @@ impl Appender {
         self.save()?;
         let stretch = self.writer.catalog.stretches.last().expect("a stretch was begun");
         self.acknowledge(stretch.position(stretch.end.commit))?;
-        if !stretch.copies.is_empty() {
+        // While the last moment cannot be restored, the backup must not keep the alarm about its age away.
+        if !stretch.copies.is_empty() && !stretch.lacks_file(self.writer.directory()) {
             self.tap.report(stretch.end.at_ms)?;
         }
         Ok(())

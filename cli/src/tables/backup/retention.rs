@@ -87,10 +87,11 @@ pub fn copy_due(stretch: &Stretch, keep: Option<Age>, now_ms: u64) -> Option<Rea
 }
 
 /// Takes out of the catalog what no moment within the age needs. The last moment always stays. A copy replaces older
-/// copies only if it `is_whole`.
+/// copies and older stretches only if it `is_whole`.
 pub fn prune(catalog: &mut Catalog, keep: Age, now_ms: u64, is_whole: impl Fn(&CopyFile) -> bool) {
     let oldest_ms = now_ms.saturating_sub(keep.ms);
-    let Some(newest) = catalog.stretches.iter().rposition(|stretch| !stretch.copies.is_empty()) else { return };
+    let has_whole_copy = |stretch: &Stretch| stretch.copies.iter().any(&is_whole);
+    let Some(newest) = catalog.stretches.iter().rposition(has_whole_copy) else { return };
     let expired = catalog.stretches[..newest].iter().take_while(|stretch| stretch.end.at_ms < oldest_ms).count();
     catalog.stretches.drain(..expired);
     for stretch in &mut catalog.stretches {

@@ -231,6 +231,22 @@ fn either_catalog_is_enough_and_mends_the_other() {
 }
 
 #[test]
+fn backup_without_its_copy_does_not_count_as_recent() {
+    let mut site = Site::new();
+    site.put(0, b"first");
+    site.back_up();
+    let reported_ms = site.db.last_backup_ms().unwrap().unwrap();
+    fs::remove_file(site.directory().join(site.catalog().stretches[0].copies[0].name())).unwrap();
+    seriatim_kit::wait_until("the clock has moved", || {
+        bring_up_to_date(&site.db, &site.directory()).unwrap();
+        site.catalog().stretches[0].end.at_ms > reported_ms
+    });
+    assert_eq!(site.db.last_backup_ms().unwrap(), Some(reported_ms));
+    site.back_up();
+    assert!(site.db.last_backup_ms().unwrap() > Some(reported_ms));
+}
+
+#[test]
 fn next_writer_clears_away_what_a_killed_one_left() {
     let mut site = site_with_two_copies();
     let mut appender = site.appender();
@@ -354,16 +370,17 @@ fn copy_is_due_by_size_or_age_but_not_when_idle() {
 
 #[test]
 fn pruning_keeps_every_moment_within_the_age() {
-    let kept = |now_ms, damaged: u64| {
+    let kept = |now_ms, damaged_from: u64| {
         let mut catalog = Catalog::new(String::new());
         catalog.stretches = vec![stretch(&[10], 20, 1), stretch(&[30, 40, 50], 60, 1)];
-        retention::prune(&mut catalog, Age { ms: 100 }, now_ms, |copy| copy.of.at_ms != damaged);
+        retention::prune(&mut catalog, Age { ms: 100 }, now_ms, |copy| copy.of.at_ms < damaged_from);
         assert!(catalog.stretches.iter().all(|stretch| stretch.entries.len() == stretch.copies.len()));
         Vec::from_iter(catalog.stretches.iter().flat_map(|stretch| &stretch.copies).map(|copy| copy.of.at_ms))
     };
-    assert_eq!(kept(120, 0), [10, 30, 40, 50]);
-    assert_eq!(kept(139, 0), [30, 40, 50]);
-    assert_eq!(kept(140, 0), [40, 50]);
-    assert_eq!(kept(9_999, 0), [50]);
+    assert_eq!(kept(120, u64::MAX), [10, 30, 40, 50]);
+    assert_eq!(kept(139, u64::MAX), [30, 40, 50]);
+    assert_eq!(kept(140, u64::MAX), [40, 50]);
+    assert_eq!(kept(9_999, u64::MAX), [50]);
     assert_eq!(kept(9_999, 50), [40, 50]);
+    assert_eq!(kept(9_999, 30), [10, 30, 40, 50]);
 }
