@@ -24,6 +24,8 @@ use crate::tables::progress::Progress;
 
 /// How often a long round saves its progress, and how often a follower begins a round.
 pub const SYNC_EVERY: Duration = Duration::from_secs(1);
+/// If the sequencer's clock is further behind the end of the backup than this, the backup begins a new stretch.
+const CLOCK_BEHIND_MS_MAX: u64 = 10_000;
 
 /// Tells whether the work is to end.
 pub type IsStopping<'a> = &'a dyn Fn() -> bool;
@@ -38,6 +40,8 @@ pub struct Appender {
     /// The position of the newest copy, finished or not. Later entries begin a new file, so that the earlier ones can be
     /// pruned with the older copy.
     copied_commit: u64,
+    /// Whether the last round found the end of the backup in the future, as after a start with a corrected clock.
+    is_clock_behind: bool,
     /// The entries that this appender has added, and the bytes that it has pruned.
     pub entries: u64,
     pub pruned_bytes: u64,
@@ -126,7 +130,16 @@ impl Appender {
             Some(file) => Some(writer.append_to(&file.name(), file.blocks)?),
             None => None,
         };
-        Ok(Appender { writer, tap, keep, open_file, copied_commit, entries: 0, pruned_bytes: 0 })
+        Ok(Appender {
+            writer,
+            tap,
+            keep,
+            open_file,
+            copied_commit,
+            is_clock_behind: false,
+            entries: 0,
+            pruned_bytes: 0,
+        })
     }
 
     pub fn stretch_mut(&mut self) -> &mut Stretch {
@@ -168,6 +181,7 @@ impl Appender {
         let Some(mut position) = self.end() else { return Ok(Some(Reason::First)) };
         let now_ms = self.tap.now_ms()?;
         let goal = self.tap.end()?;
+        self.is_clock_behind = self.stretch_mut().end.at_ms > now_ms + CLOCK_BEHIND_MS_MAX;
         // Pruning comes first, because it may make room on a full disk.
         self.prune(now_ms)?;
         let mut pieces = Pieces::default();
@@ -287,6 +301,10 @@ impl Appender {
     /// Why the backup needs a new copy, after a round that the feed has continued.
     pub fn copy_due(&self) -> Option<Reason> {
         let stretch = self.writer.catalog.stretches.last()?;
+        if self.is_clock_behind {
+            // Finding a moment by its time, and pruning by age, rely on times that rise within a stretch.
+            return Some(Reason::Clock);
+        }
         if stretch.lacks_file(self.writer.directory()) {
             return Some(Reason::Damage);
         }

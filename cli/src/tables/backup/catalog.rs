@@ -56,7 +56,7 @@ pub struct Stretch {
 pub enum Cause {
     /// There was none.
     First,
-    /// The sequencer's history no longer reached back to the end of the backup.
+    /// The sequencer's history no longer reached back to the end of the backup, or its clock had gone back.
     Gap,
     /// The sequencer was restored, and is on another timeline.
     Branch,

@@ -174,7 +174,7 @@ impl Follower {
         let (directory, copy_size) = (self.settings.directory.display(), size(copied.bytes));
         let message = format!("the backup in {directory} has a new copy of {copy_size}, because {}", reason.explain());
         match reason {
-            Reason::Gap | Reason::Branch | Reason::Damage => tracing::warn!("{message}"),
+            Reason::Gap | Reason::Branch | Reason::Clock | Reason::Damage => tracing::warn!("{message}"),
             Reason::First | Reason::Size | Reason::Age | Reason::Asked => tracing::info!("{message}"),
         }
         Ok(())

@@ -299,7 +299,13 @@ impl Backup {
         let newest = *stretches.last().expect("an open backup has a copy");
         let (limit, wanted) = match *moment {
             Moment::End => return Ok((newest, Limit::Commit(newest.end.commit))),
-            Moment::Time(at_ms) => (Limit::Time(at_ms), utc(at_ms)),
+            Moment::Time(at_ms) => {
+                if self.ends_before(moment) {
+                    // An older stretch can have such a time only by a clock that was wrong.
+                    stretches = vec![newest];
+                }
+                (Limit::Time(at_ms), utc(at_ms))
+            }
             Moment::Commit(commit) => (Limit::Commit(commit), format!("commit {commit}")),
             Moment::Position(position) => {
                 stretches.retain(|stretch| stretch.timeline == position.timeline.0);

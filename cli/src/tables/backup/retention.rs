@@ -40,6 +40,7 @@ pub enum Reason {
     First,
     Gap,
     Branch,
+    Clock,
     Damage,
     Size,
     Age,
@@ -51,7 +52,7 @@ impl Reason {
     pub fn cause(self) -> Option<Cause> {
         match self {
             Reason::First => Some(Cause::First),
-            Reason::Gap => Some(Cause::Gap),
+            Reason::Gap | Reason::Clock => Some(Cause::Gap),
             Reason::Branch => Some(Cause::Branch),
             Reason::Damage | Reason::Size | Reason::Age | Reason::Asked => None,
         }
@@ -63,6 +64,7 @@ impl Reason {
             Reason::First => "the backup is new",
             Reason::Gap => "the feed's history no longer reaches back to the end of the backup, which leaves a gap",
             Reason::Branch => "the sequencer was restored, and is on another timeline",
+            Reason::Clock => "the sequencer's clock has gone back, and dates new commits before older ones",
             Reason::Damage => "a file of the backup is missing or cut off",
             Reason::Size => "the commits since the last copy outweigh it",
             Reason::Age => "the last copy is older than the age that is kept",

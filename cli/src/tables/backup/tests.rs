@@ -247,6 +247,28 @@ fn backup_without_its_copy_does_not_count_as_recent() {
 }
 
 #[test]
+fn clock_that_goes_back_costs_one_copy_and_no_moment() {
+    const DAY_MS: u64 = 86_400_000;
+    let mut site = site_with_two_copies();
+    let mut appender = site.appender();
+    appender.stretch_mut().end.at_ms += 30 * DAY_MS;
+    appender.save_and_report().unwrap();
+    drop(appender);
+
+    let week = Settings { keep: Some(Age { ms: 7 * DAY_MS }), ..site.settings() };
+    site.put(5, b"after the correction");
+    assert_eq!(site.back_up_with(&week).copy.unwrap().reason, Reason::Clock);
+    let last = site.put(5, b"later");
+    let report = site.back_up_with(&week);
+    assert!(report.copy.is_none());
+    site.model.keys().for_each(|commit| site.assert_restores(*commit));
+    let end_ms = report.restorable.unwrap().to_ms;
+    assert_eq!(site.at(Moment::Time(end_ms)).unwrap().extent().end.csn.0, last);
+    assert!(site.refusal(Moment::Time(end_ms + 1)).contains("ends at"));
+    assert!(site.db.last_backup_ms().unwrap() < Some(end_ms + DAY_MS));
+}
+
+#[test]
 fn next_writer_clears_away_what_a_killed_one_left() {
     let mut site = site_with_two_copies();
     let mut appender = site.appender();

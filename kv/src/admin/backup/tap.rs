@@ -51,7 +51,9 @@ impl Db {
             Mode::Direct(_) => return Ok(None),
         };
         let recorded = Tap::new(self, feed.0).read_bookmark()?;
-        Ok(recorded.map(|bookmark| bookmark.bound.ms_since_epoch()).filter(|ms| *ms > 0))
+        // The bookmark stays in the future after a clock that was ahead. No backup is newer than its last report.
+        let complete_ms = recorded.map(|bookmark| bookmark.bound.ms_since_epoch().min(bookmark.acknowledged_ms));
+        Ok(complete_ms.filter(|ms| *ms > 0))
     }
 }
 
