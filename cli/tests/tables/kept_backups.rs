@@ -47,9 +47,12 @@ fn command_copies_once_and_then_appends() {
     assert!(!home.join("backup").exists());
     let first = run(home, &format!("{backup} -o json")).ok();
     assert_eq!(first["copy"]["reason"], "first");
+    let has_holder = || served.run("feed ls -o json").ok().to_string().contains("seriatim-backup/");
+    assert!(!has_holder());
     put(&served, "second");
     let second = run(home, &format!("{backup} --keep 7d -o json")).ok();
     assert_eq!((&second["copy"], &second["entries"]), (&Value::Null, &1.into()));
+    assert!(has_holder());
     assert_has(home, first["restorable"]["to"].as_str().unwrap(), "first");
 
     let mut follower = Process::spawn(&mut tables(home, &format!("{backup} --follow"))).unwrap();

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use seriatim_core::StoreName;
 use seriatim_kv::Db;
 use seriatim_kv::backup::Tap;
 use seriatim_net::{Clock, SystemClock};
@@ -124,7 +125,15 @@ pub fn run(
     let directory = &settings.directory;
     let database = identify(db, directory)?;
     match take_turn(db, database, directory, settings.keep, is_stopping)? {
-        Turn::Own(mut appender) => update(db, &mut appender, settings, is_stopping, progress),
+        Turn::Own(mut appender) => {
+            let report = update(db, &mut appender, settings, is_stopping, progress)?;
+            let is_first_run = report.copy.is_some_and(|copy| copy.reason == Reason::First);
+            if is_first_run && settings.keep.is_none() {
+                // There may never be a second run, and a holder that is left behind raises `consumer_dropped`.
+                appender.tap.rely_on_history(StoreName::new(&appender.writer.catalog.holder)?)?;
+            }
+            Ok(report)
+        }
         Turn::Done(catalog) => {
             Ok(Report { kept_by_another_process: true, ..Report::of(directory, database, Some(&catalog)) })
         }

@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use seriatim_core::feed::{
-    FeedError, FeedId, FeedPage, FeedPosition, FeedReply, FeedRequest, Follow, HolderKind, Release,
+    FeedError, FeedId, FeedPage, FeedPosition, FeedReply, FeedRequest, Follow, HistoryMode, HolderKind, Release,
 };
 use seriatim_core::{RegisteredStore, StoreName, StoreRefusal, WritePointer};
 
@@ -112,6 +112,18 @@ impl Tap {
         }
         self.make_room_for_holder()?;
         self.sequencer().feed(FeedRequest::Hold { feed, holder: holder.clone(), from: Some(to), limits: None })?;
+        Ok(())
+    }
+
+    /// Removes `holder` if the sequencer has a history, which keeps the entries for some days without a holder too.
+    ///
+    /// # Errors
+    /// If the sequencer does not answer.
+    pub fn rely_on_history(&self, holder: StoreName) -> Result<(), Error> {
+        let reply = self.sequencer().feed(FeedRequest::History(self.feed));
+        if matches!(reply, Ok(FeedReply::History(history)) if history.mode == HistoryMode::On) {
+            self.sequencer().feed(FeedRequest::RemoveHolder { feed: self.feed, holder })?;
+        }
         Ok(())
     }
 
