@@ -465,7 +465,10 @@ impl StoreError {
 
     /// Whether [`StoreError::in_store`] has added a store's name to this error.
     pub(crate) fn names_its_store(&self) -> bool {
-        matches!(self, StoreError::Refused { source, .. } | StoreError::Doubtful { source, .. } if source.is::<InStore>())
+        match self {
+            StoreError::Refused { source, .. } | StoreError::Doubtful { source, .. } => source.is::<InStore>(),
+            StoreError::Corrupt { .. } => false,
+        }
     }
 
     /// Returns the cause of this error if it has the type `E`. It looks through the wrapper that

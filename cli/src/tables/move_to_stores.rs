@@ -22,8 +22,10 @@ use super::progress::Progress;
 use super::running;
 use super::stores::{DurabilityArgs, Stores, TABLE_SERVER_ADDRESS};
 
+const ADDRESS_HELP: &str = "The table server: HOST:PORT or unix:PATH";
+
 #[derive(Args)]
-#[command(mut_arg("addr", |addr| addr.default_value(TABLE_SERVER_ADDRESS).help("The table server: HOST:PORT or unix:PATH")))]
+#[command(mut_arg("addr", |addr| addr.default_value(TABLE_SERVER_ADDRESS).help(ADDRESS_HELP)))]
 pub struct MoveToStoresArgs {
     /// TOML file with the empty stores, one per line, such as bern = "redis://127.0.0.1:6379". The table server
     /// connects to these addresses, and keeps them in its directory

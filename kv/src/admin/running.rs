@@ -114,9 +114,9 @@ impl MoveToStores {
         ready(self.handover().plan(&open(&io)?, &io))
     }
 
-    /// Fails if a table has a key that is too long for the external stores. The move would stop at that key, and once the
-    /// stores are members, a commit cannot even delete it. If the stores have a limit, this reads all rows, and calls
-    /// `progress` with their number so far.
+    /// Fails if a table has a key that is too long for the external stores. The move would stop at that key, and once
+    /// the stores are members, a commit cannot even delete it. If the stores have a limit, this reads all rows, and
+    /// calls `progress` with their number so far.
     ///
     /// # Errors
     /// Also if a read fails.
