@@ -24,7 +24,7 @@ sys.path[1:1] = [str(ROOT / folder) for folder in ("clients/python", "verify/con
 from conformance.adapter import Failure  # noqa: E402
 from conformance.servers import BINARY, until  # noqa: E402
 from kit import Store  # noqa: E402
-from kubelet import NAMESPACE, StatefulSet  # noqa: E402
+from kubelet import NAMESPACE, Pod, StatefulSet  # noqa: E402
 
 import seriatim  # noqa: E402
 
@@ -34,6 +34,13 @@ PAGE = (ROOT / "docs/kubernetes.md").read_text().split("\n## Sequencers alone\n"
 def documented(pattern: str) -> str:
     (found,) = re.findall(pattern, PAGE, re.MULTILINE)
     return str(found)
+
+
+async def finds_no_cluster(pod: Pod) -> None:
+    async def waits() -> bool:
+        return "it finds no cluster" in await pod.probe("readiness")
+
+    await until(f"{pod.name} waits", waits)
 
 
 class Play:
@@ -76,17 +83,12 @@ class Play:
         for pod in self.pods:
             pod.is_in_dns = False
         await self.cluster.create()
-        await self.finds_no_cluster()
         for pod in self.pods:
+            await finds_no_cluster(pod)
             assert await pod.probe("liveness") == "ok"
+        for pod in self.pods:
             pod.is_in_dns = True
             pod.publish()
-
-    async def finds_no_cluster(self) -> None:
-        async def waits() -> bool:
-            return "it finds no cluster" in await self.pods[0].probe("readiness")
-
-        await until("the first pod waits", waits)
 
     async def rolling_restart(self) -> None:
         done = threading.Event()
@@ -104,7 +106,7 @@ class Play:
         await self.cluster.kill()
         shutil.rmtree(first.volume)
         await first.start()
-        await self.finds_no_cluster()
+        await finds_no_cluster(first)
         for pod in others:
             await pod.start()
 

@@ -31,6 +31,10 @@ use crate::token::random_token;
 /// The flags that choose the sequencer's TCP addresses.
 const ADDRESS_FLAGS: &str = "--members, --sequencer-listen, --peers or --tephra";
 
+/// The way out if an embedded database's rows are not all in the stores.
+const NOT_MOVED: &str = "the data directory holds an embedded database: if its rows have not all moved yet, serve it \
+    without --stores, and run `seriatim tables move-to-stores` to its end";
+
 /// A built-in sequencer whose settings are checked.
 pub struct BuiltIn<'a> {
     args: &'a TableServerArgs,
@@ -230,18 +234,20 @@ impl<'a> BuiltIn<'a> {
         match self.log.content {
             Content::Nothing if holds_database(stores)? => return Err(STORES_WITHOUT_LOG.into()),
             Content::Standalone if self.log.was_embedded && !holds_database(stores)? => {
-                return Err(
-                    "the data directory holds an embedded database, and the stores are empty: serve it without \
-                            --stores, and move its rows with `seriatim tables move-to-stores` first"
-                        .into(),
-                );
+                return Err(format!("the stores are empty, and {NOT_MOVED}").into());
             }
             _ => {}
         }
         if is_about_to_found {
             // An embedded database can never open a member's log again, so no row may be left in its store.
             let options = Options { cluster: None, read_only_history: true, ..self.options.pipeline.clone() };
-            Db::sharded(stores.connect()?, Embedded::open(&self.log.path, &options)?).examine()?;
+            let db = Db::sharded(stores.connect()?, Embedded::open(&self.log.path, &options)?);
+            match db.examine() {
+                Err(error) if self.log.was_embedded && error.mismatch().is_some() => {
+                    return Err(format!("{error}; but {NOT_MOVED}").into());
+                }
+                examined => drop(examined?),
+            }
         }
         Ok(())
     }
