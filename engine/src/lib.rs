@@ -56,6 +56,8 @@ pub use recovery::restoration::Until;
 pub use recovery::saved_state::{SavedState, SavedStateError};
 pub use run::{WINDOW_IDLE_MS, WINDOW_MS};
 #[doc(hidden)]
+pub use seriatim_wal::is_undeclared_copy;
+#[doc(hidden)]
 pub use slicing::Slicing;
 pub use testing::{BatchBug, BugHooks, InjectedBug, NoBugs};
 

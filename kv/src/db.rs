@@ -201,6 +201,8 @@ impl Db {
         outlasts_losses: bool,
     ) -> Result<Db, Error> {
         let failed = |source: BoxError| Error::Open { directory: directory.to_path_buf(), source };
+        #[cfg(feature = "_servers")]
+        crate::admin::moved_stores::refuse_copy(directory).map_err(failed)?;
         let halves =
             crate::store::fjall::open_database(directory, options, cache_bytes, outlasts_losses).map_err(failed)?;
         let (store, sequencer, is_store_lost) = (halves.store, halves.sequencer, halves.is_store_lost);

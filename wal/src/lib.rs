@@ -103,6 +103,8 @@ pub use storage::directory::create_directory;
 pub use storage::disk::{DiskOptions, DiskStorage, Engine, SyncMode};
 pub use storage::file_system::NETWORK_MARKER;
 pub use storage::memory::MemoryStorage;
+#[doc(hidden)]
+pub use storage::origin::is_undeclared_copy;
 pub use storage::permissions::create_private_file;
 #[doc(hidden)]
 pub use storage::stallable::{Stall, Stallable};

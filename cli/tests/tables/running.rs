@@ -170,6 +170,26 @@ fn database_moves_to_stores_under_a_writer_and_a_consumer() {
 }
 
 #[test]
+fn copy_of_a_moved_directory_leaves_the_stores_alone() {
+    let Some(site) = Site::start() else { return };
+    site.run("init --data data --partitions 1").ok();
+    site.list("bank.toml", "redis", &BANK[..1]);
+    let served = serve(&site.directory);
+    append(&client_of(&served), 0);
+    last(site.run(&format!("move-to-stores --stores bank.toml --addr {}", served.address)));
+    served.stop();
+    let copied = std::process::Command::new("cp").args(["-a", "data", "copy"]).current_dir(&site.directory).status();
+    assert!(copied.unwrap().success());
+    for line in ["export", "status", "attach --yes"] {
+        run_in(&site.directory, &format!("{line} --data copy")).fails(1, "truncate -s 0 copy/log/origin");
+    }
+    let row = "{\"table\":\"log\",\"key\":\"000000\",\"value\":\"0\"}\n";
+    assert_eq!(run_in(&site.directory, "export --data data").out(), row);
+    fs::write(site.path("copy/log/origin"), "").unwrap();
+    assert_eq!(run_in(&site.directory, "export --data copy").out(), row);
+}
+
+#[test]
 fn killed_move_to_stores_leaves_a_directory_that_serves() {
     let Some(site) = Site::start() else { return };
     site.run("init --data data --partitions 2").ok();

@@ -10,6 +10,10 @@
 //! **Concurrency.** Two commands may offer different stores at once, and either may already be filling its stores. So
 //! an offer never removes a name from the file. It changes a name's address only if the new address leads to the store
 //! that has joined under that name.
+//!
+//! **Copies.** A copy of the directory has the same addresses. Whoever opens the copy, even only to read, puts the
+//! stores on the copy's new timeline, after which they refuse the original. So a copy opens only once an operator has
+//! declared that it replaces the original.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -95,6 +99,22 @@ impl Db {
             stores_file::connect(&file, name, durability(is_volatile))
         })
     }
+}
+
+/// Fails if opening `directory` would take the external stores away from the directory of which it is a copy. Call this
+/// before the log is opened, which erases the sign of a copy.
+#[cfg(all(feature = "fjall", feature = "embedded"))]
+pub(crate) fn refuse_copy(directory: &Path) -> Result<(), BoxError> {
+    let log = directory.join("log");
+    if !directory.join(FILE).exists() || !seriatim_engine::is_undeclared_copy(&log)? {
+        return Ok(());
+    }
+    Err(format!(
+        "the directory is a copy, and opening it would take the external stores in its {FILE} away from the original: \
+         use the original. If the original will never run again, run `truncate -s 0 {}`, and repeat",
+        log.join("origin").display()
+    )
+    .into())
 }
 
 /// Checks that the embedded database `db` can move to the offered stores, and then adds their addresses to its file,

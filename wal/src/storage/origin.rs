@@ -55,6 +55,15 @@ pub(super) fn is_copy(directory: &Path) -> io::Result<bool> {
     Ok(!Birth::parse(&text).is_some_and(|written| written.is_same(found)))
 }
 
+/// Whether the log in `directory` is a copy that no operator has declared as such, which is done by emptying the file
+/// `origin`. Changes nothing.
+///
+/// # Errors
+/// If that file cannot be read.
+pub fn is_undeclared_copy(directory: &Path) -> io::Result<bool> {
+    Ok(is_copy(directory)? && fs::metadata(directory.join(NAME))?.len() > 0)
+}
+
 /// See [`crate::Storage::mark_as_original`].
 pub(super) fn mark_as_original(directory: &Path) -> io::Result<()> {
     let fill = |file: &mut File| {
