@@ -31,6 +31,10 @@ const FILE_FLAG: &str = "config";
 /// The setting that names a stores file. Under the header `[stores]`, the settings file lists the stores itself, and
 /// so becomes the value of this setting.
 const STORES: &str = "stores";
+/// The setting that names a data directory.
+const DATA: &str = "data";
+/// The settings of a table server that only its built-in sequencer for external stores has.
+const OF_OWN_PORT: [&str; 4] = ["members", "cluster-init", "join", "sequencer-listen"];
 /// `SERIATIM_*` variables that are not settings: for logging, a client's token, builds and tests.
 const OTHER_VARIABLES: [&str; 8] = [FILE_FLAG, "log", "token", "bin", "revision", "seed", "commit", "bless"];
 /// An unknown key of more than 30 bytes is not printed: it is no misspelt setting, and may be a secret.
@@ -84,6 +88,22 @@ impl Overrides {
         let is_overridden =
             |other: &Arg| other.get_id() == arg.get_id() || excludes(arg, other) || excludes(other, arg);
         self.off.contains(name(arg)) || all(command).any(|other| self.on.contains(name(other)) && is_overridden(other))
+    }
+
+    /// The setting, `data` or `stores`, that a lower layer with the settings `layer` must give up for the other one.
+    ///
+    /// Each of the two names a database by itself, and together they ask for a built-in sequencer. An operator who
+    /// overrides a file's database with a flag does not mean to combine the two.
+    fn displaced_database(&self, layer: &[&str]) -> Option<&'static str> {
+        let has_own_port = OF_OWN_PORT.iter().any(|setting| layer.contains(setting) || self.on.contains(*setting));
+        if has_own_port || (layer.contains(&DATA) && layer.contains(&STORES)) {
+            return None;
+        }
+        match (self.on.contains(DATA), self.on.contains(STORES)) {
+            (true, false) => Some(STORES),
+            (false, true) => Some(DATA),
+            _ => None,
+        }
     }
 }
 
@@ -214,9 +234,11 @@ impl Layers {
         entries: Vec<(&Arg, String, Origin)>,
     ) -> Result<(), Box<dyn Error>> {
         let mut here = above.clone();
+        let names: Vec<&str> = entries.iter().map(|(arg, ..)| name(arg)).collect();
+        let displaced = above.displaced_database(&names);
         for (arg, value, origin) in entries {
             let setting = name(arg).to_owned();
-            if above.overrides(command, arg) {
+            if above.overrides(command, arg) || displaced == Some(name(arg)) {
                 continue;
             }
             refuse_key(&format!("{origin}: {setting}"), &value)?;

@@ -134,6 +134,25 @@ fn settings_are_apart_from_those_of_the_sequencer() {
 }
 
 #[test]
+fn flag_replaces_the_database_of_a_settings_file() {
+    for (settings, flags, is_combined) in [
+        ("data = 'd'", "--stores s", false),
+        ("stores = 's'\naddr = 'db:7600'", "--data d", false),
+        ("stores = 's'\ndata = 'other'", "--data d", true),
+        ("stores = 's'\nmembers = 'db'", "--data d", true),
+    ] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, settings).unwrap();
+        let mut show = command(&format!("config tables show {flags}"));
+        let shown = Ended::after(show.env("SERIATIM_TABLES_CONFIG", file.path()));
+        let has = |line: &str| shown.out().lines().any(|shown| shown == line);
+        let found = [has("data = \"d\""), has("stores = \"s\"")];
+        let expected = [is_combined || flags == "--data d", is_combined || flags == "--stores s"];
+        assert_eq!(found, expected, "{settings} {flags}");
+    }
+}
+
+#[test]
 fn tokens_are_reloaded_and_systemd_is_notified() {
     let home = tempfile::tempdir().unwrap();
     let (systemd, mut message) = (UnixDatagram::bind(home.path().join("notify")).unwrap(), [0; 256]);
