@@ -139,6 +139,10 @@ fn adapt(arg: Arg) -> Arg {
             "Host name or IP address under which the other members reach this one. With --members it picks this server's \
              entry, and is needed only if the server cannot tell by its addresses",
         ),
+        "join_token_file" => arg.help(
+            "File with an admin token, to join a cluster that requires tokens. Default: a token that the members \
+             derive from --cluster-secret",
+        ),
         id if OF_OWN_PORT.contains(&id) => arg.requires("stores").conflicts_with("dev"),
         "timeout_secs" => arg.help("Seconds to wait for the sequencer, at the start and in each call"),
         _ => arg,
