@@ -123,6 +123,13 @@ fn members_create_one_cluster_and_a_wiped_one_rejoins() {
     drop(third);
     first.stop();
 
+    // The only voter of a cluster, after a recovery or a restart in its first seconds, would commit to one disk.
+    let mut recover = command("cluster recover --data data-0 --force-new --yes -o json");
+    Ended::after(recover.current_dir(&cluster.site.directory)).ok();
+    let only_voter = cluster.start(0);
+    only_voter.wait_for_log("most of the listed members have not joined");
+    only_voter.stop();
+
     // With all disks gone, only the stores show that there was a cluster.
     (0..3).for_each(|place| fs::remove_dir_all(cluster.site.path(&format!("data-{place}"))).unwrap());
     let members = [0, 1, 2].map(|place| cluster.start(place));
@@ -190,6 +197,14 @@ fn single_process_is_backed_up_and_restored_as_a_cluster() {
     let (mut first, mut second) = (cluster.start(0), cluster.start(1));
     let [address, _] = [&mut first, &mut second].map(Member::caught_up);
     assert_eq!(cluster.run("app", &address, "tables get accounts alice").out(), "100\n");
+
+    // The restore has made a new database, so the log from before it does not belong to this cluster.
+    drop(first);
+    fs::remove_dir_all(cluster.site.path("data-0")).unwrap();
+    fs::rename(cluster.site.path("single"), cluster.site.path("data-0")).unwrap();
+    let mut outdated = cluster.start(0);
+    assert_eq!(outdated.exit_code(), Some(1));
+    assert!(outdated.log().contains("holds another database than the cluster"), "{}", outdated.log());
 }
 
 #[test]

@@ -214,6 +214,15 @@ impl<'a> BuiltIn<'a> {
             }
         }
         joining.find_cluster(&mut self.options, is_restart)?;
+        if self.log.sequencer.zip(self.options.pipeline.log.store).is_some_and(|(own, found)| own != found) {
+            return Err(format!(
+                "{} holds another database than the cluster that runs on the listed members: if this directory is the \
+                 right one, as after a restore, stop the other members and empty their data directories; otherwise \
+                 empty this directory",
+                self.args.data.display()
+            )
+            .into());
+        }
         Ok(joining)
     }
 
@@ -258,12 +267,17 @@ impl<'a> BuiltIn<'a> {
         if let Err(error) = client.snapshot() {
             return Err(format!("no leader answers ({}): start a majority of the members", describe(&error)));
         }
-        let Some(listed) = self.listed.filter(|_| self.log.content != Content::Member) else { return Ok(()) };
-        // A cluster begins with one voter, whose commits would be on one disk only.
+        let Some(listed) = self.listed else { return Ok(()) };
+        // A cluster begins with one voter, whose commits would be on one disk only. That voter may also restart before
+        // the others have joined.
         let members = client.members().map_err(|error| describe(&error))?;
         let voters = members.lines.iter().filter(|line| line.role == MemberRole::Voter).count();
         match voters < listed.members.majority() {
-            true => Err("the other members are still joining the new cluster: see their logs if this lasts".to_owned()),
+            true => {
+                Err("most of the listed members have not joined the cluster yet: start them, and see their logs if \
+                         this lasts; to serve without them, take them out of --members"
+                    .to_owned())
+            }
             false => Ok(()),
         }
     }

@@ -111,10 +111,16 @@ impl Candidate<'_> {
     fn ask(&self, member: &ListedMember) -> Answer {
         let connect = |address: String| Client::connect(address.as_str(), self.client_options.clone());
         let answer = match connect(member.sequencer_address()) {
-            Ok(sequencer) => sequencer.members().map(|members| match members.me {
+            Ok(sequencer) => sequencer.members().map(|members| {
+                match members.me {
                 0 => Answer::Unclear("runs a sequencer outside any cluster: start it with --members".to_owned()),
-                _ if members.lines.is_empty() => Answer::Unclear("is itself joining a cluster".to_owned()),
+                _ if members.lines.is_empty() => Answer::Unclear(
+                    "has begun to join a cluster: if that cluster is gone, stop that server, empty its data directory, \
+                     and start it again"
+                        .to_owned(),
+                ),
                 _ => Answer::InCluster,
+            }
             }),
             Err(error) if is_closed_port(&error) => {
                 connect(member.peer_address()).map(|room| match room.hello().store.0 {

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use seriatim_quorum::raft::Memory;
-use seriatim_wal::{Inspection, OpenError, create_private_file};
+use seriatim_wal::{Inspection, OpenError, Recovered, SequencerId, create_private_file};
 
 use crate::directory::{check_empty_except, log_in, refuse_unfinished_restore};
 use crate::tables::stores::EXTERNAL_STORES_MARK;
@@ -24,6 +24,8 @@ pub struct LogDirectory {
     data: PathBuf,
     pub path: PathBuf,
     pub content: Content,
+    /// The ID in the log, if there is a log.
+    pub sequencer: Option<SequencerId>,
     /// Whether an embedded store lies beside the log. Its rows may have moved to other stores since.
     pub was_embedded: bool,
 }
@@ -42,7 +44,13 @@ pub enum Content {
 impl LogDirectory {
     /// The log that a new directory `data` gets.
     pub fn new_in(data: &Path) -> LogDirectory {
-        LogDirectory { data: data.to_owned(), path: data.join("log"), content: Content::Nothing, was_embedded: false }
+        LogDirectory {
+            data: data.to_owned(),
+            path: data.join("log"),
+            content: Content::Nothing,
+            sequencer: None,
+            was_embedded: false,
+        }
     }
 
     /// Finds the log in `data`, which is either a sequencer's own directory or has one named `log`. Changes nothing.
@@ -53,8 +61,9 @@ impl LogDirectory {
             check_empty_except(data, |name| ["log", "panicked", EXTERNAL_STORES_MARK].contains(&name))?;
             return Ok(LogDirectory::new_in(data));
         }
-        let content = content_of(&path)?;
-        Ok(LogDirectory { data: data.to_owned(), path, content, was_embedded: data.join("store").is_dir() })
+        let recovered = open_when_free(&path)?.recover()?;
+        let (content, sequencer) = (content_of(&recovered)?, Some(recovered.store));
+        Ok(LogDirectory { data: data.to_owned(), path, content, sequencer, was_embedded: data.join("store").is_dir() })
     }
 
     /// Creates the data directory, and marks it so that a start without `--stores` creates no embedded database there.
@@ -74,8 +83,7 @@ impl LogDirectory {
 }
 
 /// Reads the log as a start does, without replaying it.
-fn content_of(log: &Path) -> Result<Content, Box<dyn Error>> {
-    let recovered = open_when_free(log)?.recover()?;
+fn content_of(recovered: &Recovered) -> Result<Content, Box<dyn Error>> {
     let mut raft_state = match &recovered.image {
         Some(image) => Memory::of_image(image.bytes())?.0,
         None => Memory::default(),
