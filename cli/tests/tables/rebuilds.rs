@@ -35,6 +35,24 @@ fn server_outlasts_a_wiped_store_and_heals_a_partition() {
 }
 
 #[test]
+fn only_store_at_a_new_address_is_no_new_database() {
+    let Some(site) = Site::start() else { return };
+    let serve_at = |number| {
+        site.list("only.toml", "redis", &[("only", number)]);
+        let line = "serve --data data --stores only.toml --conflict-index-mb 4";
+        Served::tables(&mut tables_in(site.directory.path(), line))
+    };
+    let served = serve_at(0);
+    served.run("tables put t key value").prints(0, "committed");
+    served.stop();
+
+    let served = serve_at(1);
+    served.run("tables get t key").fails(1, "tables rebuild");
+    served.run("tables rebuild").prints(0, "no commit was lost");
+    served.run("tables get t key").prints(0, "value");
+}
+
+#[test]
 fn embedded_store_is_rebuilt_from_a_backup_or_with_a_loss() {
     let home = tempfile::tempdir().unwrap();
     let run = |line: &str| Ended::after(&mut tables_in(home.path(), line));

@@ -69,6 +69,13 @@ pub fn outlast_losses(db: &Db) {
     db.shards().losses.outlast();
 }
 
+/// Says that the sequencer of `db` is meant for this database alone. If that sequencer has a database already, a `db`
+/// that [outlasts losses](outlast_losses) takes empty stores for wiped ones at any address, and never for a new
+/// database. Call it before the first use of `db`.
+pub fn claim_sequencer(db: &Db) {
+    db.shards().losses.claim_sequencer();
+}
+
 /// Whether a request or the background work of a `db` that [outlasts losses](outlast_losses) has met a lost partition
 /// since the last call.
 pub fn take_suspicion(db: &Db) -> bool {

@@ -10,7 +10,7 @@ use seriatim_net::Embedded;
 use seriatim_server::serve::sequencer::Adjustable;
 use seriatim_server::serve::warnings::check_directory;
 
-use super::flags::TableServerArgs;
+use super::flags::{Mode, TableServerArgs};
 use crate::tables::stores::{Stores, open_or_create};
 
 /// A database that is ready to be served.
@@ -60,7 +60,7 @@ impl Database {
     }
 
     /// Connects to the stores. A logged database opens while some of its stores are down or wiped.
-    pub fn connect(stores: &Stores, client: Client) -> Result<Database, Box<dyn Error>> {
+    pub fn connect(stores: &Stores, client: Client, mode: Mode) -> Result<Database, Box<dyn Error>> {
         let mut failures = Vec::new();
         let each = stores.connect_each(AnyStore::connect_lazily);
         let connected = Vec::from_iter(each.filter_map(|store| store.map_err(|why| failures.push(why)).ok()));
@@ -69,6 +69,9 @@ impl Database {
         }
         let db = stores.open_with(connected, client);
         rebuild::outlast_losses(&db);
+        if mode == Mode::BuiltInSequencer {
+            rebuild::claim_sequencer(&db);
+        }
         if failures.is_empty() {
             return Database::prepare(db);
         }

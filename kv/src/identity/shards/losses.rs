@@ -19,6 +19,8 @@ pub(crate) struct Losses {
     is_suspected: AtomicBool,
     /// Whether this process rebuilds missing partitions by itself, and has not found that it cannot.
     may_heal: AtomicBool,
+    /// Whether the sequencer is meant for this database alone, although the stores are external.
+    has_own_sequencer: AtomicBool,
 }
 
 impl Losses {
@@ -29,6 +31,15 @@ impl Losses {
 
     pub fn are_outlasted(&self) -> bool {
         self.are_outlasted.load(Ordering::Relaxed)
+    }
+
+    /// From now on, empty stores at any address count as the wiped stores of the sequencer's database, if it has one.
+    pub fn claim_sequencer(&self) {
+        self.has_own_sequencer.store(true, Ordering::Relaxed);
+    }
+
+    pub fn has_own_sequencer(&self) -> bool {
+        self.has_own_sequencer.load(Ordering::Relaxed)
     }
 
     /// Whether `error` reports a loss that is no reason for this process to refuse the whole database.

@@ -337,14 +337,18 @@ impl Io for Blocking {
         self.losses.excuse(error)
     }
 
-    /// Only a database that the sequencer knows at the address of a store is assumed. Empty stores at any other address
-    /// are new, or their address is wrong.
+    /// A sequencer may have several databases, so only one that it knows at the address of a store is assumed. If the
+    /// sequencer is meant for a single database, empty stores at any other address are not new either: they replace
+    /// the lost stores, or their address is wrong.
     async fn lost_manifest(&self) -> Result<Option<Manifest>, Error> {
         if self.assumed_manifest.is_some() || !self.losses.are_outlasted() {
             return Ok(self.assumed_manifest.as_deref().cloned());
         }
         let mut databases = Recorded::all(&*self.sequencer, &self.stores)?;
-        databases.retain(|database| database.is_at_address || self.owns_sequencer);
+        let has_own_sequencer = self.owns_sequencer || self.losses.has_own_sequencer();
+        if !has_own_sequencer || databases.len() > 1 {
+            databases.retain(|database| database.is_at_address);
+        }
         match &databases[..] {
             [only] => only.partitions.map(|count| only.manifest(self.sequencer_id(), count)).transpose(),
             _ => Ok(None),
