@@ -16,6 +16,7 @@ use crate::error::Error;
 use crate::error::boxed::BoxError;
 use crate::logged::applier::PartitionCopy;
 use crate::logged::blocking::bookmarks;
+use crate::logged::feed::entry::Decoded;
 use crate::logged::feed::loss;
 use crate::logged::io::Io;
 use crate::logged::setup::loader::{Follows, Loaded, Loader, Target};
@@ -78,6 +79,11 @@ fn halt_of(error: BoxError) -> Halt {
         Err(error) if error.is::<Stopped>() => Halt::Stopped,
         Err(error) => Halt::Failed(RebuildError::Backup(error)),
     }
+}
+
+/// Whether an entry is the notice of a loss.
+fn is_notice(entry: &Decoded) -> bool {
+    entry.writes().any(|write| loss::is_row(write.row))
 }
 
 /// A backup without its last entries, where those are undone or too recent.
@@ -193,7 +199,7 @@ impl Attempt<'_, '_> {
             };
             let loaded = self.load_backup(&mut loader, &mut shortened, &mut history, based_at)?;
             position = position.max(loaded.min(found.end.csn));
-            // These entries lead to rows that the database has since done without.
+            // A base from before a notice brings rows back that the database has since done without.
             has_changed_rows |= shortened.has_notice_of_loss;
         }
         if !coverage.is_complete {
@@ -205,8 +211,9 @@ impl Attempt<'_, '_> {
             }
         }
         if !emptied.is_empty() {
-            position = self.load_history(&mut loader, &mut history, position)?;
+            position = self.load_history(&mut loader, &mut history, position, &mut has_changed_rows)?;
         }
+        has_changed_rows = has_changed_rows || self.has_notice_after(position)?;
 
         if !found.is_current()? {
             return Err(Halt::Setback);
@@ -347,17 +354,20 @@ impl Attempt<'_, '_> {
     }
 
     /// Loads the entries after `position`, as far as every open transaction sees them. Returns the last of them.
+    /// Sets `has_changed_rows` if it meets the notice of a loss.
     fn load_history(
         &mut self,
         loader: &mut Loader,
         history: &mut HistoryKeeper<'_>,
         mut position: CommitNumber,
+        has_changed_rows: &mut bool,
     ) -> Result<CommitNumber, Halt> {
         let Found { db, io, end, .. } = self.found;
         loop {
             let bound = self.short_bound()?;
             let (mut entries, page) =
                 ready(db.fetch(io, FeedPosition { csn: position, ..*end }, None))?.ok_or(Halt::Setback)?;
+            *has_changed_rows |= entries.iter().any(is_notice);
             let fetched_count = entries.len();
             entries.truncate(entries.iter().take_while(|entry| entry.tx <= bound).count());
             ready(loader.load_entries(io, &entries, &|_| true))?;
@@ -372,6 +382,20 @@ impl Attempt<'_, '_> {
                 return Ok(position);
             }
         }
+    }
+
+    /// Whether the notice of a loss is among the entries after `position`, which were too recent to be loaded.
+    fn has_notice_after(&self, position: CommitNumber) -> Result<bool, Halt> {
+        let Found { db, io, end, .. } = self.found;
+        let mut after = FeedPosition { csn: position, ..*end };
+        while after.csn < end.csn {
+            let (entries, _) = ready(db.fetch(io, after, None))?.ok_or(Halt::Setback)?;
+            if entries.iter().any(is_notice) {
+                return Ok(true);
+            }
+            after.csn = entries.last().map_or(end.csn, |last| last.csn);
+        }
+        Ok(false)
     }
 
     /// Gives a partition a header that clients accept. From there, any applier brings the partition up to date.

@@ -343,6 +343,26 @@ fn accepted_loss_reaches_caches_totals_and_consumers() {
 }
 
 #[test]
+fn backup_that_undoes_an_accepted_loss_reaches_caches() {
+    let bank = Bank::new();
+    bank.stop_appliers();
+    let (serving, operator) = (outlasting(bank.open()), bank.open());
+    let get = |key| serving.run(|tx| tx.get(&accounts(), &[key])).unwrap();
+    let present_count = || (0..60).filter_map(get).count();
+    set(&serving, 1).unwrap();
+    let mut backup = Backup::of(&serving);
+    serving.catch_up().unwrap();
+    wipe(&bank.b);
+    assert!(run(&operator, accepting_loss()).has_changed_rows);
+    assert!(present_count() < 60);
+
+    // The notice of the loss is in the sequencer's tail, and not in the backup.
+    wipe(&bank.b);
+    let rebuilt = run(&operator, from(&mut backup));
+    assert_eq!((rebuilt.outcome, present_count(), rebuilt.has_changed_rows), (Outcome::Done, 60, true));
+}
+
+#[test]
 fn accepted_loss_keeps_an_older_copy() {
     let bank = Bank::new();
     set(&bank.open(), 1).unwrap();
