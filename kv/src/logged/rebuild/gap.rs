@@ -2,6 +2,7 @@
 //!
 //! A key that was put or deleted after the gap gets its right value, and so does a counter that was set, deleted or
 //! folded since. Any other key has its value from the base, or is absent. Any other counter lacks the missing adds.
+//! It also lacks earlier adds if their fold is missing and the horizon has passed them.
 //!
 //! **Table kinds and horizons** must be the same in all partitions, because any partition may be asked for them. They
 //! are copied from an intact partition. If none is left, they come from the bases, and the kinds of other tables are

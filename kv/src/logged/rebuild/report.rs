@@ -194,7 +194,8 @@ pub enum RebuildError {
     /// All stores are empty, and nothing tells the number of partitions.
     #[error(
         "the stores are empty, and the sequencer does not know into how many partitions the database is divided: pass \
-         --backup, or else --partitions with the number that `seriatim tables init` was given, which is 16 by default"
+         --backup, or else --partitions with the number that `seriatim tables init` was given, which is 16 by default; \
+         first stop all programs that use the database, because with another number they would miss rows"
     )]
     UnknownPartitions,
     /// The request names another number of partitions than the database has.
