@@ -31,7 +31,9 @@ use super::backup::{Backup, Damaged, Moment, Source};
 use super::moves::{RETRY_PAUSE, is_passing};
 use super::progress::Progress;
 use super::running::advise_if_locked;
-use super::stores::{DatabaseArgs, EXIT_INTERRUPTED, History, Place, is_mismatch, open_halves, stop_on_signals};
+use super::stores::{
+    DatabaseArgs, EXIT_INTERRUPTED, History, Place, check_embedded, is_mismatch, open_halves, stop_on_signals,
+};
 
 pub const EXAMPLES: &str = "First check the store's address: an empty store at a wrong address looks wiped too. The \
 command can be killed and repeated.
@@ -121,6 +123,8 @@ fn open_embedded(data: &Path, history: History) -> Result<Db, Box<dyn Error>> {
         let next = "correct --data, or use `seriatim tables salvage` if the log was lost";
         return Err(format!("{data} has no log of an embedded database: {next}").into());
     }
+    // The log may be that of a server with external stores, which must not get an embedded copy of them.
+    check_embedded(data)?;
     if matches!(history, History::ReadOnly) && !data.join("store").exists() {
         // A dry run must not create the folder.
         return Ok(Db::new(MemoryStore::new(), Embedded::open(data.join("log"), &history.options())?));

@@ -193,7 +193,7 @@ pub fn check_embedded(data: &Path) -> Result<(), Box<dyn Error>> {
         let next = "choose a new directory, or serve it with `seriatim tables serve --data DIR --stores FILE`";
         Err(format!("{} is the data directory of a sequencer, and has no tables: {next}", data.display()).into())
     } else {
-        check_empty_except(data, |name| name == "log")
+        check_empty_except(data, |name| ["log", "panicked"].contains(&name))
     }
 }
 

@@ -77,6 +77,9 @@ fn embedded_store_is_rebuilt_from_a_backup_or_with_a_loss() {
 
     run("rebuild --data nowhere").fails(1, "correct --data");
     wipe();
+    std::fs::write(home.path().join("data/identity"), "").unwrap();
+    run("rebuild --data data").fails(1, "data directory of a sequencer");
+    std::fs::remove_file(home.path().join("data/identity")).unwrap();
     run("rebuild --data data").prints(3, "--accept-loss");
     run("export --data data").fails(1, "tables rebuild");
     run("rebuild --data data --accept-loss").prints(0, "consumers of the feed are told");

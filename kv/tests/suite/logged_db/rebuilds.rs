@@ -48,8 +48,11 @@ pub(crate) fn write(db: &Db, round: u8) {
     written.unwrap();
 }
 
-/// Every value by table and key, as the stores have it.
-pub(crate) fn contents(db: &Db) -> Result<BTreeMap<(String, Vec<u8>), Vec<u8>>, Error> {
+/// Values by table and key.
+type Contents = BTreeMap<(String, Vec<u8>), Vec<u8>>;
+
+/// Every value, as the stores have it.
+pub(crate) fn contents(db: &Db) -> Result<Contents, Error> {
     db.set_cache_bytes(0);
     db.run(|tx| {
         let mut all = BTreeMap::new();
