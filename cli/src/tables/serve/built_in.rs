@@ -243,7 +243,8 @@ impl<'a> BuiltIn<'a> {
         match self.log.content {
             Content::Nothing if holds_database(stores)? => return Err(STORES_WITHOUT_LOG.into()),
             Content::Standalone if self.log.was_embedded && !holds_database(stores)? => {
-                return Err(format!("the stores are empty, and {NOT_MOVED}").into());
+                let if_wiped = "If the stores were wiped since, serve it that way, and run `seriatim tables rebuild`";
+                return Err(format!("the stores are empty, and {NOT_MOVED}. {if_wiped}").into());
             }
             _ => {}
         }
