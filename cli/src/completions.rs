@@ -82,8 +82,11 @@ mod tests {
             let Some(example) = line.trim_start_matches("Example:").trim().strip_prefix("seriatim ") else { continue };
             // Cut off the description, which follows two spaces, and any redirection.
             let typed = example.split("  ").next().unwrap_or_default().split(" >").next().unwrap_or_default();
-            let (typed, quoted) = typed.split_once('\'').map_or((typed, None), |(typed, last)| (typed, Some(last)));
-            let words = std::iter::once("seriatim").chain(typed.split_whitespace()).chain(quoted);
+            let mut words = vec!["seriatim"];
+            for (place, part) in typed.split('\'').enumerate() {
+                let is_quoted = place % 2 == 1;
+                if is_quoted { words.push(part) } else { words.extend(part.split_whitespace()) }
+            }
             if let Err(error) = command.clone().try_get_matches_from(words) {
                 panic!("{line}: {error}");
             }
