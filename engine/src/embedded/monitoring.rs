@@ -68,7 +68,7 @@ impl Embedded {
         Ok(reports)
     }
 
-    /// The metrics and the active alarms. They stand still until [`Embedded::reports`] has been called. Never waits.
+    /// The metrics and the active alarms. They do not change until [`Embedded::reports`] has been called. Never waits.
     /// Not a stable API.
     #[doc(hidden)]
     pub fn counts(&self) -> &Arc<Counts> {

@@ -61,7 +61,7 @@ pub enum Purpose<'a> {
     Reading(&'a Selection),
 }
 
-/// The directory and the stores for a database with so many partitions. Without stores, it is an embedded database.
+/// The directory and the stores for a database with these partitions. Without stores, it is an embedded database.
 pub fn target_for<'a>(partitions: usize, directory: &'a Path, stores: Option<&'a Stores>) -> Target<'a> {
     Target { directory, databases: vec![TargetDatabase { stores, partitions: Some(partitions) }] }
 }
