@@ -130,7 +130,7 @@ pub struct Settings {
     pub piece_bytes: usize,
     /// Once the process has committed more than this many bytes without applying them to the stores, a committing
     /// thread applies them itself. At 16 times as many bytes without a sync of the stores, the thread also syncs them,
-    /// lets the sequencer drop the entries, and collects garbage. Default 2 MiB.
+    /// and lets the sequencer drop the entries. Default 2 MiB.
     pub backlog_bytes: u64,
     /// How long the process keeps an entry in memory after the stores have it. A read that is under way may have got
     /// its answer from the store before that, and still needs the entry. Default 100 ms.

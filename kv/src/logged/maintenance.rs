@@ -6,8 +6,8 @@
 //! backlog at which a committing thread helps. The threads themselves are in `blocking/`.
 //!
 //! A background thread does the duties by the clock. A committing thread does them when the bytes that its process has
-//! committed show that no background thread keeps up. Each store has its own schedule, so a store that is down delays
-//! the others little.
+//! committed show that no background thread keeps up, but collects only in a process without such threads. Each store
+//! has its own schedule, so a store that is down delays the others little.
 //!
 //! A release waits for the store's replicas: for seconds in a background thread, and only briefly in a committing
 //! thread. If the feed needs all replicas and one is absent, the background thread goes on asking, and committing
@@ -39,6 +39,7 @@ use self::attendance::Attendance;
 use super::applier::Applier;
 use super::applier::release::{ReleaseTerms, Releaser};
 use super::feed::holdback::Limits;
+use super::garbage::collect::Extent;
 use super::io::Io;
 use super::{Logged, Settings};
 use crate::db::cleaned::Cleaned;
@@ -477,7 +478,7 @@ impl<'a, I: Io> Turn<'a, I> {
         Turn { db, io, maintenance: &db.maintenance, cause }
     }
 
-    /// Does all maintenance if this process has committed too many bytes since it last synced the stores, or only
+    /// Syncs the stores if this process has committed too many bytes since it last did so, or only
     /// writes entries to the stores if it has committed too many since it last did that. Usually neither is the case,
     /// and the call does nothing.
     pub async fn reduce_backlog(&self) -> Result<(), Error> {
@@ -486,7 +487,13 @@ impl<'a, I: Io> Turn<'a, I> {
             // The backlog may be inherited. If its entries waited, one short-lived process after the other would sync
             // the stores and free next to nothing.
             self.db.mirror().make_older_due();
-            self.do_all().await?;
+            if self.maintenance.has_background_threads() {
+                // The release may be late because a background thread is collecting the garbage of a long transaction.
+                // A second collection would repeat that work, and keep its commit waiting.
+                self.apply_and_release().await?;
+            } else {
+                self.do_all().await?;
+            }
         } else if take_if_over(&self.maintenance.unapplied, settings.backlog_bytes) {
             self.apply().await?;
         }
@@ -711,8 +718,9 @@ impl<'a, I: Io> Turn<'a, I> {
     async fn collect_store(&self, store: usize, sum: &mut Cleaned) -> Result<(), Error> {
         let Turn { db, io, cause, .. } = *self;
         let cleaned = match cause {
-            Cause::Request => db.collector.collect(db, io, store).await?,
-            _ => db.collector.collect_if_due(db, io, store).await?,
+            Cause::Request => db.collector.collect(db, io, store, Extent::Routine).await?,
+            Cause::Clock => db.collector.collect_if_due(db, io, store, Extent::Routine).await?,
+            Cause::Urgency | Cause::Backlog => db.collector.collect_if_due(db, io, store, Extent::Awaited).await?,
         };
         *sum = Cleaned { rows: sum.rows + cleaned.rows, outdated: sum.outdated + cleaned.outdated, ..cleaned };
         Ok(())

@@ -10,6 +10,7 @@
 use std::cmp;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
+use std::time::Duration;
 
 use seriatim_core::{CommitNumber, WritePointer};
 
@@ -31,6 +32,9 @@ use crate::store::{PAGE_BYTES_MAX, PageLimits, is_reserved};
 /// The most rounds of a routine collection in one store. Each round reads garbage records with one call to the store,
 /// and then makes their removals.
 const ROUNDS_MAX: usize = 16;
+/// While a commit or the end of the process waits for a collection, the collection begins no further round after this
+/// time. All its rounds can take half a minute after a long transaction.
+const AWAITED_TIME_MAX: Duration = Duration::from_secs(1);
 /// One round of a collection takes garbage records from each partition until they list this many times
 /// `Settings::step_rows` versions.
 const STEPS_PER_ROUND: usize = 8;
@@ -56,6 +60,8 @@ pub(crate) enum Extent {
     /// A limited amount, so that other work need not wait long. The collection also sums up (folds) the adds of the
     /// counters that it comes across.
     Routine,
+    /// The same for a committing thread, which begins no round after [`AWAITED_TIME_MAX`].
+    Awaited,
     /// All garbage that is due. This is for the end of a pass over all rows, which has already summed up the adds of
     /// all counters.
     Sweep,
@@ -236,18 +242,19 @@ impl<'a, I: Io> Collection<'a, I> {
         let mut restated = Ok(());
         let mut covers = Covers::new(self.db, self.io, self.basis);
         let rounds_max = match extent {
-            Extent::Routine => ROUNDS_MAX,
+            Extent::Routine | Extent::Awaited => ROUNDS_MAX,
             Extent::Sweep => usize::MAX,
         };
+        let began = self.io.now();
         for _ in 0..rounds_max {
-            if cursors.is_empty() {
+            if cursors.is_empty() || self.has_kept_others_waiting(extent, began) {
                 break;
             }
             let mut jobs = self.read_records(&mut cursors).await?;
-            if extent == Extent::Routine {
+            if extent != Extent::Sweep {
                 take_sweep_requests(&mut jobs, &mut sweep_requests);
             }
-            if extent == Extent::Routine && folded.is_ok() {
+            if extent != Extent::Sweep && folded.is_ok() {
                 let counters = jobs.iter().flat_map(Job::items).filter_map(counter_to_fold).collect();
                 folded = fold_counters(self.db, self.io, &counters, self.basis.bounds.visible).await;
             }
@@ -291,6 +298,11 @@ impl<'a, I: Io> Collection<'a, I> {
         restated?;
         Box::pin(covers.raise_horizons()).await?;
         Ok(Collected { cleaned, sweep_requests })
+    }
+
+    fn has_kept_others_waiting(&self, extent: Extent, began: Duration) -> bool {
+        let is_awaited = extent == Extent::Awaited || (extent == Extent::Routine && self.io.is_ending());
+        is_awaited && self.io.now() >= began + AWAITED_TIME_MAX
     }
 
     /// The ranges of garbage records that are due in the store's partitions: first the records of expired versions,

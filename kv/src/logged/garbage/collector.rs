@@ -85,7 +85,7 @@ impl Collector {
 
     /// One turn for a store: makes room if the store refuses new entries, and then removes a limited number of old
     /// versions.
-    pub async fn collect(&self, db: &Logged, io: &impl Io, store: usize) -> Result<Cleaned, Error> {
+    pub async fn collect(&self, db: &Logged, io: &impl Io, store: usize, extent: Extent) -> Result<Cleaned, Error> {
         let basis = Basis::read(db, io).await?;
         let pass = self.with_state_of(store, |state| state.pass.take());
         if self.with_state_of(store, |state| state.is_stuck) {
@@ -93,14 +93,20 @@ impl Collector {
             self.with_state_of(store, |state| state.pass = Some(pass));
         }
         self.free_summaries(db);
-        self.collect_routinely(db, io, &basis, store).await
+        self.collect_routinely(db, io, &basis, store, extent).await
     }
 
     /// Does the work of [`Collector::collect`], but reads only the garbage records that may be due according to earlier
     /// turns. If there are none, the call asks only the sequencer.
-    pub async fn collect_if_due(&self, db: &Logged, io: &impl Io, store: usize) -> Result<Cleaned, Error> {
+    pub async fn collect_if_due(
+        &self,
+        db: &Logged,
+        io: &impl Io,
+        store: usize,
+        extent: Extent,
+    ) -> Result<Cleaned, Error> {
         if self.with_state_of(store, |state| state.is_stuck) {
-            return self.collect(db, io, store).await;
+            return self.collect(db, io, store, extent).await;
         }
         self.free_summaries(db);
         let now = io.now();
@@ -122,7 +128,7 @@ impl Collector {
         if foresight.outlook.has_work(bounds.visible, mark) {
             let mut basis = Basis::read(db, io).await?;
             foresight.outlook.retain_due(&mut basis.kinds, basis.bounds.visible, mark);
-            cleaned = self.collect_routinely(db, io, &basis, store).await?;
+            cleaned = self.collect_routinely(db, io, &basis, store, extent).await?;
             let marks = Vec::from_iter([mark].into_iter().chain(previous_mark));
             foresight.outlook.renew(db, io, store, &basis.kinds, &marks).await?;
         }
@@ -138,8 +144,9 @@ impl Collector {
         io: &impl Io,
         basis: &Basis,
         store: usize,
+        extent: Extent,
     ) -> Result<Cleaned, Error> {
-        let Collected { cleaned, sweep_requests } = Collection::new(db, io, basis, store).run(Extent::Routine).await?;
+        let Collected { cleaned, sweep_requests } = Collection::new(db, io, basis, store).run(extent).await?;
         let Some(due) = sweep_requests.iter().map(|request| request.record.due).max() else { return Ok(cleaned) };
         let earlier = lock(&self.state).counter_sweep.clone();
         let serving = earlier.filter(|earlier| earlier.serves(basis.timeline, due));

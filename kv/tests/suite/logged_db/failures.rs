@@ -196,6 +196,25 @@ fn committer_leaves_a_store_that_hangs_to_the_threads() {
 }
 
 #[test]
+fn committer_leaves_the_garbage_to_the_threads() {
+    // This sequencer tells background threads that nothing may be removed, so each removal is a committer's.
+    let sequencer = crate::support::Sequencer::default();
+    let node = super::Node::default();
+    let db = Db::new(node.clone(), sequencer);
+    db.init_logged().unwrap();
+    let (has_arrived, arrival) = mpsc::channel();
+    *node.0.before_background_step.lock().unwrap() = Some(Box::new(move || has_arrived.send(()).unwrap()));
+    set(&db, 1).unwrap();
+    arrival.recv().unwrap();
+    set(&db, 2).unwrap();
+    db.catch_up().unwrap();
+    // This commit is over the backlog at which a committer releases.
+    db.run(|tx| (0..33).try_for_each(|key| tx.put(&accounts(), &[0xff, key], &vec![0; 1 << 20]))).unwrap();
+    assert_eq!(node.0.removals.load(Ordering::SeqCst), 0);
+    assert!(db.collect_due().unwrap().rows >= 120);
+}
+
+#[test]
 fn last_drop_applies_and_releases() {
     let bank = Bank::new();
     for coins in 0..20 {

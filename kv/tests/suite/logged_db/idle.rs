@@ -18,6 +18,8 @@ struct Observer {
     sequencer: Arc<Sequencer>,
     node: Node,
     now: Cell<Duration>,
+    /// The time that a call with removals takes.
+    removal_time: Cell<Duration>,
     /// The reads of each call to the store. This sequencer keeps no history, so the store's replicas are counted all
     /// the time, and these calls are left out.
     calls: RefCell<Vec<Vec<Read>>>,
@@ -31,6 +33,7 @@ impl Observer {
             sequencer: Arc::default(),
             node: Node::default(),
             now: Cell::default(),
+            removal_time: Cell::default(),
             calls: RefCell::default(),
             reports: RefCell::default(),
         };
@@ -93,6 +96,9 @@ impl Io for Observer {
     }
 
     async fn apply(&self, _: usize, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
+        if steps.iter().any(|step| !step.removals.is_empty()) {
+            self.now.set(self.now.get() + self.removal_time.get());
+        }
         self.node.apply(steps)
     }
 
@@ -187,6 +193,21 @@ fn idle_store_is_read_twice_an_hour_until_a_commit() {
     observer.maintain_for(&db, 10);
     assert_eq!(version_count(&observer.node), 60, "the new versions have replaced the old ones");
     assert!(observer.other_process().feed_report().unwrap().is_sound());
+}
+
+#[test]
+fn committer_without_threads_collects_only_briefly() {
+    let (observer, _) = Observer::start();
+    (0..4).for_each(|coins| set(&observer.other_process(), coins).unwrap());
+    let settings = Settings { step_rows: 2, backlog_bytes: 1, ..Settings::default() };
+    let db = ready(Logged::open(&observer, &[name("a")], None, settings)).unwrap().unwrap();
+    // The process counts these bytes as its backlog, although they are no entry.
+    db.note_commit(&ready(observer.snapshot()).unwrap(), WritePointer(0), CommitNumber(0), &[0xff; 100]);
+    observer.removal_time.set(Duration::from_secs(1));
+    ready(db.relieve(&observer)).unwrap();
+    assert!((1..=2).contains(&observer.now.get().as_secs()), "the commit has waited for {:?}", observer.now);
+    observer.maintain_for(&db, 30);
+    assert_eq!(version_count(&observer.node), 60);
 }
 
 #[test]
