@@ -40,6 +40,7 @@ use std::error::Error;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use clap::builder::ArgPredicate;
 use clap::{Arg, Args};
@@ -147,7 +148,7 @@ pub fn run(args: &BackupArgs) -> Outcome {
     let settings = Settings {
         directory: to.clone(),
         keep: args.keep,
-        deadline_ms: args.deadline.timeout_ms(),
+        copy_time_max: Some(Duration::from_millis(args.deadline.timeout_ms())),
         wants_copy: args.new_copy,
     };
     if args.dry_run {

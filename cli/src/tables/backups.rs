@@ -99,7 +99,7 @@ fn add_ranges(listed: &mut Vec<ListedRange>, stretch: &Stretch, damage: &Damage)
 fn copies_of(stretch: &Stretch) -> Vec<ListedCopy> {
     let mut listed = Vec::new();
     for (place, copy) in stretch.copies.iter().enumerate() {
-        let next_commit = stretch.copies.get(place + 1).map_or(u64::MAX, |next| next.of.commit);
+        let next_commit = stretch.copies.get(place + 1).map_or(u64::MAX, |next| next.start_commit);
         let files = stretch.entries_after(copy).iter().take_while(|file| file.last.commit <= next_commit);
         listed.push(ListedCopy {
             file: copy.name(),

@@ -11,7 +11,7 @@ use seriatim_core::{BeginOptions, Status, WritePointer};
 
 #[derive(Args, Clone, Copy)]
 pub struct DeadlineArgs {
-    /// Seconds after which the command fails. No cleaning advances while it runs
+    /// Seconds after which the command fails. No cleaning advances during an export or the older kind of backup
     #[arg(long, value_name = "S", default_value_t = 86_400, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     deadline_secs: u64,
 }

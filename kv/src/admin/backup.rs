@@ -19,7 +19,7 @@ use seriatim_core::feed::FeedId;
 use seriatim_core::{FeedChange, FeedRecord, Published, Snapshot, StoreName, WritePointer};
 use seriatim_wire::SequencerId;
 
-pub use self::copier::{CopiedRow, Copier};
+pub use self::copier::{CopiedRow, Copier, CopyEnd};
 pub use self::source::{BackupSource, EachEntry, EachRow, Extent};
 pub use self::tap::{HOLDER_PREFIX, Tap, database_id};
 use crate::admin::catalog::{END, Found, all_tables};

@@ -10,8 +10,8 @@ use std::error::Error;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use seriatim_core::StoreName;
 use seriatim_core::feed::{FeedError, FeedPage, FeedPiece, FeedPosition};
-use seriatim_core::{StoreName, WritePointer};
 use seriatim_kv::Db;
 use seriatim_kv::backup::{Tap, database_id};
 use seriatim_kv::logged::Pieces;
@@ -37,7 +37,7 @@ pub struct Appender {
     keep: Option<Age>,
     /// The last file of entries, if further entries may go into it.
     open_file: Option<BlockWriter>,
-    /// The position of the newest copy, finished or not. Later entries begin a new file, so that the earlier ones can be
+    /// The start of the newest copy, finished or not. Later entries begin a new file, so that the earlier ones can be
     /// pruned with the older copy.
     copied_commit: u64,
     /// Whether the last round found the end of the backup in the future, as after a start with a corrected clock.
@@ -113,18 +113,15 @@ impl Appender {
         if catalog.database != database && catalog.restorable().next().is_some() {
             return Err(another_database(directory, catalog.database));
         }
-        if let Some(tx) = catalog.copying.take() {
-            // A sequencer that has crashed with the writer keeps this transaction open until its deadline.
-            if catalog.database == database {
-                tap.abort(WritePointer(tx))?;
-            }
+        if catalog.is_copying {
+            catalog.is_copying = false;
             catalog.stretches.retain(|stretch| !stretch.copies.is_empty());
             writer.save()?;
             writer.remove_unlisted()?;
         }
         writer.catalog.database = database;
         let stretch = writer.catalog.stretches.last();
-        let copied_commit = stretch.and_then(|stretch| stretch.copies.last()).map_or(0, |copy| copy.of.commit);
+        let copied_commit = stretch.and_then(|stretch| stretch.copies.last()).map_or(0, |copy| copy.start_commit);
         let last_file = stretch.and_then(|stretch| stretch.entries.last());
         let open_file = match last_file.filter(|file| file.is_whole(directory)) {
             Some(file) => Some(writer.append_to(&file.name(), file.blocks)?),
@@ -157,13 +154,14 @@ impl Appender {
         Ok(!matches!(next_after(&self.tap, end, 0)?, Next::Page(page) if page.last <= end.csn))
     }
 
-    /// Notes that a copy at this commit is under way. With `new_stretch`, the later entries go into that stretch.
+    /// Notes that a copy has started after this commit. With `new_stretch`, the later entries go into that stretch.
     pub fn begin_copy(&mut self, commit: u64, new_stretch: Option<Stretch>) -> Result<(), String> {
         if let Some(stretch) = new_stretch {
             self.close_file()?;
             self.writer.catalog.stretches.push(stretch);
         }
         self.copied_commit = commit;
+        self.writer.catalog.is_copying = true;
         Ok(())
     }
 
@@ -282,10 +280,10 @@ impl Appender {
     /// Removes the files that no moment within the age needs. It does nothing during a copy, whose file is not
     /// listed yet.
     pub fn prune(&mut self, now_ms: u64) -> Result<(), String> {
-        let Some(keep) = self.keep.filter(|_| self.writer.catalog.copying.is_none()) else { return Ok(()) };
+        let Some(keep) = self.keep.filter(|_| !self.writer.catalog.is_copying) else { return Ok(()) };
         self.sync_file()?;
         let mut pruned = self.writer.catalog.clone();
-        retention::prune(&mut pruned, keep, now_ms, |copy| copy.is_whole(self.writer.directory()));
+        retention::prune(&mut pruned, keep, now_ms, |stretch, copy| stretch.has_whole(copy, self.writer.directory()));
         if pruned == self.writer.catalog {
             return Ok(());
         }

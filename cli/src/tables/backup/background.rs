@@ -21,8 +21,6 @@ use super::retention::Age;
 use super::update::Settings;
 use super::writer::check_directory;
 
-/// The time after which a copy fails: a day, which is the longest that a transaction may take.
-const DEADLINE_MS: u64 = 86_400_000;
 /// How long a stop waits for the thread. Only a disk, a store or a sequencer that hangs takes that long, and the
 /// server has just 8 s for its whole stop.
 const STOP_WITHIN: Duration = Duration::from_secs(3);
@@ -70,8 +68,7 @@ impl BackgroundArgs {
                        `seriatim tables convert`, or leave the setting out";
             return Err(why.into());
         }
-        let settings =
-            Settings { directory, keep: Some(self.backup_keep), deadline_ms: DEADLINE_MS, wants_copy: false };
+        let settings = Settings { directory, keep: Some(self.backup_keep), copy_time_max: None, wants_copy: false };
         let stop = Arc::new(AtomicBool::new(false));
         let (db, stop_seen) = (db.clone(), Arc::clone(&stop));
         let (is_running, running) = mpsc::channel();

@@ -31,8 +31,8 @@ pub struct Catalog {
     pub partitions: usize,
     /// The number of the next new file. No name is used twice, so a reader never takes a new file for a pruned one.
     pub next_file: u64,
-    /// The transaction of a copy that is under way, which the next writer aborts if this writer dies.
-    pub copying: Option<u64>,
+    /// Whether a copy is under way, or was when its writer died.
+    pub is_copying: bool,
     /// In the order in which they were begun.
     pub stretches: Vec<Stretch>,
 }
@@ -89,6 +89,9 @@ pub struct Blocks {
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Debug)]
 pub struct CopyFile {
     pub blocks: Blocks,
+    /// The last commit before the copy began. The copy may lack the rows that later commits have written.
+    pub start_commit: u64,
+    /// The end of the copy: the first moment that the copy restores, together with the entries after its start.
     pub of: Point,
     /// No version in the copy has a greater write pointer.
     pub newest: u64,
@@ -153,7 +156,13 @@ impl Stretch {
 
     /// The files with entries that a copy lacks.
     pub fn entries_after(&self, copy: &CopyFile) -> &[EntriesFile] {
-        &self.entries[self.entries.partition_point(|file| file.last.commit <= copy.of.commit)..]
+        &self.entries[self.entries.partition_point(|file| file.last.commit <= copy.start_commit)..]
+    }
+
+    /// Whether a copy, and the entries up to its end, have their listed lengths.
+    pub fn has_whole(&self, copy: &CopyFile, directory: &Path) -> bool {
+        let mut completing = self.entries_after(copy).iter().take_while(|file| file.first.commit <= copy.of.commit);
+        copy.is_whole(directory) && completing.all(|file| file.is_whole(directory))
     }
 
     /// Whether a file that the last moment needs is missing or too short.
@@ -171,7 +180,15 @@ impl Stretch {
 
 impl Catalog {
     pub fn new(holder: String) -> Catalog {
-        Catalog { format: FORMAT, holder, database: 0, partitions: 0, next_file: 1, copying: None, stretches: vec![] }
+        Catalog {
+            format: FORMAT,
+            holder,
+            database: 0,
+            partitions: 0,
+            next_file: 1,
+            is_copying: false,
+            stretches: vec![],
+        }
     }
 
     /// The stretches that have a copy.

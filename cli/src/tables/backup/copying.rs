@@ -2,10 +2,10 @@
 //!
 //! The feed is appended every second while the copy is read. So the backup stays up to date during a long copy, and the
 //! sequencer need not keep the entries of all that time. The catalog lists the copy only once it is whole and durable,
-//! and the entries reach its position. Until then the catalog names the copy's transaction, for the next writer.
+//! and the entries reach its end.
 //!
 //! **Pace.** While others commit, the copy works for a quarter of the time, and leaves the processors and the stores to
-//! them. It does not go slower still, because the stores keep every value that is overwritten during the copy.
+//! them. It does not go slower still, because a new backup protects nothing until its first copy is finished.
 
 use std::error::Error;
 use std::time::{Duration, Instant};
@@ -47,7 +47,7 @@ pub struct Copied {
 pub struct Copying<'a> {
     pub db: &'a Db,
     /// The time after which the copy fails.
-    pub deadline_ms: u64,
+    pub time_max: Option<Duration>,
     pub is_stopping: IsStopping<'a>,
     pub progress: Option<&'a mut Progress>,
 }
@@ -65,34 +65,32 @@ impl Copying<'_> {
         }
         let expected_rows = appender.writer.catalog.restorable().next_back().and_then(|stretch| stretch.copies.last());
         let expected_rows = expected_rows.map(|copy| copy.blocks.records);
-        let mut copier = Copier::begin(self.db, self.deadline_ms)?;
-        let position = copier.position();
-        let of = Point { commit: position.csn.0, at_ms: appender.tap.now_ms()? };
+        let mut copier = self.through_outage(|| Ok(Copier::begin(self.db)?))?;
+        let position = copier.start();
+        let start = Point { commit: position.csn.0, at_ms: appender.tap.now_ms()? };
         let timeline = position.timeline.0;
         let new_stretch =
-            reason.cause().map(|cause| Stretch { cause, timeline, end: of, copies: vec![], entries: vec![] });
-        appender.begin_copy(of.commit, new_stretch)?;
+            reason.cause().map(|cause| Stretch { cause, timeline, end: start, copies: vec![], entries: vec![] });
+        appender.begin_copy(start.commit, new_stretch)?;
         appender.writer.catalog.partitions = copier.partitions();
-        appender.writer.catalog.copying = Some(copier.transaction().0);
         appender.save()?;
 
         let (mut file, empty) = appender.writer.create(COPY_PREFIX)?;
         let path = appender.writer.directory().join(file_name(COPY_PREFIX, empty.number));
         let written = self.write_rows(&mut copier, &mut file, appender, expected_rows);
+        let finished = written.and_then(|()| self.finish(&copier, &mut file, appender));
         // The unfinished file may have filled the disk.
-        let blocks = written.and_then(|()| Ok(file.sync()?)).inspect_err(|_| drop(fs::remove_file(&path)))?;
-        let newest = copier.newest().0;
-        drop(copier);
+        let copy = finished.inspect_err(|_| drop(fs::remove_file(&path)))?;
 
-        appender.stretch_mut().copies.push(CopyFile { blocks, of, newest });
-        appender.writer.catalog.copying = None;
+        appender.stretch_mut().copies.push(copy);
+        appender.writer.catalog.is_copying = false;
         appender.save_and_report()?;
         let now_ms = appender.stretch_mut().end.at_ms;
         appender.prune(now_ms)?;
-        Ok(Copied { reason, rows: blocks.records, bytes: blocks.bytes })
+        Ok(Copied { reason, rows: copy.blocks.records, bytes: copy.blocks.bytes })
     }
 
-    /// Writes all rows. When it returns, the backup has the entries up to the copy's position, on the same timeline.
+    /// Writes all rows, and appends the feed meanwhile.
     fn write_rows(
         &mut self,
         copier: &mut Copier,
@@ -100,10 +98,14 @@ impl Copying<'_> {
         appender: &mut Appender,
         expected_rows: Option<u64>,
     ) -> Result<(), Box<dyn Error>> {
+        let began = Instant::now();
         let mut others_commit = self.append_feed(appender)?;
         let mut appended_at = Instant::now();
         let mut working_since = Instant::now();
         while let Some(page) = self.through_outage(|| Ok(copier.next_page()?))? {
+            if self.time_max.is_some_and(|time_max| began.elapsed() > time_max) {
+                return Err("the copy has taken longer than --deadline-secs: run the backup with a higher value".into());
+            }
             for copied in page {
                 file.put_row(&copied.row, &copied.version)?;
             }
@@ -121,7 +123,22 @@ impl Copying<'_> {
                 working_since = Instant::now();
             }
         }
-        self.append_feed(appender).map(drop)
+        Ok(())
+    }
+
+    /// Makes the rows durable, and appends the entries that complete the copy.
+    fn finish(
+        &self,
+        copier: &Copier,
+        file: &mut BlockWriter,
+        appender: &mut Appender,
+    ) -> Result<CopyFile, Box<dyn Error>> {
+        let end = self.through_outage(|| Ok(copier.end()?))?;
+        let at_ms = self.through_outage(|| Ok(appender.tap.now_ms()?))?;
+        let blocks = file.sync()?;
+        self.append_feed(appender)?;
+        let of = Point { commit: end.commit.0, at_ms };
+        Ok(CopyFile { blocks, start_commit: copier.start().csn.0, of, newest: end.newest.0 })
     }
 
     /// Makes a whole round of the appender, and returns whether there were new entries.

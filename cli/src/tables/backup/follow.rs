@@ -163,8 +163,8 @@ impl Follower {
     fn copy(&mut self, reason: Reason, is_stopping: IsStopping<'_>) -> Result<(), Box<dyn Error>> {
         let began = Instant::now();
         let appender = self.appender.as_mut().expect("a round has just been made");
-        let deadline_ms = self.settings.deadline_ms;
-        let taken = Copying { db: &self.db, deadline_ms, is_stopping, progress: None }.take(appender, reason);
+        let time_max = self.settings.copy_time_max;
+        let taken = Copying { db: &self.db, time_max, is_stopping, progress: None }.take(appender, reason);
         self.is_copy_failing = taken.is_err();
         let copied = taken.inspect_err(|_| {
             self.copy_from = Instant::now() + self.copy_pause.max(began.elapsed());

@@ -49,6 +49,10 @@ pub fn ranges_of(stretch: &Stretch, damage: &Damage) -> Vec<Range> {
     for copy in stretch.copies.iter().filter(|copy| !damage.contains_key(&copy.name())) {
         let damaged_at = stretch.entries_after(copy).iter().find_map(|file| end_before_damage(file, damage));
         let end = damaged_at.unwrap_or(stretch.end);
+        if end.commit < copy.of.commit && copy.start_commit < copy.of.commit {
+            // The damage is among the entries that complete the copy.
+            continue;
+        }
         let range = Range {
             from: stretch.position(copy.of.commit),
             from_ms: copy.of.at_ms,

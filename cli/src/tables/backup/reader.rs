@@ -39,6 +39,8 @@ pub struct Source {
     rows: u64,
     entries: u64,
     copy: BlockFile,
+    /// The entries up to this commit precede the copy.
+    start_commit: u64,
     files: Vec<BlockFile>,
 }
 
@@ -248,19 +250,21 @@ impl Backup {
         let mut newest = WritePointer(copy.newest);
         let mut entries = 0;
         let mut files = Vec::new();
-        for listed in stretch.entries_after(copy).iter().take_while(|listed| limit.includes(listed.first)) {
+        // The copy needs the entries up to its end, even if a clock that went back has dated them after the limit.
+        let is_needed = |entry: Point| entry.commit <= copy.of.commit || limit.includes(entry);
+        for listed in stretch.entries_after(copy).iter().take_while(|listed| is_needed(listed.first)) {
             let mut last_intact = None;
             let read = BlockFile::open(self.directory.join(listed.name()), listed.blocks).and_then(|file| {
                 let wants_more = file.read_entries(&mut |entry| {
                     let point = Point { commit: entry.csn.0, at_ms: entry.at_ms };
                     last_intact = Some(point);
-                    if point.commit <= copy.of.commit {
+                    if point.commit <= copy.start_commit {
                         return Ok(true);
                     }
-                    if !limit.includes(point) {
+                    if !is_needed(point) {
                         return Ok(false);
                     }
-                    last = Point { commit: point.commit, at_ms: point.at_ms.max(last.at_ms) };
+                    last = Point { commit: point.commit.max(last.commit), at_ms: point.at_ms.max(last.at_ms) };
                     newest = newest.max(entry.tx);
                     entries += 1;
                     Ok(!matches!(limit, Limit::Commit(commit) if commit == point.commit))
@@ -290,7 +294,15 @@ impl Backup {
             end: stretch.position(end.commit),
             newest,
         };
-        Ok(Some(Source { extent, at_ms: end.at_ms, rows: copy.blocks.records, entries, copy: copy_file, files }))
+        Ok(Some(Source {
+            extent,
+            at_ms: end.at_ms,
+            rows: copy.blocks.records,
+            entries,
+            copy: copy_file,
+            start_commit: copy.start_commit,
+            files,
+        }))
     }
 
     /// Finds the stretch that has a moment.
@@ -364,7 +376,7 @@ impl Source {
         self.rows
     }
 
-    /// The number of entries between the copy and the moment.
+    /// The number of entries between the copy's start and the moment.
     pub fn entries(&self) -> u64 {
         self.entries
     }
@@ -380,7 +392,6 @@ impl BackupSource for Source {
     }
 
     fn read_entries(&mut self, each: EachEntry<'_>) -> Result<(), BoxError> {
-        let copied_at = self.extent.copied_at.csn;
         // The count stops the read before a later block, which may be damaged.
         let mut left = self.entries;
         for file in &self.files {
@@ -388,7 +399,7 @@ impl BackupSource for Source {
                 break;
             }
             file.read_entries(&mut |entry| {
-                if entry.csn > copied_at {
+                if entry.csn.0 > self.start_commit {
                     each(entry)?;
                     left -= 1;
                 }

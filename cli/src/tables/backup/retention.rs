@@ -90,17 +90,18 @@ pub fn copy_due(stretch: &Stretch, keep: Option<Age>, now_ms: u64) -> Option<Rea
 
 /// Takes out of the catalog what no moment within the age needs. The last moment always stays. A copy replaces older
 /// copies and older stretches only if it `is_whole`.
-pub fn prune(catalog: &mut Catalog, keep: Age, now_ms: u64, is_whole: impl Fn(&CopyFile) -> bool) {
+pub fn prune(catalog: &mut Catalog, keep: Age, now_ms: u64, is_whole: impl Fn(&Stretch, &CopyFile) -> bool) {
     let oldest_ms = now_ms.saturating_sub(keep.ms);
-    let has_whole_copy = |stretch: &Stretch| stretch.copies.iter().any(&is_whole);
+    let has_whole_copy = |stretch: &Stretch| stretch.copies.iter().any(|copy| is_whole(stretch, copy));
     let Some(newest) = catalog.stretches.iter().rposition(has_whole_copy) else { return };
     let expired = catalog.stretches[..newest].iter().take_while(|stretch| stretch.end.at_ms < oldest_ms).count();
     catalog.stretches.drain(..expired);
     for stretch in &mut catalog.stretches {
-        let Some(base) = stretch.copies.iter().rposition(|copy| copy.of.at_ms <= oldest_ms && is_whole(copy)) else {
+        let Some(base) = stretch.copies.iter().rposition(|copy| copy.of.at_ms <= oldest_ms && is_whole(stretch, copy))
+        else {
             continue;
         };
-        let base_commit = stretch.copies[base].of.commit;
+        let base_commit = stretch.copies[base].start_commit;
         stretch.copies.drain(..base);
         stretch.entries.retain(|file| file.last.commit > base_commit);
     }

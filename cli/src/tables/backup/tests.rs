@@ -1,12 +1,14 @@
 //! Backups of a database in memory: their moments, damaged files, killed writers, gaps and pruning.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
+use seriatim_core::StoreName;
 use seriatim_core::feed::{FeedId, FeedPiece, FeedRequest, HolderKind};
-use seriatim_core::{Status, StoreName};
-use seriatim_kv::backup::{BackupSource, Copier, HOLDER_PREFIX, database_id};
+use seriatim_kv::backup::{BackupSource, HOLDER_PREFIX, database_id};
 use seriatim_kv::logged::{Change, changes};
 use seriatim_kv::{Db, MemoryStore, RunOptions, Table};
 use seriatim_net::{Embedded, Options};
@@ -14,6 +16,7 @@ use seriatim_net::{Embedded, Options};
 use super::appender::Appender;
 use super::catalog::{Blocks, CATALOG, Catalog, Cause, CopyFile, EntriesFile, Point, SPARE_CATALOG, Stretch};
 use super::follow::Follower;
+use super::ranges::ranges_of;
 use super::report::Report;
 use super::retention::{self, Age, Reason};
 use super::update::{self, Settings};
@@ -49,7 +52,7 @@ impl Site {
     }
 
     fn settings(&self) -> Settings {
-        Settings { directory: self.directory(), keep: None, deadline_ms: 60_000, wants_copy: false }
+        Settings { directory: self.directory(), keep: None, copy_time_max: None, wants_copy: false }
     }
 
     /// Commits a value, and returns the commit's number.
@@ -272,8 +275,7 @@ fn clock_that_goes_back_costs_one_copy_and_no_moment() {
 fn next_writer_clears_away_what_a_killed_one_left() {
     let mut site = site_with_two_copies();
     let mut appender = site.appender();
-    let copier = Copier::begin(&site.db, 60_000).unwrap();
-    appender.writer.catalog.copying = Some(copier.transaction().0);
+    appender.writer.catalog.is_copying = true;
     appender.save().unwrap();
     drop(appender);
     let entries = site.directory().join(site.catalog().stretches[0].entries[1].name());
@@ -286,18 +288,49 @@ fn next_writer_clears_away_what_a_killed_one_left() {
     site.put(5, b"later");
     assert!(site.back_up().copy.is_none() && !unfinished.exists());
     site.model.keys().for_each(|commit| site.assert_restores(*commit));
-    let status = seriatim_kv::Coordinator::settle(&site.sequencer, copier.transaction()).unwrap();
-    assert_eq!(status, Status::Aborted);
+    assert!(!site.catalog().is_copying);
 }
 
 #[test]
-fn copy_fails_if_its_transaction_has_ended() {
+fn copy_holds_no_overwrite_back_and_needs_its_entries() {
     let mut site = Site::new();
-    site.put(0, b"a");
-    let mut copier = Copier::begin(&site.db, 60_000).unwrap();
-    seriatim_kv::Coordinator::abort(&site.sequencer, copier.transaction()).unwrap();
-    let error = std::iter::from_fn(|| copier.next_page().transpose()).find_map(Result::err).unwrap();
-    assert!(error.to_string().contains("has ended before the copy"), "{error}");
+    site.put(0, b"stays");
+    let start = site.put(1, b"is overwritten before it is copied");
+    let (db, settings) = (site.db.clone(), Settings { keep: Some(Age { ms: 0 }), ..site.settings() });
+    let shared = RefCell::new(site);
+    let overwrite_once = || {
+        let mut site = shared.borrow_mut();
+        if site.model.len() == 2 && site.catalog().is_copying {
+            site.put(1, b"new");
+            let written = seriatim_kv::Coordinator::snapshot(&site.sequencer).unwrap().read_pointer;
+            seriatim_kit::wait_until("the stores may overwrite", || db.short_bound().unwrap() >= Some(written));
+            db.catch_up().unwrap();
+        }
+        false
+    };
+    update::run(&db, &settings, &overwrite_once, &mut Progress::new()).unwrap();
+
+    let site = shared.into_inner();
+    site.assert_restores(start + 1);
+    assert!(site.refusal(Moment::Commit(start)).contains("choose a later moment"));
+    let stretch = site.catalog().stretches.remove(0);
+    fs::remove_file(site.directory().join(stretch.entries[0].name())).unwrap();
+    assert!(site.refusal(Moment::End).contains("every moment needs it"));
+    let (_, damage) = Backup::open(&site.directory()).unwrap().inspect(false).unwrap();
+    assert_eq!(ranges_of(&stretch, &damage), []);
+    assert_eq!(site.back_up().copy.unwrap().reason, Reason::Damage);
+    site.assert_restores(start + 1);
+}
+
+#[test]
+fn copy_that_passes_its_deadline_can_be_repeated() {
+    let mut site = Site::new();
+    let commit = site.put(0, b"a");
+    let hasty = Settings { copy_time_max: Some(Duration::ZERO), ..site.settings() };
+    let error = update::run(&site.db, &hasty, &|| false, &mut Progress::new()).unwrap_err();
+    assert!(error.to_string().contains("--deadline-secs"), "{error}");
+    site.back_up();
+    site.assert_restores(commit);
 }
 
 #[test]
@@ -371,7 +404,10 @@ fn thrown_away_backups_do_not_use_up_the_holders() {
 fn stretch(copied_at: &[u64], end: u64, entries_mb: u64) -> Stretch {
     let point = |at| Point { commit: at, at_ms: at };
     let blocks = |mb: u64| Blocks { number: 1, seed: 0, crc32c: 0, bytes: 1, raw_bytes: mb << 20, records: 1 };
-    let copies = copied_at.iter().map(|at| CopyFile { blocks: blocks(10), of: point(*at), newest: 0 }).collect();
+    let copies = copied_at
+        .iter()
+        .map(|at| CopyFile { blocks: blocks(10), start_commit: *at, of: point(*at), newest: 0 })
+        .collect();
     let ends = copied_at.iter().skip(1).chain([&end]);
     let entries = copied_at.iter().zip(ends).map(|(copy, end)| EntriesFile {
         blocks: blocks(entries_mb),
@@ -395,7 +431,7 @@ fn pruning_keeps_every_moment_within_the_age() {
     let kept = |now_ms, damaged_from: u64| {
         let mut catalog = Catalog::new(String::new());
         catalog.stretches = vec![stretch(&[10], 20, 1), stretch(&[30, 40, 50], 60, 1)];
-        retention::prune(&mut catalog, Age { ms: 100 }, now_ms, |copy| copy.of.at_ms < damaged_from);
+        retention::prune(&mut catalog, Age { ms: 100 }, now_ms, |_, copy| copy.of.at_ms < damaged_from);
         assert!(catalog.stretches.iter().all(|stretch| stretch.entries.len() == stretch.copies.len()));
         Vec::from_iter(catalog.stretches.iter().flat_map(|stretch| &stretch.copies).map(|copy| copy.of.at_ms))
     };

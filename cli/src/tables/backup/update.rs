@@ -33,7 +33,7 @@ pub struct Settings {
     /// `None` prunes nothing.
     pub keep: Option<Age>,
     /// The time after which a copy fails.
-    pub deadline_ms: u64,
+    pub copy_time_max: Option<Duration>,
     /// Whether to take a copy although none is due.
     pub wants_copy: bool,
 }
@@ -165,7 +165,7 @@ fn update(
         return Err(Interrupted.into());
     }
     let reason = broken.or_else(|| appender.copy_due()).or(settings.wants_copy.then_some(Reason::Asked));
-    let mut copying = Copying { db, deadline_ms: settings.deadline_ms, is_stopping, progress: Some(progress) };
+    let mut copying = Copying { db, time_max: settings.copy_time_max, is_stopping, progress: Some(progress) };
     let copy = reason.map(|reason| copying.take(appender, reason)).transpose()?;
     let catalog = &appender.writer.catalog;
     let report = Report::of(&settings.directory, catalog.database, Some(catalog));
@@ -191,7 +191,7 @@ pub fn plan(db: &Db, settings: &Settings) -> Result<Report, Box<dyn Error>> {
     };
     if let Some(keep) = settings.keep {
         let mut pruned = catalog.clone();
-        retention::prune(&mut pruned, keep, now_ms, |copy| copy.is_whole(directory));
+        retention::prune(&mut pruned, keep, now_ms, |stretch, copy| stretch.has_whole(copy, directory));
         report.pruned_bytes = catalog.bytes() - pruned.bytes();
     }
     Ok(report)

@@ -235,7 +235,12 @@ impl CopyWriter {
     /// Makes the backup durable. Its only moment is `extent.copied_at`, which gets the present time.
     pub fn finish(mut self, extent: Extent) -> Result<(), String> {
         let of = Point { commit: extent.copied_at.csn.0, at_ms: SystemClock::default().wall_ms() };
-        let copy = CopyFile { blocks: self.copy.sync()?, of, newest: self.newest.max(extent.newest.0) };
+        let copy = CopyFile {
+            blocks: self.copy.sync()?,
+            start_commit: of.commit,
+            of,
+            newest: self.newest.max(extent.newest.0),
+        };
         let timeline = extent.copied_at.timeline.0;
         let catalog = &mut self.writer.catalog;
         catalog.database = extent.database;

@@ -1,27 +1,35 @@
 //! Reads the *copy* that `source.rs` describes out of a logged database, a page at a time, while transactions go on.
 //!
-//! The copier begins a transaction, and reads at that transaction's snapshot. The open transaction keeps the
-//! visibility bound and the short bound at or below the snapshot, so no version that the snapshot needs is removed or
-//! overwritten. The last call checks that the transaction is still open. Pages come through the merged view, which
-//! follows partitions that move, and adds the commits that a store lacks. They bypass the cache of rows.
+//! The copier reads at one snapshot, the *start*, but does not protect that snapshot. A transaction that stayed open for
+//! a whole copy would turn every overwrite into a version, which costs a busy database half its speed. So a store may
+//! have replaced or removed a row's version by the time that the copier gets there. The copy then lacks the row, or has
+//! an older version. Unless the value has expired, the cause is a commit after the start that writes the row, or that
+//! covers the add. The entries from the start to the *end*, which is taken after the last page, therefore complete the
+//! copy. No moment before the end can be restored from the copy.
+//!
+//! The reserved rows tell a loader how to treat the other rows, so they must be exactly those of the start. They are
+//! read first, under a brief transaction. All pages come through the merged view, which follows partitions that move,
+//! and adds the commits that a store lacks. They bypass the cache of rows.
 //!
 //! **Folds.** A fold is stored under the pointer of the newest add that it sums up, and not under its own transaction.
-//! So the copy may get a fold that committed after the snapshot. All adds of such a fold are below the visibility bound,
-//! and thus in the snapshot. The fold changes no value, and its entry later writes the same version again.
+//! So the copy may get a fold that committed after the snapshot. That fold's entry precedes the end, and writes the
+//! same version again.
 //!
 //! **Removed adds.** The adds of a table are read before its keys. An add is removed only after the fold or the put
-//! that covers it is stored. So if the copy misses an add, it gets the cover.
+//! that covers it is stored. So if the copy misses an add, the copy or its entries have the cover.
 //!
 //! **Tombstones.** A copy has no tombstones. In a table that has stopped having counters, a tombstone may be all that
 //! hides an old add (`logged/garbage/retired.rs`). Such an add is left out together with its tombstone. If the
-//! tombstone is collected before the copier looks for it, the snapshot has a horizon above the add.
+//! tombstone is gone before the copier looks for it, a horizon or a later write of the key hides the add at the end.
 
 use std::collections::VecDeque;
+use std::mem::take;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Instant;
 
 use seriatim_core::feed::FeedPosition;
-use seriatim_core::{BeginError, BeginOptions, Status, WritePointer};
+use seriatim_core::{BeginOptions, CommitNumber, Snapshot, Status, WritePointer};
 
 use super::tap::Tap;
 use crate::admin::catalog::{Found, all_tables};
@@ -33,70 +41,93 @@ use crate::identity::records;
 use crate::identity::shards::kinds;
 use crate::read::row::Table;
 use crate::read::{Reader, Source, ready};
-use crate::sequencer::registry::briefly;
-use crate::sequencer::{BeginFailure, Begun, TransportError};
+use crate::sequencer::TransportError;
 use crate::store::{PageLimits, Row, Version};
+use crate::tx::finish::Open;
 
 const ACTION: &str = "keep a backup up to date";
-const LABEL: &str = "seriatim tables backup";
 const PAGE: PageLimits = PageLimits { rows: 1024, versions: 2 };
-/// The copier checks after this many pages that its transaction is open, so that a lost copy ends early.
-const PAGES_PER_CHECK: u64 = 256;
 
 /// A row of a copy.
 pub struct CopiedRow {
     /// The key under which the stores keep the row.
     pub row: Vec<u8>,
-    /// The newest version that the copy's position includes.
+    /// A version from before the copy's start. It is the newest such version, unless the row was written again.
     pub version: Version,
 }
 
-/// A copy in progress. Dropping it ends its transaction.
+/// The first moment that can be restored from a copy and the entries after the copy's start.
+#[derive(Clone, Copy, Debug)]
+pub struct CopyEnd {
+    /// The last commit that the moment includes.
+    pub commit: CommitNumber,
+    /// No version in the copy has a greater write pointer, and no value had expired by a later time.
+    pub newest: WritePointer,
+}
+
+/// A copy in progress. It holds nothing at the sequencer, so it may take any time.
 pub struct Copier {
     db: Db,
-    begun: Begun,
-    position: FeedPosition,
+    snapshot: Arc<Snapshot>,
+    start: FeedPosition,
     partitions: usize,
+    /// The kinds and horizons of the tables, until they are returned as the first page.
+    reserved: Vec<CopiedRow>,
     /// The ranges that are still to be read, in order.
     parts: VecDeque<Part>,
-    pages: u64,
 }
 
 /// A range of rows that is still to be read.
 struct Part {
     rows: Range<Vec<u8>>,
-    /// The table, if the range holds the adds to its counters.
-    adds_of: Option<Table>,
+    /// Set if the range holds the adds to a table's counters.
+    adds_of: Option<TableWithAdds>,
+}
+
+/// A table as it was at the copy's start.
+struct TableWithAdds {
+    table: Table,
+    horizon: Horizon,
+}
+
+struct CopiedPage {
+    rows: Vec<CopiedRow>,
+    /// The row at which the range goes on.
+    next: Option<Vec<u8>>,
 }
 
 impl Copier {
-    /// Takes the snapshot. The copy fails if it takes longer than `timeout_ms`, or than the sequencer allows.
+    /// Takes the snapshot, and finds the tables.
     ///
     /// # Errors
     /// [`Error::NotLogged`], or if the sequencer or a store fails.
-    pub fn begin(db: &Db, timeout_ms: u64) -> Result<Copier, Error> {
+    pub fn begin(db: &Db) -> Result<Copier, Error> {
         let driver = db.backend().logged(ACTION)?;
         let tap = Tap::new(db, driver.feed().0);
         let timeline = tap.end()?.timeline;
         let taken = Instant::now();
-        let begun = begin_transaction(db, timeout_ms)?;
-        let position = FeedPosition { timeline, csn: begun.snapshot.csn };
-        let partitions = driver.partitions();
-        let mut copier = Copier { db: db.clone(), begun, position, partitions, parts: VecDeque::new(), pages: 0 };
+        let options = BeginOptions { deferred: true, ..BeginOptions::default() };
+        let (transaction, snapshot) = Open::begin(db.shards().sequencer(), options)?;
         if tap.end()?.timeline != timeline {
             return Err(Error::SnapshotUndone);
         }
-        let snapshot = &*copier.begun.snapshot;
-        driver.admit(snapshot, taken)?;
-        let reader = Reader { source: driver.view(snapshot).held_by(Some(copier.begun.tx)), snapshot };
-        let (tables, _) = ready(all_tables(reader, driver.tables(snapshot)?))?;
-        copier.parts = parts_of(tables)?;
-        Ok(copier)
+        driver.admit(&snapshot, taken)?;
+        let reader = Reader { source: driver.view(&snapshot).accepting_overwrites(), snapshot: &snapshot };
+        let stored_tables = driver.tables(&snapshot)?;
+        let mut reserved = read_reserved(reader, kinds::TAG)?;
+        let horizons = read_reserved(reader, horizon::TAG)?;
+        end_if_still_open(transaction)?;
+
+        let (tables, _) = ready(all_tables(reader, stored_tables))?;
+        let parts = parts_of(tables, &horizons)?;
+        reserved.extend(horizons);
+        let start = FeedPosition { timeline, csn: snapshot.csn };
+        Ok(Copier { db: db.clone(), snapshot, start, partitions: driver.partitions(), reserved, parts })
     }
 
-    /// The copy has exactly the commits up to this position.
-    pub fn position(&self) -> FeedPosition {
-        self.position
+    /// The copy needs all entries after this position, at least up to its [end](Copier::end).
+    pub fn start(&self) -> FeedPosition {
+        self.start
     }
 
     /// The number of the database's partitions.
@@ -104,98 +135,91 @@ impl Copier {
         self.partitions
     }
 
-    /// No version in the copy has a greater write pointer.
-    pub fn newest(&self) -> WritePointer {
-        self.begun.snapshot.read_pointer
-    }
-
-    /// The transaction that keeps the snapshot readable.
-    pub fn transaction(&self) -> WritePointer {
-        self.begun.tx
-    }
-
-    /// Reads the next page, which may be empty. The pages so far are right only once the call has returned `None`.
+    /// Reads the next page, which may be empty. Returns `None` after the last page.
     ///
     /// # Errors
-    /// If the sequencer or a store fails, or if the copy's transaction has ended. After a failure of the first kind,
-    /// the call can be repeated.
+    /// If the sequencer or a store fails. The call can then be repeated.
     pub fn next_page(&mut self) -> Result<Option<Vec<CopiedRow>>, Error> {
-        if self.parts.is_empty() || (self.pages + 1).is_multiple_of(PAGES_PER_CHECK) {
-            self.check_transaction()?;
+        if !self.reserved.is_empty() {
+            return Ok(Some(take(&mut self.reserved)));
         }
-        let page = self.read_page();
-        if matches!(page, Err(Error::SnapshotTooOld { .. })) {
-            // The end of the transaction is the better explanation.
-            self.check_transaction()?;
-        }
-        page
-    }
-
-    fn read_page(&mut self) -> Result<Option<Vec<CopiedRow>>, Error> {
         let Some(part) = self.parts.front_mut() else { return Ok(None) };
-        let snapshot = &*self.begun.snapshot;
-        let source = self.db.backend().logged(ACTION)?.view(snapshot).held_by(Some(self.begun.tx));
+        let snapshot = &*self.snapshot;
+        let source = self.db.backend().logged(ACTION)?.view(snapshot).accepting_overwrites();
         let reader = Reader { source, snapshot };
-        let page = ready(source.scan(&part.rows.start, &part.rows.end, snapshot.read_pointer, PAGE))?;
-        let mut copied = Vec::with_capacity(page.rows.len());
-        for Row { row, versions } in page.rows {
-            let visible = ready(reader.choose(&row, versions, WritePointer(0)))?;
-            if let Some(version) = visible.filter(|version| version.value.is_some()) {
-                copied.push(CopiedRow { row, version });
-            }
-        }
+        let CopiedPage { mut rows, next } = read_page(reader, &part.rows.start, &part.rows.end)?;
         if let Some(table) = &part.adds_of {
-            copied = needed_adds(reader, table, copied)?;
+            rows = needed_adds(reader, table, rows)?;
         }
-        match page.next {
+        match next {
             Some(next) => part.rows.start = next,
             None => drop(self.parts.pop_front()),
         }
-        self.pages += 1;
-        Ok(Some(copied))
+        Ok(Some(rows))
     }
 
-    fn check_transaction(&self) -> Result<(), Error> {
-        let tx = self.begun.tx;
-        // Only tests copy through another kind of sequencer, which has no call for a transaction's status.
-        let Some(built_in) = self.db.shards().sequencer().built_in() else { return Ok(()) };
-        if built_in.status(tx).map_err(Error::Transport)? == Status::Open {
-            return Ok(());
+    /// Finds the end of the copy. The caller must afterwards read the entries up to there on the start's timeline.
+    ///
+    /// # Errors
+    /// If the sequencer does not answer.
+    ///
+    /// # Panics
+    /// If a page is still unread.
+    pub fn end(&self) -> Result<CopyEnd, Error> {
+        assert!(self.parts.is_empty(), "the end of a copy must follow its last page");
+        let snapshot = self.db.shards().sequencer().snapshot().map_err(Error::Transport)?;
+        Ok(CopyEnd { commit: snapshot.csn, newest: snapshot.read_pointer })
+    }
+}
+
+/// Ends a transaction. Fails if the transaction has ended already, and so may not have protected its reads.
+fn end_if_still_open(transaction: Open<'_>) -> Result<(), Error> {
+    // Only tests copy through another kind of sequencer, which has no call for a transaction's status.
+    let Some(built_in) = transaction.coordinator().built_in() else { return Ok(()) };
+    if built_in.status(transaction.tx()).map_err(Error::Transport)? == Status::Open {
+        return Ok(());
+    }
+    let why = "the transaction in which a backup lists the tables has ended too early: run the backup again";
+    Err(Error::Transport(TransportError::new(why, true)))
+}
+
+/// Reads the first rows in `start..end` that have a value.
+fn read_page(reader: Reader<'_, impl Source>, start: &[u8], end: &[u8]) -> Result<CopiedPage, Error> {
+    let page = ready(reader.source.scan(start, end, reader.snapshot.read_pointer, PAGE))?;
+    let mut rows = Vec::with_capacity(page.rows.len());
+    for Row { row, versions } in page.rows {
+        let visible = ready(reader.choose(&row, versions, WritePointer(0)))?;
+        if let Some(version) = visible.filter(|version| version.value.is_some()) {
+            rows.push(CopiedRow { row, version });
         }
-        let why = format!(
-            "transaction {tx}, which keeps the rows of a backup's copy readable, has ended before the copy: it passed \
-             its deadline, lost its connection, or was ended by an operator. Run the backup again"
-        );
-        Err(Error::Transport(TransportError::new(why, false)))
     }
+    Ok(CopiedPage { rows, next: page.next })
 }
 
-impl Drop for Copier {
-    fn drop(&mut self) {
-        // Without an answer, the transaction ends with this process's connection, or at its deadline.
-        briefly(self.db.shards().sequencer(), |sequencer| drop(sequencer.abort(self.begun.tx)));
+/// Reads all reserved rows with this tag, in their order.
+fn read_reserved(reader: Reader<'_, impl Source>, tag: u8) -> Result<Vec<CopiedRow>, Error> {
+    let end = records::row(tag + 1, &[]);
+    let mut rows = Vec::new();
+    let mut next = Some(records::row(tag, &[]));
+    while let Some(start) = next {
+        let page = read_page(reader, &start, &end)?;
+        rows.extend(page.rows);
+        next = page.next;
     }
+    Ok(rows)
 }
 
-fn begin_transaction(db: &Db, timeout_ms: u64) -> Result<Begun, Error> {
-    let begin = |timeout_ms| {
-        let options = BeginOptions { timeout_ms: Some(timeout_ms), deferred: true, ..BeginOptions::default() };
-        db.shards().sequencer().begin_labeled(options, LABEL)
-    };
-    match begin(timeout_ms) {
-        Err(BeginFailure::Refused(BeginError::TimeoutTooLong { max_ms, .. })) => Ok(begin(max_ms)?),
-        begun => Ok(begun?),
-    }
-}
-
-/// The ranges of a copy: the kinds of the tables, their horizons, and then the adds and the keys of each table.
-fn parts_of(tables: Vec<Found>) -> Result<VecDeque<Part>, Error> {
-    let reserved = |tag: u8| Part { rows: records::row(tag, &[])..records::row(tag + 1, &[]), adds_of: None };
-    let mut parts = VecDeque::from([reserved(kinds::TAG), reserved(horizon::TAG)]);
+/// The ranges of a copy: the adds and then the keys of each table.
+fn parts_of(tables: Vec<Found>, horizons: &[CopiedRow]) -> Result<VecDeque<Part>, Error> {
+    let mut parts = VecDeque::new();
     for Found { table, has_add_rows, .. } in tables {
         let (start, end) = table.rows(&..)?;
         if has_add_rows {
-            parts.push_back(Part { rows: beside(&start)..beside(&end), adds_of: Some(table) });
+            let horizon_row = Horizon::row(table.prefix());
+            let index = horizons.binary_search_by(|copied| copied.row.cmp(&horizon_row)).ok();
+            let horizon = Horizon::decode(index.map(|index| &horizons[index].version))?;
+            let adds_of = Some(TableWithAdds { table, horizon });
+            parts.push_back(Part { rows: beside(&start)..beside(&end), adds_of });
         }
         parts.push_back(Part { rows: start..end, adds_of: None });
     }
@@ -203,8 +227,11 @@ fn parts_of(tables: Vec<Found>) -> Result<VecDeque<Part>, Error> {
 }
 
 /// Takes the running totals out of a page of adds, and the adds that a horizon or a tombstone hides.
-fn needed_adds(reader: Reader<'_, impl Source>, table: &Table, page: Vec<CopiedRow>) -> Result<Vec<CopiedRow>, Error> {
-    let horizon = ready(Horizon::read(reader, table.prefix()))?;
+fn needed_adds(
+    reader: Reader<'_, impl Source>,
+    TableWithAdds { table, horizon }: &TableWithAdds,
+    page: Vec<CopiedRow>,
+) -> Result<Vec<CopiedRow>, Error> {
     let may_have_tombstones = !table.is_counters() || horizon.is_change_unfinished;
     let mut needed = Vec::with_capacity(page.len());
     // The adds to one counter are adjacent, so they share one search for its tombstone.

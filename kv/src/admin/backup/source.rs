@@ -1,8 +1,9 @@
 //! A logged database as of one moment, in the form in which a backup hands it to a restore or a rebuild.
 //!
-//! The moment is described by a *copy* of the rows at one position of the feed, and by the feed's entries from there up
-//! to the moment. The copy has the rows as the stores keep them, and does not sum up the counters. The later entries
-//! therefore fit the copy as they fitted the stores, even an entry that folds only some of a counter's adds.
+//! The moment is described by a *copy* of the rows, and by the feed's entries from the start of that copy up to the
+//! moment. Commits go on while a copy is read, so the copy may lack the rows that they write (`copier.rs`). The copy has
+//! the rows as the stores keep them, and does not sum up the counters. The entries therefore fit the copy as they fitted
+//! the stores, even an entry that folds only some of a counter's adds.
 
 use seriatim_core::WritePointer;
 use seriatim_core::feed::{FeedPiece, FeedPosition};
@@ -17,9 +18,9 @@ pub struct Extent {
     pub database: u64,
     /// The number of the database's partitions.
     pub partitions: usize,
-    /// The copy has exactly the commits up to this position.
+    /// The end of the copy. The rows are right only once the entries up to this position have been applied to them.
     pub copied_at: FeedPosition,
-    /// The moment. The entries have exactly the commits after `copied_at`, up to this position.
+    /// The moment. It is not before `copied_at`.
     pub end: FeedPosition,
     /// No version in the copy or in the entries has a greater write pointer.
     pub newest: WritePointer,
@@ -36,16 +37,15 @@ pub trait BackupSource {
     /// The database and the moment.
     fn extent(&self) -> Extent;
 
-    /// Reads the copy: each row once, with the newest version that the position `copied_at` includes. The reserved rows
-    /// come first. They hold the kinds of the tables, and the horizons of counters. The other rows follow in any order.
-    /// They include the adds to counters, and the empty values of deleted counters. They include no tombstone and no
-    /// running total.
+    /// Reads the copy: each row once, with one version. The reserved rows come first. They hold the kinds of the tables,
+    /// and the horizons of counters. The other rows follow in any order. They include the adds to counters, and the
+    /// empty values of deleted counters. They include no tombstone and no running total.
     ///
     /// # Errors
     /// If the backup is damaged or cut off, or if `each` fails. The error of `each` is returned unchanged.
     fn read_rows(&mut self, each: EachRow<'_>) -> Result<(), BoxError>;
 
-    /// Reads the entries after `copied_at` and up to `end`, in commit order.
+    /// Reads the entries from the start of the copy up to `end`, in commit order.
     ///
     /// # Errors
     /// As for [`BackupSource::read_rows`].

@@ -180,12 +180,4 @@ impl Tap {
         let removed = || Error::Transport(TransportError::new("the bookmark of backups was removed: try again", true));
         Ok(self.read_bookmark()?.ok_or_else(removed)?.acknowledged_ms)
     }
-
-    /// Aborts the transaction of a copy whose process has died.
-    ///
-    /// # Errors
-    /// If the sequencer does not answer.
-    pub fn abort(&self, tx: WritePointer) -> Result<(), Error> {
-        self.sequencer().abort(tx).map(drop).map_err(Error::Transport)
-    }
 }

@@ -62,6 +62,7 @@ pub struct Merged<'a, I> {
     holder: Option<WritePointer>,
     /// Whether `holder` was found open after the answers that are being checked had arrived.
     is_vouched_for: bool,
+    accepts_overwrites: bool,
 }
 
 impl<I> Clone for Merged<'_, I> {
@@ -99,6 +100,7 @@ impl Logged {
             reads_expiring_rows: false,
             holder: None,
             is_vouched_for: false,
+            accepts_overwrites: false,
         }
     }
 
@@ -144,6 +146,13 @@ impl<I: Io> Merged<'_, I> {
     #[must_use]
     pub fn held_by(self, holder: Option<WritePointer>) -> Self {
         Merged { holder, ..self }
+    }
+
+    /// Makes reads go on where a later commit has overwritten the snapshot's version. Such a row is then missing, or has
+    /// an older version. So the caller must apply the later commits itself, and must use no read that fills the cache.
+    #[must_use]
+    pub(crate) fn accepting_overwrites(self) -> Self {
+        Merged { accepts_overwrites: true, ..self }
     }
 
     /// Reads the newest visible version of a reserved row through the row cache.
@@ -459,6 +468,7 @@ impl<I: Io> Merged<'_, I> {
         }
         if let Some(bound) = overwritten::suspect_bound(self.snapshot, reads, answers)
             && !self.is_vouched_for
+            && !self.accepts_overwrites
             && self.logged.hooks().reader_checks_bound()
         {
             return Some(Obstacle::Overwritten(bound));
@@ -475,7 +485,9 @@ impl<I: Io> Merged<'_, I> {
     /// that [`Merged::fetch`] describes.
     fn join(&self, mirror: &mut Mirror, reads: &[Read], answers: Vec<Answer>) -> Vec<Page> {
         let mut pages: Vec<_> = answers.into_iter().map(|answer| answer.page).collect();
-        if !self.uses_mirror {
+        // A search of a range makes the mirror keep its rows in order, which slows every commit of this process.
+        let has_only_later_commits = mirror.start >= self.snapshot.csn;
+        if !self.uses_mirror || (self.accepts_overwrites && has_only_later_commits) {
             return pages;
         }
         for (read, page) in reads.iter().zip(&mut pages) {

@@ -238,7 +238,7 @@ fn fold_that_a_delete_overtakes_revives_no_key() {
 fn copy_leaves_out_an_add_that_only_a_tombstone_hides() {
     let database = Database::new(Layout::Two);
     let copied_adds = || {
-        let mut copier = Copier::begin(&database.open(), 60_000).unwrap();
+        let mut copier = Copier::begin(&database.open()).unwrap();
         let rows = std::iter::from_fn(|| copier.next_page().unwrap()).flatten();
         rows.filter(|copied| copied.version.value == Some(number(3))).count()
     };

@@ -66,9 +66,10 @@ impl Model {
     }
 }
 
-/// The rows of the original at one position, as `BackupSource::read_rows` describes them.
+/// The rows of the original as `BackupSource::read_rows` describes them.
 struct RowsCopy {
-    commit: CommitNumber,
+    start: CommitNumber,
+    end: CommitNumber,
     newest: WritePointer,
     rows: Vec<(Vec<u8>, Version)>,
 }
@@ -159,18 +160,20 @@ impl Original {
 
     /// Takes a copy. Between its pages, others write, fold the copy's adds, and remove all that they may.
     fn take_copy(&mut self, random: &mut fastrand::Rng) {
-        let mut copier = Copier::begin(&self.db, 60_000).unwrap();
+        let mut copier = Copier::begin(&self.db).unwrap();
         let mut rows = Vec::new();
         while let Some(page) = copier.next_page().unwrap() {
             rows.extend(page.into_iter().map(|copied| (copied.row, copied.version)));
-            self.write(random);
+            (0..random.u8(..6)).for_each(|_| self.write(random));
             match random.u8(..3) {
-                0 => collect(&self.db, 2),
+                0 => collect(&self.db, 4),
                 1 => drop(self.db.clean(&name("cleaner")).unwrap()),
                 _ => {}
             }
         }
-        self.copies.push(RowsCopy { commit: copier.position().csn, newest: copier.newest(), rows });
+        let end = copier.end().unwrap();
+        self.copies.push(RowsCopy { start: copier.start().csn, end: end.commit, newest: end.newest, rows });
+        self.note_moment();
     }
 
     fn entries(&self) -> Vec<FeedPiece> {
@@ -190,11 +193,11 @@ struct Source<'a> {
 
 impl<'a> Source<'a> {
     fn new(start: FeedPosition, copy: &'a RowsCopy, all: &'a [FeedPiece], end: CommitNumber) -> Source<'a> {
-        let entries = Vec::from_iter(all.iter().filter(|entry| copy.commit < entry.csn && entry.csn <= end));
+        let entries = Vec::from_iter(all.iter().filter(|entry| copy.start < entry.csn && entry.csn <= end));
         let extent = Extent {
             database: 1,
             partitions: 3,
-            copied_at: FeedPosition { csn: copy.commit, ..start },
+            copied_at: FeedPosition { csn: copy.end, ..start },
             end: FeedPosition { csn: end, ..start },
             newest: entries.iter().map(|entry| entry.tx).fold(copy.newest, Ord::max),
         };
@@ -281,9 +284,10 @@ fn restores_to_random_moments_equal_the_model() {
     let entries = original.entries();
 
     for round in 0..60 {
-        let model = &original.moments[random.usize(..original.moments.len())];
-        let earlier_copies = original.copies.partition_point(|copy| copy.commit <= model.commit);
-        let copy = &original.copies[random.usize(..earlier_copies)];
+        let copy = &original.copies[round % original.copies.len()];
+        let moments = &original.moments[original.moments.partition_point(|model| model.commit < copy.end)..];
+        // At the end of a copy, no later write can make up for a missing row.
+        let model = if round < original.copies.len() { &moments[0] } else { &moments[random.usize(..moments.len())] };
         let mut source = Source::new(original.start, copy, &entries, model.commit);
         let restored = Restored::new(&mut source, &Selection::default());
         restored.assert_equals(model, |_, _| true);

@@ -61,8 +61,7 @@ fn copy_for_a_backup_follows_a_move() {
     let (bank, c) = (Bank::new(), Node::default());
     let db = bank.open_with(&c);
     set(&db, 1).unwrap();
-    let mut copier = Copier::begin(&bank.open_with(&c), 60_000).unwrap();
-    set(&db, 2).unwrap();
+    let mut copier = Copier::begin(&bank.open_with(&c)).unwrap();
     assert!(db.add_store(&name("c")).unwrap().is_done);
     let rows = std::iter::from_fn(|| copier.next_page().unwrap()).flatten();
     let values = rows.filter(|copied| accounts().key_of(&copied.row).is_some()).map(|copied| copied.version.value);
