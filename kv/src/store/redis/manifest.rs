@@ -138,26 +138,30 @@ impl RedisStore {
 
     /// Makes a call in the store's layout. If the call meets a partition that is fenced or missing, the store may have
     /// been upgraded or replaced. The layout is then looked up again, and if it has changed, the call is repeated.
-    /// `is_complete` tells whether a result has all its partitions.
+    /// `count_missing` tells how many partitions a result lacks.
     pub(super) fn in_layout<T>(
         &self,
         action: &'static str,
-        is_complete: impl Fn(&T) -> bool,
+        count_missing: impl Fn(&T) -> usize,
         call: impl Fn(Layout) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        // A store without a manifest has no partitions, and the calls of either layout report that.
         let assumed = self.known_layout(action)?.unwrap_or(Layout::Two);
         let result = call(assumed);
         let may_be_outdated = match &result {
-            Ok(answer) => !is_complete(answer),
+            Ok(answer) => count_missing(answer) > 0,
             Err(error) => error.cause_as::<StoreIsUpgrading>().is_some(),
         };
         if !may_be_outdated {
             return result;
         }
         self.forget_layout();
-        match self.known_layout(action)? {
-            Some(layout) if layout != assumed => call(layout),
+        match (self.known_layout(action)?, &result) {
+            (Some(layout), _) if layout != assumed => call(layout),
+            // The store may have lost only its manifest, and still have partitions in the first layout.
+            (None, Ok(in_second)) if assumed == Layout::Two => match call(Layout::One) {
+                Ok(in_first) if count_missing(&in_first) < count_missing(in_second) => Ok(in_first),
+                _ => result,
+            },
             _ => result,
         }
     }

@@ -176,8 +176,12 @@ fn headers(replies: &[Vec<Value>]) -> Result<Vec<Option<Header>>, StoreError> {
     replies.iter().map(|reply| header(reply)).collect()
 }
 
-fn has_all_headers(confirmation: &Confirmation) -> bool {
-    !confirmation.headers.contains(&None)
+fn missing_among(headers: &[Option<Header>]) -> usize {
+    headers.iter().filter(|header| header.is_none()).count()
+}
+
+fn missing_in(confirmation: &Confirmation) -> usize {
+    missing_among(&confirmation.headers)
 }
 
 impl Partitions for RedisStore {
@@ -217,13 +221,13 @@ impl Partitions for RedisStore {
         if reads.iter().any(|read| read.query == Query::Header) {
             self.servers.look_again();
         }
-        let is_complete = |answers: &Vec<Answer>| answers.iter().all(|answer| answer.header.is_some());
-        self.in_layout(READ, is_complete, |layout| self.read_in(layout, reads))
+        let count_missing = |answers: &Vec<Answer>| answers.iter().filter(|answer| answer.header.is_none()).count();
+        self.in_layout(READ, count_missing, |layout| self.read_in(layout, reads))
     }
 
     fn scan_partitions(&self, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
-        let is_complete = |scanned: &Scanned| !scanned.headers.contains(&None);
-        self.in_layout(READ, is_complete, |layout| match layout {
+        let count_missing = |scanned: &Scanned| missing_among(&scanned.headers);
+        self.in_layout(READ, count_missing, |layout| match layout {
             Layout::One => scan_each_partition(scan, |reads| self.read_in(layout, reads)),
             Layout::Two => chunks::scan(self, scan),
         })
@@ -244,8 +248,8 @@ impl Partitions for RedisStore {
         if steps.iter().any(|step| !step.overwrites.is_empty()) && self.known_layout(APPLY)? == Some(Layout::One) {
             self.forget_layout();
         }
-        let is_complete = |headers: &Vec<Option<Header>>| !headers.contains(&None);
-        self.in_layout(APPLY, is_complete, |layout| self.apply_in(layout, steps))
+        let count_missing = |headers: &Vec<Option<Header>>| missing_among(headers);
+        self.in_layout(APPLY, count_missing, |layout| self.apply_in(layout, steps))
     }
 
     fn follow_login(&self, source: AddressSource) {
@@ -262,11 +266,12 @@ impl Partitions for RedisStore {
     }
 
     fn replace_header(&self, partition: Partition, old: Header, new: Header) -> Result<Option<Header>, StoreError> {
-        self.in_layout(REPLACE, Option::is_some, |layout| self.replace_header_in(layout, partition, old, new))
+        let count_missing = |header: &Option<Header>| missing_among(&[*header]);
+        self.in_layout(REPLACE, count_missing, |layout| self.replace_header_in(layout, partition, old, new))
     }
 
     fn confirm(&self, partitions: &[Partition], replicas: u32, wait: Wait<'_>) -> Result<Confirmation, StoreError> {
-        self.in_layout(CONFIRM, has_all_headers, |layout| {
+        self.in_layout(CONFIRM, missing_in, |layout| {
             Ok(self.confirm_in(layout, partitions, Plan::fresh(replicas, wait))?.0)
         })
     }
@@ -278,7 +283,7 @@ impl Partitions for RedisStore {
         wait: Wait<'_>,
         is_closing: &dyn Fn() -> bool,
     ) -> Result<Confirmation, StoreError> {
-        self.in_layout(CONFIRM, has_all_headers, |layout| {
+        self.in_layout(CONFIRM, missing_in, |layout| {
             let last_write =
                 self.unproved.swap(None).filter(|last| last.layout == layout && last.partitions == partitions);
             let earlier = last_write.map(|last| Arc::clone(&last.round));
