@@ -8,12 +8,10 @@ use std::path::{Component, Path, PathBuf};
 use clap::Args;
 use seriatim_console::output::OutputArgs;
 use seriatim_core::Published;
+use seriatim_kv::backup::RESTORE_JOURNAL;
 use seriatim_net::SavedState;
 use seriatim_server::serve::tephra::RESTORED_MARK;
 use seriatim_wal::{DiskOptions, DiskStorage, FileName, Inspection, OpenError};
-
-/// The file with the identity of each database that `tables restore` has begun in a directory, one per line.
-pub const RESTORE_JOURNAL: &str = "restoring";
 
 #[derive(Args)]
 pub struct DirectoryArgs {
@@ -106,9 +104,9 @@ pub fn once_created(path: &Path) -> PathBuf {
 
 /// Whether `tables restore` has begun to fill a directory, and has not put the sequencer's identity file into place.
 pub fn has_unfinished_restore(directory: &Path) -> bool {
-    let identity = FileName::Identity.to_string();
-    let has_identity = directory.join(&identity).exists() || directory.join("log").join(&identity).exists();
-    directory.join(RESTORE_JOURNAL).exists() && !has_identity
+    let has = |file: &str| directory.join(file).exists() || directory.join(EMBEDDED_LOG).join(file).exists();
+    // Only the start of a sequencer writes `origin`. Such a directory was complete, even if it has lost its identity.
+    directory.join(RESTORE_JOURNAL).exists() && !has(&FileName::Identity.to_string()) && !has("origin")
 }
 
 /// Refuses a directory that `tables restore` is filling, or has left unfinished.

@@ -205,6 +205,7 @@ impl Db {
         crate::admin::moved_stores::refuse_copy(directory).map_err(failed)?;
         let halves =
             crate::store::fjall::open_database(directory, options, cache_bytes, outlasts_losses).map_err(failed)?;
+        crate::admin::backup::remove_restore_journal(directory).map_err(|error| failed(error.into()))?;
         let (store, sequencer, is_store_lost) = (halves.store, halves.sequencer, halves.is_store_lost);
         let db = Db::over(sequencer, |sequencer| {
             let mut shards = Shards::one(store.into(), sequencer);

@@ -11,7 +11,10 @@ pub(crate) mod source;
 mod tap;
 
 use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
 use std::ops::Range;
+use std::path::Path;
 use std::thread;
 
 use seriatim_core::event::Event;
@@ -44,6 +47,24 @@ const PAGE: PageLimits = PageLimits { rows: 256, versions: 2 };
 /// The number of threads that load a backup into a direct database. One write request can carry only versions with the
 /// same write pointer, and each request is synced. Concurrent requests share those syncs.
 const LOADERS: usize = 8;
+
+/// The file with the identity of each database that a restore has begun in a directory, one per line.
+pub const RESTORE_JOURNAL: &str = "restoring";
+
+/// Durably removes the journal from a directory whose restore is complete, if the journal is still there.
+///
+/// A restore that is killed just before its end leaves the journal, so each opening of an embedded database calls this
+/// too. If the log were lost later, the journal would let another restore delete the store.
+pub fn remove_restore_journal(directory: &Path) -> io::Result<()> {
+    let journal = directory.join(RESTORE_JOURNAL);
+    if !journal.exists() {
+        return Ok(());
+    }
+    match fs::remove_file(journal) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => File::open(directory)?.sync_all(),
+    }
+}
 
 /// Calls `each` with the newest version of every row that `snapshot` sees, and with the rows that store the table
 /// kinds.

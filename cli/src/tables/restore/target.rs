@@ -19,13 +19,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use seriatim_core::{CommitNumber, Published, WritePointer};
-use seriatim_kv::backup::{self, LoggedRestore};
+use seriatim_kv::backup::{self, LoggedRestore, RESTORE_JOURNAL};
 use seriatim_kv::{Db, Durability, FjallStore, Identity, Mismatch, StoreError};
 use seriatim_net::{Embedded, Options};
 use seriatim_wal::FileName;
 use seriatim_wire::SequencerId;
 
-use crate::directory::{RESTORE_JOURNAL, check_empty_except, has_unfinished_restore, is_part, write_directory};
+use crate::directory::{check_empty_except, has_unfinished_restore, is_part, write_directory};
 use crate::tables::stores::{Stores, is_mismatch};
 
 /// The folders of an embedded database.
@@ -112,8 +112,7 @@ impl Target<'_> {
             self.load(part, &identities, &mut *contents)
         };
         write_directory(&log, write, is_right)?;
-        fs::remove_file(directory.join(RESTORE_JOURNAL)).map_err(named)?;
-        Ok(File::open(directory).and_then(|directory| directory.sync_all()).map_err(named)?)
+        Ok(backup::remove_restore_journal(directory).map_err(named)?)
     }
 
     /// Steps 4 and 5, with the sequencer in the directory `log`.
