@@ -130,6 +130,9 @@ pub use tx::{Checkpoint, TOPIC_BYTES_MAX, Tx, VALUE_BYTES_MAX};
 
 // The `seriatim` binary uses these modules. They are re-exported so that their public paths do not depend on the
 // folders.
+#[cfg(all(feature = "_servers", feature = "fjall", feature = "embedded"))]
+#[doc(hidden)]
+pub use admin::moved_stores::{refuse_copied_log, refuse_copy};
 #[cfg(feature = "client")]
 #[doc(hidden)]
 pub use admin::running;

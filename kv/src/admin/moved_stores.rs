@@ -101,17 +101,22 @@ impl Db {
     }
 }
 
-/// Fails if opening `directory` would take the external stores away from the directory of which it is a copy. Call this
+/// Fails if the embedded database in `directory` has external stores, and [`refuse_copied_log`] refuses its log.
+#[cfg(all(feature = "fjall", feature = "embedded"))]
+pub fn refuse_copy(directory: &Path) -> Result<(), BoxError> {
+    if directory.join(FILE).exists() { refuse_copied_log(&directory.join("log")) } else { Ok(()) }
+}
+
+/// Fails if opening `log` would take the external stores away from the directory of which it is a copy. Call this
 /// before the log is opened, which erases the sign of a copy.
 #[cfg(all(feature = "fjall", feature = "embedded"))]
-pub(crate) fn refuse_copy(directory: &Path) -> Result<(), BoxError> {
-    let log = directory.join("log");
-    if !directory.join(FILE).exists() || !seriatim_engine::is_undeclared_copy(&log)? {
+pub fn refuse_copied_log(log: &Path) -> Result<(), BoxError> {
+    if !seriatim_engine::is_undeclared_copy(log)? {
         return Ok(());
     }
     Err(format!(
-        "the directory is a copy, and opening it would take the external stores in its {FILE} away from the original: \
-         use the original. If the original will never run again, run `truncate -s 0 {}`, and repeat",
+        "the directory is a copy, and opening it would take the external stores away from the original: use the \
+         original. If the original will never run again, run `truncate -s 0 {}`, and repeat",
         log.join("origin").display()
     )
     .into())

@@ -63,6 +63,10 @@ impl LogDirectory {
         }
         let recovered = open_when_free(&path)?.recover()?;
         let (content, sequencer) = (content_of(&recovered)?, Some(recovered.store));
+        // The copy of a member's log starts no new timeline, and so leaves the stores as they are.
+        if content == Content::Standalone {
+            seriatim_kv::refuse_copied_log(&path).map_err(|error| error as Box<dyn Error>)?;
+        }
         Ok(LogDirectory { data: data.to_owned(), path, content, sequencer, was_embedded: data.join("store").is_dir() })
     }
 
