@@ -21,7 +21,7 @@ use clap::{Args, value_parser};
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape, print_error};
 use seriatim_kv::backup::BackupSource;
 use seriatim_kv::logged::PARTITIONS_MAX;
-use seriatim_kv::logged::rebuild::{self, RebuildError, Rebuilt, Request};
+use seriatim_kv::logged::rebuild::{self, Namesakes, RebuildError, Rebuilt, Request};
 use seriatim_kv::store::fjall::CACHE_BYTES_DEFAULT;
 use seriatim_kv::{Db, MemoryStore};
 use seriatim_net::Embedded;
@@ -56,6 +56,10 @@ pub struct RebuildArgs {
     /// The number of the database's partitions. The command asks for it if nothing else tells it
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=PARTITIONS_MAX as i64))]
     partitions: Option<u16>,
+    /// Do not wait for the snapshot age in a store of layout 1. First stop or restart all programs of release d59a2388,
+    /// whose older snapshots would read wrong values
+    #[arg(long)]
+    no_old_readers: bool,
     /// Show what is lost and whether all of it can be rebuilt, without changing anything
     #[arg(long)]
     dry_run: bool,
@@ -73,6 +77,7 @@ impl RebuildArgs {
             accepts_loss: self.accept_loss,
             is_unattended: false,
             partitions: self.partitions.map(usize::from),
+            has_no_old_readers: self.no_old_readers,
         }
     }
 }
@@ -96,11 +101,19 @@ fn open_and_rebuild(args: &RebuildArgs) -> Outcome {
         place => place.open_unchecked(history)?.0,
     };
     let report = if args.dry_run {
-        let plan = rebuild::plan(&db, &args.request(backup.as_mut())).map_err(inner_error)?;
-        Report::of_dry_run(&plan, args.accept_loss)
+        let plan = rebuild::plan(&db, &args.request(backup.as_mut())).map_err(inner_error);
+        plan.map(|plan| Report::of_dry_run(&plan, args.accept_loss))
     } else {
-        Report::of(&keep_rebuilding(args, &db, backup)?)
+        keep_rebuilding(args, &db, backup).map(|rebuilt| Report::of(&rebuilt))
     };
+    let may_mean_another_database = match &report {
+        Ok(report) => report.has_found_no_loss(),
+        Err(error) => matches!(error.downcast_ref(), Some(RebuildError::OtherDatabase { .. })),
+    };
+    if may_mean_another_database {
+        warn_of_namesakes(&db);
+    }
+    let report = report?;
     args.output.print(&report, Report::text)?;
     Ok(ExitCode::from(if report.is_interrupted() {
         EXIT_INTERRUPTED
@@ -109,6 +122,22 @@ fn open_and_rebuild(args: &RebuildArgs) -> Outcome {
     } else {
         0
     }))
+}
+
+/// Warns if `db` may have been created by mistake, in empty stores that were meant for another database. That is no
+/// reason to refuse: the databases of one sequencer may well give their stores the same names.
+pub fn warn_of_namesakes(db: &Db) {
+    let Ok(Namesakes { own, others }) = rebuild::namesakes(db) else { return };
+    if others.is_empty() {
+        return;
+    }
+    let others = Vec::from_iter(others.iter().map(ToString::to_string)).join(", ");
+    tracing::warn!(
+        "these stores hold database {own}, and the sequencer has another database at other addresses: {others}. If you \
+         meant the other database, correct the addresses. Only if {own} was created by mistake, in the replacements \
+         for lost stores: export its rows, stop its table servers, run `seriatim feed remove {own} --yes`, empty these \
+         stores, and run `seriatim tables rebuild`"
+    );
 }
 
 /// A backup up to its newest moment.
@@ -126,6 +155,7 @@ fn open_embedded(data: &Path, history: History) -> Result<Db, Box<dyn Error>> {
     // The log may be that of a server with external stores, which must not get an embedded copy of them.
     check_embedded(data)?;
     if matches!(history, History::ReadOnly) && !data.join("store").exists() {
+        seriatim_kv::refuse_copy(data).map_err(|error| error as Box<dyn Error>)?;
         // A dry run must not create the folder.
         return Ok(Db::new(MemoryStore::new(), Embedded::open(data.join("log"), &history.options())?));
     }

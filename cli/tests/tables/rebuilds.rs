@@ -1,5 +1,9 @@
 //! `tables rebuild`, and table servers that go on while a store or a partition is lost.
 
+use std::io::{BufRead, BufReader};
+
+use seriatim_kit::Process;
+
 use super::*;
 
 fn tables_in(home: &std::path::Path, line: &str) -> Command {
@@ -48,8 +52,60 @@ fn only_store_at_a_new_address_is_no_new_database() {
 
     let served = serve_at(1);
     served.run("tables get t key").fails(1, "tables rebuild");
-    served.run("tables rebuild").prints(0, "no commit was lost");
+    // Once the store has its manifest, the server may fill the partitions before the command does.
+    served.run("tables rebuild -o json").prints(0, r#""result":"rebuilt""#);
     served.run("tables get t key").prints(0, "value");
+}
+
+#[test]
+fn database_that_a_new_address_has_created_is_taken_back() {
+    let Some(site) = Site::start() else { return };
+    let sequencer = Served::start(&STEADY);
+    let at = format!("--stores only.toml --addr {}", sequencer.address);
+    site.list("only.toml", "redis", &[("only", 1)]);
+    let old = site.run(&format!("init {at}")).ok();
+    let db = site.db(&[("only", 1)], &sequencer);
+    write(&db, 1);
+    let before = contents(&db);
+    drop(db);
+
+    site.list("only.toml", "redis", &[("only", 0)]);
+    let line = format!("serve {at} --listen 127.0.0.1:0");
+    let mut server = Process::spawn(&mut tables_in(site.directory.path(), &line)).unwrap();
+    assert!(BufReader::new(server.stdout.as_mut().unwrap()).lines().any(|line| line.unwrap().contains("a new")));
+    server.signal(Signal::TERM).unwrap();
+    let log = std::io::read_to_string(server.stderr.as_mut().unwrap()).unwrap();
+    let new = site.run(&format!("init {at}")).ok();
+    let removal = format!("feed remove {} --yes", new["feed"].as_str().unwrap());
+    assert!(log.contains(&removal) && log.contains(old["feed"].as_str().unwrap()), "{log}");
+    site.run(&format!("rebuild {at}")).fails(0, &removal);
+
+    sequencer.run(&removal).prints(0, "removed");
+    site.redis.run(&["FLUSHALL"]).unwrap();
+    site.run(&format!("rebuild {at}")).prints(0, r#""result":"rebuilt""#);
+    assert_eq!(contents(&site.db(&[("only", 0)], &sequencer)), before);
+}
+
+#[test]
+fn first_layout_waits_for_old_readers_unless_there_are_none() {
+    let Some(site) = Site::start() else { return };
+    let sequencer = Served::start(&["--conflict-index-mb", "4", "--snapshot-age-secs", "86400"]);
+    let at = format!("--stores bank.toml --addr {}", sequencer.address);
+    site.list("bank.toml", "redis", BANK);
+    site.run(&format!("init {at} --layout 1 --partitions 2")).ok();
+    let db = site.db(BANK, &sequencer);
+    write(&db, 1);
+    let before = contents(&db);
+    drop(db);
+    site.run(&format!("backup {at} --to backup --keep 1d")).prints(0, "");
+    site.redis.run(&["FLUSHDB"]).unwrap();
+
+    let mut waiting = site.spawn(&format!("rebuild {at} --backup backup"));
+    let mut warnings = BufReader::new(waiting.stderr.as_mut().unwrap()).lines();
+    assert!(warnings.any(|line| line.unwrap().contains("--no-old-readers")));
+    site.run(&format!("rebuild {at} --backup backup --no-old-readers")).prints(0, r#""result":"rebuilt""#);
+    assert_eq!(contents(&site.db(BANK, &sequencer)), before);
+    Ended::of(waiting).prints(0, r#""done":true"#);
 }
 
 #[test]

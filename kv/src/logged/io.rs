@@ -83,6 +83,11 @@ pub trait Io {
         Ok(None)
     }
 
+    /// The commit that a snapshot must have in order to read the partitions that were rebuilt (`rebuild.rs`).
+    async fn rebuilt_from(&self, _feed: FeedId) -> Result<CommitNumber, Error> {
+        Ok(CommitNumber(0))
+    }
+
     /// Whether an operator can change rows without any entry in the feed, by accepting their loss (`feed/loss.rs`).
     fn may_lose_rows(&self) -> bool {
         false

@@ -41,6 +41,10 @@
 //! undoes one of them is refused (`applier/standing.rs`). Without a gap no value changes, so caches and running totals
 //! stay right.
 //!
+//! With a long snapshot age, the short bound may need days to pass the base. So after two seconds the rebuild records the
+//! base in the bookmark `rebuilt-from` instead, by which a snapshot from before the base fails although the sequencer
+//! still protects it. Earlier releases ignore that bookmark, so in the first layout this needs the operator's word.
+//!
 //! **Garbage.** The loader lists adds, folds, deletions and expiring values in garbage records, and the horizons are
 //! among the reserved rows. The partition is then like one that has fallen back to the base and was repaired: it may
 //! have adds again that were removed before, but also the folds and horizons that hide them.
@@ -56,12 +60,15 @@ use std::ops::ControlFlow;
 use self::attempt::Attempt;
 use self::coverage::Coverage;
 pub use self::report::{
-    Base, Damage, Gap, LostPartition, Outcome, Plan, Progress, RebuildError, Rebuilt, Request, Stage,
+    Base, Damage, Gap, LostPartition, Namesakes, Outcome, Plan, Progress, RebuildError, Rebuilt, Request, Stage,
 };
 use self::report::{Halt, Tracker};
 use self::search::Found;
+use super::blocking::bookmarks::Recorded;
+use super::blocking::io::Blocking;
 use super::{ATTEMPTS_MAX, unsteady};
 use crate::db::Db;
+use crate::error::Error;
 
 /// Lets `db` open and commit although stores or partitions are lost, as it does while a store is down. Reads of the
 /// lost rows fail. Call it before the first use of `db`.
@@ -93,8 +100,42 @@ pub fn expect_healing(db: &Db, is_likely: bool) {
 /// # Errors
 /// If the stores do not belong to the sequencer or to each other, or the backup belongs to neither.
 pub fn plan(db: &Db, request: &Request<'_>) -> Result<Plan, RebuildError> {
-    let found = Found::search(db, request)?;
-    Coverage::of(&found, request)?.plan(&found)
+    let mut never_stop = |_: &Progress| ControlFlow::Continue(());
+    match examine(db, request, &mut Tracker::new(&mut never_stop), |_| true) {
+        Ok((found, coverage)) => coverage.plan(&found),
+        Err(Halt::Failed(error)) => Err(error),
+        Err(Halt::Setback | Halt::Stopped) => Err(unsteady().into()),
+    }
+}
+
+/// Finds the lost partitions and their sources. If `reads_history` says so, the result allows for damage in the history.
+fn examine(
+    db: &Db,
+    request: &Request<'_>,
+    tracker: &mut Tracker<'_>,
+    reads_history: impl Fn(&Coverage) -> bool,
+) -> Result<(Found, Coverage), Halt> {
+    let mut found = Found::search(db, request)?;
+    let mut coverage = Coverage::of(&found, request)?;
+    let needed_after = found.history_start.max(coverage.backup.map(|backup| backup.reach).unwrap_or_default());
+    if !found.lost.is_empty() && reads_history(&coverage) && !found.has_history_after(needed_after, tracker)? {
+        found = Found::search(db, request)?;
+        coverage = Coverage::of(&found, request)?;
+    }
+    Ok((found, coverage))
+}
+
+/// Finds the sequencer's other databases whose stores have the names of the stores of `db`. If such a database has
+/// lost its stores, those of `db` may have been meant as their replacement.
+///
+/// # Errors
+/// If the sequencer fails, or `db` is not logged.
+pub fn namesakes(db: &Db) -> Result<Namesakes, Error> {
+    let own = db.backend().logged("rebuild partitions")?.feed();
+    let io = Blocking::of(db.shards(), &db.backend().coordinator);
+    let mut databases = Recorded::all(&*io.sequencer, &[])?;
+    databases.retain(|database| database.feed != own && database.fits(&io.names()));
+    Ok(Namesakes { own, others: databases.iter().map(|database| database.feed).collect() })
 }
 
 /// Rebuilds all lost partitions, unless that would lose commits and the request does not accept a loss. `progress` is
@@ -126,8 +167,9 @@ pub fn run(
 
 /// Looks at the stores, and takes the next stage. Returns the outcome once nothing more can be done.
 fn advance(db: &Db, request: &mut Request<'_>, tracker: &mut Tracker<'_>) -> Result<Option<Outcome>, Halt> {
-    let found = Found::search(db, request)?;
-    let coverage = Coverage::of(&found, request)?;
+    // An operator must learn the whole extent of a loss. Without a gap, the loading finds any damage soon enough: it
+    // replaces an older copy only if the backup is newer.
+    let (found, coverage) = examine(db, request, tracker, |coverage| !coverage.is_complete && !request.is_unattended)?;
     let plan = coverage.plan(&found)?;
     if plan.is_whole() {
         // Without its manifest, a store may have hidden whole partitions. Or another rebuild has come first.

@@ -220,6 +220,10 @@ impl Report {
         }
     }
 
+    pub fn has_found_no_loss(&self) -> bool {
+        self.result == Verdict::NothingLost
+    }
+
     pub fn is_interrupted(&self) -> bool {
         self.result == Verdict::Interrupted
     }

@@ -11,6 +11,7 @@ use seriatim_server::serve::sequencer::Adjustable;
 use seriatim_server::serve::warnings::check_directory;
 
 use super::flags::{Mode, TableServerArgs};
+use crate::tables::rebuild::warn_of_namesakes;
 use crate::tables::stores::{Stores, open_or_create};
 
 /// A database that is ready to be served.
@@ -55,6 +56,9 @@ impl Database {
         let is_logged = db.is_logged()?;
         if is_logged {
             db.warn_of_risks();
+        }
+        if is_new {
+            warn_of_namesakes(&db);
         }
         Ok(Database { db, is_logged, is_new })
     }

@@ -5,6 +5,7 @@
 //! tables/ID/partitions/N   the database has N partitions
 //! tables/ID/began-empty    the database had no rows before the first entry of its feed
 //! tables/ID/untold-loss    an operator has accepted a loss, and the feed does not say so yet
+//! tables/ID/rebuilt-from   its value is a commit number; a rebuilt partition may lack the values of older snapshots
 //! ```
 //!
 //! Only the process that has created a database in empty stores sets `began-empty`. A restored or converted database
@@ -41,6 +42,10 @@ pub(crate) fn began_empty(feed: FeedId) -> StoreName {
 
 pub(crate) fn untold_loss(feed: FeedId) -> StoreName {
     bookmark(feed, "untold-loss")
+}
+
+pub(crate) fn rebuilt_from(feed: FeedId) -> StoreName {
+    bookmark(feed, "rebuilt-from")
 }
 
 /// Whether the sequencer has this bookmark.
@@ -99,6 +104,11 @@ impl Recorded {
         stores.dedup();
         let recorded = Recorded { feed: info.feed, registration, stores, partitions, is_at_address };
         (!recorded.stores.is_empty()).then_some(recorded)
+    }
+
+    /// Whether stores with these names can be those of the database. A program may call a single store anything.
+    pub fn fits(&self, names: &[StoreName]) -> bool {
+        self.stores.iter().all(|store| names.contains(store)) || (names.len(), self.stores.len()) == (1, 1)
     }
 
     /// A manifest for the database. It equals the lost manifest unless stores were added or removed. In that case it

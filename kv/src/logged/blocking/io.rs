@@ -10,14 +10,14 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use seriatim_core::feed::{FeedError, FeedReply, FeedRequest, FeedWrites};
+use seriatim_core::feed::{FeedError, FeedId, FeedReply, FeedRequest, FeedWrites};
 use seriatim_core::{
     BeginOptions, ChangeId, ChangeIds, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot, Status, StoreName,
     WritePointer,
 };
 use seriatim_wire::SequencerId;
 
-use super::bookmarks::Recorded;
+use super::bookmarks::{self, Recorded};
 use super::failures::Failures;
 use super::own_commits::OwnCommits;
 use super::shared_reads::{QueuedScan, SharedReads};
@@ -80,7 +80,7 @@ pub(crate) struct Blocking {
     pub(super) failures: Arc<Failures>,
     pub(super) losses: Arc<Losses>,
     /// Whether no other database uses the sequencer.
-    owns_sequencer: bool,
+    pub owns_sequencer: bool,
     /// The manifest that a rebuild assumes for stores that were all wiped.
     pub assumed_manifest: Option<Arc<Manifest>>,
 }
@@ -353,6 +353,12 @@ impl Io for Blocking {
             [only] => only.partitions.map(|count| only.manifest(self.sequencer_id(), count)).transpose(),
             _ => Ok(None),
         }
+    }
+
+    async fn rebuilt_from(&self, feed: FeedId) -> Result<CommitNumber, Error> {
+        let entries = Entries::of(&*self.sequencer).map_err(Error::Transport)?;
+        let value = entries.and_then(|entries| entries.get(&bookmarks::rebuilt_from(feed)));
+        Ok(CommitNumber(value.unwrap_or_default().0))
     }
 
     fn may_lose_rows(&self) -> bool {

@@ -142,7 +142,7 @@ impl Logged {
 
 impl<I: Io> Merged<'_, I> {
     /// Names the transaction that protects the snapshot, if there is one. No read is refused as too old while that
-    /// transaction is open.
+    /// transaction is open, unless a partition was rebuilt from a newer backup.
     #[must_use]
     pub fn held_by(self, holder: Option<WritePointer>) -> Self {
         Merged { holder, ..self }
@@ -365,7 +365,7 @@ impl<I: Io> Merged<'_, I> {
                     return Err(Error::SnapshotUndone);
                 }
                 Obstacle::Overwritten(bound) => {
-                    overwritten::check_holder(io, snapshot, self.holder, bound).await?;
+                    overwritten::check(io, logged.manifest.feed(), snapshot, self.holder, reads, bound).await?;
                     is_vouched_for = true;
                     reusable = Some((forged_start, answers));
                 }
@@ -466,7 +466,7 @@ impl<I: Io> Merged<'_, I> {
                 return Some(Obstacle::ExpiredLater);
             }
         }
-        if let Some(bound) = overwritten::suspect_bound(self.snapshot, reads, answers)
+        if let Some(bound) = overwritten::suspect_bound(self.snapshot, answers)
             && !self.is_vouched_for
             && !self.accepts_overwrites
             && self.logged.hooks().reader_checks_bound()

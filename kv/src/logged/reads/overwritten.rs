@@ -10,7 +10,11 @@
 //! bounds, and a mover may add 1 to a bound. A reader therefore asks the sequencer before it gives up. Nothing that the
 //! reader needs was overwritten before the answer if its transaction is still open. The same is true if the short bound
 //! has not passed the snapshot, in the run of the sequencer that has issued the snapshot.
+//!
+//! A rebuild is the exception to all of this. Its backup has no older versions, not even of reserved rows. So a suspect
+//! answer also fails if the sequencer has recorded a rebuild from a commit that the snapshot lacks.
 
+use seriatim_core::feed::FeedId;
 use seriatim_core::{POINTERS_PER_MS, Snapshot, WritePointer};
 
 use crate::error::Error;
@@ -23,35 +27,43 @@ const UNHELD_AGE_MS: u64 = 1_000;
 
 /// The bound of an answer whose partition may have overwritten values that the snapshot sees, if there is such an
 /// answer. All headers must be of the snapshot's timeline.
-pub(super) fn suspect_bound(snapshot: &Snapshot, reads: &[Read], answers: &[Answer]) -> Option<WritePointer> {
+pub(super) fn suspect_bound(snapshot: &Snapshot, answers: &[Answer]) -> Option<WritePointer> {
     let mut headers = answers.iter().filter_map(|answer| answer.header);
     let suspect = headers.find(|header| header.position.csn > snapshot.csn && header.bound > snapshot.settled())?;
+    Some(suspect.bound)
+}
+
+/// Fails unless the answers to `reads` have all values of the snapshot. Call it after the suspect answer with this
+/// `bound` has arrived. `holder` is the transaction that protects the snapshot.
+pub(super) async fn check(
+    io: &impl Io,
+    feed: FeedId,
+    snapshot: &Snapshot,
+    holder: Option<WritePointer>,
+    reads: &[Read],
+    bound: WritePointer,
+) -> Result<(), Error> {
     let are_all_reserved = reads.iter().all(|read| match &read.query {
         Query::Header => false,
         Query::Row { row: first, .. } | Query::Range { start: first, .. } => is_reserved(first),
     });
-    (!are_all_reserved).then_some(suspect.bound)
-}
-
-/// Fails unless `holder`, the transaction that protects the snapshot, is still open, or the short bound has not passed
-/// the snapshot. Call it after the suspect answer with this `bound` has arrived.
-pub(super) async fn check_holder(
-    io: &impl Io,
-    snapshot: &Snapshot,
-    holder: Option<WritePointer>,
-    bound: WritePointer,
-) -> Result<(), Error> {
-    if let Some(holder) = holder
-        && io.is_open(holder).await?
-    {
-        return Ok(());
-    }
-    // The short bound starts at 0 in each run, so the run is checked after the bound.
-    let is_spared = io.short_bound().await?.is_some_and(|short| short <= snapshot.settled());
-    if is_spared && io.snapshot().await?.id.boot == snapshot.id.boot {
+    let is_spared = are_all_reserved || is_protected(io, snapshot, holder).await?;
+    if is_spared && snapshot.csn >= io.rebuilt_from(feed).await? {
         return Ok(());
     }
     // Pointers follow the clock, so their distance gives an estimate of the snapshot's age.
     let excess_ms = (bound.0 - snapshot.settled().0).div_ceil(POINTERS_PER_MS);
     Err(Error::SnapshotTooOld { age_ms: UNHELD_AGE_MS + excess_ms, max_ms: UNHELD_AGE_MS })
+}
+
+/// Whether `holder` is still open, or the short bound has not passed the snapshot.
+async fn is_protected(io: &impl Io, snapshot: &Snapshot, holder: Option<WritePointer>) -> Result<bool, Error> {
+    if let Some(holder) = holder
+        && io.is_open(holder).await?
+    {
+        return Ok(true);
+    }
+    // The short bound starts at 0 in each run, so the run is checked after the bound.
+    let is_spared = io.short_bound().await?.is_some_and(|short| short <= snapshot.settled());
+    Ok(is_spared && io.snapshot().await?.id.boot == snapshot.id.boot)
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use seriatim_core::feed::{FeedPosition, FeedRequest, Timeline};
 use seriatim_core::{CommitNumber, WritePointer};
+use seriatim_wire::StoreRefusal;
 
 use super::coverage::{Coverage, first_writer_after};
 use super::gap;
@@ -23,6 +24,8 @@ use crate::logged::setup::loader::{Follows, Loaded, Loader, Target};
 use crate::logged::setup::lowest_layout;
 use crate::logged::unsteady;
 use crate::read::ready;
+use crate::sequencer::StoreFailure;
+use crate::sequencer::registry::raise;
 use crate::store::partitions::{Header, Layout, Partition, Position};
 
 /// The pause between two looks at another rebuild's drafts, or at the sequencer's bounds.
@@ -30,6 +33,8 @@ const POLL: Duration = Duration::from_millis(100);
 /// A draft whose header stays the same for this many looks counts as abandoned. After setbacks it takes up to five
 /// times as many, so that two slow rebuilds do not keep taking the drafts from each other.
 const LOOKS_AT_DRAFTS: u32 = 20;
+/// The looks at the sequencer's bounds after which older snapshots are given up. By default the short bound needs fewer.
+const LOOKS_AT_BOUNDS: u32 = 20;
 /// The sequencer keeps its history for a minute after each request. The request is repeated this often.
 const KEEP_HISTORY_EVERY: Duration = Duration::from_secs(2);
 /// While the backup is only being checked, the progress is reported after this many rows or entries.
@@ -158,15 +163,20 @@ impl Attempt<'_, '_> {
         for _ in 0..LOOKS_AT_DRAFTS * (1 + self.tracker.setbacks.min(4)) {
             self.tracker.report(Stage::Watching)?;
             ready(found.io.pause(POLL));
-            let mut headers = Vec::new();
-            for (store, partitions) in found.lost_by_store() {
-                headers.extend(found.headers(store, &partitions)?);
-            }
-            if !headers.into_iter().eq(found.lost.iter().map(|lost| lost.header)) {
+            if self.have_headers_changed()? {
                 return Ok(true);
             }
         }
         Ok(false)
+    }
+
+    /// Whether a lost partition has got another header since the search.
+    fn have_headers_changed(&self) -> Result<bool, Halt> {
+        let mut headers = Vec::new();
+        for (store, partitions) in self.found.lost_by_store() {
+            headers.extend(self.found.headers(store, &partitions)?);
+        }
+        Ok(!headers.into_iter().eq(self.found.lost.iter().map(|lost| lost.header)))
     }
 
     /// Rebuilds all lost partitions. Their stores must have the manifest.
@@ -184,7 +194,7 @@ impl Attempt<'_, '_> {
         {
             self.check_backup(&mut **backup, &mut history, based_at)?;
         }
-        let witness = self.await_readers(&mut history, based_at)?;
+        let witness = self.await_readers(request, &mut history, based_at)?;
 
         let mut loader = self.take_over(&emptied)?;
         let mut has_changed_rows = !coverage.is_complete;
@@ -266,12 +276,18 @@ impl Attempt<'_, '_> {
         }
     }
 
-    /// Waits until every open transaction and every view sees the commits up to `based_at`. Returns a *witness* for the
-    /// header's bound: a write pointer above the settled pointer of each snapshot that lacks one of these commits.
+    /// Waits until every open transaction and every view sees the commits up to `based_at`, or will fail to read the
+    /// rebuilt partitions. Returns a *witness* for the header's bound: a write pointer above the settled pointer of each
+    /// snapshot that lacks one of these commits.
     ///
     /// A snapshot that sees a later entry sees these commits too, so the transaction of the next entry is a witness.
     /// So is the read pointer of a new snapshot, which serves if no entry follows.
-    fn await_readers(&mut self, history: &mut HistoryKeeper<'_>, based_at: CommitNumber) -> Result<WritePointer, Halt> {
+    fn await_readers(
+        &mut self,
+        request: &Request<'_>,
+        history: &mut HistoryKeeper<'_>,
+        based_at: CommitNumber,
+    ) -> Result<WritePointer, Halt> {
         let found = self.found;
         let io = &found.io;
         if based_at == CommitNumber(0) {
@@ -282,16 +298,51 @@ impl Attempt<'_, '_> {
         for (store, _) in found.lost_by_store() {
             has_first_layout |= ready(io.layout(store))? == Some(Layout::One);
         }
+        let may_have_old_readers = has_first_layout && !request.has_no_old_readers && !io.owns_sequencer;
         let read_pointer = ready(io.snapshot())?.read_pointer;
+        let mut looks = 0;
         loop {
             let witness = first_writer_after(found, based_at)?.map_or(read_pointer, |next| next.min(read_pointer));
             let bound = if has_first_layout { ready(io.clean_bound())?.visible } else { self.short_bound()? };
             if bound >= witness {
                 return Ok(witness);
             }
+            if self.have_headers_changed()? {
+                return Err(Halt::Setback);
+            }
+            if may_have_old_readers && looks == 0 {
+                tracing::warn!(
+                    "the rebuild waits for up to one snapshot age, because a program of release d59a2388 may still read \
+                     an older snapshot: to go on at once, stop or restart all such programs, and run `seriatim tables \
+                     rebuild --no-old-readers`"
+                );
+            }
+            if !may_have_old_readers && looks >= LOOKS_AT_BOUNDS && self.shut_out_readers(based_at, witness)? {
+                return Ok(witness);
+            }
+            looks += 1;
             history.keep_if_due(based_at);
             self.tracker.report(Stage::Waiting)?;
             ready(io.pause(POLL));
+        }
+    }
+
+    /// Makes the snapshots before `based_at` fail on the rebuilt partitions. Returns false, and does nothing, while a
+    /// transaction up to `witness` is open, because the header's bound would then make new snapshots suspect too.
+    fn shut_out_readers(&self, based_at: CommitNumber, witness: WritePointer) -> Result<bool, Halt> {
+        let Found { db, io, .. } = self.found;
+        let snapshot = ready(io.snapshot())?;
+        if !self.found.is_current()? {
+            return Err(Halt::Setback);
+        } else if snapshot.settled() < witness {
+            return Ok(false);
+        }
+        let bookmark = bookmarks::rebuilt_from(db.manifest.feed());
+        match raise(&*io.sequencer, snapshot.id.boot, &bookmark, WritePointer(based_at.0)) {
+            Ok(()) => Ok(true),
+            // The sequencer has restarted since the snapshot, perhaps on another timeline.
+            Err(StoreFailure::Refused(StoreRefusal::NotHandedOut { .. })) => Ok(false),
+            Err(failure) => Err(Error::from(failure).into()),
         }
     }
 

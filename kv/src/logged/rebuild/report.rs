@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use seriatim_core::feed::FeedPosition;
+use seriatim_core::feed::{FeedId, FeedPosition};
 use seriatim_core::text::quote;
 use seriatim_core::{CommitNumber, StoreName};
 
@@ -24,6 +24,8 @@ pub struct Request<'a> {
     pub is_unattended: bool,
     /// The number of the database's partitions, in case no store, no backup and no record of the sequencer tells it.
     pub partitions: Option<usize>,
+    /// Whether the operator vouches that no program of an earlier release has a snapshot from before the loss.
+    pub has_no_old_readers: bool,
 }
 
 /// What is lost, and what it can be rebuilt from.
@@ -50,6 +52,15 @@ impl Plan {
     pub fn is_whole(&self) -> bool {
         self.lost.is_empty() && self.empty_stores.is_empty()
     }
+}
+
+/// The databases of one sequencer that the names of their stores cannot tell apart.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Namesakes {
+    /// The database that the caller's stores hold.
+    pub own: FeedId,
+    /// The other databases.
+    pub others: Vec<FeedId>,
 }
 
 /// One lost partition.
@@ -107,7 +118,7 @@ pub struct Gap {
 /// What a rebuild is doing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Stage {
-    /// It looks at the stores, or reads the backup before it replaces an older copy.
+    /// It looks at the stores, or searches the backup or the history for damage.
     #[default]
     Checking,
     /// It watches whether another rebuild is filling the partitions.
@@ -201,6 +212,15 @@ pub enum RebuildError {
     /// The request names another number of partitions than the database has.
     #[error("the database has {0} partitions: leave --partitions out")]
     OtherPartitions(usize),
+    /// The request's number of partitions contradicts the partitions that the stores still have.
+    #[error(
+        "the rows that are left in the stores were divided into another number of partitions, probably {at_least}, or \
+         more if the last partitions are lost: correct --partitions"
+    )]
+    UnfittingPartitions {
+        /// One more than the number of the last partition that is left.
+        at_least: usize,
+    },
     /// A store without a manifest has rows of a direct database.
     #[error("store {} has rows of a direct database: correct its address, or name an empty store", quote(.0.as_str()))]
     NotEmpty(StoreName),

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use seriatim_core::feed::FeedPosition;
 use seriatim_core::{CommitNumber, WritePointer};
 
-use super::report::{Damage, RebuildError, Request};
+use super::report::{Damage, Halt, RebuildError, Request, Stage, Tracker};
+use crate::admin::catalog;
 use crate::db::Db;
 use crate::error::Error;
 use crate::identity::Mismatch;
@@ -14,7 +15,7 @@ use crate::logged::applier::PartitionCopy;
 use crate::logged::blocking::bookmarks::Recorded;
 use crate::logged::blocking::io::Blocking;
 use crate::logged::io::Io;
-use crate::logged::setup::manifest::Manifest;
+use crate::logged::setup::manifest::{Manifest, PARTITIONS_MAX};
 use crate::logged::setup::{Survey, survey};
 use crate::logged::{ATTEMPTS_MAX, Logged, Settings, unsteady};
 use crate::read::ready;
@@ -106,6 +107,28 @@ impl Found {
     pub fn is_current(&self) -> Result<bool, Error> {
         let (info, map) = ready(self.db.learn_map(&self.io))?;
         Ok(map.id == self.map_id && info.timeline == self.end.timeline)
+    }
+
+    /// Reads the history after `csn`, and returns whether all of that is still there. The sequencer notices damage only
+    /// in what is read, and then lets its history start after the damage.
+    pub fn has_history_after(&self, csn: CommitNumber, tracker: &mut Tracker<'_>) -> Result<bool, Halt> {
+        let mut after = FeedPosition { csn, ..self.end };
+        let mut is_whole = true;
+        while after.csn < self.end.csn {
+            tracker.report(Stage::Checking)?;
+            let reached = match ready(self.db.fetch(&self.io, after, None))? {
+                Some((_, page)) => page.complete_to,
+                None => {
+                    is_whole = false;
+                    ready(self.db.end(&self.io))?.start
+                }
+            };
+            if reached <= after.csn {
+                break;
+            }
+            after.csn = reached;
+        }
+        Ok(is_whole)
     }
 
     /// Sorts the partitions of a store into intact and lost. `checked` says whether the store has the right manifest.
@@ -209,23 +232,49 @@ fn recall_manifest(io: &Blocking, request: &Request<'_>) -> Result<Manifest, Reb
     let mut databases = Recorded::all(&*io.sequencer, io.stores())?;
     let is_at_address = |database: &Recorded| database.is_at_address;
     let is_in_backup = |database: &Recorded| extent.is_some_and(|extent| extent.database == database.feed.0);
-    // A program that has a single store may call it anything.
-    let has_these_stores = |database: &Recorded| {
-        database.stores.iter().all(|store| names.contains(store)) || (names.len(), database.stores.len()) == (1, 1)
-    };
     let clues: [&dyn Fn(&Recorded) -> bool; 2] = [&is_at_address, &is_in_backup];
     for clue in clues {
         if databases.iter().any(clue) {
             databases.retain(clue);
         }
     }
-    databases.retain(has_these_stores);
+    databases.retain(|database| database.fits(&names));
     let database = match &databases[..] {
         [] => return Err(RebuildError::NoDatabase),
         [only] => only,
         several => return Err(RebuildError::SeveralDatabases(several.len())),
     };
     let of_backup = extent.filter(|_| is_in_backup(database)).map(|extent| extent.partitions);
-    let count = database.partitions.or(of_backup).or(request.partitions).ok_or(RebuildError::UnknownPartitions)?;
-    Ok(database.manifest(io.sequencer_id(), count)?)
+    let known_count = database.partitions.or(of_backup);
+    let count = known_count.or(request.partitions).ok_or(RebuildError::UnknownPartitions)?;
+    let manifest = database.manifest(io.sequencer_id(), count)?;
+    if known_count.is_none() {
+        check_partitions_left(io, &manifest)?;
+    }
+    Ok(manifest)
+}
+
+/// Fails if the stores still have partitions that contradict the number of partitions in `manifest`. Readers would look
+/// for their rows in the wrong place. Too low a number leaves a partition over, and too high a number misplaces at
+/// least half of the rows, so the first page of each partition is enough.
+fn check_partitions_left(io: &Blocking, manifest: &Manifest) -> Result<(), RebuildError> {
+    let reads = (0..PARTITIONS_MAX as Partition).map(|partition| Read { partition, query: Query::Header });
+    let reads = Vec::from_iter(reads);
+    let limits = PageLimits { versions: 1, ..PageLimits::default() };
+    let first_page =
+        Query::Range { start: Vec::new(), end: catalog::END.to_vec(), at_most: WritePointer::MAX, limits, share: None };
+    let mut at_least = 0;
+    let mut has_misplaced_rows = false;
+    for store in 0..io.stores().len() {
+        let answers = ready(io.read(store, &reads))?;
+        for (&Read { partition, .. }, _) in reads.iter().zip(answers).filter(|(_, answer)| answer.header.is_some()) {
+            at_least = at_least.max(usize::from(partition) + 1);
+            let page = ready(io.read(store, &[Read { partition, query: first_page.clone() }]))?.remove(0).page;
+            has_misplaced_rows |= page.rows.iter().any(|found| manifest.partition_of(&found.row) != partition);
+        }
+    }
+    if has_misplaced_rows || at_least > manifest.places.len() {
+        return Err(RebuildError::UnfittingPartitions { at_least });
+    }
+    Ok(())
 }

@@ -147,8 +147,8 @@ fn reader_that_opened_before_the_release_repairs() {
     assert!(are_all_current(&reader), "the reader has only covered the loss with its mirror");
 }
 
-#[test]
-fn report_finds_damage_in_the_entries_that_a_store_lacks() {
+/// The store `b` has fallen back to its creation, and the history has damage that the sequencer has not noticed yet.
+pub(super) fn with_damaged_history() -> (Bank, TempDir) {
     let (bank, directory) = on_disk(|_| {});
     let (db, copy) = (bank.open(), bank.b.replica());
     (0..100).for_each(|key| put_large(&db, key));
@@ -164,6 +164,12 @@ fn report_finds_damage_in_the_entries_that_a_store_lacks() {
 
     b.replace(copy);
     let bank = Bank { sequencer: Embedded::open(directory.path(), &small()).unwrap(), a, b };
+    (bank, directory)
+}
+
+#[test]
+fn report_finds_damage_in_the_entries_that_a_store_lacks() {
+    let (bank, _directory) = with_damaged_history();
     assert!(!bank.open().feed_report().unwrap().is_sound());
 }
 

@@ -15,6 +15,7 @@ use seriatim_kv::{BoxError, Coordinator, Db, Error, FeedPosition, FollowOptions,
 use seriatim_net::Embedded;
 use tempfile::TempDir;
 
+use super::history::with_damaged_history;
 use super::{Bank, Node, accounts, assert_mismatch, set, sharded, sum};
 use crate::support::name;
 use crate::support::serving::small;
@@ -288,6 +289,51 @@ fn rebuild_waits_for_a_transaction_older_than_the_backup() {
     // The bound tells a snapshot from before the backup that its values are gone.
     let header = bank.b.read(&[Read { partition: 1, query: Query::Header }]).unwrap()[0].header.unwrap();
     assert!(backup.rows.iter().all(|(_, version)| version.pointer <= header.bound) && header.bound < WritePointer::MAX);
+}
+
+#[test]
+fn rebuild_ends_older_views_instead_of_waiting_a_day() {
+    let mut options = small();
+    options.snapshot_age_ms = 86_400_000;
+    let bank = Bank::on(Embedded::in_memory(&options).unwrap());
+    bank.stop_appliers();
+    let db = outlasting(bank.open());
+    db.set_cache_bytes(0);
+    set(&db, 1).unwrap();
+    let older = db.snapshot().unwrap();
+    set(&db, 2).and_then(|()| db.catch_up()).unwrap();
+    let mut backup = Backup::of(&db);
+    let newer = db.snapshot().unwrap();
+    wipe(&bank.b);
+    set(&db, 3).unwrap();
+
+    let mut looks = 0;
+    let mut give_up = |at: &rebuild::Progress| {
+        looks += u32::from(at.stage == Stage::Waiting);
+        if looks < 50 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    };
+    assert_eq!(rebuild::run(&db, from(&mut backup), &mut give_up).unwrap().outcome, Outcome::Done);
+    let reads = Vec::from_iter((0..60).map(|key| older.get(&accounts(), &[key])));
+    assert!(reads.iter().flatten().all(|coins| *coins == Some(vec![1])), "{reads:?}");
+    assert!(reads.iter().any(|read| matches!(read, Err(Error::SnapshotTooOld { .. }))), "{reads:?}");
+    assert!((0..60).all(|key| newer.get(&accounts(), &[key]).unwrap() == Some(vec![2])));
+    assert_eq!(sum(&bank.open()).unwrap(), 180);
+}
+
+#[test]
+fn plan_finds_damage_in_the_history() {
+    let (bank, _directory) = with_damaged_history();
+    wipe(&bank.b);
+    assert!(rebuild::plan(&bank.open(), &Request::default()).unwrap().gap.is_some());
+}
+
+#[test]
+fn damaged_history_costs_no_older_copy() {
+    let (bank, _directory) = with_damaged_history();
+    assert_eq!(run(&bank.open(), Request::default()).outcome, Outcome::Incomplete);
+    let rebuilt = run(&bank.open(), accepting_loss());
+    assert_eq!((rebuilt.outcome, rebuilt.plan.lost.len()), (Outcome::Done, 8));
+    assert!(rebuilt.plan.lost.iter().all(|lost| matches!(lost.base, Base::OlderCopy(_))));
 }
 
 #[test]

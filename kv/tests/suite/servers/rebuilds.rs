@@ -1,14 +1,14 @@
 //! Rebuilds in real servers, which keep parts of a store that has lost data.
 
-use seriatim_kv::logged::rebuild::{Outcome, Request};
+use seriatim_kv::logged::rebuild::{self, Outcome, Request};
 use seriatim_kv::store::partitions::{Layout, Partitions};
-use seriatim_kv::{Db, Durability, RedisStore};
+use seriatim_kv::{Db, Durability, RedisStore, StoreName};
 use seriatim_net::Embedded;
 
 use crate::logged_db::rebuilds::{contents, run, write};
 use crate::support::postgres::Server;
 use crate::support::redis::RedisServer;
-use crate::support::serving::small;
+use crate::support::serving::{embedded, small};
 
 /// Fills a new database, and rebuilds it after each of `losses`. Each loss returns the number of lost partitions.
 fn survives(layout: Layout, open: impl Fn(Embedded) -> Db, losses: &[&dyn Fn() -> usize]) {
@@ -57,6 +57,47 @@ fn redis_is_rebuilt_after_the_loss_of_any_key() {
     let (key, manifest) = (loss("DEL seriatim:{1}:index", 1), loss("DEL rows", 0));
     survives(Layout::One, |it| Db::new(server.store(), it), &[&key, &manifest]);
     assert_eq!(server.store().layout().unwrap(), Some(Layout::One));
+}
+
+/// Fills four partitions without a history, and deletes the manifest. `repair` must then bring all rows back.
+fn survives_lost_manifest(layout: Layout, repair: impl Fn(&Db, &Embedded, u64)) {
+    let Some(server) = RedisServer::start() else { return };
+    let sequencer = embedded();
+    let open = || Db::new(server.store(), sequencer.clone());
+    let db = open();
+    let created = if layout == Layout::One { db.init_logged_in_first_layout(4) } else { db.init_logged_with(4) };
+    write(&db, 1);
+    db.catch_up().unwrap();
+    let expected = contents(&db).unwrap();
+    drop(db);
+    server.run("DEL rows");
+    repair(&open(), &sequencer, created.unwrap().database);
+    assert_eq!(contents(&open()).unwrap(), expected);
+}
+
+#[test]
+fn lost_manifest_of_the_first_layout_is_no_loss_of_rows() {
+    survives_lost_manifest(Layout::One, |db, _, _| {
+        assert_eq!(rebuild::plan(db, &Request::default()).unwrap().lost, []);
+        assert_eq!(run(db, Request::default()).outcome, Outcome::Done);
+    });
+}
+
+#[test]
+fn number_of_partitions_must_fit_those_that_are_left() {
+    for layout in [Layout::Two, Layout::One] {
+        survives_lost_manifest(layout, |db, sequencer, database| {
+            // An earlier release has left no such record.
+            let record = StoreName::bookmark(&format!("tables/{database:016x}/partitions/4")).unwrap();
+            sequencer.remove_store(&record).unwrap();
+            let with = |count| Request { partitions: Some(count), ..Request::default() };
+            for wrong in [1, 2, 3, 5, 8] {
+                let refusal = rebuild::plan(db, &with(wrong)).unwrap_err().to_string();
+                assert!(refusal.contains("probably 4"), "{refusal}");
+            }
+            assert_eq!(run(db, with(4)).outcome, Outcome::Done);
+        });
+    }
 }
 
 #[test]
