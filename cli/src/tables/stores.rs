@@ -17,6 +17,7 @@ use seriatim_console::small_file;
 pub use seriatim_console::target::TABLE_SERVER_ADDRESS;
 use seriatim_console::target::TargetArgs;
 use seriatim_core::feed::{FeedReply, FeedRequest};
+use seriatim_kv::salvage::MOVED_STORES_FILE;
 use seriatim_kv::{AnyStore, Db, Durability, FjallStore, Mismatch, StoreError, StoreName, stores_file};
 use seriatim_net::{Embedded, Options};
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -193,7 +194,9 @@ pub fn check_embedded(data: &Path) -> Result<(), Box<dyn Error>> {
         let next = "choose a new directory, or serve it with `seriatim tables serve --data DIR --stores FILE`";
         Err(format!("{} is the data directory of a sequencer, and has no tables: {next}", data.display()).into())
     } else {
-        check_empty_except(data, |name| ["log", "panicked"].contains(&name))
+        // A database that has moved to external stores, wholly or partly, can lose its folder `store` too.
+        let has_log = data.join("log/identity").is_file();
+        check_empty_except(data, |name| ["log", "panicked"].contains(&name) || (has_log && name == MOVED_STORES_FILE))
     }
 }
 

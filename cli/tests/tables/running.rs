@@ -183,10 +183,43 @@ fn copy_of_a_moved_directory_leaves_the_stores_alone() {
     for line in ["export", "status", "attach --yes"] {
         run_in(&site.directory, &format!("{line} --data copy")).fails(1, "truncate -s 0 copy/log/origin");
     }
+    // Merely opening the log would erase the sign of a copy.
+    fs::rename(site.path("copy/store"), site.path("aside")).unwrap();
+    site.run("rebuild --data copy --dry-run").fails(1, "truncate -s 0 copy/log/origin");
+    fs::rename(site.path("aside"), site.path("copy/store")).unwrap();
+    refused_start(&site, "--data copy --stores bank.toml").fails(1, "truncate -s 0 copy/log/origin");
     let row = "{\"table\":\"log\",\"key\":\"000000\",\"value\":\"0\"}\n";
     assert_eq!(run_in(&site.directory, "export --data data").out(), row);
     fs::write(site.path("copy/log/origin"), "").unwrap();
     assert_eq!(run_in(&site.directory, "export --data copy").out(), row);
+}
+
+/// Runs a table server that must end by itself.
+fn refused_start(site: &Site, flags: &str) -> Ended {
+    let mut server = site.spawn(&format!("serve {flags} --listen 127.0.0.1:0 --conflict-index-mb 4"));
+    let has_started = std::io::Read::read(server.stdout.as_mut().unwrap(), &mut [0]).unwrap() > 0;
+    if has_started {
+        server.kill().unwrap();
+    }
+    Ended::of(server)
+}
+
+#[test]
+fn copy_of_a_built_in_sequencer_serves_only_once_declared() {
+    let Some(site) = Site::start() else { return };
+    site.list("bank.toml", "redis", &BANK[..1]);
+    let serve = |data| {
+        let line = format!("tables serve --data {data} --stores bank.toml --conflict-index-mb 4");
+        Served::tables(command(&line).current_dir(&site.directory))
+    };
+    let served = serve("data");
+    served.run("tables put t key value").prints(0, "committed");
+    served.stop();
+    let copied = std::process::Command::new("cp").args(["-a", "data", "copy"]).current_dir(&site.directory).status();
+    assert!(copied.unwrap().success());
+    refused_start(&site, "--data copy --stores bank.toml").fails(1, "truncate -s 0 copy/log/origin");
+    fs::write(site.path("copy/log/origin"), "").unwrap();
+    serve("copy").run("tables get t key").prints(0, "value");
 }
 
 #[test]

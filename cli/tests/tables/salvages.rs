@@ -92,11 +92,33 @@ fn database_that_has_half_moved_to_stores_is_salvaged_whole() {
     // Going back half of the way leaves a partition in the embedded store, as an unfinished move does.
     last(served.run("tables add-store store -o json"));
     served.stop();
+    // Such a directory also outlasts the loss of its other half.
+    std::fs::remove_dir_all(site.path("bank/store")).unwrap();
+    last(site.run("rebuild --data bank"));
     Db::open(site.path("bank")).unwrap().catch_up().unwrap();
 
     std::fs::remove_dir_all(site.path("bank/log")).unwrap();
     let report = site.run("salvage --data bank --to salvaged --accept-loss").ok();
     assert_eq!(report["missing"], json!([]));
     assert_ne!(report["kept"][0]["store"], report["kept"][1]["store"]);
+    assert_eq!(restored(&site), expected);
+}
+
+#[test]
+fn journal_of_a_finished_restore_costs_no_later_commit() {
+    let Some(site) = Site::start() else { return };
+    site.run("init --data original --partitions 1").ok();
+    site.run("backup --data original --to backup --keep 1d").prints(0, "");
+    site.run("restore backup --to bank").ok();
+    // A kill just before the end of the restore leaves the journal.
+    std::fs::write(site.path("bank/restoring"), "").unwrap();
+    let db = Db::open(site.path("bank")).unwrap();
+    write(&db, 1);
+    let expected = contents(&db);
+    db.catch_up().unwrap();
+    drop(db);
+    std::fs::remove_dir_all(site.path("bank/log")).unwrap();
+    site.run("restore backup --to bank").fails(1, "is not empty");
+    site.run("salvage --data bank --to salvaged --accept-loss").ok();
     assert_eq!(restored(&site), expected);
 }
