@@ -280,7 +280,6 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Reads from every ready connection, from a few that exceeded their share of an earlier turn, and from one that is
     /// sending a large frame.
     fn read(&mut self) {
-        self.admission.schedule_readable(&mut self.connections, self.clock.now().monotonic);
         self.connections.schedule(self.buffers.take_backlog());
         let group_commit = &self.handler.group_commit;
         let resumed = self.large.resume(self.clock.now().monotonic, |ticket| group_commit.is_released(ticket));
@@ -288,6 +287,12 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.connections.schedule(resumed);
         for place in 0..self.connections.ready().len() {
             self.read_from(self.connections.ready()[place]);
+        }
+        if let Some(mut share) = self.admission.share_of_turn(self.clock.now().monotonic) {
+            while let Some(id) = self.admission.next_readable(&mut share, &self.connections, self.clock.monotonic()) {
+                self.read_from(id);
+                self.connections.schedule([id]);
+            }
         }
         // A complete large frame goes before incomplete ones, because reading those takes time too.
         if !is_large_decided

@@ -168,15 +168,15 @@ impl Port {
                 NetworkEvent::Writable(id) => self.connections.touch(id),
             }
         }
-        self.admission.schedule_readable(&mut self.connections, now);
         self.connections.schedule(self.buffers.take_backlog());
         self.connections.schedule(self.buffers.next_large());
         for id in self.connections.take_ready() {
-            let Some(mut connection) = self.connections.remove(id) else { continue };
-            if connection.may_read() {
-                self.read(&mut connection, service, now);
+            self.read_from(id, service, now);
+        }
+        if let Some(mut share) = self.admission.share_of_turn(now) {
+            while let Some(id) = self.admission.next_readable(&mut share, &self.connections, self.started.elapsed()) {
+                self.read_from(id, service, now);
             }
-            self.connections.put_back(connection);
         }
         self.buffers.grant_waiting(&mut self.connections, self.limits.waiting_bytes_max);
         if self.maintenance.is_due(now) {
@@ -254,6 +254,14 @@ impl Port {
                 Phase::Open | Phase::Ending => self.connections.schedule([id]),
             }
         }
+    }
+
+    fn read_from(&mut self, id: ConnectionId, service: &mut dyn Service, now: Duration) {
+        let Some(mut connection) = self.connections.remove(id) else { return };
+        if connection.may_read() {
+            self.read(&mut connection, service, now);
+        }
+        self.connections.put_back(connection);
     }
 
     fn read(&mut self, connection: &mut Connection, service: &mut dyn Service, now: Duration) {

@@ -216,6 +216,28 @@ fn failing_handshakes_get_a_quarter_of_a_busy_loop() {
     }
 }
 
+/// A turn is long on a server that is saturated, that is short of processor time, or whose writes block.
+#[test]
+fn long_turns_keep_up_with_new_connections() {
+    let mut server = Machine::new().start();
+    // 2 000 connections a second, which close without a hello.
+    let long_turn = |server: &mut Harness| {
+        for _ in 0..20 {
+            let id = server.open();
+            server.shut(id);
+        }
+        server.clock_only(Duration::from_millis(10));
+    };
+    for _ in 0..50 {
+        long_turn(&mut server);
+    }
+    let client = server.open();
+    let hello = server.send(client, |out, id| Hello::new(0).encode(out, id));
+    long_turn(&mut server);
+    long_turn(&mut server);
+    assert!(server.has_reply(client, hello), "the hello waits behind a queue that only grows");
+}
+
 /// One connection that sends without end, read as a socket is.
 struct Flood {
     /// The first bytes it sends. Zeros follow.

@@ -4,7 +4,7 @@
 //! [`HELLO_BYTES_MAX`](seriatim_wire::HELLO_BYTES_MAX) of buffer. It must send the hello within
 //! [`ServerLimits::hello_within`](super::ServerLimits::hello_within), and no other request is processed.
 //! Unauthenticated connections cannot lock out or delay others: when all slots are taken the oldest of them is closed,
-//! each turn reads from only a few of them, and beside active clients those that fail get a quarter of the time at most.
+//! they get only a part of each turn, and beside active clients those that fail get a quarter of the time at most.
 //! Handshakes that succeed are not counted, so a crowd of valid clients reconnects at full speed.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -33,9 +33,11 @@ use crate::transport::sockets::InternalConnector;
 use crate::transport::table::ConnectionTable;
 use crate::transport::tokens::{Authenticator, Credentials};
 
-/// Unauthenticated connections read in one turn. Each may need a TLS handshake, which costs as much as a hundred
-/// requests.
-const UNAUTHENTICATED_READS_PER_TURN: usize = 2;
+/// Unauthenticated connections that even the shortest turn reads. Each may need a TLS handshake, which costs as much as
+/// a hundred requests.
+const UNAUTHENTICATED_READS_PER_TURN: u32 = 2;
+/// The least that such a read counts for in its turn. Accepting, answering and closing the connection are not timed.
+const UNAUTHENTICATED_READ_MIN: Duration = Duration::from_micros(50);
 
 /// Beside active clients, handshakes that fail get one part in so many of the event loop's time.
 const HANDSHAKE_PARTS: u32 = 4;
@@ -75,7 +77,18 @@ pub(crate) struct Admission {
     readable: VecDeque<ConnectionId>,
     /// The time at which the failed handshakes so far are within their share.
     repaid_at: Duration,
+    /// When the last turn used up its share, if that turn left readable connections unread.
+    left_unread_at: Option<Duration>,
     pub rejections: Rejections,
+}
+
+/// The part of one turn in which unauthenticated connections are read.
+pub(crate) struct TurnShare {
+    /// When the turn before used up its share, if that turn left connections unread.
+    left_unread_at: Option<Duration>,
+    /// The time of the first read.
+    began_at: Option<Duration>,
+    reads: u32,
 }
 
 impl Admission {
@@ -108,20 +121,34 @@ impl Admission {
         self.unauthenticated.entry((connection.history.opened_at(), connection.id)).and_modify(|took| *took += time);
     }
 
-    /// Makes this turn's share of unauthenticated connections ready. Closed ones do not count against the share.
-    pub fn schedule_readable(&mut self, connections: &mut ConnectionTable, now: Duration) {
-        if self.due_in(now) != Some(Duration::ZERO) {
-            return;
+    /// This turn's share for unauthenticated connections; `None` if no such connection is due.
+    ///
+    /// While connections wait, the share grows with the rest of the turn. With a fixed number of reads, a loop with long
+    /// turns would accept connections faster than it reads them, and every new client would time out in the queue.
+    #[inline]
+    pub fn share_of_turn(&mut self, now: Duration) -> Option<TurnShare> {
+        let left_unread_at = self.left_unread_at.take();
+        (self.due_in(now) == Some(Duration::ZERO)).then_some(TurnShare { left_unread_at, began_at: None, reads: 0 })
+    }
+
+    /// The next unauthenticated connection to read, until the share is used up. Closed ones do not count against the
+    /// share. `now` must be taken after the previous read.
+    pub fn next_readable(
+        &mut self,
+        share: &mut TurnShare,
+        connections: &ConnectionTable,
+        now: Duration,
+    ) -> Option<ConnectionId> {
+        let began_at = *share.began_at.get_or_insert(now);
+        let rest_of_turn = share.left_unread_at.map_or(Duration::ZERO, |at| began_at.saturating_sub(at));
+        let length = (rest_of_turn / (HANDSHAKE_PARTS - 1)).min(HANDSHAKE_BURST);
+        let used = now.saturating_sub(began_at).max(share.reads * UNAUTHENTICATED_READ_MIN);
+        if share.reads >= UNAUTHENTICATED_READS_PER_TURN && used >= length {
+            self.left_unread_at = (!self.readable.is_empty()).then_some(now);
+            return None;
         }
-        let mut heard = 0;
-        while heard < UNAUTHENTICATED_READS_PER_TURN
-            && let Some(id) = self.readable.pop_front()
-        {
-            if connections.get(id).is_some() {
-                connections.schedule([id]);
-                heard += 1;
-            }
-        }
+        share.reads += 1;
+        std::iter::from_fn(|| self.readable.pop_front()).find(|id| connections.get(*id).is_some())
     }
 
     pub fn ask_for_tokens(&mut self, authenticator: Authenticator) {
