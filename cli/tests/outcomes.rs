@@ -49,3 +49,12 @@ fn long_open_transaction_overwrites_no_newer_commit() {
     assert_passes("held", &["--thousands", "5"], &["touched_refused", "untouched_committed"]);
     assert_fails("held", &["--thousands", "1", "--inject-bug", "lost-update"]);
 }
+
+#[test]
+fn check_that_cannot_complete_prints_the_servers_log() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut check = crate::common::command("check once --nodes 3");
+    check.env("TMPDIR", directory.path()).env("SERIATIM_THREADS", "plenty");
+    let errors = crate::common::Ended::after(&mut check).fails(1, "member-1/server.log:");
+    assert!(errors.contains("plenty"), "{errors}");
+}

@@ -55,9 +55,26 @@ pub enum CheckError {
     /// The run made too little progress to verify anything.
     #[error("the check is inconclusive: {0}")]
     Inconclusive(&'static str),
+    /// As `Inconclusive`, with the last result of a probe that never succeeded.
+    #[error("the check is inconclusive: {what}; the last probe found: {last}")]
+    ProbeFailed { what: &'static str, last: String },
     /// SIGINT or SIGTERM.
     #[error("interrupted")]
     Interrupted,
+}
+
+impl CheckError {
+    /// Whether a server's log may explain the error.
+    pub fn may_be_in_server_log(&self) -> bool {
+        !matches!(
+            self,
+            Self::DirectoryInUse(_)
+                | Self::Unsuitable(_)
+                | Self::DiskTooLarge { .. }
+                | Self::Impossible(_)
+                | Self::Interrupted
+        )
+    }
 }
 
 impl From<seriatim_client::Error> for CheckError {

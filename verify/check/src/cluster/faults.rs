@@ -134,7 +134,7 @@ fn kill_all(servers: &Servers, client: &Client, is_fresh: bool) -> Result<Vec<En
 fn time_handover(harness: &Harness, hung: usize) -> Result<Duration, CheckError> {
     let from = Instant::now();
     harness.holds_within(HANDOVER_TIMEOUT, POLL_INTERVAL, || {
-        harness.servers.leader().map(|leader| leader != hung && harness.servers.all()[leader].commits())
+        harness.servers.leader().map(|leader| leader != hung && harness.servers.all()[leader].try_commit().is_ok())
     })?;
     Ok(from.elapsed())
 }

@@ -1,6 +1,6 @@
 //! Shrinks the cluster to its founder, restarts the founder while clients connect, and grows the cluster again.
 
-use std::io::Write;
+use std::io::{self, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -18,9 +18,12 @@ use crate::harness::threads::alongside;
 const RESTARTS: u32 = 3;
 /// Threads that keep opening connections, so that the founder has one to read in each turn of its election.
 const CONNECTORS: usize = 4;
-/// Bytes that each of those connections sends, one at a time, and the pause after each.
-const BYTES: usize = 8;
+/// Bytes that each of those connections sends, one at a time, and the pause after each. They make up a frame header,
+/// which the founder rejects.
+const BYTES: usize = 16;
 const PAUSE: Duration = Duration::from_micros(200);
+/// Limit for the founder to close such a connection.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Limit for a clean stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -30,8 +33,7 @@ pub fn resize(harness: &Harness) -> Result<(), CheckError> {
     let (founder, others) = servers.all().split_first().expect("there is a server");
     for other in others {
         let id = servers.member_id(other)?;
-        let is_removed = || servers.change(MembersChange::Remove { id }).is_ok();
-        harness.wait_until("a member cannot be removed", is_removed)?;
+        harness.wait_until_ok("a member cannot be removed", || servers.change(MembersChange::Remove { id }))?;
         other.wipe()?;
     }
     let restart_repeatedly = || (0..RESTARTS).try_for_each(|number| restart(harness, founder, number));
@@ -49,16 +51,23 @@ fn restart(harness: &Harness, founder: &Server, number: u32) -> Result<(), Check
     // Without `--blocking-writes` a write hardly ever completes within one turn of an election. The last restart omits
     // the flag, because that process keeps running.
     founder.restart_with(if number + 1 < RESTARTS { &["--blocking-writes"] } else { &[] })?;
-    harness.wait_until("the founder does not serve", || founder.commits() || founder.is_down().unwrap_or(true))?;
+    let commit_unless_down = || if founder.is_down().unwrap_or(true) { Ok(()) } else { founder.try_commit() };
+    harness.wait_until_ok("the founder does not serve", commit_unless_down)?;
     founder.check_running()
 }
 
+/// Each connection waits until the founder closes it. Otherwise the connections could queue up in front of the probe at a
+/// slow founder, and each would keep a local port for a minute, until no client could connect.
 fn keep_connecting(address: &str, is_over: &AtomicBool) {
     while !is_over.load(Ordering::Relaxed) {
         let mut stream = TcpStream::connect(address).and_then(|stream| stream.set_nodelay(true).map(|()| stream)).ok();
         for _ in 0..BYTES {
             stream.take_if(|stream| stream.write_all(&[0]).is_err());
             thread::sleep(PAUSE);
+        }
+        if let Some(mut stream) = stream {
+            // The founder may be killed meanwhile.
+            let _ = stream.set_read_timeout(Some(CLOSE_TIMEOUT)).and_then(|()| io::copy(&mut stream, &mut io::sink()));
         }
     }
 }

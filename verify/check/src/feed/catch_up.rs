@@ -68,7 +68,7 @@ pub fn check(
         missed.extend(load.run(FILL, || harness.wait(Duration::from_millis(250)))?);
     }
     missed.sort_unstable_by_key(|commit| commit.csn);
-    harness.wait_until("the tail was not released", || load.db.catch_up().is_ok())?;
+    harness.wait_until_ok("the tail was not released", || load.db.catch_up())?;
 
     let bytes = missed.len() as u64 * FILL.message_bytes as u64;
     let (mut alone, mut beside, mut rates) = (Vec::new(), Vec::new(), Vec::new());

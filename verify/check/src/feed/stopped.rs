@@ -102,7 +102,7 @@ pub fn check(
         return Ok(stopped);
     }
     // The process must learn it, and so must its successor.
-    harness.wait_until("the tail was not released", || load.db.catch_up().is_ok())?;
+    harness.wait_until_ok("the tail was not released", || load.db.catch_up())?;
     consumer.process.signal(Signal::CONT).map_err(doing("resume the consumer"))?;
     for mut consumer in [consumer, Consumer::start(harness, shard, (&holder, bytes), &replica, true)?] {
         harness.wait_until("a dropped consumer was told nothing", || consumer.has_ended())?;

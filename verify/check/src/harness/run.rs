@@ -1,5 +1,6 @@
 //! What every run of a check has: a seed, a directory for its files, and an early end after SIGINT or SIGTERM.
 
+use std::error::Error;
 use std::fmt::Display;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde::Serialize;
-use seriatim_console::output::{Outcome, note};
+use seriatim_console::output::{Outcome, chain, note};
 use seriatim_kit::{TIMEOUT, poll};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
@@ -17,6 +18,8 @@ use super::report::print_report;
 use crate::error::{CheckError, doing};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// Lines of each server's log that are printed when a check cannot complete.
+const LOG_LINES: usize = 30;
 
 /// A run of a check, or a part of it with its own directory.
 #[derive(Clone)]
@@ -53,6 +56,13 @@ pub fn in_directory<R>(
     }
     // At once, so that it is known even if the run ends without a report.
     note!("seed {seed}");
+    let check = |run: &Run| {
+        let result = check(run);
+        if result.as_ref().is_err_and(CheckError::may_be_in_server_log) {
+            print_log_ends(&run.directory);
+        }
+        result
+    };
     if let Some(given) = given {
         fs::create_dir_all(given).map_err(doing("create the directory"))?;
         if fs::read_dir(given).map_err(doing("read the directory"))?.next().is_some() {
@@ -73,6 +83,24 @@ pub fn in_directory<R>(
         note!("the files of this run are kept in {}", temporary.keep().display());
     }
     result
+}
+
+/// Prints the end of each server's log below `directory`, because the files of a run in CI do not outlast that run.
+fn print_log_ends(directory: &Path) {
+    let path = directory.join("server.log");
+    if let Ok(log) = fs::read(&path) {
+        let log = String::from_utf8_lossy(&log);
+        note!("the end of {}:", path.display());
+        for line in log.lines().skip(log.lines().count().saturating_sub(LOG_LINES)) {
+            note!("  {line}");
+        }
+    }
+    let Ok(entries) = fs::read_dir(directory) else { return };
+    let mut parts: Vec<_> = entries.flatten().map(|entry| entry.path()).filter(|path| path.is_dir()).collect();
+    parts.sort();
+    for part in parts {
+        print_log_ends(&part);
+    }
 }
 
 impl Run {
@@ -109,6 +137,20 @@ impl Run {
     pub fn wait_until(&self, on_timeout: &'static str, condition: impl Fn() -> bool) -> Result<(), CheckError> {
         let holds = self.holds_within(TIMEOUT, POLL_INTERVAL, || Ok(condition()))?;
         if holds { Ok(()) } else { Err(CheckError::Inconclusive(on_timeout)) }
+    }
+
+    /// Repeats `probe` until it succeeds. On timeout, fails with the message `on_timeout` and the probe's last error.
+    pub fn wait_until_ok<T, E: Error>(
+        &self,
+        on_timeout: &'static str,
+        probe: impl Fn() -> Result<T, E>,
+    ) -> Result<(), CheckError> {
+        let mut last_error = None;
+        self.holds_within(TIMEOUT, POLL_INTERVAL, || {
+            last_error = probe().err();
+            Ok(last_error.is_none())
+        })?;
+        last_error.map_or(Ok(()), |error| Err(CheckError::ProbeFailed { what: on_timeout, last: chain(&error) }))
     }
 
     /// Sleeps for `time`; fails early if interrupted.

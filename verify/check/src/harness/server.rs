@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use seriatim_client::{Client, ClientOptions};
+use seriatim_client::{Client, ClientOptions, Error};
 use seriatim_core::{BeginOptions, ChangeSet};
 use seriatim_kit::{Port, Ports, Process, Signal, StartError, poll};
 use seriatim_perf::cpu;
@@ -33,7 +33,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between two tries.
 const CONNECT_PAUSE: Duration = Duration::from_millis(5);
 
-/// Limit for each step of [`Server::commits`].
+/// Limit for each step of [`Server::try_commit`].
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Storage for a server's log.
@@ -225,16 +225,17 @@ impl Server {
     }
 
     /// A client that gives each step `timeout` and one attempt.
-    pub fn connect_once(&self, timeout: Duration) -> Option<Client> {
+    pub fn connect_once(&self, timeout: Duration) -> Result<Client, Error> {
         let options = ClientOptions { connect_timeout: timeout, request_timeout: timeout, ..ClientOptions::default() };
-        Client::connect(self.address(), ClientOptions { attempts_max: 1, ..options }).ok()
+        Client::connect(self.address(), ClientOptions { attempts_max: 1, ..options })
     }
 
-    /// Whether a new client of this server can begin and commit a transaction promptly.
-    pub fn commits(&self) -> bool {
-        let Some(client) = self.connect_once(COMMIT_TIMEOUT) else { return false };
+    /// Fails unless a new client of this server can begin and commit a transaction promptly.
+    pub fn try_commit(&self) -> Result<(), Error> {
+        let client = self.connect_once(COMMIT_TIMEOUT)?;
         let changes = ChangeSet::of_writes([b"probe".as_slice()]);
-        client.begin(BeginOptions::default()).is_ok_and(|tx| tx.commit(&changes).is_ok())
+        client.begin(BeginOptions::default())?.commit(&changes)?;
+        Ok(())
     }
 
     /// Fails if the process has ended.

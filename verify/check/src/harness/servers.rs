@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use seriatim_client::{Client, ClientOptions, Error};
+use seriatim_console::output::chain;
 use seriatim_kit::{TIMEOUT, poll};
 use seriatim_wire::{MemberRole, Members, MembersChange};
 
@@ -94,7 +95,7 @@ impl Servers {
 
     /// The ID of a running member.
     pub fn member_id(&self, server: &Server) -> Result<u64, CheckError> {
-        self.wait_until("a member does not answer", || members(server)).map(|members| members.me)
+        self.wait_until("a member does not answer", || members(server).ok()).map(|members| members.me)
     }
 
     /// Sends a membership change to the leader.
@@ -131,16 +132,22 @@ impl Servers {
 
     /// The member that claims leadership in the highest term, and its view of the cluster.
     fn leading(&self) -> Option<(usize, Members)> {
-        let said = self.all.iter().enumerate().filter_map(|(index, server)| Some((index, members(server)?)));
+        let said = self.all.iter().enumerate().filter_map(|(index, server)| Some((index, members(server).ok()?)));
         said.filter(|(_, members)| members.leader == members.me).max_by_key(|(_, members)| members.token)
     }
 
     fn wait_until<T>(&self, on_timeout: &'static str, probe: impl Fn() -> Option<T>) -> Result<T, CheckError> {
-        poll(TIMEOUT, ASK_EVERY, probe).ok_or(CheckError::Inconclusive(on_timeout))
+        poll(TIMEOUT, ASK_EVERY, probe).ok_or_else(|| CheckError::ProbeFailed { what: on_timeout, last: self.views() })
+    }
+
+    /// Each member's view of the cluster, or the reason why that member gives none.
+    fn views(&self) -> String {
+        let view = |server| members(server).map_or_else(|error| chain(&error), |members| format!("{members:?}"));
+        self.all.iter().map(view).collect::<Vec<_>>().join("; ")
     }
 }
 
 /// A member's view of the cluster, if it replies promptly.
-fn members(server: &Server) -> Option<Members> {
-    server.connect_once(ASK_TIMEOUT)?.members().ok()
+fn members(server: &Server) -> Result<Members, Error> {
+    server.connect_once(ASK_TIMEOUT)?.members()
 }
