@@ -376,6 +376,13 @@ impl Server {
         self.pipeline.disable_busy_poll();
     }
 
+    /// Closes the connection of a client whose machine has been silent for 3 s, instead of about a minute. For a server
+    /// whose clients are the table servers of its own cluster: their commits stay in doubt until their sessions end.
+    #[doc(hidden)]
+    pub fn expect_nearby_clients(&mut self) {
+        self.pipeline.network().expect_nearby_clients();
+    }
+
     /// Limits how long a transaction may reserve its keys, which is never less than 250 ms. Zero turns reservations off.
     /// Default 60 s.
     pub fn set_reservation_max(&mut self, time: Duration) {

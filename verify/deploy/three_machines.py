@@ -186,8 +186,24 @@ class Load:
         print(f"{what}: {len(self.acknowledged)} commits, {len(self.failures)} failed; longest pause of each writer: {each} s")
 
 
+def settle_after_power_cut(machines: dict[str, Machine]) -> None:
+    """A transaction that was open on a dead follower is settled within the client's call timeout, or `settle` raises."""
+    leading = leader()
+    follower = next(machine for machine in machines.values() if machine.name != leading)
+    with connect(follower.name) as lost, connect(leading) as db:
+        left_open = lost.snapshot()
+        follower.cut_power()
+        cut_at = time.monotonic()
+        assert not db.settle(left_open._pointer)
+        print(f"{follower.name} (follower) killed: its transaction is settled after {time.monotonic() - cut_at:.1f} s")
+    follower.start()
+    follower.wait_until_caught_up()
+
+
 def inject_faults(machines: dict[str, Machine], load: Load) -> None:
     load.report("all machines up")
+    settle_after_power_cut(machines)
+    load.report("the follower is back")
     # The leader goes first, unless it has had its turn, so that most kills cause an election.
     waiting = list(machines)
     while waiting:

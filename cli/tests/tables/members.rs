@@ -2,6 +2,7 @@
 //! `seriatim tables setup`.
 
 use std::fs;
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::process::Stdio;
 
@@ -59,6 +60,19 @@ impl Cluster {
     fn sequencer(&self, place: usize) -> String {
         format!("{}:7600", self.hosts[place])
     }
+
+    /// The time until the kernel next probes some idle client of a sequencer, in ms.
+    fn next_keepalive_ms(&self) -> Option<u64> {
+        let number = |host: &str| u32::from_ne_bytes(host.parse::<Ipv4Addr>().unwrap().octets());
+        let sequencers: Vec<_> = self.hosts.iter().map(|host| format!("{:08X}:{:04X}", number(host), 7600)).collect();
+        fs::read_to_string("/proc/net/tcp").unwrap().lines().find_map(|line| {
+            let fields: Vec<_> = line.split_whitespace().collect();
+            // State 01 is an established connection, and timer 02 its keepalive, in hundredths of a second.
+            let [_, local, _, "01", _, timer, ..] = fields[..] else { return None };
+            let left = u64::from_str_radix(timer.strip_prefix("02:")?, 16).unwrap();
+            sequencers.iter().any(|sequencer| sequencer == local).then_some(10 * left)
+        })
+    }
 }
 
 impl Member {
@@ -97,6 +111,10 @@ fn members_create_one_cluster_and_a_wiped_one_rejoins() {
     let mut second = cluster.start(1);
     let addresses = [&mut first, &mut second, &mut third].map(Member::caught_up);
     cluster.run("app", &addresses[2], "tables put accounts alice 100").prints(0, "committed");
+
+    // The commits of a machine that has lost power stay in doubt until the leader gives up that machine's connection.
+    let keepalive_ms = until("a member's connection is idle", || cluster.next_keepalive_ms());
+    assert!(keepalive_ms <= 1_000, "{keepalive_ms} ms");
 
     // The sequencer's port has no rights for single tables, so it is for admins only, also after a reload.
     cluster.run("app", &cluster.sequencer(1), "cluster status").fails(1, "does not accept the token");

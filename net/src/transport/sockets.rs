@@ -35,13 +35,32 @@ const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
 const READ_BYTES_MIN: usize = 4 << 10;
 /// Maximum connections accepted in one go, so that established ones are not starved.
 const ACCEPTED_AT_ONCE: usize = 64;
-/// Idle time before the first keepalive probe.
-const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_PROBES: u32 = 3;
-/// TCP user timeout for unacknowledged data: 45 s. With 60 s, the last retransmission and the close would come after 80
-/// s.
-const USER_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// When the kernel closes the connection to a client whose machine no longer answers.
+#[derive(Clone, Copy)]
+struct Keepalive {
+    /// Idle time before the first probe.
+    idle: Duration,
+    interval: Duration,
+    /// TCP user timeout, for unacknowledged data and probes.
+    user_timeout: Duration,
+}
+
+impl Keepalive {
+    /// After about a minute. With a user timeout of 60 s, the last retransmission and the close would come after 80 s.
+    const USUAL: Keepalive = Keepalive {
+        idle: Duration::from_secs(30),
+        interval: Duration::from_secs(10),
+        user_timeout: Duration::from_secs(45),
+    };
+    /// After 3 s. Together with the grace period of 5 s, that is within a table client's call timeout of 10 s.
+    const NEARBY: Keepalive = Keepalive {
+        idle: Duration::from_secs(1),
+        interval: Duration::from_secs(1),
+        user_timeout: Duration::from_secs(3),
+    };
+}
 
 /// Removes a socket that a killed server has left, on which nothing listens. Binding reports whatever remains.
 fn remove_stale_socket(path: &Path) {
@@ -73,6 +92,7 @@ pub struct Sockets {
     accept_again: Option<Duration>,
     /// Time to busy-poll before sleeping.
     spin: Duration,
+    keepalive: Keepalive,
 }
 
 struct Connection {
@@ -179,6 +199,7 @@ impl Sockets {
             internal: None,
             accept_again: None,
             spin: Duration::ZERO,
+            keepalive: Keepalive::USUAL,
         };
         Ok((sockets, Stop::new(waker)))
     }
@@ -235,6 +256,11 @@ impl Sockets {
         self.spin = spin;
     }
 
+    /// See [`Server::expect_nearby_clients`](crate::Server::expect_nearby_clients).
+    pub(crate) fn expect_nearby_clients(&mut self) {
+        self.keepalive = Keepalive::NEARBY;
+    }
+
     /// Requires TLS on all further TCP connections.
     #[cfg(feature = "tls")]
     pub fn encrypt(&mut self, identity: Identity) {
@@ -254,7 +280,10 @@ impl Sockets {
                     None => return,
                 },
                 TEPHRA => match &self.tephra {
-                    Some(listener) => listener.accept().and_then(|(stream, _)| configure(stream)).map(Stream::Tephra),
+                    Some(listener) => listener
+                        .accept()
+                        .and_then(|(stream, _)| configure(stream, Keepalive::USUAL))
+                        .map(Stream::Tephra),
                     None => return,
                 },
                 _ => match &self.unix {
@@ -277,7 +306,7 @@ impl Sockets {
     }
 
     fn prepare(&self, stream: TcpStream) -> io::Result<Stream> {
-        let stream = configure(stream)?;
+        let stream = configure(stream, self.keepalive)?;
         #[cfg(feature = "tls")]
         if let Some(identity) = &self.identity {
             return identity.accept(stream).map(Box::new).map(Stream::Tls);
@@ -460,19 +489,19 @@ fn is_of_one_connection(error: &io::Error) -> bool {
     matches!(error.kind(), ConnectionAborted | ConnectionReset | ConnectionRefused | Interrupted)
 }
 
-fn configure(stream: TcpStream) -> io::Result<TcpStream> {
+fn configure(stream: TcpStream, keepalive: Keepalive) -> io::Result<TcpStream> {
     stream.set_nodelay(true)?;
-    enable_keepalive(&stream)?;
+    enable_keepalive(&stream, keepalive)?;
     Ok(stream)
 }
 
-/// Makes the kernel close the connection to a dead client after about a minute, whether idle or with output pending.
-fn enable_keepalive(stream: &TcpStream) -> io::Result<()> {
+/// Makes the kernel close the connection to a dead client, whether idle or with output pending.
+fn enable_keepalive(stream: &TcpStream, keepalive: Keepalive) -> io::Result<()> {
     sockopt::set_socket_keepalive(stream, true)?;
-    sockopt::set_tcp_keepidle(stream, KEEPALIVE_IDLE)?;
-    sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepidle(stream, keepalive.idle)?;
+    sockopt::set_tcp_keepintvl(stream, keepalive.interval)?;
     sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?;
-    sockopt::set_tcp_user_timeout(stream, USER_TIMEOUT.as_millis() as u32)?;
+    sockopt::set_tcp_user_timeout(stream, keepalive.user_timeout.as_millis() as u32)?;
     Ok(())
 }
 

@@ -147,7 +147,10 @@ impl<'a> BuiltIn<'a> {
             None => self.follow_flags(stores)?,
         };
         self.log.mark()?;
-        let server = settings.start(given, self.options.clone(), ADDRESS_FLAGS)?;
+        let mut server = settings.start(given, self.options.clone(), ADDRESS_FLAGS)?;
+        if self.is_member {
+            server.expect_nearby_clients();
+        }
         let own = OwnSequencer {
             address: server.address(),
             member: server.member().map(|(id, _)| id),
