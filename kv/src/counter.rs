@@ -30,6 +30,7 @@
 //! |---|---|
 //! | `fold.rs` | computes the plain version that replaces old adds |
 //! | `horizon.rs` | the pointer up to which a table's adds are gone, so that readers ignore leftovers |
+//! | `many.rs` | reads many counters with shared calls to the stores |
 //! | `rows.rs` | the encoding of the rows of adds and totals |
 //! | `scan.rs` | scans a range of counters |
 //! | `stock.rs` | a quantity that never goes below zero, built from several counters |
@@ -37,6 +38,7 @@
 
 pub(crate) mod fold;
 pub(crate) mod horizon;
+mod many;
 pub(crate) mod rows;
 pub(crate) mod scan;
 pub(crate) mod stock;
@@ -109,6 +111,15 @@ impl Adds {
         }
         Ok(())
     }
+
+    /// Adds the visible amounts to `sum`, which is `None` for an absent counter.
+    fn added_to(&self, mut sum: Option<Sum>) -> Option<Sum> {
+        for add in &self.visible {
+            let before = sum.unwrap_or(Sum { value: 0, version: add.pointer });
+            sum = Some(Sum { value: before.value.wrapping_add(add.amount), version: before.version.max(add.pointer) });
+        }
+        sum
+    }
 }
 
 /// Tells whether a scanned row is an add or a running total, and returns the row's only version.
@@ -139,22 +150,29 @@ pub(crate) fn amount(value: Option<&[u8]>) -> Result<i64, StoreError> {
     bytes.try_into().map(i64::from_be_bytes).map_err(|_| StoreError::Corrupt { what: "add", bytes: bytes.to_vec() })
 }
 
+fn entry(key: &[u8], value: i64, version: Option<WritePointer>) -> Entry {
+    Entry { key: key.to_vec(), value: value.to_be_bytes().to_vec(), version }
+}
+
+/// The entry of a counter with the `stored` value, plus the amount that the write buffer `own` adds to the counter.
+fn with_own_add(key: &[u8], row: &[u8], stored: Option<Sum>, own: &Buffer) -> Result<Option<Entry>, Error> {
+    let adds = rows::all_of(row);
+    let Some((_, own_add)) = own.range(&adds.start, &adds.end).next() else {
+        return Ok(stored.map(|sum| entry(key, sum.value, Some(sum.version))));
+    };
+    let stored_value = stored.map_or(0, |sum| sum.value);
+    let own_amount = amount(own_add)?;
+    Ok(Some(entry(key, stored_value.wrapping_add(own_amount), None)))
+}
+
 impl<S: Source> Reader<'_, S> {
     /// Reads the entry of a counter. `own` is the write buffer of the reading transaction: a put or a delete there
     /// replaces the stored value, and an add there is added to it.
     pub(crate) async fn counter(&self, key: &[u8], row: &[u8], own: &Buffer) -> Result<Option<Entry>, Error> {
-        let entry = |value: i64, version| Entry { key: key.to_vec(), value: value.to_be_bytes().to_vec(), version };
         if let Some(written) = own.get(row) {
-            return Ok(decode(row, written)?.map(|value| entry(value, None)));
+            return Ok(decode(row, written)?.map(|value| entry(key, value, None)));
         }
-        let stored = self.sum(row).await?;
-        let adds = rows::all_of(row);
-        let Some((_, own_add)) = own.range(&adds.start, &adds.end).next() else {
-            return Ok(stored.map(|sum| entry(sum.value, Some(sum.version))));
-        };
-        let stored_value = stored.map_or(0, |sum| sum.value);
-        let own_amount = amount(own_add)?;
-        Ok(Some(entry(stored_value.wrapping_add(own_amount), None)))
+        with_own_add(key, row, self.sum(row).await?, own)
     }
 
     /// Computes a counter's value at the snapshot, or `None` if the counter is absent. If the read took many rows, it
@@ -172,7 +190,7 @@ impl<S: Source> Reader<'_, S> {
                 adds.total = None;
                 adds.changed_gaps.clear();
             }
-            let mut sum = match &adds.total {
+            let sum = match &adds.total {
                 Some(total) if adds.changed_gaps.first().is_none_or(|gap| gap.first > base) => {
                     Some(Sum { value: total.value, version: total.pointer })
                 }
@@ -186,13 +204,7 @@ impl<S: Source> Reader<'_, S> {
                 None => decode(row, plain.value.as_deref())?.map(|value| Sum { value, version: base }),
             };
             adds.visible.retain(|add| add.pointer > base.max(horizon));
-            for add in &adds.visible {
-                let before = sum.unwrap_or(Sum { value: 0, version: add.pointer });
-                sum = Some(Sum {
-                    value: before.value.wrapping_add(add.amount),
-                    version: before.version.max(add.pointer),
-                });
-            }
+            let sum = adds.added_to(sum);
             if let Some(total) = sum.and_then(|sum| Total::of(self.snapshot, base, sum.value, &adds)) {
                 let total_row = rows::of(row, total.pointer, Kind::Total);
                 self.source.keep_total(&total_row, total.pointer, &total.encode()).await;

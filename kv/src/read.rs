@@ -55,6 +55,8 @@ use crate::store::{Page, PageLimits, Row, VERSIONS_FIRST, Version, Versions};
 /// The number of versions that a read requests in a further call, if the snapshot sees none of the versions from the
 /// first call.
 const VERSIONS_MORE: usize = 64;
+/// Fewer counters than this are read one by one. They are often busy ones, for which shared calls would be in vain.
+const SHARING_COUNTERS_MIN: usize = 8;
 
 /// A key and its visible value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -156,10 +158,16 @@ fn check_age(age: Duration, max: Duration) -> Result<(), Error> {
 /// database it is the merged view, which combines the stores with the recent commits from the feed.
 #[expect(async_fn_in_trait, reason = "each driver knows its source, and whether its futures are `Send`")]
 pub trait Source: Copy {
-    /// Reads the newest visible and unexpired version of each of these rows at once. The table must not be one of
-    /// counters. The default returns `None`, which means that the source has no such shortcut, and the reader has to
-    /// ask for the versions of each row.
+    /// Reads the newest visible and unexpired version of each of these rows at once. The version of a counter lacks
+    /// the counter's adds. The default returns `None`, which means that the source has no such shortcut, and the reader
+    /// has to ask for the versions of each row.
     async fn visible(&self, _table: &Table, _rows: &[&[u8]]) -> Option<Result<Vec<Option<Version>>, Error>> {
+        None
+    }
+
+    /// Reads the first page of the adds of each counter with these rows at once. The default returns `None`, as
+    /// [`Source::visible`] does.
+    async fn newest_adds(&self, _rows: &[&[u8]], _limits: PageLimits) -> Option<Result<Vec<Page>, Error>> {
         None
     }
 
@@ -265,6 +273,10 @@ impl<S: Source> Reader<'_, S> {
         own: &Buffer,
     ) -> Result<Vec<Option<Entry>>, Error> {
         let rows = keys.iter().map(|key| table.row(key.as_ref())).collect::<Result<Vec<_>, _>>()?;
+        if rows.len() >= SHARING_COUNTERS_MIN && table.has_adds()? {
+            // The box keeps the future small for the reads of other tables.
+            return Box::pin(self.counters(table, &rows, own)).await;
+        }
         let stored: Vec<_> = rows.iter().filter(|row| !own.contains(row)).map(Vec::as_slice).collect();
         let found = if table.has_adds()? { None } else { self.source.visible(table, &stored).await };
         let mut found = found.transpose()?.unwrap_or_default().into_iter();

@@ -196,7 +196,7 @@ impl<'a> Tx<'a> {
     }
 
     /// The values of several keys, in the order of `keys`. A logged database reads all the keys with one round trip to
-    /// each store.
+    /// each store. Counters take two round trips, which eight or more counters share.
     ///
     /// ```
     /// # fn main() -> Result<(), seriatim_kv::Error> {

@@ -53,6 +53,11 @@ impl Source for Stores<'_> {
         ready(self.merged(driver, snapshot).visible(table, rows))
     }
 
+    async fn newest_adds(&self, rows: &[&[u8]], limits: PageLimits) -> Option<Result<Vec<Page>, Error>> {
+        let Rows::Logged(driver, snapshot) = self.rows else { return None };
+        ready(self.merged(driver, snapshot).newest_adds(rows, limits))
+    }
+
     async fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error> {
         match self.rows {
             Rows::Direct(store) => Ok(store.versions(row, at_most, limit)?),

@@ -180,6 +180,10 @@ impl World {
             let found: BTreeMap<_, _> =
                 view.scan(&self.table, ..).unwrap().map(|entry| number(entry.unwrap())).collect();
             assert_eq!(found, expected);
+        } else if IS_LOGGED.get() && self.below(2) == 0 {
+            let keys = Vec::from_iter((0..8).map(|key| [key]));
+            let values = keys.iter().map(|[key]| expected.get(key).map(|value| value.to_be_bytes().to_vec()));
+            assert_eq!(view.get_many(&self.table, &keys).unwrap(), Vec::from_iter(values));
         } else {
             assert_eq!(view.entry(&self.table, &[key]).unwrap().map(number), expected.remove_entry(&key));
         }

@@ -8,7 +8,7 @@
 //!
 //! An answer is also refused if the partition may have overwritten values of the snapshot (`overwritten.rs`).
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::sync::atomic::Ordering;
 use std::{mem, slice};
 
@@ -200,8 +200,8 @@ impl<I: Io> Merged<'_, I> {
         let source = Merged { reads_expiring_rows: table.expires(), ..*self };
         let reader = Reader { source, snapshot };
         // Tables with a time to live bypass the cache. Their values expire without any entry in the feed, so the cache
-        // would not notice.
-        let uses_cache = !table.expires();
+        // would not notice. Counters bypass it too, because a plain version must be read after the counter's adds.
+        let uses_cache = !table.expires() && !table.is_counters();
         let missing = if uses_cache { self.take_cached(rows, &mut found).await? } else { (0..rows.len()).collect() };
         for batch in missing.chunks(ROWS_PER_CALL) {
             let reads: Vec<_> = batch.iter().map(|&at| self.read_of(rows[at])).collect();
@@ -315,9 +315,9 @@ impl<I: Io> Merged<'_, I> {
     /// read. If a partition lacks entries that the mirror (the in-memory copy of the feed) lacks too, or looks wrong,
     /// this function deals with that and tries again.
     ///
-    /// Either all reads are of single rows, or the first is of a range and any others are of headers. For a single row,
-    /// the mirror's version is inserted into the row's page. For a range, the mirror's rows follow as one additional
-    /// page.
+    /// Either all reads are of single rows, or all are of ranges, or the first is of a range and the others are of
+    /// headers. For a single row, the mirror's version is inserted into the row's page. For each range, the mirror's
+    /// rows follow as one additional page, after the pages of all reads.
     async fn fetch(&self, reads: &[Read]) -> Result<Vec<Page>, Error> {
         self.fetch_by(reads, None).await
     }
@@ -497,10 +497,11 @@ impl<I: Io> Merged<'_, I> {
                 insert_in_page(page, version);
             }
         }
-        if let Some(Query::Range { start, end, at_most, limits, .. }) = reads.first().map(|read| &read.query) {
+        for part in parts(reads) {
+            let Query::Range { start, end, at_most, limits, .. } = &reads[part.start].query else { break };
             // The search of the mirror ends where the shortest page from a store ends. Without that bound, every
             // page of a scan would pass over all later rows in the mirror that the snapshot does not see.
-            let end = pages.iter().filter_map(|page| page.next.as_ref()).fold(end, Ord::min);
+            let end = pages[part].iter().filter_map(|page| page.next.as_ref()).fold(end, Ord::min);
             pages.push(mirror.page(start, end.max(start), *at_most, limits.rows, self.snapshot));
         }
         pages
@@ -515,19 +516,22 @@ impl<I: Io> Merged<'_, I> {
         answers: Vec<Answer>,
     ) -> Result<Option<Vec<Page>>, Error> {
         let mut pages: Vec<_> = answers.into_iter().map(|answer| answer.page).collect();
-        let shortest_page_end = pages.iter().filter_map(|page| page.next.as_deref()).min();
-        let mut found = Found::new(reads, shortest_page_end, self.snapshot);
-        if !self.logged.search_feed(self.io, lowest, &mut found).await? {
-            return Ok(None);
-        }
-        for (read, page) in reads.iter().zip(&mut pages) {
-            if let Query::Row { row, .. } = &read.query
-                && let Some(version) = found.version(row)
-            {
-                insert_in_page(page, version);
+        for part in parts(reads) {
+            let reads = &reads[part.clone()];
+            let shortest_page_end = pages[part.clone()].iter().filter_map(|page| page.next.as_deref()).min();
+            let mut found = Found::new(reads, shortest_page_end, self.snapshot);
+            if !self.logged.search_feed(self.io, lowest, &mut found).await? {
+                return Ok(None);
             }
+            for (read, page) in reads.iter().zip(&mut pages[part]) {
+                if let Query::Row { row, .. } = &read.query
+                    && let Some(version) = found.version(row)
+                {
+                    insert_in_page(page, version);
+                }
+            }
+            pages.extend(found.into_page());
         }
-        pages.extend(found.into_page());
         Ok(Some(pages))
     }
 
@@ -609,6 +613,21 @@ impl<I: Io> Source for Merged<'_, I> {
         Some(self.read_visible(table, rows).await)
     }
 
+    async fn newest_adds(&self, rows: &[&[u8]], limits: PageLimits) -> Option<Result<Vec<Page>, Error>> {
+        let at_most = self.snapshot.read_pointer;
+        let share = Some(PAGE_BYTES_MAX / rows.len().max(1));
+        let read_of = |row: &&[u8]| {
+            let adds = all_of(row);
+            let query = Query::Range { start: adds.start, end: adds.end, at_most, limits, share };
+            Read { partition: self.logged.manifest.partition_of(row), query }
+        };
+        let reads = Vec::from_iter(rows.iter().map(read_of));
+        Some(self.fetch(&reads).await.map(|mut stored| {
+            let recent = stored.split_off(reads.len());
+            stored.into_iter().zip(recent).map(|(stored, recent)| merge(vec![stored, recent], limits.rows)).collect()
+        }))
+    }
+
     async fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error> {
         // One page is enough, and the caller may fetch a row's older versions with further calls. Garbage collection
         // between these calls does no harm: it removes versions only after every snapshot sees the version that hides
@@ -668,6 +687,13 @@ impl<I: Io> Source for Merged<'_, I> {
     fn check(&self) -> Result<(), Error> {
         Ok(())
     }
+}
+
+/// The indexes of the reads that are merged with the feed together: each of several ranges alone, and otherwise all.
+fn parts(reads: &[Read]) -> impl Iterator<Item = Range<usize>> {
+    let are_ranges = matches!(reads.last(), Some(Read { query: Query::Range { .. }, .. }));
+    let (count, length) = if are_ranges { (reads.len(), 1) } else { (reads.len().min(1), reads.len()) };
+    (0..count).map(move |first| first..first + length)
 }
 
 /// The most rows in the next page of a scan that has come as far as `had` says.

@@ -1,4 +1,4 @@
-//! The removal of deleted counters, and the cost of reading a few counters of many.
+//! The removal of deleted counters, and the cost of reading counters.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -52,7 +52,9 @@ impl Counters {
     /// Reads as a new process does, which has no entry of the feed in its memory.
     fn read_from_store(&self, key: &[u8]) -> i64 {
         self.db.catch_up().unwrap();
-        Db::new(self.store.clone(), self.sequencer.clone()).snapshot().unwrap().counter(&table(), key).unwrap()
+        let view = Db::new(self.store.clone(), self.sequencer.clone()).snapshot().unwrap();
+        assert_eq!(view.get_many(&table(), &[key; 8]).unwrap(), vec![view.get(&table(), key).unwrap(); 8]);
+        view.counter(&table(), key).unwrap()
     }
 
     /// Writes a version that no garbage record lists.
@@ -135,4 +137,36 @@ fn scan_of_one_counter_reads_few_adds_of_others() {
     assert_eq!(read_first().value, 1_i64.to_be_bytes());
     let adds_read = node.0.bytes_read.load(Ordering::SeqCst) / size_of::<i64>();
     assert!(adds_read <= 40, "{adds_read} adds");
+}
+
+#[test]
+fn many_counters_share_their_calls_to_the_store() {
+    let (node, table) = (Node::default(), table());
+    let db = Db::new(node.clone(), Arc::new(Sequencer::default()));
+    db.init_logged_with(4).unwrap();
+    let keys = Vec::from_iter((0..300u16).map(u16::to_be_bytes));
+    let every = |step| keys.iter().step_by(step);
+    let add = |step| db.run(|tx| every(step).try_for_each(|key| tx.add(&table, key, 3))).unwrap();
+    add(2);
+    db.run(|tx| every(3).try_for_each(|key| tx.put(&table, key, &100i64.to_be_bytes()))).unwrap();
+    db.catch_up().unwrap();
+    // The further commits stay in the mirror.
+    node.stop_appliers();
+    db.run(|tx| every(5).try_for_each(|key| tx.delete(&table, key))).unwrap();
+    add(7);
+    // The first counter gets more adds than a page has.
+    for _ in 0..60 {
+        add(keys.len());
+    }
+    let compare = |tx: &mut seriatim_kv::Tx<'_>| {
+        tx.add(&table, &keys[2], 1)?;
+        tx.delete(&table, &keys[3])?;
+        node.0.read_calls.store(0, Ordering::SeqCst);
+        let together = tx.get_many(&table, &keys)?;
+        let calls = node.0.read_calls.load(Ordering::SeqCst);
+        assert_eq!(together, Vec::from_iter(keys.iter().map(|key| tx.get(&table, key).unwrap())));
+        Ok(calls)
+    };
+    let calls = db.run(compare).unwrap();
+    assert!(calls <= 16, "{calls} calls");
 }

@@ -91,5 +91,7 @@ fn full_store_is_read_with_more_entries_than_a_mirror_holds() {
         }
         assert_eq!(contents(&view, &table), model);
         assert_eq!(view.get(&visits, b"home").unwrap().unwrap(), 3i64.to_be_bytes());
+        let counters = view.get_many(&visits, &["a", "b", "c", "home", "w", "x", "y", "z"]).unwrap();
+        assert_eq!(counters, [None, None, None, Some(3i64.to_be_bytes().to_vec()), None, None, None, None]);
     }
 }
