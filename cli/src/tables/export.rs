@@ -94,6 +94,10 @@ pub fn run(args: &ExportArgs) -> Outcome {
 }
 
 fn export(args: &ExportArgs) -> Outcome {
+    // The parser waives `requires` if the required flag conflicts with one that is given, such as `--addr`.
+    if args.at.is_some() && args.backup.is_none() {
+        return Err("only a backup has the moment of --at: give --backup in place of the database".into());
+    }
     let to = args.to.as_deref().filter(|to| *to != Path::new("-"));
     let format = args.format.or(to.and_then(FileFormat::of)).unwrap_or(FileFormat::Jsonl);
     let to = to.map(destination).transpose()?;
@@ -390,7 +394,7 @@ impl Partial {
     }
 
     fn failed(&self, error: io::Error) -> Box<dyn Error> {
-        format!("write {}: {error}", self.path.display()).into()
+        format!("write {}: {error}: remove the cause, or choose another place with --to", self.path.display()).into()
     }
 
     fn read_back(&self, format: FileFormat, total: u64) -> Result<Digest, Box<dyn Error>> {

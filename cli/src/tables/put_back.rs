@@ -300,6 +300,9 @@ impl Report {
         if rows == 0 && self.expired.count == 0 {
             writeln!(out, "that moment has none of the selected rows: check the keys, or choose an earlier moment")?;
         }
+        if rows > 0 && rows == self.unchanged && self.deleted.count + self.expired.count == 0 {
+            writeln!(out, "the database has all these rows already: if you miss a row, choose an earlier moment")?;
+        }
         if self.dry_run || (self.ok && rows + self.deleted.count == 0) {
             return writeln!(out, "no row was written");
         }

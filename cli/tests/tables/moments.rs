@@ -176,6 +176,7 @@ fn export_and_put_back_judge_expiry_then_and_now() {
     assert_eq!(rows(export("--key f81d --key home")), ["sessions,ttl=2s,f81d,,alice,", "visits,counters,home,,7,"]);
     assert_eq!(rows(export("--table visits --prefix-hex ff")), ["visits,counters,,ff,5,"]);
     export("--table orders").fails(1, "there is no table");
+    shop.run(&format!("export --data shop --at commit:{moment}")).fails(1, "give --backup");
     let live = shop.run("export --data shop --format csv --prefix h");
     assert_eq!(rows(live), ["visits,counters,help,,5,", "visits,counters,home,,107,"]);
 
@@ -217,6 +218,7 @@ fn put_back_undoes_a_delete_and_keeps_later_work() {
 
     let mistyped = format!("put-back --backup backup --at end --addr {} --table orders --key a9", served.address);
     shop.run(&mistyped).prints(0, "has none of the selected rows");
+    shop.run(&mistyped.replace("a9", "a3")).prints(0, "choose an earlier moment");
 
     for absent in [3, 0] {
         let report = put_back("--table orders --table visits");
