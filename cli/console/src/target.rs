@@ -237,6 +237,11 @@ impl ServerArgs {
             seriatim_client::Error::Connect { cause: Cause::Silent, .. } => {
                 self.advice_for(serve, Some(&ErrorKind::TimedOut.into()))
             }
+            seriatim_client::Error::Connect { cause: Cause::Server(refusal), .. }
+                if refusal.to_string().contains("none was given") =>
+            {
+                return format!("{error}: pass --token-file, or set {TOKEN_VARIABLE}").into();
+            }
             _ => None,
         };
         // The advice fits only one of several candidates, which the error separates with semicolons.
