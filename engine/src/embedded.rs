@@ -85,6 +85,8 @@ struct Shared {
     fork: forkguard::Guard,
     /// Sequencer time at a moment of this run.
     started: (Instant, SequencerTime),
+    /// The newest transaction that was open when this run started; 0 if there was none.
+    newest_survivor: WritePointer,
     /// Maximum age of a snapshot that is read without a transaction.
     snapshot_age: Duration,
     /// Tickets below this one are published. Written by the log writer, read by waiting threads.
@@ -176,11 +178,16 @@ impl Embedded {
         let spins = if group_commit.log().wake_fd().is_none() { SPINS } else { 0 };
         let feeds = SharedFeeds::new(group_commit.history.shared().cloned());
         feeds.update(group_commit.published());
+        let mut newest_survivor = WritePointer(0);
+        if group_commit.core().open_len() > 0 {
+            group_commit.core().for_each_open(|open| newest_survivor = newest_survivor.max(open.tx));
+        }
         let shared = Arc::new(Shared {
             core: group_commit.core().clone(),
             sequencer_id: SequencerId(group_commit.sequencer_id().0),
             fork: forkguard::new(),
             started,
+            newest_survivor,
             snapshot_age: Duration::from_millis(u64::from(options.snapshot_age_ms)),
             released_to: AtomicU64::new(0),
             is_out_of_space: AtomicBool::new(false),
@@ -373,6 +380,12 @@ impl Embedded {
         let shared = self.inner.shared.check_process()?;
         let due = decide::settle(shared, tx).map_err(EmbeddedError::Refused)?;
         Ok(shared.block_on(due, Published::status)?)
+    }
+
+    /// Whether an open transaction was begun before this sequencer was opened. Not a stable API.
+    #[doc(hidden)]
+    pub fn is_from_earlier_run(&self, tx: WritePointer) -> bool {
+        tx <= self.inner.shared.newest_survivor
     }
 
     /// Ends a transaction that its owner dropped, without waiting for the disk: as aborted if it wrote nothing,

@@ -277,6 +277,10 @@ fn settle(host: &Host, tx: WritePointer, request: &Request<'_>) -> Result<(Write
         Status::Refused | Status::Aborted | Status::Invalid(_) => Err(lost(format!(
             "transaction {tx} has not committed: it was refused, its timeout was over, or a connection was lost"
         ))),
+        // Its writes were in the memory of the process that had the sequencer before, so nothing can commit it.
+        Status::Open if host.embedded_sequencer().is_some_and(|embedded| embedded.is_from_earlier_run(tx)) => {
+            Err(lost(format!("transaction {tx} has not committed: the table server was restarted")))
+        }
         Status::Open | Status::Deciding | Status::Recorded => Err(again(format!("transaction {tx} has not ended yet"))),
         Status::Forgotten => Err(Failure::new(
             FailureKind::Unknown,

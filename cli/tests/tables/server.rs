@@ -2,12 +2,14 @@
 
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
+use std::time::Duration;
 use std::{fs, thread};
 
 use serde_json::json;
 use seriatim_client::ClientOptions;
 use seriatim_client::tables::{FollowOptions, Tables};
-use seriatim_kit::{Port, Redis, Signal, TIMEOUT, installed, wait_until};
+use seriatim_core::WritePointer;
+use seriatim_kit::{Port, Redis, Signal, TIMEOUT, installed, until, wait_until};
 use seriatim_kv::{Db, StoreName};
 use seriatim_net::{Embedded, Options, Tokens};
 use seriatim_wire::Role;
@@ -30,6 +32,25 @@ fn embedded_tables_outlast_a_kill_and_a_stop() {
     Ended::after(command("serve --data seriatim-tables --listen 127.0.0.1:0").current_dir(&home))
         .fails(1, "tables serve");
     assert_eq!(serve(&home, "").run("tables scan accounts").out(), "alice\t-5\nbob\t5\n");
+}
+
+#[test]
+fn client_token_settles_at_once_after_a_kill() {
+    let home = tempfile::tempdir().unwrap();
+    let served = serve(&home, "");
+    let db = Tables::open(&served.address, ClientOptions::default()).unwrap();
+    // A begin with so long a timeout is durable.
+    let _open = db.snapshot_for(Duration::from_secs(3600)).unwrap();
+    let tx = until("the transaction is listed", || {
+        let details: serde_json::Value = served.http("GET /details", &[]).1.parse().unwrap();
+        details["open_transactions"][0]["tx"].as_str().map(|tx| WritePointer(tx.parse().unwrap()))
+    });
+    drop(served);
+
+    fs::write(home.path().join("tokens"), Tokens::line(Role::Client, "shop", "secret")).unwrap();
+    let served = serve(&home, "--tokens tokens");
+    let options = ClientOptions { token: Some("secret".into()), ..ClientOptions::default() };
+    assert_eq!(Tables::open(&served.address, options).unwrap().settle(tx).unwrap(), None);
 }
 
 #[test]
@@ -205,6 +226,15 @@ fn refused_token_gets_its_right_as_the_message_says() {
     fs::write(&file, format!("{line} write=größe%231")).unwrap();
     served.signal(Signal::HUP);
     wait_until("the token has the right", || put().code == 0);
+
+    fs::write(home.path().join("app.token"), token).unwrap();
+    let as_app = |line: &str| served.run(&format!("{line} --token-file {}/app.token", home.path().display()));
+    for line in ["tables export", "feed follow"] {
+        served.run(line).fails(1, "--token-file");
+        as_app(line).fails(1, "`seriatim tables scan`");
+    }
+    served.run("tables scan größe#1").fails(1, "--token-file");
+    as_app("tables scan größe#1").prints(0, "k\tv");
 }
 
 #[test]
