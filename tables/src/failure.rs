@@ -85,7 +85,8 @@ pub(crate) fn of_error(host: &Host, error: &Error) -> Failure {
         Error::Mismatch(mismatch) if !matches!(**mismatch, Mismatch::TableKind { .. }) => FailureKind::Store,
         Error::Feed(FeedError::OverLimit { .. }) => FailureKind::Invalid,
         Error::Feed(FeedError::Dropped { start, .. } | FeedError::BeforeTail { start }) => {
-            FailureKind::Feed(FeedReason::Gone, start.to_string())
+            let why = format!("{error}. The consumer was away for too long: remove its holder, and make a first copy");
+            return Failure::new(FailureKind::Feed(FeedReason::Gone, start.to_string()), why);
         }
         Error::Feed(FeedError::Restored { at, .. } | FeedError::Forked { at, .. }) => {
             FailureKind::Feed(FeedReason::Restored, at.to_string())
