@@ -111,6 +111,8 @@ impl Observed for TableCounts {
     }
 
     fn details(&self) -> Value {
+        // An idle server seldom reads its stores, and would show an admin a dead store as sound.
+        self.note_readiness_probe();
         reports::details(&self.monitoring)
     }
 }

@@ -49,7 +49,7 @@ pub struct TableCounts {
     pub threads: Count,
     /// A counter that the server's main thread raises every 25 ms. If it stands still, the server hangs.
     pub ticks: Count,
-    /// Requests for the readiness route of the admin port.
+    /// Requests for the readiness route of the admin port, and for an admin's details.
     pub readiness_probes: Count,
     pub(crate) monitoring: Monitoring,
     /// The reason why the server refuses every request: it is stopping, or its sequencer has failed. `None` while it

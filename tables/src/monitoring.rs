@@ -20,6 +20,7 @@ pub(crate) mod transactions;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
+use seriatim_core::WritePointer;
 use seriatim_net::{Count, Counts, ProcessAlarms};
 
 use self::conflicts::ContendedKeys;
@@ -57,6 +58,8 @@ pub(crate) struct Monitoring {
     /// Set before the server runs, if it is observed at all.
     pub setup: OnceLock<Setup>,
     pub transactions: Mutex<TransactionList>,
+    /// Listed transactions that the sequencer has ended, until the dispatcher's next look takes them.
+    pub ended_transactions: Mutex<Vec<WritePointer>>,
     /// The transactions that have been found slow since the start.
     pub slow_transactions: Count,
     pub contended_keys: Mutex<ContendedKeys>,

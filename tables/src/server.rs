@@ -286,7 +286,10 @@ impl<'h> Shared<'h> {
         let monitoring = &self.counts.monitoring;
         if monitoring.setup.get().is_some() {
             let started = Instant::now();
-            let watch_database = move || monitoring.watch_database(self.host, started.elapsed());
+            let watch_database = move || {
+                monitoring.watch_database(self.host, started.elapsed());
+                monitoring.find_ended_transactions(self.host);
+            };
             let monitor = move || repeat(WATCH_DATABASE_EVERY, &monitoring_lasts, watch_database);
             named("tables-monitor").spawn_scoped(scope, monitor)?;
             named("tables-sizes").spawn_scoped(scope, move || monitoring.sizes.run(self.host))?;

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use seriatim_client::tables::{FollowOptions, RunOptions, Tables};
 use seriatim_client::{ClientOptions, Error};
-use seriatim_kit::{Ports, Process, open_log, until, wait_until};
+use seriatim_kit::{Ports, Process, Signal, TIMEOUT, open_log, until, wait_until};
 use seriatim_kv::StoreName;
 use seriatim_net::Tokens;
 use seriatim_wire::Role;
@@ -119,8 +120,8 @@ fn embedded_sequencer_has_all_metrics_and_routes_of_serve() {
     assert_has_whole_sequencer(&server);
 
     let db = server.open(None);
-    let mailer = FollowOptions { holder: Some(StoreName::new("mailer").unwrap()), ..FollowOptions::default() };
-    drop(db.follow(mailer).unwrap());
+    let mailer = || FollowOptions { holder: Some(StoreName::new("mailer").unwrap()), ..FollowOptions::default() };
+    drop(db.follow(mailer()).unwrap());
     let place_order = || db.run(|tx| tx.emit("orders", "placed")).unwrap();
     place_order();
     wait_until("the consumer lags", || {
@@ -134,6 +135,10 @@ fn embedded_sequencer_has_all_metrics_and_routes_of_serve() {
     wait_until("the log names it", || !server.lines_with("mailer").is_empty());
     wait_until("the details show it", || server.json("/details", None)["consumers"][0]["dropped"] == true);
     assert!(server.run(&format!("status --addr {}", server.address)).out().contains("consumer of a feed was dropped"));
+    let refusal = db.follow(mailer()).and_then(|mut follower| follower.poll(Duration::ZERO)).unwrap_err().to_string();
+    assert!(refusal.contains("remove its holder, and make a first copy"), "{refusal}");
+    db.remove_holder(&mailer().holder.unwrap()).unwrap();
+    db.follow(mailer()).unwrap().first_copy().unwrap();
 }
 
 #[test]
@@ -166,7 +171,7 @@ fn names_are_for_admins_and_stay_text() {
     fs::write(home.path().join("tokens"), lines.join("\n")).unwrap();
     fs::write(home.path().join("boss.token"), "boss-secret").unwrap();
     fs::write(home.path().join("shop.token"), "shop-secret").unwrap();
-    let server = Observed::start(home.path(), "--dev --tokens tokens --slow-transaction-ms 1");
+    let server = Observed::start(home.path(), "--dev --tokens tokens --slow-transaction-ms 1 --log-format text");
     let (boss, shop) = (Some("boss-secret"), Some("shop-secret"));
     let db = server.open(shop);
     let _follower = db.follow(FollowOptions { holder: Some(StoreName::new("mailer").unwrap()), after: None }).unwrap();
@@ -176,10 +181,11 @@ fn names_are_for_admins_and_stay_text() {
         tx.put(EVIL, b"key\xff", "2")
     });
     assert!(lost.is_err());
-    let _stuck = db.with_label(&format!("stuck{EVIL}")).snapshot().unwrap();
+    let _stuck = db.with_label(&format!("stuck{EVIL}")).snapshot_for(10 * TIMEOUT).unwrap();
 
     let line = until("the slow transaction is logged", || server.lines_with("stuck").pop());
     assert!(line.contains("slow transaction") && line.contains("shop") && line.contains("[2J"), "{line}");
+    assert!(line.contains("label=\"stuck"), "without quotes, a label could pass for further fields: {line}");
     let details = until("the details are complete", || {
         let details = server.json("/details", boss);
         let oldest = &details["open_transactions"][0];
@@ -221,6 +227,11 @@ fn names_are_for_admins_and_stay_text() {
     assert!(!top(at_admin).prints(0, "no backup yet").contains("stuck"));
     top(format!("{at_client} --token-file shop.token")).fails(1, "admin");
     assert_eq!(server.ask(&invalidate, boss).0, 200);
+    wait_until("the invalidated transaction is shown as ended", || {
+        let details = server.json("/details", boss);
+        let has_it = |list: &str| details[list].as_array().unwrap().iter().any(|listed| listed["tx"] == stuck["tx"]);
+        !has_it("open_transactions") && has_it("ended_slow_transactions")
+    });
 }
 
 #[test]
@@ -234,6 +245,14 @@ fn lost_store_and_missing_backup_raise_alarms() {
     server.run(&format!("tables backup --to backups --addr {}", server.address)).prints(0, "");
     wait_until("the backup is known", || server.metrics()["seriatim_tables_last_backup_timestamp_seconds"] > 0.0);
     assert!(server.json("/status", None)["database"]["last_backup_age_ms"].is_u64());
+
+    site.redis.signal(Signal::STOP).unwrap();
+    wait_until("measuring has timed out", || server.json("/details", None)["tables_problem"].is_string());
+    site.redis.signal(Signal::CONT).unwrap();
+    wait_until("measuring resumes", || {
+        let details = server.json("/details", None);
+        details["tables_problem"].is_null() && details["tables"][0]["rows"] == 1
+    });
 
     site.redis.kill();
     wait_until("the stores are lost", || {

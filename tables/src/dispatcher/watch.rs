@@ -96,7 +96,8 @@ impl Dispatcher<'_> {
                 Seen { origin: &mut slot.origin, tx: Some(*tx), token, waiting }
             })
         });
-        let list = transactions.look(without_slot.chain(with_slot), setup.thresholds.slow_transaction, now);
+        let ended = std::mem::take(&mut *lock(&monitoring.ended_transactions));
+        let list = transactions.look(without_slot.chain(with_slot), &ended, setup.thresholds.slow_transaction, now);
         monitoring.slow_transactions.add(list.newly_slow);
         *lock(&monitoring.transactions) = list;
     }

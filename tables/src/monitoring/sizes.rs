@@ -49,7 +49,7 @@ pub(crate) struct Findings {
     /// The number of tables, which may exceed the length of `tables`. `None` until the tables have been listed.
     pub count: Option<usize>,
     pub tables: BTreeMap<String, KnownTable>,
-    /// The reason of the latest failure, until all failed work has been repeated.
+    /// The reason of the latest failure, until a table is measured or all failed work has been repeated.
     pub problem: Option<String>,
 }
 
@@ -130,20 +130,26 @@ impl Sizes {
         if Attempt::is_due(*listing, last_commit) {
             pace.start();
             let listed = host.tables_to_measure();
-            *listing = Some(Attempt::new(pace.finish(), listed.is_ok().then_some(last_commit)));
+            if lock(&self.state).found.count.is_none() {
+                // Only the first list searches between all tables for rows of earlier releases. Resting for that search
+                // would keep the page of a database with many tables empty.
+                pace.start();
+            }
+            *listing = Some(pace.finish(listed.is_ok().then_some(last_commit)));
             self.set_tables(listed?);
         }
         for table in self.due_tables(last_commit, looked_at) {
             let began = Instant::now();
             pace.start();
             let measured = host.measure(&table, &mut || pace.pause());
-            let attempt = Attempt::new(pace.finish(), measured.is_ok().then_some(last_commit));
+            let attempt = pace.finish(measured.is_ok().then_some(last_commit));
             let mut state = lock(&self.state);
             let Some(known) = state.found.tables.get_mut(table.name()) else { continue };
             known.attempt = Some(attempt);
             let Some(size) = measured? else { return Ok(()) };
             known.size = Some(size);
             known.measured_at = Some(began);
+            state.found.problem = None;
         }
         let found = &mut lock(&self.state).found;
         let mut attempts = found.tables.values().filter_map(|known| known.attempt).chain(*listing);
@@ -209,10 +215,16 @@ impl<'a> Pace<'a> {
         flow
     }
 
-    /// Returns the time that the work since [`Pace::start`] has taken, without its rests.
-    fn finish(&mut self) -> Duration {
+    /// Ends the work since [`Pace::start`]. `after_commit` is `None` if its last read has failed.
+    ///
+    /// A failed read may have waited for a store's timeout. If that wait counted as work, the page would show the failure
+    /// for minutes after the store is back.
+    fn finish(&mut self, after_commit: Option<CommitNumber>) -> Attempt {
+        if after_commit.is_none() {
+            return Attempt::new(Duration::ZERO, None);
+        }
         self.account();
-        self.worked
+        Attempt::new(self.worked, after_commit)
     }
 
     fn account(&mut self) {

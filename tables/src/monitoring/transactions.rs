@@ -7,8 +7,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use seriatim_core::WritePointer;
 use seriatim_core::text::escape;
+use seriatim_core::{Status, WritePointer};
+use seriatim_kv::hosted::Host;
+
+use super::Monitoring;
+use crate::lock;
 
 /// The length of the list of open transactions, and of the list of slow ones.
 const LISTED_MAX: usize = 10;
@@ -16,6 +20,8 @@ const LISTED_MAX: usize = 10;
 /// others.
 const LOG_PERIOD: Duration = Duration::from_secs(10);
 const LINES_MAX: u32 = 10;
+/// The sequencer is asked whether a listed transaction is still open once the transaction has this age.
+const CHECKED_FROM: Duration = Duration::from_secs(1);
 
 /// What the dispatcher remembers of the start of an open transaction.
 pub(crate) struct Origin {
@@ -24,11 +30,13 @@ pub(crate) struct Origin {
     pub label: Option<Arc<str>>,
     /// Whether the transaction has been found slow.
     is_reported: bool,
+    /// Whether the sequencer has ended the transaction, although its client has not.
+    is_ended: bool,
 }
 
 impl Origin {
     pub fn new(began: Instant, label: Option<Arc<str>>) -> Origin {
-        Origin { began, label, is_reported: false }
+        Origin { began, label, is_reported: false, is_ended: false }
     }
 }
 
@@ -99,6 +107,24 @@ pub(crate) struct TransactionList {
     pub newly_slow: u64,
 }
 
+impl Monitoring {
+    /// Asks the sequencer which of the listed transactions it has ended, for example for `seriatim tx invalidate`. The
+    /// dispatcher learns of such an end only from the client's next request, which an abandoned transaction never has.
+    pub fn find_ended_transactions(&self, host: &Host) {
+        let is_idle = |open: &&Listed| open.waiting == Waiting::Client && open.age() >= CHECKED_FROM;
+        let idle = Vec::from_iter(lock(&self.transactions).open.iter().filter(is_idle).filter_map(|open| open.tx));
+        let mut ended = Vec::new();
+        for tx in idle {
+            match host.settle(tx, false) {
+                Ok(Status::Aborted | Status::Invalid(_) | Status::Forgotten) => ended.push(tx),
+                Ok(_) => {}
+                Err(_) => break,
+            }
+        }
+        *lock(&self.ended_transactions) = ended;
+    }
+}
+
 /// Finds the slow transactions over repeated looks.
 #[derive(Default)]
 pub(crate) struct TransactionWatch {
@@ -110,16 +136,21 @@ pub(crate) struct TransactionWatch {
 }
 
 impl TransactionWatch {
-    /// Looks at all open transactions. Those older than `slow_after` are slow.
+    /// Looks at all open transactions. Those older than `slow_after` are slow. Those in `ended` are left out from now on.
     pub fn look<'a>(
         &mut self,
         all: impl Iterator<Item = Seen<'a>>,
+        ended: &[WritePointer],
         slow_after: Option<Duration>,
         now: Instant,
     ) -> TransactionList {
         self.end_period_if_over(now);
         let mut list = TransactionList::default();
         for seen in all {
+            seen.origin.is_ended |= seen.tx.is_some_and(|tx| ended.contains(&tx));
+            if seen.origin.is_ended {
+                continue;
+            }
             let began = seen.origin.began;
             let place = list.open.partition_point(|listed| listed.began <= began);
             if place < LISTED_MAX {
@@ -147,8 +178,8 @@ impl TransactionWatch {
             let text = |name: &Option<Arc<str>>| escape(name.as_deref().unwrap_or("-")).into_owned();
             tracing::warn!(
                 tx = %slow.tx.map_or_else(|| "-".to_owned(), |tx| tx.0.to_string()),
-                label = %text(&slow.label),
-                token = %text(&slow.token),
+                label = text(&slow.label),
+                token = text(&slow.token),
                 ms = slow.age().as_millis() as u64,
                 waits_for = slow.waiting.name(),
                 "slow transaction: shorten it, or end it with `seriatim tx invalidate` if it is abandoned"
@@ -177,7 +208,7 @@ mod tests {
 
     fn look(watch: &mut TransactionWatch, open: &mut [Origin], now: Instant) -> TransactionList {
         let all = open.iter_mut().map(|origin| Seen { origin, tx: None, token: None, waiting: Waiting::Client });
-        watch.look(all, Some(SLOW_AFTER), now)
+        watch.look(all, &[], Some(SLOW_AFTER), now)
     }
 
     #[test]

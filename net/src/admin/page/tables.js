@@ -170,12 +170,12 @@ function showTransactions({ open_transactions: open, ended_slow_transactions: en
   showList(byId("open"), numbered([...slow, ...ended, ...quick]), TRANSACTIONS, "No transaction is open.");
   byId("open").classList.toggle("without-tokens", !status.asks_for_tokens);
   const slowCount = limit === null ? "" : `, ${whole(status.counters.slow_transactions)} slow since the start`;
-  // The gauge lacks the transactions whose first request has no reply yet.
-  const openCount = Math.max(status.gauges.open_transactions, open.length);
+  // The gauge lacks the transactions whose first request has no reply yet, and has those that an operator has ended.
+  const openCount = open.length < ROWS_MAX ? open.length : Math.max(status.gauges.open_transactions, open.length);
   setText(byId("open-count"), `${whole(openCount)} open${slowCount}`);
   const stuck = slow.find(({ tx }) => tx !== null);
   const usual = limit === null ? "The oldest are listed." : `The oldest are listed. Slow means open for ${span(limit)}.`;
-  setText(byId("open-hint"), stuck ? `To end the oldest: seriatim tx invalidate ${stuck.tx}` : usual);
+  setText(byId("open-hint"), stuck ? `To end the oldest: seriatim tx invalidate ${stuck.tx} --yes` : usual);
 }
 
 function showDetails(details, status) {
