@@ -15,6 +15,7 @@ hold() { # hold NAME INSTRUCTIONS LIMIT
 
 # One build, so that both programs share the crates of the sequencer.
 cargo build --quiet --release -p seriatim-benches --features tables --bins
+if [ "${1:-}" = --build-only ]; then exit; fi
 
 baseline=3900 transactions=20000
 valgrind --quiet --tool=callgrind --toggle-collect='one_at_a_time::counted' --callgrind-out-file="$scratch/one-at-a-time" \
