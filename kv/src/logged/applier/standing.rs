@@ -216,7 +216,7 @@ impl<'a, I: Io> Examiner<'a, I> {
     /// Removes the versions that a restore of the sequencer has undone, and then gives the partition the header `goal`.
     /// Returns the last header that the store has sent. That header differs from `goal` if another client or a failover
     /// has changed the partition meanwhile.
-    async fn undo(&self, stored: Header, goal: Header, undone: &mut u64) -> Result<Option<Header>, Error> {
+    pub async fn undo(&self, stored: Header, goal: Header, undone: &mut u64) -> Result<Option<Header>, Error> {
         let PartitionCopy { store, partition } = self.copy;
         let mut header = stored;
         let has_begun = stored.undoing.is_some() && stored.position.csn == goal.position.csn;

@@ -16,6 +16,7 @@ use crate::admin::backup::{BackupSource, EachEntry, EachRow, Extent};
 use crate::error::Error;
 use crate::error::boxed::BoxError;
 use crate::logged::applier::PartitionCopy;
+use crate::logged::applier::standing::Examiner;
 use crate::logged::blocking::bookmarks;
 use crate::logged::feed::entry::Decoded;
 use crate::logged::feed::loss;
@@ -184,6 +185,9 @@ impl Attempt<'_, '_> {
         let (found, coverage) = (self.found, self.coverage);
         let keeps_rows = |lost: &&Lost| matches!(coverage.base_of(lost), Base::OlderCopy(_));
         let (kept, emptied): (Vec<&Lost>, Vec<&Lost>) = found.lost.iter().partition(keeps_rows);
+        if self.remove_undone_commits(&kept)? {
+            return Err(Halt::Setback);
+        }
         // The history starts here or earlier, and so does the part of the backup that could be left out.
         let based_at = found.history_start.max(coverage.backup.map(|backup| backup.copied_at).unwrap_or_default());
         self.tracker.rebuilt.progress = Progress { goal: found.end.csn, ..Progress::default() };
@@ -245,6 +249,23 @@ impl Attempt<'_, '_> {
         }
         self.tracker.rebuilt.has_filled = true;
         self.finish(&mut history)
+    }
+
+    /// Takes the commits that a restore of the sequencer has undone out of these older copies. Returns whether any copy
+    /// had such commits. The headers that the search has found are then out of date.
+    fn remove_undone_commits(&self, older_copies: &[&Lost]) -> Result<bool, Error> {
+        let Found { db, io, end, .. } = self.found;
+        let mut had_undone_commits = false;
+        for lost in older_copies {
+            let (Damage::Behind(csn), Some(stored)) = (lost.damage, lost.header) else { continue };
+            let position = Position { csn, writes: 0 };
+            if stored.undoing.is_some() || (stored.timeline != end.timeline && stored.position != position) {
+                let goal = Header { timeline: end.timeline, position, undoing: None, ..stored };
+                ready(Examiner::new(db, io, lost.copy).undo(stored, goal, &mut 0))?;
+                had_undone_commits = true;
+            }
+        }
+        Ok(had_undone_commits)
     }
 
     /// Reads the whole backup, so that an older copy is not given up for a backup that turns out to be damaged.

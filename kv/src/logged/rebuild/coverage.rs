@@ -58,12 +58,8 @@ impl Coverage {
     /// The best rows to start from. An older copy is used only if commits are missing anyway, and it lacks the fewest.
     pub fn base_of(&self, lost: &Lost) -> Base {
         let reach = self.backup.map(|backup| backup.reach);
-        // A copy that has commits which a restore has undone is at another position than its header says.
-        let has_nothing_undone = |csn| lost.header.is_some_and(|it| it.position.csn == csn && it.undoing.is_none());
         match lost.damage {
-            Damage::Behind(csn) if !self.is_complete && Some(csn) >= reach && has_nothing_undone(csn) => {
-                Base::OlderCopy(csn)
-            }
+            Damage::Behind(csn) if !self.is_complete && Some(csn) >= reach => Base::OlderCopy(csn),
             _ => reach.map_or(Base::Empty, Base::Backup),
         }
     }

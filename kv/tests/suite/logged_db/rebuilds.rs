@@ -428,6 +428,29 @@ fn accepted_loss_keeps_an_older_copy() {
 }
 
 #[test]
+fn accepted_loss_keeps_a_copy_without_its_undone_commits() {
+    let bank = super::restores::bank_keeping_versions();
+    set(&bank.open(), 1).unwrap();
+    let image = super::failures::image_of(&bank.sequencer);
+    set(&bank.open(), 2).unwrap();
+    let older_copy = bank.b.replica();
+    let (bank, _directory) = super::restores::restore(bank, &image);
+    let mut without_history = seriatim_net::FeedSettings::default();
+    without_history.history.bytes_max = 0;
+    bank.sequencer.set_feed_settings(without_history).unwrap();
+    set(&bank.open(), 3).unwrap();
+    wait_until("the tail is empty", || bank.open().catch_up().is_ok() && super::tail_bytes(&bank.open()) == 0);
+    bank.b.replace(older_copy);
+    assert!(run(&bank.open(), accepting_loss()).has_changed_rows);
+    let view = bank.open().snapshot().unwrap();
+    let mut coins = Vec::from_iter(view.scan(&accounts(), ..).unwrap().map(|entry| entry.unwrap().value[0]));
+    assert_eq!(coins.len(), 60);
+    coins.sort_unstable();
+    coins.dedup();
+    assert_eq!(coins, [1, 3]);
+}
+
+#[test]
 fn next_rebuild_commits_the_notice_that_a_killed_one_owes() {
     let bank = Bank::new();
     bank.stop_appliers();
