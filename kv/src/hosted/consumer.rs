@@ -10,7 +10,8 @@
 //! caught up with its snapshot also copies the next rows at that snapshot. Changes of keys that are already copied come
 //! from the feed. For any other key, the pointer of the consumer's first transaction decides: the copy delivers what
 //! older transactions have written, and the feed what newer ones write. Writers of one key commit in the order of their
-//! pointers, so no change is delivered twice, and the copy has no own rows but counters.
+//! pointers, so no change is delivered twice, and the copy has no own rows. A counter is always copied, without the
+//! consumer's own part of its sum (`own_sums.rs`).
 //!
 //! **The holder** keeps the feed's entries for the consumer. It is acknowledged only up to a committed record, or past
 //! entries that hold nothing for the consumer. Writing the record for such entries would add a further entry, without
@@ -18,6 +19,7 @@
 //! so that no plain follower moves it.
 
 mod copy;
+mod own_sums;
 mod record;
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -29,6 +31,7 @@ use seriatim_wire::tables::extended::Filter;
 use seriatim_wire::tables::{ITEMS_MAX, PAGE_BYTES};
 
 use self::copy::Piece;
+use self::own_sums::{OwnSums, UncopiedChange};
 use self::record::{Record, UncopiedTable};
 use super::audience::Audience;
 use super::{Held, Host, Start};
@@ -94,12 +97,20 @@ impl Host {
         }
         let batch = request.batch.min(ITEMS_MAX as u64) as usize;
         let mut record = stored.clone();
-        let commits = take_commits(&mut follower, &held, request, &mut record, batch)?;
+        let Taken { commits, of_uncopied_counters, .. } =
+            take_commits(&mut follower, &held, request, &mut record, batch)?;
+        let own_sums = OwnSums { consumer: request.name, started: record.started };
+        own_sums.follow(&mut held, &of_uncopied_counters)?;
         let mut copied = None;
         if is_copying && record.position.csn == held.csn() {
             let may_read = |table: &str| request.audience.may_read(table);
             let rows = Piece::read(&held, &mut record, filter, may_read, batch)?.rows;
+            let rows = own_sums.subtract(&mut held, &stored, rows)?;
             copied = (!rows.is_empty()).then(|| copied_rows(record.position, rows));
+        }
+        if is_copying && record.uncopied.is_empty() {
+            // Parts are left over only from a table that was dropped during the copy, or that may no longer be read.
+            own_sums::forget(&mut held.tx, request.name)?;
         }
         // A consumer that has only passed over a part of a long backlog must not take the reply for the end of the feed.
         let has_caught_up = record.position.csn >= held.csn() || follower.is_at_end();
@@ -145,10 +156,37 @@ impl Host {
         let key = name.as_str().as_bytes();
         let deleted = self.db.run(|tx| if tx.get(&table, key)?.is_some() { tx.delete(&table, key) } else { Ok(()) });
         match deleted {
-            Ok(()) => self.db.remove_holder(&holder),
+            Ok(()) => {
+                while !self.db.run(|tx| own_sums::forget(tx, name.as_str()))? {}
+                self.db.remove_holder(&holder)
+            }
             // A plain follower's holder can be removed while a store is down.
             Err(_) if !Follower::has_holder(&self.db, &holder)? => Ok(()),
             Err(error) => Err(error),
+        }
+    }
+}
+
+/// What one transaction of a consumer takes from the feed.
+#[derive(Default)]
+struct Taken {
+    /// The commits that the consumer gets.
+    commits: Vec<Committed>,
+    of_uncopied_counters: Vec<UncopiedChange>,
+    bytes: usize,
+}
+
+impl Taken {
+    /// Removes the changes from a commit that are part of the rows which the first copy has yet to deliver.
+    fn leave_to_copy(&mut self, commit: &mut Committed, record: &Record, is_own: bool) {
+        let writer = commit.tx;
+        for change in
+            commit.changes.extract_if(.., |change| !record.takes_from_feed(&change.table, &change.key, writer))
+        {
+            if record.has_uncopied_counters(&change.table) {
+                self.bytes += change.table.len() + change.key.len();
+                self.of_uncopied_counters.push(UncopiedChange { change, is_own });
+            }
         }
     }
 }
@@ -160,22 +198,21 @@ fn take_commits(
     request: &WorkRequest<'_>,
     record: &mut Record,
     batch: usize,
-) -> Result<Vec<Committed>, Error> {
+) -> Result<Taken, Error> {
     let began = Instant::now();
     let snapshot = held.csn();
-    let mut commits = Vec::new();
-    let mut bytes = 0;
+    let mut taken = Taken::default();
     // Another process may have acknowledged the holder beyond this snapshot. The record must not go back either.
     let reached = |follower: &Follower, record: &Record| {
         let position = follower.position();
         FeedPosition { csn: position.csn.min(snapshot).max(record.position.csn), ..position }
     };
     record.position = reached(follower, record);
-    while record.position.csn < snapshot && commits.len() < batch && bytes < PAGE_BYTES {
+    while record.position.csn < snapshot && taken.commits.len() < batch && taken.bytes < PAGE_BYTES {
         let page = match follower.poll(Duration::ZERO) {
             Ok(page) => page,
             // The consumer gets these commits first, and its next request meets the error again.
-            Err(_) if !commits.is_empty() => break,
+            Err(_) if !taken.commits.is_empty() => break,
             Err(error) => return Err(error),
         };
         for mut commit in page {
@@ -183,24 +220,27 @@ fn take_commits(
                 break;
             }
             let before = FeedPosition { csn: CommitNumber(commit.position.csn.0 - 1), ..commit.position };
-            if commit.consumer.as_deref() == Some(request.name.as_bytes()) || !request.audience.narrow(&mut commit) {
+            if !request.audience.narrow(&mut commit) {
+                continue;
+            }
+            if commit.consumer.as_deref() == Some(request.name.as_bytes()) {
+                taken.leave_to_copy(&mut commit, record, true);
                 continue;
             }
             let is_refused = request.audience.check_cleared(&commit);
-            if commits.len() >= batch || (is_refused.is_err() && !commits.is_empty()) {
+            if taken.commits.len() >= batch || (is_refused.is_err() && !taken.commits.is_empty()) {
                 record.position = before;
-                return Ok(commits);
+                return Ok(taken);
             }
             is_refused?;
             if let Some(cleared) = &commit.cleared {
                 // All that the table has from now on comes from the feed.
                 record.finish_table(&cleared.table);
             }
-            let writer = commit.tx;
-            commit.changes.retain(|change| record.takes_from_feed(&change.table, &change.key, writer));
+            taken.leave_to_copy(&mut commit, record, false);
             if !commit.is_hidden() {
-                bytes += commit.bytes();
-                commits.push(commit);
+                taken.bytes += commit.bytes();
+                taken.commits.push(commit);
             }
         }
         record.position = reached(follower, record);
@@ -208,7 +248,7 @@ fn take_commits(
             break;
         }
     }
-    Ok(commits)
+    Ok(taken)
 }
 
 fn holder_of(name: &str) -> Result<StoreName, Error> {

@@ -5,10 +5,12 @@
 pub(crate) const IDEMPOTENCY: &str = "seriatim.idempotency";
 /// The stored position of each consumer that takes its work in transactions.
 pub(crate) const CONSUMERS: &str = "seriatim.consumers";
+/// What a consumer has itself added to the counters that its first copy has not reached.
+pub(crate) const CONSUMER_SUMS: &str = "seriatim.consumer_sums";
 /// The keys that have a time to live, by the time of their expiry.
 pub(crate) const EXPIRY: &str = "seriatim.expiry";
 
 /// Whether the feed and a remote client's list of tables leave this table out.
 pub(crate) fn is_internal_table(name: &str) -> bool {
-    matches!(name, IDEMPOTENCY | CONSUMERS | EXPIRY)
+    matches!(name, IDEMPOTENCY | CONSUMERS | CONSUMER_SUMS | EXPIRY)
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use seriatim_core::WritePointer;
+use seriatim_kv::Table;
 use seriatim_wire::tables::extended::{
     Consume, ExtendedCall, ExtendedReply, Extension, Filter, FollowAnswer, Selector,
 };
@@ -95,6 +96,35 @@ fn first_copy_beside_writers_delivers_each_change_once() {
         }
     }
     assert_eq!(copy, stored(&mut writer, &["counters", "values"]));
+}
+
+#[test]
+fn first_copy_leaves_out_the_consumers_own_adds() {
+    let served = Served::start();
+    let (mut consumer, mut writer) = (served.connect(), served.connect());
+    let before = Vec::from_iter([b"1", b"2", b"3", b"4", b"5", b"6", b"7"].map(|key| Write::Put("a", key, b"")));
+    writer.write(&before).unwrap();
+    let counters: [&[u8]; 4] = [b"added", b"deleted", b"reset", b"set"];
+    writer.write(&counters.map(|key| Write::Add("z", key, 100))).unwrap();
+    let mut copy = Rows::new();
+    let mut round = 0;
+    while let Some((tx, changes)) = work(&mut consumer, &Filter::default()).unwrap() {
+        let mut own = vec![Write::Add("z", b"added", 1_000), Write::Add("z", b"own", 1)];
+        if round == 0 {
+            own.extend([Write::Delete("z", b"deleted"), Write::Add("z", b"reset", 1), Write::Set("z", b"set", 5_000)]);
+        }
+        consumer.commit(tx, &own).unwrap();
+        if round == 0 {
+            let others = [b"added", &b"deleted"[..], b"set"].map(|key| Write::Add("z", key, 20));
+            writer.write(&[&others[..], &[Write::Set("z", b"reset", 7)]].concat()).unwrap();
+        }
+        changes.into_iter().filter(|(table, ..)| table == "z").for_each(|change| apply(&mut copy, change));
+        round += 1;
+    }
+    let sums = [("added", 120_i64), ("deleted", 20), ("reset", 7), ("set", 20)];
+    let expected = sums.map(|(key, sum)| (("z".to_owned(), key.into()), sum.to_be_bytes().to_vec()));
+    assert_eq!(copy, Rows::from(expected));
+    assert_eq!(served.db.snapshot().unwrap().count(&Table::new("seriatim.consumer_sums"), ..).unwrap(), 0);
 }
 
 #[test]

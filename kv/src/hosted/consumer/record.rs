@@ -55,6 +55,11 @@ impl Record {
         table.is_counters || writer < self.started
     }
 
+    /// Whether this is a table of counters that the first copy has not finished.
+    pub fn has_uncopied_counters(&self, table: &str) -> bool {
+        self.uncopied.iter().any(|uncopied| uncopied.is_counters && uncopied.name == table)
+    }
+
     /// Ends the first copy of a table.
     pub fn finish_table(&mut self, table: &str) {
         if self.uncopied.front().is_some_and(|first| first.name == table) {

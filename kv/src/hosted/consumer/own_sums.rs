@@ -1,0 +1,126 @@
+//! Keeps a consumer's own changes out of the counters of its first copy.
+//!
+//! A counter's sum does not tell who has added to it. So while the copy has not reached a counter, the consumer's part
+//! of the sum is kept in an internal table, and the copy subtracts that part. The parts are taken from the feed, and
+//! commit together with the consumer's position, so each change counts once.
+//!
+//! ```text
+//! key   = the consumer's name · FF · pointer of its first transaction u64 · hash of table and key, 16 bytes
+//! value = the consumer's part i64
+//! ```
+
+use seriatim_core::{ChangeId, WritePointer};
+
+use super::record::Record;
+use crate::counter;
+use crate::error::Error;
+use crate::hosted::Held;
+use crate::logged::follower::{Change, ChangeKind};
+use crate::read::internal::CONSUMER_SUMS;
+use crate::read::row::Table;
+use crate::tx::Tx;
+
+/// The most parts that one transaction forgets.
+const FORGOTTEN_MAX: usize = 10_000;
+
+/// A change of a counter that the first copy has not reached.
+pub(super) struct UncopiedChange {
+    pub change: Change,
+    /// Whether the consumer's own function has made the change.
+    pub is_own: bool,
+}
+
+/// The own parts of one consumer.
+pub(super) struct OwnSums<'a> {
+    pub consumer: &'a str,
+    /// The consumer's first transaction, which tells its parts from those of a removed consumer of the same name.
+    pub started: WritePointer,
+}
+
+impl OwnSums<'_> {
+    /// Updates the parts with changes from the feed, which must be in commit order.
+    pub fn follow(&self, held: &mut Held<'_>, changes: &[UncopiedChange]) -> Result<(), Error> {
+        for UncopiedChange { change, is_own } in changes {
+            if !is_own && matches!(change.kind, ChangeKind::Add(_)) {
+                continue;
+            }
+            let key = self.key_of(change);
+            let before = held.tx.get(&held.table(CONSUMER_SUMS)?.table, &key)?;
+            let after = match (&change.kind, is_own) {
+                (ChangeKind::Add(amount), true) => Some(number(&key, before.as_deref())?.wrapping_add(*amount)),
+                (ChangeKind::Put(value), true) => Some(number(&key, Some(value))?),
+                // The counter has lost all its earlier adds.
+                _ => None,
+            };
+            if after.is_some() || before.is_some() {
+                write(held, &key, after)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Subtracts the consumer's parts from the counters among these copied rows, and forgets those parts. A counter of
+    /// which nothing is left is taken out. `record` is the consumer's record before the rows were copied.
+    pub fn subtract(&self, held: &mut Held<'_>, record: &Record, rows: Vec<Change>) -> Result<Vec<Change>, Error> {
+        let is_counter = |row: &Change| record.has_uncopied_counters(&row.table);
+        let keys = Vec::from_iter(rows.iter().filter(|row| is_counter(row)).map(|row| self.key_of(row)));
+        let parts = held.tx.get_many(&held.table(CONSUMER_SUMS)?.table, &keys)?;
+        let mut parts = keys.iter().zip(parts);
+        let mut kept = Vec::with_capacity(rows.len());
+        for mut row in rows {
+            if is_counter(&row)
+                && let Some((key, Some(part))) = parts.next()
+                && let ChangeKind::Put(sum) = &mut row.kind
+            {
+                write(held, key, None)?;
+                let of_others = number(key, Some(sum))?.wrapping_sub(number(key, Some(&part))?);
+                if of_others == 0 {
+                    continue;
+                }
+                *sum = of_others.to_be_bytes().to_vec();
+            }
+            kept.push(row);
+        }
+        Ok(kept)
+    }
+
+    fn key_of(&self, counter: &Change) -> Vec<u8> {
+        let mut key = prefix_of(self.consumer);
+        key.extend(self.started.0.to_be_bytes());
+        // A counter's key may be as long as a store allows, and so would not fit behind the consumer's name.
+        for seed in [0, 1] {
+            let hash = ChangeId::of(&[&[seed], counter.table.as_bytes(), &[0xff], &counter.key].concat());
+            key.extend(hash.0.to_be_bytes());
+        }
+        key
+    }
+}
+
+/// Deletes parts that the copy of this consumer will not reach any more. Returns whether no part is left.
+pub(super) fn forget(tx: &mut Tx<'_>, consumer: &str) -> Result<bool, Error> {
+    let table = Table::new(CONSUMER_SUMS);
+    let start = prefix_of(consumer);
+    let end = [&start[..], &[0xff]].concat();
+    let parts = tx.scan(&table, start..end)?.take(FORGOTTEN_MAX).collect::<Result<Vec<_>, _>>()?;
+    for part in &parts {
+        tx.delete(&table, &part.key)?;
+    }
+    Ok(parts.len() < FORGOTTEN_MAX)
+}
+
+/// The start of all keys of a consumer. No name has the byte FF, because names are UTF-8.
+fn prefix_of(consumer: &str) -> Vec<u8> {
+    [consumer.as_bytes(), &[0xff]].concat()
+}
+
+fn number(key: &[u8], value: Option<&[u8]>) -> Result<i64, Error> {
+    Ok(counter::decode(key, value)?.unwrap_or(0))
+}
+
+fn write(held: &mut Held<'_>, key: &[u8], part: Option<i64>) -> Result<(), Error> {
+    let known = held.internal_table(Table::new(CONSUMER_SUMS))?;
+    match part {
+        Some(part) => held.tx.put(&known.table, key, &part.to_be_bytes()),
+        None => held.tx.delete(&known.table, key),
+    }
+}
