@@ -229,6 +229,12 @@ pub trait Source: Copy {
         Ok(None)
     }
 
+    /// Learns that the reader has left out the value of this key as expired, while an older transaction may still take
+    /// the value for alive.
+    fn note_expired(&self, _table: &Table, _key: &[u8]) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// What the reader does with a value that carries its own deadline.
     fn envelopes(&self) -> Envelopes {
         Envelopes::Ignored
@@ -503,10 +509,11 @@ impl<'a, S: Source> RowScan<'a, S> {
             } else if let Some(Row { row, versions }) = self.rows.next()
                 && let Some(Version { pointer: version, value: Some(mut value) }) =
                     self.reader.choose(&row, versions, self.oldest_unexpired).await?
-                && self.reader.unwrap_if_alive(&self.table, version, &mut value)?
             {
                 let key = self.table.key_in_place(row)?;
-                return Ok(Some(Entry { key, value, version: Some(version) }));
+                if self.reader.unwrap_if_alive(&self.table, &key, version, &mut value)? {
+                    return Ok(Some(Entry { key, value, version: Some(version) }));
+                }
             }
         }
     }

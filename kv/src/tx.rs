@@ -22,6 +22,7 @@
 //! | `attempt.rs` | begins one attempt, and moves it into the queue of a hot key |
 //! | `deletes.rs` | deletes in a table without a stored kind, which decide nothing about that kind |
 //! | `expiring.rs` | the put of a value that has a time to live of its own |
+//! | `expiry_marks.rs` | makes an expiry conflict with the serializable readers of the value |
 //! | `finish.rs` | the end that both kinds of database share: the change set, the outcome, settling and aborting |
 //! | `hot_keys.rs` | remembers the keys over which transactions have lately lost conflicts |
 //! | `manage.rs` | creates, empties and drops a table; finds the generation of a table's rows |
@@ -35,6 +36,7 @@
 pub(crate) mod attempt;
 mod deletes;
 mod expiring;
+pub(crate) mod expiry_marks;
 pub(crate) mod finish;
 pub(crate) mod hot_keys;
 pub(crate) mod manage;
@@ -64,6 +66,7 @@ use crate::read::source::Stores;
 use crate::read::{Buffer, Entry, Reader, ready, values};
 use crate::store::DynStore;
 use crate::tx::attempt::{Origin, Started};
+use crate::tx::expiry_marks::ExpiryMarks;
 use crate::tx::predicate::{FINE_MARKS_MAX, Predicate, Rule, mark};
 use crate::tx::scan::Scan;
 use crate::tx::touched::{Reads, TX_BYTES_MAX, Touched, WrittenTables};
@@ -119,6 +122,8 @@ pub struct Tx<'a> {
     /// The change IDs of the prefixes of all written keys, by which the commit conflicts with concurrent scans of those
     /// prefixes. Only a serializable transaction collects them.
     marks: BTreeSet<ChangeId>,
+    /// The marks for the expired values that a serializable transaction has met. `None` at the other isolation level.
+    expiry_marks: Option<Box<ExpiryMarks>>,
     reads: RefCell<Reads>,
     /// The written tables whose table kind (plain, with adds, or with a time to live) the commit has to store, or
     /// compare with the stored kind. The commit fails if they differ. The list is sorted by [`Table::identity`].
@@ -149,6 +154,7 @@ impl<'a> Tx<'a> {
             checkpoints: Vec::new(),
             last_checkpoint: 0,
             marks: BTreeSet::new(),
+            expiry_marks: (isolation == Isolation::Serializable).then(Box::default),
             reads: RefCell::default(),
             tables: WrittenTables::new(),
             last_generation: Cell::new(None),
@@ -168,6 +174,10 @@ impl<'a> Tx<'a> {
 
     pub(crate) fn has_writes(&self) -> bool {
         !(self.writes.is_empty() && self.messages.is_empty())
+    }
+
+    pub(crate) fn is_serializable(&self) -> bool {
+        self.isolation == Isolation::Serializable
     }
 
     pub(crate) fn writes(&self) -> &Buffer {
@@ -482,9 +492,7 @@ impl<'a> Tx<'a> {
     /// The rule by which this serializable transaction marks the prefixes of its next key, once it has `marks` marks.
     fn rule_of_marks(&self, marks: usize) -> Rule {
         match self.mode {
-            Mode::Logged(driver) if marks < FINE_MARKS_MAX && driver.fine_marks.are_allowed(self.snapshot()) => {
-                Rule::Fine
-            }
+            Mode::Logged(driver) if marks < FINE_MARKS_MAX => driver.fine_marks.rule_at(self.snapshot()),
             _ => Rule::Coarse,
         }
     }
@@ -501,19 +509,17 @@ impl<'a> Tx<'a> {
                 reads.adds.extend(added_to.range(start.clone()..end.clone()).cloned());
             }
         }
-        Touched {
-            writes: self.writes,
-            marks: self.marks,
-            reads,
-            tables: self.tables,
-            messages: self.messages,
-            token_name: None,
+        let mut marks = self.marks;
+        if let Some(expiry_marks) = self.expiry_marks {
+            marks.extend(expiry_marks.into_marks());
         }
+        Touched { writes: self.writes, marks, reads, tables: self.tables, messages: self.messages, token_name: None }
     }
 
     fn reader<'s>(&'s self, started: &'s Started<'s>, table: &Table) -> Result<Reader<'s, Stores<'s>>, Error> {
         let snapshot = &*started.snapshot;
-        Ok(Reader { source: self.mode.source(table, snapshot, started.lifetime())?, snapshot })
+        let source = self.mode.source(table, snapshot, started.lifetime())?;
+        Ok(Reader { source: source.marking_expiries(self.expiry_marks.as_deref()), snapshot })
     }
 }
 

@@ -374,7 +374,7 @@ impl<'h> Held<'h> {
         if self.tx.writes().range(&rows.start, &rows.end).next().is_some() {
             return Ok(Recalled::NeedsThread);
         }
-        let recalled = memory.scan(&known, &rows.start..&rows.end, limit, self.tx(), context, result);
+        let recalled = memory.scan(&known, &rows.start..&rows.end, limit, &self.tx, context, result);
         Ok(self.unless_old(recalled))
     }
 

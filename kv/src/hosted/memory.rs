@@ -8,7 +8,7 @@
 use std::ops::{ControlFlow, Range};
 use std::sync::{Arc, MutexGuard};
 
-use seriatim_core::{Snapshot, WritePointer};
+use seriatim_core::Snapshot;
 use seriatim_wire::tables::replies::ResultWriter;
 
 use crate::error::Error;
@@ -172,6 +172,11 @@ fn has_outlived(table: &Table, version: &Version, tx: Option<&Tx<'_>>) -> bool {
     table.expires() && tx.is_some_and(|tx| version.pointer < table.oldest_unexpired(tx.write_pointer()))
 }
 
+/// Whether the transaction's commit has to mark the expired values that it meets. Only the ordinary reads note them.
+fn must_note_expiries(tx: &Tx<'_>) -> bool {
+    tx.is_serializable()
+}
+
 /// How many rows of these tables, one table for each row, are expected to fit into one call to a store. At least 1.
 fn rows_in_next_call(tables: &[&Known]) -> usize {
     let mut bytes = 0;
@@ -253,7 +258,10 @@ impl<'h> Memory<'h> {
                 value
             } else if let Some(miss) = misses.rows.iter().find(|miss| miss.row == *row) {
                 match &miss.fetched {
-                    Some(Gathered::Found(Some(version))) if has_outlived(table, version, tx) => None,
+                    Some(Gathered::Found(Some(version))) if has_outlived(table, version, tx) => match tx {
+                        Some(tx) if must_note_expiries(tx) => return Ok(Recalled::NeedsThread),
+                        _ => None,
+                    },
                     Some(Gathered::Found(version)) => version.as_ref().and_then(|version| version.value.as_deref()),
                     Some(Gathered::Unsettled) => return Ok(Recalled::NeedsThread),
                     None => continue,
@@ -268,7 +276,10 @@ impl<'h> Memory<'h> {
             let value = match value {
                 Some(stored) if envelope::is_envelope(stored) => match tx {
                     // A transaction's own write has a deadline that is not before the transaction's pointer.
-                    Some(tx) => envelope::open(stored).alive_at(tx.write_pointer()),
+                    Some(tx) => match envelope::open(stored).alive_at(tx.write_pointer()) {
+                        None if must_note_expiries(tx) => return Ok(Recalled::NeedsThread),
+                        alive => alive,
+                    },
                     // A snapshot alone does not tell the time.
                     None => return Ok(Recalled::NeedsThread),
                 },
@@ -303,14 +314,13 @@ impl<'h> Memory<'h> {
     }
 
     /// Writes the first `limit` entries of a range of rows to `result`, if the cache has them. The table must have a
-    /// stored kind without counters or a time to live, and the reader must have no own writes in the range. `now` is
-    /// the reader's write pointer.
+    /// stored kind without counters or a time to live, and `tx` must have no own writes in the range.
     pub fn scan(
         &self,
         known: &Known,
         rows: Range<&[u8]>,
         limit: usize,
-        now: WritePointer,
+        tx: &Tx<'_>,
         context: &mut ReadContext,
         result: &mut impl PageSink,
     ) -> Recalled {
@@ -319,10 +329,13 @@ impl<'h> Memory<'h> {
             Err(outcome) => return outcome,
         };
         let key = &mut context.scratch;
+        let now = tx.write_pointer();
         let mut count = 0;
         result.begin_page();
         let reached = mirror.cache.spans.scan(rows, result.order(), self.snapshot.csn, |row, _, stored| {
-            let Some(value) = envelope::open(stored).alive_at(now) else { return ControlFlow::Continue(()) };
+            let Some(value) = envelope::open(stored).alive_at(now) else {
+                return if must_note_expiries(tx) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
+            };
             if result.bytes() + value.len() > SHARED_BYTES_MAX || !known.table.decode_key(row, key) {
                 return ControlFlow::Break(());
             }

@@ -117,7 +117,7 @@ pub(crate) struct Driver {
     timeline: AtomicU64,
     /// Whether all stores exist only in this process's memory, so that the data ends when the driver is dropped.
     is_temporary: bool,
-    pub fine_marks: FineMarks,
+    pub fine_marks: Arc<FineMarks>,
 }
 
 /// The state of the database that belongs to one operating system process. A forked child creates its own.
@@ -190,7 +190,7 @@ impl Driver {
         let io = Blocking::of(shards, sequencer);
         let settings = Settings { cache_bytes, ..Settings::default() };
         let core = ready(Logged::open(&io, &io.names(), io.sequencer_id(), settings))?;
-        let fine_marks = FineMarks::new();
+        let fine_marks = Arc::clone(&io.fine_marks);
         if shards.owns_sequencer {
             fine_marks.note_no_coarse_readers();
         }

@@ -81,7 +81,7 @@ impl<S: Source> Reader<'_, S> {
     #[inline]
     pub(crate) fn entry_of(&self, table: &Table, key: &[u8], found: Option<Version>) -> Result<Option<Entry>, Error> {
         let Some(Version { pointer, value: Some(mut value) }) = found else { return Ok(None) };
-        if !self.unwrap_if_alive(table, pointer, &mut value)? {
+        if !self.unwrap_if_alive(table, key, pointer, &mut value)? {
             return Ok(None);
         }
         Ok(Some(Entry { key: key.to_vec(), value, version: Some(pointer) }))
@@ -92,21 +92,31 @@ impl<S: Source> Reader<'_, S> {
     pub(crate) fn unwrap_if_alive(
         &self,
         table: &Table,
+        key: &[u8],
         version: WritePointer,
         stored: &mut Vec<u8>,
     ) -> Result<bool, Error> {
-        if table.expires() || envelope::is_envelope(stored) { self.judge(table, version, stored) } else { Ok(true) }
+        if table.expires() || envelope::is_envelope(stored) {
+            self.judge(table, key, version, stored)
+        } else {
+            Ok(true)
+        }
     }
 
     /// Does the work of [`Reader::unwrap_if_alive`] for a value that may be able to expire.
     #[inline(never)]
-    fn judge(&self, table: &Table, version: WritePointer, stored: &mut Vec<u8>) -> Result<bool, Error> {
+    fn judge(&self, table: &Table, key: &[u8], version: WritePointer, stored: &mut Vec<u8>) -> Result<bool, Error> {
         let envelopes = self.source.envelopes();
         let is_in_envelope = envelopes != Envelopes::Ignored && envelope::is_envelope(stored);
         let deadline = if is_in_envelope { envelope::open(stored).deadline } else { None };
         if table.expires() || deadline.is_some() {
-            let now = self.source.now()?.unwrap_or_default().max(self.snapshot.settled());
-            if version < table.oldest_unexpired(now) || deadline.is_some_and(|deadline| deadline < now) {
+            let has_expired_at =
+                |time| version < table.oldest_unexpired(time) || deadline.is_some_and(|deadline| deadline < time);
+            if has_expired_at(self.snapshot.settled()) {
+                return Ok(false);
+            }
+            if self.source.now()?.is_some_and(has_expired_at) {
+                self.source.note_expired(table, key)?;
                 return Ok(false);
             }
         }

@@ -11,6 +11,7 @@ use crate::read::expiry::{Envelopes, ViewClock};
 use crate::read::row::Table;
 use crate::read::{Had, Lifetime, Source, ready};
 use crate::store::{DynStore, Page, PageLimits, Version, Versions};
+use crate::tx::expiry_marks::ExpiryMarks;
 
 /// The stored rows of a database, as a [`Source`] for the reads at one snapshot. Reads fail once the snapshot's
 /// lifetime is over.
@@ -23,6 +24,8 @@ pub(crate) struct Stores<'a> {
     /// The time of a reader that has no transaction.
     clock: Option<&'a ViewClock>,
     envelopes: Envelopes,
+    /// The marks of a serializable transaction.
+    expiry_marks: Option<&'a ExpiryMarks>,
 }
 
 /// The place from which the rows are read, which depends on the kind of database.
@@ -36,17 +39,37 @@ enum Rows<'a> {
 
 impl<'a> Stores<'a> {
     pub fn direct(store: &'a dyn DynStore, lifetime: Lifetime<'a>) -> Stores<'a> {
-        Stores { rows: Rows::Direct(store), lifetime, holder: None, clock: None, envelopes: Envelopes::Ignored }
+        Stores {
+            rows: Rows::Direct(store),
+            lifetime,
+            holder: None,
+            clock: None,
+            envelopes: Envelopes::Ignored,
+            expiry_marks: None,
+        }
     }
 
     pub fn logged(driver: &'a Driver, snapshot: &'a Snapshot, lifetime: Lifetime<'a>) -> Stores<'a> {
         let holder = lifetime.holder.map(|holder| holder.tx);
-        Stores { rows: Rows::Logged(driver, snapshot), lifetime, holder, clock: None, envelopes: Envelopes::Opened }
+        Stores {
+            rows: Rows::Logged(driver, snapshot),
+            lifetime,
+            holder,
+            clock: None,
+            envelopes: Envelopes::Opened,
+            expiry_marks: None,
+        }
     }
 
     /// Makes the reads of a logged database judge expiry by a view's clock.
     pub fn timed_by(self, clock: &'a ViewClock) -> Stores<'a> {
         Stores { clock: Some(clock), ..self }
+    }
+
+    /// Makes the reads of a logged database note the expired values that they meet.
+    #[inline]
+    pub fn marking_expiries(self, expiry_marks: Option<&'a ExpiryMarks>) -> Stores<'a> {
+        Stores { expiry_marks, ..self }
     }
 
     /// Makes the reads of a logged database return values in their envelopes, so that the caller learns the deadlines.
@@ -153,6 +176,11 @@ impl Source for Stores<'_> {
             (Rows::Logged(driver, snapshot), Some(clock)) => clock.now(driver.sequencer(), snapshot).map(Some),
             (Rows::Logged(..), None) => Ok(self.holder),
         }
+    }
+
+    fn note_expired(&self, table: &Table, key: &[u8]) -> Result<(), Error> {
+        let (Rows::Logged(driver, snapshot), Some(marks)) = (self.rows, self.expiry_marks) else { return Ok(()) };
+        marks.note(table, key, driver.fine_marks.rule_at(snapshot))
     }
 
     fn envelopes(&self) -> Envelopes {

@@ -107,8 +107,9 @@ impl Tx<'_> {
                 mark(table, &key, self.rule_of_marks(self.marks.len() + marks.len()), &mut marks)?;
             }
 
+            let expiry_marks = self.expiry_marks.as_ref().map_or(0, |marks| marks.count());
             let has_room = write_bytes.max(read_bytes) <= TX_BYTES_MAX
-                && change_ids + self.marks.len() + marks.len() <= CHANGE_IDS_MAX;
+                && change_ids + self.marks.len() + marks.len() + expiry_marks <= CHANGE_IDS_MAX;
             if !has_room {
                 return Err(Error::RangeTooLarge { table: table.name().to_owned(), room: keys.len() as u64 });
             }

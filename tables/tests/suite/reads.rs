@@ -92,6 +92,35 @@ fn values_expire_for_a_client_that_only_reads() {
 }
 
 #[test]
+fn reader_of_an_expired_lease_conflicts_with_its_holder() {
+    let serializable = Target::New(Begin { is_serializable: true, ..Begin::default() });
+    for read in [Get(keys("leases", &["a"])), Scan(whole("leases"))] {
+        let served = Served::start();
+        let (mut holder, mut successor) = (served.connect(), served.connect());
+        holder.write(&[Put("guarded", b"k", b"")]).unwrap();
+        let leases = Table::new("leases");
+        let holding = loop {
+            served.db.run(|tx| tx.put_expiring(&leases, b"a", b"1", Duration::from_millis(100))).unwrap();
+            let (tx, found) = holder.step(serializable, &[], Get(keys("leases", &["a"]))).unwrap();
+            // On a busy machine, the holder may have begun too late.
+            if found == values(&[Some("1")]) {
+                break tx;
+            }
+        };
+        // These reads also bring the row and the range into the cache.
+        wait_until("the lease has expired", || {
+            successor.read(Scan(whole("leases"))) == Found::Page(Vec::new(), false)
+                && successor.read(Get(keys("leases", &["a"]))) == values(&[None])
+        });
+        let (succeeding, _) = successor.step(serializable, &[], read).unwrap();
+        // The commit is refused if the server has deleted the lease meanwhile, and then so is the holder's.
+        drop(successor.commit(succeeding, &[Delete("guarded", b"k")]));
+        let refusal = holder.commit(holding, &[Put("leases", b"a", b"renewed")]).unwrap_err();
+        assert!(matches!(refusal.kind, FailureKind::Conflict(_)), "{refusal}");
+    }
+}
+
+#[test]
 fn waiting_misses_share_calls_and_keep_their_snapshots() {
     let (meter, store) = metered();
     let served = Served::of(logged(store, sequencer()));

@@ -14,6 +14,8 @@ use std::time::Instant;
 
 use seriatim_core::{Snapshot, WritePointer};
 
+use crate::tx::predicate::Rule;
+
 const UNKNOWN: u64 = u64::MAX;
 
 pub(crate) struct FineMarks {
@@ -57,8 +59,9 @@ impl FineMarks {
         }
     }
 
-    /// Whether a writer with this snapshot may mark fine prefixes.
-    pub fn are_allowed(&self, snapshot: &Snapshot) -> bool {
-        snapshot.settled().0 >= self.last_coarse_reader.load(Ordering::Relaxed)
+    /// The finest rule by which a writer with this snapshot may mark prefixes.
+    pub fn rule_at(&self, snapshot: &Snapshot) -> Rule {
+        let have_coarse_readers_ended = snapshot.settled().0 >= self.last_coarse_reader.load(Ordering::Relaxed);
+        if have_coarse_readers_ended { Rule::Fine } else { Rule::Coarse }
     }
 }

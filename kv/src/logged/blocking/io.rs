@@ -19,6 +19,7 @@ use seriatim_wire::SequencerId;
 
 use super::bookmarks::{self, Recorded};
 use super::failures::Failures;
+use super::fine_marks::FineMarks;
 use super::own_commits::OwnCommits;
 use super::shared_reads::{QueuedScan, SharedReads};
 use super::unlisted::Unlisted;
@@ -79,6 +80,7 @@ pub(crate) struct Blocking {
     waits_until: Option<Instant>,
     pub(super) failures: Arc<Failures>,
     pub(super) losses: Arc<Losses>,
+    pub fine_marks: Arc<FineMarks>,
     /// Whether no other database uses the sequencer.
     pub owns_sequencer: bool,
     /// The manifest that a rebuild assumes for stores that were all wiped.
@@ -104,6 +106,7 @@ impl Blocking {
             waits_until: None,
             failures: Arc::default(),
             losses: Arc::default(),
+            fine_marks: Arc::new(FineMarks::new()),
             owns_sequencer: false,
             assumed_manifest: None,
         }
@@ -123,7 +126,11 @@ impl Blocking {
     /// A new I/O for a forked child process. This call takes none of the parent's locks, which the child may have
     /// inherited in the locked state.
     pub fn for_child(&self) -> Blocking {
-        Blocking { connector: Arc::clone(&self.connector), ..Blocking::new(&self.stores, &self.sequencer) }
+        Blocking {
+            connector: Arc::clone(&self.connector),
+            fine_marks: Arc::clone(&self.fine_marks),
+            ..Blocking::new(&self.stores, &self.sequencer)
+        }
     }
 
     /// The store with this number. A store that the program did not pass to its `Db` is connected at its first use.

@@ -13,12 +13,12 @@
 //! after their end. A reaper that comes even later, for example after a long stop, finds no version. It cannot tell
 //! whether an application has deleted the key, and commits the delete in any case.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use seriatim_core::feed::FeedWrites;
-use seriatim_core::{BeginOptions, ChangeSet, CommitError, CommitNumber, Snapshot, WritePointer};
+use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber, Snapshot, WritePointer};
 
 use super::{INDEX, Reminder, deadline_of, due_after, has_indexed_time_to_live, index_row};
 use crate::error::Error;
@@ -30,6 +30,7 @@ use crate::read::row::{self, Table, change_id, pointers_in};
 use crate::read::{Buffer, NO_WRITES, Reader, Source, ready};
 use crate::sequencer::Begun;
 use crate::store::Version;
+use crate::tx::predicate::mark;
 
 /// The most reminders, or rows of a search, in one transaction.
 const BATCH_ROWS_MAX: usize = 1_000;
@@ -158,13 +159,23 @@ struct Batch<'a> {
     tables: HashMap<Vec<u8>, Option<Table>>,
     writes: Buffer,
     changes: ChangeSet,
+    marks: BTreeSet<ChangeId>,
 }
 
 impl<'a> Batch<'a> {
     fn new(db: &'a Logged, io: &'a Blocking, begun: &'a Begun) -> Batch<'a> {
         let snapshot = &*begun.snapshot;
         let reader = Reader { source: db.view(io, snapshot).held_by(Some(begun.tx)), snapshot };
-        Batch { db, io, begun, reader, tables: HashMap::new(), writes: Buffer::new(), changes: ChangeSet::default() }
+        Batch {
+            db,
+            io,
+            begun,
+            reader,
+            tables: HashMap::new(),
+            writes: Buffer::new(),
+            changes: ChangeSet::default(),
+            marks: BTreeSet::new(),
+        }
     }
 
     /// Does the work of at most `rows_max` reminders, and commits it. Returns false, and leaves the transaction open, if
@@ -176,7 +187,8 @@ impl<'a> Batch<'a> {
         if self.writes.is_empty() {
             return Ok(false);
         }
-        let Batch { db, io, begun, writes, mut changes, .. } = self;
+        let Batch { db, io, begun, writes, mut changes, marks, .. } = self;
+        changes.marks.extend(marks);
         changes.writes.extend(writes.rows().map(change_id));
         let bytes = logged::encode(&writes, &[], &[]);
         let feed = db.manifest().feed();
@@ -288,7 +300,13 @@ impl<'a> Batch<'a> {
         stored: &[u8],
     ) -> Result<(), Error> {
         match deadline_of(table, version, stored) {
-            Some(deadline) if deadline < self.begun.tx => self.writes.insert(row, None),
+            Some(deadline) if deadline < self.begun.tx => {
+                self.writes.insert(row, None);
+                // An older transaction may have scanned the value as alive (`tx/expiry_marks.rs`).
+                if deadline >= self.begun.snapshot.settled() {
+                    mark(table, &table.key(row)?, self.io.fine_marks.rule_at(&self.begun.snapshot), &mut self.marks)?;
+                }
+            }
             Some(deadline) => {
                 let reminder = Reminder::Row { row: row.to_vec(), version, value_bytes: stored.len() };
                 let own_row = index_row(due_after(deadline), row, &version.0.to_be_bytes())?;

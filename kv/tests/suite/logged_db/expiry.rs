@@ -6,9 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use seriatim_core::Isolation;
 use seriatim_kit::wait_until;
 use seriatim_kv::{
-    ChangeKind, Coordinator, Db, Error, FollowOptions, Follower, MemoryStore, Table, VALUE_BYTES_MAX, View, logged,
+    ChangeKind, Coordinator, Db, Error, FollowOptions, Follower, MemoryStore, RetryPolicy, RunOptions, Table, Tx,
+    VALUE_BYTES_MAX, View, logged,
 };
 use seriatim_net::Embedded;
 
@@ -136,6 +138,90 @@ fn reads_of_one_reader_are_repeatable() {
     assert_eq!(seen.unwrap(), Some(b"value".to_vec()));
     assert_eq!(keys_in(&view.clone(), &plain()), "a");
     assert_eq!(it.keys(&plain()), "");
+}
+
+fn serializable_once() -> RunOptions {
+    RunOptions { isolation: Isolation::Serializable, retry: RetryPolicy::once(), ..RunOptions::default() }
+}
+
+/// Whether a transaction finds the key `a/1`, in one of the ways of reading.
+type Finds = fn(&Tx<'_>, &Table) -> Result<bool, Error>;
+const FINDS: [Finds; 4] = [
+    |tx, table| Ok(tx.get(table, b"a/1")?.is_some()),
+    |tx, table| Ok(tx.get_many(table, &["a/1", "a/2"])?[0].is_some()),
+    |tx, table| Ok(tx.scan_reverse(table, "a/".."a0")?.next().is_some()),
+    |tx, table| Ok(tx.count(table, "a/".."a0")? > 0),
+];
+
+/// Runs a holder that finds its lease alive, and uses the lease after `meanwhile`, which runs past the lease's end.
+fn use_lease(it: &Clocked, table: &Table, finds: Finds, meanwhile: impl Fn()) -> Result<(), Error> {
+    let outcome = it.db.run_with(serializable_once(), |tx| {
+        assert!(finds(tx, table)?);
+        it.pass(11);
+        meanwhile();
+        tx.put(&Table::new("guarded"), b"by the holder", b"")
+    });
+    outcome.map(drop)
+}
+
+fn act_on_expiry(it: &Clocked, table: &Table, finds: Finds) {
+    let outcome = it.db.run_with(serializable_once(), |tx| {
+        assert!(!finds(tx, table)?);
+        assert_eq!(tx.get(&Table::new("guarded"), b"by the holder")?, None);
+        tx.put(&Table::new("guarded"), b"by the successor", b"")
+    });
+    outcome.unwrap();
+}
+
+/// A database in which the table `guarded` exists, so that its first writers do not conflict over its kind.
+fn with_lease(table: &Table, own_time: Option<Duration>) -> Clocked {
+    let it = Clocked::new();
+    it.put(&Table::new("guarded"), "first", None);
+    it.put(table, "a/1", own_time);
+    it
+}
+
+#[test]
+fn serializable_writers_agree_on_an_expiry() {
+    for (table, own_time) in [(plain(), Some(MINUTE / 6)), (plain().with_time_to_live(MINUTE / 6), None)] {
+        for (holder_finds, successor_finds) in FINDS.into_iter().flat_map(|first| FINDS.map(|second| (first, second))) {
+            for is_reaped in [false, true] {
+                let it = with_lease(&table, own_time);
+                let used = use_lease(&it, &table, holder_finds, || {
+                    if is_reaped {
+                        it.reap();
+                    }
+                    act_on_expiry(&it, &table, successor_finds);
+                });
+                assert!(used.as_ref().is_err_and(Error::is_conflict), "{table:?}, reaped: {is_reaped}: {used:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn expiry_of_other_keys_is_no_conflict() {
+    for finds in FINDS {
+        let it = with_lease(&plain(), None);
+        it.put(&plain(), "b/1", Some(MINUTE / 6));
+        let used = use_lease(&it, &plain(), finds, || {
+            act_on_expiry(&it, &plain(), |tx, table| Ok(tx.get(table, b"b/1")?.is_some()));
+            it.reap();
+        });
+        used.unwrap();
+    }
+}
+
+#[test]
+fn scan_of_many_expired_values_conflicts_in_a_small_commit() {
+    let it = with_lease(&plain(), Some(MINUTE / 6));
+    let mut earlier_keys = (0..5_000).map(|number| format!("a/0{number}"));
+    let put =
+        it.db.run(|tx| earlier_keys.try_for_each(|key| tx.put_expiring(&plain(), key.as_bytes(), b"", MINUTE / 6)));
+    put.unwrap();
+    let used = use_lease(&it, &plain(), FINDS[0], || act_on_expiry(&it, &plain(), FINDS[3]));
+    let Err(Error::RetriesExhausted { last, .. }) = used else { panic!("{used:?}") };
+    assert!(matches!(*last, Error::DropConflict { .. }), "{last:?}");
 }
 
 #[test]
