@@ -15,7 +15,8 @@ pub enum Kind {
     /// A transaction's own numbers contradict each other: its write pointer is not above its read pointer, or its
     /// commit number not above its snapshot's.
     BadNumbers,
-    /// A version was read that no row has written, or a counter's value that is not the sum in the snapshot.
+    /// A version was read that no row has written, or a counter's value that is not the sum in the snapshot. Or a scan
+    /// returned a key outside its range, or out of order.
     UnwrittenRead,
     /// A version of a transaction that did not commit was read (G1a).
     AbortedRead,
@@ -23,10 +24,12 @@ pub enum Kind {
     IntermediateRead,
     /// A version was read that was not in the snapshot: it was committed later, or not yet committed (G-SIa).
     DirtyRead,
-    /// A read returned an older version than the newest in its snapshot (G-SIb).
+    /// A read returned an older version than the newest in its snapshot (G-SIb), or an expired value. Or a scan or a
+    /// range delete disagrees with its snapshot about the keys of its range.
     StaleRead,
     /// Two concurrent transactions both committed a write to the same key, which violates first-committer-wins.
-    /// For a counter, only an add without a read may miss another add.
+    /// For a counter, only an add without a read may miss another add. Also a write into a range that was cleared
+    /// after the writer's snapshot.
     BothCommitted,
     /// Of two versions of a key the one committed later has the smaller write pointer.
     PointerOrder,
@@ -51,8 +54,8 @@ pub enum Kind {
     ReadSkew,
     /// Two transactions saw two others in opposite orders (G-nonadjacent).
     LongFork,
-    /// A cycle of serializable transactions with consecutive anti-dependencies (G2-item). Allowed under snapshot
-    /// isolation.
+    /// A cycle of serializable transactions with consecutive anti-dependencies (G2-item, or G2 with a phantom).
+    /// Allowed under snapshot isolation.
     WriteSkew,
 }
 

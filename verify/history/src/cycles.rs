@@ -32,9 +32,9 @@ const SEARCHES_MAX: usize = 64;
 type Cycle = Vec<(u32, Edge)>;
 
 /// Reports forbidden cycles. Returns the number of components that contain only allowed write skew.
-pub fn check(history: &History, versions: &Versions, findings: &mut Findings<'_>) -> u64 {
+pub fn check(history: &History, versions: &Versions, phantoms: &[(u32, Edge)], findings: &mut Findings<'_>) -> u64 {
     lost_updates(history, versions, findings);
-    let graph = Graph::new(history, versions);
+    let graph = Graph::new(history, versions, phantoms);
     let committed: Vec<u32> =
         history.transactions().map(|(number, _)| u32::from(versions.is_committed(number))).collect();
     let all = graph.components(Rule::All, &committed);
@@ -192,11 +192,18 @@ impl Cycles<'_, '_> {
         let history = self.history;
         self.findings.add(kind, &members, &keys, || {
             let steps = cycle.iter().map(|(from, edge)| {
+                let has_read_key = history.reads()[history.read_range(*from)].iter().any(|read| read.key == edge.key);
                 let (from, to) = (member(history, *from), member(history, edge.to));
                 let key = history.key(edge.key);
                 match edge.dependency {
                     Dependency::WriteWrite => format!("{to} overwrote {key:?} of {from}"),
                     Dependency::WriteRead => format!("{to} read {key:?} of {from}"),
+                    Dependency::ReadWrite if !has_read_key => {
+                        format!("{from} scanned a range and missed that {to} wrote {key:?} there")
+                    }
+                    Dependency::ReadWrite if history.write_of(edge.to, edge.key).is_none() => {
+                        format!("{from} read {key:?} before {to} found it expired")
+                    }
                     Dependency::ReadWrite => format!("{from} read {key:?} and missed that {to} overwrote it"),
                 }
             });

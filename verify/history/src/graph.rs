@@ -75,20 +75,27 @@ pub fn transaction(node: Node) -> u32 {
 }
 
 impl Graph {
-    /// Builds the graph of all transactions that count as committed.
-    pub fn new(history: &History, versions: &Versions) -> Graph {
+    /// Builds the graph of all transactions that count as committed. `phantoms` are further edges, each with its source.
+    pub fn new(history: &History, versions: &Versions, phantoms: &[(u32, Edge)]) -> Graph {
         let mut starts = vec![0; history.len() + 1];
         each_edge(history, versions, |from, _| starts[from as usize + 1] += 1);
+        for (from, _) in phantoms {
+            starts[*from as usize + 1] += 1;
+        }
         for tx in 1..starts.len() {
             starts[tx] += starts[tx - 1];
         }
         let mut next = starts.clone();
         let nothing = Edge { to: 0, key: 0, dependency: Dependency::WriteRead };
         let mut edges = vec![nothing; starts[history.len()]];
-        each_edge(history, versions, |from, edge| {
+        let mut add = |from: u32, edge| {
             edges[next[from as usize]] = edge;
             next[from as usize] += 1;
-        });
+        };
+        each_edge(history, versions, &mut add);
+        for (from, edge) in phantoms {
+            add(*from, *edge);
+        }
         Graph { starts, edges }
     }
 
@@ -125,7 +132,8 @@ impl Graph {
     }
 }
 
-fn each_edge(history: &History, versions: &Versions, mut add: impl FnMut(u32, Edge)) {
+/// Calls `add` with the source of each edge that follows from a read or a write of a single key, and with the edge.
+pub fn each_edge(history: &History, versions: &Versions, mut add: impl FnMut(u32, Edge)) {
     for key in 0..history.keys() as u32 {
         for pair in versions.of(key).windows(2) {
             add(pair[0], Edge { to: pair[1], key, dependency: Dependency::WriteWrite });

@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use crate::counter_row::{CounterRow, CounterUse};
-use crate::row::{Interval, Isolation, Outcome, Row, SnapshotPoint};
+use crate::counter_row::CounterRow;
+use crate::full_row::{FullRow, KeyRange, RangeDelete};
+use crate::row::{CounterUse, Interval, Isolation, Outcome, Read, Row, SnapshotPoint};
 
 /// Limit for each of these in one history: transactions, distinct keys, reads and written keys.
 pub const COUNT_MAX: usize = 1 << 31;
@@ -22,6 +23,12 @@ pub struct History {
     writes: Vec<Write>,
     overwrites: Vec<Replaced>,
     counters: Vec<Counted>,
+    /// Sorted by transaction, like the next two lists.
+    scans: Vec<Scanned>,
+    range_deletes: Vec<(u32, RangeDelete)>,
+    clears: Vec<(u32, KeyRange)>,
+    /// By transaction and key.
+    deadlines: FxHashMap<(u32, u32), u64>,
     keys: Vec<Arc<str>>,
     numbers: FxHashMap<Arc<str>, u32>,
     by_pointer: FxHashMap<u64, u32>,
@@ -70,6 +77,21 @@ pub enum RowError {
         /// The key.
         key: String,
     },
+    /// A scan returns only keys that exist.
+    #[error("the entry {key:?} of a scan has no `writer`")]
+    EntryWithoutWriter {
+        /// The key.
+        key: String,
+    },
+    /// A key in `expiries` is not written by the row.
+    #[error("key {key:?} is in `expiries` but not in `writes`")]
+    ExpiryWithoutWrite {
+        /// The key.
+        key: String,
+    },
+    /// A clear takes effect at its commit and not in its snapshot, so the transaction can do nothing else.
+    #[error("the transaction has `clears`, and also reads or writes")]
+    ClearWithOtherWork,
     /// See [`COUNT_MAX`].
     #[error("the history has more than {COUNT_MAX} {what}")]
     Full {
@@ -121,6 +143,26 @@ pub(crate) struct Counted {
     pub add: Option<i64>,
 }
 
+/// A scan of the transaction `by`.
+#[derive(Clone, Debug)]
+pub(crate) struct Scanned {
+    pub by: u32,
+    pub range: KeyRange,
+    pub is_reverse: bool,
+    pub is_limited: bool,
+    /// The place of the entries in [`History::reads`].
+    entries: Range<u32>,
+}
+
+/// The changes that turn a history into its [reduced](History::reduced) form.
+#[derive(Default)]
+pub(crate) struct Reduction {
+    /// The replacement for each of [`History::reads`]. `None` leaves the read out.
+    pub reads: Vec<Option<Access>>,
+    /// By transaction, the further keys that the transaction has deleted.
+    pub deletes: FxHashMap<u32, Vec<u32>>,
+}
+
 /// All writes of one transaction to one key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Write {
@@ -128,6 +170,12 @@ pub(crate) struct Write {
     /// Number of versions written, including a deletion.
     pub versions: u32,
     pub deleted: bool,
+}
+
+impl Write {
+    pub fn deletion(key: u32) -> Write {
+        Write { key, versions: 1, deleted: true }
+    }
 }
 
 impl History {
@@ -151,24 +199,41 @@ impl History {
     /// # Errors
     /// If the row contradicts itself or exceeds [`COUNT_MAX`]. The history is then unchanged.
     pub fn push(&mut self, row: Row) -> Result<(), RowError> {
-        self.push_with_counters(row.into())
+        self.push_full(row.into())
     }
 
     /// Like [`History::push`], for a transaction that may have used counters.
     ///
     /// # Errors
     /// As for [`History::push`].
-    pub fn push_with_counters(&mut self, CounterRow { row, counters }: CounterRow) -> Result<(), RowError> {
-        self.validate(&row, &counters)?;
+    pub fn push_with_counters(&mut self, row: CounterRow) -> Result<(), RowError> {
+        self.push_full(row.into())
+    }
+
+    /// Like [`History::push`], for a transaction that may have used counters, ranges or values that expire.
+    ///
+    /// # Errors
+    /// As for [`History::push`].
+    pub fn push_full(&mut self, full: FullRow) -> Result<(), RowError> {
+        self.validate(&full)?;
+        let FullRow { row, counters, scans, range_deletes, clears, expiries } = full;
         let number = self.transactions.len() as u32;
         for CounterUse { key, read, set, add } in counters {
             let key = self.number(key);
             self.counters.push(Counted { by: number, key, read, set, add });
         }
         let reads = self.reads.len() as u32;
-        for read in row.reads {
-            let key = self.number(read.key);
-            self.reads.push(Access { writer: read.writer, key, seq: read.seq.unwrap_or(0) });
+        self.push_reads(row.reads);
+        for scan in scans {
+            let entries = self.push_reads(scan.entries);
+            let (range, is_reverse, is_limited) = (scan.range, scan.reverse, scan.limited);
+            self.scans.push(Scanned { by: number, range, is_reverse, is_limited, entries });
+        }
+        self.range_deletes.extend(range_deletes.into_iter().map(|delete| (number, delete)));
+        self.clears.extend(clears.into_iter().map(|range| (number, range)));
+        for expiry in expiries {
+            let key = self.number(expiry.key);
+            self.deadlines.insert((number, key), expiry.deadline);
         }
         let writes = self.writes.len() as u32;
         let put = row.writes.into_iter().map(|key| (key, false));
@@ -201,10 +266,36 @@ impl History {
         Ok(())
     }
 
-    fn validate(&self, row: &Row, counters: &[CounterUse]) -> Result<(), RowError> {
+    /// Appends reads, and returns their place.
+    fn push_reads(&mut self, reads: Vec<Read>) -> Range<u32> {
+        let start = self.reads.len() as u32;
+        for read in reads {
+            let key = self.number(read.key);
+            self.reads.push(Access { writer: read.writer, key, seq: read.seq.unwrap_or(0) });
+        }
+        start..self.reads.len() as u32
+    }
+
+    fn validate(&self, full: &FullRow) -> Result<(), RowError> {
+        let FullRow { row, counters, scans, range_deletes, clears, expiries } = full;
         let changes_counter = counters.iter().any(|used| used.set.or(used.add).is_some());
-        if row.tx.is_none() && (changes_counter || !row.writes.is_empty() || !row.deletes.is_empty()) {
+        let changes_keys = !(row.writes.is_empty() && row.deletes.is_empty() && range_deletes.is_empty());
+        if row.tx.is_none() && (changes_counter || changes_keys || !clears.is_empty()) {
             return Err(RowError::WriterWithoutPointer);
+        }
+        let has_other_work = changes_keys || !(counters.is_empty() && row.reads.is_empty() && scans.is_empty());
+        if has_other_work && !clears.is_empty() {
+            return Err(RowError::ClearWithOtherWork);
+        }
+        let entries = || scans.iter().flat_map(|scan| &scan.entries);
+        if let Some(entry) = entries().find(|entry| entry.writer.is_none()) {
+            return Err(RowError::EntryWithoutWriter { key: entry.key.clone() });
+        }
+        if !expiries.is_empty() {
+            let written: FxHashSet<&String> = row.writes.iter().collect();
+            if let Some(expiry) = expiries.iter().find(|expiry| !written.contains(&expiry.key)) {
+                return Err(RowError::ExpiryWithoutWrite { key: expiry.key.clone() });
+            }
         }
         let mut seen = FxHashSet::default();
         if let Some(used) = counters.iter().find(|used| !seen.insert(&used.key)) {
@@ -220,7 +311,7 @@ impl History {
                 return Err(RowError::Backwards { what, sent, answered });
             }
         }
-        for read in &row.reads {
+        for read in row.reads.iter().chain(entries()) {
             if let Some(seq) = read.seq
                 && (seq == 0 || read.writer.is_none())
             {
@@ -235,10 +326,11 @@ impl History {
         if let Some(overwrite) = row.overwrites.iter().find(|overwrite| !writes.contains(&overwrite.key)) {
             return Err(RowError::OverwriteWithoutWrite { key: overwrite.key.clone() });
         }
+        let reads = row.reads.len() + entries().count();
         let counts = [
             ("transactions", self.transactions.len() + 1),
-            ("keys", self.keys.len() + counters.len() + row.reads.len() + row.writes.len() + row.deletes.len()),
-            ("reads", self.reads.len() + row.reads.len()),
+            ("keys", self.keys.len() + counters.len() + reads + row.writes.len() + row.deletes.len()),
+            ("reads", self.reads.len() + reads),
             ("written keys", self.writes.len() + row.writes.len() + row.deletes.len()),
         ];
         match counts.into_iter().find(|(_, count)| *count > COUNT_MAX) {
@@ -275,6 +367,37 @@ impl History {
         number
     }
 
+    /// A copy with other reads and further deletions. Transactions and keys keep their numbers.
+    pub(crate) fn reduced(&self, reduction: Reduction) -> History {
+        let mut reduced = History {
+            overwrites: self.overwrites.clone(),
+            range_deletes: self.range_deletes.clone(),
+            clears: self.clears.clone(),
+            deadlines: self.deadlines.clone(),
+            keys: self.keys.clone(),
+            by_pointer: self.by_pointer.clone(),
+            ..History::default()
+        };
+        for (number, tx) in self.transactions() {
+            let first_read = reduced.reads.len() as u32;
+            reduced.reads.extend(reduction.reads[self.read_range(number)].iter().flatten());
+            let reads = first_read..reduced.reads.len() as u32;
+            // The entries of scans come after the other reads, and a reduction leaves out no entry.
+            let moved = |place: u32| reads.end - (tx.reads.end - place);
+            for scan in self.scans_of(number) {
+                let entries = moved(scan.entries.start)..moved(scan.entries.end);
+                reduced.scans.push(Scanned { entries, ..scan.clone() });
+            }
+            let first_write = reduced.writes.len();
+            reduced.writes.extend(self.writes_of(number));
+            reduced.writes.extend(reduction.deletes.get(&number).into_iter().flatten().copied().map(Write::deletion));
+            reduced.gather_writes(first_write);
+            let writes = first_write as u32..reduced.writes.len() as u32;
+            reduced.transactions.push(Transaction { reads, writes, ..tx.clone() });
+        }
+        reduced
+    }
+
     /// The transactions with their numbers, in insertion order.
     pub(crate) fn transactions(&self) -> impl Iterator<Item = (u32, &Transaction)> {
         (0..).zip(&self.transactions)
@@ -297,6 +420,40 @@ impl History {
     pub(crate) fn read_range(&self, number: u32) -> Range<usize> {
         let reads = &self.transaction(number).reads;
         reads.start as usize..reads.end as usize
+    }
+
+    pub(crate) fn has_ranges_or_expiries(&self) -> bool {
+        !(self.scans.is_empty() && self.range_deletes.is_empty() && self.clears.is_empty() && self.deadlines.is_empty())
+    }
+
+    pub(crate) fn scans(&self) -> &[Scanned] {
+        &self.scans
+    }
+
+    pub(crate) fn scans_of(&self, number: u32) -> &[Scanned] {
+        items_of(&self.scans, number, |scan| scan.by)
+    }
+
+    /// The entries of a scan, in the order in which the scan returned them.
+    pub(crate) fn entries_of(&self, scan: &Scanned) -> &[Access] {
+        &self.reads[scan.entries.start as usize..scan.entries.end as usize]
+    }
+
+    pub(crate) fn range_deletes_of(&self, number: u32) -> &[(u32, RangeDelete)] {
+        items_of(&self.range_deletes, number, |(by, _)| *by)
+    }
+
+    pub(crate) fn clears_of(&self, number: u32) -> &[(u32, KeyRange)] {
+        items_of(&self.clears, number, |(by, _)| *by)
+    }
+
+    pub(crate) fn is_clear(&self, number: u32) -> bool {
+        !self.clears_of(number).is_empty()
+    }
+
+    /// The deadline of the value that a transaction has written to a key, if that value expires.
+    pub(crate) fn deadline(&self, number: u32, key: u32) -> Option<u64> {
+        self.deadlines.get(&(number, key)).copied()
     }
 
     pub(crate) fn counters(&self) -> &[Counted] {
@@ -332,10 +489,17 @@ impl History {
     }
 }
 
+/// The items of one transaction, in a list that is sorted by transaction.
+fn items_of<T>(items: &[T], number: u32, transaction_of: impl Fn(&T) -> u32) -> &[T] {
+    let start = items.partition_point(|item| transaction_of(item) < number);
+    let end = items.partition_point(|item| transaction_of(item) <= number);
+    &items[start..end]
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::row::{Overwrite, Read};
+    use crate::row::Overwrite;
 
     fn row() -> Row {
         Row {

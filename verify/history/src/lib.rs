@@ -4,7 +4,9 @@
 //! reports them, its snapshot, commit number and times. `FORMAT.md` specifies the JSON lines format.
 //!
 //! ```text
-//!  lines ──▶ Row ──▶ History ──▶ versions of each key, in their order
+//!  lines ──▶ Row ──▶ History ──▶ ranges: scans, range deletes, clears and expiry become reads and writes of keys
+//!                                  │
+//!                                versions of each key, in their order
 //!                                  ├──▶ reads       each version read was written and committed
 //!                                  ├──▶ snapshots   each read matches its snapshot; first committer wins
 //!                                  ├──▶ real_time   numbers agree with the order of replies and requests
@@ -37,8 +39,7 @@
 //!
 //! # Limitations
 //!
-//! Predicate reads (phantoms) are not checked. LONG transactions are exempt from conflict detection, so a history that
-//! contains them is reported as anomalous.
+//! LONG transactions are exempt from conflict detection, so a history that contains them is reported as anomalous.
 #![forbid(unsafe_code)]
 
 mod anomaly;
@@ -46,9 +47,11 @@ mod counter_row;
 mod counters;
 mod cycles;
 mod findings;
+mod full_row;
 mod graph;
 mod history;
 mod number;
+mod ranges;
 mod reader;
 mod reads;
 mod real_time;
@@ -58,8 +61,9 @@ mod snapshots;
 mod versions;
 
 pub use anomaly::{Anomaly, Kind, Member};
-pub use counter_row::{CounterRow, CounterUse};
+pub use counter_row::CounterRow;
+pub use full_row::{Expiry, FullRow, KeyRange, RangeDelete, Scan};
 pub use history::{COUNT_MAX, History, RowError};
 pub use reader::{LINE_BYTES_MAX, ReadError};
 pub use report::{Order, Report};
-pub use row::{Interval, Isolation, Outcome, Overwrite, Read, Row, SnapshotPoint};
+pub use row::{CounterUse, Interval, Isolation, Outcome, Overwrite, Read, Row, SnapshotPoint};

@@ -10,7 +10,7 @@ use crate::findings::Findings;
 use crate::history::History;
 use crate::row::Outcome;
 use crate::versions::Versions;
-use crate::{counters, cycles, reads, real_time, snapshots};
+use crate::{counters, cycles, ranges, reads, real_time, snapshots};
 
 /// The result of a check. The field names are stable JSON keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -25,7 +25,7 @@ pub struct Report {
     pub unknown: u64,
     /// Transactions with an unknown outcome whose writes were read, so that they must have committed.
     pub unknown_read: u64,
-    /// Reads, in transactions of every outcome.
+    /// Reads and entries of scans, in transactions of every outcome.
     pub reads: u64,
     /// Keys that were written, counted once for each transaction.
     pub writes: u64,
@@ -63,13 +63,16 @@ impl History {
 
     /// Checks the history. Up to `kept_max` anomalies of each kind are kept with their evidence; all are counted.
     pub fn check(&self, kept_max: u64) -> Report {
-        let versions = Versions::new(self);
         let mut findings = Findings::new(self, kept_max);
-        reads::check(self, &versions, &mut findings);
-        snapshots::check(self, &versions, &mut findings);
+        let reduced = self.has_ranges_or_expiries().then(|| ranges::check(self, &mut findings));
+        let by_key = reduced.as_ref().map_or(self, |reduced| &reduced.history);
+        let versions = Versions::new(by_key);
+        reads::check(by_key, &versions, &mut findings);
+        snapshots::check(by_key, &versions, &mut findings);
         counters::check(self, &mut findings);
         real_time::check(self, &mut findings);
-        let write_skews_allowed = cycles::check(self, &versions, &mut findings);
+        let phantoms = reduced.as_ref().map_or_else(Vec::new, |reduced| reduced.anti_dependencies(&versions));
+        let write_skews_allowed = cycles::check(by_key, &versions, &phantoms, &mut findings);
         let (counts, anomalies) = findings.into_parts();
         let counts: BTreeMap<Kind, u64> = Kind::ALL.into_iter().zip(counts).filter(|(_, count)| *count > 0).collect();
 

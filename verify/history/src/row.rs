@@ -151,3 +151,20 @@ pub struct Overwrite {
     #[serde(deserialize_with = "number::required")]
     pub writer: u64,
 }
+
+/// What one transaction did with one counter, in this order: read, set, add.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CounterUse {
+    /// The counter's key.
+    pub key: String,
+    /// The value that a read returned, without the transaction's own changes. An absent counter is 0.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "number::signed")]
+    pub read: Option<i64>,
+    /// The value that a plain write gave it. A deletion gives 0.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "number::signed")]
+    pub set: Option<i64>,
+    /// The sum of the amounts added.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "number::signed")]
+    pub add: Option<i64>,
+}

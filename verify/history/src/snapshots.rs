@@ -150,6 +150,10 @@ fn consecutive_versions(history: &History, versions: &Versions, key: u32, findin
     for pair in versions.of(key).windows(2) {
         let [first, second] = [pair[0], pair[1]];
         let (one, other) = (history.transaction(first), history.transaction(second));
+        // A clear also removes the versions that its snapshot lacks. `ranges` reports a writer that has missed a clear.
+        if history.is_clear(first) || history.is_clear(second) {
+            continue;
+        }
         if one.csn.is_some() && other.csn.is_some() && one.pointer > other.pointer {
             findings.add(Kind::PointerOrder, &[first, second], &[key], || {
                 let (key, [first, second]) = (history.key(key), [first, second].map(|tx| member(history, tx)));

@@ -200,11 +200,11 @@ fn commit_points(history: &History, sources: &[Source], writers: &[u32]) -> Vec<
             observe(&mut commit_points[writer as usize], csn);
         }
     }
-    // A key's next writer began after the previous one committed. `snapshots` reports writers that overlap.
+    // A key's next writer began after the previous one committed, unless it is a clear. `snapshots` reports writers that overlap.
     if writers.iter().any(|tx| history.transaction(*tx).csn.is_none()) {
         let (starts, list) = by_key(history, writers);
         for of_key in starts.windows(2).map(|key| &list[key[0]..key[1]]) {
-            for pair in of_key.windows(2) {
+            for pair in of_key.windows(2).filter(|pair| !history.is_clear(pair[1])) {
                 let [begun, next] = [pair[0], pair[1]].map(|tx| history.transaction(tx).snapshot.csn);
                 if let Some(next) = next.filter(|next| begun.is_none_or(|begun| begun < *next)) {
                     observe(&mut commit_points[pair[0] as usize], next);

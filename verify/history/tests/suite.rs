@@ -4,3 +4,4 @@ mod anomalies;
 mod common;
 mod counters;
 mod generated;
+mod ranges;
