@@ -352,6 +352,14 @@ impl Db {
         Ok(())
     }
 
+    /// Makes this process skip the commits that it has missed, as it does after some idle seconds. It is meant for tests,
+    /// and is not a stable API.
+    #[doc(hidden)]
+    pub fn set_mirror_idle(&self) -> Result<(), Error> {
+        self.backend.logged("make the mirror idle")?.set_mirror_idle();
+        Ok(())
+    }
+
     /// The table of this name; see [`Table::new`].
     pub fn table(&self, name: &str) -> Table {
         Table::new(name)

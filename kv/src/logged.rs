@@ -256,6 +256,11 @@ impl Logged {
         self.mirror().set_bytes_max(bytes);
     }
 
+    /// Makes the mirror count as idle for longer than [`Settings::idle_after`].
+    pub fn set_mirror_idle(&self) {
+        self.mirror().followed_at = None;
+    }
+
     /// Prepares the commit of an entry that may be too large for one request. Sends all pieces of `bytes` but the last
     /// to the sequencer in advance, and returns the last piece, which the commit itself has to carry.
     pub async fn stage<'a>(&self, io: &impl Io, tx: WritePointer, bytes: &'a [u8]) -> Result<FeedWrites<'a>, Error> {

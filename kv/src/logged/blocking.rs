@@ -241,6 +241,10 @@ impl Driver {
         self.process().core.set_mirror_bytes(bytes);
     }
 
+    pub fn set_mirror_idle(&self) {
+        self.process().core.set_mirror_idle();
+    }
+
     /// The database's identity, with its current list of stores. The list is fetched from the sequencer, because stores
     /// may have been added or removed since the database was created.
     pub fn identity(&self) -> Result<Identity, Error> {

@@ -91,7 +91,7 @@ impl Logged {
         let mut mirror = self.mirror();
         if mirror.timeline != Some(page.timeline) {
             mirror.restart(generation, &page);
-            mirror.followed_at = io.now();
+            mirror.followed_at = Some(io.now());
         }
         Ok(page)
     }
@@ -104,7 +104,7 @@ impl Logged {
         let page = io::follow(io, Follow { needs, wait_ms, ..self.follow_request() }).await?;
         let mut mirror = self.mirror();
         mirror.restart(generation, &page);
-        mirror.followed_at = io.now();
+        mirror.followed_at = Some(io.now());
         Ok(page)
     }
 
@@ -114,7 +114,7 @@ impl Logged {
     async fn advance(&self, io: &impl Io, needs: Option<CommitNumber>) -> Result<FeedPage, Error> {
         let after = {
             let mirror = self.mirror();
-            let is_recent = io.now().saturating_sub(mirror.followed_at) < self.settings.idle_after;
+            let is_recent = mirror.followed_at.is_some_and(|at| io.now().saturating_sub(at) < self.settings.idle_after);
             mirror.timeline.filter(|_| is_recent).map(|timeline| FeedPosition { timeline, csn: mirror.complete_to })
         };
         if let Some(after) = after
@@ -123,7 +123,7 @@ impl Logged {
             let mut mirror = self.mirror();
             mirror.trim_as_reader(io.now());
             mirror.append(after, entries, page.complete_to);
-            mirror.followed_at = io.now();
+            mirror.followed_at = Some(io.now());
             return Ok(page);
         }
         self.restart(io, needs).await

@@ -95,8 +95,8 @@ pub(crate) struct Mirror {
     /// The mirror has received every entry up to this commit number. The number may belong to a commit that has no
     /// entry in this feed.
     pub complete_to: CommitNumber,
-    /// The time at which a reply from the sequencer last updated the mirror.
-    pub followed_at: Duration,
+    /// The time at which a reply from the sequencer last updated the mirror. `None` counts as long ago.
+    pub followed_at: Option<Duration>,
     pub cache: Cache,
     /// The mirror has seen every entry after this one, and no notice of a loss among them. What this process has
     /// computed at an earlier snapshot may include rows that are lost.

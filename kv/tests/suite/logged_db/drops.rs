@@ -222,7 +222,7 @@ fn idle_writer_learns_of_a_drop_while_all_stores_are_down() {
     assert_eq!(count(&writer, &other), 1);
     set(&bank.open(), 1).unwrap();
     assert!(bank.open().empty_table("accounts").unwrap());
-    std::thread::sleep(logged::Settings::default().idle_after);
+    writer.set_mirror_idle().unwrap();
 
     [&bank.a, &bank.b].iter().for_each(|store| store.set_down(true));
     fill(&writer, &other, 2, b"v");
