@@ -1,6 +1,7 @@
 //! `seriatim tables serve --temporary`.
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
@@ -49,6 +50,18 @@ fn input_that_ends_during_the_start_leaves_nothing() {
     let parent = tempfile::tempdir().unwrap();
     Ended::after(temporary(parent.path()).stdin(Stdio::null())).prints(0, "127.0.0.1:");
     assert_eq!(entries_in(parent.path()), 0);
+}
+
+#[test]
+fn admin_port_is_the_second_line() {
+    let parent = tempfile::tempdir().unwrap();
+    let mut server = temporary(parent.path()).args(["--admin", "127.0.0.1:0"]).spawn().unwrap();
+    let admin = BufReader::new(server.stdout.as_mut().unwrap()).lines().nth(1).unwrap().unwrap();
+    let mut connection = TcpStream::connect(admin).unwrap();
+    connection.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
+    assert!(std::io::read_to_string(connection).unwrap().contains("seriatim_tables_"));
+    drop(server.stdin.take());
+    assert_eq!(Ended::of(server).code, 0);
 }
 
 #[test]

@@ -46,7 +46,8 @@ pub fn stop_at_end_of_input(lifecycle: Lifecycle) -> io::Result<()> {
     Ok(())
 }
 
-/// The start message, which a program reads.
+/// The start message, which a program reads: the address of the tables, and then that of an admin port.
 pub fn write_address(started: &Started, out: &mut dyn Write) -> io::Result<()> {
-    writeln!(out, "{}", started.address)
+    writeln!(out, "{}", started.address)?;
+    started.admin.map_or(Ok(()), |admin| writeln!(out, "{admin}"))
 }
