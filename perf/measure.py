@@ -199,6 +199,10 @@ def backups(run: Run) -> Iterator[str]:
     yield run.script("clients/backups.py", run.size("", "--megabytes 1 2 --rounds 1 --secs 0.3"))
 
 
+def ranges(run: Run) -> Iterator[str]:
+    yield run.script("clients/ranges.py", run.size("", "--rows 1000 --rounds 1 --secs 0.1"))
+
+
 def clients(run: Run, *options: str) -> Iterator[str]:
     sizes = run.size("--rounds 5 --secs 1.5", "--rounds 1 --secs 0.3 --clients rust go")
     yield run.script("clients/run.py", sizes, *options, "--no-build" * run.arguments.no_client_build)
@@ -327,6 +331,7 @@ SECTIONS: dict[str, Callable[[Run], Iterator[str]]] = {
     "startup": startup,
     "imports": imports,
     "backups": backups,
+    "ranges": ranges,
     "long-runs": long_runs,
 }
 

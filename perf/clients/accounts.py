@@ -362,6 +362,16 @@ class OnStores(InTables):
             store.finish()
 
 
+def on_setup(stack: contextlib.ExitStack, directory: Path, binary: Path, setup: str) -> InTables:
+    """A table server that is "embedded", or has a sequencer and one store, which is "valkey" or "postgres"."""
+    if setup == "embedded":
+        return Embedded(stack, directory, binary)
+    files = directory.with_name(f"{directory.name}-store")
+    if setup == "valkey":
+        return OnStores(stack, directory, binary, [started(stack, Redis(files))])
+    return OnStores(stack, directory, binary, [started(stack, Postgres(files))])
+
+
 def on_three_redis(stack: contextlib.ExitStack, directory: Path, binary: Path, snapshot_age_secs: int | None = 1) -> OnStores:
     stores = [started(stack, Redis(directory / f"store-{number}")) for number in range(3)]
     return OnStores(stack, directory, binary, stores, snapshot_age_secs)

@@ -28,16 +28,12 @@ from accounts import (
     POSTGRES_PROGRAMS,
     ROOT,
     Accounts,
-    Embedded,
     InPostgres,
     InRedis,
     InTables,
-    OnStores,
-    Postgres,
-    Redis,
     Table,
     data_directory,
-    started,
+    on_setup,
 )
 from perf import table_report
 from perf.rounds import Figures, cpu_seconds, memory_mib, ratios
@@ -171,13 +167,7 @@ def check_programs(settings: Settings, places: list[Place]) -> None:
 def start_servers(stack: contextlib.ExitStack, data: Path, settings: Settings, place: Place) -> Accounts:
     if place.role == "baseline":
         return InRedis(stack, data) if place.setup == "valkey" else InPostgres(stack, data)
-    binary, directory = Path(getattr(settings, place.role)).resolve(), data / place.name()
-    if place.setup == "embedded":
-        return Embedded(stack, directory, binary)
-    files = data / f"{place.name()}-store"
-    if place.setup == "valkey":
-        return OnStores(stack, directory, binary, [started(stack, Redis(files))])
-    return OnStores(stack, directory, binary, [started(stack, Postgres(files))])
+    return on_setup(stack, data / place.name(), Path(getattr(settings, place.role)).resolve(), place.setup)
 
 
 class GoProgram:
