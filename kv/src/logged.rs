@@ -20,7 +20,7 @@
 //! numbers again. So a position in the feed is a timeline and a commit number.
 //!
 //! [`Logged`] holds one process's state, and its methods hand each call to one of the parts below. Except for
-//! `blocking/`, `expiry/` and `follower.rs`, this code is `async` and reaches the outside only through [`Io`], so that
+//! `blocking/` and `follower.rs`, this code is `async` and reaches the outside only through [`Io`], so that
 //! `Db` and the simulator run the same code.
 //!
 //! | part | open it to change |
@@ -40,6 +40,8 @@
 //! | `io.rs` | the trait for all that this code does outside its memory, clocks and randomness included |
 //! | `kind_conflicts.rs` | how commits and folds conflict with a change of a table's kind |
 //! | `maintenance.rs` | when to apply, release and collect: periods, idle and hanging stores, help by committers |
+//! | `prepared.rs` | the change set and the entry that a transaction's commit carries |
+//! | `transaction.rs` | how a driver other than `Db`, such as the simulator, collects the writes of a transaction |
 //! | `injected_bugs.rs` | deliberate bugs, with which the simulator tests its own checks |
 //!
 //! **Concurrency.** Any number of tasks and processes may run any call, stall at any `await`, or be dropped there. Each
@@ -64,9 +66,11 @@ mod io;
 pub(crate) mod kind_conflicts;
 mod maintenance;
 pub(crate) mod moves;
+mod prepared;
 pub(crate) mod reads;
 pub mod rebuild;
 pub(crate) mod setup;
+mod transaction;
 
 use std::ops::ControlFlow;
 use std::sync::atomic::AtomicUsize;
@@ -79,11 +83,13 @@ use seriatim_core::{CommitNumber, Snapshot, StoreName, WritePointer};
 use self::applier::repair::Repairs;
 use self::applier::standing::Examiner;
 use self::applier::{Applied, Applier, PartitionCopy};
+pub use self::expiry::reaper::Reaper;
 use self::feed::entry::Decoded;
 pub(crate) use self::feed::entry::TokenName;
 pub use self::feed::entry::{Change, Pieces, add_row, changes, encode, kind_write, row};
 use self::feed::mirror::Mirror;
 use self::garbage::collector::Collector;
+pub use self::generations::clearing::Clearing;
 use self::injected_bugs::Hooks;
 pub use self::injected_bugs::LoggedBug;
 pub use self::io::Io;
@@ -100,6 +106,7 @@ use self::reads::totals::Totals;
 pub use self::setup::manifest::{Manifest, PARTITIONS_DEFAULT, PARTITIONS_MAX};
 pub(crate) use self::setup::restore::Restore;
 pub use self::setup::{Report, StoreReport, create, verify};
+pub use self::transaction::Transaction;
 use crate::db::cleaned::Cleaned;
 use crate::error::Error;
 use crate::lock;
@@ -107,6 +114,7 @@ pub use crate::read::range::Entries;
 pub use crate::read::{Buffer, BufferedWrites, Had, NO_WRITES, Reader, Source, ready};
 use crate::sequencer::TransportError;
 use crate::store::partitions::{Header, Layout, Partition};
+pub use crate::tx::predicate::Rule;
 
 /// How often a call starts over because the feed or a partition has changed while the call was running. After that the
 /// call fails with the error of [`unsteady`].

@@ -298,9 +298,8 @@ impl<'a> Tx<'a> {
         let (start, end) = table.rows(range)?;
         if self.isolation == Isolation::Serializable && start < end {
             let mut reads = self.reads.borrow_mut();
-            reads.note_range(Predicate::covering(table, range, Rule::Coarse))?;
-            if self.mode.is_logged() {
-                reads.note_range(Predicate::covering(table, range, Rule::Fine))?;
+            for rule in Rule::of_writers(self.mode.is_logged()) {
+                reads.note_range(Predicate::covering(table, range, *rule))?;
             }
         }
         if table.has_adds()? && start < end {

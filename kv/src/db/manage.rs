@@ -3,8 +3,9 @@
 use super::Db;
 use crate::error::Error;
 use crate::identity::Mismatch;
+use crate::logged::Clearing;
 use crate::read::row::Table;
-use crate::tx::manage::{CREATE, Clearing, exists};
+use crate::tx::manage::{CREATE, exists};
 
 impl Db {
     /// Creates a table with the kind of `table`, and returns true. Returns false, and changes nothing, if the table

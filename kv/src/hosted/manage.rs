@@ -6,7 +6,8 @@ use seriatim_wire::tables::extended::{Manage, ManageAction};
 
 use super::Held;
 use crate::error::Error;
-use crate::tx::manage::{Clearing, manageable};
+use crate::logged::Clearing;
+use crate::tx::manage::manageable;
 
 impl Held<'_> {
     /// Makes the transaction create, empty or drop a table. Returns whether a create has made the table, or an empty or

@@ -415,7 +415,7 @@ impl Driver {
             register_alias(sequencer, alias)?;
         }
         // The sweep must go on even if the sequencer takes no commits, because it makes room in a full store.
-        if let Err(error) = Reaper::catch_up(core, io) {
+        if let Err(error) = ready(Reaper::catch_up(core, io)) {
             io.report(None, &error);
         }
         let cleaned = ready(core.sweep(io, progress))?;

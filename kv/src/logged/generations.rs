@@ -27,6 +27,7 @@
 //! **Restores.** The records are versions like any other, so a restore of the sequencer undoes a drop. A partition that
 //! has already removed old rows has a bound at or above the drop, and is refused.
 
+pub(crate) mod clearing;
 pub(crate) mod record;
 
 use std::sync::LazyLock;
@@ -168,6 +169,12 @@ impl KnownGenerations {
 }
 
 impl Logged {
+    /// Returns `table` in the generation that `snapshot` sees. A read at that snapshot must encode its rows with the
+    /// result.
+    pub async fn resolve(&self, io: &impl Io, snapshot: &Snapshot, table: &Table) -> Result<Table, Error> {
+        Ok(table.in_generation(self.generation(io, snapshot, table.name()).await?))
+    }
+
     /// The generation that `snapshot` sees for the table of this name.
     pub(crate) async fn generation(&self, io: &impl Io, snapshot: &Snapshot, name: &str) -> Result<u64, Error> {
         if let Some(generation) = self.generation_in_memory(snapshot, name) {
@@ -178,6 +185,9 @@ impl Logged {
             self.load_generations(io, snapshot).await?;
             match self.generation_in_memory(snapshot, name) {
                 Some(generation) => Ok(generation),
+                None if !self.hooks().old_snapshots_keep_generation() => {
+                    Ok(Generation::read(self.reader(io, &*io.snapshot().await?), &Table::new(name)).await?.number)
+                }
                 None => Ok(Generation::read(self.reader(io, snapshot), &Table::new(name)).await?.number),
             }
         })

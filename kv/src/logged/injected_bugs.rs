@@ -10,6 +10,7 @@ use seriatim_core::{CommitNumber, StoreName, WritePointer};
 use super::feed::entry::{Decoded, Write};
 use super::garbage::{Item, Listed};
 use crate::store::partitions::{Confirmation, Header, Order, Partition, Position, Reach};
+use crate::tx::predicate::Rule;
 
 /// A deliberate bug that a test can inject into a logged database.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -79,6 +80,24 @@ pub enum LoggedBug {
     OverwriteKeepsBound,
     /// A read accepts a partition's answer even if the header says that versions of its snapshot may be overwritten.
     ReaderIgnoresBound,
+    /// A commit that empties or drops a table does not make the table's concurrent writers and scanners fail.
+    ClearingUnmarked,
+    /// A snapshot from before a table was emptied or dropped reads the table's new generation.
+    ClearingSeenEarly,
+    /// The removal of an ended generation stops after the first page of rows.
+    ClearedRowsStay,
+    /// A transaction judges expiry by the settled pointer of its snapshot, and not by its own later pointer.
+    ExpiryBySnapshot,
+    /// The reaper's delete of a value does not conflict with a concurrent write that renews the value.
+    ReaperUnchecked,
+    /// The reaper deletes a value whose reminder is due, even if the value has not expired yet.
+    ReaperEarly,
+    /// The reaper sets no new reminder for a value that lives on, so nothing ever deletes the value.
+    ReminderNotRenewed,
+    /// A serializable scan reads only its coarse predicate, and misses the writers that mark fine prefixes.
+    FinePrefixUnread,
+    /// A serializable scan reads only its fine predicate, and misses the writers of earlier releases.
+    CoarsePrefixUnread,
 }
 
 /// The injected bug, if there is one, with a method for each place at which a bug can change the behaviour.
@@ -161,6 +180,40 @@ impl Hooks {
         }
         let above_row = Order::Descending.bound_before(Vec::new());
         next.strip_suffix(&above_row[..]).unwrap_or(&next).to_vec()
+    }
+
+    pub fn clearing_refuses_writers(self) -> bool {
+        !self.has(LoggedBug::ClearingUnmarked)
+    }
+
+    pub fn old_snapshots_keep_generation(self) -> bool {
+        !self.has(LoggedBug::ClearingSeenEarly)
+    }
+
+    pub fn purges_all_pages(self) -> bool {
+        !self.has(LoggedBug::ClearedRowsStay)
+    }
+
+    pub fn expires_by_own_pointer(self) -> bool {
+        !self.has(LoggedBug::ExpiryBySnapshot)
+    }
+
+    pub fn reaper_declares_deletes(self) -> bool {
+        !self.has(LoggedBug::ReaperUnchecked)
+    }
+
+    /// Returns the time by which the reaper judges whether a value has expired, normally its own pointer `tx`.
+    pub fn reaper_time(self, tx: WritePointer) -> WritePointer {
+        if self.has(LoggedBug::ReaperEarly) { WritePointer::MAX } else { tx }
+    }
+
+    pub fn renews_reminders(self) -> bool {
+        !self.has(LoggedBug::ReminderNotRenewed)
+    }
+
+    /// Whether a serializable scan reads its predicate of this rule.
+    pub fn scan_reads(self, rule: Rule) -> bool {
+        !self.has(if rule == Rule::Fine { LoggedBug::FinePrefixUnread } else { LoggedBug::CoarsePrefixUnread })
     }
 
     pub fn fold_uses_mirror(self) -> bool {

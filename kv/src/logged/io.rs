@@ -10,13 +10,14 @@ use std::time::Duration;
 use seriatim_core::feed::{
     FeedError, FeedId, FeedInfo, FeedPage, FeedReply, FeedRequest, FeedWrites, Follow, HistoryInfo,
 };
-use seriatim_core::{ChangeId, ChangeIds, CleanBound, CommitNumber, Snapshot, StoreName, WritePointer};
+use seriatim_core::{ChangeIds, ChangeSet, CleanBound, CommitNumber, Snapshot, StoreName, WritePointer};
 
 use super::setup::manifest::Manifest;
 use crate::error::Error;
 use crate::sequencer::{Begun, TransportError};
 use crate::store::StoreError;
 use crate::store::partitions::{Answer, Confirmation, Header, Layout, Partition, Read, Scanned, Step, StoreScan};
+use crate::tx::predicate::Rule;
 
 /// Access to the sequencer, the stores, the clock and randomness, for the logic of a logged database.
 ///
@@ -32,20 +33,31 @@ pub trait Io {
     async fn snapshot(&self) -> Result<Arc<Snapshot>, Error>;
     /// Begins a deferred transaction, which promises to write nothing to a store before its commit is decided.
     async fn begin(&self) -> Result<Begun, Error>;
+    /// Begins like [`Io::begin`], with a label that the transaction's entry in the feed carries.
+    async fn begin_labeled(&self, _label: &'static str) -> Result<Begun, Error> {
+        self.begin().await
+    }
     /// Commits a transaction that appends `writes` to the feed. It declares no changed keys, so it makes no other
     /// transaction fail. It fails with a conflict if a key in `reads` has changed since its snapshot. If the reply is
     /// lost, the driver may return an error without finding out the outcome.
     async fn commit(&self, tx: WritePointer, reads: ChangeIds, writes: FeedWrites<'_>) -> Result<CommitNumber, Error>;
-    /// Commits like [`Io::commit`], but declares a write of the key `id`. Of two concurrent transactions that do so,
-    /// the second fails with a conflict.
-    async fn commit_write(&self, tx: WritePointer, id: ChangeId, writes: FeedWrites<'_>)
-    -> Result<CommitNumber, Error>;
+    /// Commits like [`Io::commit`], but with any change set, so that the commit can also make other transactions fail.
+    async fn commit_changes(
+        &self,
+        tx: WritePointer,
+        changes: ChangeSet,
+        writes: FeedWrites<'_>,
+    ) -> Result<CommitNumber, Error>;
     /// Commits the *marker* of a move: the empty entry that is written before a partition switches to another store.
     /// Unlike [`Io::commit`], this commit makes the open transactions that write very long keys fail with a conflict,
     /// because the new store may not hold such keys.
     async fn commit_marker(&self, tx: WritePointer, writes: FeedWrites<'_>) -> Result<CommitNumber, Error>;
     /// Aborts a transaction. Does nothing if the transaction has ended already.
     async fn abort(&self, tx: WritePointer) -> Result<(), Error>;
+    /// Aborts a transaction for whose end nothing waits, and ignores a failure. A driver may send the abort later.
+    async fn abandon(&self, tx: WritePointer) {
+        drop(self.abort(tx).await);
+    }
     /// Asks the sequencer for the write pointers up to which garbage collection may remove old versions.
     async fn clean_bound(&self) -> Result<CleanBound, Error>;
     /// Asks the sequencer for the *short bound*: the write pointer up to which every open transaction, and every
@@ -64,6 +76,11 @@ pub trait Io {
     async fn is_registered(&self, name: &StoreName) -> Result<bool, Error>;
     /// Tells the sequencer's registry of stores that the database `name` has been cleaned up to the pointer `bound`.
     async fn report_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), Error>;
+
+    /// The finest rule by which a transaction with this snapshot may mark the prefixes of its keys.
+    fn rule_of_marks(&self, _snapshot: &Snapshot) -> Rule {
+        Rule::Coarse
+    }
 
     /// Whether this process is shutting down. It then leaves long work, such as the repair of a store, to other
     /// processes.

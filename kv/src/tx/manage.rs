@@ -7,32 +7,11 @@ use super::Tx;
 use crate::admin::catalog;
 use crate::db::backend::Mode;
 use crate::error::Error;
-use crate::identity::shards::kinds;
 use crate::logged::blocking::Driver;
-use crate::logged::generations::{Generation, all_clearing_ids};
-use crate::logged::{kind_conflicts, kind_write};
+use crate::logged::{Clearing, kind_write};
 use crate::read::row::{TABLE_BYTES_MAX, Table};
 use crate::read::source::Stores;
 use crate::read::{Reader, ready};
-
-/// The two ways of removing all rows of a table at once.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Clearing {
-    /// The table stays, with its kind.
-    Empty,
-    /// The table is gone, and its next write may give it any kind.
-    Drop,
-}
-
-impl Clearing {
-    /// The words that follow "cannot" in an error.
-    pub fn action(self) -> &'static str {
-        match self {
-            Clearing::Empty => "empty a table",
-            Clearing::Drop => "drop a table",
-        }
-    }
-}
 
 /// The words that follow "cannot" if a table cannot be created.
 pub(crate) const CREATE: &str = "create a table";
@@ -86,11 +65,10 @@ impl<'a> Tx<'a> {
         }
     }
 
-    /// Whether the snapshot has any key in a table that has no stored kind.
-    fn has_values(&self, driver: &Driver, table: &Table) -> Result<bool, Error> {
+    /// A reader for tables of any kind, or without a stored kind.
+    fn catalog_reader(&self, driver: &'a Driver) -> Reader<'_, Stores<'_>> {
         let snapshot = self.snapshot();
-        let reader = Reader { source: Stores::logged(driver, snapshot, self.started().lifetime()), snapshot };
-        ready(catalog::has_values(reader, table))
+        Reader { source: Stores::logged(driver, snapshot, self.started().lifetime()), snapshot }
     }
 
     /// Makes the commit create a table, and returns true. Returns false if the table exists with that kind. The
@@ -103,7 +81,7 @@ impl<'a> Tx<'a> {
             return if stored == *wanted { Ok(false) } else { Err(exists(&stored, wanted)) };
         }
         // An earlier release may have written the table without storing a kind. Its values need not be numbers.
-        let has_values = self.has_values(driver, &named)?;
+        let has_values = ready(catalog::has_values(self.catalog_reader(driver), &named))?;
         if has_values && has_adds {
             return Err(exists(&named, wanted));
         }
@@ -121,24 +99,9 @@ impl<'a> Tx<'a> {
     pub(crate) fn clear_table(&mut self, name: &str, clearing: Clearing) -> Result<bool, Error> {
         let driver = self.driver(clearing.action())?;
         let old = self.resolve(&manageable(name)?)?.into_owned();
-        // A program of an earlier release knows no generations, and would go on reading and writing the old rows.
-        if !driver.has_second_layout()? {
-            return Err(Error::NeedsUpgrade { action: clearing.action() });
-        }
-        let stored = driver.kind_at(&old, self.snapshot())?;
-        if stored.is_none() && !self.has_values(driver, &old)? {
-            return Ok(false);
-        }
-        let generation = old.generation() + 1;
-        let record = Generation::encode(generation, clearing == Clearing::Drop);
-        self.writes.insert(&Generation::row(&old), Some(&record));
-        self.writes.insert(&kinds::row_of(&old), None);
-        if let Some(stored) = stored.filter(|_| clearing == Clearing::Empty) {
-            let (row, kind) = kind_write(&stored.in_generation(generation));
-            self.writes.insert(&row, kind.as_deref());
-        }
-        self.marks.extend(all_clearing_ids(&old));
-        self.marks.extend(kind_conflicts::marks_of_removal(&old));
+        let Some(commit) = driver.plan_clearing(self.catalog_reader(driver), &old, clearing)? else { return Ok(false) };
+        self.writes = commit.writes;
+        self.marks = commit.marks;
         Ok(true)
     }
 }

@@ -39,12 +39,19 @@ pub(crate) const FINE_MARKS_MAX: usize = 4096;
 
 /// A rule that says which prefixes of a key have predicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Rule {
+pub enum Rule {
+    /// Prefixes of a few fixed lengths. Earlier releases know only this rule.
     Coarse,
+    /// Also the prefixes that end with a separator or with an element of a tuple.
     Fine,
 }
 
 impl Rule {
+    /// The rules that a writer may have used, and of which a scan therefore reads one predicate each.
+    pub(crate) fn of_writers(is_logged: bool) -> &'static [Rule] {
+        if is_logged { &[Rule::Coarse, Rule::Fine] } else { &[Rule::Coarse] }
+    }
+
     /// The lengths of the prefixes of `key` that have predicates, in any order and with repeats.
     ///
     /// Whether a length is among them depends only on the bytes before it. A scan knows only the bytes that all its keys

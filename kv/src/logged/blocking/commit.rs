@@ -22,16 +22,16 @@ use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::identity::shards::kinds::{self, KindStore};
 use crate::logged::garbage::retired::retire_adds;
-use crate::logged::generations::{clearing_id, tables_of};
-use crate::logged::{self, expiry, kind_conflicts};
+use crate::logged::generations::clearing::{Clearing, ClearingCommit};
+use crate::logged::prepared::Prepared;
 use crate::read::row::{Table, split};
 use crate::read::{Buffer, Reader, Source, ready};
 use crate::sequencer::registry::{BuiltInSequencer, ChainedBegin};
 use crate::sequencer::{CommitFailure, WritesFailure};
 use crate::store::{DynStore, PageLimits};
-use crate::tx::finish::{End, Open, changes_of, conclude};
+use crate::tx::finish::{End, Open, conclude};
 use crate::tx::retry::RetryPolicy;
-use crate::tx::touched::{Reads, Touched, WrittenTables};
+use crate::tx::touched::{Touched, WrittenTables};
 
 /// Every type of store can hold a row whose encoded table name and key have at most this many bytes. Only longer rows
 /// are checked against the limits of the actual stores.
@@ -45,18 +45,6 @@ pub(crate) struct ToCommit<'a> {
     pub open: Open<'a>,
     pub snapshot: Arc<Snapshot>,
     pub touched: Touched,
-}
-
-/// The contents of a commit, encoded for the sequencer.
-struct Prepared {
-    /// The hashes of the keys that the sequencer checks for conflicts.
-    changes: ChangeSet,
-    /// The encoded writes and messages, which become an entry of the feed.
-    entry: Vec<u8>,
-    /// The written rows. The sequencer reports a conflict by a hash, and these rows are searched for its key.
-    writes: Buffer,
-    /// The rows and ranges that were read, which are also searched for the key of a conflict.
-    reads: Reads,
 }
 
 /// One of the commits that [`Driver::commit_all`] sends in a single round trip.
@@ -73,19 +61,6 @@ fn answer_of(outcome: Result<CommitNumber, WritesFailure>) -> Result<Result<Comm
         Ok(csn) => Ok(Ok(csn)),
         Err(WritesFailure::Commit(failure)) => Ok(Err(failure)),
         Err(WritesFailure::Feed(refusal)) => Err(refusal.into()),
-    }
-}
-
-/// Makes a serializable transaction conflict with a commit that empties or drops a table which it has read.
-fn declare_read_tables(tx: WritePointer, reads: &Reads, changes: &mut ChangeSet) {
-    let of_rows = tables_of(reads.rows.iter().map(Vec::as_slice));
-    let of_ranges = reads.ranges.values().map(|predicate| &predicate.table);
-    for table in of_rows.iter().chain(of_ranges) {
-        let id = clearing_id(table, tx);
-        // The search starts at the end, where the IDs of the tables are.
-        if changes.reads.iter().rev().all(|declared| *declared != id) {
-            changes.reads.push(id);
-        }
     }
 }
 
@@ -211,46 +186,19 @@ impl Driver {
         Ok(new_kinds)
     }
 
-    /// Encodes the writes of a transaction, and adds the rows that store the kinds (counters, time to live) of the
-    /// tables in `new_kinds`, unless the transaction has only deleted there. Fails if a key is too long for a store.
+    /// Encodes a commit as [`Prepared::new`] does. Fails if a key is too long for a store.
     #[inline(always)]
-    fn prepare(&self, tx: WritePointer, mut touched: Touched, new_kinds: &[Table]) -> Result<Prepared, Error> {
+    fn prepare(&self, tx: WritePointer, touched: Touched, new_kinds: &[Table]) -> Result<Prepared, Error> {
         // If background work has found a store that does not match the database, the stores are compared with the feed
         // again here, and the commit fails if the mismatch is still there. A transaction that only writes reads no
         // store, so it would not notice, and would add writes that can never be applied.
         self.process().io.failures.resolve(|| self.check_mismatches())?;
-        let mut kinds_to_store = Vec::new();
-        for table in new_kinds {
-            // The index of expiries gets its writes only below.
-            if expiry::is_index(table) || !(touched.tables.contains(table) && touched.leave_kind_open(table)?) {
-                kinds_to_store.push(table);
-            }
+        let mut prepared = Prepared::new(tx, touched, new_kinds)?;
+        self.check_rows(&prepared.writes, &mut prepared.changes)?;
+        if prepared.writes.bytes() > KEPT_TWICE_BYTES_MAX {
+            prepared.writes.drop_values();
         }
-        let Touched { mut writes, marks, reads, tables, messages, token_name } = touched;
-        let mut changes = changes_of(&writes, marks, &reads)?;
-        self.check_rows(&writes, &mut changes)?;
-        for table in &tables {
-            changes.reads.push(clearing_id(table, tx));
-        }
-        if !(reads.rows.is_empty() && reads.ranges.is_empty()) {
-            declare_read_tables(tx, &reads, &mut changes);
-        }
-        for table in kinds_to_store {
-            kind_conflicts::declare_write(table, &mut changes);
-            let (row, kind) = logged::kind_write(table);
-            writes.insert(&row, kind.as_deref());
-        }
-        if tables.iter().any(expiry::is_index) {
-            expiry::add_reminders(&tables, tx, &mut writes, &mut changes)?;
-        }
-        let mut entry = logged::encode(&writes, &tables, &messages);
-        if let Some(name) = token_name {
-            name.append_to(&mut entry);
-        }
-        if writes.bytes() > KEPT_TWICE_BYTES_MAX {
-            writes.drop_values();
-        }
-        Ok(Prepared { changes, entry, writes, reads })
+        Ok(prepared)
     }
 
     /// Sends one commit to the sequencer and waits for its outcome. The commit also stores the kinds (counters, time to
@@ -365,6 +313,17 @@ impl Driver {
     pub fn kind_at(&self, table: &Table, snapshot: &Snapshot) -> Result<Option<Table>, Error> {
         let Process { core, io, .. } = self.process();
         ready(core.kind(io, snapshot, table))
+    }
+
+    /// See [`Logged::plan_clearing`](crate::logged::Logged::plan_clearing).
+    pub fn plan_clearing(
+        &self,
+        reader: Reader<'_, impl Source>,
+        old: &Table,
+        clearing: Clearing,
+    ) -> Result<Option<ClearingCommit>, Error> {
+        let Process { core, io, .. } = self.process();
+        ready(core.plan_clearing(io, reader, old, clearing))
     }
 
     /// The generation that `snapshot` sees for the table of this name.

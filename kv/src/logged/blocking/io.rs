@@ -37,6 +37,7 @@ use crate::store::StoreError;
 use crate::store::partitions::{
     Answer, CONFIRM, Confirmation, Header, Layout, Partition, Partitions, Read, Scanned, Step, StoreScan, Unconfirmable,
 };
+use crate::tx::predicate::Rule;
 
 /// Readers take turns to fetch new commits from the sequencer's feed. A reader that has waited this long for its turn
 /// fetches without keeping the turn, so that the next readers go on beside it. Otherwise, while the sequencer is
@@ -189,7 +190,7 @@ impl Blocking {
     /// Commits one of the database's internal transactions: a fold, which replaces the adds to a counter by their sum,
     /// the horizon of a table of counters, the deletes of expired values, or the empty commit that precedes the move of
     /// a partition.
-    pub(crate) fn commit_changes(
+    fn commit_internal(
         &self,
         tx: WritePointer,
         changes: ChangeSet,
@@ -273,6 +274,10 @@ impl Blocking {
 }
 
 impl Io for Blocking {
+    fn rule_of_marks(&self, snapshot: &Snapshot) -> Rule {
+        self.fine_marks.rule_at(snapshot)
+    }
+
     fn is_ending(&self) -> bool {
         self.is_stopping()
     }
@@ -289,28 +294,35 @@ impl Io for Blocking {
         Ok(self.sequencer.begin(BeginOptions { deferred: true, ..BeginOptions::default() })?)
     }
 
-    async fn commit(&self, tx: WritePointer, reads: ChangeIds, writes: FeedWrites<'_>) -> Result<CommitNumber, Error> {
-        self.commit_changes(tx, ChangeSet { reads, ..ChangeSet::default() }, writes)
+    async fn begin_labeled(&self, label: &'static str) -> Result<Begun, Error> {
+        Ok(self.sequencer.begin_labeled(BeginOptions { deferred: true, ..BeginOptions::default() }, label)?)
     }
 
-    async fn commit_write(
+    async fn commit(&self, tx: WritePointer, reads: ChangeIds, writes: FeedWrites<'_>) -> Result<CommitNumber, Error> {
+        self.commit_internal(tx, ChangeSet { reads, ..ChangeSet::default() }, writes)
+    }
+
+    async fn commit_changes(
         &self,
         tx: WritePointer,
-        id: ChangeId,
+        changes: ChangeSet,
         writes: FeedWrites<'_>,
     ) -> Result<CommitNumber, Error> {
-        let changes = ChangeSet { writes: [id].into_iter().collect(), ..ChangeSet::default() };
-        self.commit_changes(tx, changes, writes)
+        self.commit_internal(tx, changes, writes)
     }
 
     async fn commit_marker(&self, tx: WritePointer, writes: FeedWrites<'_>) -> Result<CommitNumber, Error> {
         let changes = ChangeSet { marks: [marker_id()].into_iter().collect(), ..ChangeSet::default() };
-        self.commit_changes(tx, changes, writes)
+        self.commit_internal(tx, changes, writes)
     }
 
     async fn abort(&self, tx: WritePointer) -> Result<(), Error> {
         self.sequencer.abort(tx).map_err(Error::Transport)?;
         Ok(())
+    }
+
+    async fn abandon(&self, tx: WritePointer) {
+        self.sequencer.abandon(tx);
     }
 
     async fn clean_bound(&self) -> Result<CleanBound, Error> {

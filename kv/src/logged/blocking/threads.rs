@@ -162,7 +162,7 @@ fn run(job: Job, core: &Logged, io: &Blocking, has_commit: &AtomicBool) {
 
 /// The loop of the reaper's thread. The thread wakes when a reminder is due, and after commits that may have brought one.
 fn reap(core: &Logged, io: &Blocking, has_commit: &AtomicBool) {
-    let mut reaper = Reaper::new();
+    let mut reaper = Reaper::default();
     let mut idle_pause = Job::Reap.pause_min();
     let mut pause = idle_pause;
     loop {
@@ -172,7 +172,7 @@ fn reap(core: &Logged, io: &Blocking, has_commit: &AtomicBool) {
         }
         let had_commit = has_commit.swap(false, Ordering::SeqCst);
         idle_pause = if had_commit { Job::Reap.pause_min() } else { (2 * idle_pause).min(PAUSE_MAX) };
-        pause = match reaper.take_turn(core, io) {
+        pause = match ready(reaper.take_turn(core, io)) {
             Ok(until_due) => until_due.map_or(idle_pause, |until_due| until_due.min(idle_pause)),
             Err(error) => {
                 if !error.is_retryable() {

@@ -13,21 +13,20 @@
 //! after their end. A reaper that comes even later, for example after a long stop, finds no version. It cannot tell
 //! whether an application has deleted the key, and commits the delete in any case.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use seriatim_core::feed::FeedWrites;
-use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber, Snapshot, WritePointer};
+use seriatim_core::{ChangeId, ChangeSet, CommitError, CommitNumber, Snapshot, WritePointer};
 
 use super::{INDEX, Reminder, deadline_of, due_after, has_indexed_time_to_live, index_row};
 use crate::error::Error;
-use crate::logged::blocking::io::Blocking;
 use crate::logged::{self, Io, Logged, Merged, kind_conflicts};
 use crate::read::internal::EXPIRY;
 use crate::read::range::Entries;
 use crate::read::row::{self, Table, change_id, pointers_in};
-use crate::read::{Buffer, NO_WRITES, Reader, Source, ready};
+use crate::read::{Buffer, NO_WRITES, Reader, Source};
 use crate::sequencer::Begun;
 use crate::store::Version;
 use crate::tx::predicate::mark;
@@ -39,8 +38,8 @@ const BATCH_BYTES_MAX: usize = 4 << 20;
 /// How long the reaper tells the sequencer's time from one reading and its own clock. The clocks may drift apart.
 const READING_VALID_FOR: Duration = Duration::from_secs(30);
 
-/// What one process knows about the index. All of it only saves work.
-pub(crate) struct Reaper {
+/// Deletes expired values. It holds what one process knows about the index of expiries, all of which only saves work.
+pub struct Reaper {
     /// The sequencer's run and its last commit when `first_due` was read.
     read_at: Option<(u64, CommitNumber)>,
     /// The time at which the first reminder is due. `None` if the index is empty.
@@ -56,37 +55,39 @@ struct ClockReading {
     pointer: WritePointer,
     /// The sequencer's run. Pointers jump ahead between two runs.
     boot: u64,
-    at: Instant,
+    /// The time of the reading, by [`Io::now`].
+    at: Duration,
+}
+
+impl Default for Reaper {
+    fn default() -> Reaper {
+        Reaper { read_at: None, first_due: None, reading: None, batch_rows: BATCH_ROWS_MAX }
+    }
 }
 
 impl Reaper {
-    pub fn new() -> Reaper {
-        Reaper { read_at: None, first_due: None, reading: None, batch_rows: BATCH_ROWS_MAX }
-    }
-
     /// Commits one batch if reminders are due. Returns the time until there is work again, or `None` if the index is
     /// empty. Later commits may bring earlier work.
-    pub fn take_turn(&mut self, db: &Logged, io: &Blocking) -> Result<Option<Duration>, Error> {
-        let snapshot = ready(io.snapshot())?;
+    pub async fn take_turn(&mut self, db: &Logged, io: &impl Io) -> Result<Option<Duration>, Error> {
+        let snapshot = io.snapshot().await?;
         let state = (snapshot.id.boot, snapshot.csn);
         if self.read_at != Some(state) {
-            self.first_due = read_first_due(db, io, &snapshot)?;
+            self.first_due = read_first_due(db, io, &snapshot).await?;
             self.read_at = Some(state);
         }
         let Some(first_due) = self.first_due else { return Ok(None) };
-        if let Some(wait) = self.time_until(first_due, &snapshot) {
+        if let Some(wait) = self.time_until(first_due, &snapshot, io.now()) {
             return Ok(Some(wait));
         }
-        let options = BeginOptions { deferred: true, ..BeginOptions::default() };
-        let begun = io.sequencer.begin_labeled(options, EXPIRY)?;
-        self.reading = Some(ClockReading { pointer: begun.tx, boot: begun.snapshot.id.boot, at: Instant::now() });
+        let begun = io.begin_labeled(EXPIRY).await?;
+        self.reading = Some(ClockReading { pointer: begun.tx, boot: begun.snapshot.id.boot, at: io.now() });
         if begun.tx < first_due {
-            ready(io.abort(begun.tx))?;
+            io.abort(begun.tx).await?;
             return Ok(Some(Duration::from_nanos(first_due.0 - begun.tx.0)));
         }
-        let committed = Batch::new(db, io, &begun).commit(self.batch_rows);
+        let committed = Batch::new(db, io, &begun).commit(self.batch_rows).await;
         if !matches!(committed, Ok(true)) {
-            io.sequencer.abandon(begun.tx);
+            io.abandon(begun.tx).await;
         }
         self.read_at = None;
         match committed {
@@ -98,41 +99,41 @@ impl Reaper {
             }
             Err(error) => return Err(error),
         }
-        ready(db.relieve(io))?;
+        db.relieve(io).await?;
         Ok(Some(Duration::ZERO))
     }
 
     /// Works through all reminders that are due now.
-    pub fn catch_up(db: &Logged, io: &Blocking) -> Result<(), Error> {
-        let mut reaper = Reaper::new();
+    pub(crate) async fn catch_up(db: &Logged, io: &impl Io) -> Result<(), Error> {
+        let mut reaper = Reaper::default();
         let mut began = None;
-        while let Some(wait) = reaper.take_turn(db, io)? {
+        while let Some(wait) = reaper.take_turn(db, io).await? {
             began = began.or(reaper.reading.map(|reading| reading.pointer));
             if reaper.first_due > began {
                 break;
             }
-            std::thread::sleep(wait);
+            io.pause(wait).await;
         }
         Ok(())
     }
 
     /// The time until the sequencer's clock reaches `due`. `None` if it has, or if the sequencer has to be asked.
-    fn time_until(&self, due: WritePointer, snapshot: &Snapshot) -> Option<Duration> {
+    fn time_until(&self, due: WritePointer, snapshot: &Snapshot, own_time: Duration) -> Option<Duration> {
         let reading = self.reading.filter(|reading| reading.boot == snapshot.id.boot)?;
-        let age = reading.at.elapsed();
+        let age = own_time.saturating_sub(reading.at);
         let now = snapshot.read_pointer.0.max(reading.pointer.0.saturating_add(pointers_in(age)));
         (age < READING_VALID_FOR && now < due.0).then(|| Duration::from_nanos(due.0 - now))
     }
 }
 
-fn read_first_due(db: &Logged, io: &Blocking, snapshot: &Snapshot) -> Result<Option<WritePointer>, Error> {
+async fn read_first_due(db: &Logged, io: &impl Io, snapshot: &Snapshot) -> Result<Option<WritePointer>, Error> {
     // The cache has the kind, so a database without an index makes no call to a store here.
-    if ready(db.kind(io, snapshot, &INDEX))?.is_none() {
+    if db.kind(io, snapshot, &INDEX).await?.is_none() {
         return Ok(None);
     }
     let mut reminders = db.reader(io, snapshot).range(&INDEX, .., &NO_WRITES)?;
     reminders.expect(1);
-    let first = ready(reminders.advance())?;
+    let first = reminders.advance().await?;
     // A key that is too short counts as due, so that a batch gets to deal with it.
     Ok(first.map(|entry| WritePointer(entry.key.first_chunk().map_or(0, |due| u64::from_be_bytes(*due)))))
 }
@@ -148,12 +149,15 @@ struct Reminded {
     version: WritePointer,
 }
 
+/// Tables with their reminded rows, by the tables' prefixes. The order is fixed, so that a simulation repeats itself.
+type RemindedByTable = BTreeMap<Vec<u8>, (Table, Vec<Reminded>)>;
+
 /// One transaction of the reaper.
-struct Batch<'a> {
+struct Batch<'a, I> {
     db: &'a Logged,
-    io: &'a Blocking,
+    io: &'a I,
     begun: &'a Begun,
-    reader: Reader<'a, Merged<'a, Blocking>>,
+    reader: Reader<'a, Merged<'a, I>>,
     /// The stored kinds of the tables that were looked up, by their prefixes. An emptied or dropped generation of a
     /// table has no kind.
     tables: HashMap<Vec<u8>, Option<Table>>,
@@ -162,8 +166,8 @@ struct Batch<'a> {
     marks: BTreeSet<ChangeId>,
 }
 
-impl<'a> Batch<'a> {
-    fn new(db: &'a Logged, io: &'a Blocking, begun: &'a Begun) -> Batch<'a> {
+impl<'a, I: Io> Batch<'a, I> {
+    fn new(db: &'a Logged, io: &'a I, begun: &'a Begun) -> Self {
         let snapshot = &*begun.snapshot;
         let reader = Reader { source: db.view(io, snapshot).held_by(Some(begun.tx)), snapshot };
         Batch {
@@ -180,45 +184,47 @@ impl<'a> Batch<'a> {
 
     /// Does the work of at most `rows_max` reminders, and commits it. Returns false, and leaves the transaction open, if
     /// no reminder is due.
-    fn commit(mut self, rows_max: usize) -> Result<bool, Error> {
-        for (table, reminded) in self.take_reminders(rows_max)? {
-            self.look_at(&table, &reminded)?;
+    async fn commit(mut self, rows_max: usize) -> Result<bool, Error> {
+        for (table, reminded) in self.take_reminders(rows_max).await?.into_values() {
+            self.look_at(&table, &reminded).await?;
         }
         if self.writes.is_empty() {
             return Ok(false);
         }
         let Batch { db, io, begun, writes, mut changes, marks, .. } = self;
         changes.marks.extend(marks);
-        changes.writes.extend(writes.rows().map(change_id));
+        let declared = writes.rows().filter(|row| INDEX.holds(row) || db.hooks().reaper_declares_deletes());
+        changes.writes.extend(declared.map(change_id));
         let bytes = logged::encode(&writes, &[], &[]);
         let feed = db.manifest().feed();
-        let csn = io.commit_changes(begun.tx, changes, FeedWrites { feed, staged: 0, bytes: &bytes })?;
+        let csn = io.commit_changes(begun.tx, changes, FeedWrites { feed, staged: 0, bytes: &bytes }).await?;
         db.note_commit(&begun.snapshot, begun.tx, csn, &bytes);
         Ok(true)
     }
 
     /// Deletes the first reminders that are due, and returns their rows by table. A search is carried out at once, and
     /// ends the batch.
-    fn take_reminders(&mut self, rows_max: usize) -> Result<HashMap<Table, Vec<Reminded>>, Error> {
+    async fn take_reminders(&mut self, rows_max: usize) -> Result<RemindedByTable, Error> {
         let not_due = (self.begun.tx.0 + 1).to_be_bytes().to_vec();
         let mut due = self.reader.range(&INDEX, ..not_due, &NO_WRITES)?;
         due.expect(rows_max);
-        let mut by_table = HashMap::<Table, Vec<Reminded>>::new();
+        let mut by_table = RemindedByTable::new();
         let mut bytes = 0;
         for _ in 0..rows_max {
-            let Some(entry) = ready(due.advance())? else { break };
+            let Some(entry) = due.advance().await? else { break };
             let own_row = INDEX.row(&entry.key)?;
             let reminder = Reminder::decode(&entry.value)?;
             self.writes.insert(&own_row, None);
             self.changes.check_adds(change_id(&own_row));
-            let Some(table) = self.table_of(reminder.first_row())? else { continue };
+            let Some(table) = self.table_of(reminder.first_row()).await? else { continue };
             match reminder {
                 Reminder::Row { row, version, value_bytes } => {
                     bytes += row.len() + value_bytes;
-                    by_table.entry(table).or_default().push(Reminded { row, version });
+                    let (_, reminded) = by_table.entry(table.prefix().to_vec()).or_insert((table, Vec::new()));
+                    reminded.push(Reminded { row, version });
                 }
                 Reminder::Search(rows) => {
-                    if let Some(rest) = self.search(&table, rows, rows_max)? {
+                    if let Some(rest) = self.search(&table, rows, rows_max).await? {
                         // The rest goes behind the reminders that are due by now, so that a long search delays no delete.
                         let (row, value) = super::search(&table, rest, self.begun.tx)?;
                         self.writes.insert(&row, Some(&value));
@@ -235,10 +241,10 @@ impl<'a> Batch<'a> {
 
     /// The table that has this row, with its stored kind. `None` if no value in the row can expire any more, because the
     /// table is gone or holds counters now.
-    fn table_of(&mut self, row: &[u8]) -> Result<Option<Table>, Error> {
+    async fn table_of(&mut self, row: &[u8]) -> Result<Option<Table>, Error> {
         let named = Table::of_prefix(row)?;
         if !self.tables.contains_key(named.prefix()) {
-            let stored = ready(self.db.kind(self.io, &self.begun.snapshot, &named))?;
+            let stored = self.db.kind(self.io, &self.begun.snapshot, &named).await?;
             self.changes.reads.extend(stored.iter().flat_map(kind_conflicts::reads));
             self.tables.insert(named.prefix().to_vec(), stored);
         }
@@ -246,14 +252,14 @@ impl<'a> Batch<'a> {
     }
 
     /// Deletes the expired values among these rows of a table, and sets new reminders for those that live on.
-    fn look_at(&mut self, table: &Table, reminded: &[Reminded]) -> Result<(), Error> {
+    async fn look_at(&mut self, table: &Table, reminded: &[Reminded]) -> Result<(), Error> {
         let rows = Vec::from_iter(reminded.iter().map(|reminded| &reminded.row[..]));
-        let found = ready(self.reader.source.visible(&with_expired_values(table), &rows));
+        let found = self.reader.source.visible(&with_expired_values(table), &rows).await;
         let found = found.expect("the merged view reads many rows at once")?;
         let mut collected_below = WritePointer(0);
         if has_indexed_time_to_live(table) && found.contains(&None) {
             // The bound is asked for after the reads, so it covers every removal that the reads can have met.
-            collected_below = table.oldest_unexpired(ready(self.io.clean_bound())?.visible);
+            collected_below = table.oldest_unexpired(self.io.clean_bound().await?.visible);
         }
         for (Reminded { row, version }, found) in reminded.iter().zip(found) {
             match found {
@@ -269,7 +275,7 @@ impl<'a> Batch<'a> {
     }
 
     /// Treats the first values in a range of rows as if their reminders were due. Returns the rest of the range.
-    fn search(
+    async fn search(
         &mut self,
         table: &Table,
         rows: Range<Vec<u8>>,
@@ -279,7 +285,7 @@ impl<'a> Batch<'a> {
         entries.expect(rows_max);
         let mut count = 0;
         let mut bytes = 0;
-        while let Some(entry) = ready(entries.advance())? {
+        while let Some(entry) = entries.advance().await? {
             let row = table.row(&entry.key)?;
             self.delete_or_remind(table, &row, entry.version.expect("the scan has no own writes"), &entry.value)?;
             count += 1;
@@ -300,19 +306,19 @@ impl<'a> Batch<'a> {
         stored: &[u8],
     ) -> Result<(), Error> {
         match deadline_of(table, version, stored) {
-            Some(deadline) if deadline < self.begun.tx => {
+            Some(deadline) if deadline < self.db.hooks().reaper_time(self.begun.tx) => {
                 self.writes.insert(row, None);
                 // An older transaction may have scanned the value as alive (`tx/expiry_marks.rs`).
                 if deadline >= self.begun.snapshot.settled() {
-                    mark(table, &table.key(row)?, self.io.fine_marks.rule_at(&self.begun.snapshot), &mut self.marks)?;
+                    mark(table, &table.key(row)?, self.io.rule_of_marks(&self.begun.snapshot), &mut self.marks)?;
                 }
             }
-            Some(deadline) => {
+            Some(deadline) if self.db.hooks().renews_reminders() => {
                 let reminder = Reminder::Row { row: row.to_vec(), version, value_bytes: stored.len() };
                 let own_row = index_row(due_after(deadline), row, &version.0.to_be_bytes())?;
                 self.writes.insert(&own_row, Some(&reminder.encode()));
             }
-            None => {}
+            _ => {}
         }
         Ok(())
     }

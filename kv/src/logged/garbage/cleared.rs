@@ -90,6 +90,9 @@ impl<'a, I: Io> Purge<'a, I> {
                     return Ok(Targets::new());
                 }
                 next = self.remove_page(ended, &mut targets, &start, &table_rows.end).await?;
+                if !self.db.hooks().purges_all_pages() {
+                    return Ok(targets);
+                }
             }
             if self.removed == removed_before {
                 break;

@@ -48,7 +48,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use seriatim_core::{ChangeId, CommitError, CommitNumber, Snapshot, WritePointer};
+use seriatim_core::{ChangeSet, CommitError, CommitNumber, Snapshot, WritePointer};
 
 use super::basis::Basis;
 use super::fold::{Attempts, Folds, abort_unless_committed, fold_counters, folds_per_commit};
@@ -302,7 +302,7 @@ pub(super) async fn commit_horizon(
     let row = Horizon::row(table.prefix());
     let bytes = encode_put(&row, &Horizon::encode(pointer.max(current.pointer), is_change_unfinished));
     let writes = db.stage(io, begun.tx, &bytes).await?;
-    match io.commit_write(begun.tx, ChangeId::of(&row), writes).await {
+    match io.commit_changes(begun.tx, ChangeSet::of_writes([&row[..]]), writes).await {
         Ok(csn) => {
             db.note_commit(&begun.snapshot, begun.tx, csn, &bytes);
             Ok(true)

@@ -31,6 +31,7 @@ use crate::logged::feed::follow::Extension;
 use crate::logged::feed::mirror::Mirror;
 use crate::logged::io::{Io, advance_expiry_time};
 use crate::logged::{ATTEMPTS_MAX, Logged, unsteady};
+use crate::read::expiry::Envelopes;
 use crate::read::row::Table;
 use crate::read::{Choice, Had, Reader, Source};
 use crate::store::partitions::{Answer, Order, Partition, Query, Read, StoreScan};
@@ -64,6 +65,7 @@ pub struct Merged<'a, I> {
     /// Whether `holder` was found open after the answers that are being checked had arrived.
     is_vouched_for: bool,
     accepts_overwrites: bool,
+    envelopes: Envelopes,
 }
 
 impl<I> Clone for Merged<'_, I> {
@@ -102,6 +104,7 @@ impl Logged {
             holder: None,
             is_vouched_for: false,
             accepts_overwrites: false,
+            envelopes: Envelopes::Ignored,
         }
     }
 
@@ -147,6 +150,12 @@ impl<I: Io> Merged<'_, I> {
     #[must_use]
     pub fn held_by(self, holder: Option<WritePointer>) -> Self {
         Merged { holder, ..self }
+    }
+
+    /// Makes reads return values as an application sees them: without their own deadlines, and only until then.
+    #[must_use]
+    pub fn opening_envelopes(self) -> Self {
+        Merged { envelopes: Envelopes::Opened, ..self }
     }
 
     /// Makes reads go on where a later commit has overwritten the snapshot's version. Such a row is then missing, or has
@@ -699,7 +708,11 @@ impl<I: Io> Source for Merged<'_, I> {
     }
 
     fn now(&self) -> Result<Option<WritePointer>, Error> {
-        Ok(self.holder)
+        Ok(self.holder.filter(|_| self.logged.hooks().expires_by_own_pointer()))
+    }
+
+    fn envelopes(&self) -> Envelopes {
+        self.envelopes
     }
 
     fn check(&self) -> Result<(), Error> {

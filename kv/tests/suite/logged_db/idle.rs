@@ -126,10 +126,10 @@ impl Io for Observer {
         unreachable!()
     }
 
-    async fn commit_write(
+    async fn commit_changes(
         &self,
         _: WritePointer,
-        _: seriatim_core::ChangeId,
+        _: seriatim_core::ChangeSet,
         _: FeedWrites<'_>,
     ) -> Result<CommitNumber, Error> {
         unreachable!()

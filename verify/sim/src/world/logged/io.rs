@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use seriatim_core::feed::{FeedError, FeedPosition, FeedReply, FeedRequest, FeedWrites};
 use seriatim_core::{
-    BeginOptions, ChangeId, ChangeIds, ChangeSet, CommitError, CommitNumber, Snapshot, Status, StoreName, WritePointer,
+    BeginOptions, ChangeIds, ChangeSet, CommitError, CommitNumber, Snapshot, Status, StoreName, WritePointer,
 };
 use seriatim_kv::logged::Io;
 use seriatim_kv::store::partitions::{Answer, Confirmation, Header, Layout, Partition, Read, Step};
@@ -219,13 +219,12 @@ impl Io for SimIo {
         committed
     }
 
-    async fn commit_write(
+    async fn commit_changes(
         &self,
         tx: WritePointer,
-        id: ChangeId,
+        changes: ChangeSet,
         writes: FeedWrites<'_>,
     ) -> Result<CommitNumber, Error> {
-        let changes = ChangeSet { writes: [id].into_iter().collect(), ..ChangeSet::default() };
         self.commit_as(tx, &changes, Vec::new(), writes).await
     }
 

@@ -1,0 +1,73 @@
+//! Turns the reads and writes of a transaction into the contents of its commit: the change set that the sequencer checks
+//! for conflicts, and the entry for the feed.
+
+use seriatim_core::{ChangeSet, WritePointer};
+
+use super::generations::{clearing_id, tables_of};
+use super::{encode, expiry, kind_conflicts, kind_write};
+use crate::error::Error;
+use crate::read::Buffer;
+use crate::read::row::Table;
+use crate::tx::finish::changes_of;
+use crate::tx::touched::{Reads, Touched};
+
+/// The contents of a commit, encoded for the sequencer.
+pub(crate) struct Prepared {
+    /// The hashes of the keys that the sequencer checks for conflicts.
+    pub changes: ChangeSet,
+    /// The encoded writes and messages, which become an entry of the feed.
+    pub entry: Vec<u8>,
+    /// The written rows. The sequencer reports a conflict by a hash, and these rows are searched for its key.
+    pub writes: Buffer,
+    /// The rows and ranges that were read, which are also searched for the key of a conflict.
+    pub reads: Reads,
+}
+
+impl Prepared {
+    /// Encodes the writes of the transaction `tx`. Adds the reminders of expiries, and the rows that store the kinds
+    /// (counters, time to live) of the tables in `new_kinds`, unless the transaction has only deleted there.
+    #[inline(always)]
+    pub fn new(tx: WritePointer, mut touched: Touched, new_kinds: &[Table]) -> Result<Prepared, Error> {
+        let mut kinds_to_store = Vec::new();
+        for table in new_kinds {
+            // The index of expiries gets its writes only below.
+            if expiry::is_index(table) || !(touched.tables.contains(table) && touched.leave_kind_open(table)?) {
+                kinds_to_store.push(table);
+            }
+        }
+        let Touched { mut writes, marks, reads, tables, messages, token_name } = touched;
+        let mut changes = changes_of(&writes, marks, &reads)?;
+        for table in &tables {
+            changes.reads.push(clearing_id(table, tx));
+        }
+        if !(reads.rows.is_empty() && reads.ranges.is_empty()) {
+            declare_read_tables(tx, &reads, &mut changes);
+        }
+        for table in kinds_to_store {
+            kind_conflicts::declare_write(table, &mut changes);
+            let (row, kind) = kind_write(table);
+            writes.insert(&row, kind.as_deref());
+        }
+        if tables.iter().any(expiry::is_index) {
+            expiry::add_reminders(&tables, tx, &mut writes, &mut changes)?;
+        }
+        let mut entry = encode(&writes, &tables, &messages);
+        if let Some(name) = token_name {
+            name.append_to(&mut entry);
+        }
+        Ok(Prepared { changes, entry, writes, reads })
+    }
+}
+
+/// Makes a serializable transaction conflict with a commit that empties or drops a table which it has read.
+fn declare_read_tables(tx: WritePointer, reads: &Reads, changes: &mut ChangeSet) {
+    let of_rows = tables_of(reads.rows.iter().map(Vec::as_slice));
+    let of_ranges = reads.ranges.values().map(|predicate| &predicate.table);
+    for table in of_rows.iter().chain(of_ranges) {
+        let id = clearing_id(table, tx);
+        // The search starts at the end, where the IDs of the tables are.
+        if changes.reads.iter().rev().all(|declared| *declared != id) {
+            changes.reads.push(id);
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! The writes of a transaction, for a driver that cannot block and so cannot use [`Tx`](crate::Tx).
+//!
+//! The simulator builds its commits here. Every decision about a commit's rows and conflicts is made by the code that
+//! `Tx` calls too: `prepared.rs`, `generations/clearing.rs` and `tx/predicate.rs`. This file has none of the limits and
+//! savepoints of `Tx`, and does not compare a table with its stored kind.
+
+use seriatim_core::{ChangeSet, Snapshot, WritePointer};
+
+use super::expiry::{INDEX, has_indexed_time_to_live};
+use super::prepared::Prepared;
+use super::{Clearing, Io, Logged, Reader, Rule, add_row};
+use crate::error::Error;
+use crate::read::envelope;
+use crate::read::key_range::KeyRange;
+use crate::read::row::Table;
+use crate::tx::predicate::{Predicate, mark};
+use crate::tx::touched::Touched;
+
+/// Collects the writes and the scanned ranges of one transaction. Each table must have the generation that
+/// [`Logged::resolve`] returns for the transaction's snapshot, and each key may be written once.
+pub struct Transaction<'a, I> {
+    db: &'a Logged,
+    io: &'a I,
+    tx: WritePointer,
+    snapshot: &'a Snapshot,
+    /// The rule by which a serializable transaction marks the prefixes of its keys. `None` under snapshot isolation.
+    rule: Option<Rule>,
+    has_deadlines: bool,
+    touched: Touched,
+}
+
+impl<'a, I: Io> Transaction<'a, I> {
+    /// Starts collecting for the open transaction `tx`, which is serializable if it has a `rule` for its marks.
+    pub fn new(db: &'a Logged, io: &'a I, tx: WritePointer, snapshot: &'a Snapshot, rule: Option<Rule>) -> Self {
+        Transaction { db, io, tx, snapshot, rule, has_deadlines: false, touched: Touched::default() }
+    }
+
+    /// Makes the commit conflict with concurrent serializable writes into a range of a table without counters.
+    pub fn note_scan(&mut self, table: &Table, range: &impl KeyRange) -> Result<(), Error> {
+        for rule in Rule::of_writers(true) {
+            if self.db.hooks().scan_reads(*rule) {
+                self.touched.reads.note_range(Predicate::covering(table, range, *rule))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets the value of a key. `deadline` is the last time at which the value is alive, and needs the second layout.
+    pub fn put(
+        &mut self,
+        table: &Table,
+        key: &[u8],
+        value: &[u8],
+        deadline: Option<WritePointer>,
+    ) -> Result<(), Error> {
+        self.has_deadlines |= deadline.is_some();
+        self.write(table, key, Some(&envelope::seal(value, deadline)))
+    }
+
+    /// Deletes a key.
+    pub fn delete(&mut self, table: &Table, key: &[u8]) -> Result<(), Error> {
+        self.write(table, key, table.is_counters().then_some(&[]))
+    }
+
+    /// Adds to a counter.
+    pub fn add(&mut self, table: &Table, key: &[u8], amount: i64) -> Result<(), Error> {
+        self.buffer(table, key, &add_row(table, key, self.tx)?, Some(&amount.to_be_bytes()))
+    }
+
+    /// Adds a message for the feed's consumers.
+    pub fn emit(&mut self, topic: &str, payload: &[u8]) {
+        self.touched.messages.push((topic.to_owned(), payload.to_vec()));
+    }
+
+    /// Makes the commit empty or drop a table, and returns true. Returns false if there is no such table. The
+    /// transaction must do nothing else.
+    pub async fn clear(&mut self, table: &Table, clearing: Clearing) -> Result<bool, Error> {
+        let source = self.db.view(self.io, self.snapshot).held_by(Some(self.tx)).opening_envelopes();
+        let reader = Reader { source, snapshot: self.snapshot };
+        let planned = self.db.plan_clearing(self.io, reader, &table.without_kind(), clearing).await?;
+        let Some(commit) = planned else { return Ok(false) };
+        self.touched.writes = commit.writes;
+        self.touched.marks = commit.marks;
+        Ok(true)
+    }
+
+    /// Returns the change set of the commit, and its entry for the feed.
+    pub async fn prepare(self) -> Result<(ChangeSet, Vec<u8>), Error> {
+        let Transaction { db, io, tx, snapshot, has_deadlines, mut touched, .. } = self;
+        let may_expire = has_deadlines || touched.tables.iter().any(has_indexed_time_to_live);
+        if may_expire && db.has_second_layout(io).await? {
+            touched.tables.push(INDEX.clone());
+        }
+        let mut new_kinds = Vec::new();
+        for table in &touched.tables {
+            if db.kind(io, snapshot, table).await?.is_none() {
+                new_kinds.push(table.clone());
+            }
+        }
+        let Prepared { changes, entry, .. } = Prepared::new(tx, touched, &new_kinds)?;
+        Ok((changes, entry))
+    }
+
+    fn write(&mut self, table: &Table, key: &[u8], value: Option<&[u8]>) -> Result<(), Error> {
+        let row = table.row(key)?;
+        if table.is_counters() {
+            self.touched.reads.check_adds(&row)?;
+        }
+        self.buffer(table, key, &row, value)
+    }
+
+    fn buffer(&mut self, table: &Table, key: &[u8], row: &[u8], value: Option<&[u8]>) -> Result<(), Error> {
+        if let Some(rule) = self.rule {
+            mark(table, key, rule, &mut self.touched.marks)?;
+        }
+        if !self.touched.tables.contains(table) {
+            self.touched.tables.push(table.clone());
+        }
+        self.touched.writes.insert(row, value);
+        Ok(())
+    }
+}
