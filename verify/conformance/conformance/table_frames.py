@@ -65,11 +65,20 @@ def requests(proxy: Proxy[Server]) -> list[Request]:
     return [_request(frame.body) for frame in proxy.seen(TRANSACTION)]
 
 
+def _heads(proxy: Proxy[Server]) -> list[tuple[int, Optional[Begin], str]]:
+    return [_head(Reader(frame.body)) for frame in proxy.frames if frame.op in (TRANSACTION, EXTENDED_TRANSACTION)]
+
+
 def actions(proxy: Proxy[Server]) -> list[str]:
     """The actions of the plain and the extended requests since the last call, but no aborts, which no caller waits for."""
-    heads = [_head(Reader(frame.body)) for frame in proxy.frames if frame.op in (TRANSACTION, EXTENDED_TRANSACTION)]
+    heads = _heads(proxy)
     proxy.frames.clear()
     return [action + " once" * bool(begin and begin.flags & ONCE) for _, begin, action in heads if action != "abort"]
+
+
+def last_actions(proxy: Proxy[Server]) -> list[str]:
+    """The latest action of each transaction that has had a request after its begin."""
+    return list({pointer: action for pointer, _, action in _heads(proxy) if pointer}.values())
 
 
 async def sent(proxy: Proxy[Server], last: str) -> list[Request]:

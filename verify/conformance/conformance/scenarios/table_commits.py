@@ -157,5 +157,11 @@ async def table_attempts_are_reported(stage: Stage) -> None:
     equal(outline, [("look", 1, None, False, False), ("refuse", 1, "failed", False, False)], "runs that commit nothing")
     equal(refused["pointer"], None, "the pointer of an attempt without a request")
 
+    await db.get("a")
+    await db.call("counter", table=f"{db.table}-counters", key="a")
+    await db.call("scan")
+    await db.call("read", parts=[{"op": "count", "table": db.table}])
+    equal((await reported())[1], [], "the attempts of reads without a function")
+
     await db.consume(idle_ms=0, label="mirror")
     expect(("mirror", 1, None, True, False) in (await reported())[1], "the transaction of a consumer is reported")

@@ -237,3 +237,79 @@ async def table_consumer_acts_exactly_once(stage: Stage) -> None:
         await rival.close()
     await db.consume(mirror.apply, idle_ms=0, **mirror.filter)  # The first copy may be unfinished.
     await mirror.check(messages=20)
+
+
+@scenario()
+async def table_consumer_outlasts_its_rival(stage: Stage) -> None:
+    """Two processes of one consumer write the same key, so a conflict may name that key and not the stored position."""
+    address = (await stage.shared.tables_with_drops()).address
+    standby, rival = await stage.tables(address), await stage.tables(address)
+    latest, attempts, races = f"{stage.name}-latest", 3, 8
+    lost: list[object] = []
+
+    async def remember(tx: Scope, commit: Json) -> None:
+        await tx.get("key", table=latest)
+        await tx.do("put", table=latest, keys=["key"], value=commit["changes"][0]["key"])
+
+    async def lose_race(tx: Scope, commit: Json) -> None:
+        await remember(tx, commit)
+        if len(lost) < races:
+            lost.append(commit["changes"][0]["key"])
+            await rival.consume(remember, idle_ms=0)
+            await rival.put(**{str(len(lost)): ""})
+
+    await rival.consume(idle_ms=0)
+    await rival.put(**{"0": ""})
+    await standby.consume(lose_race, idle_ms=0, attempts=attempts)
+    equal(lost, [str(number) for number in range(races)], "the commits that the rival has processed first")
+    equal((await rival.call("scan", table=latest))["entries"], [["key", str(races)]], "the effect of the last commit")
+
+    async def lose_to_writer(tx: Scope, commit: Json) -> None:
+        await remember(tx, commit)
+        await rival.fill(["key"], table=latest)
+
+    # A writer that is no consumer leaves the position where it is, so these conflicts count.
+    await rival.put(last="")
+    await fails(standby.consume(lose_to_writer, idle_ms=0, attempts=attempts), "conflict", limit="attempts", table=latest)
+
+
+@scenario()
+async def table_consumer_rebuilds_its_tables(stage: Stage) -> None:
+    db = await stage.tables((await stage.shared.tables_with_drops()).address)
+    index, counts = f"{stage.name}-index", f"{stage.name}-counts"
+
+    async def derive(tx: Scope, commit: Json) -> None:
+        for change in commit["changes"]:
+            await tx.do("put", table=index, keys=[change["key"]], value=change["value"])
+            await tx.add("rows", 1, table=counts)
+
+    async def catch_up(**options: object) -> list[tuple[object, bool]]:
+        return _changed(await db.consume(derive, **{"idle_ms": 0, "rebuilds": [index, counts], **options}))
+
+    async def derived() -> tuple[list[str], int]:
+        count = await db.call("counter", table=counts, key="rows")
+        return (await db.call("keys", table=index))["keys"], int(count["value"])
+
+    await db.put(a="1", b="1")
+    await db.fill(["not from the consumer"], table=index)
+    error = await fails(catch_up(), "invalid-argument", retryable=False)
+    expect(index in error["message"] and "empty" in error["message"].lower(), f"the table and the way out in {error}")
+    equal(await derived(), (["not from the consumer"], 0), "the tables of a consumer that was refused")
+    await db.call("empty_table", table=index)
+    equal(await catch_up(), [("a", True), ("b", True)], "the first copy")
+    await db.put(c="1")
+    equal(await catch_up(), [("c", False)], "a consumer that goes on")
+    equal(await derived(), (["a", "b", "c"], 3), "its tables")
+
+    await db.call("empty_table")
+    await db.put(d="1")
+    equal(await catch_up(), [("d", True)], "a consumer that starts over")
+    equal(await derived(), (["d"], 1), "the rebuilt tables")
+    await db.put(e="1")
+    equal(await catch_up(), [("e", False)], "the commit after a rebuild")
+
+    await fails(catch_up(name=f"{stage.name}-without-copy", copy=False), "invalid-argument")
+    await fails(catch_up(rebuilds=[db.table]), "invalid-argument")
+    await fails(catch_up(rebuilds=[""]), "invalid-argument")
+    await fails(catch_up(rebuilds=[f"table-{number}" for number in range(257)]), "invalid-argument")
+    equal(await derived(), (["d", "e"], 2), "the tables after the refusals")

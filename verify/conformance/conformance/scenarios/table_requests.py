@@ -6,8 +6,10 @@ import time
 
 from proxy import ALWAYS, REPLY, hold
 
+from ..adapter import Json
 from ..handles import NEVER
 from ..scenario import Stage, equal, expect, fails, scenario
+from ..servers import until
 from ..table_frames import (
     AGAIN,
     AT_ONCE,
@@ -19,6 +21,7 @@ from ..table_frames import (
     UNAVAILABLE,
     Request,
     failure,
+    last_actions,
     requests,
     sent,
 )
@@ -70,6 +73,26 @@ async def table_aborts_are_not_awaited(stage: Stage) -> None:
     await fails((await tx.put(b="1")).end("no funds"), "failed")
     equal(_outline(await sent(proxy, "abort")), [("begin, get", 1), ("abort", 0)], "a function that fails")
     equal(await other.get("a", "b"), [None, None], "its writes")
+
+
+@scenario()
+async def table_long_single_reads_end(stage: Stage) -> None:
+    """The server ends the transaction of a read without a function only if the first reply finishes the read."""
+    proxy, db, other = await stage.proxied_tables()
+    keys = [f"{number:02}" for number in range(12)]
+    await other.fill(keys, "x", times=100_000)  # More than one reply holds.
+
+    async def is_aborted() -> bool:
+        return last_actions(proxy) == ["abort"]
+
+    many_parts = [{"op": "get", "table": db.table, "key": "absent"}] * 257
+    reads: list[tuple[str, Json]] = [("scan", {}), ("page", {"limit": len(keys)}), ("read", {"parts": many_parts})]
+    for op, fields in reads:
+        await db.call(op, **fields)
+        await until(f"the client aborts the transaction of a long {op}", is_aborted, 15)
+        proxy.frames.clear()
+    await db.get(*keys)
+    await until("the client aborts the transaction of a long get", is_aborted, 15)
 
 
 @scenario()
