@@ -36,6 +36,9 @@ pub(crate) const TAIL: &str = "the tail stays within its limit";
 pub(crate) const RELEASED: &str = "no node of a store can lose what the store has released";
 pub(crate) const UNREFUSED: &str = "a Db refuses only the stores that nothing can repair";
 pub(crate) const FEED_HISTORY: &str = "the history keeps every entry until it expires, and only expiry passes a holder";
+pub(crate) const GENERATION: &str = "no transaction commits that has used a table which was cleared since its snapshot";
+pub(crate) const REAPER: &str = "the reaper deletes only values that have expired";
+pub(crate) const PHANTOM: &str = "a serializable scan misses no write into its range";
 pub(crate) const DRAINED: &str = "at rest, the tail is empty and the stores equal the model";
 
 pub(crate) const ONE_LEADER: &str = "each term has at most one leader";

@@ -2,7 +2,8 @@
 //! `seriatim-history`, independently of the log.
 //!
 //! LONG transactions are omitted because they skip conflict detection, and transactions that write after their commit
-//! because readers may miss those writes. No other transaction uses their keys. Keys with a time to live are omitted too.
+//! because readers may miss those writes. No other transaction uses their keys. Keys with a time to live are omitted too,
+//! and so are the tables that are emptied or dropped, which conflicts with no earlier write.
 
 use std::collections::BTreeMap;
 
@@ -71,7 +72,7 @@ impl Observed {
         }
     }
 
-    fn with_counter(&self, row: Row, written: &[Write]) -> CounterRow {
+    fn with_counter(&self, row: Row, written: &[Write], counters: &[Key]) -> CounterRow {
         let value = |key| written.iter().find(|write| write.key == key).map(|write| write.version.value);
         let counter = |key: Key| {
             let read = self.sums.iter().find(|(counter, _)| *counter == key).map(|(_, sum)| *sum);
@@ -80,7 +81,7 @@ impl Observed {
             let add = value(key + 1);
             read.or(set).or(add).map(|_| CounterUse { key: key.to_string(), read, set, add })
         };
-        CounterRow { row, counters: [PLAIN].into_iter().chain(readable(COUNTERS)).filter_map(counter).collect() }
+        CounterRow { row, counters: counters.iter().copied().filter_map(counter).collect() }
     }
 }
 
@@ -130,6 +131,8 @@ impl Recorder {
     /// which has them from the clients.
     pub fn check(&self, reference: &Reference) -> Result<u64, crate::violation::Violation> {
         let mut history = History::new();
+        let never_cleared = readable(COUNTERS).filter(|key| reference.clearings(*key).is_empty());
+        let counters = Vec::from_iter([PLAIN].into_iter().chain(never_cleared));
         let transactions = self.observed.iter().map(|(tx, observed)| {
             let submitted = reference.transactions.get(tx).and_then(|known| known.submitted.as_ref());
             let written = submitted.map_or(&[][..], |submitted| &submitted.writes);
@@ -147,9 +150,10 @@ impl Recorder {
             {
                 (row.outcome, row.csn) = (Outcome::Committed, Some(csn));
             }
-            observed.with_counter(row, written)
+            observed.with_counter(row, written, &counters)
         });
-        let readers = self.readers.iter().map(|observed| observed.with_counter(observed.row(&self.owners), &[]));
+        let readers =
+            self.readers.iter().map(|observed| observed.with_counter(observed.row(&self.owners), &[], &counters));
         for row in transactions.chain(readers) {
             history
                 .push_with_counters(row)

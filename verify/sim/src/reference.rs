@@ -7,6 +7,7 @@
 mod feed;
 mod restore;
 mod stores;
+mod tables;
 
 use std::collections::BTreeMap;
 
@@ -20,10 +21,11 @@ pub(crate) use feed::FEED;
 use restore::BACKUP_COMMITS_MAX;
 pub(crate) use restore::Backup;
 pub(crate) use stores::Maintenance;
+pub(crate) use tables::Intent;
 
 use crate::invariants;
 use crate::log_reader::{Record, WrittenGroup};
-use crate::logged::tables::{COUNTERS, DELETED};
+use crate::logged::tables::{ALL_KEYS, DELETED};
 use crate::store::{Key, Version, Write};
 use crate::violation::{CheckResult, ensure, violation};
 
@@ -159,6 +161,7 @@ pub(crate) struct Reference {
     pub boots: Vec<u64>,
     pub maintenance: Maintenance,
     pub feed: feed::Feed,
+    pub tables: tables::Tables,
     pub backup: Backup,
 }
 
@@ -192,7 +195,7 @@ impl Reference {
             transactions: BTreeMap::new(),
             recent: Vec::new(),
             commits: Vec::new(),
-            history: vec![Vec::new(); COUNTERS.end],
+            history: vec![Vec::new(); ALL_KEYS.end],
             last_writer: FxHashMap::default(),
             outcomes: 0,
             next_lsn: 1,
@@ -204,6 +207,7 @@ impl Reference {
             boots: Vec::new(),
             maintenance: Maintenance::default(),
             feed: feed::Feed::default(),
+            tables: tables::Tables::default(),
             backup: Backup::None,
         }
     }
@@ -534,6 +538,7 @@ impl Reference {
             format!("{tx} committed {:?}, but requested {asked:?}", stored.iter().collect::<Vec<_>>())
         })?;
         self.check_first_committer(tx, &submitted.changes, since)?;
+        self.commit_intent(tx, &submitted.writes, since)?;
         for write in &submitted.writes {
             let pointer = write.version.pointer;
             ensure(pointer == tx || checkpoints.contains(&pointer), invariants::TABLE, || {

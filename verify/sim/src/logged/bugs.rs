@@ -2,6 +2,8 @@
 
 use std::cell::Cell;
 
+use super::knobs::Work;
+
 macro_rules! logged_bugs {
     ($($bug:ident, $name:literal $(, core = $core:ident)?: $description:literal,)*) => {
         /// A bug of a logged database that the simulation can inject; see [`Campaign::run_logged`](crate::Campaign::run_logged).
@@ -73,6 +75,24 @@ logged_bugs! {
         "a reverse scan leaves out the row between two pages",
     RangeDeleteUnchecked, "range-delete-unchecked":
         "a range delete is checked for conflicts only on its first key",
+    DropUnmarked, "drop-unmarked", core = ClearingUnmarked:
+        "a drop does not make the table's concurrent writers fail",
+    DropSeenEarly, "drop-seen-early", core = ClearingSeenEarly:
+        "a snapshot from before a drop reads the table's new generation",
+    DroppedRowsStay, "dropped-rows-stay", core = ClearedRowsStay:
+        "only the first page of a dropped table's rows is removed",
+    ExpiryBySnapshot, "expiry-by-snapshot", core = ExpiryBySnapshot:
+        "a transaction judges expiry by its snapshot instead of its own pointer",
+    ReaperUnchecked, "reaper-unchecked", core = ReaperUnchecked:
+        "the reaper's delete does not conflict with a renewal",
+    ReaperEarly, "reaper-early", core = ReaperEarly:
+        "the reaper deletes a value as soon as its reminder is due",
+    ReminderNotRenewed, "reminder-not-renewed", core = ReminderNotRenewed:
+        "the reaper forgets a value that outlives its first reminder",
+    FinePrefixUnread, "fine-prefix-unread", core = FinePrefixUnread:
+        "a serializable scan does not conflict with writers that mark fine prefixes",
+    CoarsePrefixUnread, "coarse-prefix-unread", core = CoarsePrefixUnread:
+        "a serializable scan does not conflict with writers that mark coarse prefixes",
     ReleaseByOldMap, "release-by-old-map", core = ReleaseByOldMap:
         "a client releases for a store without knowing all its partitions",
     ReleasesStand, "releases-stand", core = ReleasesStand:
@@ -119,8 +139,19 @@ impl LoggedBug {
         matches!(self, LoggedBug::CacheIgnoresMirror | LoggedBug::CacheFromOld | LoggedBug::RangeKeepsDeleted)
     }
 
-    pub(crate) fn needs_ranges(self) -> bool {
-        matches!(self, LoggedBug::ReverseSkipsRow | LoggedBug::RangeDeleteUnchecked)
+    pub(crate) fn needs_current_release(self) -> bool {
+        self.focus().is_some() || matches!(self, LoggedBug::ReverseSkipsRow | LoggedBug::RangeDeleteUnchecked)
+    }
+
+    /// The work that exposes the bug, if that work needs the second layout.
+    pub(crate) fn focus(self) -> Option<Work> {
+        use LoggedBug::*;
+        match self {
+            DropUnmarked | DropSeenEarly | DroppedRowsStay => Some(Work::Clear),
+            ExpiryBySnapshot | ReaperUnchecked | ReaperEarly | ReminderNotRenewed => Some(Work::Renew),
+            FinePrefixUnread | CoarsePrefixUnread => Some(Work::Comment),
+            _ => None,
+        }
     }
 
     pub(crate) fn needs_overwrites(self) -> bool {

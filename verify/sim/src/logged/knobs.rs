@@ -1,5 +1,6 @@
 //! Parameters of a run's logged database. They have their own random numbers, so that other runs do not depend on them.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use seriatim_core::feed::HolderLimits;
@@ -9,9 +10,11 @@ use seriatim_net::FeedSettings;
 
 use super::bugs::{self, LoggedBug};
 use super::history_knobs::HistoryKnobs;
+use super::tables::{COMMENTS, COUNTERS, EXPIRING, SESSIONS};
 use crate::hot_keys::HotKeyBug;
 use crate::knobs::{Fault, JobKind, Knobs, weigh};
 use crate::run_options::RunOptions;
+use crate::store::Key;
 
 /// The safety phase of a standalone server has this many times the usual events, since a read now takes several.
 pub(crate) const EVENTS_FACTOR: u64 = 6;
@@ -56,8 +59,11 @@ pub(crate) struct LoggedKnobs {
     pub old_stores: usize,
     /// Entries can usually wait for the short bound, and some views outlast it.
     pub mostly_overwrites: bool,
-    /// Every other scan is in reverse, and some transactions delete a range.
-    pub uses_ranges: bool,
+    /// The programs are of the current release. They scan in reverse and delete ranges, and the product builds their
+    /// commits. In the other runs they commit as release `d59a2388` does, which knows no generations and no reminders.
+    pub is_current_release: bool,
+    /// The tables that are emptied and dropped.
+    pub cleared_tables: Vec<Range<Key>>,
 }
 
 /// What a caller does next.
@@ -72,6 +78,12 @@ pub(crate) enum Work {
     DeleteRange,
     /// Puts a key with a time to live.
     Expire,
+    /// Puts a session, mostly with a deadline of its own, or deletes it.
+    Renew,
+    /// Empties or drops a table.
+    Clear,
+    /// In a serializable transaction, mostly scans the comments of an article, and then writes.
+    Comment,
     Add,
     /// Sets or deletes a counter.
     Set,
@@ -137,7 +149,9 @@ impl LoggedKnobs {
             stores_fill: bug.map_or(seed % 5 == 2, |bug| bug == LoggedBug::DependencyUnrecorded),
             old_stores: draw_old_stores(seed, bug),
             mostly_overwrites: false,
-            uses_ranges: bug.map_or(seed % 4 == 2, LoggedBug::needs_ranges),
+            // The second condition selects half of the runs that have a logged database without being forced to.
+            is_current_release: bug.map_or(seed.is_multiple_of(2) || seed % 64 == 39, LoggedBug::needs_current_release),
+            cleared_tables: vec![EXPIRING, COUNTERS, COMMENTS, COMMENTS, SESSIONS],
         };
         if bug.map_or(rng.u8(..4) == 0, |bug| matches!(bug, LoggedBug::AddsRemovedEarly | LoggedBug::FoldReadsStore)) {
             logged.focus_on_counters(rng);
@@ -146,8 +160,11 @@ impl LoggedKnobs {
         } else if bug.map_or(!seed.is_multiple_of(3), LoggedBug::needs_overwrites) {
             logged.focus_on_overwrites();
         }
-        if logged.uses_ranges && !logged.watches_folds {
+        if logged.is_current_release && !logged.watches_folds {
             logged.work.extend([(Work::DeleteRange, 2), (Work::PutAll, 1)]);
+        }
+        if logged.has_reaper() {
+            logged.add_work_of_second_layout(seed, bug);
         }
         logged.adapt(knobs, rng);
         logged.founders = logged.replicas.len();
@@ -178,6 +195,34 @@ impl LoggedKnobs {
 
     pub fn layout_of(&self, store: usize) -> Layout {
         if store < self.old_stores { Layout::One } else { Layout::Two }
+    }
+
+    /// Whether the programs can drop tables, give keys deadlines and mark fine prefixes. They then also run the reaper.
+    pub fn has_reaper(&self) -> bool {
+        self.is_current_release && self.old_stores == 0
+    }
+
+    /// Adds drops, deadlines and serializable scans. A run has few commits, so one of the three gets most of them.
+    fn add_work_of_second_layout(&mut self, seed: u64, bug: Option<LoggedBug>) {
+        if self.watches_folds {
+            self.work = vec![(Work::Add, 12), (Work::Clear, 1)];
+            self.cleared_tables = vec![COUNTERS];
+            return;
+        }
+        let by_seed = [Work::Clear, Work::Renew, Work::Comment][(seed / 6 % 3) as usize];
+        if bug.is_some() {
+            self.work = vec![(Work::View, 4)];
+            self.cleared_tables = vec![COMMENTS];
+            // The removal of a dropped table reads pages of this many rows.
+            self.settings.step_rows = 2;
+        } else {
+            self.work.extend([(Work::Clear, 1), (Work::Renew, 2), (Work::Comment, 2)]);
+        }
+        match bug.and_then(LoggedBug::focus).unwrap_or(by_seed) {
+            Work::Clear => self.work.extend([(Work::Clear, 3), (Work::Comment, 8)]),
+            Work::Renew => self.work.extend([(Work::Renew, 12), (Work::Expire, 3)]),
+            _ => self.work.push((Work::Comment, 24)),
+        }
     }
 
     /// An entry is overwritten only if it has waited for over a second, which a small mirror or tail does not allow.
@@ -224,12 +269,19 @@ impl LoggedKnobs {
 
     /// Leaves most events to the database, and lets the visibility bound follow closely, so that there is garbage to collect.
     fn adapt(&self, knobs: &mut Knobs, rng: &mut fastrand::Rng) {
+        // The tiny slices of a test would take thousands of turns for the marks of one drop.
+        knobs.slices_commits &= !self.has_reaper();
         let Knobs { options, limits, work, faults, behavior, net, .. } = knobs;
         let short_ms = self.think_us / 80;
         options.snapshot_age_ms = 100 << rng.u32(..4);
         limits.connections_max += self.dbs;
         (work.clients, work.workers) = (work.clients.min(2), work.workers.min(2));
         work.think_us.1 = work.think_us.1.max(self.think_us);
+        if self.has_reaper() {
+            // A drop marks about a thousand change IDs. In a smaller index, they would make nearly all open transactions too old.
+            options.limits.change_ids_max *= 2;
+            options.limits.conflict_index_bytes <<= 8;
+        }
         if self.restores > 0 {
             // A restored directory has an image from the start, and is refused in another way without it.
             faults.weights.retain(|(fault, _)| *fault != Fault::Damage);
@@ -259,7 +311,7 @@ impl LoggedKnobs {
 /// versions, which the first layout gives them.
 fn draw_old_stores(seed: u64, bug: Option<LoggedBug>) -> usize {
     match bug {
-        Some(bug) if bug.needs_overwrites() => 0,
+        Some(bug) if bug.needs_overwrites() || bug.focus().is_some() => 0,
         Some(_) => usize::MAX,
         None => match seed % 7 {
             0 => usize::MAX,

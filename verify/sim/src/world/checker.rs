@@ -1,6 +1,7 @@
 //! The online checker: compares replies, snapshots and reads with the reference model as they occur.
 
 mod counter;
+mod intents;
 pub(crate) mod logged;
 mod maintenance;
 

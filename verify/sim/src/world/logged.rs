@@ -1,16 +1,19 @@
 //! A logged database beside the direct clients: the production core of `seriatim-kv`, on simulated stores.
 //!
 //! Each `Db` is a client whose tasks share one mirror. Its callers run transactions, views and consumers (`callers.rs`), and
-//! its background tasks apply, release and collect. All reach the sequencer and the stores through `io.rs`, where any await
-//! may stall. The stores fail by themselves (`stores.rs`), and a standalone sequencer is restored (`restore.rs`).
+//! build their commits in `commits.rs`. Its background tasks apply, release, collect, and delete expired values (`reaper.rs`).
+//! All reach the sequencer and the stores through `io.rs`, where any await may stall.
+//! The stores fail by themselves (`stores.rs`), and a standalone sequencer is restored (`restore.rs`).
 //! In half of the runs, operators add and remove stores (`moves.rs`). In half, the feed has a history, and the stores also
 //! lose what they have confirmed (`history.rs`).
 
 mod callers;
+mod commits;
 mod consumer;
 mod history;
 mod io;
 mod moves;
+mod reaper;
 mod restore;
 mod stores;
 
@@ -173,6 +176,9 @@ impl World {
         for _ in 0..self.rng.usize(usize::from(place == 0)..=2) {
             self.tasks.spawn(Owner::Background(client), |world| maintain(world, client, db.clone()));
         }
+        if self.logged().knobs.has_reaper() && !self.logged().knobs.watches_folds {
+            self.tasks.spawn(Owner::Background(client), |world| reaper::reap(world, client, db));
+        }
     }
 
     fn opened_dbs(&self) -> Vec<(usize, Rc<Logged>)> {
@@ -229,7 +235,8 @@ async fn open(io: &SimIo) -> Result<Logged, Violation> {
                 logged::create(io, seriatim_kv::store::partitions::Layout::Two, &manifest).await?;
             }
             let db = Logged::open(io, &names, None, settings).await?.expect("the database was created");
-            if !is_created {
+            // A program of the current release stores the kind of a table with its first write.
+            if !is_created && !io.world.with(|world| world.logged().knobs.is_current_release).await {
                 callers::declare_tables(io, &db).await?;
             }
             Ok(db)

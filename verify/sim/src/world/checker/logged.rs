@@ -1,14 +1,16 @@
 //! Checks of the logged database: reads, replies about the feed, errors, and what the stores hold.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use seriatim_core::feed::{
-    FeedError, FeedLimit, FeedPage, FeedPosition, FeedReply, FeedRequest, Follow, HolderKind, Release, Timeline,
+    FeedError, FeedLimit, FeedPage, FeedPiece, FeedPosition, FeedReply, FeedRequest, Follow, HolderKind, Release,
+    Timeline,
 };
 use seriatim_core::{CommitNumber, Snapshot, StoreName, StoreRefusal, WritePointer};
 use seriatim_kv::logged::MOVE_HOLDER;
 use seriatim_kv::store::partitions::{Header, Partition};
-use seriatim_kv::{Entry, Error, Mismatch, MoveError, StoreError};
+use seriatim_kv::{Entry, Error, Mismatch, MoveError, StoreError, Table};
 
 use crate::call::CallContext;
 use crate::invariants;
@@ -20,6 +22,9 @@ use crate::reference::TxState;
 use crate::store::{Key, Version};
 use crate::violation::{CheckResult, Violation, ensure};
 use crate::world::{Phase, World};
+
+/// A reminder is due at most this many pointers after the deadline of its value.
+const REAPER_DELAY_MAX: u64 = 1 << 29;
 
 /// What the reads of one snapshot must return. It is taken with the snapshot, since a restore takes the model back.
 pub(crate) struct Expected {
@@ -36,6 +41,10 @@ pub(crate) struct Expected {
 }
 
 impl Expected {
+    pub fn has_any(&self, keys: Range<Key>) -> bool {
+        self.values.range(keys).next().is_some()
+    }
+
     pub fn value(&self, key: Key) -> i64 {
         self.values.get(&key).map_or(0, |version| version.value)
     }
@@ -43,19 +52,18 @@ impl Expected {
 
 impl World {
     pub fn expect(&self, snapshot: &Snapshot, tx: Option<WritePointer>, asked_us: u64) -> Expected {
-        let oldest_at = |now: WritePointer| now.0.saturating_sub(TIME_TO_LIVE.as_nanos() as u64);
-        let (csn, oldest) = (snapshot.csn, oldest_at(snapshot.settled()));
+        let (csn, oldest) = (snapshot.csn, snapshot.settled().0.saturating_sub(TIME_TO_LIVE.as_nanos() as u64));
         // A transaction judges expiry by its own pointer.
-        let readable_from = tx.map_or(oldest, oldest_at);
+        let now = tx.unwrap_or(snapshot.settled());
         let version = |key: Key| match self.reference.expected(key, csn.0, false) {
             _ if COUNTERS.contains(&key) => {
                 self.reference.counter(key, csn.0).map(|value| Version { pointer: WritePointer(0), value })
             }
             found => found.filter(|found| {
-                found.value != DELETED && (!EXPIRING.contains(&key) || found.pointer.0 >= readable_from)
+                found.value != DELETED && self.reference.deadline(key, *found).is_none_or(|deadline| now <= deadline)
             }),
         };
-        let values = readable(ACCOUNTS.start..COUNTERS.end).filter_map(|key| Some((key, version(key)?))).collect();
+        let values = readable(ALL_KEYS).filter_map(|key| Some((key, version(key)?))).collect();
         let until_us = asked_us + self.knobs.reliable_us(self.knobs.options.snapshot_age_ms.into());
         Expected { tx, forks: self.reference.feed.forks.len(), csn, oldest, until_us, values }
     }
@@ -97,7 +105,7 @@ impl World {
         ensure(found == entries, if is_counter { invariants::COUNTER } else { invariants::READ }, || {
             let brief = |all: &[(Vec<u8>, Vec<u8>, Option<WritePointer>)]| {
                 Vec::from_iter(all.iter().map(|(key, value, version)| {
-                    (key[0], value.first_chunk().copied().map(i64::from_be_bytes), *version)
+                    (key_number(key), value.first_chunk().copied().map(i64::from_be_bytes), *version)
                 }))
             };
             format!(
@@ -112,9 +120,13 @@ impl World {
                 && self.reference.expected(*key, expected.csn.0, false).is_some_and(|last| last.value != DELETED)
         };
         self.probes.hit_logged(LoggedProbe::Expired, EXPIRING.contains(&keys[0]) && keys.iter().any(is_expired));
+        self.probes
+            .hit_logged(LoggedProbe::PastOwnDeadline, SESSIONS.contains(&keys[0]) && keys.iter().any(is_expired));
+        let is_cleared_since = self.reference.clearings(keys[0]).last().is_some_and(|csn| *csn > expected.csn.0);
+        self.probes.hit_logged(LoggedProbe::ReadEndedGeneration, is_cleared_since && !entries.is_empty());
         self.probes.hit_logged(LoggedProbe::ReadBeforeTail, expected.csn < self.reference.feed.start);
         let mut observed = Observed::default();
-        for key in keys.iter().copied().filter(|key| !EXPIRING.contains(key)) {
+        for key in keys.iter().copied().filter(|key| *key < ITEMS.end || is_counter) {
             match is_counter {
                 true => observed.sums.push((key, expected.value(key))),
                 false => observed.reads.push((key, expected.values.get(&key).map(|version| version.pointer))),
@@ -365,10 +377,19 @@ impl World {
 
     /// Describes something that keeps the database from being at rest, with just the values of the model.
     /// Any row of a deleted key or counter is such a leftover, except a counter's deletion in a database with the first layout.
-    pub fn find_leftover(&self, expected: &Expected) -> Option<String> {
+    /// So is any row of a table's ended generation, and all work of the reaper that is due before `horizon`.
+    pub fn find_leftover(&self, expected: &Expected, horizon: WritePointer) -> Option<String> {
         let feed = &self.reference.feed;
         if feed.start != feed.last() {
             return Some(format!("the tail goes from {} to {}: {:?}", feed.start, feed.last(), feed.holders));
+        }
+        let is_overdue = |key: &Key| {
+            self.reference.current_deadline(*key).is_some_and(|deadline| deadline.0 + REAPER_DELAY_MAX < horizon.0)
+        };
+        if self.logged.as_ref()?.knobs.has_reaper()
+            && let Some(key) = EXPIRING.chain(SESSIONS).find(is_overdue)
+        {
+            return Some(format!("no commit has deleted {:?} of key {key}", self.reference.history[key].last()));
         }
         // A store that has left may keep a copy that a failover has brought back. In a member it would show as a second row.
         let (stores, members) = (&self.logged.as_ref()?.stores, self.logged_map().stores);
@@ -381,7 +402,19 @@ impl World {
         let may_linger =
             self.reference.history[EXPIRING].iter().flatten().any(|write| write.version.pointer.0 >= expected.oldest);
         for (row, versions) in rows {
-            let key = TABLES.iter().find_map(|keys| table_of(keys.start).key_of(row)).map(|key| Key::from(key[0]));
+            let due = Table::new(INDEX_OF_EXPIRIES).key_of(row).and_then(|key| key.first_chunk().copied());
+            if due.is_some_and(|due| u64::from_be_bytes(due) >= horizon.0) {
+                continue;
+            }
+            let is_current = |(key, generation): &(Key, usize)| *generation == self.reference.clearings(*key).len();
+            let key = key_and_generation(row).filter(is_current).map(|(key, _)| key);
+            // The value is in an envelope, and its deadline is not before the horizon.
+            if let Some(key) =
+                key.filter(|key| SESSIONS.contains(key) && self.reference.current_deadline(*key).is_some())
+            {
+                missing.remove(&key);
+                continue;
+            }
             if may_linger && key.is_some_and(|key| EXPIRING.contains(&key) && !missing.contains_key(&key)) {
                 continue;
             }
@@ -392,7 +425,14 @@ impl World {
             }
             let value = key.and_then(|key| value_bytes(key, missing.remove(&key)?.value));
             if value.is_none() || !versions.values().map(Option::as_deref).eq([value.as_deref()]) {
-                return Some(format!("row {} has {versions:?} instead of {value:?}", row.escape_ascii()));
+                let has_row = |piece: &&FeedPiece| piece.bytes.windows(row.len()).any(|bytes| *bytes == **row);
+                let entries = Vec::from_iter(feed.pieces.iter().filter(has_row).map(|piece| piece.csn.0));
+                let clearings = key_and_generation(row).map(|(key, _)| self.reference.clearings(key));
+                return Some(format!(
+                    "row {} has {versions:?} instead of {value:?}; the entries {entries:?} mention the row, and the \
+                     commits {clearings:?} have cleared its table",
+                    row.escape_ascii()
+                ));
             }
         }
         // These may have expired since.

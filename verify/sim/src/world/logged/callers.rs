@@ -4,24 +4,26 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
-use seriatim_core::feed::{FeedError, FeedRequest};
-use seriatim_core::{ChangeId, ChangeSet, Snapshot, StoreName, WritePointer};
-use seriatim_kv::logged::{self, Buffer, Change, Gathered, Io, Logged, Merged, Reader, Wanted};
+use seriatim_core::feed::FeedRequest;
+use seriatim_core::{ChangeId, ChangeSet, POINTERS_PER_MS, Snapshot, StoreName, WritePointer};
+use seriatim_kv::logged::{self, Buffer, Clearing, Gathered, Io, Logged, Merged, Reader, Reaper, Rule, Wanted};
 use seriatim_kv::store::partitions::Order;
 use seriatim_kv::{Begun, Entry, Error, Table, transfer};
 
+use super::commits::{Commit, Sent};
 use super::consumer::holder_name;
 use super::io::SimIo;
+use super::reaper;
 use crate::invariants;
 use crate::knobs::pick;
-use crate::logged::bugs::LoggedBug;
 use crate::logged::knobs::Work;
 use crate::logged::tables::*;
 use crate::probes::LoggedProbe;
 use crate::recorder::Observed;
-use crate::reference::FEED;
-use crate::store::{Key, Version, Write, change_id};
+use crate::reference::{FEED, Intent};
+use crate::store::Key;
 use crate::violation::{CheckResult, Violation, ensure};
 use crate::world::checker::logged::Expected;
 use crate::world::tasks::Handle;
@@ -34,8 +36,8 @@ struct View<'a> {
     snapshot: Arc<Snapshot>,
     expected: Rc<Expected>,
     observed: Observed,
-    /// Whether some scans are in reverse.
-    uses_ranges: bool,
+    /// Whether the program looks up the generations of tables, and scans in reverse.
+    is_current_release: bool,
 }
 
 impl<'a> View<'a> {
@@ -51,14 +53,19 @@ impl<'a> View<'a> {
         let (shared, begun) = (snapshot.clone(), observed.clone());
         let expect = move |world: &mut World| {
             tx.into_iter().for_each(|tx| world.recorder.begun(tx, begun.clone()));
-            (Rc::new(world.expect(&shared, tx, asked_us)), world.logged().knobs.uses_ranges)
+            (Rc::new(world.expect(&shared, tx, asked_us)), world.logged().knobs.is_current_release)
         };
-        let (expected, uses_ranges) = io.world.with(expect).await;
-        Ok(Some(View { io, db, expected, snapshot, observed, uses_ranges }))
+        let (expected, is_current_release) = io.world.with(expect).await;
+        Ok(Some(View { io, db, expected, snapshot, observed, is_current_release }))
     }
 
     fn reader(&self) -> Reader<'_, Merged<'_, SimIo>> {
-        Reader { source: self.db.view(self.io, &self.snapshot).held_by(self.expected.tx), snapshot: &self.snapshot }
+        let source = self.db.view(self.io, &self.snapshot).held_by(self.expected.tx).opening_envelopes();
+        Reader { source, snapshot: &self.snapshot }
+    }
+
+    async fn resolve(&self, table: &Table) -> Result<Table, Error> {
+        if self.is_current_release { self.db.resolve(self.io, &self.snapshot, table).await } else { Ok(table.clone()) }
     }
 
     /// Checks what was read of some keys. Returns their numbers, or `None` if the read failed or its snapshot had expired.
@@ -89,7 +96,8 @@ impl<'a> View<'a> {
         let read = async {
             let (reader, mut entries) = (self.reader(), Vec::new());
             for some in owned.chunk_by(|one, other| is_batch && one.0 == other.0) {
-                let (table, keys) = (&some[0].0, Vec::from_iter(some.iter().map(|(_, key)| key)));
+                let table = &self.resolve(&some[0].0).await?;
+                let keys = Vec::from_iter(some.iter().map(|(_, key)| key));
                 match is_batch {
                     true if let Some(found) = self.gather(table, &keys).await? => entries.extend(found),
                     true => entries.extend(reader.get_many(table, &keys, &Buffer::new()).await?.into_iter().flatten()),
@@ -105,7 +113,8 @@ impl<'a> View<'a> {
     /// For every other snapshot, reads keys as a table server reads the misses of its cache. Returns `None` if the keys
     /// have to be read in the ordinary way.
     async fn gather(&self, table: &Table, keys: &[impl AsRef<[u8]>]) -> Result<Option<Vec<Entry>>, Error> {
-        if table.is_counters() || self.snapshot.csn.0.is_multiple_of(2) {
+        let has_envelopes = *table == table_of(SESSIONS.start);
+        if table.is_counters() || has_envelopes || self.snapshot.csn.0.is_multiple_of(2) {
             return Ok(None);
         }
         let rows = keys.iter().map(|key| logged::row(table, key.as_ref())).collect::<Result<Vec<_>, _>>()?;
@@ -126,10 +135,11 @@ impl<'a> View<'a> {
 
     /// Scans a part of a table, and returns the keys that it has found in ascending order, or `None` if it has failed.
     async fn scan(&mut self, keys: Range<Key>) -> Result<Option<Vec<Key>>, Violation> {
-        let is_reverse = self.uses_ranges && (self.snapshot.csn.0 + keys.start as u64).is_multiple_of(2);
+        let is_reverse = self.is_current_release && (self.snapshot.csn.0 + keys.start as u64).is_multiple_of(2);
         let order = if is_reverse { Order::Descending } else { Order::Ascending };
-        let (table, own, bounds) = (table_of(keys.start), Buffer::new(), vec![keys.start as u8]..vec![keys.end as u8]);
+        let (own, bounds) = (Buffer::new(), scan_bounds(&keys));
         let read = async {
+            let table = self.resolve(&table_of(keys.start)).await?;
             let (mut scan, mut entries) = (self.reader().range(&table, bounds, &own)?.in_order(order), Vec::new());
             while let Some(entry) = scan.advance().await? {
                 entries.push(entry);
@@ -137,7 +147,7 @@ impl<'a> View<'a> {
             Ok(entries)
         };
         let read = read.await;
-        let found = Vec::from_iter(order.arrange(read.iter().flatten()).map(|entry: &Entry| Key::from(entry.key[0])));
+        let found = Vec::from_iter(order.arrange(read.iter().flatten()).map(|entry: &Entry| key_number(&entry.key)));
         if is_reverse && found.len() > 1 {
             self.io.world.with(|world| world.probes.hit_logged(LoggedProbe::ScannedInReverse, true)).await;
         }
@@ -191,8 +201,12 @@ async fn view(io: &SimIo, db: &Logged, rng: &mut fastrand::Rng) -> CheckResult {
         // The short bound passes the snapshot meanwhile, unless its transaction stays open.
         io.world.sleep(|world| world.rng.u64(1_000_000..3_500_000)).await;
     }
+    let mut tables = vec![ACCOUNTS, ITEMS, HOT_ITEMS, EXPIRING, COUNTERS, COUNTERS];
+    if io.world.with(|world| world.logged().knobs.has_reaper()).await {
+        tables.extend([COMMENTS, COMMENTS, SESSIONS, SESSIONS]);
+    }
     for _ in 0..rng.usize(1..6) {
-        let table = [ACCOUNTS, ITEMS, HOT_ITEMS, EXPIRING, COUNTERS, COUNTERS][rng.usize(..6)].clone();
+        let table = tables[rng.usize(..tables.len())].clone();
         let mut keys: Vec<Key> = readable(table.clone()).collect();
         rng.shuffle(&mut keys);
         keys.truncate(rng.usize(1..4));
@@ -229,101 +243,112 @@ async fn watch(io: &SimIo, db: &Logged, rng: &mut fastrand::Rng) -> CheckResult 
 async fn transact(io: &SimIo, db: &Logged, work: Work, rng: &mut fastrand::Rng) -> Result<bool, Violation> {
     let Some(mut view) = View::take(io, db, Some("logged")).await? else { return Ok(false) };
     let tx = view.expected.tx.expect("it has a label");
+    let mut intent = Intent::default();
+    let writes = choose_writes(&mut view, work, &mut intent, rng).await?;
+    view.record().await;
+    // Transactions commit in another order than they begin.
+    io.world.sleep(|world| world.think_us() << world.rng.u32(..3)).await;
+    io.stall().await;
+    if let Some(writes) = writes {
+        let commit = Commit { io, db, snapshot: &view.snapshot, tx, work, writes: &writes, intent };
+        match io.judge_since(Some(view.expected.forks), commit.send().await).await? {
+            Some(Sent::Committed) => {
+                if work == Work::DeleteRange && writes.len() > 1 {
+                    io.world.with(|world| world.probes.hit_logged(LoggedProbe::RangeDeleted, true)).await;
+                }
+                return io.judge_work(db.relieve(io)).await.map(|_| true);
+            }
+            Some(Sent::NoSuchTable) => {
+                let table = keys_beside(writes[0].0);
+                let is_open = io.world.with(move |world| world.is_still_open(Some(tx))).await;
+                ensure(!is_open || !view.expected.has_any(table.clone()), invariants::READ, || {
+                    format!("{tx} finds no table to clear, but sees some of the keys {table:?}")
+                })?;
+            }
+            None => {}
+        }
+    }
+    io.judge(io.abort(tx).await).await.map(|_| false)
+}
+
+/// Does the reads of a transaction, and returns its writes to one table, in the order of their keys. `None` if a read
+/// has failed, or if there is nothing to write.
+async fn choose_writes(
+    view: &mut View<'_>,
+    work: Work,
+    intent: &mut Intent,
+    rng: &mut fastrand::Rng,
+) -> Result<Option<Vec<(Key, i64)>>, Violation> {
     let counter = some_counter(rng);
     let item = |key, rng: &mut fastrand::Rng| (key, if rng.u8(..3) == 0 { DELETED } else { rng.i64(0..1 << 40) });
-    let writes = match work {
+    let deletes = |keys: Vec<Key>| (!keys.is_empty()).then(|| keys.into_iter().map(|key| (key, DELETED)).collect());
+    Ok(match work {
         Work::Transfer => {
             let (from, amount) = (rng.usize(..ACCOUNTS.len()), rng.i64(1..20));
             let [from, to] = [from, from + rng.usize(1..ACCOUNTS.len())].map(|at| ACCOUNTS.start + at % ACCOUNTS.len());
             let read = view.get(vec![from, to], rng.bool()).await?;
-            // Consumers get the changes in the order of their keys.
             read.map(|values| Vec::from_iter(BTreeMap::from([(from, values[0] - amount), (to, values[1] + amount)])))
         }
         Work::Put => Some(vec![item(rng.usize(HOT_ITEMS), rng)]),
         Work::PutAll => Some(ITEMS.skip(rng.usize(..=HOT_ITEMS.len())).map(|key| item(key, rng)).collect()),
         Work::DeleteRange => {
             let start = rng.usize(HOT_ITEMS);
-            let found = view.scan(start..rng.usize(start + 1..=ITEMS.end)).await?;
-            found.filter(|keys| !keys.is_empty()).map(|keys| keys.into_iter().map(|key| (key, DELETED)).collect())
+            view.scan(start..rng.usize(start + 1..=ITEMS.end)).await?.and_then(deletes)
         }
         Work::Expire => Some(vec![item(rng.usize(EXPIRING), rng)]),
+        Work::Renew => {
+            let tx = view.expected.tx.expect("it has a label");
+            intent.deadline = draw_time_to_live(rng).map(|time| WritePointer(tx.0 + time.as_nanos() as u64));
+            let session = rng.usize(SESSIONS);
+            let value = if rng.u8(..8) == 0 { DELETED } else { rng.i64(0..1 << 40) };
+            let may_write = match rng.u8(..3) {
+                0 => view.get(vec![session], false).await?.is_some(),
+                1 => view.scan(SESSIONS).await?.is_some(),
+                _ => true,
+            };
+            may_write.then(|| vec![(session, value)])
+        }
+        Work::Clear => {
+            intent.clearing = Some(if rng.bool() { Clearing::Drop } else { Clearing::Empty });
+            let tables = view.io.world.with(|world| world.logged().knobs.cleared_tables.clone()).await;
+            rng.choice(tables).and_then(|table| deletes(readable(table).collect()))
+        }
+        Work::Comment => {
+            intent.rule = Some(if rng.u8(..4) == 0 { Rule::Coarse } else { Rule::Fine });
+            let mut found = Vec::new();
+            if rng.u8(..4) > 0 {
+                intent.scanned = article_of(rng.usize(COMMENTS));
+                let Some(keys) = view.scan(intent.scanned.clone()).await? else { return Ok(None) };
+                found = keys;
+            }
+            match rng.u8(..8) {
+                0 => deletes(found),
+                // Only its scan ties this transaction to the table of comments.
+                1 => Some(vec![item(rng.usize(ITEMS), rng)]),
+                _ => Some(vec![(rng.usize(COMMENTS), rng.i64(0..1 << 40))]),
+            }
+        }
         Work::Add => Some(vec![(counter + 1, rng.i64(1..1 << 20))]),
         Work::Set => {
             let value = rng.i64(0..1 << 40);
             Some(vec![(counter, if value % 3 == 0 { value } else { DELETED })])
         }
         Work::View | Work::Watch => unreachable!("it only reads"),
-    };
-    view.record().await;
-    // Transactions commit in another order than they begin.
-    io.world.sleep(|world| world.think_us() << world.rng.u32(..3)).await;
-    io.stall().await;
-    if let Some(writes) = writes {
-        let message = (work == Work::Put).then(|| ("put".to_owned(), tx.0.to_be_bytes().to_vec()));
-        let committed = commit(io, db, &view.snapshot, tx, work, &writes, message).await;
-        if io.judge_since(Some(view.expected.forks), committed).await?.is_some() {
-            if work == Work::DeleteRange && writes.len() > 1 {
-                io.world.with(|world| world.probes.hit_logged(LoggedProbe::RangeDeleted, true)).await;
-            }
-            return io.judge_work(db.relieve(io)).await.map(|_| true);
-        }
-    }
-    io.judge(io.abort(tx).await).await.map(|_| false)
+    })
 }
 
-async fn commit(
-    io: &SimIo,
-    db: &Logged,
-    snapshot: &Snapshot,
-    tx: WritePointer,
-    work: Work,
-    writes: &[(Key, i64)],
-    message: Option<(String, Vec<u8>)>,
-) -> Result<(), Error> {
-    let (mut buffer, mut changes, mut told) = (Buffer::new(), ChangeSet::default(), Vec::new());
-    for &(number, amount) in writes {
-        let (table, key, value) = (table_of(number), key_bytes(number), value_bytes(number, amount));
-        let row = if is_adds(number) { logged::add_row(&table, &key, tx)? } else { logged::row(&table, &key)? };
-        // A deleted counter gets an empty value in place of a tombstone.
-        let stored = value.clone().or_else(|| COUNTERS.contains(&number).then(Vec::new));
-        buffer.insert(&row, stored.as_deref());
-        match is_adds(number) {
-            true => changes.add(change_id(number - 1)),
-            false => changes.writes.push(change_id(number)),
-        }
-        if COUNTERS.contains(&number) && !is_adds(number) {
-            changes.check_adds(change_id(number));
-        }
-        let table = table.name().to_owned();
-        told.push(match value {
-            _ if is_adds(number) => Change::Add { table, key, amount },
-            Some(value) => Change::Put { table, key, value },
-            None => Change::Delete { table, key },
-        });
+/// Most sessions expire within a few transactions. From about 9 s on, a value's first reminder is due before its deadline.
+fn draw_time_to_live(rng: &mut fastrand::Rng) -> Option<Duration> {
+    match rng.u8(..8) {
+        0 => None,
+        1 | 2 => Some(Duration::from_millis(rng.u64(9_000..11_000))),
+        _ => Some(Duration::from_millis(10 << rng.u32(..7))),
     }
-    if work == Work::DeleteRange && LoggedBug::RangeDeleteUnchecked.is_injected() {
-        changes.writes.truncate(1);
-    }
-    told.extend(message.clone().map(|(topic, bytes)| Change::Message { topic, bytes }));
-    io.world.with(move |world| world.logged().changes.insert(tx, told)).await;
-    let bytes = logged::encode(&buffer, &[table_of(writes[0].0)], message.as_slice());
-    let written: Vec<_> =
-        writes.iter().map(|&(key, value)| Write { key, version: Version { pointer: tx, value } }).collect();
-    let attempt = async || io.commit_as(tx, &changes, written.clone(), db.stage(io, tx, &bytes).await?).await;
-    let csn = match attempt().await {
-        Err(Error::Feed(FeedError::TailFull { .. })) => {
-            db.shorten_tail(io).await?;
-            attempt().await?
-        }
-        outcome => outcome?,
-    };
-    db.note_commit(snapshot, tx, csn, &bytes);
-    Ok(())
 }
 
 /// Stores the kinds of the tables.
 pub(super) async fn declare_tables(io: &SimIo, db: &Logged) -> Result<(), Error> {
-    let buffer: Buffer = TABLES.iter().map(|keys| logged::kind_write(&table_of(keys.start))).collect();
+    let buffer: Buffer = FIRST_TABLES.iter().map(|keys| logged::kind_write(&table_of(keys.start))).collect();
     let changes = ChangeSet { writes: buffer.rows().map(ChangeId::of).collect(), ..ChangeSet::default() };
     let (Begun { tx, .. }, bytes) = (io.begin().await?, logged::encode(&buffer, &[], &[]));
     let committed = async { io.commit_as(tx, &changes, Vec::new(), db.stage(io, tx, &bytes).await?).await }.await;
@@ -338,7 +363,8 @@ async fn read_all(io: &SimIo, db: &Logged) -> Result<bool, Violation> {
     // A transaction keeps its snapshot beyond the snapshot age.
     let Some(mut view) = View::take(io, db, Some("logged")).await? else { return Ok(false) };
     let mut is_read = true;
-    for table in TABLES {
+    let has_all_tables = io.world.with(|world| world.logged().knobs.has_reaper()).await;
+    for table in if has_all_tables { TABLES.to_vec() } else { FIRST_TABLES.to_vec() } {
         is_read &= view.scan(table).await?.is_some();
     }
     view.end().await.map(|()| is_read)
@@ -364,11 +390,22 @@ pub(super) async fn commit_and_read(world: Handle, client: usize, db: Rc<Logged>
 pub(super) async fn drain(world: Handle, client: usize, db: Rc<Logged>) -> CheckResult {
     let io = SimIo::new(world, client).await;
     let (until, mut newest) = (io.now().as_micros() as u64 + LIVENESS_US * 3 / 4, None);
+    let mut reaper = io.world.with(|world| world.logged().knobs.has_reaper().then(Reaper::default)).await;
+    let mut last_pointer = WritePointer(0);
+    let mut horizon = WritePointer::MAX;
     for round in 0.. {
         // The visibility bound moves only as transactions end.
         if let Some(view) = View::take(&io, &db, Some("logged")).await? {
             view.end().await?;
+            // Pointers stand nearly still while the sequencer's clock is behind them, and later deadlines then do not pass.
+            let pointer = view.expected.tx.expect("it has a label");
+            let is_time_running = pointer.0 - last_pointer.0 >= 10 * POINTERS_PER_MS;
+            horizon = if is_time_running { WritePointer::MAX } else { pointer };
+            last_pointer = pointer;
             newest = Some(view.expected);
+        }
+        if let Some(reaper) = &mut reaper {
+            reaper::take_turn(&io, &db, reaper).await?;
         }
         let holders = [holder_name(0), holder_name(1), StoreName::new(logged::MOVE_HOLDER).expect("a valid name")];
         for holder in holders.into_iter().filter(|_| round % 8 == 0) {
@@ -376,7 +413,7 @@ pub(super) async fn drain(world: Handle, client: usize, db: Rc<Logged>) -> Check
         }
         io.judge_work(db.maintain(&io)).await?;
         let Some(expected) = newest.clone() else { continue };
-        let Some(left) = io.world.with(move |world| world.find_leftover(&expected)).await else { break };
+        let Some(left) = io.world.with(move |world| world.find_leftover(&expected, horizon)).await else { break };
         if is_refused(&io).await {
             return Ok(());
         }

@@ -4,10 +4,11 @@
 use seriatim_core::StoreName;
 use seriatim_core::feed::{FeedError, FeedPiece, FeedPosition, FeedReply, FeedRequest, Follow, Release};
 use seriatim_kv::Error;
-use seriatim_kv::logged::{self, Io, Pieces};
+use seriatim_kv::logged::{self, Change, Io, Pieces};
 
 use super::io::SimIo;
 use crate::invariants;
+use crate::logged::tables::INDEX_OF_EXPIRIES;
 use crate::probes::LoggedProbe;
 use crate::reference::FEED;
 use crate::violation::{CheckResult, Violation, ensure};
@@ -16,6 +17,15 @@ use crate::world::{Phase, World};
 
 pub(super) fn holder_name(consumer: usize) -> StoreName {
     StoreName::new(&format!("consumer-{consumer}")).expect("a valid name")
+}
+
+/// The changes in an entry that an application's consumer gets.
+pub(super) fn changes_of_tables(entry: &[u8]) -> Result<Vec<Change>, Error> {
+    let mut changes = logged::changes(entry)?;
+    changes.retain(|change| {
+        !matches!(change, Change::Put { table, .. } | Change::Delete { table, .. } if table == INDEX_OF_EXPIRIES)
+    });
+    Ok(changes)
 }
 
 pub(super) async fn consume(world: Handle, client: usize, consumer: usize) -> CheckResult {
@@ -110,7 +120,7 @@ impl World {
             format!("a consumer at {after} got {} instead of {next:?}", entry.tx)
         })?;
         self.probes.hit_logged(LoggedProbe::ConsumedInPieces, next.is_some_and(|(_, count)| count > 1));
-        let (found, sent) = (logged::changes(&entry.bytes), self.logged().changes.get(&entry.tx));
+        let (found, sent) = (changes_of_tables(&entry.bytes), self.logged().changes.get(&entry.tx));
         ensure(found.as_ref().is_ok_and(|found| found == sent.unwrap_or(&Vec::new())), invariants::FOLLOW, || {
             format!("a consumer got {found:?} of {}, which made {sent:?}", entry.tx)
         })

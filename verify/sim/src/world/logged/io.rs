@@ -156,6 +156,10 @@ impl SimIo {
         };
         if let Ok(csn) = outcome {
             self.world.with(move |world| world.recorder.ended(tx, Some(csn.0), world.clock.now_us())).await;
+            self.world.with(move |world| world.probe_commit(tx, csn.0)).await;
+        }
+        if let Err(Error::Refused(CommitError::Conflict { csn, .. })) = outcome {
+            self.world.with(move |world| world.probe_conflict(tx, csn.0)).await;
         }
         self.stall().await;
         outcome
@@ -211,6 +215,12 @@ impl Io for SimIo {
         begun
     }
 
+    async fn begin_labeled(&self, label: &'static str) -> Result<Begun, Error> {
+        let begun = self.begin_as(Some(label)).await;
+        self.stall().await;
+        begun
+    }
+
     async fn commit(&self, tx: WritePointer, reads: ChangeIds, writes: FeedWrites<'_>) -> Result<CommitNumber, Error> {
         let changes = ChangeSet { reads, ..ChangeSet::default() };
         let committed = self.commit_as(tx, &changes, Vec::new(), writes).await;
@@ -225,7 +235,13 @@ impl Io for SimIo {
         changes: ChangeSet,
         writes: FeedWrites<'_>,
     ) -> Result<CommitNumber, Error> {
-        self.commit_as(tx, &changes, Vec::new(), writes).await
+        let mut written = Vec::new();
+        // The reaper stages no piece of its entries.
+        if writes.staged == 0 {
+            let entry = writes.bytes.to_vec();
+            written = self.world.with(move |world| world.note_internal_entry(tx, &entry)).await;
+        }
+        self.commit_as(tx, &changes, written, writes).await
     }
 
     async fn commit_marker(&self, tx: WritePointer, writes: FeedWrites<'_>) -> Result<CommitNumber, Error> {

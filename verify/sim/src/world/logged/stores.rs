@@ -279,6 +279,7 @@ impl World {
         let index = rng.usize(..self.logged().stores.len());
         let recorded = self.reference.feed.replicas(STORE_NAMES[index]);
         let needs_count = self.needs_count_of_replicas();
+        let dead_before = self.count_dead_rows(index);
         let logged = self.logged();
         let (fault, store) = (crate::knobs::pick(&mut rng, &logged.knobs.faults), &mut logged.stores[index]);
         let (count, primary) = (store.nodes.len(), store.primary);
@@ -307,6 +308,9 @@ impl World {
         let is_crash = fault == StoreFault::Crash;
         self.probes
             .hit_logged(if is_crash { LoggedProbe::CrashFellBack } else { LoggedProbe::FailoverFellBack }, fell_back);
+        let dead_after = self.count_dead_rows(index);
+        self.probes.hit_logged(LoggedProbe::ClearedRowsBack, dead_after.cleared > dead_before.cleared);
+        self.probes.hit_logged(LoggedProbe::ReapedRowsBack, dead_after.reaped > dead_before.reaped);
         self.note("store fault", &[("kind", fault as u64), ("store", index as u64), ("node", node as u64)]);
     }
 

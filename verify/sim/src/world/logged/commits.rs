@@ -1,0 +1,131 @@
+//! Builds the commit of a caller's transaction, tells the model what the commit must do, and sends it.
+
+use seriatim_core::feed::FeedError;
+use seriatim_core::{ChangeSet, Snapshot, WritePointer};
+use seriatim_kv::Error;
+use seriatim_kv::logged::{self, Buffer, Change, Clearing, Logged, Transaction};
+
+use super::io::SimIo;
+use crate::logged::bugs::LoggedBug;
+use crate::logged::knobs::Work;
+use crate::logged::tables::*;
+use crate::reference::Intent;
+use crate::store::{Key, Version, Write, change_id};
+
+/// A transaction that has chosen its writes.
+pub(super) struct Commit<'a> {
+    pub io: &'a SimIo,
+    pub db: &'a Logged,
+    pub snapshot: &'a Snapshot,
+    pub tx: WritePointer,
+    pub work: Work,
+    /// Keys of one table in ascending order, each with its value or amount.
+    pub writes: &'a [(Key, i64)],
+    pub intent: Intent,
+}
+
+pub(super) enum Sent {
+    Committed,
+    /// The transaction was to empty or drop a table, and has found no such table. It is still open.
+    NoSuchTable,
+}
+
+impl Commit<'_> {
+    pub async fn send(&self) -> Result<Sent, Error> {
+        let Commit { io, db, tx, .. } = *self;
+        let is_current_release = io.world.with(|world| world.logged().knobs.is_current_release).await;
+        let built = if is_current_release { self.build().await? } else { Some(self.build_as_earlier_release()?) };
+        let Some((mut changes, bytes)) = built else { return Ok(Sent::NoSuchTable) };
+        if self.work == Work::DeleteRange && LoggedBug::RangeDeleteUnchecked.is_injected() {
+            changes.writes.truncate(1);
+        }
+        let (told, intent) = (self.changes_for_consumers(), self.intent.clone());
+        io.world.with(move |world| world.logged().changes.insert(tx, told)).await;
+        io.world.with(move |world| world.reference.tables.intents.insert(tx, intent)).await;
+        let written: Vec<_> =
+            self.writes.iter().map(|&(key, value)| Write { key, version: Version { pointer: tx, value } }).collect();
+        let attempt = async || io.commit_as(tx, &changes, written.clone(), db.stage(io, tx, &bytes).await?).await;
+        let csn = match attempt().await {
+            Err(Error::Feed(FeedError::TailFull { .. })) => {
+                db.shorten_tail(io).await?;
+                attempt().await?
+            }
+            outcome => outcome?,
+        };
+        db.note_commit(self.snapshot, tx, csn, &bytes);
+        Ok(Sent::Committed)
+    }
+
+    /// The topic and the payload of the transaction's message.
+    fn message(&self) -> Option<(String, Vec<u8>)> {
+        (self.work == Work::Put).then(|| ("put".to_owned(), self.tx.0.to_be_bytes().to_vec()))
+    }
+
+    /// Has the product build the change set and the entry. Returns `None` if there is no table to clear.
+    async fn build(&self) -> Result<Option<(ChangeSet, Vec<u8>)>, Error> {
+        let Commit { io, db, snapshot, tx, writes, ref intent, .. } = *self;
+        let mut transaction = Transaction::new(db, io, tx, snapshot, intent.rule);
+        let table = &db.resolve(io, snapshot, &table_of(writes[0].0)).await?;
+        if let Some(clearing) = intent.clearing {
+            if !transaction.clear(table, clearing).await? {
+                return Ok(None);
+            }
+            return transaction.prepare().await.map(Some);
+        }
+        if !intent.scanned.is_empty() {
+            let scanned_table = db.resolve(io, snapshot, &table_of(intent.scanned.start)).await?;
+            transaction.note_scan(&scanned_table, &scan_bounds(&intent.scanned))?;
+        }
+        for &(number, amount) in writes {
+            let key = &key_bytes(number);
+            match value_bytes(number, amount) {
+                _ if is_adds(number) => transaction.add(table, key, amount)?,
+                Some(value) => transaction.put(table, key, &value, intent.deadline)?,
+                None => transaction.delete(table, key)?,
+            }
+        }
+        if let Some((topic, payload)) = self.message() {
+            transaction.emit(&topic, &payload);
+        }
+        transaction.prepare().await.map(Some)
+    }
+
+    /// Builds a change set and an entry without the conflicts of drops, and without reminders.
+    fn build_as_earlier_release(&self) -> Result<(ChangeSet, Vec<u8>), Error> {
+        let table = table_of(self.writes[0].0);
+        let (mut buffer, mut changes) = (Buffer::new(), ChangeSet::default());
+        for &(number, amount) in self.writes {
+            let key = key_bytes(number);
+            let row =
+                if is_adds(number) { logged::add_row(&table, &key, self.tx)? } else { logged::row(&table, &key)? };
+            // A deleted counter gets an empty value in place of a tombstone.
+            let stored = value_bytes(number, amount).or_else(|| table.is_counters().then(Vec::new));
+            buffer.insert(&row, stored.as_deref());
+            match is_adds(number) {
+                true => changes.add(change_id(number - 1)),
+                false => changes.writes.push(change_id(number)),
+            }
+            if table.is_counters() && !is_adds(number) {
+                changes.check_adds(change_id(number));
+            }
+        }
+        Ok((changes, logged::encode(&buffer, &[table], self.message().as_slice())))
+    }
+
+    fn changes_for_consumers(&self) -> Vec<Change> {
+        let table = table_of(self.writes[0].0).name().to_owned();
+        if let Some(clearing) = self.intent.clearing {
+            return vec![Change::Cleared { table, is_dropped: clearing == Clearing::Drop }];
+        }
+        let of_write = |&(number, amount): &(Key, i64)| {
+            let (table, key) = (table.clone(), key_bytes(number));
+            match value_bytes(number, amount) {
+                _ if is_adds(number) => Change::Add { table, key, amount },
+                Some(value) => Change::Put { table, key, value },
+                None => Change::Delete { table, key },
+            }
+        };
+        let message = self.message().map(|(topic, bytes)| Change::Message { topic, bytes });
+        self.writes.iter().map(of_write).chain(message).collect()
+    }
+}
