@@ -137,6 +137,9 @@ final class TableSteps {
         options = step.has("copy") ? options.withCopy(step.flag("copy")) : options;
         options = step.has("idle_ms") ? options.withIdle(step.millis("idle_ms")) : options;
         options = step.has("batch") ? options.withBatch(step.number("batch")) : options;
+        if (step.has("rebuilds")) {
+            options = options.withRebuilds(step.texts("rebuilds").toArray(new String[0]));
+        }
         db.consume(
                 step.text("name"),
                 options,

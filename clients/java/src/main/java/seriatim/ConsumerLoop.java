@@ -1,6 +1,8 @@
 package seriatim;
 
+import java.util.Arrays;
 import java.util.List;
+import java.util.Objects;
 
 /**
  * One call of {@link Tables#consume}: see "Consume" in formats/wire/TABLES.md.
@@ -24,8 +26,11 @@ final class ConsumerLoop<E extends Exception> {
     private Retries retries;
     private long run;
 
-    /** The failures since the last success that do not count as attempts. */
-    private int setbacks;
+    /** The failures since the last success, also those that do not count as attempts. */
+    private int failures;
+
+    /** Identifies the stored position at which the latest batch has started, or is null. */
+    private String batchStart;
 
     /** The consumer returns if nothing has come by then. */
     private long idleAt;
@@ -45,6 +50,9 @@ final class ConsumerLoop<E extends Exception> {
             options.filter().encode(out.u8(CONSUME).text(name).text(""), !options.wantsCopy());
             options.transaction().encodeBegin(out, false, run, function.getClass().hashCode());
             out.varint(Time.millisLeft(waitEnd)).varint(options.batch());
+            for (byte[] table : options.rebuiltTables()) {
+                out.sized(table);
+            }
         }
 
         @Override
@@ -110,10 +118,16 @@ final class ConsumerLoop<E extends Exception> {
     private void startRun() {
         retries = new Retries(options.transaction(), timeout);
         run = runner.newRun();
-        setbacks = 0;
+        failures = 0;
     }
 
     private void apply(long pointer, List<Commit> commits) throws E {
+        String start = startOf(commits);
+        if (!Objects.equals(start, batchStart)) {
+            // Another process of this consumer has succeeded, so any failures were lost races.
+            retries = new Retries(options.transaction(), timeout);
+        }
+        batchStart = start;
         commits.removeIf(Commit::isOnlyAPosition);
         HostedTransaction tx =
                 HostedTransaction.ofConsumer(engine, timeout, options.transaction(), pointer);
@@ -139,8 +153,21 @@ final class ConsumerLoop<E extends Exception> {
         }
     }
 
+    /** The pieces of a first copy may share a position, so their first row tells them apart. */
+    private static String startOf(List<Commit> commits) {
+        if (commits.isEmpty()) {
+            return null;
+        }
+        Commit first = commits.get(0);
+        if (!first.isCopy() || first.changes().isEmpty()) {
+            return first.position();
+        }
+        Commit.Change row = first.changes().get(0);
+        return row.table() + " " + Arrays.toString(row.keyBytes());
+    }
+
     private int attemptNumber() {
-        return retries.attempt() + setbacks;
+        return failures + 1;
     }
 
     /**
@@ -163,13 +190,14 @@ final class ConsumerLoop<E extends Exception> {
             if (failed.hasExpired()) {
                 Log.warn("the consumer \"" + Text.printable(name) + "\" waits for a server", error);
             }
-            Retries.sleep(failed.pauseBeforeAttempt(setbacks++));
+            Retries.sleep(failed.pauseBeforeAttempt(failures));
         } else if (isRetry) {
             retries.awaitNext();
         } else if (!closed) {
             retries.giveUp(error);
             return false;
         }
+        failures++;
         return true;
     }
 

@@ -247,14 +247,13 @@ final class HostedTransaction {
     }
 
     private Void finish(Query query, boolean only) {
-        boolean once = false;
         while (!query.isFinished()) {
+            Encoder action = query.nextAction(requestRoom());
             // With "once", a request that left a part out could end the transaction too early.
-            Encoder action = query.nextAction(once ? frameRoom : requestRoom());
-            once |= only && pointer == 0 && query.askedForAll();
+            boolean once = only && pointer == 0 && query.askedForAll();
             request(action, once, query::read);
+            needsNoAbort = once && query.isFinished();
         }
-        needsNoAbort = once;
         return null;
     }
 
@@ -493,7 +492,7 @@ final class HostedTransaction {
         }
     }
 
-    /** After {@link #close}: its request whose failure is this error or a cause of it, or null. */
+    /** After the function: its request whose failure is this error or a cause of it, or null. */
     TableCall<?> sourceOf(Throwable error) {
         SeriatimException cause = SeriatimException.within(error);
         return failed != null && failed.error().isCopyOf(cause) ? failed : null;

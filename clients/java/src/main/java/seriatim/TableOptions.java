@@ -156,6 +156,14 @@ public final class TableOptions {
         return with(copy -> copy.lifetimeMillis = Time.millisUntil(deadline));
     }
 
+    /** These options, with the idempotency key and the deadline of a view where they have none. */
+    TableOptions inheritingFrom(TableOptions view) {
+        boolean takesKey = idempotencyKey() == null && view.idempotencyKey() != null;
+        boolean takesDeadline = deadlineNanos() == 0 && view.deadlineNanos() != 0;
+        TableOptions keyed = takesKey ? withIdempotencyKey(view.idempotencyKey()) : this;
+        return takesDeadline ? keyed.withDeadline(Duration.ofNanos(view.deadlineNanos())) : keyed;
+    }
+
     /** The default options with the limits of these, for a read outside a transaction. */
     TableOptions onlyLimits() {
         if (this == DEFAULTS) {

@@ -99,10 +99,7 @@ final class TableRunner {
         try {
             result = nesting.call(function, new TableTransaction(tx));
         } catch (SeriatimException e) {
-            // The caller would take another transaction's outcome for that of this one.
-            throw e.outcome() == Outcome.NOT_COMMITTED
-                    ? e
-                    : new FunctionException(Outcome.NOT_COMMITTED, e);
+            throw statesForeignOutcome(e, tx) ? new FunctionException(Outcome.NOT_COMMITTED, e) : e;
         } finally {
             tx.noteEndOfFunction();
         }
@@ -113,6 +110,17 @@ final class TableRunner {
         tx.commit(isRetry, wantsPosition);
         tx.close();
         return result;
+    }
+
+    /**
+     * Whether an error of the function says that another transaction has committed, or may have.
+     * The caller of the run would take that for the outcome of this transaction.
+     */
+    private static boolean statesForeignOutcome(SeriatimException error, HostedTransaction tx) {
+        if (error instanceof AlreadyCommittedException) {
+            return tx.sourceOf(error) == null;
+        }
+        return error.outcome() != Outcome.NOT_COMMITTED;
     }
 
     /** Tells the listener of an attempt whose transaction is closed. */

@@ -105,8 +105,9 @@ public final class Tables extends TableReader implements AutoCloseable {
 
     /**
      * A view, like that of {@link #withTimeout}, whose single writes, calls that manage tables, and
-     * runs without options of their own have these options. Its reads take only the attempts and
-     * the deadline, and its snapshots only the attempts.
+     * runs without options of their own have these options. A run with options of its own takes
+     * only the idempotency key and the deadline, unless its options set them. The view's reads take
+     * only the attempts and the deadline, and its snapshots only the attempts.
      *
      * <pre>{@code
      * db.withOptions(TableOptions.defaults().withIdempotencyKey(requestId)).add("likes", "17", 1);
@@ -155,7 +156,7 @@ public final class Tables extends TableReader implements AutoCloseable {
             TableOptions options, TableFunction<T, E> function, boolean wantsPosition) throws E {
         Objects.requireNonNull(function, "function");
         Objects.requireNonNull(options, "options");
-        return runner.run(timeout, options, function, wantsPosition);
+        return runner.run(timeout, options.inheritingFrom(defaults), function, wantsPosition);
     }
 
     /** Sets the value of a key, in a transaction of its own. */

@@ -166,10 +166,7 @@ public final class TableCallsTest {
     @Test
     public void consumersCheckedExceptionReachesTheCaller() {
         db.put("source", Tuple.of("row"), "v");
-        ConsumerOptions options =
-                ConsumerOptions.defaults()
-                        .withFilter(FeedFilter.defaults().withTables("source"))
-                        .withIdle(Duration.ZERO);
+        ConsumerOptions options = untilIdle("source");
         ConsumerFunction<RuntimeException> counts =
                 (tx, commit) -> commit.changes().forEach(it -> tx.add("seen", it.keyTuple(), 1));
         IOException own = new IOException();
@@ -183,6 +180,97 @@ public final class TableCallsTest {
         assertEquals(1, db.counter("seen", Tuple.of("row")));
     }
 
+    /** The caller would take the error for the success of the outer transaction. */
+    @Test
+    public void innerAlreadyCommittedIsNotTheOuterRuns() {
+        Tables audit = db.withOptions(INDEPENDENT.withIdempotencyKey("inner"));
+        audit.put("audit", "k", "v");
+        TableFunction<?, RuntimeException> order =
+                tx -> {
+                    audit.put("audit", "k", "v");
+                    return tx.put("audited", "k", "v");
+                };
+        TableOptions keyed = TableOptions.defaults().withIdempotencyKey("outer");
+        FunctionException error = assertThrows(FunctionException.class, () -> db.run(keyed, order));
+        assertSame(Outcome.NOT_COMMITTED, error.outcome());
+        assertSame(AlreadyCommittedException.class, error.getCause().getClass());
+        db.run(keyed, tx -> tx.put("audited", "k", "v"));
+        assertThrows(AlreadyCommittedException.class, () -> db.run(keyed, order));
+    }
+
+    /** A run's own key replaces that of the view. */
+    @Test
+    public void runWithOptionsKeepsTheKeyOfItsView() {
+        Tables view = db.withOptions(TableOptions.defaults().withIdempotencyKey("view"));
+        TableOptions labelled = TableOptions.defaults().withLabel("like");
+        TableFunction<?, RuntimeException> like = tx -> tx.add("likes", "k", 1);
+        view.run(labelled, like);
+        assertThrows(AlreadyCommittedException.class, () -> view.run(labelled, like));
+        assertThrows(AlreadyCommittedException.class, () -> view.commit(labelled, like));
+        view.run(labelled.withIdempotencyKey("own"), like);
+        assertEquals(2, db.counter("likes", "k"));
+    }
+
+    /** A run's own deadline replaces that of the view. */
+    @Test
+    public void runWithOptionsKeepsTheDeadlineOfItsView() {
+        Tables view = db.withOptions(TableOptions.defaults().withDeadline(Duration.ofNanos(1)));
+        TableOptions labelled = TableOptions.defaults().withLabel("late");
+        TableFunction<?, RuntimeException> put = tx -> tx.put("late", "k", "v");
+        SeriatimException late =
+                assertThrows(UnavailableException.class, () -> view.run(labelled, put));
+        assertEquals(Optional.of(RunLimit.DEADLINE), late.limit());
+        view.run(labelled.withDeadline(Duration.ofMinutes(1)), put);
+    }
+
+    private static ConsumerOptions untilIdle(String table) {
+        return ConsumerOptions.defaults()
+                .withFilter(FeedFilter.defaults().withTables(table))
+                .withIdle(Duration.ZERO);
+    }
+
+    /** Both processes write one key, so the conflicts name the application's table. */
+    @Test
+    public void consumerThatLosesToItsTwinDoesNotGiveUp() {
+        ConsumerOptions options =
+                untilIdle("raced").withTransaction(TableOptions.defaults().withAttempts(2));
+        ConsumerFunction<RuntimeException> notes =
+                (tx, commit) -> tx.put("a race", "last", commit.changes().get(0).key());
+        int[] losses = {0};
+        db.put("raced", "0", "");
+        try (Tables twin = Tables.open(db.addresses(), Peer.PATIENT)) {
+            db.consume(
+                    "twins",
+                    options,
+                    (tx, commit) -> {
+                        notes.accept(tx, commit);
+                        if (losses[0] < 4) {
+                            twin.consume("twins", options, notes);
+                            twin.put("raced", "" + ++losses[0], "");
+                        }
+                    });
+        }
+        assertEquals(Optional.of("4"), db.get("a race", "last"));
+    }
+
+    /** The winner of these conflicts is no process of the consumer. */
+    @Test
+    public void consumerGivesUpWhileItsPositionStays() {
+        ConsumerOptions options =
+                untilIdle("stuck").withTransaction(TableOptions.defaults().withAttempts(2));
+        int[] calls = {0};
+        ConsumerFunction<RuntimeException> loses =
+                (tx, commit) -> {
+                    tx.put("contested", "k", "loser");
+                    db.withOptions(INDEPENDENT).put("contested", "k", "" + ++calls[0]);
+                };
+        db.put("stuck", "k", "");
+        SeriatimException error =
+                assertThrows(ConflictException.class, () -> db.consume("stuck", options, loses));
+        assertEquals(Optional.of(RunLimit.ATTEMPTS), error.limit());
+        assertEquals(2, calls[0]);
+    }
+
     /** Each would be ignored, or mean something else on the wire. */
     @Test
     public void optionsWithoutMeaningAreRefused() {
@@ -190,6 +278,8 @@ public final class TableCallsTest {
         refused(() -> TableOptions.defaults().withIdempotencyKey(""));
         refused(() -> TableOptions.defaults().withDeadline(Duration.ZERO));
         refused(() -> ConsumerOptions.defaults().withTransaction(keyed));
+        refused(() -> ConsumerOptions.defaults().withRebuilds());
+        refused(() -> ConsumerOptions.defaults().withRebuilds("t".repeat(256)));
         refused(() -> db.withOptions(keyed).createTable("keyed"));
         refused(() -> db.run(tx -> tx.setResult("result")));
         refused(() -> db.put("t", "k", "v", Duration.ZERO));

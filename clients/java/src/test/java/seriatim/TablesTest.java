@@ -317,6 +317,22 @@ public final class TablesTest {
         }
     }
 
+    /** The server ends the transaction by itself only if its first reply finishes the read. */
+    @Test
+    public void readThatTakesASecondReplyIsAborted() throws IOException {
+        try (Peer peer = Peer.ofTables()) {
+            CompletableFuture<Long> small = start(() -> peer.tables().count(Range.of("t")));
+            peer.reply(peer.expect(Op.TRANSACTION_EXTENDED), ok().text("").varint(1));
+            assertEquals(1, (long) small.join());
+            CompletableFuture<Long> large = start(() -> peer.tables().count(Range.of("t")));
+            peer.reply(peer.expect(Op.TRANSACTION_EXTENDED), ok().text("more").varint(2));
+            peer.reply(peer.expect(Op.TRANSACTION_EXTENDED), ok().text("").varint(3));
+            assertEquals(5, (long) large.join());
+            start(peer.tables()::tables); // Without an abort, this request would be the next.
+            expectAbort(peer);
+        }
+    }
+
     /** Asking again would never end. */
     @Test
     public void replyWithoutProgressIsMalformed() throws IOException {
