@@ -60,6 +60,7 @@ export interface Step extends Partial<Record<"writes" | "reads" | "marks" | "add
   copy?: boolean;
   idle_ms?: number;
   batch?: number;
+  rebuilds?: string[];
 }
 
 export interface Answer {

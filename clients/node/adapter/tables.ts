@@ -138,7 +138,8 @@ export const TABLE_OPS: Record<string, (step: Step) => unknown> = {
   },
   table_consume(step) {
     const db = databases.need(step.client);
-    const options = { ...attemptOptions(step), ...filterOf(step), copy: step.copy, idleMs: step.idle_ms, batch: step.batch };
+    const { copy, idle_ms: idleMs, batch, rebuilds } = step;
+    const options = { ...attemptOptions(step), ...filterOf(step), copy, idleMs, batch, rebuilds };
     return db.consume(step.name, (tx, commit) => operate(step, readsAndWrites(db, tx), { commit: showCommit(commit) }), options);
   },
   table_get: async ({ client, table, keys = [] }) => ({

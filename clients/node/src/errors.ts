@@ -288,7 +288,9 @@ export class WrongStoreError extends ServerError {
  */
 export function withOutcome(error: unknown, outcome: Outcome, pointer: bigint): unknown {
   if (!(error instanceof SeriatimError)) return error;
-  const foreign = (error instanceof UnknownOutcomeError || error instanceof AbortError) && (error.pointer ?? pointer) !== pointer;
+  const hasOtherPointer = (error instanceof UnknownOutcomeError || error instanceof AbortError) && (error.pointer ?? pointer) !== pointer;
+  // A run claims its own idempotency key outside the user's code, and that failure does not come here.
+  const foreign = hasOtherPointer || error instanceof AlreadyCommittedError;
   if (!foreign && (error.outcome === outcome || error.outcome === "unknown")) return error;
   if (outcome === "unknown") return new UnknownOutcomeError(pointer, { cause: error });
   const message = `${error.message} (from another call: the outcome of this transaction is "${outcome}")`;

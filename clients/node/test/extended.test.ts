@@ -236,6 +236,25 @@ test("a consumer gives up only while its position stays", async () => {
   await assert.rejects(consumer, { name: "LostError", limit: "attempts" });
 });
 
+test("a consumer checks its rebuilt tables, and sends them last", async () => {
+  await using server = await Scripted.startTables();
+  for (const rebuilds of ["index", [], [1], ["t".repeat(256)], Array(257).fill("t")] as never[]) {
+    await assert.rejects(server.db.consume("c", assert.fail as never, { rebuilds, signal: AbortSignal.abort() }), InvalidArgumentError);
+  }
+  void server.db.consume("c", () => {}, { batch: 7, rebuilds: ["a", "bc"] });
+  const { body } = await server.next(Op.extendedFollow);
+  assert.equal(body.subarray(-6).toString(), "\x07\x01a\x02bc");
+});
+
+test("a read that takes a second reply is aborted", async () => {
+  await using server = await Scripted.startTables();
+  const count = server.db.count("t");
+  for (const cursor of ["more", ""]) (await server.next(Op.extendedTransaction)).reply((out) => ok(out).text(cursor).varint(2));
+  assert.equal(await count, 4);
+  const { body } = await server.next(Op.transaction);
+  assert.deepEqual([body.readBigUInt64LE(), body[8]], [POINTER, Action.abort]);
+});
+
 test("a close ends a consumer without an error", async () => {
   await using server = await Scripted.startTables();
   const consumer = server.db.consume("c", () => {});

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
-import { openTables, type TableTransaction } from "../src/index.js";
+import { AlreadyCommittedError, openTables, type SeriatimError, type TableTransaction } from "../src/index.js";
 import { captureWarnings, startServer } from "./support.js";
 
 const REFUSED = { name: "InvalidArgumentError", message: /call tx\.put, or pass \{ independent: true \}/ };
@@ -74,6 +74,18 @@ test("nested calls", { timeout: 240_000 }, async (t) => {
     assert.equal(await db.counter("n", "nested"), 3n);
     assert.equal(warnings.length, 1);
     assert.match(String(warnings[0]), /^SeriatimWarning: .*pass the outer transaction on, or pass \{ independent: true \}/);
+  });
+
+  await t.test("an inner AlreadyCommittedError is not the outer run's", async () => {
+    const audit = () => db.put("t", "audit", "1", { independent: true, idempotencyKey: "inner" });
+    const keyed = { idempotencyKey: "outer" };
+    await audit();
+    await assert.rejects(db.run(audit, keyed), (error: SeriatimError) => {
+      assert.deepEqual([error.name, error.outcome], ["SeriatimError", "not-committed"]);
+      return error.cause instanceof AlreadyCommittedError;
+    });
+    await db.put("t", "order", "1", keyed);
+    await assert.rejects(db.run(audit, keyed), AlreadyCommittedError);
   });
 
   await t.test("the detection can be turned off", async () => {

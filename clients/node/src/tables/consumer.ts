@@ -7,7 +7,7 @@ import { performance } from "node:perf_hooks";
 import * as check from "../arguments.js";
 import { pause } from "../call.js";
 import type { Dispatcher } from "../dispatcher.js";
-import { AbortError, type SeriatimError, TableConflictError, UnknownOutcomeError } from "../errors.js";
+import { AbortError, InvalidArgumentError, type SeriatimError, TableConflictError, UnknownOutcomeError } from "../errors.js";
 import { identify } from "../run.js";
 import type { CallOptions } from "../types.js";
 import { warn } from "../warning.js";
@@ -23,6 +23,7 @@ import type { TableTransaction } from "./transaction.js";
 import type { ConsumeOptions, TableCommit } from "./types.js";
 
 const DEFAULT_BATCH = 128;
+const REBUILT_TABLES_MAX = 256;
 /** A program cannot write to such a table, so a conflict there is over the consumer's stored position. */
 const RESERVED_PREFIX = "seriatim.";
 
@@ -41,6 +42,7 @@ export class Consumer {
   readonly #handler: Handler;
   readonly #filter: Filter;
   readonly #batchSize: number;
+  readonly #rebuiltTables: readonly string[];
   readonly #idleMs: number;
   readonly #options: CallOptions;
   readonly #bounds: Bounds;
@@ -57,7 +59,7 @@ export class Consumer {
   constructor(dispatcher: Dispatcher, runner: Runner, name: string, handler: Handler, options: ConsumeOptions) {
     check.callable("work", handler);
     this.#begin = runner.beginOf(identify(handler), options);
-    const { copy = true, idleMs = Infinity, batch = DEFAULT_BATCH, attempts, timeoutMs, signal } = options;
+    const { copy = true, idleMs = Infinity, batch = DEFAULT_BATCH, rebuilds, attempts, timeoutMs, signal } = options;
     const { flags, selectors } = filterOf(options) ?? EVERYTHING;
     this.#dispatcher = dispatcher;
     this.#runner = runner;
@@ -65,6 +67,7 @@ export class Consumer {
     this.#handler = handler;
     this.#filter = { flags: check.flag("copy", copy) ? flags : flags | FollowFlag.noCopy, selectors };
     this.#batchSize = check.integer("batch", batch, arg.U32_MAX, 1);
+    this.#rebuiltTables = rebuilds === undefined ? [] : rebuiltTablesOf(rebuilds);
     this.#idleMs = idleMs === Infinity ? idleMs : check.duration("idleMs", idleMs);
     this.#options = { timeoutMs, signal };
     // A consumer outlasts an outage, so only its attempts limit the failures of the kind Unavailable.
@@ -115,6 +118,7 @@ export class Consumer {
     const write = (out: Writer): void => {
       writeBegin(out, this.#begin);
       out.varint(leftMs()).varint(this.#batchSize);
+      for (const table of this.#rebuiltTables) out.text(table);
     };
     const read = (reader: Reader): Batch => {
       reader.text(); // The position, which the transaction stores.
@@ -182,6 +186,16 @@ export class Consumer {
     this.#limits = new Limits(this.#bounds);
     this.#begin = { ...this.#begin, run: this.#runner.nextRun() };
   }
+}
+
+/** Checks the option `rebuilds`, and returns a copy. */
+function rebuiltTablesOf(rebuilds: unknown): string[] {
+  const tables = check.array("rebuilds", rebuilds).map((table) => arg.name("a table in rebuilds", table));
+  if (tables.length === 0) throw new InvalidArgumentError("rebuilds is empty: name a table, or leave the option out");
+  if (tables.length > REBUILT_TABLES_MAX) {
+    throw new InvalidArgumentError(`rebuilds has ${tables.length} tables, and the limit is ${REBUILT_TABLES_MAX}: use several consumers`);
+  }
+  return tables;
 }
 
 /** The pieces of a first copy may share a position, so their first row tells them apart. */

@@ -87,8 +87,7 @@ export class RangePart<Item> implements Part {
   }
 
   plan(room: Room): boolean {
-    // The cursors of later results are left out, so that the rest of a query that has fitted into one request fits again.
-    room.bytes -= sizeOfSelection(this.selection) + (this.count === 0 ? this.cursor.length : 0);
+    room.bytes -= sizeOfSelection(this.selection) + this.cursor.length;
     return true;
   }
 

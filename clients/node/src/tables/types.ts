@@ -146,6 +146,11 @@ export interface ConsumeOptions extends FeedFilter, AttemptOptions {
   idleMs?: number | undefined;
   /** The maximum number of commits, or of copied rows, in one transaction. Default: 128. */
   batch?: number | undefined;
+  /**
+   * At most 256 tables that hold nothing but this consumer's effects. If the feed cannot go on, the server empties these tables, and the
+   * consumer starts over with a first copy instead of failing. A new consumer is refused while one of these tables has rows.
+   */
+  rebuilds?: readonly string[] | undefined;
 }
 
 export interface FollowOptions extends FeedFilter, CallOptions {
