@@ -639,7 +639,7 @@ class Adapter:
         def function(tx: Any, commit: seriatim.Committed) -> object:
             return self._function(step, tx, commit=commit_of(commit, step))
 
-        options = {**filter_of(step), **present(step, "copy", "batch", "serializable", "label", "attempts")}
+        options = {**filter_of(step), **present(step, "copy", "rebuilds", "batch", "serializable", "label", "attempts")}
         options.update(idle=seconds(step, "idle_ms"), timeout=seconds(step, "lifetime_ms"))
         await done(self._named[step["client"]].consume(step["name"], function, **options))
 

@@ -134,6 +134,9 @@ class _Reads(View):
 class TableTransaction(_Reads, Writes):
     """One attempt of `Tables.run`. It reads from one snapshot, and sees its own writes. Only requests are awaited."""
 
+    def _current_caller(self) -> object:
+        return asyncio.current_task()
+
     async def delete_range(
         self,
         table: str,
@@ -372,14 +375,14 @@ class Tables(Driver):
 
     async def get_many(self, table: str, keys: Iterable[Key]) -> list[Optional[bytes]]:
         keys = arguments.collection("keys", keys)
-        return await self.run(lambda tx: self._run(tx._get_many(table, keys, once=True)))
+        return await self._read_once(lambda tx: self._run(tx._get_many(table, keys, once=True)))
 
     async def counter(self, table: str, key: Key) -> int:
         return (await self.counters(table, (key,)))[0]
 
     async def counters(self, table: str, keys: Iterable[Key]) -> list[int]:
         keys = arguments.collection("keys", keys)
-        return await self.run(lambda tx: self._run(tx._counters(table, keys, once=True)))
+        return await self._read_once(lambda tx: self._run(tx._counters(table, keys, once=True)))
 
     async def scan(
         self,
@@ -435,7 +438,10 @@ class Tables(Driver):
 
     @_typed_async
     async def read(self, *wanted: Part[Any]) -> tuple[Any, ...]:
-        return results(wanted, await self.run(lambda tx: self._run(tx._query(wanted, once=True))))
+        return results(wanted, await self._read_once(lambda tx: self._run(tx._query(wanted, once=True))))
+
+    async def _read_once(self, read: Callable[[TableTransaction], Awaitable[T]]) -> T:
+        return await self._attempts(read, Run(self, read, Options(), reports_attempts=False))
 
     async def put(
         self,
@@ -525,15 +531,17 @@ class Tables(Driver):
         topics: Optional[Iterable[str]] = None,
         drops: bool = False,
         copy: bool = True,
+        rebuilds: Iterable[str] = (),
         idle: Optional[float] = None,
         batch: int = BATCH,
         serializable: bool = False,
         timeout: Optional[float] = None,
         label: Optional[str] = None,
         attempts: int = ATTEMPTS,
+        independent: bool = False,
     ) -> None:
-        options = Options(serializable, timeout, label, attempts)
-        consumer = Consumer(self, name, function, Filter(tables, topics, drops, copy), idle, batch, options)
+        options = Options(serializable, timeout, label, attempts, independent=independent)
+        consumer = Consumer(self, name, function, Filter(tables, topics, drops, copy), rebuilds, idle, batch, options)
         while True:
             run = consumer.run
             tx = TableTransaction(self, run.begin)

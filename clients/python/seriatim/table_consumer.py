@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import math
 import time
+from collections.abc import Iterable
 from typing import Any, Optional
 
-from . import arguments
+from . import arguments, table_nesting
 from . import table_messages as fields
 from .base import BaseClient, log
 from .errors import Conflict, InvalidArgument, Outcome, SeriatimError, UnknownOutcome
@@ -26,6 +27,7 @@ from .table_transaction import Writes
 from .wire import varint
 
 BATCH = 128
+_REBUILT_TABLES_MAX = 256
 _RESERVED_TABLES = "seriatim."
 """The start of the names of the server's own tables, one of which has the positions of consumers."""
 
@@ -37,6 +39,7 @@ class Consumer:
         name: str,
         function: object,
         selected: Filter,
+        rebuilds: Iterable[str],
         idle: Optional[float],
         batch: int,
         options: Options,
@@ -46,13 +49,15 @@ class Consumer:
         self._idle = math.inf if idle is None else arguments.seconds("idle", idle)
         if arguments.unsigned("batch", batch, 32) < 1:
             raise InvalidArgument("batch must be at least 1")
-        self._batch = varint(int(batch))
+        self._tail = varint(int(batch)) + _rebuilt_tables(rebuilds)
         self._idle_at = time.monotonic() + self._idle
         self._batch_start: object = None
         self._is_cut_off = False
         self.run = Run(client, function, options)
         """The attempts at the current batch."""
         client._check_open(client._keeper())
+        if not options.independent:
+            table_nesting.refuse_inside(client, "consume", "call it before or after that transaction")
 
     def fetch(self, tx: Writes) -> tuple[Steps[list[Committed]], float]:
         """The call that gets the next commits, and its timeout. It begins `tx`, unless there is no work."""
@@ -62,7 +67,7 @@ class Consumer:
 
     def _fetch(self, tx: Writes, until: float) -> Steps[list[Committed]]:
         def ask() -> Ask:
-            return Ask(Op.EXTENDED_FOLLOW, self._head + tx._begin + wait_until(until) + self._batch, abort_late)
+            return Ask(Op.EXTENDED_FOLLOW, self._head + tx._begin + wait_until(until) + self._tail, abort_late)
 
         reply = yield from exchange(ask, read_failure)
         self._is_cut_off = False
@@ -111,6 +116,13 @@ class Consumer:
         tx._end()
         self.run.report(error, will_retry=True)
         return self.run.next_pause()
+
+
+def _rebuilt_tables(names: Iterable[str]) -> bytes:
+    encoded = [fields.name(name) for name in arguments.collection("rebuilds", names)]
+    if len(encoded) > _REBUILT_TABLES_MAX:
+        raise InvalidArgument(f"rebuilds has at most {_REBUILT_TABLES_MAX} tables, not {len(encoded)}: use several consumers")
+    return b"".join(encoded)
 
 
 def _start_of(first: Committed) -> object:

@@ -24,8 +24,8 @@ SNAPSHOT_POINTER = 1
 """The pointer in a reply for which the server has begun no transaction."""
 
 _NAME_BYTES_MAX = 255
-_KEY_BYTES_MAX = 16 << 10
-_CURSOR_BYTES_MAX = 2 * _KEY_BYTES_MAX
+KEY_BYTES_MAX = 16 << 10
+_CURSOR_BYTES_MAX = 2 * KEY_BYTES_MAX
 _RESULT_BYTES_MAX = 64 << 10
 _TIMEOUT_SECONDS_MAX = 24 * 3600
 _FAILURES = {
@@ -65,8 +65,8 @@ def key(value: Any) -> bytes:
         encoded = value.encode()
     else:
         encoded = tuples.pack(value) if is_tuple(value) else arguments.key(value)
-    if len(encoded) > _KEY_BYTES_MAX:
-        raise InvalidArgument(f"a key must have at most {_KEY_BYTES_MAX} bytes, not {len(encoded)}")
+    if len(encoded) > KEY_BYTES_MAX:
+        raise InvalidArgument(f"a key must have at most {KEY_BYTES_MAX} bytes, not {len(encoded)}")
     return encoded
 
 

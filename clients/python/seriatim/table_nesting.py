@@ -1,7 +1,8 @@
 """Knows in which transactions' functions the current thread or task is, and what a nested call may do there.
 
 A context variable holds those transactions. A task inherits the variable from the task that has created it, and may outlive the
-attempt, so only a transaction that has not ended counts.
+attempt, so only a transaction that has not ended counts. For the same reason, a decorated function in such a task does not join
+the transaction by itself: the transaction's function need not wait for the task.
 """
 
 from __future__ import annotations
@@ -10,32 +11,40 @@ import sys
 import warnings
 from contextvars import ContextVar, Token
 from types import FrameType
-from typing import Any, Optional
+from typing import Any, NamedTuple, Optional
 
 from .errors import InvalidArgument, NestedTransactionWarning, SeriatimError
 from .table_transaction import Writes
 
-_running: ContextVar[tuple[Writes, ...]] = ContextVar("seriatim transactions", default=())
+
+class _Entered(NamedTuple):
+    tx: Writes
+    caller: object
+    """The thread or task in which the function runs."""
 
 
-def enter(tx: Writes) -> Token[tuple[Writes, ...]]:
+_running: ContextVar[tuple[_Entered, ...]] = ContextVar("seriatim transactions", default=())
+
+
+def enter(tx: Writes) -> Token[tuple[_Entered, ...]]:
     """Notes that the transaction's function starts. The result is for `leave`."""
-    outer = _running.get()
-    return _running.set((tx, *(each for each in outer if not each._ended)) if outer else (tx,))
+    outer, entered = _running.get(), _Entered(tx, tx._current_caller())
+    return _running.set((entered, *(each for each in outer if not each.tx._ended)) if outer else (entered,))
 
 
-def leave(entered: Token[tuple[Writes, ...]]) -> None:
+def leave(entered: Token[tuple[_Entered, ...]]) -> None:
     try:
         _running.reset(entered)
     except ValueError:  # The garbage collector closes an abandoned coroutine in another context.
         pass
 
 
-def enclosing(db: object) -> Optional[Writes]:
-    """The innermost transaction of this client in whose function the caller is."""
-    for tx in _running.get():
+def enclosing(db: object) -> Optional[_Entered]:
+    """The innermost transaction of this client in whose function the caller is, or was created."""
+    for entered in _running.get():
+        tx = entered.tx
         if tx._client is db and not tx._ended and not tx._session.inherited():
-            return tx
+            return entered
     return None
 
 
@@ -70,7 +79,10 @@ def to_join(db: object, args: tuple[Any, ...], place: int) -> tuple[Optional[Wri
     """
     if len(args) > place and isinstance(args[place], Writes) and args[place]._client is db:
         return args[place], args[:place] + args[place + 1 :]
-    return enclosing(db), args
+    outer = enclosing(db)
+    if outer is None or outer.caller != outer.tx._current_caller():
+        return None, args
+    return outer.tx, args
 
 
 class Joined:

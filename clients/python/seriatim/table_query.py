@@ -66,8 +66,9 @@ def select(
 ) -> Selection:
     """Checks the arguments that name a range."""
     name, packed, stop = fields.name(table), fields.key(prefix), None if end is None else fields.key(end)
-    if fields.is_tuple(prefix):
+    if fields.is_tuple(prefix) and len(packed) < fields.KEY_BYTES_MAX:
         # The bytes of ("a\0b",) start with those of ("a",), and go on with FF, which starts no element.
+        # No key goes on after a prefix of the greatest length, and the server would refuse the longer end.
         stop = packed + b"\xff" if stop is None else min(stop, packed + b"\xff")
     most = None if limit is None else arguments.unsigned("limit", limit)
     return Selection(name, packed, b"" if start is None else fields.key(start), stop, most, arguments.flag("reverse", reverse))

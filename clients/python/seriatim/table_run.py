@@ -13,7 +13,18 @@ from typing import Any, Callable, Generic, NamedTuple, Optional, TypeVar
 from . import arguments, table_nesting
 from . import table_messages as fields
 from .base import BaseClient, log
-from .errors import Forked, InvalidArgument, Late, Limit, Outcome, SeriatimError, Unavailable, UnknownOutcome, WrongType
+from .errors import (
+    AlreadyCommitted,
+    Forked,
+    InvalidArgument,
+    Late,
+    Limit,
+    Outcome,
+    SeriatimError,
+    Unavailable,
+    UnknownOutcome,
+    WrongType,
+)
 from .hot_keys import code_of, stems_from
 from .interrupts import from_handler
 from .session import jitter
@@ -126,13 +137,21 @@ class Run:
     """That of the current attempt."""
     failures = 0
 
-    def __init__(self, client: BaseClient[Any], function: object, options: Options, wants_position: bool = False) -> None:
+    def __init__(
+        self,
+        client: BaseClient[Any],
+        function: object,
+        options: Options,
+        wants_position: bool = False,
+        reports_attempts: bool = True,
+    ) -> None:
         arguments.function(function)
         serializable, timeout, label, attempts, deadline, key, independent = self._options = options
         if attempts != ATTEMPTS and arguments.integer("attempts", attempts) < 1:
             raise InvalidArgument("attempts must be at least 1")
         arguments.flag("independent", independent)
         self._client, self._wants_position = client, wants_position
+        self._on_attempt = client._on_attempt if reports_attempts else None
         self._key = None if key is None else fields.idempotency_key(key)
         if deadline is not None:
             self._until = time.monotonic() + arguments.seconds("deadline", deadline)
@@ -157,7 +176,7 @@ class Run:
                 tx._begin = fields.begin(seconds, self._options.serializable, self._options.label, self._id, self._site)
 
     def restart_clock(self) -> None:
-        if self._client._on_attempt is not None:
+        if self._on_attempt is not None:
             self._started = time.time(), time.monotonic()
 
     def __enter__(self) -> None:
@@ -209,6 +228,8 @@ class Run:
                 error.__cause__ = _not_committed(error.__cause__)
         elif isinstance(error, SeriatimError) and error.outcome is not Outcome.NOT_COMMITTED and not isinstance(error, Forked):
             raise _not_committed(error)
+        elif isinstance(error, AlreadyCommitted) and (tx._failure is None or error is not tx._failure.error):
+            raise _not_committed(error)
         if (late := unanswered(tx, error)) is not None:
             self._give_up("deadline" if tx._is_near_deadline else "client-timeout", late, error)
             return None
@@ -259,7 +280,7 @@ class Run:
 
     def report(self, error: Optional[BaseException], will_retry: bool) -> None:
         """Calls `on_attempt`, once for each attempt."""
-        callback = self._client._on_attempt
+        callback = self._on_attempt
         if callback is None or self._is_reported:
             return
         self._is_reported, tx, (start, monotonic_start) = True, self._tx, self._started

@@ -257,6 +257,10 @@ class Writes(View):
         """A number that is 0 at first, and grows with each change that the function makes."""
         return len(self._writes) + self._other_changes
 
+    def _current_caller(self) -> object:
+        """What identifies the running thread for the blocking client, and the running task for the asyncio client."""
+        raise NotImplementedError
+
     def _is_serializable(self) -> bool:
         return bool(self._begin[0] & 1)
 

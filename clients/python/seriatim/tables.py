@@ -139,6 +139,9 @@ class _Reads(View):
 class TableTransaction(_Reads, Writes):
     """One attempt of `Tables.run`. It reads from one snapshot, and sees its own writes."""
 
+    def _current_caller(self) -> object:
+        return threading.get_ident()
+
     def delete_range(
         self,
         table: str,
@@ -351,8 +354,8 @@ class Tables(Driver):
     ) -> Decorator[TableTransaction]:
         """A decorator that calls the function through `run`, and supplies the transaction as its first argument, or after `self`.
 
-        A call that passes a transaction there, or is made inside the function of a transaction, joins that transaction
-        instead, unless the decorated function is `independent`.
+        A call that passes a transaction there, or is made inside the function of a transaction and in that function's
+        thread or task, joins that transaction instead, unless the decorated function is `independent`.
         """
         options = Options(serializable, timeout, label, attempts, deadline, None, independent)
 
@@ -385,7 +388,7 @@ class Tables(Driver):
     def get_many(self, table: str, keys: Iterable[Key]) -> list[Optional[bytes]]:
         """The committed values from one snapshot, normally in one round trip."""
         keys = arguments.collection("keys", keys)
-        return self.run(lambda tx: self._run(tx._get_many(table, keys, once=True)))
+        return self._read_once(lambda tx: self._run(tx._get_many(table, keys, once=True)))
 
     def counter(self, table: str, key: Key) -> int:
         """The committed value of a counter, or 0 if it is absent."""
@@ -394,7 +397,7 @@ class Tables(Driver):
     def counters(self, table: str, keys: Iterable[Key]) -> list[int]:
         """The committed values of counters from one snapshot, normally in one round trip."""
         keys = arguments.collection("keys", keys)
-        return self.run(lambda tx: self._run(tx._counters(table, keys, once=True)))
+        return self._read_once(lambda tx: self._run(tx._counters(table, keys, once=True)))
 
     def scan(
         self,
@@ -453,7 +456,11 @@ class Tables(Driver):
     @_typed
     def read(self, *wanted: Part[Any]) -> tuple[Any, ...]:
         """The result of each part from `seriatim.parts`, from one snapshot and normally in one round trip."""
-        return results(wanted, self.run(lambda tx: self._run(tx._query(wanted, once=True))))
+        return results(wanted, self._read_once(lambda tx: self._run(tx._query(wanted, once=True))))
+
+    def _read_once(self, read: Callable[[TableTransaction], T]) -> T:
+        """Retries a read as `run` does. The program has passed no function, so `on_attempt` is not called."""
+        return self._attempts(read, Run(self, read, Options(), reports_attempts=False))
 
     def put(
         self,
@@ -554,21 +561,27 @@ class Tables(Driver):
         topics: Optional[Iterable[str]] = None,
         drops: bool = False,
         copy: bool = True,
+        rebuilds: Iterable[str] = (),
         idle: Optional[float] = None,
         batch: int = BATCH,
         serializable: bool = False,
         timeout: Optional[float] = None,
         label: Optional[str] = None,
         attempts: int = ATTEMPTS,
+        independent: bool = False,
     ) -> None:
         """Calls `function(tx, commit)` for each commit of the feed, so that its writes to `tx` take effect exactly once.
 
         The database stores the position of the consumer `name` in the same transaction, which has up to `batch` commits. A new
         consumer first gets the existing rows, unless `copy` is false. The call returns when nothing has come for `idle`
-        seconds, or when the client is closed. The other arguments are those of `follow` and `run`.
+        seconds, or when the client is closed.
+
+        `rebuilds` names tables that hold nothing but this consumer's effects. If the feed cannot go on, the server empties
+        them, and the consumer starts over with a first copy instead of raising `FeedError`. The other arguments are those of
+        `follow` and `run`.
         """
-        options = Options(serializable, timeout, label, attempts)
-        consumer = Consumer(self, name, function, Filter(tables, topics, drops, copy), idle, batch, options)
+        options = Options(serializable, timeout, label, attempts, independent=independent)
+        consumer = Consumer(self, name, function, Filter(tables, topics, drops, copy), rebuilds, idle, batch, options)
         while True:
             run = consumer.run
             tx = TableTransaction(self, run.begin)

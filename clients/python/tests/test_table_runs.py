@@ -135,7 +135,7 @@ class Decorators(WithTables):
         async def outer(tx: aio.TableTransaction) -> None:
             with self.assertRaisesRegex(InvalidArgument, "tx.put"):
                 await asyncio.create_task(db.put(self.table, "inside", "1"))
-            tasks.extend(map(asyncio.create_task, (put_both(ended), later(ended))))
+            tasks.extend(map(asyncio.create_task, (put_both(tx, ended), later(ended))))
             await asyncio.sleep(0)
 
         tasks: list[Any] = []
@@ -145,6 +145,69 @@ class Decorators(WithTables):
         ended.set()
         await asyncio.gather(*tasks, return_exceptions=True)
         self.assertEqual(await db.get_many(self.table, ["inside", "first", "later"]), [None, None, b"1"])
+
+    @in_a_loop
+    async def test_background_task_does_not_join_its_creator(self, db: aio.Tables, _: Any) -> None:
+        @db.transactional()
+        async def audit(tx: aio.TableTransaction) -> None:
+            started.set()
+            await outer_ended.wait()
+            tx.put(self.table, "audit", "1")
+
+        async def outer(tx: aio.TableTransaction) -> None:
+            tasks.append(asyncio.create_task(audit()))
+            await started.wait()
+            tx.put(self.table, "outer", "1")
+
+        tasks: list[Any] = []
+        started, outer_ended = asyncio.Event(), asyncio.Event()
+        await db.run(outer)
+        outer_ended.set()
+        await asyncio.gather(*tasks)
+        self.assertEqual(await db.get_many(self.table, ["outer", "audit"]), [b"1", b"1"])
+
+    @in_a_loop
+    async def test_other_task_joins_only_a_passed_transaction(self, db: aio.Tables, _: Any) -> None:
+        @db.transactional()
+        async def put(tx: aio.TableTransaction, key: str, *further: str) -> None:
+            tx.put(self.table, key, "1")
+            if further:
+                await put(*further)
+
+        async def outer(tx: aio.TableTransaction) -> None:
+            await put("same task")
+            await asyncio.create_task(put(tx, "passed", "below passed"))
+            with self.assertWarns(NestedTransactionWarning):
+                await asyncio.create_task(put("alone", "below alone"))
+            raise LookupError
+
+        with self.assertRaises(LookupError):
+            await db.run(outer)
+        self.assertEqual(await db.keys(self.table), [b"alone", b"below alone"])
+
+    def test_thread_with_a_copied_context_does_not_join(self) -> None:
+        put = self.db.transactional()(lambda tx, key: tx.put(self.table, key, "1"))
+
+        async def in_a_task() -> None:
+            put("same thread")
+            with self.assertWarns(NestedTransactionWarning):
+                await asyncio.to_thread(put, "other thread")
+            raise LookupError
+
+        self.assertRaises(LookupError, self.db.run, lambda _: asyncio.run(in_a_task()))
+        self.assertEqual(self.db.keys(self.table), [b"other thread"])
+
+    def test_inner_already_committed_is_not_the_outer_result(self) -> None:
+        def audit(_: Any = None) -> None:
+            self.db.put(self.table, "audit", "1", idempotency_key=f"{self.table} audit", independent=True)
+
+        audit()
+        with self.assertRaisesRegex(seriatim.SeriatimError, "did not commit") as caught:
+            self.db.run(audit, idempotency_key=self.table)
+        self.assertNotIsInstance(caught.exception, seriatim.AlreadyCommitted)
+        self.assertIsInstance(caught.exception.__cause__, seriatim.AlreadyCommitted)
+        self.put("order", idempotency_key=self.table)
+        self.assertRaises(seriatim.AlreadyCommitted, self.db.run, audit, idempotency_key=self.table)
 
 
 class Limits(WithTables):
@@ -202,6 +265,20 @@ class Limits(WithTables):
 
 
 class Consumers(WithTables):
+    def test_consumer_is_refused_inside_a_transaction(self) -> None:
+        with self.assertRaisesRegex(InvalidArgument, "db.consume.*before or after"):
+            self.db.run(lambda _: self.db.consume(self.table, mock.Mock(), tables=[self.table], idle=0))
+        self.db.run(lambda _: self.db.consume(self.table, mock.Mock(), tables=[self.table], idle=0, independent=True))
+
+    @in_a_loop
+    async def test_async_consumer_is_refused_in_a_transaction(self, db: aio.Tables, _: Any) -> None:
+        with self.assertRaisesRegex(InvalidArgument, "db.consume.*before or after"):
+            await db.run(lambda _: db.consume(self.table, mock.AsyncMock(), tables=[self.table], idle=0))
+
+    def test_rebuilds_takes_only_a_collection_of_names(self) -> None:
+        for wrong in ("index", [b"index"], 1):
+            self.assertRaises(seriatim.WrongType, self.db.consume, self.table, mock.Mock(), idle=0, rebuilds=wrong)
+
     def test_failures_of_one_batch_reach_the_limit(self) -> None:
         between = self.server.proxy(self)
         db, function = self.open(between.address), mock.Mock(return_value=None)

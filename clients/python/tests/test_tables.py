@@ -72,6 +72,11 @@ class Tables(WithTables):
                     printed = [" ".join(map(str, call.args)) for call in names["print"].call_args_list]
                     self.assertEqual(printed, re.findall(r"print\(.*  # (.*)", code))
 
+    def test_tuple_prefix_may_be_as_long_as_a_key(self) -> None:
+        longest = ("a" * 16382,)
+        self.db.put(self.table, longest, "1")
+        self.assertEqual([entry.key_tuple for entry in self.db.scan(self.table, prefix=longest)], [longest])
+
     def test_refused_arguments_leave_the_transaction_usable(self) -> None:
         def function(tx: Any) -> None:
             for error, call, *given in [

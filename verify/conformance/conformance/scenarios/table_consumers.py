@@ -310,6 +310,6 @@ async def table_consumer_rebuilds_its_tables(stage: Stage) -> None:
 
     await fails(catch_up(name=f"{stage.name}-without-copy", copy=False), "invalid-argument")
     await fails(catch_up(rebuilds=[db.table]), "invalid-argument")
-    await fails(catch_up(rebuilds=[""]), "invalid-argument")
+    await fails(catch_up(rebuilds=["t" * 256]), "invalid-argument")
     await fails(catch_up(rebuilds=[f"table-{number}" for number in range(257)]), "invalid-argument")
     equal(await derived(), (["d", "e"], 2), "the tables after the refusals")
