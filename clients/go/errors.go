@@ -132,7 +132,7 @@ func (e *failure) outcome() Outcome {
 func callerFailure(what string, err error) *failure {
 	e := &failure{message: what + ": " + err.Error(), cause: err}
 	if OutcomeOf(err) == Unknown {
-		e.cause = withoutDoubt{err}
+		e.cause = hiding[*UnknownOutcomeError]{err, ErrUnknownOutcome}
 	}
 	return e
 }
@@ -145,16 +145,26 @@ func functionFailure(err error) error {
 	return err
 }
 
-// withoutDoubt matches all that its error matches, except an unknown outcome.
-type withoutDoubt struct{ error }
-
-func (e withoutDoubt) Is(target error) bool {
-	return target != ErrUnknownOutcome && errors.Is(e.error, target)
+// withoutRepetition returns the error of a run on tables whose function has failed with the [AlreadyCommittedError] of another
+// transaction. The caller of the run would take that error to mean that the run's own work is done.
+func withoutRepetition(err error) error {
+	const what = "this transaction did not commit, because its function failed with the error of another transaction"
+	return callerFailure(what, hiding[*AlreadyCommittedError]{err, ErrAlreadyCommitted})
 }
 
-func (e withoutDoubt) As(target any) bool {
-	_, doubt := target.(**UnknownOutcomeError)
-	return !doubt && errors.As(e.error, target)
+// hiding matches all that its error matches, except one kind and that kind's type E.
+type hiding[E error] struct {
+	error
+	kind error
+}
+
+func (e hiding[E]) Is(target error) bool {
+	return target != e.kind && errors.Is(e.error, target)
+}
+
+func (e hiding[E]) As(target any) bool {
+	_, isHidden := target.(*E)
+	return !isHidden && errors.As(e.error, target)
 }
 
 // An interruption is the end of a context. It matches the context's error and its [context.Cause]. That cause may be the error of

@@ -14,10 +14,12 @@ import (
 
 const (
 	batchDefault        = 128
+	rebuiltTablesMax    = 256
 	reservedTablePrefix = "seriatim."
 )
 
-// A ConsumeOption configures [DB.Consume]. Every [FeedOption] is one, and so are [Serializable], [Lifetime], [Label] and [Retries].
+// A ConsumeOption configures [DB.Consume]. Every [FeedOption] is one, and so are [Serializable], [Lifetime], [Label], [Retries]
+// and [Independent].
 type ConsumeOption interface{ configure(*consumer) error }
 
 type consumerOption func(*consumer) error
@@ -34,6 +36,22 @@ func (o TxOption) configure(c *consumer) error {
 func NoCopy() ConsumeOption {
 	return consumerOption(func(c *consumer) error {
 		c.filter.flags |= followFlagNoCopy
+		return nil
+	})
+}
+
+// Rebuilds names tables that hold nothing but this consumer's effects. If the feed cannot go on, the server empties these tables, and
+// the consumer starts over with a first copy instead of returning a [FeedError]. A new consumer is refused while one of them has rows.
+func Rebuilds(tables ...string) ConsumeOption {
+	return consumerOption(func(c *consumer) error {
+		for _, table := range tables {
+			if err := checkKeys(table); err != nil {
+				return err
+			}
+		}
+		if c.rebuilt = append(c.rebuilt, tables...); len(c.rebuilt) > rebuiltTablesMax {
+			return errorf(ErrInvalidArgument, "a consumer rebuilds at most %d tables: use several consumers", rebuiltTablesMax)
+		}
 		return nil
 	})
 }
@@ -63,6 +81,7 @@ type consumer struct {
 	txOptions []TxOption
 	idle      time.Duration
 	batch     int
+	rebuilt   []string
 
 	db       *DB
 	follower Follower // for its requests only
@@ -71,20 +90,35 @@ type consumer struct {
 	handle   func(*TableTx, Commit) error
 }
 
+// A batchStart identifies the stored position at which a batch starts. The rows of a first copy may have any position, so the first
+// row stands for the start of such a batch.
+type batchStart struct{ position, table, key string }
+
+func startOf(first Commit) batchStart {
+	if first.IsCopy() && len(first.Changes) > 0 {
+		return batchStart{table: first.Changes[0].Table, key: first.Changes[0].Key}
+	}
+	return batchStart{position: first.Position}
+}
+
 // Consume calls fn for each commit of the feed, in order. What fn writes commits together with the position of the consumer that has
 // this name, so each commit takes effect exactly once, also across crashes and with several processes. As in [DB.Run], fn may be called
 // again for a commit. A new consumer first gets the existing rows, as commits for which [Commit.IsCopy] is true. A consumer never gets
 // its own commits. It must keep its filter, and starts over after [DB.RemoveHolder] of its name.
 //
 // Consume outlasts outages of the server. It returns when the context ends, with an error that matches the context's; after [UntilIdle];
-// with an error of fn; or when one transaction has failed more often than [Retries] allows.
+// with an error of fn; with a [*FeedError] if the feed cannot go on and the consumer lacks [Rebuilds]; or when one transaction has failed
+// more often than [Retries] allows. Inside the function of a transaction it fails with [ErrInvalidArgument], unless it is [Independent].
 func (db *DB) Consume(ctx context.Context, name string, fn func(tx *TableTx, commit Commit) error, options ...ConsumeOption) error {
 	c := &consumer{idle: Forever, batch: batchDefault, db: db, site: siteOf(fn), handle: fn}
 	if err := c.prepare(name, options); err != nil {
 		return err
+	} else if !c.options.independent && db.nesting.isInside(ctx) {
+		return nestedCallError("Consume", "call it before or after the transaction")
 	}
 	begin, tries := db.newBegin(c.site, c.options), newAttempts(db.client, c.options)
 	outage := backoff(-1)
+	var lastStart batchStart
 	for lastWork := time.Now(); ; {
 		if db.client.life.Err() != nil {
 			return errClientClosed
@@ -104,6 +138,11 @@ func (db *DB) Consume(ctx context.Context, name string, fn func(tx *TableTx, com
 			continue
 		} else if err != nil && !tx.advice.retry {
 			return err
+		}
+		if len(commits) > 0 && startOf(commits[0]) != lastStart {
+			// The position has moved, so any failures were lost races with another process of this consumer.
+			lastStart = startOf(commits[0])
+			tries.forgive()
 		}
 		hasCommitted, err := c.attempt(tx, commits, err, &tries)
 		if err != nil {
@@ -142,7 +181,13 @@ func (c *consumer) prepare(name string, options []ConsumeOption) (err error) {
 // receive asks for work. If there is any, the transaction has a pointer afterwards.
 func (c *consumer) receive(tx *TableTx, wait time.Duration) (commits []Commit, _ error) {
 	call, timeLeft := c.db.client.newWaitingCall(tx.run.ctx, wait)
-	fields := func() []byte { return appendVarint(append(tx.begin.append(nil), timeLeft()...), uint64(c.batch)) }
+	fields := func() []byte {
+		b := appendVarint(append(tx.begin.append(nil), timeLeft()...), uint64(c.batch))
+		for _, table := range c.rebuilt {
+			b = appendText(b, table)
+		}
+		return b
+	}
 	err := c.follower.ask(&call, &place{}, followConsume, fields, func(d *decoder) {
 		tx.conn, tx.pointer = call.conn, d.u64()
 		if commits = d.commits(true); tx.pointer == 0 && len(commits) > 0 {
@@ -179,7 +224,6 @@ func (c *consumer) attempt(tx *TableTx, commits []Commit, err error, tries *atte
 	}
 	c.db.observe(tx, tries, err, goesOn)
 	if err == nil {
-		c.db.warnIfNested(tx, c.site, c.options)
 		return true, nil
 	} else if !goesOn {
 		return false, err
@@ -197,6 +241,7 @@ func isUnanswered(tx *TableTx, err error) bool {
 }
 
 // isRivalConflict reports whether another process has moved the consumer's position first. Only that is kept in a reserved table.
+// If both processes have also written the same key, the conflict may name that key instead, and only the next batchStart shows the race.
 func isRivalConflict(err error) bool {
 	var conflict *TableConflictError
 	return errors.As(err, &conflict) && strings.HasPrefix(conflict.Table, reservedTablePrefix)

@@ -64,6 +64,9 @@ func newAttempts(client *Client, o txOptions) attempts {
 
 func (a *attempts) begin() { a.made, a.start = a.made+1, time.Now() }
 
+// forgive stops counting the failures so far against any limit.
+func (a *attempts) forgive() { a.uncounted, a.slow = a.made, 0 }
+
 func (a *attempts) pause(ctx context.Context, advised advice) {
 	if !advised.atOnce {
 		a.client.wait(ctx, a.client.life.Done(), time.Now().Add(max(a.pauses.next(), advised.pause)))

@@ -46,6 +46,7 @@ type runState struct {
 	nesting        *nesting
 	idempotencyKey string
 	wantsPosition  bool
+	isUnobserved   bool        // a read without a function, which the observer of attempts does not see
 	hasReturned    atomic.Bool // the function has
 	functionEnd    time.Time
 }

@@ -144,7 +144,8 @@ type Attempt struct {
 }
 
 // WithAttemptObserver sets a function that a [DB] calls after every attempt of a transaction, in the caller's goroutine and with the
-// caller's context. A panic of the function is logged, and does not change the outcome.
+// caller's context. Reads without a function, such as [DB.Get], are not reported.
+// A panic of the function is logged, and does not change the outcome.
 func WithAttemptObserver(observe func(ctx context.Context, attempt Attempt)) Option {
 	return func(s *settings) error {
 		s.observeAttempt = observe
@@ -154,7 +155,7 @@ func WithAttemptObserver(observe func(ctx context.Context, attempt Attempt)) Opt
 
 func (db *DB) observe(tx *TableTx, tries *attempts, err error, retries bool) {
 	s := &db.client.settings
-	if s.observeAttempt == nil {
+	if s.observeAttempt == nil || tx.run.isUnobserved {
 		return
 	}
 	defer func() {

@@ -62,6 +62,36 @@ func TestANestedRunThatWritesIsLoggedOnce(t *testing.T) {
 	mentions(t, errors.New(log.String()), "Independent", "seriatim.putOne", "table_test.go")
 }
 
+func TestConsumeIsRefusedInsideAFunction(t *testing.T) {
+	db := openTables(t, realTableServer(t))
+	nest := func(options ...ConsumeOption) error {
+		return db.Run(ctx, func(*TableTx) error {
+			return db.Consume(ctx, "nested", func(*TableTx, Commit) error { return nil }, options...)
+		})
+	}
+	err := nest(UntilIdle(0))
+	is(t, err, ErrInvalidArgument)
+	mentions(t, err, "DB.Consume", "before or after")
+	check(t, nest(UntilIdle(0), Independent()))
+}
+
+func TestAnInnerAlreadyCommittedIsNotTheOuterResult(t *testing.T) {
+	db := openTables(t, realTableServer(t))
+	audit := func(*TableTx) error {
+		return db.PutString(ctx, "t", "audit", "1", IdempotencyKey("audit"), Independent())
+	}
+	check(t, audit(nil))
+	var repeated *AlreadyCommittedError
+	var own ownError
+	err := db.Run(ctx, func(tx *TableTx) error { return ownError{audit(tx)} }, IdempotencyKey("order"))
+	equal(t, []bool{errors.Is(err, ErrAlreadyCommitted), errors.As(err, &repeated), errors.As(err, &own)}, []bool{false, false, true})
+	equal(t, []any{OutcomeOf(err), IsRetryable(err)}, []any{NotCommitted, false})
+	mentions(t, err, "did not commit")
+
+	check(t, db.Run(ctx, putOne, IdempotencyKey("order")))
+	is(t, db.Run(ctx, audit, IdempotencyKey("order")), ErrAlreadyCommitted)
+}
+
 type ownError struct{ error }
 
 func (e ownError) Unwrap() error { return e.error }

@@ -10,7 +10,7 @@ import (
 // readOnce runs a read in a transaction that the server ends with its reply.
 func readOnce[T any](ctx context.Context, db *DB, read func(*TableReader) (T, error)) (T, error) {
 	return RunValue(ctx, db, func(tx *TableTx) (T, error) {
-		tx.begin = tableBegin{once: true}
+		tx.begin, tx.run.isUnobserved = tableBegin{once: true}, true
 		return read(&tx.TableReader)
 	})
 }

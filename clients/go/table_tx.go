@@ -159,7 +159,11 @@ func (tx *TableTx) runOnce(fn func(*TableTx) error) (own bool, _ error) {
 	}
 	err := tx.run.nesting.call(tx, fn)
 	if tx.run.functionEnd = time.Now(); err != nil {
-		return errors.Is(err, tx.err()) && !errors.Is(err, ErrUnknownOutcome), functionFailure(err)
+		own = errors.Is(err, tx.err()) && !errors.Is(err, ErrUnknownOutcome)
+		if errors.Is(err, ErrAlreadyCommitted) && !errors.Is(tx.err(), ErrAlreadyCommitted) {
+			return own, withoutRepetition(err)
+		}
+		return own, functionFailure(err)
 	}
 	return true, tx.commit(tx.run.ctx)
 }

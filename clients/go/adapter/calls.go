@@ -201,6 +201,9 @@ func consumeOptions(s *step) (options []seriatim.ConsumeOption) {
 	if s.Copy != nil && !*s.Copy {
 		options = append(options, seriatim.NoCopy())
 	}
+	if s.Rebuilds != nil {
+		options = append(options, seriatim.Rebuilds(s.Rebuilds...))
+	}
 	if s.IdleMS != nil {
 		options = append(options, seriatim.UntilIdle(duration(*s.IdleMS)))
 	}

@@ -30,7 +30,7 @@ type tableFields struct {
 	Reverse, Counters, Drops, Trace bool
 	Copy                            *bool
 	Tables                          []*step
-	Topics, Packed                  []string
+	Topics, Packed, Rebuilds        []string
 	Tuples                          json.RawMessage // a list in `tuple_pack`, and otherwise a boolean
 	Amount                          int64           `json:",string"`
 	WaitMS                          *float64        `json:"wait_ms"`
