@@ -42,7 +42,7 @@
 //! | `maintenance.rs` | when to apply, release and collect: periods, idle and hanging stores, help by committers |
 //! | `prepared.rs` | the change set and the entry that a transaction's commit carries |
 //! | `transaction.rs` | how a driver other than `Db`, such as the simulator, collects the writes of a transaction |
-//! | `injected_bugs.rs` | deliberate bugs, with which the simulator tests its own checks |
+//! | `injected_bugs.rs` | deliberate bugs, with which the simulator and `seriatim check` test their own checks |
 //!
 //! **Concurrency.** Any number of tasks and processes may run any call, stall at any `await`, or be dropped there. Each
 //! part of the state in [`Logged`] has its own mutex, which is never held across an `await` or together with another.
@@ -90,8 +90,8 @@ pub use self::feed::entry::{Change, Pieces, add_row, changes, encode, kind_write
 use self::feed::mirror::Mirror;
 use self::garbage::collector::Collector;
 pub use self::generations::clearing::Clearing;
-use self::injected_bugs::Hooks;
-pub use self::injected_bugs::LoggedBug;
+pub(crate) use self::injected_bugs::Hooks;
+pub use self::injected_bugs::{INJECTED_BUG, LoggedBug};
 pub use self::io::Io;
 pub(crate) use self::io::history_info;
 use self::maintenance::{Cause, Maintenance, Turn};

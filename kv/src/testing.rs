@@ -9,6 +9,7 @@ use seriatim_core::WritePointer;
 
 pub use self::coordinator::{CoordinatorInterceptor, HiddenFeatures, InterceptedCoordinator};
 pub use crate::identity::mismatch::OVERLOOKED;
+pub use crate::logged::INJECTED_BUG;
 pub use crate::logged::applier::ON_APPLIED;
 use crate::store::partitions::convertible::{Convertible, Markers, Room, Size};
 use crate::store::partitions::{

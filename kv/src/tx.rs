@@ -299,7 +299,9 @@ impl<'a> Tx<'a> {
         if self.isolation == Isolation::Serializable && start < end {
             let mut reads = self.reads.borrow_mut();
             for rule in Rule::of_writers(self.mode.is_logged()) {
-                reads.note_range(Predicate::covering(table, range, *rule))?;
+                if self.mode.hooks().scan_reads(*rule) {
+                    reads.note_range(Predicate::covering(table, range, *rule))?;
+                }
             }
         }
         if table.has_adds()? && start < end {

@@ -16,10 +16,10 @@ use crate::error::Error;
 use crate::identity::shards::Shards;
 use crate::identity::shards::kinds::KindStore;
 use crate::identity::{Identity, Mismatch};
-use crate::logged::Settings;
 use crate::logged::blocking::Driver;
 use crate::logged::blocking::io::Blocking;
 use crate::logged::setup::conversion::{Parts, Stage};
+use crate::logged::{Hooks, Settings};
 use crate::read::row::Table;
 use crate::read::source::Stores;
 use crate::read::{Lifetime, ready};
@@ -209,6 +209,14 @@ impl<'a> Mode<'a> {
     #[inline]
     pub fn is_logged(self) -> bool {
         matches!(self, Mode::Logged(_))
+    }
+
+    /// The hooks for injected bugs. A direct database has no such bugs.
+    pub fn hooks(self) -> Hooks {
+        match self {
+            Mode::Logged(driver) => driver.hooks(),
+            Mode::Direct(_) => Hooks::default(),
+        }
     }
 
     /// Fails with a `Mismatch` if a store does not match the sequencer that issued `snapshot`, for example because

@@ -81,7 +81,7 @@ use crate::identity::Identity;
 use crate::identity::shards::Shards;
 use crate::identity::shards::kinds::Kinds;
 use crate::logged::expiry::reaper::Reaper;
-use crate::logged::{self, Logged, Manifest, Merged, Settings};
+use crate::logged::{self, Hooks, INJECTED_BUG, Logged, Manifest, Merged, Settings};
 use crate::read::ready;
 use crate::read::row::Table;
 use crate::sequencer::Coordinator;
@@ -188,7 +188,7 @@ impl Driver {
         cache_bytes: usize,
     ) -> Result<Option<Driver>, Error> {
         let io = Blocking::of(shards, sequencer);
-        let settings = Settings { cache_bytes, ..Settings::default() };
+        let settings = Settings { cache_bytes, bug: INJECTED_BUG.get().copied(), ..Settings::default() };
         let core = ready(Logged::open(&io, &io.names(), io.sequencer_id(), settings))?;
         let fine_marks = Arc::clone(&io.fine_marks);
         if shards.owns_sequencer {
@@ -270,6 +270,10 @@ impl Driver {
     /// The position of a commit that belongs to an admitted snapshot, or to a transaction with such a snapshot.
     pub fn position_of(&self, csn: CommitNumber) -> FeedPosition {
         FeedPosition { timeline: Timeline(self.timeline.load(Ordering::Acquire)), csn }
+    }
+
+    pub fn hooks(&self) -> Hooks {
+        self.last().core.hooks()
     }
 
     pub fn partitions(&self) -> usize {

@@ -1,8 +1,10 @@
-//! Deliberate bugs of a logged database. The simulator injects each of them to show that its checks would detect such a
-//! bug.
+//! Deliberate bugs of a logged database. The simulator and `seriatim check logged` inject them to show that their checks
+//! would detect such a bug.
 //!
 //! The rest of the code names no bug, and only calls the hooks in this file. Unless `Settings::bug` is set, every hook
 //! returns the value that makes its caller behave correctly.
+
+use std::sync::OnceLock;
 
 use seriatim_core::feed::FeedPosition;
 use seriatim_core::{CommitNumber, StoreName, WritePointer};
@@ -11,6 +13,9 @@ use super::feed::entry::{Decoded, Write};
 use super::garbage::{Item, Listed};
 use crate::store::partitions::{Confirmation, Header, Order, Partition, Position, Reach};
 use crate::tx::predicate::Rule;
+
+/// For checks: the bug of every logged database that this process opens afterwards.
+pub static INJECTED_BUG: OnceLock<LoggedBug> = OnceLock::new();
 
 /// A deliberate bug that a test can inject into a logged database.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -56,6 +61,8 @@ pub enum LoggedBug {
     /// A page of a reverse scan ends at the first row that it lacks, as a page of a forward scan does. The next page
     /// begins below that row.
     ReversePageSkipsRow,
+    /// A range delete counts the last key of its range, but does not delete that key.
+    RangeDeleteSparesLast,
     /// A client tells the sequencer that a store no longer needs some entries, but checks only the partitions that it
     /// knew of before it fetched the current map of partitions. It thus overlooks a partition that has just moved to
     /// the store.
@@ -88,6 +95,8 @@ pub enum LoggedBug {
     ClearedRowsStay,
     /// A transaction judges expiry by the settled pointer of its snapshot, and not by its own later pointer.
     ExpiryBySnapshot,
+    /// A serializable transaction that finds a value expired does not conflict with those that have read the value.
+    ExpiryUnmarked,
     /// The reaper's delete of a value does not conflict with a concurrent write that renews the value.
     ReaperUnchecked,
     /// The reaper deletes a value whose reminder is due, even if the value has not expired yet.
@@ -198,6 +207,10 @@ impl Hooks {
         !self.has(LoggedBug::ExpiryBySnapshot)
     }
 
+    pub fn marks_expiries(self) -> bool {
+        !self.has(LoggedBug::ExpiryUnmarked)
+    }
+
     pub fn reaper_declares_deletes(self) -> bool {
         !self.has(LoggedBug::ReaperUnchecked)
     }
@@ -214,6 +227,11 @@ impl Hooks {
     /// Whether a serializable scan reads its predicate of this rule.
     pub fn scan_reads(self, rule: Rule) -> bool {
         !self.has(if rule == Rule::Fine { LoggedBug::FinePrefixUnread } else { LoggedBug::CoarsePrefixUnread })
+    }
+
+    /// Returns the keys that a range delete removes, normally all `keys` of the range.
+    pub fn deleted_of_range(self, keys: &[Vec<u8>]) -> &[Vec<u8>] {
+        if self.has(LoggedBug::RangeDeleteSparesLast) { &keys[..keys.len().saturating_sub(1)] } else { keys }
     }
 
     pub fn fold_uses_mirror(self) -> bool {

@@ -174,12 +174,15 @@ impl Source for Stores<'_> {
         match (self.rows, self.clock) {
             (Rows::Direct(_), _) => Ok(None),
             (Rows::Logged(driver, snapshot), Some(clock)) => clock.now(driver.sequencer(), snapshot).map(Some),
-            (Rows::Logged(..), None) => Ok(self.holder),
+            (Rows::Logged(driver, _), None) => Ok(self.holder.filter(|_| driver.hooks().expires_by_own_pointer())),
         }
     }
 
     fn note_expired(&self, table: &Table, key: &[u8]) -> Result<(), Error> {
         let (Rows::Logged(driver, snapshot), Some(marks)) = (self.rows, self.expiry_marks) else { return Ok(()) };
+        if !driver.hooks().marks_expiries() {
+            return Ok(());
+        }
         marks.note(table, key, driver.fine_marks.rule_at(snapshot))
     }
 

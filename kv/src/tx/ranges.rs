@@ -71,7 +71,7 @@ impl Tx<'_> {
         require_logged(self.mode, "delete a range")?;
         let table = &*self.resolve(table)?;
         let keys = self.deletable_keys(table, range)?;
-        for key in &keys {
+        for key in self.mode.hooks().deleted_of_range(&keys) {
             self.delete(table, key)?;
         }
         Ok(keys.len() as u64)
