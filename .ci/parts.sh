@@ -119,7 +119,7 @@ shards() {
 logged() {
     local -x SERIATIM_REDIS_SERVER
     SERIATIM_REDIS_SERVER=$(.ci/redis-server)
-    "$seriatim" check logged --secs 15 --kill-every 2 --rate 200 -o json
+    "$seriatim" check logged --secs 15 --kill-every 2 --rate 200 --extended-calls -o json
     # This mostly waits for replicas that are away. The run beside it has time for an upgrade meanwhile.
     "$seriatim" check logged --secs 1 --kill-every 1 --rate 100 --shards 1 --nodes 1 --maintenance -o json &
     local maintenance=$!
@@ -133,6 +133,21 @@ logged() {
     ((code == 0))
     TMPDIR=$scratch must_fail logged --secs 2 --kill-every 1 --rate 200 --nodes 1 --direct
     "$seriatim" check feed --secs 1 --kills 15 --stopped-secs 2 --behind-mb 80 --untimed -o json
+}
+
+# The history checker must find an injected bug in each of the extended calls. `logged` has the run without a bug.
+extended() {
+    local bug run runs=() code=0
+    local -x SERIATIM_REDIS_SERVER TMPDIR=$scratch
+    SERIATIM_REDIS_SERVER=$(.ci/redis-server)
+    # These mostly wait for a replica and for timeouts.
+    for bug in reverse-page-skips-row range-delete-spares-last clearing-unmarked expiry-by-snapshot fine-prefix-unread; do
+        must_fail logged --secs 1 --kill-every 1 --accounts 32 --shards 1 --nodes 1 --extended-calls --inject-bug "$bug" |
+            grep -E '"anomalies": ?[1-9]' &
+        runs+=($!)
+    done
+    for run in "${runs[@]}"; do wait "$run" || code=$?; done
+    ((code == 0))
 }
 
 # An operator's mistakes under load. `cli/tests/mistakes.rs` runs this check against its injected bugs.

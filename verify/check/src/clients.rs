@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 pub use self::messages::Message;
 pub use self::worker::{ClientArgs, Worker};
 
+use seriatim_history::FullRow;
 use seriatim_kit::Process;
 
 use self::record::HistoryFile;
@@ -218,16 +219,26 @@ impl Client {
     }
 }
 
+/// The lines of a client's output, without a last line that a kill has cut off.
+fn whole_lines(output: ChildStdout) -> impl Iterator<Item = String> {
+    let mut output = BufReader::new(output);
+    std::iter::from_fn(move || {
+        let mut line = String::new();
+        output.read_line(&mut line).ok()?;
+        line.pop().filter(|last| *last == '\n').map(|_| line)
+    })
+}
+
 fn listen(setup: &ClientSetup, number: u32, output: ChildStdout, events: &Sender<Event>) {
     // The receiver is gone only if the run is over.
     let send = |event| drop(events.send(event));
     let mut opened = None;
-    let add = |row: Option<seriatim_history::Row>| {
+    let add = |row: Option<Box<FullRow>>| {
         if let (Some(row), Some(record)) = (row, &setup.record) {
-            record.add(&row);
+            record.add(*row);
         }
     };
-    for line in BufReader::new(output).lines().map_while(Result::ok) {
+    for line in whole_lines(output) {
         let Ok(message) = serde_json::from_str(&line) else {
             send(Event::Failed(CheckError::ClientProtocol { number, line }));
             break;

@@ -6,11 +6,12 @@
 //!  an auditor checks balances, counters and coupons, snapshot by snapshot
 //! ```
 //! At the end the stores catch up, the feed's tail is released, and a new `Db` must find every acknowledged transfer in the
-//! stores. Then the history is checked.
+//! stores. Then the history is checked. `extended.rs` adds the calls on ranges and tables, and values that expire.
 
 mod branches;
 pub mod client;
 mod counts;
+mod extended;
 mod failover;
 mod group;
 mod growth;
@@ -19,21 +20,22 @@ mod upgrade;
 mod writes;
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
-use seriatim_client::ClientOptions;
+use seriatim_client::{Client, ClientOptions};
 use seriatim_console::output::{Outcome, chain, note};
-use seriatim_core::CommitNumber;
+use seriatim_core::{CommitNumber, Status, WritePointer};
 use seriatim_kit::TIMEOUT;
 use seriatim_kv::{Db, Error};
 
 use self::branches::Branches;
 use self::client::is_outage;
 use self::counts::Failovers;
+use self::extended::{Calls, Tally};
 use self::failover::{PARTITIONS, StoreArgs, StoreKind, Stores};
 use self::growth::Growth;
 use self::maintenance::Maintenance;
@@ -45,6 +47,7 @@ use crate::bank::rows;
 use crate::clients::record::HistoryFile;
 use crate::clients::{ClientPool, ClientSetup};
 use crate::error::{CheckError, running};
+use crate::harness::args::value_name;
 use crate::harness::report::{Violations, write_counts};
 use crate::harness::server::connect;
 use crate::harness::stores::open_shards;
@@ -74,6 +77,10 @@ pub struct LoggedArgs {
     /// Create the database in layout 1, and upgrade it under load and with kills before the failovers begin
     #[arg(long, conflicts_with = "direct")]
     upgraded: bool,
+    /// Between the transfers, also scan in reverse, delete ranges, empty and drop tables, let keys expire, and insert under
+    /// prefixes that serializable transactions scan
+    #[arg(long, conflicts_with_all = ["direct", "upgraded", "maintenance"])]
+    extended_calls: bool,
     /// Accounts in the bank
     #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u32).range(i64::from(ACCOUNTS_MIN)..=10_000))]
     accounts: u32,
@@ -109,6 +116,10 @@ struct Results {
     audits: u64,
     /// Transactions in the history, including audits and refused ones.
     transactions: u64,
+    /// Anomalies that the history checker has found. Must be 0.
+    anomalies: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    extended_calls: Option<Calls>,
     /// Counted while the faults go on.
     #[serde(flatten)]
     writes: Writes,
@@ -153,7 +164,7 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
     }
     let (db, record) = (open(&shards)?, Arc::new(HistoryFile::create(&harness.directory.join("history.jsonl"))?));
     for opened in bank.open(&db).map_err(running("open the accounts"))? {
-        record.add(&rows::opening(opened));
+        record.add(rows::opening(opened));
     }
     Coupons::new().issue(&db, &mut harness.random()).map_err(running("issue the coupons"))?;
 
@@ -162,18 +173,21 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
     let mut command =
         vec!["logged-client".into(), format!("--accounts={}", args.accounts), format!("--pause-us={pause_us}")];
     command.extend(shards.iter().map(|shard| format!("--shard={shard}")).chain(args.direct.then(|| "--direct".into())));
+    command.extend(args.extended_calls.then(|| "--extended-calls".into()));
+    command.extend(harness.bug.map(|bug| format!("--inject-bug={}", value_name(bug))));
+    let tally = Arc::new(Mutex::new(Tally::default()));
     let setup = ClientSetup {
         command,
         servers: vec![harness.servers.addresses().into()],
         run: (**harness).clone(),
         seed: harness.seed,
-        on_message: writes::count(findings.listener()),
+        on_message: Tally::listener(tally.clone(), writes::count(findings.listener())),
         record: Some(record.clone()),
     };
     let mut pool = ClientPool::start(setup, args.clients)?;
     let mut results = Results { stores: stores.to_string(), ..Results::default() };
     let growth = added.first().map(|store| Growth::new(store, Instant::now() + Duration::from_secs(args.secs) / 2));
-    let watched = Watched { findings: &findings, audits: AtomicU64::new(0), growth: growth.as_ref() };
+    let watched = Watched { findings: &findings, audits: AtomicU64::new(0), growth: growth.as_ref(), tally: &tally };
     let watch = |(), is_over: &AtomicBool| {
         let mut auditor = Auditor::new(&bank, &db, &findings, Some(&record));
         while !is_over.load(Ordering::Relaxed) {
@@ -229,7 +243,16 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
     if results.acknowledged_lost > 0 {
         violations.add(format!("{} acknowledged transfers are lost", results.acknowledged_lost));
     }
-    let (history, audited, reported) = (record.check()?, lock(&findings.report), lock(&findings.expected_state));
+    let history = if args.extended_calls {
+        results.extended_calls = Some(lock(&tally).calls());
+        record.add(extended::read_everything(&fresh).map_err(running("read all tables"))?);
+        let client = harness.connect()?;
+        record.check_settled(|tx| final_status(harness, &client, tx))?
+    } else {
+        record.check()?
+    };
+    results.anomalies = history.counts.values().sum();
+    let (audited, reported) = (lock(&findings.report), lock(&findings.expected_state));
     audited.examples.iter().for_each(|example| violations.add(example));
     history.anomalies.iter().for_each(|anomaly| violations.add(anomaly));
     (results.acknowledged, results.audits) = (reported.acknowledged.len() as u64, watched.audits.into_inner());
@@ -252,7 +275,25 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
     if violations.count() == 0 && results.transactions < results.acknowledged {
         return Err(CheckError::Inconclusive("the history lacks acknowledged transfers"));
     }
+    if violations.count() == 0 && results.extended_calls.is_some_and(|calls| !calls.has_each_kind()) {
+        note!("{results}");
+        return Err(CheckError::Inconclusive("one kind of the extended calls has never committed"));
+    }
+    if violations.count() == 0 && args.extended_calls && results.leaders_killed.min(results.clients_killed) == 0 {
+        return Err(CheckError::Inconclusive("no leader or no client was killed"));
+    }
     Ok(results)
+}
+
+/// Waits until a transaction has ended, which for that of a killed client takes its timeout.
+fn final_status(harness: &Harness, client: &Client, tx: WritePointer) -> Result<Status, CheckError> {
+    let mut status = Status::Open;
+    let has_ended = harness.holds_within(TIMEOUT, PAUSE, || {
+        // A request that fails is repeated.
+        status = client.settle(tx).unwrap_or(Status::Open);
+        Ok(!matches!(status, Status::Open | Status::Deciding))
+    })?;
+    if has_ended { Ok(status) } else { Err(CheckError::Inconclusive("a transaction in doubt could not be settled")) }
 }
 
 /// Checks a new snapshot.
@@ -269,6 +310,7 @@ struct Watched<'a> {
     /// Those that have read everything. Relaxed: it guards no other memory.
     audits: AtomicU64,
     growth: Option<&'a Growth>,
+    tally: &'a Mutex<Tally>,
 }
 
 impl Watched<'_> {
@@ -336,7 +378,12 @@ fn inject_faults(
         let (secs, found) = (started.elapsed().as_secs(), harness.violations.count());
         note!("{secs:>4} s  {promotions} promotions, {with_loss} with lost rows, {found} violations");
     }
-    pool.poll_for(end.saturating_duration_since(Instant::now()))
+    pool.poll_for(end.saturating_duration_since(Instant::now()))?;
+    if args.extended_calls {
+        // If the calls stay too few, the run's end decides whether that leaves the run inconclusive.
+        harness.holds_within(TIMEOUT, PAUSE, || pool.poll().map(|()| lock(watched.tally).calls().has_enough()))?;
+    }
+    Ok(())
 }
 
 /// Waits until the stores alone have every transfer.
@@ -381,6 +428,7 @@ impl fmt::Display for Results {
                 write_counts::<6>(f, std::array::from_fn(|line| counts[line])).and_then(|()| maintenance.fmt(f))
             }
             None => write_counts(f, counts),
-        }
+        }?;
+        self.extended_calls.map_or(Ok(()), |calls| calls.fmt(f))
     }
 }

@@ -115,7 +115,7 @@ impl<'a> Auditor<'a> {
         let balances = self.bank.balances(&view)?;
         let csn = view.snapshot().csn;
         if let Some(record) = self.record {
-            record.add(&Row {
+            record.add(Row {
                 label: Some("audit".into()),
                 begin,
                 snapshot: Some(record::point(view.snapshot())),

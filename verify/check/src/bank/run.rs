@@ -45,7 +45,7 @@ pub fn check(args: &BankArgs, run: &Run) -> Result<Report, CheckError> {
     let bank = Bank::new(args.accounts);
     for opened in bank.open(&db).map_err(running("open the accounts"))? {
         if let Some(record) = &record {
-            record.add(&rows::opening(opened));
+            record.add(rows::opening(opened));
         }
     }
 

@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
+use std::thread::{self, ThreadId};
 
 use seriatim_core::{CommitError, CommitNumber, Status, WritePointer};
-use seriatim_history::{Interval, Outcome, Row};
+use seriatim_history::{FullRow, Interval, Outcome, Row};
 use seriatim_kv::{Begun, CommitFailure};
 
 use super::messages::Message;
@@ -20,12 +21,20 @@ pub struct HistoryRecorder {
     /// The client's number. Without it nothing is recorded.
     session: Option<u64>,
     begun: Mutex<VecDeque<Row>>,
-    row: Mutex<Option<Row>>,
+    row: Mutex<Option<FullRow>>,
+    unseen: Mutex<Option<UnseenCall>>,
+}
+
+/// A call that runs its transactions itself, so that its caller never sees their write pointers.
+struct UnseenCall {
+    thread: ThreadId,
+    /// What each of these transactions does.
+    row: FullRow,
 }
 
 impl HistoryRecorder {
     pub fn new(session: Option<u64>) -> HistoryRecorder {
-        HistoryRecorder { session, begun: Mutex::default(), row: Mutex::new(None) }
+        HistoryRecorder { session, begun: Mutex::default(), row: Mutex::new(None), unseen: Mutex::new(None) }
     }
 
     /// Starts a row. `sent` is the time of the begin request.
@@ -39,12 +48,38 @@ impl HistoryRecorder {
     }
 
     /// Adds and reports the transaction's reads and intended writes.
-    pub fn moves(&self, tx: WritePointer, touched: impl FnOnce() -> Row) {
-        if let Some(row) = lock(&self.begun).iter().find(|row| row.tx == Some(tx.0)) {
-            let row = Row { tx: row.tx, session: row.session, begin: row.begin, snapshot: row.snapshot, ..touched() };
-            Message::Opened(row.clone()).send();
-            *lock(&self.row) = Some(row);
+    pub fn moves<R: Into<FullRow>>(&self, tx: WritePointer, touched: impl FnOnce() -> R) {
+        if let Some(begun) = lock(&self.begun).iter().find(|row| row.tx == Some(tx.0)) {
+            let mut full = touched().into();
+            let Row { tx, session, begin, snapshot, .. } = *begun;
+            full.row = Row { tx, session, begin, snapshot, ..full.row };
+            Message::Opened(Box::new(full.clone())).send();
+            *lock(&self.row) = Some(full);
         }
+    }
+
+    /// Makes a call that takes no closure, such as the drop of a table. Each commit that this thread requests meanwhile
+    /// is recorded as `row`, up to the first commit that succeeds.
+    pub fn records_commits_as<T>(&self, row: FullRow, call: impl FnOnce() -> T) -> T {
+        *lock(&self.unseen) = Some(UnseenCall { thread: thread::current().id(), row });
+        let result = call();
+        *lock(&self.unseen) = None;
+        result
+    }
+
+    /// Notes that this thread is about to request a commit.
+    pub fn commits(&self, tx: WritePointer) {
+        let is_reported = lock(&self.row).as_ref().is_some_and(|full| full.row.tx == Some(tx.0));
+        if let Some(call) = lock(&self.unseen).as_ref().filter(|call| call.thread == thread::current().id())
+            && !is_reported
+        {
+            self.moves(tx, || call.row.clone());
+        }
+    }
+
+    /// Records the success of a transaction that has only read, and so has requested no commit.
+    pub fn ended_without_writes(&self, tx: WritePointer) {
+        self.ended(tx, record::now(), Outcome::Committed, None);
     }
 
     /// Records the reply to a commit sent at `sent`.
@@ -56,8 +91,8 @@ impl HistoryRecorder {
             Err(CommitFailure::Transport(_)) => self.ended(tx, sent, Outcome::Aborted, None),
             Err(CommitFailure::Unknown(_)) => {
                 // Keep the time of the commit request for when the outcome is learned.
-                if let Some(row) = lock(&self.row).as_mut().filter(|row| row.tx == Some(tx.0)) {
-                    row.end = Some(Interval { sent, answered: None });
+                if let Some(full) = lock(&self.row).as_mut().filter(|full| full.row.tx == Some(tx.0)) {
+                    full.row.end = Some(Interval { sent, answered: None });
                 }
             }
         }
@@ -65,19 +100,19 @@ impl HistoryRecorder {
 
     /// Records the reply to a settle request sent at `sent`.
     pub fn settled(&self, tx: WritePointer, sent: u64, status: Status) {
-        match status {
-            Status::Committed(csn) => self.ended(tx, sent, Outcome::Committed, Some(csn.0)),
-            Status::Aborted => self.ended(tx, sent, Outcome::Aborted, None),
-            Status::Invalid(_) => self.ended(tx, sent, Outcome::Invalid, None),
-            Status::Refused => self.ended(tx, sent, Outcome::Refused, None),
-            Status::Open | Status::Deciding | Status::Forgotten | Status::Recorded => {}
+        let (outcome, csn) = record::outcome_of(status);
+        if outcome != Outcome::Unknown {
+            self.ended(tx, sent, outcome, csn);
         }
     }
 
     fn ended(&self, tx: WritePointer, sent: u64, outcome: Outcome, csn: Option<u64>) {
-        if let Some(row) = lock(&self.row).take_if(|row| row.tx == Some(tx.0)) {
-            let end = record::since(row.end.map_or(sent, |end| end.sent));
-            Message::Closed(Row { outcome, csn, end, ..row }).send();
+        let Some(mut full) = lock(&self.row).take_if(|full| full.row.tx == Some(tx.0)) else { return };
+        let end = record::since(full.row.end.map_or(sent, |end| end.sent));
+        full.row = Row { outcome, csn, end, ..full.row };
+        Message::Closed(Box::new(full)).send();
+        if outcome == Outcome::Committed {
+            *lock(&self.unseen) = None;
         }
     }
 }

@@ -1,11 +1,12 @@
 //! What a client process tells its check: a line of JSON for each message, on standard output.
 //!
-//! Each line fits in one atomic pipe write. It therefore arrives whole or not at all, even if its writer is killed.
+//! A row with long scans does not fit in one atomic pipe write. So the last line of a killed client may be cut off, and the
+//! check takes such a line for one that was never sent.
 
 use std::io::{self, Write};
 
 use serde::{Deserialize, Serialize};
-use seriatim_history::Row;
+use seriatim_history::FullRow;
 
 /// Write pointers and commit numbers travel as plain numbers.
 #[derive(Debug, Serialize, Deserialize)]
@@ -23,9 +24,9 @@ pub enum Message {
     /// The client has halted between the two writes of a transfer, as ordered.
     Halted,
     /// A history row with the reads and intended writes of a transaction, and no outcome yet.
-    Opened(Row),
+    Opened(Box<FullRow>),
     /// The final history row of the current transaction.
-    Closed(Row),
+    Closed(Box<FullRow>),
     /// A fatal error.
     Failed(String),
 }

@@ -4,14 +4,14 @@
 //! reads and intended writes before it writes to the store, and then its outcome. If the client is killed in between,
 //! the first report is written, with an unknown outcome.
 
-use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Write};
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use rustix::time::{ClockId, clock_gettime};
-use seriatim_core::Snapshot;
-use seriatim_history::{History, Interval, Report, Row, SnapshotPoint};
+use seriatim_core::{Snapshot, Status, WritePointer};
+use seriatim_history::{FullRow, History, Interval, Outcome, Report, SnapshotPoint};
 
 use crate::error::{CheckError, doing};
 use crate::harness::threads::lock;
@@ -33,8 +33,8 @@ impl HistoryFile {
     }
 
     /// Appends a row. After a write error nothing more is written, and [`HistoryFile::finish`] returns the error.
-    pub fn add(&self, row: &Row) {
-        let line = serde_json::to_string(row).expect("a row is numbers and text");
+    pub fn add(&self, row: impl Into<FullRow>) {
+        let line = serde_json::to_string(&row.into()).expect("a row is numbers and text");
         let mut written = lock(&self.written);
         if let Ok(file) = written.as_mut()
             && let Err(error) = writeln!(file, "{line}")
@@ -56,6 +56,38 @@ impl HistoryFile {
         let file = File::open(&self.path).map_err(doing("read the history"))?;
         let history = History::read(BufReader::with_capacity(1 << 20, file), |_| ()).map_err(CheckError::History)?;
         Ok(history.check(EXAMPLES))
+    }
+
+    /// As [`HistoryFile::check`], after replacing each unknown outcome by the status that `settle` returns. The checker
+    /// concludes nothing from the absence of a key that a transaction with an unknown outcome may have deleted.
+    pub fn check_settled(
+        &self,
+        mut settle: impl FnMut(WritePointer) -> Result<Status, CheckError>,
+    ) -> Result<Report, CheckError> {
+        self.finish()?;
+        let unsettled = File::open(&self.path).map_err(doing("read the history"))?;
+        fs::remove_file(&self.path).map_err(doing("replace the history"))?;
+        let settled = HistoryFile::create(&self.path)?;
+        for line in BufReader::new(unsettled).lines() {
+            let line = line.map_err(doing("read the history"))?;
+            let mut full: FullRow = serde_json::from_str(&line).expect("`add` has written the line");
+            if let (Outcome::Unknown, Some(tx)) = (full.row.outcome, full.row.tx) {
+                (full.row.outcome, full.row.csn) = outcome_of(settle(WritePointer(tx))?);
+            }
+            settled.add(full);
+        }
+        settled.check()
+    }
+}
+
+/// The outcome and the commit number that a status stands for.
+pub fn outcome_of(status: Status) -> (Outcome, Option<u64>) {
+    match status {
+        Status::Committed(csn) => (Outcome::Committed, Some(csn.0)),
+        Status::Aborted => (Outcome::Aborted, None),
+        Status::Invalid(_) => (Outcome::Invalid, None),
+        Status::Refused => (Outcome::Refused, None),
+        Status::Open | Status::Deciding | Status::Forgotten | Status::Recorded => (Outcome::Unknown, None),
     }
 }
 

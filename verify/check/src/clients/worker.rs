@@ -181,6 +181,10 @@ impl CoordinatorInterceptor for Reporting {
         changes: ChangeSet,
         forward: impl FnOnce(ChangeSet) -> Result<CommitNumber, WritesFailure>,
     ) -> Result<CommitNumber, WritesFailure> {
+        // A transaction that has only read may request an empty commit, to confirm that its snapshot was still valid.
+        if !changes.writes.is_empty() {
+            self.recorder.commits(tx);
+        }
         let sent = record::now();
         let answer = forward(changes);
         match &answer {

@@ -2,6 +2,7 @@
 
 use seriatim_console::output::{OutputArgs, parse_id};
 use seriatim_kv::Mismatch;
+use seriatim_kv::logged::LoggedBug;
 
 /// Flags of every check that can run against a server with an injected bug.
 #[derive(Clone, Debug, clap::Args)]
@@ -77,6 +78,19 @@ pub enum InjectedBug {
     RegistrationUnchecked,
     /// A database accepts a table as another kind. For `check mistakes`
     TableKindUnchecked,
+    /// A reverse scan skips the row between two of its pages. For `check logged --extended-calls`
+    ReversePageSkipsRow,
+    /// A range delete counts the last key of its range, but leaves that key. For `check logged --extended-calls`
+    RangeDeleteSparesLast,
+    /// Emptying or dropping a table does not conflict with its writers. For `check logged --extended-calls`
+    ClearingUnmarked,
+    /// A transaction judges expiry by its snapshot, and not by its own begin. For `check logged --extended-calls`
+    ExpiryBySnapshot,
+    /// A serializable transaction that finds a key expired does not conflict with the key's earlier readers. For `check logged
+    /// --extended-calls`
+    ExpiryUnmarked,
+    /// A serializable scan overlooks inserts under its prefix. For `check logged --extended-calls`
+    FinePrefixUnread,
 }
 
 impl InjectedBug {
@@ -98,8 +112,22 @@ impl InjectedBug {
         })
     }
 
+    /// The bug of a logged database that this is, if any.
+    pub fn in_logged_database(self) -> Option<LoggedBug> {
+        Some(match self {
+            InjectedBug::ReversePageSkipsRow => LoggedBug::ReversePageSkipsRow,
+            InjectedBug::RangeDeleteSparesLast => LoggedBug::RangeDeleteSparesLast,
+            InjectedBug::ClearingUnmarked => LoggedBug::ClearingUnmarked,
+            InjectedBug::ExpiryBySnapshot => LoggedBug::ExpiryBySnapshot,
+            InjectedBug::ExpiryUnmarked => LoggedBug::ExpiryUnmarked,
+            InjectedBug::FinePrefixUnread => LoggedBug::FinePrefixUnread,
+            _ => return None,
+        })
+    }
+
     pub fn is_in_server(self) -> bool {
-        !matches!(self, InjectedBug::AddOverlooksWrite | InjectedBug::FoldDropsAdd) && self.overlooked().is_none()
+        let is_of_counters = matches!(self, InjectedBug::AddOverlooksWrite | InjectedBug::FoldDropsAdd);
+        !is_of_counters && self.overlooked().is_none() && self.in_logged_database().is_none()
     }
 }
 
