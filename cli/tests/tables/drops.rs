@@ -103,3 +103,34 @@ fn salvage_leaves_out_the_rows_of_a_dropped_table() {
     let restored = Db::open(site.path("restored")).unwrap();
     assert_eq!((contents(&restored), listed(&restored)), expected);
 }
+
+#[test]
+fn salvaged_values_of_an_emptied_table_are_deleted_on_expiry() {
+    let Some(site) = Site::start() else { return };
+    let served = Served::start(&STEADY);
+    let (db, _) = bank(&site, &served);
+    let codes = db.table("codes");
+    db.run(|tx| tx.put(&codes, b"old", b"")).unwrap();
+    db.empty_table("codes").unwrap();
+    let reminders_of = |db: &Db| {
+        let reminders = db
+            .snapshot()
+            .unwrap()
+            .scan(&db.table("seriatim.expiry"), ..)
+            .unwrap()
+            .map(Result::unwrap)
+            .collect::<Vec<_>>();
+        reminders.into_iter().filter(|reminder| reminder.value.windows(5).any(|bytes| bytes == b"codes")).count()
+    };
+    db.run(|tx| tx.put_expiring(&codes, b"key", b"", std::time::Duration::from_secs(3_600))).unwrap();
+    db.catch_up().unwrap();
+    drop((db, served));
+
+    site.list("all.toml", "redis", &[("bern", 0), ("rome", 1)]);
+    site.run("salvage --stores all.toml --to salvaged --accept-loss --accept-partial-commits").ok();
+    site.run("restore salvaged --to restored").ok();
+    let restored = Db::open(site.path("restored")).unwrap();
+    restored.clean(&seriatim_kv::StoreName::new("test").unwrap()).unwrap();
+    // One reminder is the salvaged one, which names a generation that the restored table does not have.
+    assert_eq!(reminders_of(&restored), 2);
+}

@@ -26,7 +26,9 @@ use crate::error::boxed::BoxError;
 use crate::identity::shards::kinds;
 use crate::identity::{Mismatch, records};
 use crate::logged::Manifest;
+use crate::logged::expiry;
 use crate::logged::garbage::dependency;
+use crate::read::internal::is_internal_table;
 use crate::read::row::Table;
 use crate::read::{Entry, NO_WRITES, Reader, Source, ready};
 use crate::store::partitions::{Header, Order, Partition, Partitions, Position, Query, Read, StoreScan};
@@ -211,19 +213,27 @@ impl<'a> Remains<'a> {
     pub fn read(&self, each: EachRow<'_>) -> Result<(), BoxError> {
         let groups = self.groups();
         let mut kinds_of_groups = Vec::new();
-        let mut newest_kinds = BTreeMap::new();
+        let mut newest_tables = BTreeMap::new();
         for group in &groups {
             let tables = group.tables().map_err(|error| group.explain(error))?;
             for table in &tables {
                 if groups[0].has_generation_of(table)? {
-                    let row = kinds::row_of(&table.without_generation());
-                    newest_kinds.entry(row).or_insert_with(|| table.encode_kind());
+                    newest_tables.entry(table.name().to_owned()).or_insert_with(|| table.without_generation());
                 }
             }
             kinds_of_groups.push(tables);
         }
-        for (row, kind) in newest_kinds {
-            each(&row, &Version { pointer: WritePointer(1), value: Some(kind) })?;
+        for table in newest_tables.values() {
+            each(&kinds::row_of(table), &Version { pointer: WritePointer(1), value: Some(table.encode_kind()) })?;
+        }
+        // The salvaged reminders may name another generation, and those of a lost partition are missing.
+        if newest_tables.contains_key(expiry::INDEX.name()) {
+            for table in newest_tables.values().filter(|table| !table.is_counters() && !is_internal_table(table.name()))
+            {
+                let (start, end) = table.rows(&..)?;
+                let (row, search) = expiry::search(table, start..end, WritePointer(1))?;
+                each(&row, &Version { pointer: WritePointer(1), value: Some(search) })?;
+            }
         }
         for (group, tables) in groups.iter().zip(kinds_of_groups) {
             group.read(tables, &groups[0], each)?;
