@@ -95,8 +95,7 @@ pub enum Error {
         label: Option<Arc<str>>,
     },
     /// Another transaction has emptied or dropped a table after this transaction's snapshot was taken. This transaction
-    /// wrote to the table or, if it is serializable, read from the table. Run the transaction again. A serializable
-    /// transaction that has met thousands of freshly expired values of a table causes this conflict too.
+    /// wrote to the table or, if it is serializable, read from the table. Run the transaction again.
     #[error("transaction {tx} has used table {}, which was emptied or dropped meanwhile: run it again", quote(table))]
     DropConflict {
         /// The transaction that was refused.

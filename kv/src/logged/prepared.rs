@@ -8,6 +8,7 @@ use super::{encode, expiry, kind_conflicts, kind_write};
 use crate::error::Error;
 use crate::read::Buffer;
 use crate::read::row::Table;
+use crate::tx::expiry_marks::whole_table_id;
 use crate::tx::finish::changes_of;
 use crate::tx::touched::{Reads, Touched};
 
@@ -59,15 +60,17 @@ impl Prepared {
     }
 }
 
-/// Makes a serializable transaction conflict with a commit that empties or drops a table which it has read.
+/// Makes a serializable transaction conflict with a commit that empties or drops a table which it has read, and with
+/// a commit that has found very many of the table's values expired.
 fn declare_read_tables(tx: WritePointer, reads: &Reads, changes: &mut ChangeSet) {
     let of_rows = tables_of(reads.rows.iter().map(Vec::as_slice));
     let of_ranges = reads.ranges.values().map(|predicate| &predicate.table);
     for table in of_rows.iter().chain(of_ranges) {
-        let id = clearing_id(table, tx);
-        // The search starts at the end, where the IDs of the tables are.
-        if changes.reads.iter().rev().all(|declared| *declared != id) {
-            changes.reads.push(id);
+        for id in [clearing_id(table, tx), whole_table_id(table)] {
+            // The search starts at the end, where the IDs of the tables are.
+            if changes.reads.iter().rev().all(|declared| *declared != id) {
+                changes.reads.push(id);
+            }
         }
     }
 }

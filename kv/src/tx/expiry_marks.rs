@@ -16,49 +16,43 @@ use seriatim_core::ChangeId;
 
 use super::predicate::{FINE_MARKS_MAX, Rule, mark};
 use crate::error::Error;
-use crate::logged::generations::all_clearing_ids;
 use crate::read::row::Table;
+
+/// The change ID that stands for the expiry of any values of a table. Every serializable reader of the table reads it.
+pub(crate) fn whole_table_id(table: &Table) -> ChangeId {
+    // The IDs of a drop follow the ID of the name.
+    ChangeId(table.name_id().0.wrapping_sub(1))
+}
 
 /// The marks for the expired values that one transaction has met. The transaction's scans share them, and a scan may be
 /// sent to another thread.
 #[derive(Default)]
 pub(crate) struct ExpiryMarks {
-    state: Mutex<State>,
-}
-
-#[derive(Default)]
-struct State {
-    marks: BTreeSet<ChangeId>,
-    /// The tables that are marked as a whole, by their name IDs.
-    whole_tables: Vec<ChangeId>,
+    marks: Mutex<BTreeSet<ChangeId>>,
 }
 
 impl ExpiryMarks {
     /// Notes that the value of this key has expired.
     pub fn note(&self, table: &Table, key: &[u8], rule: Rule) -> Result<(), Error> {
-        let state = &mut *self.lock();
-        if state.marks.len() < FINE_MARKS_MAX {
-            state.marks.insert(table.change_id(key)?);
-            return mark(table, key, rule, &mut state.marks);
+        let marks = &mut *self.lock();
+        // A scan may pass more expired values than a commit can name.
+        if marks.len() >= FINE_MARKS_MAX {
+            marks.insert(whole_table_id(table));
+            return Ok(());
         }
-        // A scan may pass more expired values than a commit can name. The commit then marks the IDs of a drop, one of
-        // which every serializable reader of the table has read.
-        if !state.whole_tables.contains(&table.name_id()) {
-            state.whole_tables.push(table.name_id());
-            state.marks.extend(all_clearing_ids(table));
-        }
-        Ok(())
+        marks.insert(table.change_id(key)?);
+        mark(table, key, rule, marks)
     }
 
     pub fn count(&self) -> usize {
-        self.lock().marks.len()
+        self.lock().len()
     }
 
     pub fn into_marks(self) -> BTreeSet<ChangeId> {
-        self.state.into_inner().unwrap_or_else(PoisonError::into_inner).marks
+        self.marks.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, BTreeSet<ChangeId>> {
+        self.marks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

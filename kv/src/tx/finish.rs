@@ -24,8 +24,9 @@ use crate::db::fork::process_id;
 use crate::error::Error;
 use crate::logged::generations::{clearing_id, tables_of};
 use crate::read::Buffer;
-use crate::read::row;
+use crate::read::row::{self, Table};
 use crate::sequencer::{CommitFailure, Coordinator, TransportError};
+use crate::tx::expiry_marks::whole_table_id;
 use crate::tx::predicate::Predicate;
 use crate::tx::retry::RetryPolicy;
 use crate::tx::touched::Reads;
@@ -325,8 +326,11 @@ pub(crate) fn refused(refusal: CommitError, writes: &Buffer, reads: &Reads) -> E
     {
         return Error::Conflict { tx, table, key, csn, winner, label: label.clone() };
     }
-    if let Some(table) = cleared_table(id, tx, writes, reads) {
+    if let Some(table) = used_table(writes, reads, |table| clearing_id(table, tx) == id) {
         return Error::DropConflict { tx, table };
+    }
+    if let Some(table) = used_table(writes, reads, |table| whole_table_id(table) == id) {
+        return Error::RangeConflict { tx, table, prefix: Vec::new(), csn, winner, label: label.clone() };
     }
     match conflicting_range(id, writes, reads) {
         Some(Predicate { table, prefix, .. }) => {
@@ -351,11 +355,11 @@ fn conflicting_row<'t>(id: ChangeId, writes: &'t Buffer, reads: &'t Reads) -> Op
     reads.adds.iter().find(|counter| row::change_id(counter).adds() == id).map(Cow::from)
 }
 
-/// Finds the table that the transaction `tx` has used, and whose emptying or drop has this change ID.
-fn cleared_table(id: ChangeId, tx: WritePointer, writes: &Buffer, reads: &Reads) -> Option<String> {
+/// Finds the name of a table that a transaction has used, and for which `is_wanted` holds.
+fn used_table(writes: &Buffer, reads: &Reads, is_wanted: impl Fn(&Table) -> bool) -> Option<String> {
     let of_rows = tables_of(writes.rows().chain(reads.rows.iter().map(Vec::as_slice)));
     let mut used = of_rows.iter().chain(reads.ranges.values().map(|predicate| &predicate.table));
-    used.find(|table| clearing_id(table, tx) == id).map(|table| table.name().to_owned())
+    used.find(|table| is_wanted(table)).map(|table| table.name().to_owned())
 }
 
 /// Finds the key prefix over which a transaction lost a conflict with this change ID. Usually it stands for a range
@@ -367,7 +371,7 @@ fn conflicting_range(id: ChangeId, writes: &Buffer, reads: &Reads) -> Option<Pre
     }
     writes.rows().find_map(|row| {
         let (table, key) = row::split(&row_of_key(row)).ok()?;
-        Predicate::of_mark(&row::Table::new(&table), &key, id)
+        Predicate::of_mark(&Table::new(&table), &key, id)
     })
 }
 

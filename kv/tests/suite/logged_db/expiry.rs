@@ -221,7 +221,7 @@ fn scan_of_many_expired_values_conflicts_in_a_small_commit() {
     put.unwrap();
     let used = use_lease(&it, &plain(), FINDS[0], || act_on_expiry(&it, &plain(), FINDS[3]));
     let Err(Error::RetriesExhausted { last, .. }) = used else { panic!("{used:?}") };
-    assert!(matches!(*last, Error::DropConflict { .. }), "{last:?}");
+    assert!(matches!(*last, Error::RangeConflict { ref prefix, .. } if prefix.is_empty()), "{last:?}");
 }
 
 #[test]
