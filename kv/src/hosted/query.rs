@@ -20,6 +20,9 @@ use crate::tx::Tx;
 /// The most keys that one request counts. Counting keeps nothing, so this only limits how long a thread is taken.
 const COUNTED_MAX: usize = 1 << 16;
 
+/// The most bytes of values that one request passes over while it counts, lists or deletes keys.
+const PASSED_BYTES_MAX: usize = 32 << 20;
+
 /// How much the remaining parts of a request may do.
 struct Budget {
     /// The bytes of keys and values that may still be returned or deleted.
@@ -28,11 +31,13 @@ struct Budget {
     entries: usize,
     /// The keys that may still be counted.
     counted: usize,
+    /// The bytes of values that may still be read without being returned.
+    passed_bytes: usize,
 }
 
 impl Budget {
     fn is_spent(&self) -> bool {
-        self.bytes == 0 || self.entries == 0 || self.counted == 0
+        self.bytes == 0 || self.entries == 0 || self.counted == 0 || self.passed_bytes == 0
     }
 }
 
@@ -50,6 +55,7 @@ struct Taken {
     entries: Vec<(Vec<u8>, Vec<u8>)>,
     count: usize,
     bytes: usize,
+    passed_bytes: usize,
     /// Empty if the selection's range has no further key.
     cursor: String,
 }
@@ -143,7 +149,8 @@ impl Held<'_> {
 
     /// Does the first parts of a query, as far as they fit into one reply. May wait for the stores.
     pub fn query(&mut self, parts: &[Part<'_>]) -> Result<Vec<PartResult>, Error> {
-        let mut budget = Budget { bytes: PAGE_BYTES, entries: ITEMS_MAX, counted: COUNTED_MAX };
+        let mut budget =
+            Budget { bytes: PAGE_BYTES, entries: ITEMS_MAX, counted: COUNTED_MAX, passed_bytes: PASSED_BYTES_MAX };
         let mut results = Vec::with_capacity(parts.len());
         for part in parts {
             let result = self.answer_part(part, &mut budget)?;
@@ -208,12 +215,15 @@ impl Held<'_> {
             // One more entry than the limit shows whether the result needs a cursor.
             for entry in scan.expecting(limit + 1) {
                 let Entry { key, value, .. } = entry?;
-                if taken.count >= limit || taken.bytes >= budget.bytes {
+                if taken.count >= limit || taken.bytes >= budget.bytes || taken.passed_bytes >= budget.passed_bytes {
                     let last_key = taken.entries.last().map_or(&last_key, |(key, _)| key);
                     taken.cursor = cursor::encode(range.table, is_reverse, last_key);
                     break;
                 }
                 taken.count += 1;
+                if keep != Keep::Entries {
+                    taken.passed_bytes += value.len();
+                }
                 if keep == Keep::Nothing {
                     last_key = key;
                     continue;
@@ -225,6 +235,7 @@ impl Held<'_> {
             Ok(taken)
         })?;
         budget.bytes = budget.bytes.saturating_sub(taken.bytes + taken.cursor.len());
+        budget.passed_bytes = budget.passed_bytes.saturating_sub(taken.passed_bytes);
         if keep == Keep::Nothing {
             budget.counted -= taken.count;
         } else {
