@@ -463,6 +463,11 @@ impl Error {
         // Programs match on these errors, whose types cannot gain a field. So only their text can hold the limit.
         let message = match self {
             Error::Deadline { .. } => return Some(Deadline),
+            // A call returns these errors only once it has tried for the whole request timeout.
+            Error::Table(Failure { kind: FailureKind::Again, .. }) | Error::TimedOut { .. } => {
+                return Some(ClientTimeout);
+            }
+            Error::Connect { cause, .. } | Error::Lost(cause) if cause.is_transient() => return Some(ClientTimeout),
             Error::Table(Failure { message, .. }) | Error::Unknown { cause: Cause::Pending(message), .. } => message,
             _ => return None,
         };

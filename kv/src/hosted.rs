@@ -77,6 +77,7 @@ use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::logged::blocking::ToCommit;
 use crate::logged::follower::{self, Follower};
+pub use crate::read::internal::is_internal_table;
 use crate::read::row::{TABLE_BYTES_MAX, Table};
 use crate::sequencer::TransportError;
 use crate::sequencer::registry::{BuiltInSequencer, ChainedBegin};

@@ -23,7 +23,8 @@ pub(crate) fn answer_consume<'h>(
     let start = work.start.as_ref().expect("a consumer's request has a begin");
     let idle_at = work.awaits.take().map(|awaited| awaited.after);
     let audience = audience(filter, limited.as_ref());
-    let found = host.consume(&WorkRequest { name, audience, start, batch: consume.batch, idle_at });
+    let Consume { batch, ref rebuilt, .. } = *consume;
+    let found = host.consume(&WorkRequest { name, audience, start, batch, rebuilt, idle_at });
     let ConsumerWork { held, commits, copied, position } = match found {
         Ok(found) => found,
         Err(error) => {
@@ -81,7 +82,8 @@ fn failure_of_consumer(host: &Host, error: &Error) -> Failure {
     if has_lost_position(error) {
         failure.message = format!(
             "the feed cannot go on from the consumer's stored position: {error}. Call remove_holder with the \
-             consumer's name and clear its effects; it then starts over with a first copy"
+             consumer's name and clear its effects; it then starts over with a first copy. With the option `rebuilds`, \
+             the server does that by itself"
         );
         if let FailureKind::Feed(reason @ FeedReason::Other, _) = &mut failure.kind {
             *reason = FeedReason::Restored;

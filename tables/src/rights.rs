@@ -11,8 +11,8 @@ mod injected_bugs;
 
 use seriatim_core::text::{conflict_winner, quote, quote_key};
 use seriatim_kv::Error;
-use seriatim_kv::hosted::FeedRights;
-use seriatim_net::{Grant, NamePattern, Right};
+use seriatim_kv::hosted::{FeedRights, is_internal_table};
+use seriatim_net::{Grant, NamePattern, Right, Rights};
 use seriatim_wire::tables::extended::{Extension, Part};
 use seriatim_wire::tables::{Action, Call, Conflict, Failure, FailureKind, Step, Write};
 
@@ -72,9 +72,26 @@ impl<'g> Limited<'g> {
             }
             Extension::Manage(manage) => self.require(RightsCheck::Manage, Right::Write, manage.table),
             Extension::Watch(watch) => self.require(RightsCheck::Watch, Right::Read, watch.table),
-            // A claim touches only the token's own keys. A filter can only narrow what the token may read.
+            Extension::Claim(_) => self.check_claim(),
+            Extension::Consume(_, consume) => {
+                consume.rebuilt.iter().try_for_each(|table| self.require(RightsCheck::Rebuild, Right::Write, table))
+            }
+            // A filter can only narrow what the token may read.
             _ => Ok(()),
         }
+    }
+
+    /// A claim touches only the token's own keys, but stores them. So the token must be one that may store something.
+    fn check_claim(self) -> Result<(), Failure> {
+        let has_effects = |rights: &Rights| rights.allow_any(Right::Write) || rights.allow_any(Right::Emit);
+        if self.grant.rights.as_ref().is_some_and(has_effects) || !self.makes(RightsCheck::Claim) {
+            return Ok(());
+        }
+        let message = format!(
+            "token {} may neither write nor emit, and so cannot store an idempotency key: leave the key out",
+            quote(&*self.grant.name)
+        );
+        Err(Failure::new(FailureKind::Forbidden, message))
     }
 
     /// The name under which the token's idempotency keys are kept apart from those of other clients.
@@ -101,6 +118,11 @@ impl<'g> Limited<'g> {
     }
 
     fn require(self, check: RightsCheck, right: Right, name: &str) -> Result<(), Failure> {
+        // These tables have the keys and results of all other clients.
+        if right == Right::Read && is_internal_table(name) && self.makes(RightsCheck::InternalTable) {
+            let message = format!("no limited token may read the server's table {}: use a full token", quote(name));
+            return Err(Failure::new(FailureKind::Forbidden, message));
+        }
         if self.allows(check, right, name) { Ok(()) } else { Err(refusal(&self.grant.name, right, name)) }
     }
 

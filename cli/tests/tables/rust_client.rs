@@ -91,17 +91,17 @@ fn panics_of_a_function_or_a_callback_are_contained() {
 #[test]
 fn consumer_refuses_options_that_it_would_ignore() {
     let (db, name) = (start(), StoreName::new("consumer").unwrap());
-    let options = ConsumeOptions::default().until_idle(Duration::ZERO);
+    let options = || ConsumeOptions::default().until_idle(Duration::ZERO);
     let consume = |db: &Tables, options| {
         db.consume(&name, &FeedFilter::new().table("t"), options, |_: &Tx, _: &Committed| Ok::<(), Error>(()))
     };
     for refused in [
-        consume(&db.with_deadline(Duration::MAX), options),
-        consume(&db.with_idempotency_key("key"), options),
-        consume(&db, options.batch(0)),
-        db.run(|_| consume(&db, options)),
+        consume(&db.with_deadline(Duration::MAX), options()),
+        consume(&db.with_idempotency_key("key"), options()),
+        consume(&db, options().batch(0)),
+        db.run(|_| consume(&db, options())),
     ] {
         assert!(matches!(refused, Err(Error::InvalidCall(_))), "{refused:?}");
     }
-    db.run(|_| consume(&db.independent(), options)).unwrap();
+    db.run(|_| consume(&db.independent(), options())).unwrap();
 }

@@ -206,7 +206,10 @@ impl Done {
             Done::Table(TableOp::ExtendedFollow, body) => {
                 // A first copy has the layout of work without commits. Only the result of a watch has no position.
                 let call = tables::Call::Follow(Follow { holder: "", cursor: &[], action: FollowAction::Poll(0) });
-                let extension = Extension::Consume(Filter::default(), Consume { begin: Begin::default(), batch: 1 });
+                let extension = Extension::Consume(
+                    Filter::default(),
+                    Consume { begin: Begin::default(), batch: 1, rebuilt: Vec::new() },
+                );
                 match ExtendedReply::decode(&ExtendedCall { call, extension }, body) {
                     Ok(ExtendedReply::Follow(_, Ok((position, FollowAnswer::Work(tx, _))))) => {
                         tx.filter(|_| !position.is_empty())

@@ -16,13 +16,13 @@ use crate::connection::handle::Handle;
 use crate::connection::spares::{Plan, SpareOptions};
 use crate::connection::table_calls::{self, other_reply};
 use crate::error::Error;
-use crate::tables::budget::{Budget, Timing};
+use crate::tables::budget::{BatchStart, Budget, Timing};
 use crate::util::clock::{Deadline, finite};
 use crate::util::fork::Creator;
 use crate::util::mutex::lock;
 
 const NAME_BYTES_MAX: usize = 255;
-const KEY_BYTES_MAX: usize = 16 << 10;
+pub(super) const KEY_BYTES_MAX: usize = 16 << 10;
 const WRITES_BYTES_MAX: usize = 64 << 20;
 /// More than a request takes beside its keys and writes.
 const OVERHEAD_BYTES: usize = 512;
@@ -183,6 +183,13 @@ impl Drop for Attempt {
 }
 
 impl State {
+    /// See [`Budget::note_batch_start`].
+    pub fn note_batch_start(&mut self, start: BatchStart) {
+        if let Some(budget) = &mut self.budget {
+            budget.note_batch_start(start);
+        }
+    }
+
     /// Buffers a write. Only a put can have a time to live.
     pub fn write(&mut self, write: Write<'_>, time_to_live_ms: Option<NonZeroU64>) -> Result<(), Error> {
         let (name, key, value) = match write {
@@ -257,6 +264,10 @@ impl State {
             match items_of(found) {
                 first if items.is_empty() => items = first,
                 more => items.extend(more),
+            }
+            // A reply that leaves keys to read has not ended the transaction, and no later reply will.
+            if items.len() < keys.len() {
+                self.keep_open();
             }
         }
         self.forget_if_once();

@@ -8,10 +8,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use seriatim_types::SHORT_TIMEOUT_MS_DEFAULT;
+use seriatim_types::feed::FeedPosition;
 use seriatim_types::retry::{Backoff, RetryLimits};
 use seriatim_wire::tables::{Failure, FailureKind};
 
 use crate::error::{Cause, Error, RunLimit, count_attempts};
+use crate::tables::follower::Committed;
 use crate::util::clock::Deadline;
 use crate::util::random::random;
 
@@ -22,12 +24,31 @@ const OVERRUNS_MAX: u32 = 2;
 /// The start of the names of the server's own tables, among them that with the positions of consumers.
 const RESERVED_TABLES: &str = "seriatim.";
 
+/// Identifies the stored position at which a consumer's batch starts.
+#[derive(PartialEq, Eq)]
+pub(super) enum BatchStart {
+    Commit(FeedPosition),
+    /// The table and the key of a copied row, whose commit may have any position.
+    Row(String, Vec<u8>),
+}
+
+impl BatchStart {
+    pub fn of(first: &Committed) -> BatchStart {
+        match first.changes.first().filter(|_| first.is_copy) {
+            Some(row) => BatchStart::Row(row.table.clone(), row.key.clone()),
+            None => BatchStart::Commit(first.position),
+        }
+    }
+}
+
 /// What a run has left. Each attempt hands it on to the next.
 pub(super) struct Budget {
     attempts_max: u32,
     deadline: Option<Deadline>,
     /// The run is one batch of a consumer, whose stored position makes any repetition safe.
     is_consumer: bool,
+    /// Where the batch of a consumer's latest attempt has started.
+    batch_start: Option<Box<BatchStart>>,
     /// The failures that count towards `attempts_max`, and those of a consumer that do not.
     failures: u32,
     interruptions: u32,
@@ -58,6 +79,7 @@ impl Budget {
             attempts_max,
             deadline: time.map(Deadline::after),
             is_consumer: false,
+            batch_start: None,
             failures: 0,
             interruptions: 0,
             unavailable_since: None,
@@ -69,6 +91,15 @@ impl Budget {
 
     pub fn of_consumer(attempts_max: u32) -> Budget {
         Budget { is_consumer: true, ..Budget::new(attempts_max, None) }
+    }
+
+    /// Notes where the batch of a consumer's attempt starts. If the stored position has moved, the earlier failures were
+    /// lost races with another process of the consumer, and no longer count.
+    pub fn note_batch_start(&mut self, start: BatchStart) {
+        if self.batch_start.as_deref() != Some(&start) {
+            self.batch_start = Some(Box::new(start));
+            self.interruptions = self.interruptions.saturating_add(std::mem::take(&mut self.failures));
+        }
     }
 
     /// The number of the current attempt, from 1.

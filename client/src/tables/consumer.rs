@@ -7,13 +7,13 @@
 use std::time::{Duration, Instant};
 
 use seriatim_types::{StoreName, nesting};
-use seriatim_wire::tables::extended::{Consume, ExtendedReply, Extension, Filter, FollowAnswer, Watch};
+use seriatim_wire::tables::extended::{Consume, ExtendedReply, Extension, Filter, FollowAnswer, SELECTORS_MAX, Watch};
 use seriatim_wire::tables::{Call, Follow, FollowAction};
 
 use crate::connection::table_calls::{self, other_reply};
 use crate::error::Error;
 use crate::tables::attempt::{CommitPlan, State, check_keys};
-use crate::tables::budget::Budget;
+use crate::tables::budget::{BatchStart, Budget};
 use crate::tables::database::Tables;
 use crate::tables::filter::FeedFilter;
 use crate::tables::follower::{Committed, committed, name_opt_in, next_wait_ms};
@@ -24,18 +24,25 @@ use crate::util::clock::Deadline;
 const BATCH_DEFAULT: u32 = 128;
 
 /// Options of [`Tables::consume`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct ConsumeOptions {
     skips_copy: bool,
     idle: Option<Duration>,
     batch: u32,
+    rebuilt: Vec<String>,
     run: RunOptions,
 }
 
 impl Default for ConsumeOptions {
     fn default() -> ConsumeOptions {
-        ConsumeOptions { skips_copy: false, idle: None, batch: BATCH_DEFAULT, run: RunOptions::default() }
+        ConsumeOptions {
+            skips_copy: false,
+            idle: None,
+            batch: BATCH_DEFAULT,
+            rebuilt: Vec::new(),
+            run: RunOptions::default(),
+        }
     }
 }
 
@@ -53,6 +60,13 @@ impl ConsumeOptions {
     /// The most commits, or rows of the first copy, in one transaction. Default 128.
     pub fn batch(self, batch: u32) -> ConsumeOptions {
         ConsumeOptions { batch, ..self }
+    }
+
+    /// Names tables that hold nothing but this consumer's effects. If the feed cannot go on, the server empties them, and
+    /// the consumer starts over with a first copy instead of failing. A new consumer is refused while they have rows.
+    pub fn rebuilds(mut self, tables: impl IntoIterator<Item = impl Into<String>>) -> ConsumeOptions {
+        self.rebuilt.extend(tables.into_iter().map(Into::into));
+        self
     }
 
     /// The options of each transaction. `attempts_max` limits the failures in a row.
@@ -83,7 +97,7 @@ impl Tables {
         options: ConsumeOptions,
         mut function: impl FnMut(&Tx, &Committed) -> Result<(), E>,
     ) -> Result<(), E> {
-        self.check_consumer(options)?;
+        self.check_consumer(&options)?;
         let filter = Filter { skips_copy: options.skips_copy, ..filter.checked()? };
         let (site, idle) = (site_of(&function), options.idle.unwrap_or(Duration::MAX));
         let mut last_commit = Instant::now();
@@ -91,7 +105,7 @@ impl Tables {
             let mut is_stopped = false;
             let batch = |tx: &Tx| -> Result<bool, E> {
                 let wait_ms = next_wait_ms(idle, last_commit);
-                let work = tx.attempt().lock()?.consume(name, &filter, options.batch, wait_ms);
+                let work = tx.attempt().lock()?.consume(name, &filter, &options, wait_ms);
                 let result = work.map_err(E::from).and_then(|work| {
                     let Some(commits) = work else { return Ok(false) };
                     nesting::inside(self.database, || commits.iter().try_for_each(|commit| function(tx, commit)))?;
@@ -114,9 +128,11 @@ impl Tables {
         }
     }
 
-    fn check_consumer(&self, options: ConsumeOptions) -> Result<(), Error> {
+    fn check_consumer(&self, options: &ConsumeOptions) -> Result<(), Error> {
         let problem = if options.batch == 0 {
             "a consumer's batch cannot be empty: choose a size of at least 1"
+        } else if options.rebuilt.len() > SELECTORS_MAX {
+            "a consumer can rebuild at most 256 tables: use several consumers"
         } else if self.idempotency_key.is_some() || self.deadline.is_some() {
             "a consumer has neither an idempotency key nor a deadline: use a client without them"
         } else if self.is_nested() {
@@ -165,12 +181,13 @@ impl State {
         &mut self,
         name: &StoreName,
         filter: &Filter<'_>,
-        batch: u32,
+        options: &ConsumeOptions,
         wait_ms: u64,
     ) -> Result<Option<Vec<Committed>>, Error> {
         let call = Call::Follow(Follow { holder: name.as_str(), cursor: &[], action: FollowAction::Poll(wait_ms) });
-        self.begin_elsewhere(|connection, begin| {
-            let consume = Extension::Consume(filter.clone(), Consume { begin, batch: batch.into() });
+        let work = self.begin_elsewhere(|connection, begin| {
+            let rebuilt = options.rebuilt.iter().map(String::as_str).collect();
+            let consume = Extension::Consume(filter.clone(), Consume { begin, batch: options.batch.into(), rebuilt });
             let deadline = Deadline::after(connection.timeout() + Duration::from_millis(wait_ms));
             let work = table_calls::ask_extended(connection.link(), &call, &consume, deadline, |reply| match reply {
                 ExtendedReply::Follow(_, Ok((_, FollowAnswer::Work(tx, commits)))) => {
@@ -184,6 +201,10 @@ impl State {
                 _ => other_reply(),
             });
             work.map_err(name_opt_in)
-        })
+        })?;
+        if let Some(first) = work.iter().flatten().next() {
+            self.note_batch_start(BatchStart::of(first));
+        }
+        Ok(work)
     }
 }

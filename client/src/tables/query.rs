@@ -113,10 +113,7 @@ impl<'p> Progress<'p> {
         let range = selection.range(selection.limit.map_or(0, |_| self.keys_left));
         let cursor = self.result.cursor();
         let lengths = [range.table.len(), range.prefix.len(), range.start.len(), range.end.map_or(0, <[u8]>::len)];
-        // Only the caller's cursor counts. Parts that have fitted into one request must do so again, because a
-        // transaction with *once* ends as soon as all parts of a request are finished.
-        let given_cursor = if let Part::Page(_, given) = self.part { given.len() } else { 0 };
-        room.take(0, lengths.iter().sum::<usize>() + given_cursor + PART_OVERHEAD_BYTES);
+        room.take(0, lengths.iter().sum::<usize>() + cursor.len() + PART_OVERHEAD_BYTES);
         extended::Selection { range, is_reverse: selection.is_reverse, cursor }
     }
 

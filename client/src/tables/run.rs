@@ -99,7 +99,8 @@ impl Tables {
     /// # Errors
     /// The closure's error, or else the failure of the last attempt, whose [`Error::run_limit`] says why there was no
     /// further attempt. Only after [`Error::Unknown`] may the transaction have committed. An `Unknown` that the closure
-    /// itself returns, from a nested `run` or `settle`, belongs to another transaction: this one has not committed.
+    /// itself returns, from a nested `run` or `settle`, belongs to another transaction: this one has not committed. The same
+    /// holds for the failure `Repeated` of a nested run with an idempotency key, so handle that failure in the closure.
     #[track_caller]
     pub fn run<T, E: From<Error>>(&self, closure: impl FnMut(&Tx) -> Result<T, E>) -> Result<T, E> {
         self.run_with(RunOptions::default(), closure).map(|done| done.value)

@@ -1,9 +1,11 @@
 //! A range of a table's keys, as the calls for ranges take it.
 
 use seriatim_types::tuple::{self, Pack};
+
 use seriatim_wire::tables::Range;
 
 use crate::error::Error;
+use crate::tables::attempt::KEY_BYTES_MAX;
 use crate::tables::attempt::check_keys;
 
 /// Some keys of a table, and their order: `Selection::table("comments").tuple_prefix(("article", 7)).reverse().limit(20)`.
@@ -37,7 +39,9 @@ impl Selection {
     /// Only the keys that are [tuples](crate::tuple) and start with these elements.
     pub fn tuple_prefix(self, prefix: impl Pack) -> Selection {
         let keys = tuple::range(prefix);
-        Selection { prefix: Some(keys.start), tuple_end: Some(keys.end), ..self }
+        // No key goes on after a prefix of the greatest length, and the end would be too long for a request.
+        let tuple_end = (keys.start.len() < KEY_BYTES_MAX).then_some(keys.end);
+        Selection { prefix: Some(keys.start), tuple_end, ..self }
     }
 
     /// Only this key and the greater ones, in either order.

@@ -16,11 +16,14 @@
 //! **The holder** keeps the feed's entries for the consumer. It is acknowledged only up to a committed record, or past
 //! entries that hold nothing for the consumer. Writing the record for such entries would add a further entry, without
 //! end. So a finished copy resumes at the holder if that is further than the record. The holder has a name of its own,
-//! so that no plain follower moves it.
+//! which [`Db::follow`] refuses, so that no plain follower moves the holder.
+//!
+//! **A restart** (`restart.rs`) empties the tables of the consumer's effects, and begins another first copy.
 
 mod copy;
 mod own_sums;
 mod record;
+mod restart;
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -35,8 +38,9 @@ use self::own_sums::{OwnSums, UncopiedChange};
 use self::record::{Record, UncopiedTable};
 use super::audience::Audience;
 use super::{Held, Host, Start};
+use crate::db::Db;
 use crate::error::Error;
-use crate::logged::follower::{Change, Committed, FollowOptions, Follower};
+use crate::logged::follower::{Change, Committed, Follower};
 use crate::read::internal::CONSUMERS;
 use crate::read::row::Table;
 
@@ -57,6 +61,8 @@ pub struct WorkRequest<'a> {
     pub start: &'a Start,
     /// The most commits, and the most rows of the first copy.
     pub batch: u64,
+    /// The tables that hold only the consumer's effects. If there are any, a consumer that cannot go on starts over.
+    pub rebuilt: &'a [&'a str],
     /// The position up to which an earlier call for the same request has found no work.
     pub idle_at: Option<FeedPosition>,
 }
@@ -77,11 +83,42 @@ impl Host {
     /// Finds a consumer's next work. May wait for the sequencer and the stores, but not for new commits.
     pub fn consume(&self, request: &WorkRequest<'_>) -> Result<ConsumerWork<'_>, Error> {
         let holder = holder_of(request.name)?;
-        let mut held = self.begin_unqueued(request.start)?;
-        let Some(stored) = read_record(&held, request.name)? else {
-            drop(held);
-            return self.start_consumer(request, holder);
-        };
+        request.check_rebuilt()?;
+        loop {
+            let held = self.begin_unqueued(request.start)?;
+            match read_record(&held, request.name)? {
+                None => {
+                    drop(held);
+                    // The holder comes first, so that the feed keeps the commit of every transaction with a higher pointer.
+                    let position = Follower::of_new_consumer(self.db.clone(), holder)?.position();
+                    return self.start_consumer(request, position, None);
+                }
+                Some(restart) if restart.is_restart() => {
+                    drop(held);
+                    if self.prepare_restart(request.name, &holder, &restart)? {
+                        return self.start_consumer(request, self.end_of_feed()?, Some(&restart));
+                    }
+                }
+                Some(stored) => match self.next_work(request, holder.clone(), held, &stored) {
+                    Err(cause) if request.restarts_after(&cause) => {
+                        tracing::warn!(consumer = request.name, %cause, "a consumer rebuilds its tables");
+                        let tables = request.rebuilt.iter().map(|name| (*name).to_owned()).collect();
+                        self.record_restart(request.name, &stored, tables)?;
+                    }
+                    work => return work,
+                },
+            }
+        }
+    }
+
+    /// Takes the work that follows the record `stored`, which the transaction has read.
+    fn next_work<'h>(
+        &'h self,
+        request: &WorkRequest<'_>,
+        holder: StoreName,
+        mut held: Held<'h>,
+        stored: &Record,
+    ) -> Result<ConsumerWork<'h>, Error> {
         let filter = request.audience.filter;
         if stored.selectors != hash_of_selectors(filter) {
             return Err(Error::argument(format!(
@@ -105,7 +142,7 @@ impl Host {
         if is_copying && record.position.csn == held.csn() {
             let may_read = |table: &str| request.audience.may_read(table);
             let rows = Piece::read(&held, &mut record, filter, may_read, batch)?.rows;
-            let rows = own_sums.subtract(&mut held, &stored, rows)?;
+            let rows = own_sums.subtract(&mut held, stored, rows)?;
             copied = (!rows.is_empty()).then(|| copied_rows(record.position, rows));
         }
         if is_copying && record.uncopied.is_empty() {
@@ -124,10 +161,14 @@ impl Host {
         Ok(ConsumerWork { held: Some(held), commits, copied, position })
     }
 
-    /// Returns the transaction that creates a consumer's record, which has no other work.
-    fn start_consumer(&self, request: &WorkRequest<'_>, holder: StoreName) -> Result<ConsumerWork<'_>, Error> {
-        // The holder comes first, so that the feed keeps the commit of every transaction with a higher pointer.
-        let position = self.db.follow(FollowOptions { holder: Some(holder), ..FollowOptions::default() })?.position();
+    /// Returns the transaction that gives a consumer its first record, and has no other work. `restart` is the record that
+    /// the new record replaces. The holder must keep the entries after `position`.
+    fn start_consumer(
+        &self,
+        request: &WorkRequest<'_>,
+        position: FeedPosition,
+        restart: Option<&Record>,
+    ) -> Result<ConsumerWork<'_>, Error> {
         let mut held = self.begin_unqueued(request.start)?;
         let filter = request.audience.filter;
         // The list is newer than the snapshot. A table that is newer than the list has only later commits.
@@ -138,12 +179,14 @@ impl Host {
                 uncopied.push(UncopiedTable { name: table.name().to_owned(), is_counters: table.is_counters() });
             }
         }
-        if read_record(&held, request.name)?.is_some() {
+        if read_record(&held, request.name)?.as_ref() != restart {
             // Another process has just started the consumer.
             return Ok(ConsumerWork { held: Some(held), commits: Vec::new(), copied: None, position });
         }
-        let selectors = hash_of_selectors(filter);
-        let record = Record { position, selectors, started: held.tx(), uncopied: uncopied.into(), copied_to: None };
+        if restart.is_none() {
+            request.check_rebuilt_are_empty(&held)?;
+        }
+        let record = Record::of_start(position, hash_of_selectors(filter), held.tx(), uncopied);
         write_record(&mut held, request.name, &record)?;
         Ok(ConsumerWork { held: Some(held), commits: Vec::new(), copied: None, position })
     }
@@ -249,6 +292,22 @@ fn take_commits(
         }
     }
     Ok(taken)
+}
+
+impl Db {
+    /// Fails if this is the holder of a consumer that stores its position in the tables. That consumer would skip the
+    /// commits which a plain follower acknowledges.
+    pub(crate) fn check_plain_holder(&self, holder: &StoreName) -> Result<(), Error> {
+        let Some(consumer) = holder.as_str().strip_suffix(HOLDER_SUFFIX) else { return Ok(()) };
+        if self.snapshot()?.get(&Table::new(CONSUMERS), consumer.as_bytes())?.is_none() {
+            return Ok(());
+        }
+        Err(Error::argument(format!(
+            "holder {} belongs to the consumer {}, which would miss commits: follow with another holder, or with none",
+            quote(holder.as_str()),
+            quote(consumer)
+        )))
+    }
 }
 
 fn holder_of(name: &str) -> Result<StoreName, Error> {

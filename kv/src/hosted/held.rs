@@ -248,6 +248,13 @@ impl<'h> Held<'h> {
             Err(place) => place,
         };
         let found = self.table(new.name())?;
+        // The followers of release d59a2388, which may run on layout 1, would get the table's rows as ordinary changes.
+        if let Mode::Logged(driver) = self.mode
+            && !found.is_stored
+            && !driver.has_second_layout()?
+        {
+            return Err(Error::NeedsUpgrade { action: "store an idempotency key or the position of a consumer" });
+        }
         let known = if found.is_stored { found } else { Known::assumed(new) };
         self.written.insert(place, Arc::clone(&known));
         Ok(known)

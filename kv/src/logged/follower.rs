@@ -212,7 +212,11 @@ impl Db {
     /// [`Error::NotLogged`] if the database is not logged. [`Error::Feed`] if the sequencer has dropped the holder (the
     /// name under which it remembers the consumer's position), or cannot create it.
     pub fn follow(&self, options: FollowOptions) -> Result<Follower, Error> {
-        Follower::new(self.clone(), self.feed("follow the feed")?, options)
+        let feed = self.feed("follow the feed")?;
+        if let Some(holder) = &options.holder {
+            self.check_plain_holder(holder)?;
+        }
+        Follower::new(self.clone(), feed, options)
     }
 
     /// Removes the consumer's [holder](FollowOptions::holder) with this name, if it exists. The sequencer then no

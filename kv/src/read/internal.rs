@@ -1,5 +1,6 @@
 //! The tables in which the database keeps its own records for applications. They are ordinary tables, so that
-//! transactions, backups and moves treat them like any other. Consumers and remote clients do not see them.
+//! transactions, backups and moves treat them like any other. No consumer gets their changes, no remote client finds
+//! them in the list of tables, and no limited token may read them.
 
 /// The idempotency keys that transactions have claimed, with their results.
 pub(crate) const IDEMPOTENCY: &str = "seriatim.idempotency";
@@ -11,6 +12,6 @@ pub(crate) const CONSUMER_SUMS: &str = "seriatim.consumer_sums";
 pub(crate) const EXPIRY: &str = "seriatim.expiry";
 
 /// Whether the feed and a remote client's list of tables leave this table out.
-pub(crate) fn is_internal_table(name: &str) -> bool {
+pub fn is_internal_table(name: &str) -> bool {
     matches!(name, IDEMPOTENCY | CONSUMERS | CONSUMER_SUMS | EXPIRY)
 }

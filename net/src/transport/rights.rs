@@ -196,6 +196,11 @@ impl Rights {
         self.patterns.iter().all(Vec::is_empty)
     }
 
+    /// Whether they have this right for any name.
+    pub fn allow_any(&self, right: Right) -> bool {
+        self.granting(right).next().is_some()
+    }
+
     /// Whether they have this right for the table, topic or consumer of this name.
     pub fn allow(&self, right: Right, name: &str) -> bool {
         self.granting(right).any(|pattern| pattern.matches(name))

@@ -31,6 +31,12 @@ pub enum RightsCheck {
     DeleteRange,
     /// So does creating, emptying or dropping a table.
     Manage,
+    /// So does each table that a consumer rebuilds.
+    Rebuild,
+    /// No limited token reads the server's own tables.
+    InternalTable,
+    /// An idempotency key needs some right to write or to emit.
+    Claim,
     /// A limited token has idempotency keys of its own.
     IdempotencyOwner,
     /// Each request of a follower needs the right for its consumer.
@@ -79,6 +85,9 @@ impl RightsCheck {
         RightsCheck::Watch,
         RightsCheck::DeleteRange,
         RightsCheck::Manage,
+        RightsCheck::Rebuild,
+        RightsCheck::InternalTable,
+        RightsCheck::Claim,
         RightsCheck::IdempotencyOwner,
         RightsCheck::Consumer,
         RightsCheck::TableList,

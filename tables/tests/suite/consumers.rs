@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use seriatim_core::WritePointer;
-use seriatim_kv::Table;
+use seriatim_kv::{FollowOptions, Table};
 use seriatim_wire::tables::extended::{
     Consume, ExtendedCall, ExtendedReply, Extension, Filter, FollowAnswer, Selector,
 };
@@ -17,8 +17,17 @@ type Delivered = (String, Vec<u8>, Option<Vec<u8>>, Option<i64>);
 
 /// Asks for the consumer's next work, at most three commits or rows. Returns `None` if there is none.
 fn work(peer: &mut Peer, filter: &Filter<'_>) -> Result<Option<(WritePointer, Vec<Delivered>)>, Failure> {
+    rebuilding_work(peer, filter, &[])
+}
+
+fn rebuilding_work(
+    peer: &mut Peer,
+    filter: &Filter<'_>,
+    rebuilt: &[&str],
+) -> Result<Option<(WritePointer, Vec<Delivered>)>, Failure> {
     let call = Call::Follow(Follow { holder: "copy", cursor: b"", action: FollowAction::Poll(0) });
-    let extension = Extension::Consume(filter.clone(), Consume { begin: Begin::default(), batch: 3 });
+    let extension =
+        Extension::Consume(filter.clone(), Consume { begin: Begin::default(), batch: 3, rebuilt: rebuilt.to_vec() });
     let request = ExtendedCall { call, extension };
     peer.send_extended(&request);
     let body = peer.receive().unwrap();
@@ -149,4 +158,132 @@ fn other_selectors_are_refused_until_the_consumer_is_removed() {
     peer.send(&Call::Follow(Follow { holder: "copy", cursor: b"", action: FollowAction::Remove }));
     peer.receive().unwrap();
     assert_eq!(keys_of(&mut peer, vec![Selector::Prefix("t", b"b")]).unwrap(), [b"b"]);
+}
+
+/// Lets a consumer copy each key of the table `source` into `index`, and count the keys in `counts`, until it is idle.
+fn index_all(peer: &mut Peer, filter: &Filter<'_>) -> Result<(), Failure> {
+    while let Some((tx, changes)) = rebuilding_work(peer, filter, &["index", "counts"])? {
+        let effects =
+            changes.iter().flat_map(|(_, key, ..)| [Write::Put("index", key, b""), Write::Add("counts", b"", 1)]);
+        peer.commit(tx, &Vec::from_iter(effects))?;
+    }
+    Ok(())
+}
+
+fn assert_indexed(peer: &mut Peer, keys: &[&str]) {
+    let mut expected =
+        Rows::from_iter(keys.iter().map(|key| (("index".to_owned(), key.as_bytes().to_vec()), Vec::new())));
+    expected.insert(("counts".to_owned(), Vec::new()), (keys.len() as i64).to_be_bytes().to_vec());
+    assert_eq!(stored(peer, &["counts", "index"]), expected);
+}
+
+fn only_source() -> Filter<'static> {
+    Filter { selectors: vec![Selector::Prefix("source", b"")], ..Filter::default() }
+}
+
+#[test]
+fn consumer_rebuilds_its_tables_after_a_drop() {
+    for filter in [only_source(), Filter::default()] {
+        let served = Served::start();
+        let mut peer = served.connect();
+        peer.write(&[Write::Put("source", b"old", b"")]).unwrap();
+        index_all(&mut peer, &filter).unwrap();
+        assert_indexed(&mut peer, &["old"]);
+        served.db.drop_table("source").unwrap();
+        peer.write(&[Write::Put("source", b"a", b""), Write::Put("source", b"b", b"")]).unwrap();
+        index_all(&mut peer, &filter).unwrap();
+        peer.write(&[Write::Put("source", b"c", b"")]).unwrap();
+        index_all(&mut peer, &filter).unwrap();
+        assert_indexed(&mut peer, &["a", "b", "c"]);
+    }
+}
+
+#[test]
+fn any_process_finishes_a_rebuild_and_only_once() {
+    let served = Served::start();
+    let (mut first, mut second) = (served.connect(), served.connect());
+    first.write(&[Write::Put("source", b"old", b"")]).unwrap();
+    index_all(&mut first, &only_source()).unwrap();
+    served.db.empty_table("source").unwrap();
+    first.write(&[Write::Put("source", b"new", b"")]).unwrap();
+    // The first process stalls in the last step of the restart. The second one does not even name the tables.
+    let (stalled, _) = rebuilding_work(&mut first, &only_source(), &["index", "counts"]).unwrap().unwrap();
+    second.write(&[Write::Put("index", b"left by a kill", b"")]).unwrap();
+    let (tx, _) = work(&mut second, &only_source()).unwrap().unwrap();
+    second.commit(tx, &[]).unwrap();
+    index_all(&mut second, &only_source()).unwrap();
+    assert!(matches!(first.commit(stalled, &[]).unwrap_err().kind, FailureKind::Conflict(_)));
+    index_all(&mut first, &only_source()).unwrap();
+    assert_indexed(&mut first, &["new"]);
+}
+
+#[test]
+fn consumer_rebuilds_its_tables_when_the_feed_has_gone_on() {
+    let served = Served::start();
+    let mut peer = served.connect();
+    peer.write(&[Write::Put("source", b"a", b"")]).unwrap();
+    index_all(&mut peer, &only_source()).unwrap();
+    // The record of another database, such as a restore leaves it, has a position that this feed does not know.
+    let (consumers, restored) = (Table::new("seriatim.consumers"), Served::start());
+    let record = served.db.snapshot().unwrap().get(&consumers, b"copy").unwrap().unwrap();
+    restored.db.run(|tx| tx.put(&consumers, b"copy", &record)).unwrap();
+    let mut peer = restored.connect();
+    peer.write(&[Write::Put("source", b"b", b""), Write::Put("index", b"a", b""), Write::Add("counts", b"", 1)])
+        .unwrap();
+    assert!(work(&mut peer, &only_source()).unwrap_err().message.contains("`rebuilds`"));
+    index_all(&mut peer, &only_source()).unwrap();
+    assert_indexed(&mut peer, &["b"]);
+}
+
+#[test]
+fn no_rows_of_others_are_put_at_risk_of_a_rebuild() {
+    let served = Served::start();
+    let mut peer = served.connect();
+    peer.write(&[Write::Put("source", b"a", b""), Write::Put("index", b"of another program", b"")]).unwrap();
+    let without_copy = Filter { skips_copy: true, ..only_source() };
+    for (filter, table, way_out) in [
+        (only_source(), "index", "empty_table"),
+        (only_source(), "source", "another table"),
+        (only_source(), "seriatim.consumers", "reserved"),
+        (without_copy, "counts", "first copy"),
+    ] {
+        let refusal = rebuilding_work(&mut peer, &filter, &[table]).unwrap_err();
+        assert!(refusal.kind == FailureKind::Invalid && refusal.message.contains(way_out), "{refusal}");
+    }
+    served.db.empty_table("index").unwrap();
+    index_all(&mut peer, &only_source()).unwrap();
+    assert_indexed(&mut peer, &["a"]);
+}
+
+#[test]
+fn plain_follower_cannot_take_a_consumers_holder() {
+    let served = Served::start();
+    let mut peer = served.connect();
+    let follow = |holder: &str| {
+        served
+            .db
+            .follow(FollowOptions {
+                holder: Some(seriatim_kv::StoreName::new(holder).unwrap()),
+                ..FollowOptions::default()
+            })
+            .map(drop)
+    };
+    index_all(&mut peer, &only_source()).unwrap();
+    let refusal = follow("copy@consumer").unwrap_err().to_string();
+    assert!(refusal.contains("follow with another holder"), "{refusal}");
+    follow("another@consumer").unwrap();
+}
+
+#[test]
+fn first_layout_takes_a_consumer_only_after_its_upgrade() {
+    let db = seriatim_kv::Db::new(seriatim_kv::MemoryStore::new(), crate::support::sequencer());
+    db.init_logged_in_first_layout(2).unwrap();
+    let served = Served::of(db);
+    let mut peer = served.connect();
+    peer.write(&[Write::Put("source", b"a", b"")]).unwrap();
+    let refusal = index_all(&mut peer, &only_source()).unwrap_err();
+    assert!(refusal.message.contains("tables upgrade"), "{refusal}");
+    served.db.upgrade_stores().unwrap();
+    index_all(&mut peer, &only_source()).unwrap();
+    assert_indexed(&mut peer, &["a"]);
 }

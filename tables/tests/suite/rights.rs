@@ -72,6 +72,12 @@ const TABLE: &[Row] = &[
     row("drop of a readable", "ac...", Some(RightsCheck::Manage), |c| drops(c, "prices")),
     row("watch of a readable", "acrs.", Some(RightsCheck::Watch), |c| watches(c, "prices")),
     row("watch of another", "acr..", Some(RightsCheck::Watch), |c| watches(c, "users")),
+    row("scan of an internal", "ac...", Some(RightsCheck::InternalTable), |c| {
+        reads(c, once(), Action::Scan(whole("seriatim.idempotency")))
+    }),
+    row("claim", "ac.s.", Some(RightsCheck::Claim), claims),
+    row("rebuilds a writable", "ac.s.", None, |c| rebuilds(c, "shop.index")),
+    row("rebuilds another", "ac...", Some(RightsCheck::Rebuild), |c| rebuilds(c, "index")),
     row("meets another's key", "ac...", Some(RightsCheck::IdempotencyOwner), meets_anothers_idempotency_key),
     row("consumer copies a readable", "ac.s.", Some(RightsCheck::Consumer), |c| consumer_copies(c, "prices")),
     row("consumer copies another", "ac...", Some(FeedChanges), |c| consumer_copies(c, "users")),

@@ -75,7 +75,7 @@ fn extended_seeds() -> Vec<Vec<u8>> {
             followed(FollowAnswer::Commits(vec![(commit.clone(), Effect::Dropped("t"))])),
         ),
         (
-            poll(Extension::Consume(filter, Consume { begin: Begin::default(), batch: 2 })),
+            poll(Extension::Consume(filter, Consume { begin: Begin::default(), batch: 2, rebuilt: vec!["rebuilt"] })),
             followed(FollowAnswer::Work(Some(tx), vec![(commit, Effect::Copy)])),
         ),
         (

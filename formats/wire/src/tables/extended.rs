@@ -98,12 +98,14 @@ pub enum ManageAction {
 }
 
 /// The options of a consumer's request for work.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Consume<'a> {
     /// The options of the transaction that takes the consumer's effects. It is not *once*.
     pub begin: Begin<'a>,
     /// The most commits, and the most rows of a first copy, in the reply. At least 1.
     pub batch: u64,
+    /// The tables that the server empties if the consumer has to start over. At most [`SELECTORS_MAX`].
+    pub rebuilt: Vec<&'a str>,
 }
 
 /// The key that a request waits for.
@@ -229,7 +231,14 @@ fn take_follow<'a>(reader: &mut Reader<'a>) -> Result<ExtendedCall<'a>, DecodeEr
             if batch == 0 {
                 return Err(DecodeError::OutOfRange { what: "batch of a consumer", value: 0 });
             }
-            (FollowAction::Poll(wait_ms), Extension::Consume(filter, Consume { begin, batch }))
+            let mut rebuilt = Vec::new();
+            while !reader.is_empty() {
+                if rebuilt.len() == SELECTORS_MAX {
+                    return Err(DecodeError::TooMany { what: "rebuilt tables", max: SELECTORS_MAX as u64 });
+                }
+                rebuilt.push(reader.text("table")?);
+            }
+            (FollowAction::Poll(wait_ms), Extension::Consume(filter, Consume { begin, batch, rebuilt }))
         }
         WATCH => {
             let table = reader.text("table")?;
@@ -256,6 +265,9 @@ fn put_follow(follow: &Follow<'_>, extension: &Extension<'_>, body: &mut Vec<u8>
             consume.begin.put(body);
             follow.action.put_fields(body);
             put_varint(body, consume.batch);
+            for table in &consume.rebuilt {
+                put_text(body, table);
+            }
         }
         Extension::Watch(watch) => {
             put_text(body, watch.table);

@@ -9,15 +9,17 @@
 //! value = the consumer's part i64
 //! ```
 
+use std::collections::BTreeMap;
+
 use seriatim_core::{ChangeId, WritePointer};
 
 use super::record::Record;
-use crate::counter;
 use crate::error::Error;
 use crate::hosted::Held;
 use crate::logged::follower::{Change, ChangeKind};
 use crate::read::internal::CONSUMER_SUMS;
 use crate::read::row::Table;
+use crate::store::StoreError;
 use crate::tx::Tx;
 
 /// The most parts that one transaction forgets.
@@ -40,20 +42,25 @@ pub(super) struct OwnSums<'a> {
 impl OwnSums<'_> {
     /// Updates the parts with changes from the feed, which must be in commit order.
     pub fn follow(&self, held: &mut Held<'_>, changes: &[UncopiedChange]) -> Result<(), Error> {
-        for UncopiedChange { change, is_own } in changes {
-            if !is_own && matches!(change.kind, ChangeKind::Add(_)) {
-                continue;
+        // Another writer's add leaves the consumer's part as it is.
+        let matters = |it: &&UncopiedChange| it.is_own || !matches!(it.change.kind, ChangeKind::Add(_));
+        let mut by_key = BTreeMap::<Vec<u8>, Vec<&UncopiedChange>>::new();
+        for uncopied in changes.iter().filter(matters) {
+            by_key.entry(self.key_of(&uncopied.change)).or_default().push(uncopied);
+        }
+        let stored = read(held, &Vec::from_iter(by_key.keys()))?;
+        for ((key, changes), before) in by_key.iter().zip(stored) {
+            let mut part = before;
+            for UncopiedChange { change, is_own } in changes {
+                part = match (&change.kind, is_own) {
+                    (ChangeKind::Add(amount), _) => Some(part.unwrap_or(0).wrapping_add(*amount)),
+                    (ChangeKind::Put(value), true) => Some(number(value)?),
+                    // The counter has lost all its earlier adds.
+                    _ => None,
+                };
             }
-            let key = self.key_of(change);
-            let before = held.tx.get(&held.table(CONSUMER_SUMS)?.table, &key)?;
-            let after = match (&change.kind, is_own) {
-                (ChangeKind::Add(amount), true) => Some(number(&key, before.as_deref())?.wrapping_add(*amount)),
-                (ChangeKind::Put(value), true) => Some(number(&key, Some(value))?),
-                // The counter has lost all its earlier adds.
-                _ => None,
-            };
-            if after.is_some() || before.is_some() {
-                write(held, &key, after)?;
+            if part != before {
+                write(held, key, part)?;
             }
         }
         Ok(())
@@ -64,7 +71,7 @@ impl OwnSums<'_> {
     pub fn subtract(&self, held: &mut Held<'_>, record: &Record, rows: Vec<Change>) -> Result<Vec<Change>, Error> {
         let is_counter = |row: &Change| record.has_uncopied_counters(&row.table);
         let keys = Vec::from_iter(rows.iter().filter(|row| is_counter(row)).map(|row| self.key_of(row)));
-        let parts = held.tx.get_many(&held.table(CONSUMER_SUMS)?.table, &keys)?;
+        let parts = read(held, &keys)?;
         let mut parts = keys.iter().zip(parts);
         let mut kept = Vec::with_capacity(rows.len());
         for mut row in rows {
@@ -73,7 +80,7 @@ impl OwnSums<'_> {
                 && let ChangeKind::Put(sum) = &mut row.kind
             {
                 write(held, key, None)?;
-                let of_others = number(key, Some(sum))?.wrapping_sub(number(key, Some(&part))?);
+                let of_others = number(sum)?.wrapping_sub(part);
                 if of_others == 0 {
                     continue;
                 }
@@ -113,8 +120,20 @@ fn prefix_of(consumer: &str) -> Vec<u8> {
     [consumer.as_bytes(), &[0xff]].concat()
 }
 
-fn number(key: &[u8], value: Option<&[u8]>) -> Result<i64, Error> {
-    Ok(counter::decode(key, value)?.unwrap_or(0))
+fn number(value: &[u8]) -> Result<i64, Error> {
+    let bytes =
+        value.try_into().map_err(|_| StoreError::Corrupt { what: "sum of a counter", bytes: value.to_vec() })?;
+    Ok(i64::from_be_bytes(bytes))
+}
+
+/// Reads the parts with these keys, all at once.
+fn read(held: &Held<'_>, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<i64>>, Error> {
+    if keys.is_empty() {
+        return Ok(Vec::new());
+    }
+    let known = held.table(CONSUMER_SUMS)?;
+    let values = held.tx.get_many(&known.table, keys)?;
+    values.iter().map(|value| value.as_deref().map(number).transpose()).collect()
 }
 
 fn write(held: &mut Held<'_>, key: &[u8], part: Option<i64>) -> Result<(), Error> {

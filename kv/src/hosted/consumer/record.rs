@@ -5,6 +5,7 @@
 //!          position text → hash of the selectors u64 · pointer of the consumer's first transaction u64
 //!          the last key that was copied of the first uncopied table → empty, or no value before that table's first row
 //!          for each uncopied table: name → 01 for counters, else 00
+//!          for each table that a restart has to empty: name → 02
 //! ```
 
 use std::collections::VecDeque;
@@ -17,6 +18,7 @@ use crate::error::Error;
 use crate::store::StoreError;
 
 const FORMAT: u8 = 1;
+const TO_EMPTY: u8 = 2;
 
 /// The stored state of a consumer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +33,8 @@ pub(super) struct Record {
     pub uncopied: VecDeque<UncopiedTable>,
     /// The last key of the first uncopied table that the copy has passed.
     pub copied_to: Option<Vec<u8>>,
+    /// The tables that are emptied before the consumer starts over. Only a restart record has any.
+    pub to_empty: Vec<String>,
 }
 
 /// A table that a consumer's first copy has not finished.
@@ -41,6 +45,25 @@ pub(super) struct UncopiedTable {
 }
 
 impl Record {
+    /// The first record of a consumer, which the transaction `started` writes.
+    pub fn of_start(
+        position: FeedPosition,
+        selectors: u64,
+        started: WritePointer,
+        uncopied: Vec<UncopiedTable>,
+    ) -> Record {
+        Record { position, selectors, started, uncopied: uncopied.into(), copied_to: None, to_empty: Vec::new() }
+    }
+
+    /// The record with which a consumer starts over (`restart.rs`).
+    pub fn of_restart(position: FeedPosition, before: &Record, to_empty: Vec<String>) -> Record {
+        Record { to_empty, ..Record::of_start(position, before.selectors, before.started, Vec::new()) }
+    }
+
+    pub fn is_restart(&self) -> bool {
+        !self.to_empty.is_empty()
+    }
+
     /// Whether the consumer gets the change of this key by the transaction `writer` from the feed. Otherwise the
     /// change is part of the row that the first copy has yet to deliver.
     pub fn takes_from_feed(&self, table: &str, key: &[u8], writer: WritePointer) -> bool {
@@ -79,6 +102,9 @@ impl Record {
         for table in &self.uncopied {
             put_write(&mut out, table.name.as_bytes(), Some(&[table.is_counters.into()]));
         }
+        for name in &self.to_empty {
+            put_write(&mut out, name.as_bytes(), Some(&[TO_EMPTY]));
+        }
         out
     }
 
@@ -92,9 +118,13 @@ impl Record {
         let ([selectors, started], []) = numbers?.as_chunks() else { return None };
         let (copied_to, has_copied) = fields.next()?;
         let mut uncopied = VecDeque::new();
+        let mut to_empty = Vec::new();
         for (name, kind) in fields {
             let name = str::from_utf8(name).ok()?.to_owned();
-            uncopied.push_back(UncopiedTable { name, is_counters: kind? == [1] });
+            match kind? {
+                [TO_EMPTY] => to_empty.push(name),
+                kind => uncopied.push_back(UncopiedTable { name, is_counters: kind == [1] }),
+            }
         }
         Some(Record {
             position: str::from_utf8(position).ok()?.parse().ok()?,
@@ -102,6 +132,7 @@ impl Record {
             started: WritePointer(u64::from_be_bytes(*started)),
             uncopied,
             copied_to: has_copied.map(|_| copied_to.to_vec()),
+            to_empty,
         })
     }
 }

@@ -37,6 +37,12 @@ impl Follower {
         Ok(Follower { page_bytes: FIRST_PAGE_BYTES, ..follower })
     }
 
+    /// A follower that goes on after the holder's position. A holder that is missing is created at the end of the feed.
+    pub(crate) fn of_new_consumer(db: Db, holder: StoreName) -> Result<Follower, Error> {
+        let feed = db.feed("follow the feed")?;
+        Follower::new(db, feed, FollowOptions { holder: Some(holder), ..FollowOptions::default() })
+    }
+
     /// A follower without a holder that goes on after `position`.
     pub(crate) fn after(db: Db, position: FeedPosition) -> Result<Follower, Error> {
         let feed = db.feed("follow the feed")?;

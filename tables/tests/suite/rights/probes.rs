@@ -65,7 +65,20 @@ pub fn meets_anothers_idempotency_key(caller: &mut Caller<'_>) -> bool {
     let (tx, _) = owner.peer.extended(new(), Action::Write, claim()).unwrap();
     owner.peer.commit(tx, &[]).unwrap();
     let claim = claim();
-    caller.peer.extended(new(), Action::Write, claim).is_err()
+    caller
+        .peer
+        .extended(new(), Action::Write, claim)
+        .is_err_and(|failure| matches!(failure.kind, FailureKind::Repeated(_)))
+}
+
+pub fn claims(caller: &mut Caller<'_>) -> bool {
+    let claim = Extension::Claim(Claim { key: b"never committed", result: b"" });
+    granted(caller.peer.extended(new(), Action::Write, claim)).is_some()
+}
+
+pub fn rebuilds(caller: &mut Caller<'_>, table: &str) -> bool {
+    let consume = Consume { begin: Begin::default(), batch: 1, rebuilt: vec![table] };
+    asks_feed(caller, "shop-3", Extension::Consume(Filter::default(), consume), |_| ()).is_some()
 }
 
 /// Sends an extended poll that does not wait, and passes its result to `look`.
@@ -93,7 +106,7 @@ pub fn consumer_copies(caller: &mut Caller<'_>, table: &str) -> bool {
     admin.peer.write(&[Write::Put(table, b"copied", b"v")]).unwrap();
     admins_consumer(caller, "shop-2").ask(&mut admin.peer, FollowAction::Remove).unwrap();
     let selectors = vec![seriatim_wire::tables::extended::Selector::Prefix(table, b"copied")];
-    let consume = Consume { begin: Begin::default(), batch: 100 };
+    let consume = Consume { begin: Begin::default(), batch: 100, rebuilt: Vec::new() };
     let request = Extension::Consume(Filter { selectors, ..Filter::default() }, consume);
     let mut has_row = false;
     while let Some(Some(tx)) = asks_feed(caller, "shop-2", request.clone(), |answer| {

@@ -97,6 +97,7 @@ pub struct Step {
     pub copy: Option<bool>,
     pub idle_ms: Option<u64>,
     pub batch: Option<u32>,
+    pub rebuilds: Option<Vec<String>>,
 }
 
 impl Step {

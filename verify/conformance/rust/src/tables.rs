@@ -142,10 +142,13 @@ fn filter(step: &Step) -> Result<Option<FeedFilter>, Failed> {
 }
 
 fn consume_options(step: &Step) -> ConsumeOptions {
-    let options = ConsumeOptions::default();
+    let options = ConsumeOptions::default().rebuilds(step.rebuilds.iter().flatten());
     let options = if step.copy == Some(false) { options.without_copy() } else { options };
-    let options = step.batch.map_or(options, |batch| options.batch(batch));
-    step.idle_ms.map_or(options, |ms| options.until_idle(Duration::from_millis(ms)))
+    let options = if let Some(batch) = step.batch { options.batch(batch) } else { options };
+    match step.idle_ms {
+        Some(ms) => options.until_idle(Duration::from_millis(ms)),
+        None => options,
+    }
 }
 
 fn follow(follower: &mut Follower, op: &Step) -> Result<Value, Failed> {

@@ -1,0 +1,116 @@
+//! Starts a consumer over when the feed cannot go on from its position, and first empties the tables of its effects.
+//!
+//! Each table is emptied by a commit of its own, so the consumer's record says that a restart is under way:
+//!
+//! 1. One commit replaces the record by a *restart record*, which lists the tables. Effects that another process of the
+//!    consumer is about to commit lose a conflict over the record.
+//! 2. The holder is created again, at the position in the restart record.
+//! 3. Each table is emptied, in a transaction that has read the restart record and conflicts with a change of it.
+//! 4. The consumer's next transaction replaces the restart record by that of a new consumer.
+//!
+//! Every process that finds a restart record does steps 2 to 4, so a kill leaves nothing undone. A process that is late
+//! does no harm. It cannot empty a table after step 4, and its holder is never ahead of the new record.
+
+use seriatim_core::feed::FeedPosition;
+use seriatim_core::text::quote;
+use seriatim_core::{Isolation, StoreName};
+
+use super::record::Record;
+use super::{WorkRequest, has_lost_position};
+use crate::error::Error;
+use crate::hosted::{Held, Host};
+use crate::logged::Clearing;
+use crate::logged::follower::{FollowOptions, Follower};
+use crate::read::internal::CONSUMERS;
+use crate::read::row::Table;
+use crate::tx::Tx;
+use crate::tx::manage::manageable;
+use crate::tx::options::RunOptions;
+
+/// The label of the commits of a restart.
+const LABEL: &str = "seriatim.restart";
+
+impl WorkRequest<'_> {
+    /// Fails if emptying the rebuilt tables would lose rows that a first copy does not bring back.
+    pub(super) fn check_rebuilt(&self) -> Result<(), Error> {
+        let filter = self.audience.filter;
+        for name in self.rebuilt {
+            manageable(name)?;
+            if filter.skips_copy {
+                let problem =
+                    "a consumer rebuilds its tables from a first copy: let it make the copy, or rebuild no table";
+                return Err(Error::argument(problem.to_owned()));
+            } else if !filter.selectors.is_empty() && filter.selects_table(name) {
+                return Err(Error::argument(format!(
+                    "a consumer cannot rebuild table {}, which it follows: write its effects to another table",
+                    quote(name)
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if a rebuilt table of a new consumer has rows. They are not this consumer's, so they must never be removed.
+    pub(super) fn check_rebuilt_are_empty(&self, held: &Held<'_>) -> Result<(), Error> {
+        for name in self.rebuilt {
+            if held.unchecked_reader().scan(&held.table(name)?.table, ..)?.next().transpose()?.is_some() {
+                return Err(Error::argument(format!(
+                    "table {} has rows that the new consumer {} has not written, and would lose them in a rebuild: \
+                     call empty_table if they are left from an earlier consumer, or else rebuild another table",
+                    quote(name),
+                    quote(self.name)
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the consumer starts over after this error, instead of failing.
+    pub(super) fn restarts_after(&self, error: &Error) -> bool {
+        !self.rebuilt.is_empty() && (has_lost_position(error) || matches!(error, Error::TableCleared { .. }))
+    }
+}
+
+impl Host {
+    /// Does step 1, unless the consumer's record is no longer `stored`.
+    pub(super) fn record_restart(&self, consumer: &str, stored: &Record, tables: Vec<String>) -> Result<(), Error> {
+        let restart = Record::of_restart(self.end_of_feed()?, stored, tables).encode();
+        self.while_record_is(consumer, stored, |tx| tx.put(&Table::new(CONSUMERS), consumer.as_bytes(), &restart))
+    }
+
+    /// Does steps 2 and 3. Returns false if the restart record has been replaced, because the feed no longer reaches back
+    /// to its position.
+    pub(super) fn prepare_restart(&self, consumer: &str, holder: &StoreName, restart: &Record) -> Result<bool, Error> {
+        self.db.remove_holder(holder)?;
+        match Follower::resume(self.db.clone(), holder.clone(), restart.position, false) {
+            Ok(_) => {}
+            Err(error) if has_lost_position(&error) => {
+                return self.record_restart(consumer, restart, restart.to_empty.clone()).map(|()| false);
+            }
+            Err(error) => return Err(error),
+        }
+        for table in &restart.to_empty {
+            self.while_record_is(consumer, restart, |tx| tx.clear_table(table, Clearing::Empty).map(drop))?;
+        }
+        Ok(true)
+    }
+
+    pub(super) fn end_of_feed(&self) -> Result<FeedPosition, Error> {
+        Ok(self.db.follow(FollowOptions::default())?.position())
+    }
+
+    /// Commits the writes of `write`, but only if the consumer's record is `expected` at the time of the commit.
+    fn while_record_is(
+        &self,
+        consumer: &str,
+        expected: &Record,
+        write: impl Fn(&mut Tx<'_>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let options = RunOptions { isolation: Isolation::Serializable, ..RunOptions::default() };
+        let expected = Some(expected.encode());
+        let done = self.db.with_label(LABEL).run_with(options, |tx| {
+            if tx.get(&Table::new(CONSUMERS), consumer.as_bytes())? == expected { write(tx) } else { Ok(()) }
+        });
+        done.map(drop)
+    }
+}
