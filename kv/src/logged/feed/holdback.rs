@@ -66,14 +66,15 @@ impl Holdback {
         self.highest_tx = self.highest_tx.max(entry.tx);
     }
 
-    /// Makes the entries wait that the mirror has put before all its others, so that it now starts after `start`. A new
-    /// process gets the entries that other processes are holding back in this way.
+    /// Makes the entries wait that the mirror has put before all its others, which has moved its start from `old_start`
+    /// to `start`. A new process gets the entries that other processes are holding back in this way.
     ///
     /// Once there is a sighting, the older entries stay due. No sighting would cover them, so nothing would limit their
-    /// wait.
-    pub fn add_older(&mut self, start: CommitNumber, entries: &[Decoded]) {
+    /// wait. They also stay due if a later entry is due, because stores take entries in their order.
+    pub fn add_older(&mut self, old_start: CommitNumber, start: CommitNumber, entries: &[Decoded]) {
         let has_sighting = !self.sightings.is_empty() || self.overdue.csn > CommitNumber(0);
-        if !has_sighting {
+        let is_any_entry_due = self.due > old_start;
+        if !has_sighting && !is_any_entry_due {
             self.due = self.due.min(start);
             entries.iter().for_each(|entry| self.add(entry));
         }

@@ -220,7 +220,7 @@ impl Mirror {
         let start = self.start;
         entries.retain(|entry| entry.csn <= start);
         self.bytes += entries.iter().map(Decoded::bytes).sum::<usize>();
-        self.holdback.add_older(after, &entries);
+        self.holdback.add_older(start, after, &entries);
         self.recent.prepend(entries);
         self.start = start.min(after);
         self.applied.csn = self.applied.csn.min(after);
@@ -687,6 +687,17 @@ mod tests {
         assert_eq!(mirror.due(limits, Duration::ZERO).0, 3);
         mirror.prepend(CommitNumber(0), (1..=5).map(entry).collect());
         assert_eq!([1, 2].map(|now| mirror.due(limits, now * second).0), [3, 5]);
+    }
+
+    #[test]
+    fn entries_before_a_due_entry_do_not_wait() {
+        let limits = |bound| Limits { bound: WritePointer(bound), time_max: Duration::MAX, bytes_max: usize::MAX };
+        let mut mirror = mirror(5, 1 << 20);
+        mirror.prepend(CommitNumber(2), (3..=5).map(entry).collect());
+        mirror.make_older_due();
+        mirror.prepend(CommitNumber(0), (1..=5).map(entry).collect());
+        append(&mut mirror, 5, 7);
+        assert_eq!([0, 60, 70].map(|bound| mirror.due(limits(bound), Duration::ZERO).0), [5, 6, 7]);
     }
 
     #[test]
