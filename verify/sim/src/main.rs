@@ -109,8 +109,10 @@ fn main() -> ExitCode {
         log::set_logger(&TraceLogger).expect("no other logger is installed");
         log::set_max_level(log::LevelFilter::Info);
     }
-    // A panic is reported with its seed.
-    std::panic::set_hook(Box::new(|_| ()));
+    // A panic is reported with its seed. A trace also shows the place of the panic.
+    if !arguments.trace {
+        std::panic::set_hook(Box::new(|_| ()));
+    }
     let code = run(&arguments);
     let Some(error) = OUTPUT_ERROR.get() else { return code };
     let _ = writeln!(io::stderr(), "error: cannot write to standard output: {error}");

@@ -41,8 +41,8 @@ impl World {
     pub fn probe_conflict(&mut self, tx: WritePointer, csn: u64) {
         let World { reference, probes, .. } = self;
         let intents = &reference.tables.intents;
-        // A restore may have undone the winner since.
-        let winner = reference.commits.get(csn as usize - 1).and_then(|winner| intents.get(winner));
+        // The number is 0 for a reservation, and a restore may have undone the winner since.
+        let winner = (csn as usize).checked_sub(1).and_then(|place| intents.get(reference.commits.get(place)?));
         let Some((loser, winner)) = intents.get(&tx).zip(winner) else { return };
         let is_phantom = reference.writes_after(loser.scanned.clone(), csn - 1).any(|write| write.csn == csn);
         probes.hit_logged(LoggedProbe::LostToClearing, winner.clearing.is_some() && loser.clearing.is_none());
