@@ -171,6 +171,11 @@ fn remove_consumer(RemoveConsumerArgs { holder, confirm }: &RemoveConsumerArgs) 
         return outcome;
     }
     ask(FeedRequest::RemoveHolder { feed, holder: name })?;
+    if holder.name.as_str().ends_with("@consumer") {
+        let done =
+            "is removed, but the tables still have its position: call a client's remove_holder to make it start over";
+        return holder.finish(feed, done);
+    }
     holder.finish(feed, "is removed")
 }
 

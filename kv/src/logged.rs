@@ -109,6 +109,7 @@ pub use self::setup::{Report, StoreReport, create, verify};
 pub use self::transaction::Transaction;
 use crate::db::cleaned::Cleaned;
 use crate::error::Error;
+use crate::identity::Mismatch;
 use crate::lock;
 pub use crate::read::range::Entries;
 pub use crate::read::{Buffer, BufferedWrites, Had, NO_WRITES, Reader, Source, ready};
@@ -393,7 +394,11 @@ impl Logged {
     /// Whether every store with partitions has layout 2, which programs of release `d59a2388` cannot open.
     pub async fn has_second_layout(&self, io: &impl Io) -> Result<bool, Error> {
         for store in self.members() {
-            if !self.partitions_in(store).is_empty() && io.layout(store).await? < Some(Layout::Two) {
+            if self.partitions_in(store).is_empty() {
+                continue;
+            }
+            let wiped = || Mismatch::Wiped { store: self.routes.name_of(store) };
+            if io.layout(store).await?.ok_or_else(wiped)? < Layout::Two {
                 return Ok(false);
             }
         }

@@ -723,7 +723,7 @@ impl<'h> Dispatcher<'h> {
         // by the client's abort.
         let origin_if_wanted = match request.taken {
             Some(tx) => self.remove(connection, tx),
-            None => Some(self.watch.origin_of(request, run.as_deref_mut())),
+            None => Some(self.watch.origin_of(request, work.lane, run.as_deref_mut())),
         };
         if let Some(client) = self.clients.get_mut(&connection) {
             if work.stays_open

@@ -13,7 +13,7 @@ use seriatim_core::text::{conflict_winner, quote, quote_key};
 use seriatim_kv::Error;
 use seriatim_kv::hosted::{FeedRights, is_internal_table};
 use seriatim_net::{Grant, NamePattern, Right, Rights};
-use seriatim_wire::tables::extended::{Extension, Part};
+use seriatim_wire::tables::extended::{Extension, Part, Selector};
 use seriatim_wire::tables::{Action, Call, Conflict, Failure, FailureKind, Step, Write};
 
 pub use self::injected_bugs::RightsCheck;
@@ -60,6 +60,15 @@ impl<'g> Limited<'g> {
     }
 
     fn check_extension(self, extension: &Extension<'_>) -> Result<(), Failure> {
+        // Without this check, a consumer would get nothing of a table or topic that it has named, and would not notice.
+        for selector in extension.filter().iter().flat_map(|filter| &filter.selectors) {
+            match *selector {
+                Selector::Prefix(table, _) | Selector::Tuple(table, _) => {
+                    self.require(RightsCheck::Selector, Right::Read, table)?
+                }
+                Selector::Topic(topic) => self.require(RightsCheck::Selector, Right::Topics, topic)?,
+            }
+        }
         match extension {
             Extension::Query(parts) => {
                 for part in parts {
@@ -76,7 +85,6 @@ impl<'g> Limited<'g> {
             Extension::Consume(_, consume) => {
                 consume.rebuilt.iter().try_for_each(|table| self.require(RightsCheck::Rebuild, Right::Write, table))
             }
-            // A filter can only narrow what the token may read.
             _ => Ok(()),
         }
     }
@@ -208,6 +216,7 @@ fn refusal(token: &str, right: Right, name: &str) -> Failure {
         Right::Read => "read table",
         Right::Write => "write to table",
         Right::Emit => "emit to topic",
+        Right::Topics => "get the messages of topic",
         _ => "act as consumer",
     };
     let pattern = match name {

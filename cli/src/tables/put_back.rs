@@ -240,15 +240,17 @@ fn read_wanted(
     Ok(wanted)
 }
 
-/// A table of the backup, with the kind that it has among the `present` tables. Fails if only one of both has counters.
+/// A table of the backup, with the kind that it has among the `present` tables. Fails if only one of both has counters,
+/// or if values that were to expire would become permanent.
 fn present_kind(earlier: &Table, present: &[Table]) -> Result<Table, String> {
     let table = present.iter().find(|table| table.name() == earlier.name()).unwrap_or(earlier);
-    if table.is_counters() == earlier.is_counters() {
+    let has_lost_time_to_live = earlier.time_to_live().is_some() && table.time_to_live().is_none();
+    if table.is_counters() == earlier.is_counters() && !has_lost_time_to_live {
         return Ok(table.clone());
     }
     Err(format!(
-        "table {} was of kind {} at that moment, and is {} now: choose a later moment, or get the rows with \
-         `seriatim tables export --backup`, and import them into another table",
+        "table {} was of kind {} at that moment, and is {} now: drop the table and create it with its earlier kind, \
+         choose a later moment, or get the rows with `seriatim tables export --backup`, and import them into another table",
         quote(table.name()),
         Kind::of(earlier),
         Kind::of(table),

@@ -20,6 +20,7 @@ fn commands_change_the_tables_of_a_running_server() {
 
     assert!(changes("create visits --kind counters") && !changes("create visits --kind counters"));
     served.run("tables create visits").fails(1, "drop it first");
+    served.run("tables create codes --kind ttl=0s").fails(1, "at least 1 ms");
     served.run("tables create seriatim.mine").fails(1, "is reserved");
     assert!(changes("put visits home 5"));
     served.run("tables empty visits").fails(1, "Confirm with --yes");

@@ -187,6 +187,24 @@ fn export_and_put_back_judge_expiry_then_and_now() {
 }
 
 #[test]
+fn put_back_makes_no_expiring_value_permanent() {
+    let shop = Shop::new();
+    let db = shop.open("shop");
+    let sessions = Table::new("sessions").with_time_to_live(Duration::from_secs(3_600));
+    let moment = commit(&db, |tx| tx.put(&sessions, b"f81d", b"alice"));
+    db.drop_table("sessions").unwrap();
+    commit(&db, |tx| tx.put(&Table::new("sessions"), b"after the drop", b""));
+    drop(db);
+    shop.back_up();
+    let put_back =
+        || shop.run(&format!("put-back --backup backup --at commit:{moment} --table sessions --data shop -o json"));
+    put_back().fails(1, "create it with its earlier kind");
+    shop.run("drop sessions --yes --data shop").ok();
+    shop.run("create sessions --kind ttl=1h --data shop").ok();
+    assert_eq!(count(&put_back().ok(), "put_back"), 1);
+}
+
+#[test]
 fn keys_keep_their_deadlines_through_every_transfer() {
     let shop = Shop::new();
     let db = shop.open("shop");

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use seriatim_client::tables::{FollowOptions, RunOptions, Tables};
+use seriatim_client::tables::{Committed, ConsumeOptions, FeedFilter, FollowOptions, RunOptions, Tables, Tx};
 use seriatim_client::{ClientOptions, Error};
 use seriatim_kit::{Ports, Process, Signal, TIMEOUT, open_log, until, wait_until};
 use seriatim_kv::StoreName;
@@ -231,6 +231,28 @@ fn names_are_for_admins_and_stay_text() {
         let details = server.json("/details", boss);
         let has_it = |list: &str| details[list].as_array().unwrap().iter().any(|listed| listed["tx"] == stuck["tx"]);
         !has_it("open_transactions") && has_it("ended_slow_transactions")
+    });
+}
+
+#[test]
+fn waiting_or_returning_consumer_raises_no_false_alarm() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Observed::start(home.path(), "--data log --slow-transaction-ms 1000 --feed-consumer-secs 1");
+    let db = server.open(None);
+    let consume = |idle| {
+        let (name, options) = (StoreName::new("indexer").unwrap(), ConsumeOptions::default().until_idle(idle));
+        db.consume(&name, &FeedFilter::new().table("t"), options, |_: &Tx, _: &Committed| Ok::<(), Error>(())).unwrap();
+    };
+    consume(Duration::from_millis(1_500));
+    // A busy machine may make a real transaction slow, but that one has an ID.
+    let details = server.json("/details", None);
+    let slow = details["ended_slow_transactions"].as_array().unwrap();
+    assert!(slow.iter().all(|listed| !listed["tx"].is_null()), "{slow:?}");
+
+    wait_until("the consumer is dropped", || db.put("t", "k", "v").is_ok() && server.has_alarm("consumer_dropped"));
+    wait_until("the alarm has ended", || {
+        consume(Duration::ZERO);
+        !server.has_alarm("consumer_dropped")
     });
 }
 

@@ -31,6 +31,7 @@ impl StartTime {
         let days = ahead_ms / DAY_MS;
         if behind_ms > STEP_MS_MAX {
             let seconds = behind_ms / 1_000;
+            warn!("the clock is {seconds} s behind the log, so no value expires until the clock has caught up");
             notes.push(format!("the clock is {seconds} s behind the last durable time; pointers wait for it there"));
         } else if ahead_ms > PAUSE_MS_MAX && !options.accept_clock {
             error!(

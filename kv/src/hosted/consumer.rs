@@ -101,7 +101,7 @@ impl Host {
                 }
                 Some(stored) => match self.next_work(request, holder.clone(), held, &stored) {
                     Err(cause) if request.restarts_after(&cause) => {
-                        tracing::warn!(consumer = request.name, %cause, "a consumer rebuilds its tables");
+                        tracing::warn!(consumer = request.name, %cause, "a consumer cannot go on, and rebuilds its tables: check why, unless you have caused that");
                         let tables = request.rebuilt.iter().map(|name| (*name).to_owned()).collect();
                         self.record_restart(request.name, &stored, tables)?;
                     }

@@ -24,9 +24,6 @@ impl Held<'_> {
                     table = table.with_adds();
                 }
                 if let Some(time_ms) = time_to_live_ms {
-                    if time_ms == 0 {
-                        return Err(Error::argument("a time to live must be at least 1 ms".to_owned()));
-                    }
                     table = table.with_time_to_live(Duration::from_millis(time_ms));
                 }
                 self.tx.create_table(&table)

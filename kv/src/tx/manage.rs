@@ -2,6 +2,7 @@
 //! table. `logged/generations.rs` explains the rows and the conflicts.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use super::Tx;
 use crate::admin::catalog;
@@ -77,6 +78,9 @@ impl<'a> Tx<'a> {
         let driver = self.driver(CREATE)?;
         let named = self.resolve(&manageable(wanted.name())?)?.into_owned();
         let has_adds = wanted.has_adds()?;
+        if wanted.time_to_live().is_some_and(|time| time < Duration::from_millis(1)) {
+            return Err(Error::argument("a time to live must be at least 1 ms".to_owned()));
+        }
         if let Some(stored) = driver.kind_at(&named, self.snapshot())? {
             return if stored == *wanted { Ok(false) } else { Err(exists(&stored, wanted)) };
         }

@@ -46,7 +46,8 @@ impl Watch {
     /// Is told of each request that enters a work queue.
     #[inline]
     pub fn note_queued(&mut self, job: &Job<'_>) {
-        if job.request.taken.is_none() && !matches!(job.work.lane, Lane::Begin | Lane::Commit) {
+        // A consumer's request has no transaction while it waits for work.
+        if job.request.taken.is_none() && !matches!(job.work.lane, Lane::Begin | Lane::Commit | Lane::Consume) {
             self.note_first_request(job);
         }
     }
@@ -61,13 +62,14 @@ impl Watch {
 
     /// The origin of a transaction whose first request has got its reply.
     #[inline]
-    pub fn origin_of(&mut self, request: &Request<'_>, run: Option<&mut ClientRun>) -> Origin {
+    pub fn origin_of(&mut self, request: &Request<'_>, lane: Lane, run: Option<&mut ClientRun>) -> Origin {
         if !self.first_requests.is_empty()
             && let Some(first) = self.first_requests.remove(&RequestId::of(request))
         {
             return first.origin;
         }
-        Origin::new(request.arrived, run.and_then(|run| run.label.take()))
+        let began = if lane == Lane::Consume { Instant::now() } else { request.arrived };
+        Origin::new(began, run.and_then(|run| run.label.take()))
     }
 }
 

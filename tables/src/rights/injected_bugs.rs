@@ -33,6 +33,8 @@ pub enum RightsCheck {
     Manage,
     /// So does each table that a consumer rebuilds.
     Rebuild,
+    /// A filter names only readable tables and granted topics.
+    Selector,
     /// No limited token reads the server's own tables.
     InternalTable,
     /// An idempotency key needs some right to write or to emit.
@@ -86,6 +88,7 @@ impl RightsCheck {
         RightsCheck::DeleteRange,
         RightsCheck::Manage,
         RightsCheck::Rebuild,
+        RightsCheck::Selector,
         RightsCheck::InternalTable,
         RightsCheck::Claim,
         RightsCheck::IdempotencyOwner,

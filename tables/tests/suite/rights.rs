@@ -14,6 +14,7 @@ use seriatim_tables::RightsCheck::{
 };
 use seriatim_wire::tables::FollowAction::{Acknowledge, FirstCopy, Open, Poll, Remove};
 use seriatim_wire::tables::extended::Part;
+use seriatim_wire::tables::extended::Selector;
 use seriatim_wire::tables::{Action, FailureKind, Target, Write};
 
 use self::probes::*;
@@ -79,8 +80,9 @@ const TABLE: &[Row] = &[
     row("rebuilds a writable", "ac.s.", None, |c| rebuilds(c, "shop.index")),
     row("rebuilds another", "ac...", Some(RightsCheck::Rebuild), |c| rebuilds(c, "index")),
     row("meets another's key", "ac...", Some(RightsCheck::IdempotencyOwner), meets_anothers_idempotency_key),
-    row("consumer copies a readable", "ac.s.", Some(RightsCheck::Consumer), |c| consumer_copies(c, "prices")),
-    row("consumer copies another", "ac...", Some(FeedChanges), |c| consumer_copies(c, "users")),
+    row("filter names a readable", "acrs.", None, |c| filters(c, Selector::Prefix("prices", b""))),
+    row("filter names another", "acr..", Some(RightsCheck::Selector), |c| filters(c, Selector::Tuple("users", b""))),
+    row("filter names a topic", "ac..m", Some(RightsCheck::Selector), |c| filters(c, Selector::Topic("mail"))),
     row("abort", "acrsm", None, |c| ends_own(c, Action::Abort)),
     row("commit without writes", "acrsm", None, |c| ends_own(c, Action::Commit)),
     row("settle ends another's", "a....", Some(RightsCheck::Settle), |c| ends_anothers(c, Action::Settle)),
@@ -105,6 +107,9 @@ const TABLE: &[Row] = &[
     row("reserves a readable", "ac...", Some(Reservation), reserves_a_read),
     row("learns winner's label", "ac...", Some(ConflictLabel), learns_the_winners_label),
     row("learns store's message", "ac...", Some(StoreMessage), learns_a_stores_message),
+    // A copy brings whole tables into the cache, after which no read meets the damaged key.
+    row("consumer copies a readable", "ac.s.", Some(RightsCheck::Consumer), |c| consumer_copies(c, "prices")),
+    row("consumer copies another", "ac...", Some(FeedChanges), |c| consumer_copies(c, "users")),
     row("calls a store", "a....", Some(RightsCheck::StoreCall), calls_a_store),
     row("asks for the overview", "a....", Some(RightsCheck::Overview), asks_for_the_overview),
     row("speaks to the sequencer", "a....", Some(RightsCheck::Sequencer), speaks_to_the_sequencer),

@@ -15,7 +15,7 @@ const FIRST_PAGE_BYTES: u32 = 16 << 10;
 
 impl Follower {
     /// A follower that goes on after `stored`. With `trusts_holder`, it goes on after the holder's position if that is
-    /// further. A holder that is missing is created. Unlike [`Db::follow`], this usually writes nothing to the log.
+    /// further. A holder that is missing or dropped is created. Unlike [`Db::follow`], this usually writes nothing to the log.
     pub(crate) fn resume(
         db: Db,
         holder: StoreName,
@@ -25,14 +25,21 @@ impl Follower {
         let feed = db.feed("consume the feed")?;
         let sequencer = db.shards().sequencer();
         let listed = find_holder(sequencer, feed, &holder)?;
-        let options = FollowOptions { holder: Some(holder), ..FollowOptions::default() };
-        let position = match listed {
-            None => hold(sequencer, feed, &options, Some(stored)).map(|_| stored)?,
+        let options = FollowOptions { holder: Some(holder.clone()), ..FollowOptions::default() };
+        let position = match &listed {
             Some(listed) if trusts_holder && listed.released > stored.csn => {
                 FeedPosition { csn: listed.released, ..end(sequencer, feed)? }
             }
-            Some(_) => stored,
+            _ => stored,
         };
+        let is_dropped = listed.as_ref().is_some_and(|listed| listed.kind == HolderKind::Dropped);
+        if is_dropped {
+            // The history may still have the entries. A dropped holder would keep no later ones, and raises an alarm.
+            db.remove_holder(&holder)?;
+        }
+        if is_dropped || listed.is_none() {
+            hold(sequencer, feed, &options, Some(position))?;
+        }
         let follower = Follower::at(db, feed, options, position, Origin::Consumer).accept_drops();
         Ok(Follower { page_bytes: FIRST_PAGE_BYTES, ..follower })
     }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use seriatim_client::{Client, ClientOptions};
 use seriatim_core::WritePointer;
+use seriatim_wire::tables::extended::Selector;
 use seriatim_wire::tables::extended::{
     Claim, Consume, ExtendedCall, ExtendedReply, Extension, Filter, FollowAnswer, Manage, ManageAction, Part, Watch,
 };
@@ -89,11 +90,24 @@ fn asks_feed<T>(
     look: impl FnOnce(FollowAnswer<'_>) -> T,
 ) -> Option<T> {
     let call = Call::Follow(Follow { holder, cursor: b"", action: FollowAction::Poll(0) });
-    let request = ExtendedCall { call, extension };
+    asks_extended(caller, ExtendedCall { call, extension }, look)
+}
+
+fn asks_extended<T>(
+    caller: &mut Caller<'_>,
+    request: ExtendedCall<'_>,
+    look: impl FnOnce(FollowAnswer<'_>) -> T,
+) -> Option<T> {
     caller.peer.send_extended(&request);
     let body = caller.peer.receive().unwrap();
     let Ok(ExtendedReply::Follow(_, result)) = ExtendedReply::decode(&request, &body) else { panic!("no reply") };
     granted(result).map(|(_, answer)| look(answer))
+}
+
+pub fn filters(caller: &mut Caller<'_>, selector: Selector<'_>) -> bool {
+    let call = Call::Follow(Follow { holder: "", cursor: b"", action: FollowAction::Open("") });
+    let extension = Extension::Filter(Filter { selectors: vec![selector], ..Filter::default() });
+    asks_extended(caller, ExtendedCall { call, extension }, |_| ()).is_some()
 }
 
 pub fn watches(caller: &mut Caller<'_>, table: &str) -> bool {
@@ -105,13 +119,12 @@ pub fn consumer_copies(caller: &mut Caller<'_>, table: &str) -> bool {
     let mut admin = caller.site.caller("admin");
     admin.peer.write(&[Write::Put(table, b"copied", b"v")]).unwrap();
     admins_consumer(caller, "shop-2").ask(&mut admin.peer, FollowAction::Remove).unwrap();
-    let selectors = vec![seriatim_wire::tables::extended::Selector::Prefix(table, b"copied")];
     let consume = Consume { begin: Begin::default(), batch: 100, rebuilt: Vec::new() };
-    let request = Extension::Consume(Filter { selectors, ..Filter::default() }, consume);
+    let request = Extension::Consume(Filter::default(), consume);
     let mut has_row = false;
     while let Some(Some(tx)) = asks_feed(caller, "shop-2", request.clone(), |answer| {
         let FollowAnswer::Work(tx, commits) = answer else { panic!("{answer:?}") };
-        has_row |= !commits.is_empty();
+        has_row |= commits.iter().flat_map(|(commit, _)| &commit.writes).any(|write| write.table() == Some(table));
         tx
     }) {
         caller.peer.commit(tx, &[]).unwrap();
