@@ -199,8 +199,8 @@ fn put_back_makes_no_expiring_value_permanent() {
     let put_back =
         || shop.run(&format!("put-back --backup backup --at commit:{moment} --table sessions --data shop -o json"));
     put_back().fails(1, "create it with its earlier kind");
-    shop.run("drop sessions --yes --data shop").ok();
-    shop.run("create sessions --kind ttl=1h --data shop").ok();
+    shop.run("drop sessions --yes --data shop -o json").ok();
+    shop.run("create sessions --kind ttl=1h --data shop -o json").ok();
     assert_eq!(count(&put_back().ok(), "put_back"), 1);
 }
 

@@ -13,7 +13,6 @@ use seriatim_types::retry::{Backoff, RetryLimits};
 use seriatim_wire::tables::{Failure, FailureKind};
 
 use crate::error::{Cause, Error, RunLimit, count_attempts};
-use crate::tables::follower::Committed;
 use crate::util::clock::Deadline;
 use crate::util::random::random;
 
@@ -30,15 +29,6 @@ pub(super) enum BatchStart {
     Commit(FeedPosition),
     /// The table and the key of a copied row, whose commit may have any position.
     Row(String, Vec<u8>),
-}
-
-impl BatchStart {
-    pub fn of(first: &Committed) -> BatchStart {
-        match first.changes.first().filter(|_| first.is_copy) {
-            Some(row) => BatchStart::Row(row.table.clone(), row.key.clone()),
-            None => BatchStart::Commit(first.position),
-        }
-    }
 }
 
 /// What a run has left. Each attempt hands it on to the next.

@@ -203,8 +203,16 @@ impl State {
             work.map_err(name_opt_in)
         })?;
         if let Some(first) = work.iter().flatten().next() {
-            self.note_batch_start(BatchStart::of(first));
+            self.note_batch_start(start_of(first));
         }
         Ok(work)
+    }
+}
+
+/// The start of the batch whose first commit this is.
+fn start_of(first: &Committed) -> BatchStart {
+    match first.changes.first().filter(|_| first.is_copy) {
+        Some(row) => BatchStart::Row(row.table.clone(), row.key.clone()),
+        None => BatchStart::Commit(first.position),
     }
 }
