@@ -41,7 +41,6 @@ WINDOW = 1000
 """The number of jobs over which a cost is averaged."""
 SHORT_LEASE_SECONDS = 0.5
 RECIPE_LEASE_SECONDS = 60
-KILL_PAUSE_SECONDS = 0.4
 KILLS_PER_SERVER_KILL = 5
 PATIENCE_SECONDS = 120
 LEASE_CHECK = 'if tx.get("jobs", lease) is None:'
@@ -129,7 +128,7 @@ class QueueRun:
     def run(self) -> None:
         """Returns when all jobs were added, and the queue is empty."""
         started = progress_at = time.monotonic()
-        kill_at = started + KILL_PAUSE_SECONDS
+        kill_at = started + self._arguments.kill_every
         backlog = SHORT_BACKLOG if self._arguments.jobs is None else BACKLOG
         is_adding = True
         while (waiting := self._db.count("jobs")) or is_adding:
@@ -146,7 +145,7 @@ class QueueRun:
                 process.check_running()
             if is_adding and not self._arguments.no_kills and now > kill_at:
                 self._kill_one()
-                kill_at = time.monotonic() + random.uniform(0, 2 * KILL_PAUSE_SECONDS)
+                kill_at = time.monotonic() + random.uniform(0, 2 * self._arguments.kill_every)
             time.sleep(0.05)
         self._sample(self.jobs_added)
 
@@ -237,6 +236,7 @@ def main() -> int:
     length = parser.add_mutually_exclusive_group()
     length.add_argument("--secs", type=float, default=60, help="add jobs for this long")
     length.add_argument("--jobs", type=int, help="add this many jobs, and print their cost")
+    parser.add_argument("--kill-every", type=float, default=0.4, metavar="SECS", help="the mean pause between two kills")
     faults = parser.add_mutually_exclusive_group()
     faults.add_argument("--no-kills", action="store_true", help="for measuring: no kills, and no slow workers")
     faults.add_argument("--inject-bug", choices=["no-lease-check"], help="to see that the check finds it")
