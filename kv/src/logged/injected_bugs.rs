@@ -91,7 +91,7 @@ pub enum LoggedBug {
     ClearingUnmarked,
     /// A snapshot from before a table was emptied or dropped reads the table's new generation.
     ClearingSeenEarly,
-    /// The removal of an ended generation stops after the first page of rows.
+    /// The removal of an ended generation takes the first page of rows for all rows.
     ClearedRowsStay,
     /// A transaction judges expiry by the settled pointer of its snapshot, and not by its own later pointer.
     ExpiryBySnapshot,

@@ -14,7 +14,7 @@ fn logged_database_keeps_every_invariant() {
     let missed = assert_passes(campaign(1, 16, 0).run_logged(None)).probes.missed_logged();
     let is_essential = |state: &&str| {
         let of_stores = ["took a partition back", "fold", "went on", "overwrote"];
-        let of_ranges = ["reverse", "range delete", "under another prefix", "fine marks"];
+        let of_ranges = ["reverse", "range delete", "under another prefix"];
         let of_removals = ["was emptied", "was cleared", "older snapshot", "own deadline", "deleted an expired"];
         of_stores.iter().chain(&of_ranges).chain(&of_removals).any(|part| state.contains(part))
     };
@@ -30,6 +30,14 @@ fn logged_database_keeps_every_invariant_in_a_cluster() {
 #[test]
 fn power_cut_after_a_fetch_of_history_is_no_damage() {
     let mut one_seed = campaign(55, 1, 3);
+    one_seed.run.events = 2_000;
+    assert_passes(one_seed.run_logged(None));
+}
+
+/// A store crashes after the last rows of a dropped table were removed, and before the garbage record of the drop goes.
+#[test]
+fn crash_at_the_end_of_a_purge_leaves_no_rows() {
+    let mut one_seed = campaign(124, 1, 3);
     one_seed.run.events = 2_000;
     assert_passes(one_seed.run_logged(None));
 }

@@ -5,9 +5,11 @@
 //! then removes the generation's rows a page at a time, and keeps the record until a whole pass has found no row. So the
 //! work needs no state but that record: it survives a kill, and a move copies the record with the partition.
 //!
-//! **Failovers.** Each removal requires a position that includes the clearing commit. A failover that brings rows back
-//! nearly always brings the record back too. A step that writes old rows again ends beyond the clearing commit, and so
-//! lists the tombstone again. Rows that are left without a record are invisible, and a sweep removes them.
+//! **Crashes and failovers.** Each removal requires a position that includes the clearing commit. The removals are synced
+//! before the record goes, so a crash or a failover that brings rows back brings the record back too. A step that
+//! writes old rows again ends beyond the clearing commit, and so lists the tombstone again. The collector does not wait
+//! for an absent replica. If such a replica takes over just before the record goes, rows are left without a record.
+//! These rows are invisible, and a sweep removes them.
 //!
 //! **Restores.** Each removal raises the partition's bound to the clearing commit, so the partition is refused if a
 //! restore of the sequencer undoes that commit.
@@ -108,6 +110,22 @@ impl<'a, I: Io> Purge<'a, I> {
             }
         }
         Ok(targets)
+    }
+
+    /// Makes the removals in the store durable. Returns false if the store fails, which must not end a collection that
+    /// is making room in a full store.
+    pub async fn sync(&self) -> bool {
+        let partitions = self.db.partitions_in(self.store);
+        self.io.confirm(self.store, &partitions, 0, self.db.settings.confirm_wait).await.is_ok()
+    }
+
+    /// Returns the partitions of `emptied` if they still have no rows of the generation, and otherwise no partition. A
+    /// store may have lost removals before they were synced.
+    pub async fn still_empty(&mut self, ended: &Ended, emptied: Targets) -> Result<Targets, Error> {
+        let removed_before = self.removed;
+        let emptied = self.remove(ended, emptied).await?;
+        let is_done = self.removed == removed_before || !self.db.hooks().purges_all_pages();
+        Ok(if is_done { emptied } else { Targets::new() })
     }
 
     /// Removes one page of a table's rows, and returns the start of the next page.

@@ -80,7 +80,7 @@ logged_bugs! {
     DropSeenEarly, "drop-seen-early", core = ClearingSeenEarly:
         "a snapshot from before a drop reads the table's new generation",
     DroppedRowsStay, "dropped-rows-stay", core = ClearedRowsStay:
-        "only the first page of a dropped table's rows is removed",
+        "only the first pages of a dropped table's rows are removed",
     ExpiryBySnapshot, "expiry-by-snapshot", core = ExpiryBySnapshot:
         "a transaction judges expiry by its snapshot instead of its own pointer",
     ReaperUnchecked, "reaper-unchecked", core = ReaperUnchecked:
