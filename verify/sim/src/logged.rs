@@ -6,3 +6,4 @@ pub(crate) mod knobs;
 pub(crate) mod partition;
 pub(crate) mod replicated;
 pub(crate) mod tables;
+pub(crate) mod work;

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use super::knobs::Work;
+use super::work::Work;
 
 macro_rules! logged_bugs {
     ($($bug:ident, $name:literal $(, core = $core:ident)?: $description:literal,)*) => {

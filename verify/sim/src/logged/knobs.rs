@@ -11,6 +11,7 @@ use seriatim_net::FeedSettings;
 use super::bugs::{self, LoggedBug};
 use super::history_knobs::HistoryKnobs;
 use super::tables::{COMMENTS, COUNTERS, EXPIRING, SESSIONS};
+use super::work::Work;
 use crate::hot_keys::HotKeyBug;
 use crate::knobs::{Fault, JobKind, Knobs, weigh};
 use crate::run_options::RunOptions;
@@ -64,33 +65,6 @@ pub(crate) struct LoggedKnobs {
     pub is_current_release: bool,
     /// The tables that are emptied and dropped.
     pub cleared_tables: Vec<Range<Key>>,
-}
-
-/// What a caller does next.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Work {
-    Transfer,
-    /// Puts or deletes hot items, and emits a message.
-    Put,
-    /// Writes all items, in several pieces and steps.
-    PutAll,
-    /// Scans a range of items, and deletes those that it finds.
-    DeleteRange,
-    /// Puts a key with a time to live.
-    Expire,
-    /// Puts a session, mostly with a deadline of its own, or deletes it.
-    Renew,
-    /// Empties or drops a table.
-    Clear,
-    /// In a serializable transaction, mostly scans the comments of an article, and then writes.
-    Comment,
-    Add,
-    /// Sets or deletes a counter.
-    Set,
-    /// Reads and scans one snapshot, sometimes for long.
-    View,
-    /// Reads a counter again and again in one transaction, while it is folded.
-    Watch,
 }
 
 /// A fault of a store's node.

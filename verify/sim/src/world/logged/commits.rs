@@ -7,8 +7,8 @@ use seriatim_kv::logged::{self, Buffer, Change, Clearing, Logged, Transaction};
 
 use super::io::SimIo;
 use crate::logged::bugs::LoggedBug;
-use crate::logged::knobs::Work;
 use crate::logged::tables::*;
+use crate::logged::work::Work;
 use crate::reference::Intent;
 use crate::store::{Key, Version, Write, change_id};
 
