@@ -85,18 +85,27 @@ impl Host {
         let holder = holder_of(request.name)?;
         request.check_rebuilt()?;
         loop {
-            let held = self.begin_unqueued(request.start)?;
+            let mut held = self.begin_unqueued(request.start)?;
             match read_record(&held, request.name)? {
                 None => {
+                    // The checks come first, so that a refusal leaves no holder behind.
+                    held.internal_table(Table::new(CONSUMERS))?;
+                    request.check_rebuilt_are_empty(&held)?;
                     drop(held);
-                    // The holder comes first, so that the feed keeps the commit of every transaction with a higher pointer.
-                    let position = Follower::of_new_consumer(self.db.clone(), holder)?.position();
-                    return self.start_consumer(request, position, None);
+                    Follower::ensure_holder(&self.db, holder)?;
+                    return self.start_consumer(request, None);
+                }
+                Some(stored) if stored.selectors != hash_of_selectors(request.audience.filter) => {
+                    return Err(Error::argument(format!(
+                        "consumer {} has started with other tables or topics, and has not seen the earlier commits of \
+                         these: give this consumer another name, or call remove_holder to start over",
+                        quote(request.name)
+                    )));
                 }
                 Some(restart) if restart.is_restart() => {
                     drop(held);
                     if self.prepare_restart(request.name, &holder, &restart)? {
-                        return self.start_consumer(request, self.end_of_feed()?, Some(&restart));
+                        return self.start_consumer(request, Some(&restart));
                     }
                 }
                 Some(stored) => match self.next_work(request, holder.clone(), held, &stored) {
@@ -120,13 +129,6 @@ impl Host {
         stored: &Record,
     ) -> Result<ConsumerWork<'h>, Error> {
         let filter = request.audience.filter;
-        if stored.selectors != hash_of_selectors(filter) {
-            return Err(Error::argument(format!(
-                "consumer {} has started with other tables or topics, and has not seen the earlier commits of these: \
-                 give this consumer another name, or call remove_holder to start over",
-                quote(request.name)
-            )));
-        }
         let is_copying = !stored.uncopied.is_empty();
         let mut follower = Follower::resume(self.db.clone(), holder, stored.position, !is_copying)?;
         if let Some(idle_at) = request.idle_at.filter(|_| !is_copying) {
@@ -162,17 +164,14 @@ impl Host {
     }
 
     /// Returns the transaction that gives a consumer its first record, and has no other work. `restart` is the record that
-    /// the new record replaces. The holder must keep the entries after `position`.
-    fn start_consumer(
-        &self,
-        request: &WorkRequest<'_>,
-        position: FeedPosition,
-        restart: Option<&Record>,
-    ) -> Result<ConsumerWork<'_>, Error> {
+    /// the new record replaces. The consumer's holder must exist.
+    fn start_consumer(&self, request: &WorkRequest<'_>, restart: Option<&Record>) -> Result<ConsumerWork<'_>, Error> {
+        // The position comes first, so that the feed has the commit of every transaction with a higher pointer after it.
+        let position = self.end_of_feed()?;
         let mut held = self.begin_unqueued(request.start)?;
         let filter = request.audience.filter;
         // The list is newer than the snapshot. A table that is newer than the list has only later commits.
-        let tables = if filter.skips_copy { Vec::new() } else { self.tables()? };
+        let tables = if filter.skips_copy && restart.is_none() { Vec::new() } else { self.tables()? };
         let mut uncopied = Vec::new();
         for table in tables {
             if filter.selects_table(table.name()) && request.audience.may_read(table.name()) {
@@ -182,9 +181,6 @@ impl Host {
         if read_record(&held, request.name)?.as_ref() != restart {
             // Another process has just started the consumer.
             return Ok(ConsumerWork { held: Some(held), commits: Vec::new(), copied: None, position });
-        }
-        if restart.is_none() {
-            request.check_rebuilt_are_empty(&held)?;
         }
         let record = Record::of_start(position, hash_of_selectors(filter), held.tx(), uncopied);
         write_record(&mut held, request.name, &record)?;
@@ -204,7 +200,7 @@ impl Host {
                 self.db.remove_holder(&holder)
             }
             // A plain follower's holder can be removed while a store is down.
-            Err(_) if !Follower::has_holder(&self.db, &holder)? => Ok(()),
+            Err(_) if Follower::held_from(&self.db, &holder)?.is_none() => Ok(()),
             Err(error) => Err(error),
         }
     }

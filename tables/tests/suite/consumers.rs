@@ -183,19 +183,17 @@ fn only_source() -> Filter<'static> {
 
 #[test]
 fn consumer_rebuilds_its_tables_after_a_drop() {
-    for filter in [only_source(), Filter::default()] {
-        let served = Served::start();
-        let mut peer = served.connect();
-        peer.write(&[Write::Put("source", b"old", b"")]).unwrap();
-        index_all(&mut peer, &filter).unwrap();
-        assert_indexed(&mut peer, &["old"]);
-        served.db.drop_table("source").unwrap();
-        peer.write(&[Write::Put("source", b"a", b""), Write::Put("source", b"b", b"")]).unwrap();
-        index_all(&mut peer, &filter).unwrap();
-        peer.write(&[Write::Put("source", b"c", b"")]).unwrap();
-        index_all(&mut peer, &filter).unwrap();
-        assert_indexed(&mut peer, &["a", "b", "c"]);
-    }
+    let served = Served::start();
+    let mut peer = served.connect();
+    peer.write(&[Write::Put("source", b"old", b"")]).unwrap();
+    index_all(&mut peer, &only_source()).unwrap();
+    assert_indexed(&mut peer, &["old"]);
+    served.db.drop_table("source").unwrap();
+    peer.write(&[Write::Put("source", b"a", b""), Write::Put("source", b"b", b"")]).unwrap();
+    index_all(&mut peer, &only_source()).unwrap();
+    peer.write(&[Write::Put("source", b"c", b"")]).unwrap();
+    index_all(&mut peer, &only_source()).unwrap();
+    assert_indexed(&mut peer, &["a", "b", "c"]);
 }
 
 #[test]
@@ -209,7 +207,8 @@ fn any_process_finishes_a_rebuild_and_only_once() {
     // The first process stalls in the last step of the restart. The second one does not even name the tables.
     let (stalled, _) = rebuilding_work(&mut first, &only_source(), &["index", "counts"]).unwrap().unwrap();
     second.write(&[Write::Put("index", b"left by a kill", b"")]).unwrap();
-    let (tx, _) = work(&mut second, &only_source()).unwrap().unwrap();
+    assert!(work(&mut second, &Filter::default()).unwrap_err().message.contains("other tables or topics"));
+    let (tx, _) = work(&mut second, &Filter { skips_copy: true, ..only_source() }).unwrap().unwrap();
     second.commit(tx, &[]).unwrap();
     index_all(&mut second, &only_source()).unwrap();
     assert!(matches!(first.commit(stalled, &[]).unwrap_err().kind, FailureKind::Conflict(_)));
@@ -246,10 +245,17 @@ fn no_rows_of_others_are_put_at_risk_of_a_rebuild() {
         (only_source(), "source", "another table"),
         (only_source(), "seriatim.consumers", "reserved"),
         (without_copy, "counts", "first copy"),
+        (Filter::default(), "counts", "name the tables"),
+        (Filter { selectors: vec![Selector::Topic("payments")], ..Filter::default() }, "counts", "name no topic"),
     ] {
         let refusal = rebuilding_work(&mut peer, &filter, &[table]).unwrap_err();
         assert!(refusal.kind == FailureKind::Invalid && refusal.message.contains(way_out), "{refusal}");
     }
+    // A holder that the refusals had left behind would stand before this commit.
+    peer.write(&[Write::Delete("source", b"absent")]).unwrap();
+    let holder = seriatim_kv::StoreName::new("copy@consumer").unwrap();
+    let held = served.db.follow(FollowOptions { holder: Some(holder), ..FollowOptions::default() });
+    assert_eq!(held.unwrap().position(), served.db.follow(FollowOptions::default()).unwrap().position());
     served.db.empty_table("index").unwrap();
     index_all(&mut peer, &only_source()).unwrap();
     assert_indexed(&mut peer, &["a"]);

@@ -33,14 +33,21 @@ const LABEL: &str = "seriatim.restart";
 impl WorkRequest<'_> {
     /// Fails if emptying the rebuilt tables would lose rows that a first copy does not bring back.
     pub(super) fn check_rebuilt(&self) -> Result<(), Error> {
+        if self.rebuilt.is_empty() {
+            return Ok(());
+        }
+        // Without selectors a consumer also gets messages, and the emptying of every other consumer's tables.
         let filter = self.audience.filter;
+        let follows_only_tables =
+            !filter.selectors.is_empty() && filter.selectors.iter().all(|it| it.table().is_some());
+        if filter.skips_copy || !follows_only_tables {
+            let problem = "a consumer rebuilds its tables from a first copy, which has no messages: name the tables that \
+                           it follows, name no topic, and let it make the copy; or else rebuild no table";
+            return Err(Error::argument(problem.to_owned()));
+        }
         for name in self.rebuilt {
             manageable(name)?;
-            if filter.skips_copy {
-                let problem =
-                    "a consumer rebuilds its tables from a first copy: let it make the copy, or rebuild no table";
-                return Err(Error::argument(problem.to_owned()));
-            } else if !filter.selectors.is_empty() && filter.selects_table(name) {
+            if filter.selects_table(name) {
                 return Err(Error::argument(format!(
                     "a consumer cannot rebuild table {}, which it follows: write its effects to another table",
                     quote(name)
@@ -81,7 +88,10 @@ impl Host {
     /// Does steps 2 and 3. Returns false if the restart record has been replaced, because the feed no longer reaches back
     /// to its position.
     pub(super) fn prepare_restart(&self, consumer: &str, holder: &StoreName, restart: &Record) -> Result<bool, Error> {
-        self.db.remove_holder(holder)?;
+        // A holder beyond this position belongs to the restarted consumer, and this process is late.
+        if Follower::held_from(&self.db, holder)?.is_none_or(|released| released <= restart.position.csn) {
+            self.db.remove_holder(holder)?;
+        }
         match Follower::resume(self.db.clone(), holder.clone(), restart.position, false) {
             Ok(_) => {}
             Err(error) if has_lost_position(&error) => {

@@ -1,7 +1,7 @@
 //! A follower for a consumer that stores its position in the tables, and whose holder only keeps the entries for it.
 
-use seriatim_core::StoreName;
 use seriatim_core::feed::{FeedPosition, HolderKind};
+use seriatim_core::{CommitNumber, StoreName};
 
 use super::{FollowOptions, Follower, Origin, WITHHELD_MAX, end, find_holder, hold, lag_ms};
 use crate::db::Db;
@@ -33,10 +33,7 @@ impl Follower {
             _ => stored,
         };
         let is_dropped = listed.as_ref().is_some_and(|listed| listed.kind == HolderKind::Dropped);
-        if is_dropped {
-            // The history may still have the entries. A dropped holder would keep no later ones, and raises an alarm.
-            db.remove_holder(&holder)?;
-        }
+        // The history may still have the entries. A dropped holder would keep no later ones, and raises an alarm.
         if is_dropped || listed.is_none() {
             hold(sequencer, feed, &options, Some(position))?;
         }
@@ -44,21 +41,23 @@ impl Follower {
         Ok(Follower { page_bytes: FIRST_PAGE_BYTES, ..follower })
     }
 
-    /// A follower that goes on after the holder's position. A holder that is missing is created at the end of the feed.
-    pub(crate) fn of_new_consumer(db: Db, holder: StoreName) -> Result<Follower, Error> {
-        let feed = db.feed("follow the feed")?;
-        Follower::new(db, feed, FollowOptions { holder: Some(holder), ..FollowOptions::default() })
+    /// Creates a holder at the end of the feed, unless a holder of this name exists that was not dropped.
+    pub(crate) fn ensure_holder(db: &Db, holder: StoreName) -> Result<(), Error> {
+        let (sequencer, feed) = (db.shards().sequencer(), db.feed("follow the feed")?);
+        let is_dropped = find_holder(sequencer, feed, &holder)?.is_some_and(|it| it.kind == HolderKind::Dropped);
+        let from = if is_dropped { Some(end(sequencer, feed)?) } else { None };
+        hold(sequencer, feed, &FollowOptions { holder: Some(holder), ..FollowOptions::default() }, from).map(drop)
+    }
+
+    /// The commit after which a holder keeps entries, or `None` if there is no such holder.
+    pub(crate) fn held_from(db: &Db, holder: &StoreName) -> Result<Option<CommitNumber>, Error> {
+        Ok(find_holder(db.shards().sequencer(), db.feed("find a holder")?, holder)?.map(|listed| listed.released))
     }
 
     /// A follower without a holder that goes on after `position`.
     pub(crate) fn after(db: Db, position: FeedPosition) -> Result<Follower, Error> {
         let feed = db.feed("follow the feed")?;
         Ok(Follower::at(db, feed, FollowOptions::default(), position, Origin::Consumer).accept_drops())
-    }
-
-    /// Whether the sequencer has a holder of this name.
-    pub(crate) fn has_holder(db: &Db, holder: &StoreName) -> Result<bool, Error> {
-        Ok(find_holder(db.shards().sequencer(), db.feed("remove a holder")?, holder)?.is_some())
     }
 
     /// Passes over the entries up to `position`, unless the follower is further.

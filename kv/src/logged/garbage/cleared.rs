@@ -5,11 +5,12 @@
 //! then removes the generation's rows a page at a time, and keeps the record until a whole pass has found no row. So the
 //! work needs no state but that record: it survives a kill, and a move copies the record with the partition.
 //!
-//! **Crashes and failovers.** Each removal requires a position that includes the clearing commit. The removals are synced
-//! before the record goes, so a crash or a failover that brings rows back brings the record back too. A step that
-//! writes old rows again ends beyond the clearing commit, and so lists the tombstone again. The collector does not wait
-//! for an absent replica. If such a replica takes over just before the record goes, rows are left without a record.
-//! These rows are invisible, and a sweep removes them.
+//! **Crashes and failovers.** Each removal requires a position that includes the clearing commit. The record goes after
+//! the rows, so a later crash or failover that brings rows back brings the record back too. A step that writes old rows
+//! again ends beyond the clearing commit, and so lists the tombstone again. Against a crash just before the record goes,
+//! the collector asks the store to sync, and then looks for rows once more. It waits neither for an absent replica nor
+//! for the next periodic sync of Redis, so rows can still be left without a record. These rows are invisible, and a
+//! sweep removes them.
 //!
 //! **Restores.** Each removal raises the partition's bound to the clearing commit, so the partition is refused if a
 //! restore of the sequencer undoes that commit.
@@ -112,7 +113,7 @@ impl<'a, I: Io> Purge<'a, I> {
         Ok(targets)
     }
 
-    /// Makes the removals in the store durable. Returns false if the store fails, which must not end a collection that
+    /// Asks the store to make the removals durable. Returns false if the store fails, which must not end a collection that
     /// is making room in a full store.
     pub async fn sync(&self) -> bool {
         let partitions = self.db.partitions_in(self.store);

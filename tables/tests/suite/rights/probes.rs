@@ -79,7 +79,8 @@ pub fn claims(caller: &mut Caller<'_>) -> bool {
 
 pub fn rebuilds(caller: &mut Caller<'_>, table: &str) -> bool {
     let consume = Consume { begin: Begin::default(), batch: 1, rebuilt: vec![table] };
-    asks_feed(caller, "shop-3", Extension::Consume(Filter::default(), consume), |_| ()).is_some()
+    let filter = Filter { selectors: vec![Selector::Prefix("prices", b"")], ..Filter::default() };
+    asks_feed(caller, "shop-3", Extension::Consume(filter, consume), |_| ()).is_some()
 }
 
 /// Sends an extended poll that does not wait, and passes its result to `look`.
