@@ -78,8 +78,8 @@ impl<'a> Tx<'a> {
         let driver = self.driver(CREATE)?;
         let named = self.resolve(&manageable(wanted.name())?)?.into_owned();
         let has_adds = wanted.has_adds()?;
-        if wanted.time_to_live().is_some_and(|time| time < Duration::from_millis(1)) {
-            return Err(Error::argument("a time to live must be at least 1 ms".to_owned()));
+        if wanted.time_to_live() == Some(Duration::ZERO) {
+            return Err(Error::argument("a time to live cannot be 0: choose at least 1 ms".to_owned()));
         }
         if let Some(stored) = driver.kind_at(&named, self.snapshot())? {
             return if stored == *wanted { Ok(false) } else { Err(exists(&stored, wanted)) };

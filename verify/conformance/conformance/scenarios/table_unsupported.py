@@ -81,9 +81,8 @@ async def table_extended_calls_need_rights(stage: Stage) -> None:
         await full.call("put", table=table, keys=["a"], value=table, idempotency_key=table)
 
     db.table = "secret"
-    for name, call in _extended_calls(db).items():
-        if name != "filter":  # A follower may name any table, and gets only what it may read.
-            await fails(call(), "forbidden", retryable=False)
+    for call in _extended_calls(db).values():
+        await fails(call(), "forbidden", retryable=False)
     counts = [{"op": "count", "table": table} for table in ("own", "shared", "secret")]
     await fails(db.call("read", parts=counts), "forbidden")
     equal((await db.call("read", parts=counts[:2]))["results"], [{"count": 1}] * 2, "the readable tables")
@@ -95,7 +94,9 @@ async def table_extended_calls_need_rights(stage: Stage) -> None:
     equal((await db.call("wait_for_change", key="a", seen=None))["value"], "shared", "a readable key")
 
     db.table = "own"
-    commits = await db.consume(idle_ms=0, tables=[{"table": table} for table in ("own", "shared", "secret")])
+    selected = [{"table": table} for table in ("own", "shared", "secret")]
+    await fails(db.consume(idle_ms=0, tables=selected), "forbidden")
+    commits = await db.consume(idle_ms=0, tables=selected[:2])
     equal(sorted(change["value"] for commit in commits for change in commit["changes"]), ["own", "shared"], "a first copy")
     await db.call("put", keys=["b"], value="", idempotency_key="secret")  # A limited token has keys of its own.
     await fails(db.call("delete", key="b", idempotency_key="secret"), "already-committed")
