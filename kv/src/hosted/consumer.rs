@@ -128,6 +128,7 @@ impl Host {
         mut held: Held<'h>,
         stored: &Record,
     ) -> Result<ConsumerWork<'h>, Error> {
+        request.check_rebuilt_since_start(stored)?;
         let filter = request.audience.filter;
         let is_copying = !stored.uncopied.is_empty();
         let mut follower = Follower::resume(self.db.clone(), holder, stored.position, !is_copying)?;
@@ -182,7 +183,11 @@ impl Host {
             // Another process has just started the consumer.
             return Ok(ConsumerWork { held: Some(held), commits: Vec::new(), copied: None, position });
         }
-        let record = Record::of_start(position, hash_of_selectors(filter), held.tx(), uncopied);
+        let rebuilt = match restart {
+            Some(restart) => restart.rebuilt.clone(),
+            None => request.rebuilt.iter().map(|name| (*name).to_owned()).collect(),
+        };
+        let record = Record { rebuilt, ..Record::of_start(position, hash_of_selectors(filter), held.tx(), uncopied) };
         write_record(&mut held, request.name, &record)?;
         Ok(ConsumerWork { held: Some(held), commits: Vec::new(), copied: None, position })
     }

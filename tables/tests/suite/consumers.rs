@@ -293,3 +293,20 @@ fn first_layout_takes_a_consumer_only_after_its_upgrade() {
     index_all(&mut peer, &only_source()).unwrap();
     assert_indexed(&mut peer, &["a"]);
 }
+
+#[test]
+fn running_consumer_cannot_add_a_rebuilt_table() {
+    let served = Served::start();
+    let mut peer = served.connect();
+    peer.write(&[Write::Put("source", b"a", b""), Write::Put("orders", b"kept", b"")]).unwrap();
+    index_all(&mut peer, &only_source()).unwrap();
+    served.db.empty_table("source").unwrap();
+    let refusal = rebuilding_work(&mut peer, &only_source(), &["index", "orders"]).unwrap_err();
+    assert!(refusal.kind == FailureKind::Invalid && refusal.message.contains("remove_holder"), "{refusal}");
+    assert_eq!(stored(&mut peer, &["orders"]).len(), 1);
+
+    peer.send(&Call::Follow(Follow { holder: "copy", cursor: b"", action: FollowAction::Remove }));
+    peer.receive().unwrap();
+    served.db.empty_table("index").unwrap();
+    assert!(rebuilding_work(&mut peer, &only_source(), &["index", "further"]).unwrap().is_some());
+}

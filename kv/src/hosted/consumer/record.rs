@@ -6,6 +6,7 @@
 //!          the last key that was copied of the first uncopied table → empty, or no value before that table's first row
 //!          for each uncopied table: name → 01 for counters, else 00
 //!          for each table that a restart has to empty: name → 02
+//!          for each table that a restart may empty: name → 03
 //! ```
 
 use std::collections::VecDeque;
@@ -19,6 +20,7 @@ use crate::store::StoreError;
 
 const FORMAT: u8 = 1;
 const TO_EMPTY: u8 = 2;
+const REBUILT: u8 = 3;
 
 /// The stored state of a consumer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +37,8 @@ pub(super) struct Record {
     pub copied_to: Option<Vec<u8>>,
     /// The tables that are emptied before the consumer starts over. Only a restart record has any.
     pub to_empty: Vec<String>,
+    /// The rebuilt tables with which the consumer has started. Only these are known to have had no rows then.
+    pub rebuilt: Vec<String>,
 }
 
 /// A table that a consumer's first copy has not finished.
@@ -52,12 +56,24 @@ impl Record {
         started: WritePointer,
         uncopied: Vec<UncopiedTable>,
     ) -> Record {
-        Record { position, selectors, started, uncopied: uncopied.into(), copied_to: None, to_empty: Vec::new() }
+        Record {
+            position,
+            selectors,
+            started,
+            uncopied: uncopied.into(),
+            copied_to: None,
+            to_empty: Vec::new(),
+            rebuilt: Vec::new(),
+        }
     }
 
     /// The record with which a consumer starts over (`restart.rs`).
     pub fn of_restart(position: FeedPosition, before: &Record, to_empty: Vec<String>) -> Record {
-        Record { to_empty, ..Record::of_start(position, before.selectors, before.started, Vec::new()) }
+        Record {
+            to_empty,
+            rebuilt: before.rebuilt.clone(),
+            ..Record::of_start(position, before.selectors, before.started, Vec::new())
+        }
     }
 
     pub fn is_restart(&self) -> bool {
@@ -105,6 +121,9 @@ impl Record {
         for name in &self.to_empty {
             put_write(&mut out, name.as_bytes(), Some(&[TO_EMPTY]));
         }
+        for name in &self.rebuilt {
+            put_write(&mut out, name.as_bytes(), Some(&[REBUILT]));
+        }
         out
     }
 
@@ -119,10 +138,12 @@ impl Record {
         let (copied_to, has_copied) = fields.next()?;
         let mut uncopied = VecDeque::new();
         let mut to_empty = Vec::new();
+        let mut rebuilt = Vec::new();
         for (name, kind) in fields {
             let name = str::from_utf8(name).ok()?.to_owned();
             match kind? {
                 [TO_EMPTY] => to_empty.push(name),
+                [REBUILT] => rebuilt.push(name),
                 kind => uncopied.push_back(UncopiedTable { name, is_counters: kind == [1] }),
             }
         }
@@ -133,6 +154,7 @@ impl Record {
             uncopied,
             copied_to: has_copied.map(|_| copied_to.to_vec()),
             to_empty,
+            rebuilt,
         })
     }
 }

@@ -72,6 +72,18 @@ impl WorkRequest<'_> {
         Ok(())
     }
 
+    /// Fails if the request rebuilds a table that the consumer has not named at its start, when the table was checked.
+    pub(super) fn check_rebuilt_since_start(&self, stored: &Record) -> Result<(), Error> {
+        let is_unchecked = |name: &&&str| !stored.rebuilt.iter().any(|checked| checked == **name);
+        let Some(name) = self.rebuilt.iter().find(is_unchecked) else { return Ok(()) };
+        Err(Error::argument(format!(
+            "consumer {} has started without rebuilding table {}, which may have rows of others: call remove_holder, \
+             and empty the tables of the consumer's effects, to start over",
+            quote(self.name),
+            quote(name)
+        )))
+    }
+
     /// Whether the consumer starts over after this error, instead of failing.
     pub(super) fn restarts_after(&self, error: &Error) -> bool {
         !self.rebuilt.is_empty() && (has_lost_position(error) || matches!(error, Error::TableCleared { .. }))
