@@ -72,7 +72,9 @@ pub use label_id::{LABEL_BYTES_MAX, LABELS_MAX, LabelId, LabelRetention};
 pub use limits::{Limits, LimitsError};
 pub use outcomes::{OUTCOMES_MAX_DEFAULT, Outcomes};
 pub use prefetched_commits::PrefetchedCommits;
-pub use published::{Applied, ApplyError, Effect, FeedCounts, Published, Recorded, RecordedBatch, Terms, Unregistered};
+pub use published::{
+    Applied, ApplyError, Effect, FeedCounts, Published, Recorded, RecordedBatch, StartSample, Terms, Unregistered,
+};
 pub use ring::Ticket;
 #[doc(hidden)]
 pub use sequencer::Reservation;

@@ -13,6 +13,7 @@ pub(crate) mod holds;
 mod in_progress;
 mod recorder;
 mod records;
+mod start_samples;
 mod stray_ticks;
 mod terms;
 
@@ -24,6 +25,7 @@ pub use holds::Unregistered;
 pub(crate) use in_progress::InProgress;
 pub use recorder::Recorded;
 pub use records::Effect;
+pub use start_samples::StartSample;
 pub use terms::Terms;
 
 use std::collections::{BTreeSet, VecDeque};

@@ -388,6 +388,24 @@ impl Embedded {
         tx <= self.inner.shared.newest_survivor
     }
 
+    /// Aborts the deferred transactions that died with the process which had this sequencer before. Until their deadline,
+    /// they would keep the stores from overwriting and removing old versions. Not a stable API.
+    ///
+    /// # Errors
+    /// If the log failed.
+    #[doc(hidden)]
+    pub fn abort_own_survivors(&self) -> Result<(), Failure> {
+        let shared = &self.inner.shared;
+        let writer = shared.lock_writer()?;
+        let published = writer.group_commit.published();
+        let own = WritePointer(published.remote_begins_until().0 + 1)..=shared.newest_survivor;
+        for open in published.iter_open().filter(|open| open.deferred && own.contains(&open.tx)) {
+            // If the ring is full, the transaction expires at its deadline instead.
+            let _ = shared.core.abort(open.tx);
+        }
+        Ok(())
+    }
+
     /// Ends a transaction that its owner dropped, without waiting for the disk: as aborted if it wrote nothing,
     /// otherwise as invalid. If the sequencer is overloaded, the transaction expires at its deadline instead.
     pub fn abandon(&self, tx: WritePointer, may_have_written: bool) {

@@ -19,6 +19,7 @@
 mod append;
 pub(crate) mod batches;
 pub(crate) mod bounds;
+mod earlier_samples;
 pub(crate) mod feeds;
 pub(crate) mod fences;
 #[cfg(feature = "cluster")]

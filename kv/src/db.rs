@@ -216,6 +216,7 @@ impl Db {
             crate::store::fjall::open_database(directory, options, cache_bytes, outlasts_losses).map_err(failed)?;
         crate::admin::backup::remove_restore_journal(directory).map_err(|error| failed(error.into()))?;
         let (store, sequencer, is_store_lost) = (halves.store, halves.sequencer, halves.is_store_lost);
+        sequencer.abort_own_survivors().map_err(|error| failed(error.into()))?;
         let db = Db::over(sequencer, |sequencer| {
             let mut shards = Shards::one(store.into(), sequencer);
             shards.owns_sequencer = true;

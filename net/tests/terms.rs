@@ -167,6 +167,27 @@ fn smaller_snapshot_age_waits_for_earlier_snapshots() {
 }
 
 #[test]
+fn visibility_bound_rises_through_frequent_crashes() {
+    const RUN_SECS: u32 = 10;
+    let machine = Machine::new();
+    // For each run, the read pointer of its last snapshot.
+    let mut read_pointers = Vec::new();
+    for run in 0..30_usize {
+        let (mut server, client) = start(&machine);
+        server.pass(RUN_SECS * SECOND);
+        // A crash loses the time since the last write.
+        let tx = server.begin_registered(client, BeginOptions::default());
+        server.commit(client, tx, &[]).unwrap();
+        read_pointers.push(tx);
+        let secs_ago = |secs: u32| run.checked_sub((secs / RUN_SECS) as usize).map(|earlier| read_pointers[earlier]);
+        let visible = server.clean_bound(client).visible;
+        assert!(visible <= secs_ago(60).unwrap_or_default(), "run {run} passes a snapshot that may be in use");
+        assert!(visible >= secs_ago(90).unwrap_or_default(), "run {run} is stuck");
+        assert!(state_of(&machine).published.start_samples().count() <= 6);
+    }
+}
+
+#[test]
 fn smaller_write_delay_waits_for_earlier_writers() {
     let mut machine = Machine::new();
     let (mut server, client) = start(&machine);

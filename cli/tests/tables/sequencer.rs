@@ -2,7 +2,7 @@
 
 use seriatim_client::tables::{FollowOptions, Tables};
 use seriatim_client::{Client, ClientOptions};
-use seriatim_core::{BeginOptions, ChangeSet};
+use seriatim_core::{BeginOptions, ChangeSet, Status, WritePointer};
 use seriatim_wire::MemberRole;
 
 use super::*;
@@ -49,6 +49,34 @@ fn commands_reach_the_sequencer_of_an_embedded_database() {
     in_home("wal verify db").prints(0, "sequencer ID");
     in_home("image dump image --data db").prints(0, "");
     run(&format!("image show {}/image", home.path().display())).prints(0, "sequencer ID");
+}
+
+/// An open transaction keeps the stores from overwriting and removing old versions, for up to a day.
+#[test]
+fn only_an_operators_transaction_survives_a_kill() {
+    let home = tempfile::tempdir().unwrap();
+    let start = || Served::tables(command("tables serve --data db --conflict-index-mb 4").current_dir(&home));
+    let brief = || ClientOptions { attempts_max: 1, ..ClientOptions::default() };
+    let admin_of = |served: &Served| Client::connect_via_tables(served.address.as_str(), brief()).unwrap();
+    // A begin with so long a timeout is durable when it is answered.
+    let timeout = Duration::from_secs(3600);
+
+    let served = start();
+    let tables = Tables::open(served.address.as_str(), brief()).unwrap();
+    let view = tables.snapshot_for(timeout).unwrap();
+    view.get("t", "k").unwrap();
+    let listed = served.run("tx ls -o json").ok();
+    let own = WritePointer(listed["transactions"][0]["tx_str"].as_str().unwrap().parse().unwrap());
+    served.kill();
+    let served = start();
+    let admin = admin_of(&served);
+    let decided = until("a durable status", || admin.status(own).ok().filter(|status| *status != Status::Deciding));
+    assert_eq!(decided, Status::Aborted);
+
+    let timeout_ms = Some(timeout.as_millis() as u64);
+    let export = admin.begin(BeginOptions { timeout_ms, deferred: true, ..BeginOptions::default() }).unwrap();
+    served.kill();
+    assert_eq!(admin_of(&start()).status(export.id()).unwrap(), Status::Open);
 }
 
 #[test]

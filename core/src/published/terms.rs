@@ -15,6 +15,8 @@ const PREFIX: &str = "\0server/run/";
 const LONGEST_TIMEOUT: &str = "longest-timeout";
 /// The bookmark which says that readers may rely on holds of the short bound. The holds themselves are not logged.
 const SHORT_HOLDS: &str = "short-holds";
+/// The pointer up to which remote clients of an embedded sequencer may have begun transactions.
+const REMOTE_BEGINS: &str = "remote-begins";
 /// The greatest term that fits into the name: 557 years.
 const TERM_MS_MAX: u64 = (1 << 44) - 1;
 /// What a run of an earlier release announced by default. Its actual setting is unknown.
@@ -97,6 +99,16 @@ impl Published {
     /// The events that record a transaction's timeout, if it is the longest so far. A restore needs it.
     pub fn timeout_events(&self, timeout_ms: u64, at_ms: u64) -> Vec<Event> {
         self.stores.raise_own(LONGEST_TIMEOUT, WritePointer(timeout_ms.min(TERM_MS_MAX)), at_ms)
+    }
+
+    /// The pointer above which only the process of an embedded sequencer has begun transactions.
+    pub fn remote_begins_until(&self) -> WritePointer {
+        self.stores.own(REMOTE_BEGINS).unwrap_or_default()
+    }
+
+    /// The events that raise [`Published::remote_begins_until`].
+    pub fn remote_begins_events(&self, until: WritePointer, at_ms: u64) -> Vec<Event> {
+        self.stores.raise_own(REMOTE_BEGINS, until, at_ms)
     }
 
     /// Whether readers may rely on holds of the short bound, which a new run does not know.

@@ -5,8 +5,8 @@
 //! - An open transaction, whose begin event carries the settled pointer of its snapshot.
 //! - An unpublished begin, which uses the current snapshot or one that is not reclaimed yet.
 //! - A reader without a transaction. The sequencer does not know these, so it assumes the snapshot that was newest one
-//!   maximum snapshot age ago. The previous run's snapshots are unknown and may be read for as long, so the bound is 0
-//!   for that time after a start.
+//!   maximum snapshot age ago. The snapshots of earlier runs may be read for as long. So for that time after a start, the
+//!   bound has only the few samples that those runs have logged (`earlier_samples.rs`).
 //!
 //! **Short bound**: the same with an age of one second, or with the snapshot age if that was chosen. The stores of
 //! feeds overwrite rows up to this bound, and refuse the readers that it has passed. So a wrong clock can fail a read,
@@ -33,12 +33,13 @@ use std::time::Duration;
 use seriatim_core::event::Event;
 use seriatim_core::{
     BOOKMARKS_MAX, Full, InvalidTransaction, Published, Publisher, RegisteredStore, STORES_MAX, SequencerTime,
-    Snapshot, StillWriting, StoreName, Terms, Ticket, WritePointer,
+    Snapshot, StartSample, StillWriting, StoreName, Terms, Ticket, WritePointer,
 };
 use seriatim_wal::Storage;
 use seriatim_wire::{CleanBound, CleanHolder, PruneReport, StoreRefusal};
 
 use super::GroupCommit;
+use super::earlier_samples::EarlierSamples;
 use super::short_holds::{Mark, ShortHolds};
 use crate::clock::Now;
 use crate::decide::Due;
@@ -108,7 +109,7 @@ struct Scan {
     visible: WritePointer,
 }
 
-/// The state from which one run computes the bounds. It does not know the snapshots of earlier runs.
+/// The state from which one run computes the bounds.
 pub(super) struct Bounds {
     delays: Delays,
     /// The maximum snapshot age plus the margin.
@@ -119,6 +120,7 @@ pub(super) struct Bounds {
     started: Option<Duration>,
     /// Oldest first. Of those older than `age`, only the newest is kept.
     samples: VecDeque<Sample>,
+    earlier_samples: EarlierSamples,
     last_scan: Option<Scan>,
     /// The highest short bound so far. A member that becomes a voter while it lags must not take the bound back.
     short: WritePointer,
@@ -138,6 +140,7 @@ impl Bounds {
             earlier: published.earlier_terms().map(|(_, terms)| terms).reduce(Terms::max),
             started: None,
             samples: VecDeque::new(),
+            earlier_samples: EarlierSamples::new(published),
             last_scan: None,
             short: WritePointer(0),
             short_holds: ShortHolds::default(),
@@ -152,10 +155,17 @@ impl Bounds {
         self.samples.back().is_none_or(|last| now.saturating_sub(last.at) >= SAMPLE_EVERY)
     }
 
-    /// Samples the newest snapshot, and the index of the last entry in the replicated log.
+    /// Samples the newest snapshot, and the index of the last entry in the replicated log. Returns the events that pass
+    /// a run's first sample on to later runs.
     #[cold]
-    pub fn sample(&mut self, now: Duration, newest: &Snapshot, last_index: u64) {
-        self.note(Sample { at: now, settled: newest.settled(), read_pointer: newest.read_pointer, last_index });
+    pub fn sample(&mut self, now: Now, newest: &Snapshot, last_index: u64) -> Vec<Event> {
+        let is_first = self.started.is_none();
+        let settled = newest.settled();
+        self.note(Sample { at: now.monotonic, settled, read_pointer: newest.read_pointer, last_index });
+        if !is_first {
+            return Vec::new();
+        }
+        self.earlier_samples.pass_on(StartSample { time: now.sequencer, settled }, self.age, now.wall_ms)
     }
 
     fn note(&mut self, sample: Sample) {
@@ -184,7 +194,12 @@ impl Bounds {
 
     /// The pointer that is settled in every snapshot that may still be read without a transaction.
     fn settled_for_unknown(&self, now: Duration) -> WritePointer {
-        self.last_settled(now, |sample| sample.at + self.age <= now)
+        if self.has_earlier_readers(now) {
+            return WritePointer(0);
+        }
+        let uptime = self.started.map_or(Duration::ZERO, |started| now.saturating_sub(started));
+        let in_earlier_runs = self.earlier_samples.settled(self.age, uptime);
+        self.last_settled(now, |sample| sample.at + self.age <= now).max(in_earlier_runs)
     }
 
     /// The settled pointer of the newest sample that qualifies. If a sample qualifies, all older ones must too.
@@ -544,7 +559,7 @@ mod tests {
         assert_eq!(lags, [33, 2, 1, 0]);
     }
 
-    /// Snapshots of the previous leader may still be in use, and the new leader does not know them.
+    /// Snapshots of the previous leader may still be in use, and that leader has logged no sample.
     #[test]
     fn failover_holds_the_bound_at_0_for_one_snapshot_age() {
         let secs = Duration::from_secs;

@@ -34,13 +34,22 @@ impl<S: Storage> GroupCommit<S> {
         run.publisher.refuse_long(published.invalid().len() >= self.settings.invalid_max);
         run.fences.count(published, run.writer.released_to());
         if run.bounds.is_sample_due(now.monotonic) {
-            run.bounds.sample(now.monotonic, run.snapshots.newest(), self.log.last_index());
+            let for_later_runs = run.bounds.sample(now, run.snapshots.newest(), self.log.last_index());
             if is_open {
+                run.appender.log_ahead(for_later_runs);
                 run.bounds.update_hold_mark(&mut run.publisher, now);
             }
         }
         self.holds.maintain(run, published, is_open, now);
         self.reporter.log_statistics(published, &run.publisher, run.snapshots.newest(), self.log.log(), now);
+    }
+
+    /// Logs that a remote client of an embedded sequencer is about to begin a transaction, which may outlive this
+    /// process. See [`Embedded::abort_own_survivors`](crate::Embedded::abort_own_survivors).
+    #[doc(hidden)]
+    pub fn note_remote_begin(&mut self, now: Now) {
+        let until = self.run.publisher.window_end();
+        self.run.appender.log_ahead(self.published.remote_begins_events(until, now.wall_ms));
     }
 
     /// Invalidates transactions that are past their deadline.

@@ -249,6 +249,9 @@ impl Clients {
                 if matches!(request, AnyRequest::Plain(Request::Begin(_) | Request::Timestamps { .. })) {
                     handler.group_commit.tick(now);
                 }
+                if matches!(request, AnyRequest::Plain(Request::Begin(_))) {
+                    handler.group_commit.note_remote_begin(now);
+                }
                 handler.decide_any(connection, frame, request, now);
             }
         }
