@@ -95,8 +95,12 @@ pub enum Error {
         label: Option<Arc<str>>,
     },
     /// Another transaction has emptied or dropped a table after this transaction's snapshot was taken. This transaction
-    /// wrote to the table or, if it is serializable, read from the table. Run the transaction again.
-    #[error("transaction {tx} has used table {}, which was emptied or dropped meanwhile: run it again", quote(table))]
+    /// wrote to the table or, if it is serializable, read from the table. A new consumer that takes the table for its
+    /// effects has the same result. Run the transaction again.
+    #[error(
+        "transaction {tx} has used table {}, which was emptied or dropped, or given to a consumer, meanwhile: run it again",
+        quote(table)
+    )]
     DropConflict {
         /// The transaction that was refused.
         tx: WritePointer,

@@ -40,6 +40,7 @@
 //! | `io.rs` | the trait for all that this code does outside its memory, clocks and randomness included |
 //! | `kind_conflicts.rs` | how commits and folds conflict with a change of a table's kind |
 //! | `maintenance.rs` | when to apply, release and collect: periods, idle and hanging stores, help by committers |
+//! | `owners.rs` | which consumer owns a table, and the refusal of other writers |
 //! | `prepared.rs` | the change set and the entry that a transaction's commit carries |
 //! | `transaction.rs` | how a driver other than `Db`, such as the simulator, collects the writes of a transaction |
 //! | `injected_bugs.rs` | deliberate bugs, with which the simulator and `seriatim check` test their own checks |
@@ -66,6 +67,7 @@ mod io;
 pub(crate) mod kind_conflicts;
 mod maintenance;
 pub(crate) mod moves;
+pub(crate) mod owners;
 mod prepared;
 pub(crate) mod reads;
 pub mod rebuild;

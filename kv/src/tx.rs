@@ -25,7 +25,7 @@
 //! | `expiry_marks.rs` | makes an expiry conflict with the serializable readers of the value |
 //! | `finish.rs` | the end that both kinds of database share: the change set, the outcome, settling and aborting |
 //! | `hot_keys.rs` | remembers the keys over which transactions have lately lost conflicts |
-//! | `manage.rs` | creates, empties and drops a table; finds the generation of a table's rows |
+//! | `manage.rs` | creates, empties and drops a table; changes its owner; finds the generation of a table's rows |
 //! | `options.rs`, `retry.rs` | the options of a transaction, and the limits of its retries |
 //! | `predicate.rs` | represents scanned ranges as key prefixes, for the serializable conflict check |
 //! | `ranges.rs` | reverse scans, counts and deletions of ranges of keys |

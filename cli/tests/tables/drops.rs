@@ -1,6 +1,8 @@
 //! `tables create`, `empty` and `drop`, and what the other commands make of such tables.
 
 use serde_json::json;
+use seriatim_client::tables::{Committed, ConsumeOptions, FeedFilter, Tables, Tx};
+use seriatim_client::{ClientOptions, Error};
 
 use super::logged::bank;
 use super::*;
@@ -79,6 +81,37 @@ fn backup_has_the_moments_before_and_after_a_drop() {
     for (name, expected) in [("before", &before), ("after", &after), ("imported", &after), ("shop", &before)] {
         let db = open(name);
         assert_eq!((contents(&db), listed(&db)), *expected, "{name}");
+    }
+}
+
+#[test]
+fn consumer_owns_and_rebuilds_its_table_after_a_restore() {
+    let home = tempfile::tempdir().unwrap();
+    let in_home = |line: &str| Ended::after(command(line).current_dir(&home));
+    let serve = |data: &str| {
+        let line = format!("tables serve --data {data} --conflict-index-mb 4");
+        Served::tables(command(&line).current_dir(&home))
+    };
+    let index_all = |served: &Served, value: &str| {
+        let tables = Tables::open(served.address.as_str(), ClientOptions::default()).unwrap();
+        let options = ConsumeOptions::default().rebuilds(["index"]).until_idle(Duration::ZERO);
+        let index = |tx: &Tx, commit: &Committed| -> Result<(), Error> {
+            commit.changes.iter().try_for_each(|change| tx.put("index", &change.key, value))
+        };
+        let name = StoreName::new("indexer").unwrap();
+        tables.consume(&name, &FeedFilter::new().table("source"), options, index).unwrap();
+    };
+    let served = serve("shop");
+    served.run("tables put source k v").prints(0, "committed");
+    index_all(&served, "first");
+    served.stop();
+    in_home("tables backup --data shop --to backup").prints(0, "");
+    in_home("tables restore backup --to restored").prints(0, "");
+    for (data, expected) in [("shop", "k\tfirst\n"), ("restored", "k\trebuilt\n")] {
+        let served = serve(data);
+        served.run("tables put index foreign v").fails(1, "effects of consumer");
+        index_all(&served, "rebuilt");
+        assert_eq!(served.run("tables scan index").out(), expected);
     }
 }
 

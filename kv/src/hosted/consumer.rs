@@ -18,8 +18,10 @@
 //! end. So a finished copy resumes at the holder if that is further than the record. The holder has a name of its own,
 //! which [`Db::follow`] refuses, so that no plain follower moves the holder.
 //!
-//! **A restart** (`restart.rs`) empties the tables of the consumer's effects, and begins another first copy.
+//! **A restart** (`restart.rs`) empties the tables of the consumer's effects, and begins another first copy. The consumer
+//! owns these tables from its start (`claim.rs`), so they have no rows of other programs.
 
+mod claim;
 mod copy;
 mod own_sums;
 mod record;
@@ -29,7 +31,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use seriatim_core::feed::{FeedError, FeedPosition};
 use seriatim_core::text::quote;
-use seriatim_core::{ChangeId, CommitNumber, StoreName, WritePointer};
+use seriatim_core::{ChangeId, CommitNumber, Isolation, StoreName, WritePointer};
 use seriatim_wire::tables::extended::Filter;
 use seriatim_wire::tables::{ITEMS_MAX, PAGE_BYTES};
 
@@ -43,9 +45,13 @@ use crate::error::Error;
 use crate::logged::follower::{Change, Committed, Follower};
 use crate::read::internal::CONSUMERS;
 use crate::read::row::Table;
+use crate::tx::Tx;
+use crate::tx::options::RunOptions;
 
 /// The end of the name of a consumer's holder.
 const HOLDER_SUFFIX: &str = "@consumer";
+/// The label of the commits with which the server prepares a consumer's start.
+const START_LABEL: &str = "seriatim.consumer_start";
 /// The longest name of a consumer.
 const NAME_BYTES_MAX: usize = seriatim_core::STORE_NAME_BYTES_MAX - HOLDER_SUFFIX.len();
 /// The longest time for which one request passes over commits that hold nothing for its consumer.
@@ -90,7 +96,10 @@ impl Host {
                 None => {
                     // The checks come first, so that a refusal leaves no holder behind.
                     held.internal_table(Table::new(CONSUMERS))?;
-                    request.check_rebuilt_are_empty(&held)?;
+                    if !request.rebuilt.is_empty() {
+                        self.record_claim(request, held)?;
+                        continue;
+                    }
                     drop(held);
                     Follower::ensure_holder(&self.db, holder)?;
                     return self.start_consumer(request, None);
@@ -101,6 +110,12 @@ impl Host {
                          these: give this consumer another name, or call remove_holder to start over",
                         quote(request.name)
                     )));
+                }
+                Some(claim) if claim.is_claim() => {
+                    drop(held);
+                    self.claim_tables(request.name, &claim, request.start)?;
+                    Follower::ensure_holder(&self.db, holder)?;
+                    return self.start_consumer(request, Some(&claim));
                 }
                 Some(restart) if restart.is_restart() => {
                     drop(held);
@@ -128,7 +143,7 @@ impl Host {
         mut held: Held<'h>,
         stored: &Record,
     ) -> Result<ConsumerWork<'h>, Error> {
-        request.check_rebuilt_since_start(stored)?;
+        request.check_ownership(&held)?;
         let filter = request.audience.filter;
         let is_copying = !stored.uncopied.is_empty();
         let mut follower = Follower::resume(self.db.clone(), holder, stored.position, !is_copying)?;
@@ -164,46 +179,51 @@ impl Host {
         Ok(ConsumerWork { held: Some(held), commits, copied, position })
     }
 
-    /// Returns the transaction that gives a consumer its first record, and has no other work. `restart` is the record that
-    /// the new record replaces. The consumer's holder must exist.
-    fn start_consumer(&self, request: &WorkRequest<'_>, restart: Option<&Record>) -> Result<ConsumerWork<'_>, Error> {
+    /// Returns the transaction that gives a consumer its first record, and has no other work. `replaced` is the claim or
+    /// restart record that the new record replaces. The consumer's holder must exist.
+    fn start_consumer(&self, request: &WorkRequest<'_>, replaced: Option<&Record>) -> Result<ConsumerWork<'_>, Error> {
         // The position comes first, so that the feed has the commit of every transaction with a higher pointer after it.
         let position = self.end_of_feed()?;
         let mut held = self.begin_unqueued(request.start)?;
         let filter = request.audience.filter;
         // The list is newer than the snapshot. A table that is newer than the list has only later commits.
-        let tables = if filter.skips_copy && restart.is_none() { Vec::new() } else { self.tables()? };
+        let tables = if filter.skips_copy && replaced.is_none() { Vec::new() } else { self.tables()? };
         let mut uncopied = Vec::new();
         for table in tables {
             if filter.selects_table(table.name()) && request.audience.may_read(table.name()) {
                 uncopied.push(UncopiedTable { name: table.name().to_owned(), is_counters: table.is_counters() });
             }
         }
-        if read_record(&held, request.name)?.as_ref() != restart {
+        if read_record(&held, request.name)?.as_ref() != replaced {
             // Another process has just started the consumer.
             return Ok(ConsumerWork { held: Some(held), commits: Vec::new(), copied: None, position });
         }
-        let rebuilt = match restart {
-            Some(restart) => restart.rebuilt.clone(),
-            None => request.rebuilt.iter().map(|name| (*name).to_owned()).collect(),
-        };
-        let record = Record { rebuilt, ..Record::of_start(position, hash_of_selectors(filter), held.tx(), uncopied) };
+        let record = Record::of_start(position, hash_of_selectors(filter), held.tx(), uncopied);
         write_record(&mut held, request.name, &record)?;
         Ok(ConsumerWork { held: Some(held), commits: Vec::new(), copied: None, position })
     }
 
-    /// Removes the holder of this name, and the consumer of this name with its stored position.
+    /// Commits the writes of `write`, but only if the consumer's record is `expected` at the time of the commit.
+    fn while_record_is(
+        &self,
+        consumer: &str,
+        expected: Option<&Record>,
+        write: impl Fn(&mut Tx<'_>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let options = RunOptions { isolation: Isolation::Serializable, ..RunOptions::default() };
+        let expected = expected.map(Record::encode);
+        let done = self.db.with_label(START_LABEL).run_with(options, |tx| {
+            if tx.get(&Table::new(CONSUMERS), consumer.as_bytes())? == expected { write(tx) } else { Ok(()) }
+        });
+        done.map(drop)
+    }
+
+    /// Removes the holder of this name, and the consumer of this name with its stored position and its ownership of tables.
     pub fn remove_consumer(&self, name: &StoreName) -> Result<(), Error> {
         self.db.remove_holder(name)?;
         let Ok(holder) = holder_of(name.as_str()) else { return Ok(()) };
-        let table = Table::new(CONSUMERS);
-        let key = name.as_str().as_bytes();
-        let deleted = self.db.run(|tx| if tx.get(&table, key)?.is_some() { tx.delete(&table, key) } else { Ok(()) });
-        match deleted {
-            Ok(()) => {
-                while !self.db.run(|tx| own_sums::forget(tx, name.as_str()))? {}
-                self.db.remove_holder(&holder)
-            }
+        match self.forget_consumer(name.as_str()) {
+            Ok(()) => self.db.remove_holder(&holder),
             // A plain follower's holder can be removed while a store is down.
             Err(_) if Follower::held_from(&self.db, &holder)?.is_none() => Ok(()),
             Err(error) => Err(error),

@@ -36,11 +36,11 @@ use rustc_hash::FxHashMap;
 use seriatim_core::feed::{FeedPosition, Timeline};
 use seriatim_core::{ChangeId, CommitNumber, Snapshot, WritePointer};
 
-use self::record::RECORD_ROWS;
 pub(crate) use self::record::{Generation, TAG};
 use super::Logged;
 use super::feed::entry::{Decoded, Write};
 use super::io::Io;
+use super::owners::{self, Owners};
 use crate::counter::rows;
 use crate::error::Error;
 use crate::identity::records;
@@ -85,17 +85,19 @@ pub(crate) fn ended_by(row: &[u8], is_tombstone: bool) -> Option<Table> {
     Table::of_prefix(row.strip_prefix(&KIND_ROWS[..])?).ok()
 }
 
-/// The newest generation record of every table that was ever cleared.
+/// The newest generation record of every table that was ever cleared, and the owners of tables. Every writer needs both.
 #[derive(Clone, Default)]
 pub(crate) struct Generations {
     by_name: FxHashMap<Box<str>, Generation>,
+    pub owners: Owners,
 }
 
 impl Generations {
-    async fn read(reader: Reader<'_, impl Source>) -> Result<Generations, Error> {
+    pub async fn read(reader: Reader<'_, impl Source>) -> Result<Generations, Error> {
+        const { assert!(owners::TAG + 1 == TAG, "one scan reads both") };
         let mut generations = Generations::default();
         let end = records::row(TAG + 1, &[]);
-        let mut next = Some(RECORD_ROWS.clone());
+        let mut next = Some(records::row(owners::TAG, &[]));
         while let Some(start) = next {
             let page = reader.source.scan(&start, &end, reader.snapshot.read_pointer, PageLimits::default()).await?;
             for Row { row, versions } in page.rows {
@@ -110,7 +112,7 @@ impl Generations {
 
     /// Enters a version of any reserved row. An older record than the known record changes nothing.
     fn enter(&mut self, row: &[u8], writer: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
-        let Some(table) = Generation::table_of(row)? else { return Ok(()) };
+        let Some(table) = Generation::table_of(row)? else { return self.owners.enter(row, writer, value) };
         let new = Generation::decode(writer, value)?;
         let known = self.by_name.entry(table.name().into()).or_insert(new);
         if known.number < new.number {
@@ -195,10 +197,7 @@ impl Logged {
     }
 
     fn generation_in_memory(&self, snapshot: &Snapshot, name: &str) -> Option<u64> {
-        let mirror = self.mirror();
-        mirror.covers(snapshot.id.boot, snapshot.csn).ok()?;
-        let KnownGenerations::Current(generations) = &mirror.generations else { return None };
-        generations.at(name, snapshot)
+        self.mirror().generations_covering(snapshot)?.at(name, snapshot)
     }
 
     /// Brings the mirror up to `snapshot`, and reads all records into the mirror unless they are there. Leaves them

@@ -1,5 +1,5 @@
-//! Creates, empties and drops a table within a transaction, and finds the generation in which a transaction uses a
-//! table. `logged/generations.rs` explains the rows and the conflicts.
+//! Creates, empties and drops a table within a transaction, changes its owner, and finds the generation in which a
+//! transaction uses a table. `logged/generations.rs` and `logged/owners.rs` explain the rows and the conflicts.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -9,13 +9,15 @@ use crate::admin::catalog;
 use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::logged::blocking::Driver;
-use crate::logged::{Clearing, kind_write};
+use crate::logged::generations::{Generations, all_clearing_ids};
+use crate::logged::{Clearing, kind_write, owners};
 use crate::read::row::{TABLE_BYTES_MAX, Table};
 use crate::read::source::Stores;
 use crate::read::{Reader, ready};
 
 /// The words that follow "cannot" if a table cannot be created.
 pub(crate) const CREATE: &str = "create a table";
+const OWN: &str = "run a consumer";
 
 /// The table of this name, if a program may create, empty and drop that table.
 pub(crate) fn manageable(name: &str) -> Result<Table, Error> {
@@ -107,5 +109,25 @@ impl<'a> Tx<'a> {
         self.writes = commit.writes;
         self.marks = commit.marks;
         Ok(true)
+    }
+
+    /// The consumer that owns a table at the transaction's snapshot.
+    pub(crate) fn owner_of(&self, table: &str) -> Result<Option<Box<str>>, Error> {
+        self.driver(OWN)?.owner(table, self.snapshot())
+    }
+
+    /// Makes the commit give a table to a consumer, and refuse the transactions that are writing to the table.
+    pub(crate) fn claim_table(&mut self, table: &str, consumer: &str) {
+        self.writes.insert(&owners::row_of(table), Some(consumer.as_bytes()));
+        self.marks.extend(all_clearing_ids(&Table::new(table)));
+    }
+
+    /// Makes the commit end a consumer's ownership of all its tables.
+    pub(crate) fn release_tables_of(&mut self, consumer: &str) -> Result<(), Error> {
+        let Generations { owners, .. } = ready(Generations::read(self.catalog_reader(self.driver(OWN)?)))?;
+        for table in owners.tables_of(consumer) {
+            self.writes.insert(&owners::row_of(table), None);
+        }
+        Ok(())
     }
 }

@@ -25,7 +25,16 @@ fn rebuilding_work(
     filter: &Filter<'_>,
     rebuilt: &[&str],
 ) -> Result<Option<(WritePointer, Vec<Delivered>)>, Failure> {
-    let call = Call::Follow(Follow { holder: "copy", cursor: b"", action: FollowAction::Poll(0) });
+    work_of(peer, "copy", filter, rebuilt)
+}
+
+fn work_of(
+    peer: &mut Peer,
+    consumer: &str,
+    filter: &Filter<'_>,
+    rebuilt: &[&str],
+) -> Result<Option<(WritePointer, Vec<Delivered>)>, Failure> {
+    let call = Call::Follow(Follow { holder: consumer, cursor: b"", action: FollowAction::Poll(0) });
     let extension =
         Extension::Consume(filter.clone(), Consume { begin: Begin::default(), batch: 3, rebuilt: rebuilt.to_vec() });
     let request = ExtendedCall { call, extension };
@@ -40,6 +49,11 @@ fn rebuilding_work(
         other => panic!("{other:?}"),
     });
     Ok(tx.map(|tx| (tx, changes.collect())))
+}
+
+fn remove_consumer(peer: &mut Peer) {
+    peer.send(&Call::Follow(Follow { holder: "copy", cursor: b"", action: FollowAction::Remove }));
+    peer.receive().unwrap();
 }
 
 type Rows = BTreeMap<(String, Vec<u8>), Vec<u8>>;
@@ -155,8 +169,7 @@ fn other_selectors_are_refused_until_the_consumer_is_removed() {
     assert_eq!(keys_of(&mut peer, overlapping).unwrap(), [b"a1", b"ab"]);
     let refusal = keys_of(&mut peer, vec![Selector::Prefix("t", b"b")]).unwrap_err();
     assert!(refusal.kind == FailureKind::Invalid && refusal.message.contains("remove_holder"), "{refusal}");
-    peer.send(&Call::Follow(Follow { holder: "copy", cursor: b"", action: FollowAction::Remove }));
-    peer.receive().unwrap();
+    remove_consumer(&mut peer);
     assert_eq!(keys_of(&mut peer, vec![Selector::Prefix("t", b"b")]).unwrap(), [b"b"]);
 }
 
@@ -206,7 +219,7 @@ fn any_process_finishes_a_rebuild_and_only_once() {
     first.write(&[Write::Put("source", b"new", b"")]).unwrap();
     // The first process stalls in the last step of the restart. The second one does not even name the tables.
     let (stalled, _) = rebuilding_work(&mut first, &only_source(), &["index", "counts"]).unwrap().unwrap();
-    second.write(&[Write::Put("index", b"left by a kill", b"")]).unwrap();
+    assert!(second.write(&[Write::Put("index", b"between the steps", b"")]).is_err());
     assert!(work(&mut second, &Filter::default()).unwrap_err().message.contains("other tables or topics"));
     let (tx, _) = work(&mut second, &Filter { skips_copy: true, ..only_source() }).unwrap().unwrap();
     second.commit(tx, &[]).unwrap();
@@ -225,10 +238,11 @@ fn consumer_rebuilds_its_tables_when_the_feed_has_gone_on() {
     // The record of another database, such as a restore leaves it, has a position that this feed does not know.
     let (consumers, restored) = (Table::new("seriatim.consumers"), Served::start());
     let record = served.db.snapshot().unwrap().get(&consumers, b"copy").unwrap().unwrap();
-    restored.db.run(|tx| tx.put(&consumers, b"copy", &record)).unwrap();
     let mut peer = restored.connect();
-    peer.write(&[Write::Put("source", b"b", b""), Write::Put("index", b"a", b""), Write::Add("counts", b"", 1)])
-        .unwrap();
+    peer.write(&[Write::Put("source", b"a", b"")]).unwrap();
+    index_all(&mut peer, &only_source()).unwrap();
+    restored.db.run(|tx| tx.put(&consumers, b"copy", &record)).unwrap();
+    peer.write(&[Write::Delete("source", b"a"), Write::Put("source", b"b", b"")]).unwrap();
     assert!(work(&mut peer, &only_source()).unwrap_err().message.contains("`rebuilds`"));
     index_all(&mut peer, &only_source()).unwrap();
     assert_indexed(&mut peer, &["b"]);
@@ -305,8 +319,69 @@ fn running_consumer_cannot_add_a_rebuilt_table() {
     assert!(refusal.kind == FailureKind::Invalid && refusal.message.contains("remove_holder"), "{refusal}");
     assert_eq!(stored(&mut peer, &["orders"]).len(), 1);
 
-    peer.send(&Call::Follow(Follow { holder: "copy", cursor: b"", action: FollowAction::Remove }));
-    peer.receive().unwrap();
+    remove_consumer(&mut peer);
     served.db.empty_table("index").unwrap();
     assert!(rebuilding_work(&mut peer, &only_source(), &["index", "further"]).unwrap().is_some());
+}
+
+#[test]
+fn only_its_consumer_writes_to_a_rebuilt_table() {
+    let served = Served::start();
+    let mut peer = served.connect();
+    peer.write(&[Write::Put("source", b"a", b"")]).unwrap();
+    index_all(&mut peer, &only_source()).unwrap();
+    let foreign = [Write::Put("index", b"foreign", b""), Write::Delete("index", b"a"), Write::Add("counts", b"", 1)];
+    for write in foreign {
+        let refusal = peer.write(&[Write::Put("source", b"lost", b""), write]).unwrap_err();
+        assert!(refusal.kind == FailureKind::Invalid && refusal.message.contains("remove_holder"), "{refusal}");
+    }
+    let refusal = served.db.run(|tx| tx.put(&Table::new("index"), b"local", b"")).unwrap_err();
+    assert!(refusal.to_string().contains("effects of consumer"), "{refusal}");
+    assert_indexed(&mut peer, &["a"]);
+
+    // The ownership outlasts the table, and ends with the consumer.
+    served.db.drop_table("index").unwrap();
+    assert!(served.db.create_table(&Table::new("index")).unwrap());
+    assert!(peer.write(&foreign[..1]).is_err());
+    remove_consumer(&mut peer);
+    peer.write(&foreign).unwrap();
+}
+
+#[test]
+fn write_that_is_under_way_at_a_claim_is_refused() {
+    let served = Served::start();
+    let (mut peer, mut writer) = (served.connect(), served.connect());
+    let tx = writer.begin(&[Write::Put("index", b"foreign", b"")]);
+    index_all(&mut peer, &only_source()).unwrap();
+    let refusal = writer.commit(tx, &[]).unwrap_err();
+    assert!(refusal.is_retryable && refusal.message.contains("given to a consumer"), "{refusal}");
+    assert_eq!(stored(&mut peer, &["index"]), Rows::new());
+}
+
+#[test]
+fn two_consumers_cannot_rebuild_one_table() {
+    let served = Served::start();
+    let mut peer = served.connect();
+    index_all(&mut peer, &only_source()).unwrap();
+    let refusal = work_of(&mut peer, "second", &only_source(), &["own", "index"]).unwrap_err();
+    assert!(refusal.kind == FailureKind::Invalid && refusal.message.contains("remove_holder"), "{refusal}");
+    peer.write(&[Write::Put("own", b"still free", b"")]).unwrap();
+    remove_consumer(&mut peer);
+    assert!(work_of(&mut peer, "second", &only_source(), &["index"]).unwrap().is_some());
+}
+
+#[test]
+fn row_that_gets_in_before_a_claim_ends_the_claim() {
+    // The first request leaves a claim record. In another database, that record looks like a kill after the first step.
+    let (claimed, served) = (Served::start(), Served::start());
+    rebuilding_work(&mut claimed.connect(), &only_source(), &["counts", "index"]).unwrap();
+    let consumers = Table::new("seriatim.consumers");
+    let record = claimed.db.snapshot().unwrap().get(&consumers, b"copy").unwrap().unwrap();
+    served.db.run(|tx| tx.put(&consumers, b"copy", &record)).unwrap();
+    let mut peer = served.connect();
+    peer.write(&[Write::Put("index", b"foreign", b"")]).unwrap();
+
+    assert!(index_all(&mut peer, &only_source()).unwrap_err().message.contains("has rows"));
+    peer.write(&[Write::Put("index", b"second", b""), Write::Add("counts", b"", 1)]).unwrap();
+    assert_eq!(stored(&mut peer, &["index"]).len(), 2);
 }

@@ -39,7 +39,7 @@ use crate::db::Db;
 use crate::error::Error;
 use crate::identity::records;
 use crate::identity::shards::kinds;
-use crate::logged::generations;
+use crate::logged::{generations, owners};
 use crate::read::row::Table;
 use crate::read::{Reader, Source, ready};
 use crate::sequencer::TransportError;
@@ -118,6 +118,7 @@ impl Copier {
         let mut reserved = read_reserved(reader, kinds::TAG)?;
         let horizons = read_reserved(reader, horizon::TAG)?;
         reserved.extend(read_reserved(reader, generations::TAG)?);
+        reserved.extend(read_reserved(reader, owners::TAG)?);
         end_if_still_open(transaction)?;
 
         let (tables, _) = ready(all_tables(reader, stored_tables))?;

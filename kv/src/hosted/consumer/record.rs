@@ -6,7 +6,7 @@
 //!          the last key that was copied of the first uncopied table → empty, or no value before that table's first row
 //!          for each uncopied table: name → 01 for counters, else 00
 //!          for each table that a restart has to empty: name → 02
-//!          for each table that a restart may empty: name → 03
+//!          for each table that a new consumer has to claim: name → 03
 //! ```
 
 use std::collections::VecDeque;
@@ -20,7 +20,7 @@ use crate::store::StoreError;
 
 const FORMAT: u8 = 1;
 const TO_EMPTY: u8 = 2;
-const REBUILT: u8 = 3;
+const TO_CLAIM: u8 = 3;
 
 /// The stored state of a consumer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,8 +37,8 @@ pub(super) struct Record {
     pub copied_to: Option<Vec<u8>>,
     /// The tables that are emptied before the consumer starts over. Only a restart record has any.
     pub to_empty: Vec<String>,
-    /// The rebuilt tables with which the consumer has started. Only these are known to have had no rows then.
-    pub rebuilt: Vec<String>,
+    /// The tables that the consumer has to own before it starts. Only a claim record has any.
+    pub to_claim: Vec<String>,
 }
 
 /// A table that a consumer's first copy has not finished.
@@ -63,17 +63,23 @@ impl Record {
             uncopied: uncopied.into(),
             copied_to: None,
             to_empty: Vec::new(),
-            rebuilt: Vec::new(),
+            to_claim: Vec::new(),
         }
     }
 
     /// The record with which a consumer starts over (`restart.rs`).
     pub fn of_restart(position: FeedPosition, before: &Record, to_empty: Vec<String>) -> Record {
-        Record {
-            to_empty,
-            rebuilt: before.rebuilt.clone(),
-            ..Record::of_start(position, before.selectors, before.started, Vec::new())
-        }
+        Record { to_empty, ..Record::of_start(position, before.selectors, before.started, Vec::new()) }
+    }
+
+    /// The record of a new consumer that does not own its rebuilt tables yet (`claim.rs`). Its position only tells the
+    /// record from an earlier claim.
+    pub fn of_claim(position: FeedPosition, selectors: u64, to_claim: Vec<String>) -> Record {
+        Record { to_claim, ..Record::of_start(position, selectors, WritePointer(0), Vec::new()) }
+    }
+
+    pub fn is_claim(&self) -> bool {
+        !self.to_claim.is_empty()
     }
 
     pub fn is_restart(&self) -> bool {
@@ -121,8 +127,8 @@ impl Record {
         for name in &self.to_empty {
             put_write(&mut out, name.as_bytes(), Some(&[TO_EMPTY]));
         }
-        for name in &self.rebuilt {
-            put_write(&mut out, name.as_bytes(), Some(&[REBUILT]));
+        for name in &self.to_claim {
+            put_write(&mut out, name.as_bytes(), Some(&[TO_CLAIM]));
         }
         out
     }
@@ -138,12 +144,12 @@ impl Record {
         let (copied_to, has_copied) = fields.next()?;
         let mut uncopied = VecDeque::new();
         let mut to_empty = Vec::new();
-        let mut rebuilt = Vec::new();
+        let mut to_claim = Vec::new();
         for (name, kind) in fields {
             let name = str::from_utf8(name).ok()?.to_owned();
             match kind? {
                 [TO_EMPTY] => to_empty.push(name),
-                [REBUILT] => rebuilt.push(name),
+                [TO_CLAIM] => to_claim.push(name),
                 kind => uncopied.push_back(UncopiedTable { name, is_counters: kind == [1] }),
             }
         }
@@ -154,7 +160,7 @@ impl Record {
             uncopied,
             copied_to: has_copied.map(|_| copied_to.to_vec()),
             to_empty,
-            rebuilt,
+            to_claim,
         })
     }
 }

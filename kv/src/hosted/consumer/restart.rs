@@ -11,24 +11,19 @@
 //! Every process that finds a restart record does steps 2 to 4, so a kill leaves nothing undone. A process that is late
 //! does no harm. It cannot empty a table after step 4, and its holder is never ahead of the new record.
 
+use seriatim_core::StoreName;
 use seriatim_core::feed::FeedPosition;
 use seriatim_core::text::quote;
-use seriatim_core::{Isolation, StoreName};
 
 use super::record::Record;
 use super::{WorkRequest, has_lost_position};
 use crate::error::Error;
-use crate::hosted::{Held, Host};
+use crate::hosted::Host;
 use crate::logged::Clearing;
 use crate::logged::follower::{FollowOptions, Follower};
 use crate::read::internal::CONSUMERS;
 use crate::read::row::Table;
-use crate::tx::Tx;
 use crate::tx::manage::manageable;
-use crate::tx::options::RunOptions;
-
-/// The label of the commits of a restart.
-const LABEL: &str = "seriatim.restart";
 
 impl WorkRequest<'_> {
     /// Fails if emptying the rebuilt tables would lose rows that a first copy does not bring back.
@@ -57,33 +52,6 @@ impl WorkRequest<'_> {
         Ok(())
     }
 
-    /// Fails if a rebuilt table of a new consumer has rows. They are not this consumer's, so they must never be removed.
-    pub(super) fn check_rebuilt_are_empty(&self, held: &Held<'_>) -> Result<(), Error> {
-        for name in self.rebuilt {
-            if held.unchecked_reader().scan(&held.table(name)?.table, ..)?.next().transpose()?.is_some() {
-                return Err(Error::argument(format!(
-                    "table {} has rows that the new consumer {} has not written, and would lose them in a rebuild: \
-                     call empty_table if they are left from an earlier consumer, or else rebuild another table",
-                    quote(name),
-                    quote(self.name)
-                )));
-            }
-        }
-        Ok(())
-    }
-
-    /// Fails if the request rebuilds a table that the consumer has not named at its start, when the table was checked.
-    pub(super) fn check_rebuilt_since_start(&self, stored: &Record) -> Result<(), Error> {
-        let is_unchecked = |name: &&&str| !stored.rebuilt.iter().any(|checked| checked == **name);
-        let Some(name) = self.rebuilt.iter().find(is_unchecked) else { return Ok(()) };
-        Err(Error::argument(format!(
-            "consumer {} has started without rebuilding table {}, which may have rows of others: call remove_holder, \
-             and empty the tables of the consumer's effects, to start over",
-            quote(self.name),
-            quote(name)
-        )))
-    }
-
     /// Whether the consumer starts over after this error, instead of failing.
     pub(super) fn restarts_after(&self, error: &Error) -> bool {
         !self.rebuilt.is_empty() && (has_lost_position(error) || matches!(error, Error::TableCleared { .. }))
@@ -94,7 +62,7 @@ impl Host {
     /// Does step 1, unless the consumer's record is no longer `stored`.
     pub(super) fn record_restart(&self, consumer: &str, stored: &Record, tables: Vec<String>) -> Result<(), Error> {
         let restart = Record::of_restart(self.end_of_feed()?, stored, tables).encode();
-        self.while_record_is(consumer, stored, |tx| tx.put(&Table::new(CONSUMERS), consumer.as_bytes(), &restart))
+        self.while_record_is(consumer, Some(stored), |tx| tx.put(&Table::new(CONSUMERS), consumer.as_bytes(), &restart))
     }
 
     /// Does steps 2 and 3. Returns false if the restart record has been replaced, because the feed no longer reaches back
@@ -112,27 +80,12 @@ impl Host {
             Err(error) => return Err(error),
         }
         for table in &restart.to_empty {
-            self.while_record_is(consumer, restart, |tx| tx.clear_table(table, Clearing::Empty).map(drop))?;
+            self.while_record_is(consumer, Some(restart), |tx| tx.clear_table(table, Clearing::Empty).map(drop))?;
         }
         Ok(true)
     }
 
     pub(super) fn end_of_feed(&self) -> Result<FeedPosition, Error> {
         Ok(self.db.follow(FollowOptions::default())?.position())
-    }
-
-    /// Commits the writes of `write`, but only if the consumer's record is `expected` at the time of the commit.
-    fn while_record_is(
-        &self,
-        consumer: &str,
-        expected: &Record,
-        write: impl Fn(&mut Tx<'_>) -> Result<(), Error>,
-    ) -> Result<(), Error> {
-        let options = RunOptions { isolation: Isolation::Serializable, ..RunOptions::default() };
-        let expected = Some(expected.encode());
-        let done = self.db.with_label(LABEL).run_with(options, |tx| {
-            if tx.get(&Table::new(CONSUMERS), consumer.as_bytes())? == expected { write(tx) } else { Ok(()) }
-        });
-        done.map(drop)
     }
 }

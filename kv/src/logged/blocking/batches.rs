@@ -122,14 +122,17 @@ impl Driver {
         let mut changes = ChangeSet::of_writes([&receipt[..]]);
         // The program that has recorded the batch knows no generations.
         let mut writes = Buffer::new();
+        let mut written_tables = Vec::new();
         for table in tables_of(recorded.rows()) {
             let generation = self.generation(table.name(), &snapshot)?;
             changes.reads.push(clearing_id(&table, open.tx()));
+            written_tables.push(table.in_generation(generation));
             let Range { start, end } = rows_of(&table)?;
             for (row, value) in recorded.range(&start, &end) {
                 writes.insert(&row_in_generation(row, generation), value);
             }
         }
+        self.check_owners(&written_tables, &writes, &snapshot)?;
         self.check_rows(&writes, &mut changes)?;
         writes.insert(&receipt, Some(&[]));
         let entry = logged::encode(&writes, &self.tables(&snapshot)?, &[]);

@@ -75,6 +75,7 @@ impl Driver {
         policy: &RetryPolicy,
     ) -> Result<End, Error> {
         self.plan_reminders(&mut touched, snapshot)?;
+        self.check_owners(&touched.tables, &touched.writes, snapshot)?;
         let new_kinds = self.new_kinds(&touched, snapshot)?;
         self.send(open, snapshot, touched, &new_kinds, policy)
     }
@@ -129,7 +130,7 @@ impl Driver {
     }
 
     /// Checks and encodes one commit of a batch. `checked_tables` has the tables of an earlier commit of the batch,
-    /// which all match their stored kinds. Most commits of a batch write the same tables, and are not checked again.
+    /// which all match their stored kinds and have no owner. Most commits of a batch write the same tables, and are not checked again.
     ///
     /// The earlier commit may have another snapshot. That does no harm, because a transaction joins a batch only if it
     /// has itself found a stored kind for each table that it writes (`Held::can_share_commit`).
@@ -146,8 +147,9 @@ impl Driver {
         self.plan_reminders(&mut touched, &snapshot)?;
         let mut new_kinds = Vec::new();
         if !touched.tables.iter().map(Table::identity).eq(checked_tables.iter().map(Table::identity)) {
+            let are_unowned = self.check_owners(&touched.tables, &touched.writes, &snapshot)?;
             new_kinds = self.new_kinds(&touched, &snapshot)?;
-            if new_kinds.is_empty() {
+            if are_unowned && new_kinds.is_empty() {
                 checked_tables.clone_from(&touched.tables);
             }
         }
@@ -166,6 +168,23 @@ impl Driver {
             io.report(None, &error);
         }
         threads.note_commit(core, io);
+    }
+
+    /// Fails if a transaction has written to a table that belongs to another consumer. Returns true if the mirror shows
+    /// that none of the written tables has an owner.
+    #[inline]
+    pub(super) fn check_owners(&self, tables: &[Table], writes: &Buffer, snapshot: &Snapshot) -> Result<bool, Error> {
+        let Process { core, io, .. } = self.process();
+        if core.are_unowned(tables, snapshot) {
+            return Ok(true);
+        }
+        ready(core.check_owners(io, snapshot, tables, writes)).map(|()| false)
+    }
+
+    /// The consumer that owns a table at `snapshot`.
+    pub fn owner(&self, table: &str, snapshot: &Snapshot) -> Result<Option<Box<str>>, Error> {
+        let Process { core, io, .. } = self.process();
+        ready(core.owner(io, snapshot, table))
     }
 
     /// The tables that a transaction has written and whose kind (counters, time to live) is not stored yet. Fails if

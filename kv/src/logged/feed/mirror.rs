@@ -24,6 +24,7 @@ use crate::counter::horizon::Horizon;
 use crate::logged::Settings;
 use crate::logged::generations::{Generation, Generations, KnownGenerations};
 use crate::logged::injected_bugs::Hooks;
+use crate::logged::owners;
 use crate::logged::reads::cache::Cache;
 use crate::logged::reads::catalog::Catalog;
 use crate::store::partitions::{Header, Order, Partition};
@@ -281,6 +282,10 @@ impl Mirror {
         let mut clears_table = false;
         // A horizon of a table of counters changes no value.
         for write in entry.writes().filter(|write| write.partition.is_none() && !Horizon::is_row(write.row)) {
+            if owners::is_row(write.row) {
+                self.generations.note(write);
+                continue;
+            }
             // A generation record sorts before the kinds, so it comes first in its entry.
             if Generation::is_row(write.row) {
                 clears_table = true;
@@ -509,6 +514,14 @@ impl Mirror {
         if is_complete && generations.follow(self.recent.after(snapshot.csn)).is_ok() {
             self.generations = KnownGenerations::Current(generations);
         }
+    }
+
+    /// The generations as of the mirror's end, if they have been loaded and the mirror has every commit of `snapshot`.
+    #[inline]
+    pub fn generations_covering(&self, snapshot: &Snapshot) -> Option<&Generations> {
+        self.covers(snapshot.id.boot, snapshot.csn).ok()?;
+        let KnownGenerations::Current(generations) = &self.generations else { return None };
+        Some(generations)
     }
 
     /// The kinds of all tables as of the mirror's end, if they have been loaded.

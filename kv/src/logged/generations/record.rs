@@ -12,7 +12,7 @@ use crate::store::{StoreError, Version};
 
 /// The byte that follows the reserved prefix in the row of a generation record.
 pub(crate) const TAG: u8 = b'c';
-pub(super) static RECORD_ROWS: LazyLock<Vec<u8>> = LazyLock::new(|| records::row(TAG, &[]));
+static RECORD_ROWS: LazyLock<Vec<u8>> = LazyLock::new(|| records::row(TAG, &[]));
 
 /// One version of a table's generation record. The default stands for a table that was never cleared.
 #[derive(Clone, Copy, Debug, Default)]

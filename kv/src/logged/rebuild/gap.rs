@@ -30,6 +30,7 @@ use crate::logged::feed::entry::{Kind, Write};
 use crate::logged::feed::loss;
 use crate::logged::generations::{self, Generation};
 use crate::logged::io::Io;
+use crate::logged::owners;
 use crate::read::ready;
 use crate::read::row::{Table, table_end};
 use crate::store::Version;
@@ -46,7 +47,7 @@ enum Evidence {
     Counters,
 }
 
-/// The kinds, generations and horizons that every rebuilt partition must get, with older versions first. `bases` are
+/// The kinds, generations, horizons and owners that every rebuilt partition must get, with older versions first. `bases` are
 /// the copies to take them from if no partition is intact.
 pub(super) fn reserved_rows(
     found: &Found,
@@ -60,7 +61,7 @@ pub(super) fn reserved_rows(
         ready(found.db.examine(&found.io, copy.partition, &mut 0))?;
     }
     for &copy in intact.unwrap_or(bases) {
-        for tag in [kinds::TAG, horizon::TAG, generations::TAG] {
+        for tag in [kinds::TAG, horizon::TAG, generations::TAG, owners::TAG] {
             for stored in found.rows_in(copy, records::row(tag, &[])..records::row(tag + 1, &[]))? {
                 for Version { pointer, value } in stored.versions.newest {
                     versions.insert((stored.row.clone(), pointer), value);

@@ -300,6 +300,8 @@ async def table_consumer_rebuilds_its_tables(stage: Stage) -> None:
     await db.put(c="1")
     equal(await catch_up(), [("c", False)], "a consumer that goes on")
     equal(await derived(), (["a", "b", "c"], 3), "its tables")
+    error = await fails(db.fill(["not from the consumer"], table=index), "invalid-argument", retryable=False)
+    expect(index in error["message"] and "remove_holder" in error["message"], f"the table and the way out in {error}")
 
     await db.call("empty_table")
     await db.put(d="1")
@@ -313,3 +315,5 @@ async def table_consumer_rebuilds_its_tables(stage: Stage) -> None:
     await fails(catch_up(rebuilds=["t" * 256]), "invalid-argument")
     await fails(catch_up(rebuilds=[f"table-{number}" for number in range(257)]), "invalid-argument")
     equal(await derived(), (["d", "e"], 2), "the tables after the refusals")
+    await db.step("table_remove_holder", holder=db.table)
+    await db.fill(["not from the consumer"], table=index)
