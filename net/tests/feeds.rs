@@ -448,3 +448,22 @@ fn bad_input_gets_a_typed_error_and_changes_nothing() {
     assert_eq!(server.status_by(client, Op::Status, tx), Status::Open);
     assert_eq!(server.follow(client, after(0)).last, CommitNumber(0));
 }
+
+/// Values expire by write pointers.
+#[test]
+fn pointers_keep_their_pace_after_a_clock_that_was_ahead() {
+    const DAY_MS: i64 = 24 * 3_600_000;
+    let machine = machine();
+    machine.clock.step_wall_ms(DAY_MS);
+    let (mut server, client) = start(&machine);
+    server.begin(client);
+    server.stop();
+    drop(server);
+    machine.clock.step_wall_ms(-DAY_MS);
+    let (mut server, client) = machine.start_connected();
+    server.pass(Duration::from_secs(1));
+    let before = server.begin(client).0;
+    server.pass(Duration::from_secs(100));
+    let went_ms = server.begin(client).0.ms_since_epoch() - before.ms_since_epoch();
+    assert!((98_900..=99_100).contains(&went_ms), "{went_ms} ms");
+}

@@ -28,6 +28,10 @@ impl Holds {
         }
     }
 
+    pub fn serves_tephra(&self) -> bool {
+        self.serves_tephra
+    }
+
     /// Cheap; called in every turn.
     #[inline]
     pub fn maintain(&mut self, run: &mut RunState, published: &mut Published, is_open: bool, now: Now) {

@@ -35,6 +35,10 @@ impl<S: Storage> GroupCommit<S> {
         run.fences.count(published, run.writer.released_to());
         if run.bounds.is_sample_due(now.monotonic) {
             let for_later_runs = run.bounds.sample(now, run.snapshots.newest(), self.log.last_index());
+            // Only tables need the pace. Tephra's clients wait until the clock has reached the counter.
+            if !published.feeds().is_empty() && !self.holds.serves_tephra() {
+                run.window.keep_pace(&run.publisher, now);
+            }
             if is_open {
                 run.appender.log_ahead(for_later_runs);
                 run.bounds.update_hold_mark(&mut run.publisher, now);

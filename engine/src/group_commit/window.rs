@@ -14,6 +14,19 @@ const COUNTER_AHEAD_MS_MAX: u64 = 60_000;
 const WINDOW_AHEAD_MS: u64 = 100;
 /// Time without a request for pointers after which the sequencer counts as idle: 5 s.
 const IDLE_AFTER: Duration = Duration::from_secs(5);
+/// The lead of the counter over the clock from which a [`Pace`] begins: 5 min. Crashes and restores leave less.
+const PACED_LEAD_MS_MIN: u64 = 300_000;
+/// A [`Pace`] is slower than real time by one part in this many, so that the clock catches up in the end.
+const PACE_LOSS_DIVISOR: u64 = 100;
+
+/// A stand-in for a clock that is far behind the pointer counter, as after a run whose clock was ahead. Values expire by
+/// write pointers, so a counter that waited for the clock would keep all values alive until then.
+#[derive(Clone, Copy)]
+struct Pace {
+    /// The time that the counter showed at the monotonic time `since`.
+    from_ms: u64,
+    since: Duration,
+}
 
 /// The pointers of one run: how far they are reserved, and whether any more are issued.
 pub(super) struct Window {
@@ -23,18 +36,35 @@ pub(super) struct Window {
     ticked_to: WritePointer,
     /// The stop event is queued: this run issues no further pointer.
     has_stopped: bool,
+    pace: Option<Pace>,
 }
 
 impl Window {
     pub fn new(end: WritePointer) -> Window {
-        Window { requested: end, ticked_to: WritePointer(0), has_stopped: false }
+        Window { requested: end, ticked_to: WritePointer(0), has_stopped: false, pace: None }
+    }
+
+    /// Lets the counter go on at its own [`Pace`], if the counter is far ahead of the clock.
+    pub fn keep_pace(&mut self, publisher: &Publisher, now: Now) {
+        let from_ms = publisher.next_pointer().ms_since_epoch();
+        if from_ms >= self.clock_ms(now) + PACED_LEAD_MS_MIN {
+            self.pace = Some(Pace { from_ms, since: now.monotonic });
+        }
+    }
+
+    /// The time that pointers follow.
+    #[inline]
+    fn clock_ms(&self, now: Now) -> u64 {
+        let Some(Pace { from_ms, since }) = self.pace else { return now.wall_ms };
+        let passed_ms = now.monotonic.saturating_sub(since).as_millis() as u64;
+        now.wall_ms.max(from_ms + passed_ms - passed_ms / PACE_LOSS_DIVISOR)
     }
 
     /// Advances the pointer counter to the clock, and returns the events that record the jump.
     #[inline]
     pub fn tick(&mut self, publisher: &mut Publisher, now: Now) -> Vec<Event> {
         // Events now in the ring name pointers before the jump; later events may name pointers after it.
-        publisher.sequencer().tick(now.wall_ms);
+        publisher.sequencer().tick(self.clock_ms(now));
         let ticks = publisher.take_ticks();
         self.ticked_to = publisher.next_pointer();
         ticks
@@ -49,7 +79,7 @@ impl Window {
     /// Queues the next window once half of the last one is used. A group takes `sync` to become durable.
     #[inline]
     pub fn renew(&mut self, publisher: &mut Publisher, is_idle: bool, sync: Duration, now: Now) {
-        let clock = WritePointer::at_ms(now.wall_ms);
+        let clock = WritePointer::at_ms(self.clock_ms(now));
         let reach = publisher.next_pointer().max(clock);
         let ahead_ms = match (reach.ms_since_epoch() - clock.ms_since_epoch() > COUNTER_AHEAD_MS_MAX, is_idle) {
             (true, _) => WINDOW_AHEAD_MS,

@@ -31,8 +31,10 @@ impl StartTime {
         let days = ahead_ms / DAY_MS;
         if behind_ms > STEP_MS_MAX {
             let seconds = behind_ms / 1_000;
-            warn!("the clock is {seconds} s behind the log, so no value expires until the clock has caught up");
-            notes.push(format!("the clock is {seconds} s behind the last durable time; pointers wait for it there"));
+            warn!(
+                "the clock is {seconds} s behind the log, so values may expire late: correct the clock if it is wrong"
+            );
+            notes.push(format!("the clock is {seconds} s behind the last durable time; pointers do not go back to it"));
         } else if ahead_ms > PAUSE_MS_MAX && !options.accept_clock {
             error!(
                 "the clock is {days} days ahead of the last durable time, so commits are dated from that time on, and values \
