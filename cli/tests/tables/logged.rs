@@ -112,6 +112,35 @@ fn missing_log_is_named_and_not_replaced() {
 }
 
 #[test]
+fn long_key_stops_a_restore_only_while_it_has_a_value() {
+    if postgres::programs().or_else(|| installed("postgres", "postgresql")).is_none() {
+        return;
+    }
+    let (server, home) = (postgres::start("fsync=on", None).unwrap(), tempfile::tempdir().unwrap());
+    until("PostgreSQL answers", || postgres::query(&server, "SELECT 1").ok());
+    let address = postgres::address(&server, postgres::USER);
+    std::fs::write(home.path().join("bank.toml"), format!("rome = {address:?}\n")).unwrap();
+    let run = |line: &str| Ended::after(command(&format!("tables {line}")).current_dir(&home));
+    let change = |write: &dyn Fn(&Db)| {
+        write(&Db::open(home.path().join("shop")).unwrap());
+        run("backup --data shop --to backup").prints(0, "");
+    };
+    let (dropped, kept, counts) = (Table::new("dropped"), Table::new("kept"), Table::new("counts").with_adds());
+    let long_key = [b'k'; 5_000];
+    run("init --data shop").prints(0, "");
+    change(&|db| db.run(|tx| tx.put(&dropped, &long_key, b"").and(tx.put(&kept, b"short", b"v"))).unwrap());
+    change(&|db| db.run(|tx| tx.put(&kept, &long_key, b"").and(tx.add(&counts, &long_key, 1))).unwrap());
+    change(&|db| assert!(db.drop_table("dropped").unwrap()));
+    change(&|db| db.run(|tx| tx.delete(&counts, &long_key)).unwrap());
+    run("restore backup --stores bank.toml --to data").fails(1, "of table \"kept\" is too long for these stores");
+
+    change(&|db| db.run(|tx| tx.delete(&kept, &long_key)).unwrap());
+    run("restore backup --stores bank.toml --to data").prints(0, "restored");
+    let served = Served::tables(command("tables serve --stores bank.toml --data data").current_dir(&home));
+    assert_eq!(served.run("tables scan kept").out(), "short\tv\n");
+}
+
+#[test]
 fn wiped_postgres_table_is_named_and_restored() {
     if postgres::programs().or_else(|| installed("postgres", "postgresql")).is_none() {
         return;

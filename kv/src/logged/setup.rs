@@ -32,12 +32,14 @@
 //! | `setup.rs` | creating, opening and verifying |
 //! | `manifest.rs` | the manifest and its encoding, and which partition a row belongs to |
 //! | `loader.rs` | writing the rows and entries of a backup into partitions that are not in service |
+//! | `oversized.rs` | the keys of a backup that are too long for the new stores |
 //! | `restore.rs` | the steps before and after that loading, for a database that is not open yet |
 //! | `conversion.rs` | the partitions' part in turning a direct database into a logged one |
 
 pub(crate) mod conversion;
 pub(crate) mod loader;
 pub(crate) mod manifest;
+mod oversized;
 pub(crate) mod restore;
 
 use std::sync::Arc;

@@ -23,6 +23,7 @@ use foldhash::{HashMap, HashMapExt};
 use seriatim_core::{CommitNumber, StoreName, WritePointer};
 
 use super::manifest::Manifest;
+use super::oversized::OversizedKeys;
 use crate::admin::backup::source::BackupSource;
 use crate::admin::catalog;
 use crate::counter::horizon::Horizon;
@@ -32,6 +33,7 @@ use crate::error::boxed::BoxError;
 use crate::identity::shards::kinds;
 use crate::identity::{Mismatch, records};
 use crate::logged::Settings;
+use crate::logged::blocking::io::Blocking;
 use crate::logged::feed::entry::{Decoded, Kind, Write};
 use crate::logged::garbage::{Encoded, Garbage};
 use crate::logged::generations::ended_by;
@@ -41,7 +43,7 @@ use crate::read::row::{Table, table_end};
 use crate::store::partitions::{
     Header, Layout, Order, Partition, Position, Put, Query, Reach, Read, Removal, Step, StoreScan,
 };
-use crate::store::{PAGE_BYTES_MAX, PageLimits, Row, Version, is_reserved};
+use crate::store::{DynStore, PAGE_BYTES_MAX, PageLimits, Row, Version, is_reserved};
 
 /// A key that sorts after every row, including the reserved rows. It ends a range that covers a whole partition.
 const END: [u8; 9] = [0xff; 9];
@@ -255,22 +257,35 @@ impl Loader {
 
     /// Writes the copy of `source`, and then its entries, in batches of a limited size. Only the reserved rows and the
     /// rows for which `is_wanted` returns true are written. `progress` is called after each batch, and can end the
-    /// loading with an error. The futures of `io` must be ready at once, as those of `Blocking` are.
+    /// loading with an error.
     pub fn load_source(
         &mut self,
-        io: &impl Io,
+        io: &Blocking,
         source: &mut dyn BackupSource,
         is_wanted: &dyn Fn(&[u8]) -> bool,
         progress: &mut dyn FnMut(&Loaded) -> Result<(), BoxError>,
     ) -> Result<Loaded, BoxError> {
         let mut loaded = Loaded { position: source.extent().copied_at.csn, ..Loaded::default() };
+        let mut row_bytes_max = usize::MAX;
+        for target in self.targets.values() {
+            row_bytes_max = row_bytes_max.min(io.store(target.store).map_err(Error::from)?.row_bytes_max());
+        }
+        let mut oversized = OversizedKeys::new(row_bytes_max);
+        let is_loaded = |row: &[u8]| row.len() <= row_bytes_max && is_wanted(row);
         let mut rows = Vec::new();
         let mut batch = BatchSize::default();
         source.read_rows(&mut |row, version| {
             loaded.rows += 1;
             self.newest = self.newest.max(version.pointer);
             if is_reserved(row) || (self.targets.contains_key(&self.manifest.partition_of(row)) && is_wanted(row)) {
-                rows.push((row.to_vec(), version.clone()));
+                let value = version.value.as_deref();
+                self.learn(row, value)?;
+                let is_counter = self.table_of(row).is_some_and(|known| known.table.is_counters());
+                let kind = if is_counter { Kind::Counter } else { Kind::Plain };
+                oversized.note(Write { kind, row, version: version.pointer, value, partition: None });
+                if row.len() <= row_bytes_max {
+                    rows.push((row.to_vec(), version.clone()));
+                }
             }
             if batch.fills_with(1, row.len() + version.value.as_ref().map_or(0, Vec::len)) {
                 ready(self.load_rows(io, &take(&mut rows)))?;
@@ -285,14 +300,20 @@ impl Loader {
             loaded.position = piece.csn;
             let entry = Decoded::new(&self.manifest, piece.csn, piece.tx, &piece.bytes)?;
             let is_full = batch.fills_with(entry.write_count().max(1), entry.written_bytes());
+            for write in entry.writes() {
+                if write.partition.is_none_or(|number| self.targets.contains_key(&number) && is_wanted(write.row)) {
+                    oversized.note(write);
+                }
+            }
             entries.push(entry);
             if is_full {
-                ready(self.load_entries(io, &take(&mut entries), is_wanted))?;
+                ready(self.load_entries(io, &take(&mut entries), &is_loaded))?;
                 progress(&loaded)?;
             }
             Ok(())
         })?;
-        ready(self.load_entries(io, &entries, is_wanted))?;
+        ready(self.load_entries(io, &entries, &is_loaded))?;
+        oversized.check()?;
         Ok(Loaded { newest: self.newest, ..loaded })
     }
 
