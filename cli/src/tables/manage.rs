@@ -1,4 +1,4 @@
-//! `seriatim tables create`, `empty` and `drop`: changes of a whole table.
+//! `seriatim tables create`, `empty`, `drop` and `remove-consumer`: changes of whole tables, and of their owners.
 
 use std::error::Error;
 
@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use seriatim_console::output::{Outcome, OutputArgs};
 use seriatim_core::text::quote;
-use seriatim_kv::{Db, transfer};
+use seriatim_kv::{Db, StoreName, transfer};
 
 use super::rows::kind::{Kind, table_name};
 use super::stores::{DatabaseArgs, History, fail_on_mismatch, require_database};
@@ -24,6 +24,9 @@ pub enum ManageCommand {
     /// Remove a table with all its rows at once
     #[command(after_help = "Example: seriatim tables drop sessions --yes")]
     Drop(ClearArgs),
+    /// Remove a consumer with its position, so that other programs may write to the tables that it rebuilds
+    #[command(after_help = "Example: seriatim tables remove-consumer search --yes")]
+    RemoveConsumer(RemoveConsumerArgs),
 }
 
 #[derive(Args)]
@@ -54,17 +57,30 @@ pub struct ClearArgs {
     confirm: ConfirmArgs,
 }
 
+#[derive(Args)]
+pub struct RemoveConsumerArgs {
+    /// Name of the consumer, as its program passes it to `consume`
+    #[arg(value_name = "NAME", value_parser = StoreName::new)]
+    name: StoreName,
+    #[command(flatten)]
+    database: DatabaseArgs,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+fn open(database: &DatabaseArgs, history: History) -> Result<Db, Box<dyn Error>> {
+    let db = database.place()?.open(history)?;
+    require_database(&db)?;
+    Ok(db.with_label("seriatim tables"))
+}
+
 fn nonempty_name(name: &str) -> Result<String, String> {
     if name.is_empty() { Err("a table needs a name".to_owned()) } else { table_name(name) }
 }
 
 impl TableArgs {
-    fn open(&self, history: History) -> Result<Db, Box<dyn Error>> {
-        let db = self.database.place()?.open(history)?;
-        require_database(&db)?;
-        Ok(db.with_label("seriatim tables"))
-    }
-
     fn report(&self, is_changed: bool, text: &str) -> Outcome {
         self.output.finish(&json!({ "changed": is_changed, "table": self.name }), |_, out| writeln!(out, "{text}"))
     }
@@ -81,11 +97,12 @@ pub fn run(command: &ManageCommand) -> Outcome {
         ManageCommand::Create(args) => create(args),
         ManageCommand::Empty(args) => clear(args, Db::empty_table, "emptied"),
         ManageCommand::Drop(args) => clear(args, Db::drop_table, "dropped"),
+        ManageCommand::RemoveConsumer(args) => remove_consumer(args),
     })
 }
 
 fn create(CreateArgs { table, kind }: &CreateArgs) -> Outcome {
-    let is_created = table.open(History::Maintained)?.create_table(&kind.table(&table.name))?;
+    let is_created = open(&table.database, History::Maintained)?.create_table(&kind.table(&table.name))?;
     let done = if is_created { "created" } else { "nothing was done: there is already" };
     table.report(is_created, &format!("{done} table {} ({kind})", quote(&table.name)))
 }
@@ -97,7 +114,7 @@ fn clear(
     participle: &str,
 ) -> Outcome {
     let name = quote(&table.name);
-    let db = table.open(History::unless_dry_run(!confirm.yes))?;
+    let db = open(&table.database, History::unless_dry_run(!confirm.yes))?;
     if confirm.dry_run && transfer::all_tables(&db)?.iter().all(|listed| listed.name() != table.name) {
         return table.report_absent();
     }
@@ -109,4 +126,17 @@ fn clear(
         return table.report_absent();
     }
     table.report(true, &format!("{participle} table {name}. Its space comes back in the background"))
+}
+
+fn remove_consumer(RemoveConsumerArgs { name, database, confirm, output }: &RemoveConsumerArgs) -> Outcome {
+    let db = open(database, History::unless_dry_run(!confirm.yes))?;
+    let quoted = quote(name.as_str());
+    let what = format!("consumer {quoted} would lose its position, and begin with a first copy if it runs again");
+    if let Some(outcome) = confirm.unless_confirmed(&what, *output) {
+        return outcome;
+    }
+    db.remove_consumer(name)?;
+    output.finish(&json!({ "consumer": name.as_str() }), |_, out| {
+        writeln!(out, "the database has no consumer {quoted} now")
+    })
 }

@@ -107,11 +107,18 @@ fn consumer_owns_and_rebuilds_its_table_after_a_restore() {
     served.stop();
     in_home("tables backup --data shop --to backup").prints(0, "");
     in_home("tables restore backup --to restored").prints(0, "");
-    for (data, expected) in [("shop", "k\tfirst\n"), ("restored", "k\trebuilt\n")] {
+    in_home("tables restore backup --to lost").prints(0, "");
+    std::fs::remove_dir_all(home.path().join("lost/log")).unwrap();
+    in_home("tables salvage --data lost --to remains --accept-loss").prints(0, "");
+    in_home("tables restore remains --to salvaged").prints(0, "");
+    for (data, expected) in [("shop", "k\tfirst\n"), ("restored", "k\trebuilt\n"), ("salvaged", "k\trebuilt\n")] {
         let served = serve(data);
         served.run("tables put index foreign v").fails(1, "effects of consumer");
         index_all(&served, "rebuilt");
         assert_eq!(served.run("tables scan index").out(), expected);
+        served.run("tables remove-consumer indexer").fails(1, "Confirm with --yes");
+        served.run("tables remove-consumer indexer --yes").prints(0, "no consumer");
+        served.run("tables put index foreign v").prints(0, "committed");
     }
 }
 

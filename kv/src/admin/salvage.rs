@@ -26,8 +26,8 @@ use crate::error::boxed::BoxError;
 use crate::identity::shards::kinds;
 use crate::identity::{Mismatch, records};
 use crate::logged::Manifest;
-use crate::logged::expiry;
 use crate::logged::garbage::dependency;
+use crate::logged::{expiry, owners};
 use crate::read::internal::is_internal_table;
 use crate::read::row::Table;
 use crate::read::{Entry, NO_WRITES, Reader, Source, ready};
@@ -205,7 +205,7 @@ impl<'a> Remains<'a> {
         groups.into_values().rev().collect()
     }
 
-    /// Calls `each` with the kind of every table, and then with every value. A counter comes as its sum, and a value
+    /// Calls `each` with the kind and the owner of every table, and then with every value. A counter comes as its sum, and a value
     /// with a time to live comes with its age, even if it has expired.
     ///
     /// # Errors
@@ -225,6 +225,11 @@ impl<'a> Remains<'a> {
         }
         for table in newest_tables.values() {
             each(&kinds::row_of(table), &Version { pointer: WritePointer(1), value: Some(table.encode_kind()) })?;
+        }
+        if let Some(newest) = groups.first() {
+            for (row, owner) in newest.reserved_rows(owners::TAG).map_err(|error| newest.explain(error))? {
+                each(&row, &Version { pointer: WritePointer(1), value: Some(owner) })?;
+            }
         }
         // The salvaged reminders may name another generation, and those of a lost partition are missing.
         if newest_tables.contains_key(expiry::INDEX.name()) {
@@ -285,22 +290,29 @@ impl Group<'_> {
 
     /// The tables that have a stored kind.
     fn tables(&self) -> Result<Vec<Table>, Error> {
-        let first = records::row(kinds::TAG, &[]);
-        let end = records::row(kinds::TAG + 1, &[]);
+        let prefix_start = records::row(kinds::TAG, &[]).len();
+        let table_of =
+            |(row, kind): (Vec<u8>, Vec<u8>)| Ok(Table::of_prefix(&row[prefix_start..])?.with_stored_kind(&kind)?);
+        self.reserved_rows(kinds::TAG)?.into_iter().map(table_of).collect()
+    }
+
+    /// The reserved rows with this tag, each with its newest value.
+    fn reserved_rows(&self, tag: u8) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, Error> {
+        let end = records::row(tag + 1, &[]);
         let limits = PageLimits { versions: 1, ..PageLimits::default() };
-        let mut tables = Vec::new();
-        let mut next = Some(first.clone());
+        let mut values = BTreeMap::new();
+        let mut next = Some(records::row(tag, &[]));
         while let Some(start) = next {
             let query = Query::Range { start, end: end.clone(), at_most: WritePointer::MAX, limits, share: None };
             let page = self.ask(self.partitions[0], query)?;
-            for found in &page.rows {
-                if let Some(kind) = found.versions.newest.first().and_then(|version| version.value.as_ref()) {
-                    tables.push(Table::of_prefix(&found.row[first.len()..])?.with_stored_kind(kind)?);
+            for found in page.rows {
+                if let Some(value) = found.versions.newest.into_iter().next().and_then(|version| version.value) {
+                    values.insert(found.row, value);
                 }
             }
             next = page.next;
         }
-        Ok(tables)
+        Ok(values)
     }
 
     /// Whether `table` has the generation that is current at the group's position.

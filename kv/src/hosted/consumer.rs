@@ -35,6 +35,7 @@ use seriatim_core::{ChangeId, CommitNumber, Isolation, StoreName, WritePointer};
 use seriatim_wire::tables::extended::Filter;
 use seriatim_wire::tables::{ITEMS_MAX, PAGE_BYTES};
 
+use self::claim::check_ownership;
 use self::copy::Piece;
 use self::own_sums::{OwnSums, UncopiedChange};
 use self::record::{Record, UncopiedTable};
@@ -113,9 +114,10 @@ impl Host {
                 }
                 Some(claim) if claim.is_claim() => {
                     drop(held);
-                    self.claim_tables(request.name, &claim, request.start)?;
-                    Follower::ensure_holder(&self.db, holder)?;
-                    return self.start_consumer(request, Some(&claim));
+                    if self.claim_tables(request.name, &claim, request.start)? {
+                        Follower::ensure_holder(&self.db, holder)?;
+                        return self.start_consumer(request, Some(&claim));
+                    }
                 }
                 Some(restart) if restart.is_restart() => {
                     drop(held);
@@ -143,7 +145,9 @@ impl Host {
         mut held: Held<'h>,
         stored: &Record,
     ) -> Result<ConsumerWork<'h>, Error> {
-        request.check_ownership(&held)?;
+        for table in request.rebuilt {
+            check_ownership(&held.tx, request.name, table)?;
+        }
         let filter = request.audience.filter;
         let is_copying = !stored.uncopied.is_empty();
         let mut follower = Follower::resume(self.db.clone(), holder, stored.position, !is_copying)?;
@@ -216,18 +220,6 @@ impl Host {
             if tx.get(&Table::new(CONSUMERS), consumer.as_bytes())? == expected { write(tx) } else { Ok(()) }
         });
         done.map(drop)
-    }
-
-    /// Removes the holder of this name, and the consumer of this name with its stored position and its ownership of tables.
-    pub fn remove_consumer(&self, name: &StoreName) -> Result<(), Error> {
-        self.db.remove_holder(name)?;
-        let Ok(holder) = holder_of(name.as_str()) else { return Ok(()) };
-        match self.forget_consumer(name.as_str()) {
-            Ok(()) => self.db.remove_holder(&holder),
-            // A plain follower's holder can be removed while a store is down.
-            Err(_) if Follower::held_from(&self.db, &holder)?.is_none() => Ok(()),
-            Err(error) => Err(error),
-        }
     }
 }
 
@@ -316,6 +308,20 @@ fn take_commits(
 }
 
 impl Db {
+    /// Removes the [holder](Db::remove_holder) of this name, and the table server's consumer of this name. The consumer
+    /// loses its stored position, and other programs may write again to the tables that the consumer rebuilds.
+    ///
+    /// # Errors
+    /// As for [`Db::remove_holder`], or if a transaction fails.
+    pub fn remove_consumer(&self, name: &StoreName) -> Result<(), Error> {
+        self.remove_holder(name)?;
+        let Ok(holder) = holder_of(name.as_str()) else { return Ok(()) };
+        let Err(error) = self.forget_consumer(name.as_str()) else { return self.remove_holder(&holder) };
+        let is_owner = self.backend().logged("remove a consumer")?.is_known_owner(name.as_str());
+        // A plain follower's holder can be removed while a store is down.
+        if is_owner || Follower::held_from(self, &holder)?.is_some() { Err(error) } else { Ok(()) }
+    }
+
     /// Fails if this is the holder of a consumer that stores its position in the tables. That consumer would skip the
     /// commits which a plain follower acknowledges.
     pub(crate) fn check_plain_holder(&self, holder: &StoreName) -> Result<(), Error> {

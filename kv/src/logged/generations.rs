@@ -151,6 +151,12 @@ pub(crate) enum KnownGenerations {
 }
 
 impl KnownGenerations {
+    /// The records, if they are as recent as the mirror.
+    #[inline]
+    pub fn current(&self) -> Option<&Generations> {
+        if let KnownGenerations::Current(generations) = self { Some(generations) } else { None }
+    }
+
     /// Enters a write of a reserved row from the mirror's next entry.
     pub fn note(&mut self, write: Write<'_>) {
         if let KnownGenerations::Current(generations) = self
@@ -206,7 +212,7 @@ impl Logged {
         let timeline = self.cover(io, snapshot).await?;
         let is_wanted = {
             let mirror = self.mirror();
-            !matches!(mirror.generations, KnownGenerations::Current(_)) && mirror.has_all_after(snapshot)
+            mirror.generations.current().is_none() && mirror.has_all_after(snapshot)
         };
         if !is_wanted {
             return Ok(());

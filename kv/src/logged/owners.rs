@@ -2,8 +2,10 @@
 //! transactions may write to the table. A rebuild therefore cannot remove the rows of another program.
 //!
 //! ```text
-//! FF×8 'b' escaped(table) 00 01      the name of the consumer, or a tombstone once the consumer is removed
+//! FF×8 'b' escaped(table) 00 01      the name of the consumer, or nothing once the consumer is removed
 //! ```
+//!
+//! The row stays for ever. If the row were removed, the rebuild of a partition from an old backup could bring the owner back.
 //!
 //! A transaction belongs to a consumer if it writes that consumer's record. Each commit looks up the owners of its
 //! tables at its snapshot, normally in the mirror, which keeps the owners together with the generations. The commit that
@@ -18,7 +20,7 @@ use seriatim_core::{Snapshot, WritePointer};
 
 use super::Logged;
 use super::io::Io;
-use crate::admin::catalog::rows_of;
+use crate::counter::rows::is_in;
 use crate::error::Error;
 use crate::identity::records;
 use crate::read::Buffer;
@@ -41,7 +43,10 @@ pub(crate) fn is_row(row: &[u8]) -> bool {
 
 fn decode(value: Option<&[u8]>) -> Result<Option<Box<str>>, StoreError> {
     let corrupt = |bytes: &[u8]| StoreError::Corrupt { what: "owner of a table", bytes: bytes.to_vec() };
-    value.map(|bytes| str::from_utf8(bytes).map(Box::from).map_err(|_| corrupt(bytes))).transpose()
+    value
+        .filter(|name| !name.is_empty())
+        .map(|bytes| str::from_utf8(bytes).map(Box::from).map_err(|_| corrupt(bytes)))
+        .transpose()
 }
 
 /// One version of the row of a table's owner.
@@ -52,7 +57,7 @@ struct Ownership {
     consumer: Option<Box<str>>,
 }
 
-/// The newest ownership of each table that has or lately had an owner.
+/// The newest ownership of each table that has ever had an owner.
 #[derive(Clone, Default)]
 pub(crate) struct Owners {
     by_table: FxHashMap<Box<str>, Ownership>,
@@ -96,6 +101,12 @@ impl Logged {
         owners.by_table.is_empty() || tables.iter().all(|table| owners.at(table.name(), snapshot) == Some(None))
     }
 
+    /// Whether the mirror shows that a consumer owns a table.
+    pub(crate) fn is_known_owner(&self, consumer: &str) -> bool {
+        let mirror = self.mirror();
+        mirror.generations.current().is_some_and(|current| current.owners.tables_of(consumer).next().is_some())
+    }
+
     /// The consumer that owns a table at `snapshot`.
     pub(crate) async fn owner(
         &self,
@@ -130,14 +141,13 @@ impl Logged {
     ) -> Result<(), Error> {
         for table in tables {
             let Some(owner) = self.owner(io, snapshot, table.name()).await? else { continue };
-            let rows = rows_of(table)?;
             // A transaction that creates the table writes none of its rows.
-            let writes_rows = writes.range(&rows.start, &rows.end).next().is_some();
+            let writes_rows = writes.rows().any(|row| is_in(table, row));
             let is_of_owner = writes.contains(&Table::new(CONSUMERS).row(owner.as_bytes())?);
             if writes_rows && !is_of_owner {
                 return Err(Error::argument(format!(
                     "table {} holds the effects of consumer {}, whose next rebuild would remove this write: write to \
-                     another table, or call remove_holder with the consumer's name to end the consumer",
+                     another table, or end the consumer with a client's remove_holder or `seriatim tables remove-consumer`",
                     quote(table.name()),
                     quote(&*owner)
                 )));

@@ -126,7 +126,7 @@ impl<'a> Tx<'a> {
     pub(crate) fn release_tables_of(&mut self, consumer: &str) -> Result<(), Error> {
         let Generations { owners, .. } = ready(Generations::read(self.catalog_reader(self.driver(OWN)?)))?;
         for table in owners.tables_of(consumer) {
-            self.writes.insert(&owners::row_of(table), None);
+            self.writes.insert(&owners::row_of(table), Some(&[]));
         }
         Ok(())
     }

@@ -37,7 +37,7 @@ pub trait BackupSource {
     /// The database and the moment.
     fn extent(&self) -> Extent;
 
-    /// Reads the copy: each row once, with one version. The reserved rows come first. They hold the kinds and the
+    /// Reads the copy: each row once, with one version. The reserved rows come first. They hold the kinds, owners and
     /// generations of the tables, and the horizons of counters. The other rows follow in any order. They include the adds
     /// to counters, and the empty values of deleted counters. They include no tombstone and no running total.
     ///

@@ -14,7 +14,8 @@
 use seriatim_core::text::quote;
 
 use super::record::Record;
-use super::{WorkRequest, hash_of_selectors, own_sums};
+use super::{WorkRequest, hash_of_selectors, own_sums, read_record};
+use crate::db::Db;
 use crate::error::Error;
 use crate::hosted::{Held, Host, Start};
 use crate::read::internal::CONSUMERS;
@@ -52,21 +53,21 @@ fn delete_consumer(tx: &mut Tx<'_>, consumer: &str) -> Result<(), Error> {
     tx.release_tables_of(consumer)
 }
 
-impl WorkRequest<'_> {
-    /// Fails if the request rebuilds a table that the consumer does not own, and that may thus have rows of others.
-    pub(super) fn check_ownership(&self, held: &Held<'_>) -> Result<(), Error> {
-        for name in self.rebuilt {
-            if held.tx.owner_of(name)?.as_deref() != Some(self.name) {
-                return Err(Error::argument(format!(
-                    "consumer {} has started without rebuilding table {}, which may have rows of others: call \
-                     remove_holder, and empty the tables of the consumer's effects, to start over",
-                    quote(self.name),
-                    quote(name)
-                )));
-            }
-        }
-        Ok(())
+/// Fails unless the consumer owns the table. Any other table may have rows of others, and must not be rebuilt.
+pub(super) fn check_ownership(tx: &Tx<'_>, consumer: &str, table: &str) -> Result<(), Error> {
+    if is_owner(tx, consumer, table)? {
+        return Ok(());
     }
+    Err(Error::argument(format!(
+        "consumer {} has started without rebuilding table {}, which may have rows of others: call remove_holder, \
+         and empty the tables of the consumer's effects, to start over",
+        quote(consumer),
+        quote(table)
+    )))
+}
+
+fn is_owner(tx: &Tx<'_>, consumer: &str, table: &str) -> Result<bool, Error> {
+    Ok(tx.owner_of(table)?.as_deref() == Some(consumer))
 }
 
 impl Host {
@@ -82,8 +83,8 @@ impl Host {
         self.while_record_is(request.name, None, |tx| tx.put(&Table::new(CONSUMERS), request.name.as_bytes(), &claim))
     }
 
-    /// Does steps 2 and 3.
-    pub(super) fn claim_tables(&self, consumer: &str, claim: &Record, start: &Start) -> Result<(), Error> {
+    /// Does steps 2 and 3. Returns false if the caller has to read the record again, and start over.
+    pub(super) fn claim_tables(&self, consumer: &str, claim: &Record, start: &Start) -> Result<bool, Error> {
         let encoded = claim.encode();
         for table in &claim.to_claim {
             self.while_record_is(consumer, Some(claim), |tx| {
@@ -96,19 +97,29 @@ impl Host {
         }
         let held = self.begin_unqueued(start)?;
         // If another process has finished the claim, the tables may have the consumer's own rows.
-        if super::read_record(&held, consumer)?.as_ref() != Some(claim) {
-            return Ok(());
+        if read_record(&held, consumer)?.as_ref() != Some(claim) {
+            return Ok(false);
         }
-        let Some(refusal) = obstacle(&held, consumer, &claim.to_claim)? else { return Ok(()) };
-        drop(held);
-        self.while_record_is(consumer, Some(claim), |tx| delete_consumer(tx, consumer))?;
-        Err(refusal)
+        if let Some(refusal) = obstacle(&held, consumer, &claim.to_claim)? {
+            drop(held);
+            self.while_record_is(consumer, Some(claim), |tx| delete_consumer(tx, consumer))?;
+            return Err(refusal);
+        }
+        // Another consumer may have owned a table during step 2, and have released the table since.
+        for table in &claim.to_claim {
+            if !is_owner(&held.tx, consumer, table)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
+}
 
+impl Db {
     /// Removes all that the tables hold for a consumer, apart from its effects.
     pub(super) fn forget_consumer(&self, consumer: &str) -> Result<(), Error> {
-        self.db.run(|tx| delete_consumer(tx, consumer))?;
-        while !self.db.run(|tx| own_sums::forget(tx, consumer))? {}
+        self.run(|tx| delete_consumer(tx, consumer))?;
+        while !self.run(|tx| own_sums::forget(tx, consumer))? {}
         Ok(())
     }
 }

@@ -15,6 +15,7 @@ use seriatim_core::StoreName;
 use seriatim_core::feed::FeedPosition;
 use seriatim_core::text::quote;
 
+use super::claim::check_ownership;
 use super::record::Record;
 use super::{WorkRequest, has_lost_position};
 use crate::error::Error;
@@ -80,7 +81,10 @@ impl Host {
             Err(error) => return Err(error),
         }
         for table in &restart.to_empty {
-            self.while_record_is(consumer, Some(restart), |tx| tx.clear_table(table, Clearing::Empty).map(drop))?;
+            self.while_record_is(consumer, Some(restart), |tx| {
+                check_ownership(tx, consumer, table)?;
+                tx.clear_table(table, Clearing::Empty).map(drop)
+            })?;
         }
         Ok(true)
     }

@@ -181,6 +181,11 @@ impl Driver {
         ready(core.check_owners(io, snapshot, tables, writes)).map(|()| false)
     }
 
+    /// Whether this process knows without asking a store that a consumer owns a table.
+    pub fn is_known_owner(&self, consumer: &str) -> bool {
+        self.process().core.is_known_owner(consumer)
+    }
+
     /// The consumer that owns a table at `snapshot`.
     pub fn owner(&self, table: &str, snapshot: &Snapshot) -> Result<Option<Box<str>>, Error> {
         let Process { core, io, .. } = self.process();

@@ -76,12 +76,12 @@ impl Driver {
         let catalog = core.mirror().catalog().cloned();
         match catalog {
             Some(catalog) => catalog.age(),
-            None => {
-                ready(core.load_catalog(io))?;
-                // With the generations in memory too, the first use of a new table needs no store either.
-                let snapshot = ready(io.snapshot())?;
-                ready(core.load_generations(io, &snapshot))?;
-            }
+            None => ready(core.load_catalog(io))?,
+        }
+        // With the generations and the owners in memory too, neither a commit nor the use of a new table needs a store.
+        if core.mirror().generations.current().is_none() {
+            let snapshot = ready(io.snapshot())?;
+            ready(core.load_generations(io, &snapshot))?;
         }
         Ok(())
     }

@@ -520,8 +520,7 @@ impl Mirror {
     #[inline]
     pub fn generations_covering(&self, snapshot: &Snapshot) -> Option<&Generations> {
         self.covers(snapshot.id.boot, snapshot.csn).ok()?;
-        let KnownGenerations::Current(generations) = &self.generations else { return None };
-        Some(generations)
+        self.generations.current()
     }
 
     /// The kinds of all tables as of the mirror's end, if they have been loaded.
