@@ -37,7 +37,7 @@ use crate::identity::shards::kinds;
 use crate::identity::{Identity, records};
 use crate::logged::blocking::io::Blocking;
 pub use crate::logged::setup::loader::Loaded;
-use crate::logged::{Manifest, Restore};
+use crate::logged::{Manifest, Restore, owners};
 use crate::read::source::Stores;
 use crate::read::{Entry, Lifetime, NO_WRITES, Reader, Source, ready};
 use crate::sequencer::registry::Entries;
@@ -66,8 +66,8 @@ pub fn remove_restore_journal(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// Calls `each` with the newest version of every row that `snapshot` sees, and with the rows that store the table
-/// kinds.
+/// Calls `each` with the newest version of every row that `snapshot` sees, and with the rows that store the kinds and
+/// the owners of tables.
 ///
 /// The caller must keep a transaction open that began before the snapshot, and check afterwards that it is still open.
 /// Otherwise cleaning may have removed versions that the copy needs.
@@ -82,6 +82,9 @@ pub fn copy<E: From<Error>>(
     if let Mode::Logged(driver) = db.backend().mode()? {
         let reader = Reader { source: driver.view(snapshot), snapshot };
         let (tables, _) = ready(all_tables(reader, driver.tables(snapshot)?))?;
+        for CopiedRow { row, version } in copier::read_reserved(reader, owners::TAG)? {
+            each(&row, &version)?;
+        }
         return copy_values(reader, &tables, |_, row, version| each(row, &version));
     }
     let reader = Reader { source: Stores::direct(db.direct("copy the rows")?, Lifetime::unlimited()), snapshot };

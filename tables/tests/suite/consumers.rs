@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use seriatim_core::WritePointer;
-use seriatim_kv::{FollowOptions, Table};
+use seriatim_kv::{FollowOptions, Table, backup};
 use seriatim_wire::tables::extended::{
     Consume, ExtendedCall, ExtendedReply, Extension, Filter, FollowAnswer, Selector,
 };
@@ -384,4 +384,30 @@ fn row_that_gets_in_before_a_claim_ends_the_claim() {
     assert!(index_all(&mut peer, &only_source()).unwrap_err().message.contains("has rows"));
     peer.write(&[Write::Put("index", b"second", b""), Write::Add("counts", b"", 1)]).unwrap();
     assert_eq!(stored(&mut peer, &["index"]).len(), 2);
+}
+
+#[test]
+fn older_kind_of_backup_keeps_the_owner_of_a_table() {
+    let served = Served::start();
+    index_all(&mut served.connect(), &only_source()).unwrap();
+    let view = served.db.snapshot().unwrap();
+    let mut rows = Vec::new();
+    let copied = backup::copy(&served.db, view.snapshot(), |row, version| {
+        rows.push((row.to_vec(), version.clone()));
+        Ok::<(), seriatim_kv::Error>(())
+    });
+    copied.unwrap();
+
+    let sequencer = crate::support::sequencer();
+    let db = seriatim_kv::Db::new(seriatim_kv::MemoryStore::new(), sequencer.clone());
+    let identity = backup::new_identity(&db, sequencer.sequencer_id());
+    let mut restore = backup::LoggedRestore::start(&db, identity, 2).unwrap();
+    restore.load(&rows).and_then(|()| restore.finish()).unwrap();
+    // Snapshots see the restored rows once a transaction with a higher pointer has ended.
+    let newest = view.snapshot().read_pointer;
+    seriatim_kit::wait_until("a higher pointer", || {
+        sequencer.timestamps(1).is_ok() && sequencer.snapshot().read_pointer > newest
+    });
+    let refusal = db.run(|tx| tx.put(&Table::new("index"), b"foreign", b"")).unwrap_err();
+    assert!(refusal.to_string().contains("effects of consumer"), "{refusal}");
 }

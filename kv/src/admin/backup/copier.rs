@@ -200,7 +200,7 @@ fn read_page(reader: Reader<'_, impl Source>, start: &[u8], end: &[u8]) -> Resul
 }
 
 /// Reads all reserved rows with this tag, in their order.
-fn read_reserved(reader: Reader<'_, impl Source>, tag: u8) -> Result<Vec<CopiedRow>, Error> {
+pub(super) fn read_reserved(reader: Reader<'_, impl Source>, tag: u8) -> Result<Vec<CopiedRow>, Error> {
     let end = records::row(tag + 1, &[]);
     let mut rows = Vec::new();
     let mut next = Some(records::row(tag, &[]));
