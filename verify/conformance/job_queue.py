@@ -64,6 +64,7 @@ class Sample(NamedTuple):
     jobs_done: int
     seconds: float
     server_cpu_seconds: float
+    server_kills: int
 
 
 class Cost(NamedTuple):
@@ -72,6 +73,7 @@ class Cost(NamedTuple):
     name: str
     ms: float
     server_cpu_ms: float
+    server_kills: int
 
 
 def cost_between(samples: list[Sample], first_job: int, last_job: int) -> Cost:
@@ -83,6 +85,7 @@ def cost_between(samples: list[Sample], first_job: int, last_job: int) -> Cost:
         name=f"{start.jobs_done} to {end.jobs_done}",
         ms=1000 * (end.seconds - start.seconds) / jobs,
         server_cpu_ms=1000 * (end.server_cpu_seconds - start.server_cpu_seconds) / jobs,
+        server_kills=end.server_kills - start.server_kills,
     )
 
 
@@ -95,11 +98,11 @@ def print_costs(samples: list[Sample], jobs: int) -> None:
         "the last tenth": cost_between(samples, last_job - jobs // 10, last_job),
         "around the last": cost_between(samples, last_job - WINDOW, last_job),
     }
-    print(f"{'':22}{'jobs':>20}{'ms a job':>10}{'ratio':>7}{'server CPU, ms':>16}{'ratio':>7}")
+    print(f"{'':22}{'jobs':>20}{'ms a job':>10}{'ratio':>7}{'server CPU, ms':>16}{'ratio':>7}{'server kills':>14}")
     for title, cost in costs.items():
         elapsed = f"{cost.ms:10.3f}{cost.ms / early.ms:7.2f}"
         processor = f"{cost.server_cpu_ms:16.3f}{cost.server_cpu_ms / early.server_cpu_ms:7.2f}"
-        print(f"{title:22}{cost.name:>20}{elapsed}{processor}")
+        print(f"{title:22}{cost.name:>20}{elapsed}{processor}{cost.server_kills:14}")
 
 
 class Worker(kit.Process):
@@ -150,7 +153,8 @@ class QueueRun:
         self._sample(self.jobs_added)
 
     def _sample(self, jobs_done: int) -> None:
-        self.samples.append(Sample(jobs_done, time.monotonic(), self._killed_servers_cpu_seconds + cpu_seconds(self._server)))
+        server_cpu_seconds = self._killed_servers_cpu_seconds + cpu_seconds(self._server)
+        self.samples.append(Sample(jobs_done, time.monotonic(), server_cpu_seconds, self.kills["table server"]))
 
     def _needs_more_jobs(self, seconds: float) -> bool:
         if self._arguments.jobs is not None:
