@@ -116,6 +116,7 @@ fn consumer_owns_and_rebuilds_its_table_after_a_restore() {
         served.run("tables put index foreign v").fails(1, "effects of consumer");
         index_all(&served, "rebuilt");
         assert_eq!(served.run("tables scan index").out(), expected);
+        served.run("feed remove-consumer indexer@consumer --yes").prints(0, "seriatim tables remove-consumer");
         served.run("tables remove-consumer indexer").fails(1, "Confirm with --yes");
         served.run("tables remove-consumer indexer --yes").prints(0, "no consumer");
         served.run("tables put index foreign v").prints(0, "committed");

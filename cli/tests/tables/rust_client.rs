@@ -105,3 +105,20 @@ fn consumer_refuses_options_that_it_would_ignore() {
     }
     db.run(|_| consume(&db.independent(), options())).unwrap();
 }
+
+#[test]
+fn tuple_prefix_may_have_the_greatest_length_of_a_key() {
+    let db = start();
+    // The encoding of a text takes two more bytes.
+    let text = "k".repeat((16 << 10) - 2);
+    assert_eq!(db.count(&Selection::table("t").tuple_prefix((text.as_str(),))).unwrap(), 0);
+}
+
+#[test]
+fn server_that_is_gone_ends_a_run_at_the_clients_timeout() {
+    let db = start();
+    let options = ClientOptions { request_timeout: Duration::from_millis(50), ..ClientOptions::default() };
+    let other = Tables::open(db.address(), options).unwrap();
+    drop(db);
+    assert_eq!(other.get("t", "k").unwrap_err().run_limit(), Some(RunLimit::ClientTimeout));
+}

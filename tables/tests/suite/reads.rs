@@ -251,3 +251,15 @@ fn serializable_reads_from_memory_still_conflict() {
         assert!(matches!(refused.kind, FailureKind::Conflict(_)), "{refused:?}");
     }
 }
+
+#[test]
+fn count_of_large_values_takes_several_requests() {
+    let served = Served::start();
+    let value = vec![0; 1 << 20];
+    served.db.run(|tx| (0..40).try_for_each(|key| tx.put(&Table::new("t"), &[key], &value))).unwrap();
+    let mut peer = served.connect();
+    let (tx, first) = peer.query(new(), &[Part::Size(ascending(whole("t")))]).unwrap();
+    let [PartResult::Count(32, cursor)] = &first[..] else { panic!("{first:?}") };
+    let (_, rest) = peer.query(Target::Open(tx), &[Part::Size(Selection { cursor, ..ascending(whole("t")) })]).unwrap();
+    assert_eq!(rest, [PartResult::Count(8, String::new())]);
+}
