@@ -173,7 +173,7 @@ fn remove_consumer(RemoveConsumerArgs { holder, confirm }: &RemoveConsumerArgs) 
     ask(FeedRequest::RemoveHolder { feed, holder: name })?;
     if holder.name.as_str().ends_with("@consumer") {
         let done = "is removed, but the tables still have its position, and it owns the tables that it rebuilds: run \
-             `seriatim tables remove-consumer` with its name before the @";
+             `seriatim tables remove-consumer` with this name";
         return holder.finish(feed, done);
     }
     holder.finish(feed, "is removed")

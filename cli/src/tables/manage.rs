@@ -59,8 +59,8 @@ pub struct ClearArgs {
 
 #[derive(Args)]
 pub struct RemoveConsumerArgs {
-    /// Name of the consumer, as its program passes it to `consume`
-    #[arg(value_name = "NAME", value_parser = StoreName::new)]
+    /// Name of the consumer, as its program passes it to `consume`, or as `feed ls` shows it
+    #[arg(value_name = "NAME", value_parser = consumer_name)]
     name: StoreName,
     #[command(flatten)]
     database: DatabaseArgs,
@@ -74,6 +74,10 @@ fn open(database: &DatabaseArgs, history: History) -> Result<Db, Box<dyn Error>>
     let db = database.place()?.open(history)?;
     require_database(&db)?;
     Ok(db.with_label("seriatim tables"))
+}
+
+fn consumer_name(name: &str) -> Result<StoreName, String> {
+    StoreName::new(name.strip_suffix("@consumer").unwrap_or(name)).map_err(|error| error.to_string())
 }
 
 fn nonempty_name(name: &str) -> Result<String, String> {
@@ -131,12 +135,19 @@ fn clear(
 fn remove_consumer(RemoveConsumerArgs { name, database, confirm, output }: &RemoveConsumerArgs) -> Outcome {
     let db = open(database, History::unless_dry_run(!confirm.yes))?;
     let quoted = quote(name.as_str());
+    let report = |is_changed: bool, text: String| {
+        output.finish(&json!({ "changed": is_changed, "consumer": name.as_str() }), |_, out| writeln!(out, "{text}"))
+    };
+    if !db.has_consumer(name)? {
+        return report(
+            false,
+            format!("nothing was done: there is no consumer {quoted}. `seriatim feed ls` lists them"),
+        );
+    }
     let what = format!("consumer {quoted} would lose its position, and begin with a first copy if it runs again");
     if let Some(outcome) = confirm.unless_confirmed(&what, *output) {
         return outcome;
     }
     db.remove_consumer(name)?;
-    output.finish(&json!({ "consumer": name.as_str() }), |_, out| {
-        writeln!(out, "the database has no consumer {quoted} now")
-    })
+    report(true, format!("removed consumer {quoted}"))
 }

@@ -222,6 +222,7 @@ fn read_wanted(
     let mut progress = Progress::new();
     for (index, earlier) in earlier_tables.iter().enumerate() {
         let table = present_kind(earlier, &present_tables)?;
+        transfer::check_unowned(db, table.name())?;
         let mut count = 0;
         scan_keys(&view, earlier, &selection.keys, |entry, expires_ms| {
             let is_too_old = entry.version.is_some_and(|version| transfer::has_expired(&table, version, now));

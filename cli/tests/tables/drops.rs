@@ -111,14 +111,20 @@ fn consumer_owns_and_rebuilds_its_table_after_a_restore() {
     std::fs::remove_dir_all(home.path().join("lost/log")).unwrap();
     in_home("tables salvage --data lost --to remains --accept-loss").prints(0, "");
     in_home("tables restore remains --to salvaged").prints(0, "");
+    let rows = home.path().join("rows.csv");
+    std::fs::write(&rows, "key,value\nforeign,v\n").unwrap();
     for (data, expected) in [("shop", "k\tfirst\n"), ("restored", "k\trebuilt\n"), ("salvaged", "k\trebuilt\n")] {
         let served = serve(data);
         served.run("tables put index foreign v").fails(1, "effects of consumer");
+        served
+            .run(&format!("tables import {} --table index --dry-run", rows.display()))
+            .fails(1, "effects of consumer");
         index_all(&served, "rebuilt");
         assert_eq!(served.run("tables scan index").out(), expected);
         served.run("feed remove-consumer indexer@consumer --yes").prints(0, "seriatim tables remove-consumer");
         served.run("tables remove-consumer indexer").fails(1, "Confirm with --yes");
-        served.run("tables remove-consumer indexer --yes").prints(0, "no consumer");
+        served.run("tables remove-consumer typo --yes").prints(0, "there is no consumer");
+        served.run("tables remove-consumer indexer@consumer --yes").prints(0, "removed consumer");
         served.run("tables put index foreign v").prints(0, "committed");
     }
 }

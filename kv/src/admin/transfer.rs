@@ -8,6 +8,7 @@ use crate::db::Db;
 use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::logged::expiry::INDEX;
+use crate::logged::owners;
 use crate::read::internal::is_internal_table;
 use crate::read::row::Table;
 use crate::read::source::Stores;
@@ -94,6 +95,16 @@ pub fn check_expiring_keys(db: &Db) -> Result<(), Error> {
     let action = "give a key its own time to live";
     let driver = db.backend().logged(action)?;
     if driver.may_have_index(db.snapshot()?.snapshot())? { Ok(()) } else { Err(Error::NeedsUpgrade { action }) }
+}
+
+/// Fails if a consumer owns the table with this name, so that an import could not write there.
+///
+/// # Errors
+/// The error that a write would get, or if a store does not answer.
+pub fn check_unowned(db: &Db, table: &str) -> Result<(), Error> {
+    let Mode::Logged(driver) = db.backend().mode()? else { return Ok(()) };
+    let owner = driver.owner(table, db.snapshot()?.snapshot())?;
+    owner.map_or(Ok(()), |owner| Err(owners::refusal(table, &owner)))
 }
 
 /// False if no key in this view can have a time to live of its own.

@@ -128,7 +128,8 @@ impl Host {
                 Some(stored) => match self.next_work(request, holder.clone(), held, &stored) {
                     Err(cause) if request.restarts_after(&cause) => {
                         tracing::warn!(consumer = request.name, %cause, "a consumer cannot go on, and rebuilds its tables: check why, unless you have caused that");
-                        let tables = request.rebuilt.iter().map(|name| (*name).to_owned()).collect();
+                        // The request may name only some of the tables. The first copy repeats the effects in all.
+                        let tables = self.db.run(|tx| tx.tables_of(request.name))?;
                         self.record_restart(request.name, &stored, tables)?;
                     }
                     work => return work,
@@ -320,6 +321,20 @@ impl Db {
         let is_owner = self.backend().logged("remove a consumer")?.is_known_owner(name.as_str());
         // A plain follower's holder can be removed while a store is down.
         if is_owner || Follower::held_from(self, &holder)?.is_some() { Err(error) } else { Ok(()) }
+    }
+
+    /// Whether [`Db::remove_consumer`] would find anything to remove.
+    ///
+    /// # Errors
+    /// As for [`Db::remove_consumer`].
+    pub fn has_consumer(&self, name: &StoreName) -> Result<bool, Error> {
+        for holder in [name.clone()].into_iter().chain(holder_of(name.as_str()).ok()) {
+            if Follower::held_from(self, &holder)?.is_some() {
+                return Ok(true);
+            }
+        }
+        let name = name.as_str();
+        self.run(|tx| Ok(tx.get(&Table::new(CONSUMERS), name.as_bytes())?.is_some() || !tx.tables_of(name)?.is_empty()))
     }
 
     /// Fails if this is the holder of a consumer that stores its position in the tables. That consumer would skip the

@@ -49,6 +49,16 @@ fn decode(value: Option<&[u8]>) -> Result<Option<Box<str>>, StoreError> {
         .transpose()
 }
 
+/// The error for a write to a table that the consumer `owner` owns.
+pub(crate) fn refusal(table: &str, owner: &str) -> Error {
+    Error::argument(format!(
+        "table {} holds the effects of consumer {}, whose next rebuild would remove this write: write to another \
+         table, or end the consumer with a client's remove_holder or `seriatim tables remove-consumer`",
+        quote(table),
+        quote(owner)
+    ))
+}
+
 /// One version of the row of a table's owner.
 #[derive(Clone)]
 struct Ownership {
@@ -145,12 +155,7 @@ impl Logged {
             let writes_rows = writes.rows().any(|row| is_in(table, row));
             let is_of_owner = writes.contains(&Table::new(CONSUMERS).row(owner.as_bytes())?);
             if writes_rows && !is_of_owner {
-                return Err(Error::argument(format!(
-                    "table {} holds the effects of consumer {}, whose next rebuild would remove this write: write to \
-                     another table, or end the consumer with a client's remove_holder or `seriatim tables remove-consumer`",
-                    quote(table.name()),
-                    quote(&*owner)
-                )));
+                return Err(refusal(table.name(), &owner));
             }
         }
         Ok(())

@@ -122,10 +122,17 @@ impl<'a> Tx<'a> {
         self.marks.extend(all_clearing_ids(&Table::new(table)));
     }
 
+    /// The names of the tables that a consumer owns at the transaction's snapshot, in ascending order.
+    pub(crate) fn tables_of(&self, consumer: &str) -> Result<Vec<String>, Error> {
+        let Generations { owners, .. } = ready(Generations::read(self.catalog_reader(self.driver(OWN)?)))?;
+        let mut tables = Vec::from_iter(owners.tables_of(consumer).map(str::to_owned));
+        tables.sort_unstable();
+        Ok(tables)
+    }
+
     /// Makes the commit end a consumer's ownership of all its tables.
     pub(crate) fn release_tables_of(&mut self, consumer: &str) -> Result<(), Error> {
-        let Generations { owners, .. } = ready(Generations::read(self.catalog_reader(self.driver(OWN)?)))?;
-        for table in owners.tables_of(consumer) {
+        for table in &self.tables_of(consumer)? {
             self.writes.insert(&owners::row_of(table), Some(&[]));
         }
         Ok(())

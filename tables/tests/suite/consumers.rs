@@ -2,15 +2,19 @@
 
 use std::collections::BTreeMap;
 
+use seriatim_client::{Client, ClientOptions};
 use seriatim_core::WritePointer;
+use seriatim_kit::{Link, Proxy, Unit, Way, connect, frames};
 use seriatim_kv::{FollowOptions, Table, backup};
+use seriatim_net::Server;
 use seriatim_wire::tables::extended::{
     Consume, ExtendedCall, ExtendedReply, Extension, Filter, FollowAnswer, Selector,
 };
 use seriatim_wire::tables::replies::Found;
 use seriatim_wire::tables::{Action, Begin, Call, Failure, FailureKind, Follow, FollowAction, Target, Write};
+use seriatim_wire::{ErrorCode, ErrorReply, Op};
 
-use crate::support::{Peer, Served, whole};
+use crate::support::{Peer, Running, Served, logged, options, whole};
 
 /// A change as a consumer gets it: the table, the key, and the value or the amount.
 type Delivered = (String, Vec<u8>, Option<Vec<u8>>, Option<i64>);
@@ -410,4 +414,41 @@ fn older_kind_of_backup_keeps_the_owner_of_a_table() {
     });
     let refusal = db.run(|tx| tx.put(&Table::new("index"), b"foreign", b"")).unwrap_err();
     assert!(refusal.to_string().contains("effects of consumer"), "{refusal}");
+}
+
+#[test]
+fn rebuild_empties_also_the_tables_that_it_does_not_name() {
+    let served = Served::start();
+    let mut peer = served.connect();
+    peer.write(&[Write::Put("source", b"old", b"")]).unwrap();
+    index_all(&mut peer, &only_source()).unwrap();
+    served.db.empty_table("source").unwrap();
+    peer.write(&[Write::Put("source", b"new", b"")]).unwrap();
+    let (tx, _) = rebuilding_work(&mut peer, &only_source(), &["index"]).unwrap().unwrap();
+    peer.commit(tx, &[]).unwrap();
+    index_all(&mut peer, &only_source()).unwrap();
+    assert_indexed(&mut peer, &["new"]);
+}
+
+#[test]
+fn consumer_is_told_to_wait_for_a_sequencer_that_fails() {
+    let sequencer = Server::start(options()).unwrap();
+    let address = sequencer.address();
+    let _running = Running::new(sequencer.stop_handle(), move || sequencer.run().unwrap());
+    let refuse_begins = |link: &Link, way: Way, bytes: &[u8]| {
+        frames(bytes).try_for_each(|(frame, encoded)| {
+            if way != Way::Request || frame.op != Op::Begin as u8 {
+                return link.send(way, encoded);
+            }
+            // The client takes this error for permanent, as an embedded database does the failure of its log.
+            let mut reply = Vec::new();
+            ErrorReply::new(ErrorCode::UnknownOp, "refused").encode(&mut reply, frame.id);
+            link.send(Way::Reply, &reply)
+        })
+    };
+    let proxy = Proxy::routing(Unit::Frames, move || Ok((connect(address)?, refuse_begins))).unwrap();
+    let client = Client::connect(proxy.address(), ClientOptions::default()).unwrap();
+    let served = Served::of(logged(seriatim_kv::MemoryStore::new(), client));
+    let mut peer = served.connect();
+    assert_eq!(work(&mut peer, &only_source()).unwrap_err().kind, FailureKind::Again);
 }

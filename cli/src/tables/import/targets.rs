@@ -156,6 +156,9 @@ impl<'a> Targets<'a> {
             (None, None) => Err("the row names no table: name one with --table".into()),
         };
         let name = name.map_err(|why| (Part::Table, why))?;
+        if known.is_none() {
+            transfer::check_unowned(self.db, &name).map_err(|error| (Part::None, error.to_string()))?;
+        }
         let present = known.map(|at| Some(Kind::of(&self.tables[at]))).or(self.existing.get(&name).copied());
         let wanted = match self.args.kind {
             None if !row.kind.is_empty() => {
