@@ -11,7 +11,7 @@ fn campaign(first_seed: u64, seeds: u64, nodes: usize) -> Campaign {
 
 #[test]
 fn three_members_keep_every_invariant() {
-    let missed = assert_passes(campaign(41, 40, 3).run()).probes.missed();
+    let missed = assert_passes(campaign(121, 40, 3).run()).probes.missed();
     assert!(!missed.iter().any(|state| state.ends_with("committed in a later one")), "no election: {missed:?}");
 }
 
