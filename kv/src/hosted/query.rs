@@ -5,7 +5,7 @@
 
 use std::ops::Bound;
 
-use seriatim_wire::tables::extended::{Part, PartResult, Selection};
+use seriatim_wire::tables::extended::{EncodedItems, Part, PartResult, Selection};
 use seriatim_wire::tables::{ITEMS_MAX, PAGE_BYTES, Write};
 
 use super::held::bounds_of;
@@ -70,7 +70,9 @@ impl Taken {
 struct Recollection {
     order: Order,
     keep: Keep,
-    entries: Vec<(Vec<u8>, Vec<u8>)>,
+    /// The most entries that the result gets. The scan may pass one more.
+    limit: usize,
+    items: EncodedItems,
     /// The bytes of the entries of this part and of all earlier parts.
     bytes: usize,
 }
@@ -84,14 +86,18 @@ impl PageSink for Recollection {
         self.bytes
     }
 
-    fn reserve_entries(&mut self, count: usize, _bytes: usize) {
-        self.entries.reserve(count);
+    fn reserve_entries(&mut self, count: usize, bytes: usize) {
+        if self.keep == Keep::Entries {
+            self.items.reserve(count, bytes);
+        }
     }
 
     fn entry(&mut self, key: &[u8], value: &[u8]) {
-        let value = if self.keep == Keep::Entries { value } else { &[] };
-        self.bytes += key.len() + value.len();
-        self.entries.push((key.to_vec(), value.to_vec()));
+        let value = (self.keep == Keep::Entries).then_some(value);
+        self.bytes += key.len() + value.map_or(0, <[u8]>::len);
+        if self.items.count() < self.limit {
+            self.items.push(key, value);
+        }
     }
 }
 
@@ -118,7 +124,7 @@ impl Held<'_> {
             let bounds = narrow(bounds_of(&range, prefix_end.as_deref()), after.as_deref(), is_reverse);
             let limit = limit_within(selection, affordable);
             let order = if is_reverse { Order::Descending } else { Order::Ascending };
-            let mut found = Recollection { order, keep, entries: Vec::new(), bytes };
+            let mut found = Recollection { order, keep, limit, items: EncodedItems::default(), bytes };
             // One more entry than the limit shows whether the result needs a cursor.
             let has_more = match self.page_from_memory(range.table, bounds, limit + 1, context, &mut found)? {
                 Recalled::Answered { has_more: true } if range.limit == 0 || range.limit > limit as u64 => {
@@ -127,16 +133,11 @@ impl Held<'_> {
                 Recalled::Answered { has_more } => has_more,
                 unanswered => return Ok(Err(unanswered)),
             };
-            let mut entries = found.entries;
-            entries.truncate(limit);
-            let last = entries.last().filter(|_| has_more);
-            let cursor = last.map(|(key, _)| cursor::encode(range.table, is_reverse, key)).unwrap_or_default();
-            affordable -= entries.len();
+            let last_key = found.items.last_key().filter(|_| has_more);
+            let cursor = last_key.map(|key| cursor::encode(range.table, is_reverse, key)).unwrap_or_default();
+            affordable -= found.items.count();
             bytes = found.bytes + cursor.len();
-            results.push(match keep {
-                Keep::Entries => PartResult::Entries(entries, cursor),
-                _ => PartResult::Keys(entries.into_iter().map(|(key, _)| key).collect(), cursor),
-            });
+            results.push(PartResult::Encoded(found.items, cursor));
         }
         Ok(Ok(results))
     }

@@ -9,7 +9,7 @@ mod query;
 mod replies;
 
 pub use filter::{Filter, SELECTORS_MAX, Selector};
-pub use query::{PARTS_MAX, Part, PartResult, Selection};
+pub use query::{EncodedItems, PARTS_MAX, Part, PartResult, Selection};
 pub use replies::{Answer, Effect, ExtendedReply, FollowAnswer};
 
 use super::TableOp;

@@ -51,6 +51,46 @@ pub enum PartResult {
     Keys(Vec<Vec<u8>>, String),
     /// The number of keys that were counted or deleted, and the cursor.
     Count(u64, String),
+    /// Entries or keys that a server has encoded already, and the cursor. Decoding never returns this variant.
+    Encoded(EncodedItems, String),
+}
+
+/// The entries or the keys of a result, in the form in which they are sent. A server needs no allocation for each.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct EncodedItems {
+    count: usize,
+    bytes: Vec<u8>,
+    /// The place of the last key in `bytes`.
+    last_key: std::ops::Range<usize>,
+}
+
+impl EncodedItems {
+    /// Makes room for further items, whose keys and values have `bytes` together.
+    pub fn reserve(&mut self, count: usize, bytes: usize) {
+        // Most keys and values need at most two bytes for their length.
+        self.bytes.reserve(bytes + 4 * count);
+    }
+
+    /// Adds an entry, or only a key if there is no `value`. All items of a result must be alike in that.
+    #[inline]
+    pub fn push(&mut self, key: &[u8], value: Option<&[u8]>) {
+        self.count += 1;
+        put_blob(&mut self.bytes, key);
+        self.last_key = self.bytes.len() - key.len()..self.bytes.len();
+        if let Some(value) = value {
+            put_blob(&mut self.bytes, value);
+        }
+    }
+
+    /// The number of items.
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    /// The key of the last item, if there is any item.
+    pub fn last_key(&self) -> Option<&[u8]> {
+        (self.count > 0).then(|| &self.bytes[self.last_key.clone()])
+    }
 }
 
 impl<'a> Part<'a> {
@@ -149,6 +189,7 @@ impl PartResult {
             PartResult::Entries(entries, _) => entries.len() as u64,
             PartResult::Keys(keys, _) => keys.len() as u64,
             PartResult::Count(count, _) => *count,
+            PartResult::Encoded(items, _) => items.count as u64,
         }
     }
 
@@ -156,7 +197,10 @@ impl PartResult {
     pub fn cursor(&self) -> &str {
         match self {
             PartResult::Values(_) | PartResult::Counters(_) => "",
-            PartResult::Entries(_, cursor) | PartResult::Keys(_, cursor) | PartResult::Count(_, cursor) => cursor,
+            PartResult::Entries(_, cursor)
+            | PartResult::Keys(_, cursor)
+            | PartResult::Count(_, cursor)
+            | PartResult::Encoded(_, cursor) => cursor,
         }
     }
 
@@ -188,6 +232,7 @@ impl PartResult {
                 }
             }
             PartResult::Count(..) => {}
+            PartResult::Encoded(items, _) => body.extend_from_slice(&items.bytes),
         }
     }
 
