@@ -1,8 +1,8 @@
 //! Keeps a consumer's own changes out of the counters of its first copy.
 //!
-//! A counter's sum does not record who has added to it. So while the copy has not reached a counter, the consumer's part
-//! of the sum is kept in an internal table, and the copy subtracts that part. The parts are taken from the feed, and
-//! commit together with the consumer's position, so each change counts once.
+//! A counter's sum does not record which program has added to it. So while the copy has not reached a counter, the
+//! consumer's part of the sum is kept in an internal table, and the copy subtracts that part. The parts are taken from the
+//! feed, and commit together with the consumer's position, so each change counts once.
 //!
 //! ```text
 //! key   = the consumer's name · FF · pointer of its first transaction u64 · hash of table and key, 16 bytes
