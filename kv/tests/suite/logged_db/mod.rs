@@ -16,6 +16,7 @@ mod idle;
 mod listing;
 mod moments;
 mod moves;
+mod observer;
 mod overwrites;
 mod phantoms;
 mod programs;
