@@ -29,6 +29,7 @@
 //! | `garbage/retired.rs` | makes the adds that are left in a former table of counters harmless |
 //! | `garbage/room.rs` | frees space in a full store, by removing deleted rows before the store has their deletes |
 //! | `garbage/dependency.rs` | records in a partition that it has made such an early removal |
+//! | `garbage/leftovers.rs` | a regular search for the obsolete rows whose record a failover has let go too early |
 //! | `garbage/sweep.rs` | a pass over all rows, or over all counters, which also finds what no record lists |
 //!
 //! The record of an add or of a counter's deletion is deleted once a commit of the collector lists the counter again.
@@ -59,6 +60,7 @@ pub(crate) mod collector;
 mod deleted;
 pub(crate) mod dependency;
 pub(crate) mod fold;
+mod leftovers;
 mod outlook;
 pub(crate) mod retired;
 pub(crate) mod room;
@@ -66,10 +68,12 @@ pub(crate) mod sweep;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Duration;
 
 use seriatim_core::{CommitNumber, WritePointer};
 use seriatim_wire::{Writes, put_write};
 
+use super::Settings;
 use super::feed::entry::{Kind, Write};
 use crate::counter::rows;
 use crate::identity::records;
@@ -84,6 +88,11 @@ const EXPIRING: u8 = b'e';
 /// The length of an item's fields if the item lists the deletion of a counter. Earlier releases take the version from
 /// the start of the pointers and the writer from their end, and so pass over the extra byte in between.
 const DELETION_BYTES: usize = 26;
+
+/// The pause between two checks of a store for garbage that a failover has brought back. By default it is 6 hours.
+fn recheck_pause(settings: &Settings) -> Duration {
+    12 * settings.idle_pause_max
+}
 
 /// The type of a version that a garbage record lists. The numbers are stored, and must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

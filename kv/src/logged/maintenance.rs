@@ -723,6 +723,9 @@ impl<'a, I: Io> Turn<'a, I> {
             Cause::Urgency | Cause::Backlog => db.collector.collect_if_due(db, io, store, Extent::Awaited).await?,
         };
         *sum = Cleaned { rows: sum.rows + cleaned.rows, outdated: sum.outdated + cleaned.outdated, ..cleaned };
+        if cause == Cause::Clock {
+            db.collector.search_if_due(db, io, store).await?;
+        }
         Ok(())
     }
 }

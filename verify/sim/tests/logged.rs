@@ -34,14 +34,6 @@ fn power_cut_after_a_fetch_of_history_is_no_damage() {
     assert_passes(one_seed.run_logged(None));
 }
 
-/// A store crashes after the last rows of a dropped table were removed, and before the garbage record of the drop goes.
-#[test]
-fn crash_at_the_end_of_a_purge_leaves_no_rows() {
-    let mut one_seed = campaign(124, 1, 3);
-    one_seed.run.events = 2_000;
-    assert_passes(one_seed.run_logged(None));
-}
-
 #[test]
 fn same_seed_gives_the_same_logged_run() {
     assert_passes(Campaign { twice: true, ..campaign(1_000, 2, 0) }.run_logged(None));

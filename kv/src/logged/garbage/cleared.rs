@@ -7,10 +7,8 @@
 //!
 //! **Crashes and failovers.** Each removal requires a position that includes the clearing commit. The record goes after
 //! the rows, so a later crash or failover that brings rows back brings the record back too. A step that writes old rows
-//! again ends beyond the clearing commit, and so lists the tombstone again. Against a crash just before the record goes,
-//! the collector asks the store to sync, and then looks for rows once more. It waits neither for an absent replica nor
-//! for the next periodic sync of Redis, so rows can still be left without a record. These rows are invisible, and a
-//! sweep removes them.
+//! again ends beyond the clearing commit, and so lists the tombstone again. A crash or failover just before the
+//! record goes can leave rows without a record, which `leftovers.rs` finds.
 //!
 //! **Restores.** Each removal raises the partition's bound to the clearing commit, so the partition is refused if a
 //! restore of the sequencer undoes that commit.
@@ -111,22 +109,6 @@ impl<'a, I: Io> Purge<'a, I> {
             }
         }
         Ok(targets)
-    }
-
-    /// Asks the store to make the removals durable. Returns false if the store fails, which must not end a collection that
-    /// is making room in a full store.
-    pub async fn sync(&self) -> bool {
-        let partitions = self.db.partitions_in(self.store);
-        self.io.confirm(self.store, &partitions, 0, self.db.settings.confirm_wait).await.is_ok()
-    }
-
-    /// Returns the partitions of `emptied` if they still have no rows of the generation, and otherwise no partition. A
-    /// store may have lost removals before they were synced.
-    pub async fn still_empty(&mut self, ended: &Ended, emptied: Targets) -> Result<Targets, Error> {
-        let removed_before = self.removed;
-        let emptied = self.remove(ended, emptied).await?;
-        let is_done = self.removed == removed_before || !self.db.hooks().purges_all_pages();
-        Ok(if is_done { emptied } else { Targets::new() })
     }
 
     /// Removes one page of a table's rows, and returns the start of the next page.

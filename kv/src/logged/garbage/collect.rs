@@ -321,18 +321,11 @@ impl<'a, I: Io> Collection<'a, I> {
                 *from = job.from.min(*from);
             }
         }
-        let mut purged = Vec::new();
         for (row, (ended, from)) in all_ended {
             // A store may keep the rows of all its partitions in one order, so one pass serves them all.
             let targets =
                 Targets::from_iter(self.db.partitions_in(self.store).into_iter().map(|number| (number, from)));
             let emptied = purge.remove(&ended, targets).await?;
-            purged.push((row, ended, emptied));
-        }
-        // One sync serves all generations, so that dropping many tables does not take a sync for each.
-        let is_synced = purged.iter().any(|(_, _, emptied)| !emptied.is_empty()) && purge.sync().await;
-        for (row, ended, emptied) in purged {
-            let emptied = if is_synced { purge.still_empty(&ended, emptied).await? } else { Targets::new() };
             for job in jobs.iter_mut().filter(|job| !emptied.contains_key(&job.partition)) {
                 let lists_end = |item: &Item| item.kind == Listed::Tombstone && item.row == row;
                 job.records.retain(|record| !record.items.iter().any(lists_end));

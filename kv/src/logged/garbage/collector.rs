@@ -8,6 +8,7 @@ use seriatim_core::WritePointer;
 
 use super::basis::Basis;
 use super::collect::{Collected, Collection, Extent, SweepRequest};
+use super::leftovers::LeftoverSearch;
 use super::outlook::{Mark, Outlook};
 use super::room::{Pass, RoomMaker};
 use super::sweep::CounterSweep;
@@ -19,9 +20,6 @@ use crate::logged::applier::Applied;
 use crate::logged::io::Io;
 use crate::logged::reads::overflow::Summaries;
 
-/// The predictions for a store are dropped after this many times `Settings::idle_pause_max`, by default after 6 hours.
-/// The next turn then finds any garbage that a failover has brought back.
-const IDLE_PAUSES_PER_OUTLOOK: u32 = 12;
 /// The pause between two reports of the clean bound while no transaction is invalid.
 const SIGN_OF_LIFE_EVERY: Duration = Duration::from_secs(60);
 
@@ -54,6 +52,8 @@ struct StoreState {
     pass: Option<Pass>,
     /// The result of the last turn that looked ahead. A turn takes this value, and puts it back unless it fails.
     foresight: Option<Foresight>,
+    /// A turn that works on the search takes this value, and puts it back at its end.
+    leftover_search: Option<LeftoverSearch>,
 }
 
 /// The prediction of a store's next work, with the conditions under which it holds.
@@ -117,7 +117,7 @@ impl Collector {
         });
         let valid = earlier.filter(|earlier| earlier.routing == routing && now < earlier.valid_until);
         let mut foresight = valid.unwrap_or_else(|| {
-            let valid_until = now + IDLE_PAUSES_PER_OUTLOOK * db.settings.idle_pause_max;
+            let valid_until = now + super::recheck_pause(&db.settings);
             Foresight { outlook: Outlook::default(), mark: None, routing, valid_until }
         });
 
@@ -134,6 +134,20 @@ impl Collector {
         }
         self.with_state_of(store, |state| state.foresight = Some(foresight));
         Ok(cleaned)
+    }
+
+    /// Advances the search for obsolete rows that no garbage record lists (`leftovers.rs`), if that search is due.
+    pub async fn search_if_due(&self, db: &Logged, io: &impl Io, store: usize) -> Result<(), Error> {
+        let now = io.now();
+        let earlier = self.with_state_of(store, |state| state.leftover_search.take());
+        let mut search = earlier.unwrap_or_else(|| LeftoverSearch::new(now, &db.settings));
+        let mut searched = Ok(());
+        if search.is_due(now) && db.hooks().purges_all_pages() {
+            // The box keeps this large and rare future out of the futures of all callers.
+            searched = Box::pin(search.take_turn(db, io, store)).await;
+        }
+        self.with_state_of(store, |state| state.leftover_search = Some(search));
+        searched
     }
 
     /// Works through a limited number of a store's garbage records. If a record asks for a sweep of the counters, the

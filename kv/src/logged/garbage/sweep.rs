@@ -4,7 +4,8 @@
 //! what no garbage record lists, such as values that were written before their table had a time to live, and counters
 //! that an earlier release has deleted. The sweep starts the rounds that remove such a counter (`deleted.rs`), and
 //! routine collection or later sweeps finish them. After a restore of the sequencer, routine collection sweeps the
-//! counters alone (`garbage.rs`), a few pages in each turn.
+//! counters alone (`garbage.rs`), a few pages in each turn. The search for leftovers sweeps only their adds
+//! (`leftovers.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
@@ -38,7 +39,7 @@ const ROWS_PER_READ: usize = 64;
 /// The most pages that one turn of routine collection reads for a sweep of the counters.
 const PAGES_PER_TURN: usize = 16;
 /// The rows of tables start with the table's name in UTF-8, so they all sort before this row.
-const END_OF_TABLES: &[u8] = &[0xff];
+pub(super) const END_OF_TABLES: &[u8] = &[0xff];
 
 /// Removes every obsolete version from all stores, and tells the sequencer how far the database is clean. `progress` is
 /// called after each page of rows. If `progress` stops the sweep, nothing is reported, and the result's `bounds`, the
@@ -102,11 +103,23 @@ pub(super) struct CounterSweep {
     visible: WritePointer,
     /// The rows before this one have been swept. `None` once the sweep is complete.
     next: Option<Vec<u8>>,
+    /// Whether the sweep also reads the main rows of the counters, to find their deletions.
+    reads_main_rows: bool,
 }
 
 impl CounterSweep {
     pub fn new(basis: &Basis) -> CounterSweep {
-        CounterSweep { timeline: basis.timeline, visible: basis.bounds.visible, next: Some(Vec::new()) }
+        CounterSweep {
+            timeline: basis.timeline,
+            visible: basis.bounds.visible,
+            next: Some(Vec::new()),
+            reads_main_rows: true,
+        }
+    }
+
+    /// A sweep that reads only the adds, and so costs nothing for a counter without any.
+    pub fn of_adds(basis: &Basis) -> CounterSweep {
+        CounterSweep { reads_main_rows: false, ..CounterSweep::new(basis) }
     }
 
     /// Whether this sweep does the work of a sweep request that is due at `due`, in a partition on `timeline`.
@@ -134,7 +147,7 @@ impl CounterSweep {
         let removes_deletions = may_remove_deletions(db, io).await?;
         let sweep = Sweep { db, io, basis, from: Position { csn: end.csn, writes: 0 }, removes_deletions };
         let mut pages = 0;
-        for rows in counter_ranges(&basis.kinds, removes_deletions)? {
+        for rows in counter_ranges(&basis.kinds, self.reads_main_rows && removes_deletions)? {
             let first = rows.start.max(resume_at.clone());
             let mut next = (first < rows.end).then_some(first);
             while let Some(start) = next {
@@ -152,13 +165,13 @@ impl CounterSweep {
 }
 
 /// The ranges of rows that a sweep of the counters reads, in ascending order.
-fn counter_ranges(kinds: &[StoredKind], removes_deletions: bool) -> Result<Vec<Range<Vec<u8>>>, Error> {
+fn counter_ranges(kinds: &[StoredKind], with_main_rows: bool) -> Result<Vec<Range<Vec<u8>>>, Error> {
     let mut ranges = Vec::new();
     for StoredKind { table, .. } in kinds {
         let (first, end) = table.rows(&..)?;
         // A table that has no counters any more may still have adds.
         ranges.push(beside(&first)..beside(&end));
-        if table.is_counters() && removes_deletions {
+        if table.is_counters() && with_main_rows {
             ranges.push(first..end);
         }
     }

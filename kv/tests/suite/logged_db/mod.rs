@@ -13,6 +13,7 @@ mod former_counters;
 mod full;
 mod history;
 mod idle;
+mod leftovers;
 mod listing;
 mod moments;
 mod moves;

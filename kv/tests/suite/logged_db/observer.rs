@@ -5,20 +5,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::feed::{FeedReply, FeedRequest, FeedWrites};
-use seriatim_core::{ChangeIds, CleanBound, CommitNumber, Snapshot, StoreName, WritePointer};
+use seriatim_core::{BeginOptions, ChangeIds, ChangeSet, CleanBound, CommitNumber, Snapshot, StoreName, WritePointer};
 use seriatim_kv::logged::{Io, Logged, Settings, ready};
-use seriatim_kv::store::partitions::{Answer, Confirmation, Header, Layout, Partition, Partitions, Read, Step};
-use seriatim_kv::{Begun, Coordinator, Db, Error, StoreError, Table};
+use seriatim_kv::store::partitions::{
+    Answer, Confirmation, Header, Layout, Partition, Partitions, Read, Scanned, Step, StoreScan,
+};
+use seriatim_kv::{Begun, Coordinator, Db, Error, Store, StoreError, Table};
 
-use super::Node;
+use super::{Hook, Node, run_hook};
 use crate::support::{Sequencer, name};
 
 pub const HOUR: u64 = 3_600;
 
+/// The tag of a reserved row.
+pub fn tag_of(row: &[u8]) -> Option<u8> {
+    row.strip_prefix(&[0xff; 8]).map(|rest| rest[0])
+}
+
 /// The world of one process that only maintains the database. Other processes commit.
-pub struct Observer {
+pub struct Observer<S = Node> {
     pub sequencer: Arc<Sequencer>,
-    pub node: Node,
+    pub node: S,
     pub now: Cell<Duration>,
     /// The time that a call with removals takes.
     pub removal_time: Cell<Duration>,
@@ -27,22 +34,36 @@ pub struct Observer {
     calls: RefCell<Vec<Vec<Read>>>,
     /// The clean bounds that the process has reported to the sequencer.
     pub reports: RefCell<Vec<WritePointer>>,
+    /// What happens while the next step that removes an ordinary garbage record is on its way.
+    pub before_record_goes: Hook,
 }
 
 impl Observer {
     pub fn start() -> (Observer, Logged) {
+        let node = Node::default();
+        node.stop_appliers();
+        Observer::start_on(node)
+    }
+}
+
+impl<S: Store + Clone> Observer<S> {
+    pub fn start_on(node: S) -> (Observer<S>, Logged) {
         let observer = Observer {
             sequencer: Arc::default(),
-            node: Node::default(),
+            node,
             now: Cell::default(),
             removal_time: Cell::default(),
             calls: RefCell::default(),
             reports: RefCell::default(),
+            before_record_goes: Hook::default(),
         };
-        observer.node.stop_appliers();
         observer.other_process().init_logged_with(2).unwrap();
         let opened = ready(Logged::open(&observer, &[name("a")], None, Settings::default()));
         (observer, opened.unwrap().unwrap())
+    }
+
+    pub fn store(&self) -> &dyn Partitions {
+        self.node.partitions().unwrap()
     }
 
     /// A process that commits, and ends without having written to the store.
@@ -67,7 +88,7 @@ impl Observer {
     }
 }
 
-impl Io for Observer {
+impl<S: Store + Clone> Io for Observer<S> {
     async fn feed(&self, request: FeedRequest) -> Result<FeedReply, Error> {
         Ok(Coordinator::feed(&*self.sequencer, request)?)
     }
@@ -85,23 +106,31 @@ impl Io for Observer {
     }
 
     async fn manifest(&self, _: usize) -> Result<Option<Vec<u8>>, StoreError> {
-        self.node.manifest()
+        self.store().manifest()
     }
 
     async fn layout(&self, _: usize) -> Result<Option<Layout>, StoreError> {
-        self.node.layout()
+        self.store().layout()
     }
 
     async fn read(&self, _: usize, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
         self.calls.borrow_mut().push(reads.to_vec());
-        self.node.read(reads)
+        self.store().read(reads)
+    }
+
+    async fn scan(&self, _: usize, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
+        self.calls.borrow_mut().push(scan.reads());
+        self.store().scan_partitions(scan)
     }
 
     async fn apply(&self, _: usize, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
         if steps.iter().any(|step| !step.removals.is_empty()) {
             self.now.set(self.now.get() + self.removal_time.get());
         }
-        self.node.apply(steps)
+        if steps.iter().flat_map(|step| &step.removals).any(|removal| tag_of(removal.row) == Some(b'g')) {
+            run_hook(&self.before_record_goes);
+        }
+        self.store().apply(steps)
     }
 
     async fn confirm(
@@ -111,37 +140,35 @@ impl Io for Observer {
         replicas: u32,
         _: Duration,
     ) -> Result<Confirmation, StoreError> {
-        self.node.confirm(of, replicas, &|| Duration::ZERO)
+        self.store().confirm(of, replicas, &|| Duration::ZERO)
     }
 
     fn now(&self) -> Duration {
         self.now.get()
     }
 
-    // The maintenance of plain tables needs none of the calls below.
-
     async fn begin(&self) -> Result<Begun, Error> {
-        unreachable!()
+        Ok(Coordinator::begin(&*self.sequencer, BeginOptions { deferred: true, ..BeginOptions::default() })?)
     }
 
-    async fn commit(&self, _: WritePointer, _: ChangeIds, _: FeedWrites<'_>) -> Result<CommitNumber, Error> {
-        unreachable!()
+    async fn commit(&self, tx: WritePointer, reads: ChangeIds, writes: FeedWrites<'_>) -> Result<CommitNumber, Error> {
+        self.commit_changes(tx, ChangeSet { reads, ..ChangeSet::default() }, writes).await
     }
 
     async fn commit_changes(
         &self,
-        _: WritePointer,
-        _: seriatim_core::ChangeSet,
-        _: FeedWrites<'_>,
+        tx: WritePointer,
+        changes: ChangeSet,
+        writes: FeedWrites<'_>,
     ) -> Result<CommitNumber, Error> {
-        unreachable!()
+        Ok(Coordinator::commit_with_writes(&*self.sequencer, tx, changes, writes.feed, writes.bytes).unwrap())
+    }
+
+    async fn abort(&self, tx: WritePointer) -> Result<(), Error> {
+        Coordinator::abort(&*self.sequencer, tx).map(drop).map_err(Error::Transport)
     }
 
     async fn commit_marker(&self, _: WritePointer, _: FeedWrites<'_>) -> Result<CommitNumber, Error> {
-        unreachable!()
-    }
-
-    async fn abort(&self, _: WritePointer) -> Result<(), Error> {
         unreachable!()
     }
 
