@@ -42,6 +42,7 @@ mod kinds;
 mod manage;
 mod memory;
 mod query;
+mod rebuilt;
 mod single;
 mod sizes;
 mod store_calls;

@@ -40,6 +40,7 @@ use self::copy::Piece;
 use self::own_sums::{OwnSums, UncopiedChange};
 use self::record::{Record, UncopiedTable};
 use super::audience::Audience;
+use super::rebuilt::RebuiltTables;
 use super::{Held, Host, Start};
 use crate::db::Db;
 use crate::error::Error;
@@ -181,6 +182,7 @@ impl Host {
             return Ok(ConsumerWork { held: None, commits, copied, position });
         }
         write_record(&mut held, request.name, &record)?;
+        held.rebuilt = RebuiltTables::of(request.rebuilt);
         Ok(ConsumerWork { held: Some(held), commits, copied, position })
     }
 
@@ -277,6 +279,7 @@ fn take_commits(
                 break;
             }
             let before = FeedPosition { csn: CommitNumber(commit.position.csn.0 - 1), ..commit.position };
+            request.check_effects_kept(&commit, &held.tx)?;
             if !request.audience.narrow(&mut commit) {
                 continue;
             }

@@ -18,6 +18,7 @@ use smallvec::SmallVec;
 
 use super::Host;
 use super::memory::{Memory, Misses, PageSink, ReadContext, Recalled, SHARED_BYTES_MAX};
+use super::rebuilt::RebuiltTables;
 use super::single::SingleRead;
 use crate::db::backend::Mode;
 use crate::error::Error;
@@ -74,6 +75,8 @@ pub struct Held<'h> {
     token_name: Option<TokenName>,
     /// Whether the transaction creates, empties or drops a table, and so may write nothing else.
     pub(super) is_managing: bool,
+    /// Set if the transaction takes the effects of a consumer that rebuilds its tables.
+    pub(super) rebuilt: Option<Box<RebuiltTables>>,
 }
 
 impl<'h> Held<'h> {
@@ -94,6 +97,7 @@ impl<'h> Held<'h> {
             counted: BTreeSet::new(),
             token_name: None,
             is_managing: false,
+            rebuilt: None,
         }
     }
 
@@ -205,6 +209,11 @@ impl<'h> Held<'h> {
         }
         self.check_not_managing()?;
         let writes: SmallVec<[_; 4]> = writes.with_lifetimes().collect();
+        if let Some(rebuilt) = &self.rebuilt {
+            for &(write, _) in &writes {
+                rebuilt.check(write)?;
+            }
+        }
         // All counters are noted first, because an add anywhere in the request makes a new table one of counters.
         let mut has_new_table = false;
         for &(write, _) in &writes {
@@ -229,6 +238,9 @@ impl<'h> Held<'h> {
     /// Adds one write to the transaction's buffer. May wait for a store.
     pub(super) fn write_one(&mut self, write: Write<'_>) -> Result<(), Error> {
         self.check_not_managing()?;
+        if let Some(rebuilt) = &self.rebuilt {
+            rebuilt.check(write)?;
+        }
         self.note_written(write, Patience::Full)?;
         self.buffer(write, None)
     }

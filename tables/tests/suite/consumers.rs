@@ -352,6 +352,47 @@ fn only_its_consumer_writes_to_a_rebuilt_table() {
 }
 
 #[test]
+fn consumer_starts_over_if_its_own_table_is_cleared() {
+    let served = Served::start();
+    let mut peer = served.connect();
+    peer.write(&[Write::Put("source", b"a", b""), Write::Put("source", b"b", b"")]).unwrap();
+    index_all(&mut peer, &only_source()).unwrap();
+    served.db.empty_table("index").unwrap();
+    index_all(&mut peer, &only_source()).unwrap();
+    assert_indexed(&mut peer, &["a", "b"]);
+
+    peer.write(&[Write::Put("source", b"c", b"")]).unwrap();
+    served.db.drop_table("counts").unwrap();
+    index_all(&mut peer, &Filter { accepts_drops: true, ..only_source() }).unwrap();
+    assert_indexed(&mut peer, &["a", "b", "c"]);
+
+    peer.write(&[Write::Put("other", b"k", b"")]).unwrap();
+    served.db.drop_table("other").unwrap();
+    assert_eq!(rebuilding_work(&mut peer, &only_source(), &["index"]).unwrap(), None);
+}
+
+#[test]
+fn effects_that_a_rebuild_would_repeat_are_refused() {
+    let served = Served::start();
+    let mut peer = served.connect();
+    index_all(&mut peer, &only_source()).unwrap();
+    peer.write(&[Write::Put("source", b"a", b"")]).unwrap();
+    let effects = [Write::Add("totals", b"", 1), Write::Emit("mails", b"")];
+    for effect in effects {
+        let (tx, _) = rebuilding_work(&mut peer, &only_source(), &["index", "counts"]).unwrap().unwrap();
+        let refusal = peer.commit(tx, &[Write::Add("counts", b"", 1), effect]).unwrap_err();
+        assert!(refusal.kind == FailureKind::Invalid && refusal.message.contains("second consumer"), "{refusal}");
+    }
+    index_all(&mut peer, &only_source()).unwrap();
+    assert_indexed(&mut peer, &["a"]);
+
+    while let Some((tx, changes)) = work_of(&mut peer, "second", &only_source(), &[]).unwrap() {
+        peer.commit(tx, &effects.repeat(changes.len())).unwrap();
+    }
+    assert_eq!(Vec::from_iter(stored(&mut peer, &["totals"]).into_values()), [1_i64.to_be_bytes()]);
+}
+
+#[test]
 fn write_that_is_under_way_at_a_claim_is_refused() {
     let served = Served::start();
     let (mut peer, mut writer) = (served.connect(), served.connect());

@@ -66,7 +66,7 @@ pub(super) fn check_ownership(tx: &Tx<'_>, consumer: &str, table: &str) -> Resul
     )))
 }
 
-fn is_owner(tx: &Tx<'_>, consumer: &str, table: &str) -> Result<bool, Error> {
+pub(super) fn is_owner(tx: &Tx<'_>, consumer: &str, table: &str) -> Result<bool, Error> {
     Ok(tx.owner_of(table)?.as_deref() == Some(consumer))
 }
 

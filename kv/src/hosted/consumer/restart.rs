@@ -1,4 +1,5 @@
-//! Starts a consumer over when the feed cannot go on from its position, and first empties the tables of its effects.
+//! Starts a consumer over when the feed cannot go on from its position, or when another program has emptied or
+//! dropped a table of its effects. The restart first empties all these tables.
 //!
 //! Each table is emptied by a commit of its own, so the consumer's record says that a restart is under way:
 //!
@@ -15,15 +16,16 @@ use seriatim_core::StoreName;
 use seriatim_core::feed::FeedPosition;
 use seriatim_core::text::quote;
 
-use super::claim::check_ownership;
+use super::claim::{check_ownership, is_owner};
 use super::record::Record;
-use super::{WorkRequest, has_lost_position};
+use super::{START_LABEL, WorkRequest, has_lost_position};
 use crate::error::Error;
 use crate::hosted::Host;
 use crate::logged::Clearing;
-use crate::logged::follower::{FollowOptions, Follower};
+use crate::logged::follower::{Committed, FollowOptions, Follower};
 use crate::read::internal::CONSUMERS;
 use crate::read::row::Table;
+use crate::tx::Tx;
 use crate::tx::manage::manageable;
 
 impl WorkRequest<'_> {
@@ -51,6 +53,22 @@ impl WorkRequest<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Fails, so that the consumer starts over, if another program has emptied or dropped one of the consumer's tables in
+    /// this commit. The table would otherwise lack the effects of all earlier commits.
+    pub(super) fn check_effects_kept(&self, commit: &Committed, tx: &Tx<'_>) -> Result<(), Error> {
+        let Some(cleared) = &commit.cleared else { return Ok(()) };
+        // A late process of a restart may empty a table after the position of the new record, but before any effect.
+        let is_of_restart = commit.label.as_deref() == Some(START_LABEL);
+        if self.rebuilt.is_empty() || is_of_restart || !is_owner(tx, self.name, &cleared.table)? {
+            return Ok(());
+        }
+        Err(Error::TableCleared {
+            table: cleared.table.clone(),
+            is_dropped: cleared.is_dropped,
+            position: commit.position,
+        })
     }
 
     /// Whether the consumer starts over after this error, instead of failing.

@@ -1,0 +1,36 @@
+//! The limit on the writes of a consumer that rebuilds its tables.
+//!
+//! A rebuild empties the consumer's rebuilt tables, and hands the consumer all rows again. A message, or a write to any
+//! other table, would then happen twice.
+
+use seriatim_core::text::quote;
+use seriatim_wire::tables::Write;
+
+use crate::error::Error;
+
+/// The only tables to which a consumer's transaction may write.
+pub(super) struct RebuiltTables(Vec<String>);
+
+impl RebuiltTables {
+    /// Returns `None` for a consumer that rebuilds no table, and so may write anything.
+    pub fn of(names: &[&str]) -> Option<Box<RebuiltTables>> {
+        let names = Vec::from_iter(names.iter().map(|name| (*name).to_owned()));
+        (!names.is_empty()).then(|| Box::new(RebuiltTables(names)))
+    }
+
+    /// Fails if a rebuild would repeat this write.
+    pub fn check(&self, write: Write<'_>) -> Result<(), Error> {
+        let problem = match write.table() {
+            Some(table) if self.0.iter().any(|rebuilt| rebuilt == table) => return Ok(()),
+            Some(table) => format!(
+                "a rebuild would repeat this consumer's write to table {}: name that table among the rebuilt tables, \
+                 or leave the write to a second consumer that rebuilds no table",
+                quote(table)
+            ),
+            None => "a rebuild would repeat this consumer's message: leave the message to a second consumer that \
+                     rebuilds no table"
+                .to_owned(),
+        };
+        Err(Error::argument(problem))
+    }
+}
