@@ -171,7 +171,7 @@ fn remove_consumer(RemoveConsumerArgs { holder, confirm }: &RemoveConsumerArgs) 
         return outcome;
     }
     ask(FeedRequest::RemoveHolder { feed, holder: name })?;
-    if holder.name.as_str().ends_with("@consumer") {
+    if holder.name.as_str().ends_with(seriatim_kv::hosted::HOLDER_SUFFIX) {
         let done = "is removed, but the tables still have its position, and it owns the tables that it rebuilds: run \
              `seriatim tables remove-consumer` with this name";
         return holder.finish(feed, done);

@@ -63,7 +63,7 @@ use seriatim_wire::SequencerId;
 use seriatim_wire::tables::Keys;
 
 pub use self::audience::{Audience, FeedRights};
-pub use self::consumer::{ConsumerWork, WorkRequest, has_lost_position};
+pub use self::consumer::{ConsumerWork, HOLDER_SUFFIX, WorkRequest, has_lost_position};
 pub use self::held::{Held, Patience};
 use self::kinds::KnownKinds;
 use self::memory::Memory;

@@ -173,6 +173,7 @@ fn act<'h>(
     let opened = match asked.action {
         FollowAction::Remove => {
             if let Some(holder) = &holder {
+                host.db().remove_holder(holder).map_err(failed)?;
                 host.db().remove_consumer(holder).map_err(failed)?;
             }
             return Ok(Vec::new());

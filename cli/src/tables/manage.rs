@@ -77,7 +77,8 @@ fn open(database: &DatabaseArgs, history: History) -> Result<Db, Box<dyn Error>>
 }
 
 fn consumer_name(name: &str) -> Result<StoreName, String> {
-    StoreName::new(name.strip_suffix("@consumer").unwrap_or(name)).map_err(|error| error.to_string())
+    StoreName::new(name.strip_suffix(seriatim_kv::hosted::HOLDER_SUFFIX).unwrap_or(name))
+        .map_err(|error| error.to_string())
 }
 
 fn nonempty_name(name: &str) -> Result<String, String> {
@@ -141,7 +142,10 @@ fn remove_consumer(RemoveConsumerArgs { name, database, confirm, output }: &Remo
     if !db.has_consumer(name)? {
         return report(
             false,
-            format!("nothing was done: there is no consumer {quoted}. `seriatim feed ls` lists them"),
+            format!(
+                "nothing was done: there is no consumer {quoted}. `seriatim feed ls` lists them, and \
+                 `seriatim feed remove-consumer` removes the holder of a plain follower"
+            ),
         );
     }
     let what = format!("consumer {quoted} would lose its position, and begin with a first copy if it runs again");

@@ -129,6 +129,25 @@ fn consumer_owns_and_rebuilds_its_table_after_a_restore() {
     }
 }
 
+#[test]
+fn removing_a_consumer_keeps_a_follower_of_the_same_name() {
+    let home = tempfile::tempdir().unwrap();
+    let served = Served::tables(command("tables serve --data shop --conflict-index-mb 4").current_dir(&home));
+    let tables = Tables::open(served.address.as_str(), ClientOptions::default()).unwrap();
+    let name = StoreName::new("mailer").unwrap();
+    let options = ConsumeOptions::default().until_idle(Duration::ZERO);
+    tables.consume(&name, &FeedFilter::new(), options, |_: &Tx, _: &Committed| Ok::<(), Error>(())).unwrap();
+    served.stop();
+    let position = || {
+        let db = Db::open(home.path().join("shop")).unwrap();
+        db.run(|tx| tx.put(&Table::new("orders"), b"k", b"v")).unwrap();
+        db.follow(seriatim_kv::FollowOptions { holder: Some(name.clone()), ..Default::default() }).unwrap().position()
+    };
+    let before = position();
+    Ended::after(command("tables remove-consumer mailer --yes --data shop").current_dir(&home)).prints(0, "removed");
+    assert_eq!(position(), before);
+}
+
 /// Only one store has the drop. The rows of the other store must not come back, least of all as the new kind.
 #[test]
 fn salvage_leaves_out_the_rows_of_a_dropped_table() {

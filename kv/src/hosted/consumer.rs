@@ -51,7 +51,7 @@ use crate::tx::Tx;
 use crate::tx::options::RunOptions;
 
 /// The end of the name of a consumer's holder.
-const HOLDER_SUFFIX: &str = "@consumer";
+pub const HOLDER_SUFFIX: &str = "@consumer";
 /// The label of the commits with which the server prepares a consumer's start.
 const START_LABEL: &str = "seriatim.consumer_start";
 /// The longest name of a consumer.
@@ -312,17 +312,16 @@ fn take_commits(
 }
 
 impl Db {
-    /// Removes the [holder](Db::remove_holder) of this name, and the table server's consumer of this name. The consumer
-    /// loses its stored position, and other programs may write again to the tables that the consumer rebuilds.
+    /// Removes the table server's consumer of this name. The consumer loses its stored position, and other programs may
+    /// write again to the tables that the consumer rebuilds. A plain follower's holder of the same name stays.
     ///
     /// # Errors
     /// As for [`Db::remove_holder`], or if a transaction fails.
     pub fn remove_consumer(&self, name: &StoreName) -> Result<(), Error> {
-        self.remove_holder(name)?;
         let Ok(holder) = holder_of(name.as_str()) else { return Ok(()) };
         let Err(error) = self.forget_consumer(name.as_str()) else { return self.remove_holder(&holder) };
         let is_owner = self.backend().logged("remove a consumer")?.is_known_owner(name.as_str());
-        // A plain follower's holder can be removed while a store is down.
+        // A client removes a plain follower's holder with the same request, which must work while a store is down.
         if is_owner || Follower::held_from(self, &holder)?.is_some() { Err(error) } else { Ok(()) }
     }
 
@@ -331,10 +330,9 @@ impl Db {
     /// # Errors
     /// As for [`Db::remove_consumer`].
     pub fn has_consumer(&self, name: &StoreName) -> Result<bool, Error> {
-        for holder in [name.clone()].into_iter().chain(holder_of(name.as_str()).ok()) {
-            if Follower::held_from(self, &holder)?.is_some() {
-                return Ok(true);
-            }
+        let Ok(holder) = holder_of(name.as_str()) else { return Ok(false) };
+        if Follower::held_from(self, &holder)?.is_some() {
+            return Ok(true);
         }
         let name = name.as_str();
         self.run(|tx| Ok(tx.get(&Table::new(CONSUMERS), name.as_bytes())?.is_some() || !tx.tables_of(name)?.is_empty()))
