@@ -138,6 +138,21 @@ fn restored_pointers_pass_both_the_backup_and_the_clock() {
     }
 }
 
+const DAY_MS: u64 = 24 * 3_600_000;
+
+#[test]
+fn commits_after_a_clock_that_was_ahead_cost_no_copies() {
+    let shop = Shop::dated(SystemClock::default().wall_ms() + DAY_MS);
+    for round in 1..=3 {
+        write(&shop.open("shop"), round);
+        let report = shop.run("backup --data shop --to backup -o json").ok();
+        assert_eq!(report["copy"], Value::Null, "{report}");
+    }
+    let report = shop.run("restore backup --to restored -o json").ok();
+    assert!(report["as_of_ms"].as_u64().unwrap() < SystemClock::default().wall_ms() + DAY_MS / 2, "{report}");
+    assert_eq!(contents(&shop.open("restored")), contents(&shop.open("shop")));
+}
+
 #[test]
 fn killed_restore_into_other_stores_is_repeated() {
     let Some(site) = Site::start() else { return };

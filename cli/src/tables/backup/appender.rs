@@ -185,13 +185,14 @@ impl Appender {
         let mut pieces = Pieces::default();
         let mut saved_at = Instant::now();
         loop {
-            let page = match next_after(&self.tap, position, pieces.skip())? {
+            let mut page = match next_after(&self.tap, position, pieces.skip())? {
                 Next::Page(page) => page,
                 Next::Break(reason) => {
                     self.save()?;
                     return Ok(Some(reason));
                 }
             };
+            self.correct_future_dates(&mut page.pieces, now_ms)?;
             for piece in page.pieces {
                 if let Some(entry) = pieces.push(piece)? {
                     self.append(&entry)?;
@@ -217,6 +218,22 @@ impl Appender {
         }
         self.save_and_report()?;
         Ok(None)
+    }
+
+    /// Gives the present time to fetched pieces that are dated in the future. `round_ms` is the time of the round's start.
+    ///
+    /// After a run whose clock was ahead, all commits carry that run's last date until the clock has caught up. Each of
+    /// them would take the end of the backup into the future again, and so cost a new copy.
+    fn correct_future_dates(&self, pieces: &mut [FeedPiece], round_ms: u64) -> Result<(), seriatim_kv::Error> {
+        // A stretch that already ends in the future keeps its rising dates, until a new copy ends that stretch.
+        if self.is_clock_behind || pieces.iter().all(|piece| piece.at_ms <= round_ms + CLOCK_BEHIND_MS_MAX) {
+            return Ok(());
+        }
+        let now_ms = self.tap.now_ms()?;
+        for piece in pieces {
+            piece.at_ms = piece.at_ms.min(now_ms);
+        }
+        Ok(())
     }
 
     fn append(&mut self, entry: &FeedPiece) -> Result<(), String> {
