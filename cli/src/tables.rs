@@ -11,6 +11,7 @@ mod files;
 mod holder;
 mod import;
 mod init;
+mod lead;
 mod manage;
 mod move_to_stores;
 mod moves;

@@ -22,6 +22,7 @@ use seriatim_kv::{Entry, Table, View};
 
 use super::backup::{Backup, Moment};
 use super::holder::{DeadlineArgs, Holder};
+use super::lead::Lead;
 use super::progress::{self, Progress};
 use super::restore::MOMENT_HELP;
 use super::restore::moment::AsOf;
@@ -120,7 +121,12 @@ fn export(args: &ExportArgs) -> Outcome {
     // An export of some keys does not tell whether a table is empty.
     let empty = if selection.keys == Keys::All { empty_with_kind(&view, &all)? } else { Vec::new() };
     let may_have_expiring_keys = transfer::may_have_expiring_keys(&db, &view)?;
-    let tables = Tables { view, all, keys: selection.keys.clone(), empty, may_have_expiring_keys, holder };
+    let lead = match &unpacked {
+        _ if !may_have_expiring_keys => Lead::default(),
+        Some(unpacked) => Lead::between(view.snapshot().settled(), unpacked.as_of.time_ms),
+        None => Lead::of(&db)?,
+    };
+    let tables = Tables { view, all, keys: selection.keys.clone(), empty, may_have_expiring_keys, lead, holder };
     let stored = db.tables()?;
     for table in tables.all.iter().filter(|table| !table.is_counters() && !stored.contains(table)) {
         tracing::warn!(
@@ -217,6 +223,7 @@ struct Tables {
     /// As [`empty_with_kind`] gives them.
     empty: Vec<usize>,
     may_have_expiring_keys: bool,
+    lead: Lead,
     holder: Option<Holder>,
 }
 
@@ -263,6 +270,7 @@ impl Tables {
                     value = i64::from_be_bytes(number).to_string().into();
                 }
                 let (table, kind) = (name.as_bytes(), kind_text.as_bytes());
+                let expires_ms = expires_ms.map(|ms| self.lead.real_time(ms));
                 each(at, &Line { table, kind, key: &key, value: &value, is_empty_table: false, expires_ms })?;
                 rows += 1;
                 if progress.is_due() {

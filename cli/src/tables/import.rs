@@ -31,6 +31,7 @@ use self::report::{Compared, Found, Named, Report};
 use self::source::{Source, SourceArgs};
 use self::spool::Spool;
 use self::targets::{TableArgs, Targets};
+use super::lead::Lead;
 use super::progress::Progress;
 use super::rows::columns::{Each, Part};
 use super::rows::kind::TableRows;
@@ -90,7 +91,8 @@ fn import(args: &ImportArgs) -> Outcome {
     })?;
     let (mut targets, mut report) =
         (Targets::new(&db, &args.targets)?, Report { ok: true, dry_run: args.dry_run, ..Report::default() });
-    let rows = read(args, &source, &mut targets, "reading", &mut report)?;
+    let lead = Lead::of(&db)?;
+    let rows = read(args, &source, &mut targets, lead, "reading", &mut report)?;
     source.refuse_skipped(&report.skipped)?;
     count(args, &source, &targets, &rows, &mut report)?;
 
@@ -128,7 +130,7 @@ fn import(args: &ImportArgs) -> Outcome {
         });
         let mut changed_in_source = None;
         if source.can_be_read_again() {
-            let again = read(args, &source, &mut targets, "reading again", &mut Report::default());
+            let again = read(args, &source, &mut targets, lead, "reading again", &mut Report::default());
             let again = again
                 .map_err(|error| format!("the rows are written, but a second read of the source failed: {error}"))?;
             changed_in_source = Some(changes(args, &source, &targets, [&rows, &again], total)?);
@@ -151,6 +153,7 @@ fn read(
     args: &ImportArgs,
     source: &Source<'_>,
     targets: &mut Targets<'_>,
+    lead: Lead,
     step: &str,
     report: &mut Report,
 ) -> Result<Spool, Box<dyn Error>> {
@@ -163,7 +166,8 @@ fn read(
         }
         let (table, value) = targets.check(&row)?;
         first_row.get_or_insert_with(|| format!("key {}, value {}", quote_key(&row.key), quote(&row.value)));
-        rows.push(table, &row.key, &value, row.expires_ms, row.origin).map_err(|why| (Part::None, why))
+        let expires_ms = row.expires_ms.map(|ms| lead.database_time(ms));
+        rows.push(table, &row.key, &value, expires_ms, row.origin).map_err(|why| (Part::None, why))
     };
     source.read(step, &args.temp_dir(), each, report)?;
     report.first_row = first_row;

@@ -154,6 +154,25 @@ fn commits_after_a_clock_that_was_ahead_cost_no_copies() {
 }
 
 #[test]
+fn files_have_real_deadlines_after_a_clock_that_was_ahead() {
+    let now_ms = SystemClock::default().wall_ms();
+    let in_an_hour = now_ms + 3_600_000;
+    let shop = Shop::dated(now_ms + DAY_MS);
+    commit(&shop.open("shop"), |tx| tx.put_expiring(&Table::new("codes"), b"put", b"v", Duration::from_secs(3_600)));
+    let rows = format!("table,key,value,expires_ms\ncodes,imported,v,{in_an_hour}\ncodes,expired,v,1\n");
+    fs::write(shop.path("rows.csv"), rows).unwrap();
+    shop.run("import rows.csv --data shop").prints(0, "1 rows have expired already");
+    shop.back_up();
+    for source in ["--data shop", "--backup backup"] {
+        let exported = shop.run(&format!("export {source}")).prints(0, "imported");
+        let deadlines =
+            exported.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()["expires_ms"].as_u64());
+        let are_right = Vec::from_iter(deadlines.map(|ms| ms.unwrap().abs_diff(in_an_hour) < 600_000));
+        assert_eq!(are_right, [true, true], "{exported}");
+    }
+}
+
+#[test]
 fn killed_restore_into_other_stores_is_repeated() {
     let Some(site) = Site::start() else { return };
     let shop = Shop::new();
