@@ -125,7 +125,8 @@ func buffer[T string | []byte](tx *TableTx, kind byte, table, key string, value 
 	case size > limit:
 		return errorf(ErrInvalidArgument, "a write to %q has %d bytes; the limit is %d", table, size, limit)
 	case w.bytes+size > txBytesMax:
-		return errorf(ErrInvalidArgument, "the transaction's writes would exceed %d bytes: split it", txBytesMax)
+		return errorf(ErrInvalidArgument,
+			"the transaction's writes would exceed %d bytes: split it, or give a consumer a smaller batch", txBytesMax)
 	case w.count == itemsMax || w.count > 0 && len(w.last.encoded)+size > min(pageBytes-framing, limit):
 		w.turnPage()
 	}

@@ -63,6 +63,8 @@ def key(value: Any) -> bytes:
         encoded = value
     elif type(value) is str and value.isascii():
         encoded = value.encode()
+    elif type(value) in (int, float):
+        raise errors.WrongType(f"a key must be str, bytes or a tuple, not {type(value).__name__}: pass (number,)")
     else:
         encoded = tuples.pack(value) if is_tuple(value) else arguments.key(value)
     if len(encoded) > KEY_BYTES_MAX:

@@ -311,7 +311,8 @@ class Writes(View):
         if size > self._room:
             raise InvalidArgument(f"a write has {size} bytes, and the limit is {self._room}: split the value")
         if self._written_bytes + size > _WRITTEN_BYTES_MAX:
-            raise InvalidArgument(f"a transaction writes at most {_WRITTEN_BYTES_MAX >> 20} MiB: split it")
+            advice = "split it, or give a consumer a smaller batch"
+            raise InvalidArgument(f"a transaction writes at most {_WRITTEN_BYTES_MAX >> 20} MiB: {advice}")
         self._written_bytes += size
         if _is_expiring(write):
             self._has_expiring_write = True  # First, because another thread may send the write at once.

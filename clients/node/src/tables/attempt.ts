@@ -114,7 +114,9 @@ export class Attempt {
     const framing = kind === Kind.expiringPut ? FRAMING_BYTES + TIME_TO_LIVE_BYTES : FRAMING_BYTES;
     const limit = this.#bodyBytesMax - HEAD_BYTES - framing;
     if (bytes > limit) throw new InvalidArgumentError(`the write has ${bytes} bytes, and the server's limit is ${limit}: split the value`);
-    if (this.#writtenBytes + bytes > WRITTEN_BYTES_MAX) throw new InvalidArgumentError("the writes exceed 64 MiB: split the transaction");
+    if (this.#writtenBytes + bytes > WRITTEN_BYTES_MAX) {
+      throw new InvalidArgumentError("the writes exceed 64 MiB: split the transaction, or give a consumer a smaller batch");
+    }
     this.#writtenBytes += bytes;
     this.#batch = undefined;
     this.writes.push({ kind, name, key, value, timeToLiveMs, size: bytes + framing });

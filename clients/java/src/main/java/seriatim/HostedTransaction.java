@@ -180,7 +180,8 @@ final class HostedTransaction {
                 () -> {
                     Arguments.require(
                             writtenBytes + write.size() <= WRITTEN_BYTES_MAX,
-                            "a transaction may write at most 64 MiB: split it");
+                            "a transaction may write at most 64 MiB: split it, or give a consumer"
+                                    + " a smaller batch");
                     if (lastWritten != null && key != null) {
                         lastWritten = lastWritten.append(name, key.clone());
                     }
