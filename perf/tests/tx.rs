@@ -204,12 +204,15 @@ fn unstarted_transactions_count_with_their_waiting_time() {
     let load = Load {
         connections: 1,
         depth: 1,
-        rate: Some(1e6),
+        rate: Some(3e5),
         warmup: Duration::ZERO,
         measured: Duration::from_millis(200),
         ..Load::default()
     };
-    let report = server.drive(&load);
+    // If the machine stalls and hardly any transaction is served, the median time of service is that of the stall.
+    let report = seriatim_kit::until("enough transactions are served", || {
+        Some(server.drive(&load)).filter(|report| report.service_us.is_some_and(|service| service.count >= 10))
+    });
     let (latency, service) = (report.tx_us.expect("some"), report.service_us.expect("some"));
     assert!(report.not_started > 0 && latency.count >= report.not_started, "{report:?}");
     assert!(latency.p50 > 20_000.0, "half of them waited for long: {latency:?}");

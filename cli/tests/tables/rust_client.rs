@@ -118,7 +118,7 @@ fn tuple_prefix_may_have_the_greatest_length_of_a_key() {
 fn server_that_is_gone_ends_a_run_at_the_clients_timeout() {
     let db = start();
     let options = ClientOptions { request_timeout: Duration::from_millis(50), ..ClientOptions::default() };
-    let other = Tables::open(db.address(), options).unwrap();
+    let other = seriatim_kit::until("it connects in time", || Tables::open(db.address(), options.clone()).ok());
     drop(db);
     assert_eq!(other.get("t", "k").unwrap_err().run_limit(), Some(RunLimit::ClientTimeout));
 }

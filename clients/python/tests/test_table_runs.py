@@ -230,7 +230,7 @@ class Limits(WithTables):
         db._timeout = 0.2  # Only now, so that a busy machine has time to connect.
         between.trap(Op.TRANSACTION, proxy.answer(b"\5\1\0\4full"), proxy.ALWAYS)
         with self.assertRaises(seriatim.Unavailable) as caught:
-            db.run(lambda tx: tx.put(self.table, "k", ""), attempts=1 << 30)
+            db.run(lambda tx: tx.get(self.table, "k"), attempts=1 << 30)
         self.assertEqual(caught.exception.limit, "client-timeout")
 
     def test_function_that_outlasts_the_deadline_commits_nothing(self) -> None:
@@ -327,13 +327,15 @@ class Servers(unittest.TestCase):
             db = seriatim.Tables(address, timeout=0.1)
             self.addCleanup(db.close)
 
-            def error_text(db: seriatim.Tables = db) -> str:
+            def names_mistake(db: seriatim.Tables = db, words: str = words) -> bool:
                 with self.assertRaises(seriatim.Unavailable) as caught:
                     db.ping()
-                return "" if "no answer" in str(caught.exception) else str(caught.exception)
+                if "no answer" in str(caught.exception):
+                    return False
+                self.assertRegex(str(caught.exception), words)
+                return True
 
-            wait_until("the server has answered", error_text)
-            self.assertRegex(error_text(), words)
+            wait_until("the server has answered", names_mistake)
 
     def test_temporary_server_stops_with_its_client(self) -> None:
         with mock.patch.dict(os.environ, SERIATIM_BIN=str(BINARY)), testing.temporary_tables() as db:

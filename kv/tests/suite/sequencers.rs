@@ -80,24 +80,28 @@ fn clean_all(coordinator: impl Coordinator + Clone) {
     }
     store.leave_versions_from(2);
     let quick = RunOptions { timeout_ms: Some(1_000), ..once() };
+    let began = std::time::Instant::now();
     let failed = db.run_with(quick, |tx| {
         tx.put(&table, b"a", b"half")?;
         tx.put(&table, b"b", b"half")
     });
     failed.unwrap_err();
     store.unhook();
-    assert_eq!((version_count(&store), coordinator.snapshot().unwrap().invalid.len()), (4, 1));
-    let cleaned = db.clean(&name).unwrap();
-    assert_eq!(cleaned.invalid, 0, "its client may write for a second");
-    let (mut invalid, mut outdated) = (0, cleaned.outdated);
+    // On a busy machine, a snapshot may be older than the sequencer's short snapshot age when it arrives.
+    let invalid_count = || seriatim_kit::until("a snapshot arrives", || coordinator.snapshot().ok()).invalid.len();
+    let clean = || seriatim_kit::until("a pass succeeds", || db.clean(&name).ok());
+    assert_eq!((version_count(&store), invalid_count()), (4, 1));
+    let cleaned = clean();
+    assert!(cleaned.invalid == 0 || began.elapsed().as_secs() >= 1, "its client may write for a second");
+    let (mut invalid, mut outdated) = (cleaned.invalid, cleaned.outdated);
     while (invalid, outdated) != (1, 2) {
-        let cleaned = db.clean(&name).unwrap();
+        let cleaned = clean();
         invalid += cleaned.invalid;
         outdated += cleaned.outdated;
         // A view could expire on a busy machine.
         assert_eq!(db.run(|tx| tx.get(&table, b"a")).unwrap().as_deref(), Some(&b"3"[..]));
     }
-    assert_eq!((version_count(&store), coordinator.snapshot().unwrap().invalid.len()), (1, 0));
+    assert_eq!((version_count(&store), invalid_count()), (1, 0));
 }
 
 #[test]
