@@ -26,6 +26,7 @@
 //! | `hosted/idempotency.rs` | idempotency keys |
 //! | `hosted/audience.rs` | the part of the feed that a consumer has selected and may read |
 //! | `hosted/consumer.rs` | consumers whose position commits with their effects, and their first copy |
+//! | `hosted/rebuilt.rs` | refuses the writes of a consumer that its rebuild would repeat |
 //! | `hosted/single.rs` | reads without a transaction |
 //! | `hosted/memory.rs` | answers reads from memory, and keeps the rows that a request has missed |
 //! | `hosted/kinds.rs` | guesses at table kinds (plain, counters, expiring), for a database without a catalog |
