@@ -11,7 +11,8 @@
 //!
 //! **Garbage collection** removes the expired values of a table with a time to live by itself, about a snapshot age
 //! after their end. A reaper that comes even later, for example after a long stop, finds no version. It cannot tell
-//! whether an application has deleted the key, and commits the delete in any case.
+//! whether an application has deleted the key, and commits the delete in any case. The visibility bound starts low
+//! in each run of the sequencer, so the reaper also allows for the bounds that earlier runs may have reached.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
@@ -45,6 +46,7 @@ pub struct Reaper {
     /// The time at which the first reminder is due. `None` if the index is empty.
     first_due: Option<WritePointer>,
     reading: Option<ClockReading>,
+    run: Option<SeenRun>,
     /// The size of the next batch. It shrinks after a conflict, so that busy keys cannot hold up the others for good.
     batch_rows: usize,
 }
@@ -59,9 +61,17 @@ struct ClockReading {
     at: Duration,
 }
 
+/// The latest run of the sequencer that the reaper has seen.
+#[derive(Clone, Copy)]
+struct SeenRun {
+    boot: u64,
+    /// The settled pointer of the reaper's first snapshot of this run.
+    first_settled: WritePointer,
+}
+
 impl Default for Reaper {
     fn default() -> Reaper {
-        Reaper { read_at: None, first_due: None, reading: None, batch_rows: BATCH_ROWS_MAX }
+        Reaper { read_at: None, first_due: None, reading: None, run: None, batch_rows: BATCH_ROWS_MAX }
     }
 }
 
@@ -70,6 +80,7 @@ impl Reaper {
     /// empty. Later commits may bring earlier work.
     pub async fn take_turn(&mut self, db: &Logged, io: &impl Io) -> Result<Option<Duration>, Error> {
         let snapshot = io.snapshot().await?;
+        self.note_run(&snapshot);
         let state = (snapshot.id.boot, snapshot.csn);
         if self.read_at != Some(state) {
             self.first_due = read_first_due(db, io, &snapshot).await?;
@@ -85,7 +96,8 @@ impl Reaper {
             io.abort(begun.tx).await?;
             return Ok(Some(Duration::from_nanos(first_due.0 - begun.tx.0)));
         }
-        let committed = Batch::new(db, io, &begun).commit(self.batch_rows).await;
+        let run = self.note_run(&begun.snapshot);
+        let committed = Batch::new(db, io, &begun, run).commit(self.batch_rows).await;
         if !matches!(committed, Ok(true)) {
             io.abandon(begun.tx).await;
         }
@@ -101,6 +113,13 @@ impl Reaper {
         }
         db.relieve(io).await?;
         Ok(Some(Duration::ZERO))
+    }
+
+    /// Returns the run to which the snapshot belongs.
+    fn note_run(&mut self, snapshot: &Snapshot) -> SeenRun {
+        let boot = snapshot.id.boot;
+        self.run.take_if(|run| run.boot != boot);
+        *self.run.get_or_insert(SeenRun { boot, first_settled: snapshot.settled() })
     }
 
     /// Works through all reminders that are due now.
@@ -157,6 +176,8 @@ struct Batch<'a, I> {
     db: &'a Logged,
     io: &'a I,
     begun: &'a Begun,
+    /// The run in which the transaction has begun.
+    run: SeenRun,
     reader: Reader<'a, Merged<'a, I>>,
     /// The stored kinds of the tables that were looked up, by their prefixes. An emptied or dropped generation of a
     /// table has no kind.
@@ -167,13 +188,14 @@ struct Batch<'a, I> {
 }
 
 impl<'a, I: Io> Batch<'a, I> {
-    fn new(db: &'a Logged, io: &'a I, begun: &'a Begun) -> Self {
+    fn new(db: &'a Logged, io: &'a I, begun: &'a Begun, run: SeenRun) -> Self {
         let snapshot = &*begun.snapshot;
         let reader = Reader { source: db.view(io, snapshot).held_by(Some(begun.tx)), snapshot };
         Batch {
             db,
             io,
             begun,
+            run,
             reader,
             tables: HashMap::new(),
             writes: Buffer::new(),
@@ -259,7 +281,7 @@ impl<'a, I: Io> Batch<'a, I> {
         let mut collected_below = WritePointer(0);
         if has_indexed_time_to_live(table) && found.contains(&None) {
             // The bound is asked for after the reads, so it covers every removal that the reads can have met.
-            collected_below = table.oldest_unexpired(self.io.clean_bound().await?.visible);
+            collected_below = table.oldest_unexpired(self.highest_bound().await?);
         }
         for (Reminded { row, version }, found) in reminded.iter().zip(found) {
             match found {
@@ -272,6 +294,15 @@ impl<'a, I: Io> Batch<'a, I> {
             }
         }
         Ok(())
+    }
+
+    /// A pointer that no visibility bound so far has exceeded, in this run of the sequencer or an earlier run. A bound
+    /// never exceeds the settled pointer of a later snapshot, or of an open transaction.
+    async fn highest_bound(&self) -> Result<WritePointer, Error> {
+        let visible = self.io.clean_bound().await?.visible;
+        let is_same_run = self.io.snapshot().await?.id.boot == self.run.boot;
+        let of_earlier_runs = if is_same_run { self.run.first_settled } else { self.begun.snapshot.settled() };
+        Ok(visible.max(of_earlier_runs))
     }
 
     /// Treats the first values in a range of rows as if their reminders were due. Returns the rest of the range.

@@ -446,15 +446,22 @@ fn values_from_before_a_time_to_live_are_deleted_too() {
 
 #[test]
 fn consumer_learns_of_a_value_that_collection_took_first() {
-    let it = Clocked::new();
-    it.put(&passing(), "a", None);
-    let mut follower = it.follow();
-    it.pass(61);
-    it.put(&plain(), "b", None);
-    it.db.catch_up().and_then(|()| it.db.collect_due()).unwrap();
-    assert_eq!(version_count(&it.node), 1);
-    it.reap();
-    assert_eq!(reaped(&mut follower), ["a"]);
+    for is_restarted in [false, true] {
+        let it = Clocked::new();
+        let first_snapshot = Coordinator::snapshot(&*it.sequencer).unwrap();
+        it.put(&passing(), "a", None);
+        let mut follower = it.follow();
+        it.pass(61);
+        it.put(&plain(), "b", None);
+        it.db.catch_up().and_then(|()| it.db.collect_due()).unwrap();
+        assert_eq!(version_count(&it.node), 1);
+        if is_restarted {
+            // This takes the visibility bound back, as a restart of the sequencer does.
+            it.sequencer.add_reader(&first_snapshot);
+        }
+        it.reap();
+        assert_eq!(reaped(&mut follower), ["a"]);
+    }
 }
 
 #[test]
