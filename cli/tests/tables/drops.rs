@@ -126,6 +126,9 @@ fn consumer_owns_and_rebuilds_its_table_after_a_restore() {
         served.run("tables remove-consumer typo --yes").prints(0, "there is no consumer");
         served.run("tables remove-consumer indexer@consumer --yes").prints(0, "removed consumer");
         served.run("tables put index foreign v").prints(0, "committed");
+        served.run("tables empty index --yes").prints(0, "emptied");
+        index_all(&served, "by a new consumer");
+        assert_eq!(served.run("tables scan index").out(), "k\tby a new consumer\n");
     }
 }
 

@@ -44,8 +44,8 @@ impl Follower {
     /// Creates a holder at the end of the feed, unless a holder of this name exists that was not dropped.
     pub(crate) fn ensure_holder(db: &Db, holder: StoreName) -> Result<(), Error> {
         let (sequencer, feed) = (db.shards().sequencer(), db.feed("follow the feed")?);
-        let is_dropped = find_holder(sequencer, feed, &holder)?.is_some_and(|it| it.kind == HolderKind::Dropped);
-        let from = if is_dropped { Some(end(sequencer, feed)?) } else { None };
+        // Without a position, the sequencer would refuse a dropped holder, and every new holder of a restored feed.
+        let from = Some(end(sequencer, feed)?);
         hold(sequencer, feed, &FollowOptions { holder: Some(holder), ..FollowOptions::default() }, from).map(drop)
     }
 
