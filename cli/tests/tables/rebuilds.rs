@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, BufReader};
 
+use seriatim_client::tables::{Committed, ConsumeOptions, FeedFilter, Tables, Tx};
 use seriatim_kit::Process;
 
 use super::*;
@@ -140,4 +141,38 @@ fn embedded_store_is_rebuilt_from_a_backup_or_with_a_loss() {
     run("export --data data").fails(1, "tables rebuild");
     run("rebuild --data data --accept-loss").prints(0, "consumers of the feed are told");
     run("verify --data data").prints(0, "");
+}
+
+#[test]
+fn consumer_whose_position_was_lost_is_told() {
+    let home = tempfile::tempdir().unwrap();
+    let serve =
+        || Served::tables(&mut tables_in(home.path(), "serve --data data --conflict-index-mb 4 --feed-history-mb 0"));
+    let consume = |served: &Served| {
+        let tables = Tables::open(served.address.as_str(), Default::default()).unwrap();
+        let options = ConsumeOptions::default().until_idle(Duration::ZERO);
+        let count = |tx: &Tx, _: &Committed| tx.add("counts", "commits", 1);
+        tables.consume(&StoreName::new("counter").unwrap(), &FeedFilter::new().table("t"), options, count)
+    };
+    let served = serve();
+    served.run("tables put t k v").prints(0, "committed");
+    consume(&served).unwrap();
+    served.stop();
+    // The rebuild could take the consumer's position from any commits that its holder keeps.
+    let end = Db::open(home.path().join("data")).unwrap().follow(Default::default()).unwrap().position();
+    let served = serve();
+    served.run(&format!("feed ack counter@consumer {end}")).prints(0, "holds no entry");
+    served.stop();
+    std::fs::remove_dir_all(home.path().join("data/store")).unwrap();
+    Ended::after(&mut tables_in(home.path(), "rebuild --data data --accept-loss")).prints(0, "are told");
+
+    let served = serve();
+    served.run("tables put t k v").prints(0, "committed");
+    for _ in 0..2 {
+        let refusal = consume(&served).unwrap_err().to_string();
+        assert!(refusal.contains("remove_holder"), "{refusal}");
+    }
+    served.run("tables remove-consumer counter --yes").prints(0, "removed");
+    consume(&served).unwrap();
+    assert_eq!(served.run("tables get counts commits").out().trim(), "1");
 }

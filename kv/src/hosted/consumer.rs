@@ -98,13 +98,22 @@ impl Host {
                 None => {
                     // The checks come first, so that a refusal leaves no holder behind.
                     held.internal_table(Table::new(CONSUMERS))?;
-                    if !request.rebuilt.is_empty() {
-                        self.record_claim(request, held)?;
-                        continue;
+                    if request.rebuilt.is_empty() {
+                        drop(held);
+                        return self.start_without_record(request, holder);
                     }
-                    drop(held);
-                    Follower::ensure_holder(&self.db, holder)?;
-                    return self.start_consumer(request, None);
+                    // A consumer gives up its tables together with its record, so an owner has lost its record.
+                    let owned = held.tx.tables_of(request.name)?;
+                    if owned.is_empty() {
+                        self.record_claim(request, held)?;
+                    } else {
+                        drop(held);
+                        tracing::warn!(
+                            consumer = request.name,
+                            "a consumer has lost its position, and rebuilds its tables: check why, unless you have accepted a loss"
+                        );
+                        self.record_restart(request, None, owned)?;
+                    }
                 }
                 Some(stored) if stored.selectors != hash_of_selectors(request.audience.filter) => {
                     return Err(Error::argument(format!(
@@ -122,7 +131,7 @@ impl Host {
                 }
                 Some(restart) if restart.is_restart() => {
                     drop(held);
-                    if self.prepare_restart(request.name, &holder, &restart)? {
+                    if self.prepare_restart(request, &holder, &restart)? {
                         return self.start_consumer(request, Some(&restart));
                     }
                 }
@@ -131,7 +140,7 @@ impl Host {
                         tracing::warn!(consumer = request.name, %cause, "a consumer cannot go on, and rebuilds its tables: check why, unless you have caused that");
                         // The request may name only some of the tables. The first copy repeats the effects in all.
                         let tables = self.db.run(|tx| tx.tables_of(request.name))?;
-                        self.record_restart(request.name, &stored, tables)?;
+                        self.record_restart(request, Some(&stored), tables)?;
                     }
                     work => return work,
                 },
@@ -184,6 +193,25 @@ impl Host {
         write_record(&mut held, request.name, &record)?;
         held.rebuilt = RebuiltTables::of(request.rebuilt);
         Ok(ConsumerWork { held: Some(held), commits, copied, position })
+    }
+
+    /// Starts a consumer that has no record, and rebuilds no table.
+    ///
+    /// If the consumer has a holder already, either its start was interrupted, or an operator has accepted the loss of the
+    /// record. After a loss, another first copy would repeat the consumer's effects. So the call fails unless the feed goes
+    /// on from the holder to the new record, without the notice of a loss.
+    fn start_without_record(&self, request: &WorkRequest<'_>, holder: StoreName) -> Result<ConsumerWork<'_>, Error> {
+        let Some(held_from) = Follower::held_from(&self.db, &holder)? else {
+            Follower::ensure_holder(&self.db, holder)?;
+            return self.start_consumer(request, None);
+        };
+        let work = self.start_consumer(request, None)?;
+        let mut follower = Follower::after(self.db.clone(), FeedPosition { csn: held_from, ..work.position })?;
+        let has_new_record = work.held.as_ref().is_some_and(|held| held.tx.has_writes());
+        while has_new_record && follower.position().csn < work.position.csn && !follower.is_at_end() {
+            follower.poll(Duration::ZERO)?;
+        }
+        Ok(work)
     }
 
     /// Returns the transaction that gives a consumer its first record, and has no other work. `replaced` is the claim or

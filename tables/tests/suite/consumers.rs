@@ -393,6 +393,17 @@ fn effects_that_a_rebuild_would_repeat_are_refused() {
 }
 
 #[test]
+fn owner_that_has_lost_its_record_rebuilds_its_tables() {
+    let served = Served::start();
+    let mut peer = served.connect();
+    peer.write(&[Write::Put("source", b"a", b"")]).unwrap();
+    index_all(&mut peer, &only_source()).unwrap();
+    served.db.run(|tx| tx.delete(&Table::new("seriatim.consumers"), b"copy")).unwrap();
+    index_all(&mut peer, &only_source()).unwrap();
+    assert_indexed(&mut peer, &["a"]);
+}
+
+#[test]
 fn write_that_is_under_way_at_a_claim_is_refused() {
     let served = Served::start();
     let (mut peer, mut writer) = (served.connect(), served.connect());

@@ -68,8 +68,8 @@ impl Record {
     }
 
     /// The record with which a consumer starts over (`restart.rs`).
-    pub fn of_restart(position: FeedPosition, before: &Record, to_empty: Vec<String>) -> Record {
-        Record { to_empty, ..Record::of_start(position, before.selectors, before.started, Vec::new()) }
+    pub fn of_restart(position: FeedPosition, selectors: u64, to_empty: Vec<String>) -> Record {
+        Record { to_empty, ..Record::of_start(position, selectors, WritePointer(0), Vec::new()) }
     }
 
     /// The record of a new consumer that does not own its rebuilt tables yet (`claim.rs`). Its position only tells the

@@ -18,7 +18,7 @@ use seriatim_core::text::quote;
 
 use super::claim::{check_ownership, is_owner};
 use super::record::Record;
-use super::{START_LABEL, WorkRequest, has_lost_position};
+use super::{START_LABEL, WorkRequest, has_lost_position, hash_of_selectors};
 use crate::error::Error;
 use crate::hosted::Host;
 use crate::logged::Clearing;
@@ -79,14 +79,27 @@ impl WorkRequest<'_> {
 
 impl Host {
     /// Does step 1, unless the consumer's record is no longer `stored`.
-    pub(super) fn record_restart(&self, consumer: &str, stored: &Record, tables: Vec<String>) -> Result<(), Error> {
-        let restart = Record::of_restart(self.end_of_feed()?, stored, tables).encode();
-        self.while_record_is(consumer, Some(stored), |tx| tx.put(&Table::new(CONSUMERS), consumer.as_bytes(), &restart))
+    pub(super) fn record_restart(
+        &self,
+        request: &WorkRequest<'_>,
+        stored: Option<&Record>,
+        tables: Vec<String>,
+    ) -> Result<(), Error> {
+        let consumer = request.name;
+        let restart =
+            Record::of_restart(self.end_of_feed()?, hash_of_selectors(request.audience.filter), tables).encode();
+        self.while_record_is(consumer, stored, |tx| tx.put(&Table::new(CONSUMERS), consumer.as_bytes(), &restart))
     }
 
     /// Does steps 2 and 3. Returns false if the restart record has been replaced, because the feed no longer reaches back
     /// to its position.
-    pub(super) fn prepare_restart(&self, consumer: &str, holder: &StoreName, restart: &Record) -> Result<bool, Error> {
+    pub(super) fn prepare_restart(
+        &self,
+        request: &WorkRequest<'_>,
+        holder: &StoreName,
+        restart: &Record,
+    ) -> Result<bool, Error> {
+        let consumer = request.name;
         // A holder beyond this position belongs to the restarted consumer, and this process is late.
         if Follower::held_from(&self.db, holder)?.is_none_or(|released| released <= restart.position.csn) {
             self.db.remove_holder(holder)?;
@@ -94,7 +107,7 @@ impl Host {
         match Follower::resume(self.db.clone(), holder.clone(), restart.position, false) {
             Ok(_) => {}
             Err(error) if has_lost_position(&error) => {
-                return self.record_restart(consumer, restart, restart.to_empty.clone()).map(|()| false);
+                return self.record_restart(request, Some(restart), restart.to_empty.clone()).map(|()| false);
             }
             Err(error) => return Err(error),
         }
