@@ -427,6 +427,22 @@ fn two_consumers_cannot_rebuild_one_table() {
 }
 
 #[test]
+fn race_for_two_tables_has_one_winner() {
+    let served = Served::start();
+    for race in 0..10 {
+        let [first, second] = ["first", "second"].map(|name| format!("{name}{race}"));
+        let have_won = std::thread::scope(|scope| {
+            let rivals = [[&*first, &*second], [&*second, &*first]].map(|tables| (served.connect(), tables));
+            let threads = rivals.map(|(mut peer, tables)| {
+                scope.spawn(move || work_of(&mut peer, tables[0], &only_source(), &tables).is_ok())
+            });
+            threads.map(|thread| thread.join().unwrap())
+        });
+        assert_ne!(have_won[0], have_won[1]);
+    }
+}
+
+#[test]
 fn row_that_gets_in_before_a_claim_ends_the_claim() {
     // The first request leaves a claim record. In another database, that record looks like a kill after the first step.
     let (claimed, served) = (Served::start(), Served::start());

@@ -73,7 +73,8 @@ pub(super) fn is_owner(tx: &Tx<'_>, consumer: &str, table: &str) -> Result<bool,
 impl Host {
     /// Does step 1 for a consumer that has no record in the transaction `held`.
     pub(super) fn record_claim(&self, request: &WorkRequest<'_>, held: Held<'_>) -> Result<(), Error> {
-        let tables = Vec::from_iter(request.rebuilt.iter().map(|name| (*name).to_owned()));
+        let mut tables = Vec::from_iter(request.rebuilt.iter().map(|name| (*name).to_owned()));
+        tables.sort_unstable();
         // Without this check, a wrong name would make the writers of a table in use fail until step 3.
         if let Some(refusal) = obstacle(&held, request.name, &tables)? {
             return Err(refusal);
@@ -86,9 +87,12 @@ impl Host {
     /// Does steps 2 and 3. Returns false if the caller has to read the record again, and start over.
     pub(super) fn claim_tables(&self, consumer: &str, claim: &Record, start: &Start) -> Result<bool, Error> {
         let encoded = claim.encode();
-        for table in &claim.to_claim {
+        for (place, table) in claim.to_claim.iter().enumerate() {
             self.while_record_is(consumer, Some(claim), |tx| {
-                if tx.owner_of(table)?.is_some() {
+                // Rivals claim their tables in one order, and the loser of a table stops. Otherwise each rival could get a
+                // table, and both would be refused.
+                let has_lost = place > 0 && !is_owner(tx, consumer, &claim.to_claim[place - 1])?;
+                if has_lost || tx.owner_of(table)?.is_some() {
                     return Ok(());
                 }
                 tx.claim_table(table, consumer);
