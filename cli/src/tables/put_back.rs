@@ -179,6 +179,16 @@ fn put_back(args: &PutBackArgs) -> Outcome {
     Ok(if report.ok { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
 }
 
+/// Names the ways out if a key of the backup no longer fits, as in a table that was emptied since.
+fn with_advice_on_length(error: seriatim_kv::Error) -> Box<dyn Error> {
+    if !matches!(error, seriatim_kv::Error::KeyTooLong { .. }) {
+        return error.into();
+    }
+    let advice =
+        "select other keys, or get the rows with `seriatim tables export --backup`, and import them into a new table";
+    format!("{error}. Nothing was written: {advice}").into()
+}
+
 /// Explains a failure among the writes.
 fn cut_off(error: Box<dyn Error>) -> Box<dyn Error> {
     if is_mismatch(&*error) {
@@ -230,6 +240,7 @@ fn read_wanted(
                 wanted.expired.add(|| name(&table, &entry.key));
                 return Ok(());
             }
+            transfer::check_key(db, &table, &entry.key).map_err(with_advice_on_length)?;
             count += 1;
             progress.bar("sorting", count, || None);
             Ok(wanted.rows.push(index, &entry.key, &entry.value, expires_ms, 0)?)

@@ -3,6 +3,7 @@
 use serde_json::json;
 use seriatim_client::tables::{Committed, ConsumeOptions, FeedFilter, Tables, Tx};
 use seriatim_client::{ClientOptions, Error};
+use seriatim_kit::postgres;
 
 use super::logged::bank;
 use super::*;
@@ -203,4 +204,42 @@ fn salvaged_values_of_an_emptied_table_are_deleted_on_expiry() {
     restored.clean(&seriatim_kv::StoreName::new("test").unwrap()).unwrap();
     // One reminder is the salvaged one, which names a generation that the restored table does not have.
     assert_eq!(reminders_of(&restored), 2);
+}
+
+#[test]
+fn import_refuses_the_tables_of_the_database_itself() {
+    let home = tempfile::tempdir().unwrap();
+    let run = |line: &str| Ended::after(command(&format!("tables {line} --data shop")).current_dir(&home));
+    Db::open(home.path().join("shop")).unwrap().init_logged().unwrap();
+    std::fs::write(home.path().join("rows.csv"), "table,key,value\nseriatim.consumers,k,v\n").unwrap();
+    run("import rows.csv").fails(1, "choose another name");
+    run("import rows.csv --table consumers").prints(0, "consumers");
+}
+
+#[test]
+fn put_back_names_a_way_out_for_a_key_that_no_longer_fits() {
+    if postgres::programs().or_else(|| installed("postgres", "postgresql")).is_none() {
+        return;
+    }
+    let (server, home) = (postgres::start("fsync=on", None).unwrap(), tempfile::tempdir().unwrap());
+    until("PostgreSQL answers", || postgres::query(&server, "SELECT 1").ok());
+    let address = postgres::address(&server, postgres::USER);
+    std::fs::write(home.path().join("stores.toml"), format!("rome = {address:?}\n")).unwrap();
+    let served = Served::start(&STEADY);
+    let in_home = |line: &str| Ended::after(command(&format!("tables {line}")).current_dir(&home));
+    let run = |line: &str| in_home(&format!("{line} --stores stores.toml --addr {}", served.address));
+    run("init").prints(0, "created");
+    let store = AnyStore::connect(&address, Durability::Sync).unwrap();
+    let db = Db::sharded([(StoreName::new("rome").unwrap(), store)], served.connect());
+    let put = |length| db.run_with(Default::default(), |tx| tx.put(&Table::new("t"), &vec![b'k'; length], b"v"));
+    let Err(seriatim_kv::Error::KeyTooLong { max, .. }) = put(3_000) else { panic!("PostgreSQL takes the key") };
+    let moment = put(max).unwrap().csn.unwrap().0;
+    run("backup --to backup --keep 1d").prints(0, "");
+    db.empty_table("t").unwrap();
+
+    run(&format!("put-back --backup backup --at commit:{moment} --table t --dry-run")).fails(1, "export --backup");
+    in_home("export --backup backup --to rows.jsonl").prints(0, "1 rows");
+    run("import rows.jsonl --dry-run").fails(1, "shorter key");
+    run("import rows.jsonl --table u").prints(0, "");
+    assert!(db.run(|tx| tx.get(&Table::new("u"), &vec![b'k'; max])).unwrap().is_some());
 }

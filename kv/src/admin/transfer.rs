@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::logged::expiry::INDEX;
 use crate::logged::owners;
 use crate::read::internal::is_internal_table;
-use crate::read::row::Table;
+use crate::read::row::{GENERATION_BYTES_MAX, Table};
 use crate::read::source::Stores;
 use crate::read::{Entry, Lifetime, Reader, envelope, ready};
 use crate::store::DynStore;
@@ -175,7 +175,16 @@ pub fn has_expired(table: &Table, version: WritePointer, now: WritePointer) -> b
 /// Checks that a key is short enough for the table and the database's stores, as a write would, but writes nothing.
 ///
 /// # Errors
-/// [`Error::KeyTooLong`].
+/// [`Error::KeyTooLong`], or if the sequencer or a store does not answer.
 pub fn check_key(db: &Db, table: &Table, key: &[u8]) -> Result<(), Error> {
-    table.check_row(key, &table.row(key)?, db.shards().row_bytes_max())
+    let row_bytes_max = db.shards().row_bytes_max();
+    let mut row = table.row(key)?;
+    // The rows of a table that was emptied or dropped are longer, which matters only this close to the limit.
+    if row.len() + GENERATION_BYTES_MAX > row_bytes_max
+        && let Mode::Logged(driver) = db.backend().mode()?
+    {
+        let generation = driver.generation(table.name(), db.snapshot()?.snapshot())?;
+        row = table.in_generation(generation).row(key)?;
+    }
+    table.check_row(key, &row, row_bytes_max)
 }

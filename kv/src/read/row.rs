@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use seriatim_core::{ChangeId, POINTERS_PER_MS, WritePointer};
 
-pub(crate) use self::generation::row_in_generation;
 use self::generation::split_generation;
+pub(crate) use self::generation::{GENERATION_BYTES_MAX, row_in_generation};
 use crate::store::StoreError;
 
 /// The longest key: 16 KiB. Even if escaping doubles it, the row fits the 64 KiB key limit of stores like fjall. Some

@@ -156,6 +156,9 @@ impl<'a> Targets<'a> {
             (None, None) => Err("the row names no table: name one with --table".into()),
         };
         let name = name.map_err(|why| (Part::Table, why))?;
+        if seriatim_kv::hosted::is_internal_table(&name) {
+            return Err((Part::Table, Error::TableReserved { table: name }.to_string()));
+        }
         if known.is_none() {
             transfer::check_unowned(self.db, &name).map_err(|error| (Part::None, error.to_string()))?;
         }

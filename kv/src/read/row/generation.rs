@@ -18,6 +18,8 @@ const DIGIT_BITS: u32 = 6;
 /// The two highest bits of each digit.
 const DIGIT: u8 = 0x80;
 const DIGIT_VALUE: u8 = (1 << DIGIT_BITS) - 1;
+/// The most bytes that a generation adds to a row.
+pub(crate) const GENERATION_BYTES_MAX: usize = 1 + u64::BITS.div_ceil(DIGIT_BITS) as usize;
 
 /// Moves a row of generation 0, or the prefix of its table, into a generation.
 pub(crate) fn row_in_generation(row: &[u8], generation: u64) -> Vec<u8> {
