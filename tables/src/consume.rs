@@ -69,13 +69,20 @@ pub(crate) fn answer_watch(host: &Host, request: &Request<'_>, watch: &Watch<'_>
 }
 
 /// Both kinds of request can safely be repeated, so after a transient failure the client is told to send them again.
-/// That includes every failure of the sequencer, such as a failed log, because a consumer has to outlast the restart.
+/// That includes every failure of the sequencer, such as a failed log, and an unreachable store, because a consumer has to
+/// outlast the restart.
 fn fail(host: &Host, request: &Request<'_>, work: &mut Work<'_>, error: &Error, failure: Failure) {
     host.note_error(error);
     work.run = None;
     work.store_failure = failure::for_another_server(host, error);
-    let may_pass = failure.is_retryable || matches!(error, Error::Transport(_));
-    request.fail(if may_pass { failure::again(failure) } else { failure }, &mut work.reply);
+    let told = if failure::is_store_unreachable(error) {
+        failure::again(failure).retry_after(failure::STORE_PAUSE_MS)
+    } else if failure.is_retryable || matches!(error, Error::Transport(_)) {
+        failure::again(failure)
+    } else {
+        failure
+    };
+    request.fail(told, &mut work.reply);
 }
 
 /// A consumer that stores its position in the tables has another way out than a plain follower.

@@ -12,6 +12,8 @@ use seriatim_wire::tables::{Conflict, Failure, FailureKind, FeedReason};
 pub(crate) const PAUSE_MS: u64 = 20;
 /// The pause before another attempt at a transaction that needs a partition which the server is rebuilding.
 const HEALING_PAUSE_MS: u64 = 250;
+/// The pause before a consumer or a watch tries a store again that was unreachable.
+pub(crate) const STORE_PAUSE_MS: u64 = 1_000;
 
 /// A failure that tells the client to send the same request again after a pause. Its transaction is not ended.
 pub(crate) fn again(why: impl ToString) -> Failure {
@@ -39,11 +41,16 @@ pub(crate) fn needs_logged_database() -> Failure {
     Failure::new(FailureKind::Unsupported, Error::NotLogged { action: "make this call" })
 }
 
+/// Whether a store has not served a call, as while the store restarts or fails over.
+pub(crate) fn is_store_unreachable(error: &Error) -> bool {
+    matches!(error, Error::Store(StoreError::Refused { .. } | StoreError::Doubtful { .. }))
+}
+
 /// The message of an error, if another table server might not have this error. That is so if this server cannot reach a
 /// store, or if the store's address leads this server to the wrong store. `None` for all other errors, and if a retry
 /// on this server may succeed.
 pub(crate) fn for_another_server(host: &Host, error: &Error) -> Option<String> {
-    let may_be_own = matches!(error, Error::Store(StoreError::Refused { .. } | StoreError::Doubtful { .. }))
+    let may_be_own = is_store_unreachable(error)
         || matches!(error.mismatch(), Some(Mismatch::PartitionMissing { .. } | Mismatch::Unlisted { .. }));
     (may_be_own && !host.is_embedded() && !host.is_retryable(error) && !host.may_heal(error)).then(|| error.to_string())
 }

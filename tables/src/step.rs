@@ -245,5 +245,9 @@ pub(crate) fn fail(host: &Host, request: &Request<'_>, work: &mut Work<'_>, erro
         Some(run) => host.note_failure(&mut run.attempts, error),
         None => false,
     };
+    // No user waits for a consumer's transaction, and a consumer should outlast the failover of a store.
+    if failure::is_store_unreachable(error) && work.held.as_ref().is_some_and(|held| held.is_of_consumer()) {
+        failure = failure.retry_after(failure::STORE_PAUSE_MS);
+    }
     request.fail(failure, out);
 }

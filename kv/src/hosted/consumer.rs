@@ -191,6 +191,7 @@ impl Host {
             return Ok(ConsumerWork { held: None, commits, copied, position });
         }
         write_record(&mut held, request.name, &record)?;
+        held.is_of_consumer = true;
         held.rebuilt = RebuiltTables::of(request.rebuilt);
         Ok(ConsumerWork { held: Some(held), commits, copied, position })
     }

@@ -75,6 +75,8 @@ pub struct Held<'h> {
     token_name: Option<TokenName>,
     /// Whether the transaction creates, empties or drops a table, and so may write nothing else.
     pub(super) is_managing: bool,
+    /// Whether the transaction takes the effects of a consumer.
+    pub(super) is_of_consumer: bool,
     /// Set if the transaction takes the effects of a consumer that rebuilds its tables.
     pub(super) rebuilt: Option<Box<RebuiltTables>>,
 }
@@ -97,6 +99,7 @@ impl<'h> Held<'h> {
             counted: BTreeSet::new(),
             token_name: None,
             is_managing: false,
+            is_of_consumer: false,
             rebuilt: None,
         }
     }
@@ -147,6 +150,11 @@ impl<'h> Held<'h> {
         // A transaction that only emits has no table of its own, and the database may have none at all.
         let known = self.written.first().cloned().or_else(|| self.memory.as_ref()?.catalog.any());
         self.token_name = Some(TokenName::new(name, known.as_ref().map(|known| &known.table)));
+    }
+
+    /// Whether the transaction takes the effects of a consumer.
+    pub fn is_of_consumer(&self) -> bool {
+        self.is_of_consumer
     }
 
     /// The time at which the transaction's timeout is over.

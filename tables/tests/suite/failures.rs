@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::{Duration, Instant};
 
-use seriatim_client::tables::Tables;
+use seriatim_client::tables::{Committed, ConsumeOptions, FeedFilter, Tables, Tx};
 use seriatim_client::{Client, ClientOptions, Error};
 use seriatim_kit::{Fault, Link, Proxy, Unit, Way, connect, frames, until, wait_until};
 use seriatim_kv::store::partitions::Query;
@@ -252,4 +252,32 @@ fn server_without_its_store_is_left_for_one_that_has_it() {
     lone.run(|tx| tx.put("t", "b", "2")).unwrap();
     is_cut.store(false, Ordering::SeqCst);
     wait_until("it is ready again", || cut_off.counts.obstacle().is_none());
+}
+
+#[test]
+fn consumer_outlasts_a_store_that_is_away() {
+    let is_cut = Arc::<AtomicBool>::default();
+    let store = Intercepted::<_, Cable>::new(MemoryStore::new(), Cable(Arc::clone(&is_cut)));
+    let served = Served::of(logged(store, sequencer()));
+    let tables = Tables::open(served.address.to_string(), ClientOptions::default()).unwrap();
+    tables.run(|tx| tx.put("source", "a", "")).unwrap();
+    let mut calls = 0;
+    let look_up = |tx: &Tx, _: &Committed| {
+        calls += 1;
+        is_cut.store(calls == 1, Ordering::SeqCst);
+        let read = tx.get("uncached", "k");
+        is_cut.store(false, Ordering::SeqCst);
+        read.and_then(|_| tx.add("counts", "rows", 1))
+    };
+    is_cut.store(true, Ordering::SeqCst);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            wait_until("the consumer is told to wait", || served.counts.failures.iter().any(|count| count.get() > 1));
+            is_cut.store(false, Ordering::SeqCst);
+        });
+        let name = seriatim_kv::StoreName::new("counter").unwrap();
+        let options = ConsumeOptions::default().until_idle(Duration::ZERO);
+        tables.consume(&name, &FeedFilter::new().table("source"), options, look_up).unwrap();
+    });
+    assert_eq!((calls, tables.counter("counts", "rows").unwrap()), (2, 1));
 }
