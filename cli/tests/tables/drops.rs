@@ -140,7 +140,7 @@ fn removing_a_consumer_keeps_a_follower_of_the_same_name() {
     let tables = Tables::open(served.address.as_str(), ClientOptions::default()).unwrap();
     let name = StoreName::new("mailer").unwrap();
     let options = ConsumeOptions::default().until_idle(Duration::ZERO);
-    tables.consume(&name, &FeedFilter::new(), options, |_: &Tx, _: &Committed| Ok::<(), Error>(())).unwrap();
+    tables.consume(&name, &FeedFilter::everything(), options, |_: &Tx, _: &Committed| Ok::<(), Error>(())).unwrap();
     served.stop();
     let position = || {
         let db = Db::open(home.path().join("shop")).unwrap();
