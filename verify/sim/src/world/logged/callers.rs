@@ -390,7 +390,8 @@ pub(super) async fn commit_and_read(world: Handle, client: usize, db: Rc<Logged>
 pub(super) async fn drain(world: Handle, client: usize, db: Rc<Logged>) -> CheckResult {
     let io = SimIo::new(world, client).await;
     let (until, mut newest) = (io.now().as_micros() as u64 + LIVENESS_US * 3 / 4, None);
-    let mut reaper = io.world.with(|world| world.logged().knobs.has_reaper().then(Reaper::default)).await;
+    // A database whose stores of the first layout were removed has reminders too.
+    let mut reaper = io.world.with(|world| world.logged().knobs.is_current_release.then(Reaper::default)).await;
     let mut last_pointer = WritePointer(0);
     let mut horizon = WritePointer::MAX;
     for round in 0.. {
