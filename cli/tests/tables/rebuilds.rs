@@ -166,13 +166,22 @@ fn consumer_whose_position_was_lost_is_told() {
     std::fs::remove_dir_all(home.path().join("data/store")).unwrap();
     Ended::after(&mut tables_in(home.path(), "rebuild --data data --accept-loss")).prints(0, "are told");
 
-    let served = serve();
-    served.run("tables put t k v").prints(0, "committed");
-    for _ in 0..2 {
-        let refusal = consume(&served).unwrap_err().to_string();
-        assert!(refusal.contains("remove_holder"), "{refusal}");
+    for line in ["backup --data data --to backup", "restore backup --to restored"] {
+        Ended::after(&mut tables_in(home.path(), line)).prints(0, "");
     }
-    served.run("tables remove-consumer counter --yes").prints(0, "removed");
-    consume(&served).unwrap();
-    assert_eq!(served.run("tables get counts commits").out().trim(), "1");
+    // The consumer has only its holder, as if the rebuild had been killed before it could write the lost record.
+    let db = Db::open(home.path().join("data")).unwrap();
+    db.run(|tx| tx.delete(&Table::new("seriatim.consumers"), b"counter")).unwrap();
+    drop(db);
+    let restored = Served::tables(&mut tables_in(home.path(), "serve --data restored --conflict-index-mb 4"));
+    for served in [serve(), restored] {
+        served.run("tables put t k v").prints(0, "committed");
+        for _ in 0..2 {
+            let refusal = consume(&served).unwrap_err().to_string();
+            assert!(refusal.contains("remove_holder"), "{refusal}");
+        }
+        served.run("tables remove-consumer counter --yes").prints(0, "removed");
+        consume(&served).unwrap();
+        assert_eq!(served.run("tables get counts commits").out().trim(), "1");
+    }
 }

@@ -23,6 +23,7 @@
 
 mod claim;
 mod copy;
+mod lost;
 mod own_sums;
 mod record;
 mod restart;
@@ -115,6 +116,14 @@ impl Host {
                         self.record_restart(request, None, owned)?;
                     }
                 }
+                Some(lost) if lost.is_lost() => {
+                    drop(held);
+                    if request.rebuilt.is_empty() {
+                        return Err(FeedError::Restored { holder, at: lost.position }.into());
+                    }
+                    let name = request.name;
+                    self.while_record_is(name, Some(&lost), |tx| tx.delete(&Table::new(CONSUMERS), name.as_bytes()))?;
+                }
                 Some(stored) if stored.selectors != hash_of_selectors(request.audience.filter) => {
                     return Err(Error::argument(format!(
                         "consumer {} has started with other tables or topics, and has not seen the earlier commits of \
@@ -194,25 +203,6 @@ impl Host {
         held.is_of_consumer = true;
         held.rebuilt = RebuiltTables::of(request.rebuilt);
         Ok(ConsumerWork { held: Some(held), commits, copied, position })
-    }
-
-    /// Starts a consumer that has no record, and rebuilds no table.
-    ///
-    /// If the consumer has a holder already, either its start was interrupted, or an operator has accepted the loss of the
-    /// record. After a loss, another first copy would repeat the consumer's effects. So the call fails unless the feed goes
-    /// on from the holder to the new record, without the notice of a loss.
-    fn start_without_record(&self, request: &WorkRequest<'_>, holder: StoreName) -> Result<ConsumerWork<'_>, Error> {
-        let Some(held_from) = Follower::held_from(&self.db, &holder)? else {
-            Follower::ensure_holder(&self.db, holder)?;
-            return self.start_consumer(request, None);
-        };
-        let work = self.start_consumer(request, None)?;
-        let mut follower = Follower::after(self.db.clone(), FeedPosition { csn: held_from, ..work.position })?;
-        let has_new_record = work.held.as_ref().is_some_and(|held| held.tx.has_writes());
-        while has_new_record && follower.position().csn < work.position.csn && !follower.is_at_end() {
-            follower.poll(Duration::ZERO)?;
-        }
-        Ok(work)
     }
 
     /// Returns the transaction that gives a consumer its first record, and has no other work. `replaced` is the claim or

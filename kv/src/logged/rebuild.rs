@@ -177,7 +177,11 @@ fn advance(db: &Db, request: &mut Request<'_>, tracker: &mut Tracker<'_>) -> Res
             tracker.rebuilt.plan = plan.clone();
         }
         tracker.rebuilt.plan.unreachable = plan.unreachable;
-        gap::tell_loss(&found, &mut tracker.rebuilt)?;
+        if let Some(notice) = gap::tell_loss(&found, &mut tracker.rebuilt)?
+            && let Err(error) = db.record_lost_consumers(notice)
+        {
+            tracing::warn!(%error, "consumers may have lost their positions, which a backup would not show: run each consumer before you take the next backup");
+        }
         return Ok(Some(Outcome::Done));
     }
     let is_lossy = plan.gap.is_some();

@@ -21,6 +21,8 @@ use crate::store::StoreError;
 const FORMAT: u8 = 1;
 const TO_EMPTY: u8 = 2;
 const TO_CLAIM: u8 = 3;
+/// The hash of the selectors in a lost record.
+const UNKNOWN_SELECTORS: u64 = 0;
 
 /// The stored state of a consumer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,6 +78,15 @@ impl Record {
     /// record from an earlier claim.
     pub fn of_claim(position: FeedPosition, selectors: u64, to_claim: Vec<String>) -> Record {
         Record { to_claim, ..Record::of_start(position, selectors, WritePointer(0), Vec::new()) }
+    }
+
+    /// The record that stands in for a record which went with the loss at this position (`lost.rs`).
+    pub fn of_loss(position: FeedPosition) -> Record {
+        Record::of_start(position, UNKNOWN_SELECTORS, WritePointer(0), Vec::new())
+    }
+
+    pub fn is_lost(&self) -> bool {
+        *self == Record::of_loss(self.position)
     }
 
     pub fn is_claim(&self) -> bool {

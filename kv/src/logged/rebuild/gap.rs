@@ -206,24 +206,24 @@ pub(super) fn note_loss(found: &Found, rebuilt: &mut Rebuilt) -> Result<(), Erro
     ready(found.io.register(&bookmarks::untold_loss(found.db.manifest.feed())))
 }
 
-/// Commits the notice of a loss, if this rebuild or an interrupted one has left it due.
-pub(super) fn tell_loss(found: &Found, rebuilt: &mut Rebuilt) -> Result<(), Error> {
+/// Commits the notice of a loss, if this rebuild or an interrupted one has left it due. Returns its position.
+pub(super) fn tell_loss(found: &Found, rebuilt: &mut Rebuilt) -> Result<Option<FeedPosition>, Error> {
     let Found { db, io, .. } = found;
     let bookmark = bookmarks::untold_loss(db.manifest.feed());
     rebuilt.has_changed_rows |= bookmarks::is_set(&*io.sequencer, &bookmark)?;
     if !rebuilt.has_changed_rows {
-        return Ok(());
+        return Ok(None);
     }
     let tx = ready(io.begin())?.tx;
     let committed = ready(async { io.commit(tx, ChangeIds::default(), db.stage(io, tx, loss::notice()).await?).await });
-    if let Err(error) = committed {
+    if committed.is_err() {
         ready(io.abort(tx))?;
         // The tail may be full, and no other program may be running that would shorten it.
         drop(ready(db.shorten_tail(io)));
-        return Err(error);
     }
+    let csn = committed?;
     if let Some(built_in) = io.sequencer.built_in() {
         built_in.try_remove(&bookmark);
     }
-    Ok(())
+    Ok(Some(FeedPosition { csn, ..found.end }))
 }
