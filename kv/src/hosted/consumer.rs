@@ -36,7 +36,6 @@ use seriatim_core::{ChangeId, CommitNumber, Isolation, StoreName, WritePointer};
 use seriatim_wire::tables::extended::Filter;
 use seriatim_wire::tables::{ITEMS_MAX, PAGE_BYTES};
 
-use self::claim::check_ownership;
 use self::copy::Piece;
 use self::own_sums::{OwnSums, UncopiedChange};
 use self::record::{Record, UncopiedTable};
@@ -165,9 +164,7 @@ impl Host {
         mut held: Held<'h>,
         stored: &Record,
     ) -> Result<ConsumerWork<'h>, Error> {
-        for table in request.rebuilt {
-            check_ownership(&held.tx, request.name, table)?;
-        }
+        self.check_named_tables(request, &held.tx)?;
         let filter = request.audience.filter;
         let is_copying = !stored.uncopied.is_empty();
         let mut follower = Follower::resume(self.db.clone(), holder, stored.position, !is_copying)?;

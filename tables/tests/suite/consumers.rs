@@ -358,6 +358,8 @@ fn consumer_starts_over_if_its_own_table_is_cleared() {
     peer.write(&[Write::Put("source", b"a", b""), Write::Put("source", b"b", b"")]).unwrap();
     index_all(&mut peer, &only_source()).unwrap();
     served.db.empty_table("index").unwrap();
+    let refusal = work(&mut peer, &only_source()).unwrap_err();
+    assert!(refusal.kind == FailureKind::Invalid && refusal.message.contains("name its rebuilt tables"), "{refusal}");
     index_all(&mut peer, &only_source()).unwrap();
     assert_indexed(&mut peer, &["a", "b"]);
 

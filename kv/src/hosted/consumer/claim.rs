@@ -71,6 +71,26 @@ pub(super) fn is_owner(tx: &Tx<'_>, consumer: &str, table: &str) -> Result<bool,
 }
 
 impl Host {
+    /// Fails if the request of a started consumer names a rebuilt table that the consumer does not own, or if an owner names
+    /// no table. Such an owner would neither notice that its table was emptied, nor be kept from effects elsewhere.
+    pub(super) fn check_named_tables(&self, request: &WorkRequest<'_>, tx: &Tx<'_>) -> Result<(), Error> {
+        for table in request.rebuilt {
+            check_ownership(tx, request.name, table)?;
+        }
+        if request.rebuilt.is_empty()
+            && self.db.backend().logged("consume the feed")?.is_known_owner(request.name)
+            && let Some(table) = tx.tables_of(request.name)?.first()
+        {
+            return Err(Error::argument(format!(
+                "consumer {} has started with the rebuilt table {}: name its rebuilt tables in each of its processes, \
+                 or call remove_holder, and empty these tables, to start over",
+                quote(request.name),
+                quote(table)
+            )));
+        }
+        Ok(())
+    }
+
     /// Does step 1 for a consumer that has no record in the transaction `held`.
     pub(super) fn record_claim(&self, request: &WorkRequest<'_>, held: Held<'_>) -> Result<(), Error> {
         let mut tables = Vec::from_iter(request.rebuilt.iter().map(|name| (*name).to_owned()));

@@ -61,7 +61,7 @@ impl WorkRequest<'_> {
         let Some(cleared) = &commit.cleared else { return Ok(()) };
         // A late process of a restart may empty a table after the position of the new record, but before any effect.
         let is_of_restart = commit.label.as_deref() == Some(START_LABEL);
-        if self.rebuilt.is_empty() || is_of_restart || !is_owner(tx, self.name, &cleared.table)? {
+        if is_of_restart || !is_owner(tx, self.name, &cleared.table)? {
             return Ok(());
         }
         Err(Error::TableCleared {
