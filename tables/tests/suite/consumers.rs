@@ -247,7 +247,8 @@ fn consumer_rebuilds_its_tables_when_the_feed_has_gone_on() {
     index_all(&mut peer, &only_source()).unwrap();
     restored.db.run(|tx| tx.put(&consumers, b"copy", &record)).unwrap();
     peer.write(&[Write::Delete("source", b"a"), Write::Put("source", b"b", b"")]).unwrap();
-    assert!(work(&mut peer, &only_source()).unwrap_err().message.contains("`rebuilds`"));
+    restored.db.run(|tx| tx.put(&consumers, b"plain", &record)).unwrap();
+    assert!(work_of(&mut peer, "plain", &only_source(), &[]).unwrap_err().message.contains("`rebuilds`"));
     index_all(&mut peer, &only_source()).unwrap();
     assert_indexed(&mut peer, &["b"]);
 }
