@@ -80,7 +80,7 @@ impl Record {
         Record { to_claim, ..Record::of_start(position, selectors, WritePointer(0), Vec::new()) }
     }
 
-    /// The record that stands in for a record which went with the loss at this position (`lost.rs`).
+    /// The record of a consumer whose position was lost (`lost.rs`). `position` is that of the notice of the loss.
     pub fn of_loss(position: FeedPosition) -> Record {
         Record::of_start(position, UNKNOWN_SELECTORS, WritePointer(0), Vec::new())
     }
