@@ -161,7 +161,8 @@ pub struct Settings {
     /// How often a background thread removes old versions from each store. Default 2 s.
     pub collect_every: Duration,
     /// While nothing is committed, the pause between two checks that a store has not lost data grows up to this limit.
-    /// Default 30 min.
+    /// The first search for rows without a garbage record waits as long, and later searches 12 times as long. Default
+    /// 30 min.
     pub idle_pause_max: Duration,
     /// How long a store that is asked to sync waits for its replicas to catch up. Default 3 s.
     pub confirm_wait: Duration,

@@ -72,7 +72,7 @@ pub(super) fn is_owner(tx: &Tx<'_>, consumer: &str, table: &str) -> Result<bool,
 
 impl Host {
     /// Fails if the request of a started consumer names a rebuilt table that the consumer does not own, or if an owner names
-    /// no table. Such an owner would neither notice that its table was emptied, nor be kept from effects elsewhere.
+    /// no table. Such an owner could not rebuild an emptied table, and could write to tables that it does not own.
     pub(super) fn check_named_tables(&self, request: &WorkRequest<'_>, tx: &Tx<'_>) -> Result<(), Error> {
         for table in request.rebuilt {
             check_ownership(tx, request.name, table)?;
