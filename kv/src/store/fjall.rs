@@ -114,7 +114,7 @@ use self::rewrite::Rewriter;
 use self::scan::{Cursor, read_page};
 use self::shared_sync::{SharedSync, SyncError};
 use self::trim::Trim;
-use self::writes::{KEY_BYTES_MAX, flush_memtable};
+use self::writes::{KEY_BYTES_MAX, flush_memtable, replayed_memtable};
 use super::partitions::{Partitions, StoreIsLogged};
 use super::{Budget, Durability, Location, Page, PageLimits, RowVersion, Store, StoreError, Version, Versions};
 use crate::db::fork::process_id;
@@ -167,6 +167,8 @@ pub struct FjallStore {
     /// Held by a writer while it replaces a full memtable with an empty memtable, so that a second writer does not
     /// replace the new, empty memtable too.
     sealing: Mutex<()>,
+    /// The ID of a memtable that counts as full at any size, because the opening took long to replay it.
+    replayed_memtable: Option<u64>,
     reclaimer: Reclaimer,
     /// Set while the store closes. This must be the last field, so that it is dropped after every handle of fjall.
     trim: Option<Trim>,
@@ -218,6 +220,7 @@ impl FjallStore {
         let durable = Mutex::new(Durable::new(directory, &rows, mark)?);
         let directory = directory.canonicalize()?;
         let reclaimer = Reclaimer::new(&database, &rows, rewriter);
+        let replayed_memtable = replayed_memtable(&rows);
         Ok(FjallStore {
             database,
             rows,
@@ -232,6 +235,7 @@ impl FjallStore {
             locks: Default::default(),
             newest_lock: RwLock::default(),
             sealing: Mutex::default(),
+            replayed_memtable,
             reclaimer,
             trim: None,
         })

@@ -87,7 +87,8 @@ impl ActiveJournal {
             oldest = Some(journal);
         }
         if id == 0 {
-            // The first journal may have been emptied. Record a lower bound of its start, as after a deleted journal.
+            // The first journal may have lost its flushed records. Record a lower bound of its start, as after a
+            // deleted journal.
             let flushed_to = rows.tree.get_highest_persisted_seqno().map_or(0, |highest| highest + 1);
             let first = first_number(&file).map_err(failed_to("read", &path))?;
             sealed[0] = first.map_or(flushed_to, |first| first.min(flushed_to));

@@ -38,6 +38,8 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// The number of bytes that are read at first from the end of a finished journal, to find its last record. It exceeds
 /// the length of the zeros that follow that record.
 const TAIL_BYTES: u64 = 4 << 20;
+/// The least distance between two entries of a journal's index.
+const INDEX_EVERY_BYTES: u64 = 256 << 10;
 
 pub(super) fn journal_path(directory: &Path, id: u64) -> PathBuf {
     directory.join(format!("{id}{JOURNAL_SUFFIX}"))
@@ -51,6 +53,8 @@ pub(super) struct Journal {
     pub end: u64,
     /// The sequence numbers of the first and the last valid record. `None` if the journal has no valid record.
     pub numbers: Option<SequenceNumbers>,
+    /// The offsets of a few valid records, by their sequence numbers.
+    index: BTreeMap<u64, u64>,
     /// The IDs of the keyspaces that the valid records change.
     pub keyspaces: BTreeSet<u64>,
     /// The journal's last change to each key of a reserved row. Reserved rows hold the store's identity and the headers
@@ -82,6 +86,8 @@ impl Journal {
         let mut input = BufReader::with_capacity(CHUNK_BYTES, File::open(&path).map_err(failed_to("open", &path))?);
         let mut end = 0;
         let mut numbers: Option<SequenceNumbers> = None;
+        let mut index = BTreeMap::new();
+        let mut indexed_offset = 0;
         let mut keyspaces = BTreeSet::new();
         let mut reserved = BTreeMap::new();
         let mut record = Record::default();
@@ -94,6 +100,10 @@ impl Journal {
             previous = Some(number);
             let first = numbers.map_or(number, |numbers| numbers.first);
             numbers = Some(SequenceNumbers { first, last: number });
+            if end >= indexed_offset + INDEX_EVERY_BYTES {
+                index.insert(number, end);
+                indexed_offset = end;
+            }
             for item in &record.items {
                 keyspaces.insert(item.keyspace);
                 let (key, value) = record.bytes[item.bytes.clone()].split_at(item.key_bytes);
@@ -104,7 +114,12 @@ impl Journal {
             }
             end += record.bytes.len() as u64;
         }
-        Ok(Journal { id, path, end, numbers, keyspaces, reserved })
+        Ok(Journal { id, path, end, numbers, index, keyspaces, reserved })
+    }
+
+    /// The offset of a record that lies shortly before `position`, or 0 if few records lie before that position.
+    pub fn offset_before(&self, position: u64) -> u64 {
+        self.index.range(..position).next_back().map_or(0, |(_, offset)| *offset)
     }
 
     /// One more than the sequence number of the journal's last valid record, or 0 if the journal has no valid record.

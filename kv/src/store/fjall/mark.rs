@@ -50,7 +50,7 @@ pub(super) struct Mark {
     /// The end of a journal that fjall has deleted is unknown. The newest such journal gets a substitute: a position
     /// that fjall's tables have reached, and that is not beyond the first record of the next journal. All further
     /// entries are zero. While journal 0 is active, the first entry is such a substitute for the records that were
-    /// [trimmed](super::trim) from it.
+    /// dropped from it, by a [trim](super::trim) or by an opening.
     pub sealed: [u64; SEALED_MAX],
 }
 

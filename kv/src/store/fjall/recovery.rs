@@ -10,6 +10,13 @@
 //! because ext4 may go on treating its blocks as unwritten. A crash during the repair leaves either the old file or the
 //! new file, and the old mark.
 //!
+//! # Records that the tables have
+//!
+//! fjall starts a new journal only after 64 MB, and its replay takes a system call and a lookup even for an item that it
+//! then skips. With small rows that takes seconds. So the repair drops the start of the oldest journal, as far as the
+//! tables have its records. Before that, the tables' manifest is made durable, and the manifest before it is removed,
+//! which would need those records. The new mark then records where the journal starts, as after a deleted journal.
+//!
 //! # Opening with an earlier manifest
 //!
 //! A [`Fallback`] may lack a table whose journal fjall has deleted since. While the mark's own journal exists, the mark
@@ -23,7 +30,7 @@
 //! log is refused.
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Read};
+use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -31,7 +38,7 @@ use super::error::{OpenError, damaged, failed_to, missing};
 use super::fence::{self, VERSION_FILE};
 use super::files::{self, Lock, if_found, numbered};
 use super::journal::{JOURNAL_SUFFIX, Journal, holds_record, journal_path};
-use super::keyspace::{CURRENT_FILE, Fallback, verify_keyspace};
+use super::keyspace::{CURRENT_FILE, Fallback, remove_earlier_manifest, rewrite_current, verify_keyspace};
 use super::mark::Mark;
 
 const KEYSPACES: &str = "keyspaces";
@@ -117,7 +124,7 @@ impl Content {
                 return Err(damaged(&next.path, 0, "this record and the one before are out of sequence"));
             }
         }
-        // The same holds for the first journal, if it was emptied after the tables had got its records.
+        // The same holds for the first journal, if records that the tables have were dropped from it.
         if mark.journal == 0
             && let Some(journal) = self.journal(0)
             && journal.numbers.is_some_and(|numbers| numbers.first < mark.sealed[0])
@@ -138,6 +145,13 @@ impl Content {
         let oldest = &self.journals[0];
         let follows_tables = oldest.numbers.is_some_and(|numbers| numbers.first <= self.flushed_to);
         oldest.id > mark.journal && !follows_tables
+    }
+
+    /// The length of a start of the oldest journal whose records are all in the tables.
+    fn flushed_bytes(&self) -> u64 {
+        // With several keyspaces, `flushed_to` holds only for the keyspace that was flushed last.
+        let is_certain = self.keyspaces.len() == 1 && self.fallbacks.is_empty();
+        if is_certain { self.journals[0].offset_before(self.flushed_to) } else { 0 }
     }
 
     /// Leaves the records of all journals out of this summary, so that the repair drops them.
@@ -231,27 +245,28 @@ impl Verified {
             discard(directory).map_err(failed_to("remove the unfinished store in", directory))?;
             return Ok((mark, None));
         };
+        // The file `current` names a keyspace's newest manifest, and fjall is about to delete the tables that only
+        // older manifests list.
+        let mut is_current_durable = true;
+        for keyspace in &content.keyspaces {
+            is_current_durable &= rewrite_current(keyspace)?;
+        }
+        // A store without a mark has no anchor yet, so the position that its tables reach may still fall.
+        let flushed_bytes = if is_current_durable && self.mark.is_some() { content.flushed_bytes() } else { 0 };
+        if flushed_bytes > 0 {
+            remove_earlier_manifest(&content.keyspaces[0])?;
+        }
         // Journals are dropped newest first, and before a fallback is installed. After a crash in between, the next
         // opening thus finds the same hole, and no journal missing between two others.
         for path in content.dropped_journals.iter().rev() {
             fs::remove_file(path).and_then(|()| files::sync_directory_of(path)).map_err(failed_to("remove", path))?;
         }
-        for journal in &content.journals {
-            cut_journal(journal, &mark).map_err(failed_to("rewrite", &journal.path))?;
+        for (index, journal) in content.journals.iter().enumerate() {
+            let start = if index == 0 { flushed_bytes } else { 0 };
+            cut_journal(journal, start, &mark).map_err(failed_to("rewrite", &journal.path))?;
         }
         for fallback in &content.fallbacks {
             fallback.install()?;
-        }
-        // The file `current` names a keyspace's newest manifest, and fjall is about to delete the tables that only
-        // older manifests list. The last sync of `current` may have failed, so write the file again first.
-        for file in content.keyspaces.iter().map(|keyspace| keyspace.join(CURRENT_FILE)) {
-            match File::open(&file).and_then(|current| files::replace(&file, current)) {
-                // A full disk has no space for the new file. The store must still open for reading, so only sync the
-                // directory.
-                Err(error) if error.kind() == io::ErrorKind::StorageFull => files::sync_directory_of(&file),
-                replaced => replaced,
-            }
-            .map_err(failed_to("rewrite", &file))?;
         }
         let mark = Mark { position: content.end(), ..mark };
         let inner_fence = fence::move_inside(directory, &content.keyspaces[0])?;
@@ -261,11 +276,16 @@ impl Verified {
 
 /// Cuts a journal after its last valid record, and makes it durable. A journal with records beyond the synced position
 /// in `mark` is copied to a new file, because a sync of those records may have failed, and Linux would not write them
-/// again.
-fn cut_journal(journal: &Journal, mark: &Mark) -> io::Result<()> {
-    let file = File::options().read(true).write(true).open(&journal.path)?;
-    if journal.position() > mark.position {
-        return files::replace(&journal.path, file.take(journal.end));
+/// again. The records before the offset `start` are dropped, unless the disk is too full for a copy.
+fn cut_journal(journal: &Journal, start: u64, mark: &Mark) -> io::Result<()> {
+    let mut file = File::options().read(true).write(true).open(&journal.path)?;
+    let must_copy = journal.position() > mark.position;
+    if must_copy || start > 0 {
+        file.seek(SeekFrom::Start(start))?;
+        match files::replace(&journal.path, (&file).take(journal.end - start)) {
+            Err(error) if !must_copy && error.kind() == io::ErrorKind::StorageFull => {}
+            copied => return copied,
+        }
     }
     file.set_len(journal.end)?;
     file.sync_all()
@@ -548,6 +568,64 @@ mod tests {
         let store = FjallStore::open(&directory, Durability::Process).unwrap();
         for row in [&b"first"[..], &b"second"[..]] {
             assert_eq!(store.versions(row, VERSION, 1).unwrap().newest.len(), 1);
+        }
+    }
+
+    /// Leaves a store with the rows `0..20` of 64 KiB each, of which the last two are only in the journal. Returns the
+    /// path of the manifest that has added the table.
+    fn flush_most_rows(directory: &Path) -> PathBuf {
+        let store = FjallStore::open(directory, Durability::Process).unwrap();
+        let mut value = vec![0; 64 << 10];
+        fastrand::fill(&mut value);
+        let put = |row| store.put(&[row], VERSION, Some(&value)).unwrap();
+        (0..18).for_each(put);
+        let manifest = put_into_table(&store, b"flushed");
+        (18..20).for_each(put);
+        manifest
+    }
+
+    #[test]
+    fn opening_drops_the_records_that_the_tables_have() {
+        for was_killed in [false, true] {
+            let directory = tempfile::tempdir().unwrap();
+            let directory = directory.path();
+            flush_most_rows(directory);
+            if was_killed {
+                Mark { position: 0, ..Mark::read(directory).unwrap().unwrap() }.write(directory).unwrap();
+                // The next process is killed too, before it writes its mark.
+                Verified::new(directory).unwrap().repair().unwrap();
+            }
+            for new_row in 20..23 {
+                let store = FjallStore::open(directory, Durability::Sync).unwrap();
+                assert!(journal_path(directory, 0).metadata().unwrap().len() < 5 * (64 << 10));
+                for row in 0..new_row {
+                    assert_eq!(store.versions(&[row], VERSION, 1).unwrap().newest.len(), 1, "{row}");
+                }
+                store.put(&[new_row], VERSION, None).unwrap();
+            }
+        }
+    }
+
+    #[test]
+    fn tables_that_lack_the_dropped_records_are_refused() {
+        for has_opened in [false, true] {
+            let directory = tempfile::tempdir().unwrap();
+            let manifest = flush_most_rows(directory.path());
+            let earlier = manifest.with_file_name("v0");
+            let without_tables = fs::read(&earlier).unwrap();
+            Verified::new(directory.path()).unwrap().repair().unwrap();
+            if has_opened {
+                drop(FjallStore::open(&directory, Durability::Sync).unwrap());
+                // Imitate an older copy of the keyspace.
+                let checksum = xxh3_128(&without_tables).to_le_bytes();
+                let current = manifest.with_file_name(CURRENT_FILE);
+                fs::write(&earlier, without_tables).unwrap();
+                fs::write(&current, [&[0; 8][..], &checksum[..], &[0][..]].concat()).unwrap();
+                assert_refused_for(directory.path(), &current);
+            } else {
+                fs::write(&manifest, b"").unwrap();
+                assert_refused_for(directory.path(), &manifest);
+            }
         }
     }
 

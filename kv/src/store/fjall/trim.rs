@@ -15,10 +15,10 @@ use std::path::{Path, PathBuf};
 use fjall::{AbstractTree, Database, Keyspace};
 
 use super::durable::ActiveJournal;
-use super::files::{free_bytes, numbered};
+use super::files::numbered;
 use super::journal::{JOURNAL_SUFFIX, Journal};
 use super::recovery::lock;
-use super::writes::flush_memtable;
+use super::writes::{flush_memtable, has_space_for_flush};
 use crate::error::boxed::BoxError;
 
 /// The size below which a journal is left alone.
@@ -46,7 +46,7 @@ impl Trim {
         // The file's length says nothing, because fjall creates a journal as a sparse file of its full length.
         let journal_bytes = file.metadata().ok()?.blocks() * 512;
         let is_small = journal_bytes < JOURNAL_BYTES_MIN.max(rows.disk_space() / TABLES_FACTOR);
-        if is_small || free_bytes(path)? / 2 < rows.tree.active_memtable().size() {
+        if is_small || !has_space_for_flush(rows) {
             return None;
         }
         flush_memtable(database, rows).ok()?;

@@ -15,6 +15,7 @@ use std::time::Duration;
 use fjall::{AbstractTree, Database, Keyspace, OwnedWriteBatch, PersistMode};
 use seriatim_core::WritePointer;
 
+use super::files::free_bytes;
 use super::memory::release_replaced;
 use super::{FjallStore, doubtful, encode, key};
 use crate::lock;
@@ -32,6 +33,9 @@ const MEMTABLE_BYTES_MAX: u64 = 63 << 20;
 /// The same limit for a store of the second layout. A smaller memtable takes less memory, and a scan steps over every
 /// value that a row has had in the memtable.
 const OVERWRITTEN_MEMTABLE_BYTES_MAX: u64 = 32 << 20;
+/// The number of replayed items from which the first write after an opening seals the memtable. The next opening would
+/// otherwise replay those items again. Fewer items take less time than the syncs of a flush.
+const REPLAYED_ITEMS_MIN: usize = 20_000;
 
 impl FjallStore {
     /// Writes one version of a row as one record of the journal, without a sync. A row or a value that is too long for
@@ -62,7 +66,10 @@ impl FjallStore {
             release_replaced(&self.rows);
         }
         let bytes_max = if is_overwritten { OVERWRITTEN_MEMTABLE_BYTES_MAX } else { MEMTABLE_BYTES_MAX };
-        let is_full = || self.rows.tree.active_memtable().size() > bytes_max;
+        let is_full = || {
+            let memtable = self.rows.tree.active_memtable();
+            memtable.size() > bytes_max || Some(memtable.id()) == self.replayed_memtable
+        };
         if is_full() {
             let _sealing = lock(&self.sealing);
             // Another writer may have sealed the memtable while this writer waited for the mutex.
@@ -72,6 +79,17 @@ impl FjallStore {
         }
         Ok(())
     }
+}
+
+/// The ID of the memtable that fjall has just filled from its journal, if that memtable is worth an early flush.
+pub(super) fn replayed_memtable(rows: &Keyspace) -> Option<u64> {
+    let memtable = rows.tree.active_memtable();
+    (memtable.len() >= REPLAYED_ITEMS_MIN && has_space_for_flush(rows)).then(|| memtable.id())
+}
+
+/// Whether the disk has ample space for a table with the memtable's items. A failed flush stops all writes.
+pub(super) fn has_space_for_flush(rows: &Keyspace) -> bool {
+    free_bytes(rows.path()).is_some_and(|free| free / 2 >= rows.tree.active_memtable().size())
 }
 
 /// Seals the memtable, and waits until fjall has flushed it to a table.
@@ -140,6 +158,25 @@ mod tests {
                 Step { partition: 0, timeline, from, to, puts: Vec::new(), overwrites, removals: Vec::new(), bound };
             assert_eq!(store.apply(&[step]).unwrap()[0].unwrap().position, to);
         });
+    }
+
+    #[test]
+    fn first_write_after_a_long_replay_seals_the_memtable() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = FjallStore::open(&directory, Durability::Process).unwrap();
+        let version = WritePointer(1);
+        let mut batch = store.database.batch();
+        for row in 0..REPLAYED_ITEMS_MIN {
+            batch.insert(&store.rows, key(&row.to_be_bytes(), version), encode(None));
+        }
+        store.write_batch("fill", batch).unwrap();
+        drop(store);
+        let store = FjallStore::open(&directory, Durability::Process).unwrap();
+        let unflushed_items = || store.rows.tree.active_memtable().len();
+        assert!(unflushed_items() >= REPLAYED_ITEMS_MIN, "a reader flushes nothing");
+        store.put(b"first", version, None).unwrap();
+        store.put(b"second", version, None).unwrap();
+        assert_eq!(unflushed_items(), 1);
     }
 
     #[test]
