@@ -23,8 +23,9 @@ impl RebuiltTables {
         let problem = match write.table() {
             Some(table) if self.0.iter().any(|rebuilt| rebuilt == table) => return Ok(()),
             Some(table) => format!(
-                "a rebuild would repeat this consumer's write to table {}: name that table among the rebuilt tables, \
-                 or leave the write to a second consumer that rebuilds no table",
+                "a rebuild would repeat this consumer's write to table {}: leave the write to a second consumer that \
+                 rebuilds no table, or name that table among the rebuilt tables, after removing this consumer with \
+                 remove_holder and emptying its tables",
                 quote(table)
             ),
             None => "a rebuild would repeat this consumer's message: leave the message to a second consumer that \
