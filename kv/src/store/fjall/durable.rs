@@ -68,30 +68,25 @@ impl ActiveJournal {
         // names once it is saved, and the store would look damaged.
         sync_directory_of(&path).map_err(failed_to("sync", directory))?;
         let mut sealed = [0; SEALED_MAX];
+        let mut oldest_id = id;
         let mut oldest = None;
         for (end, id) in sealed.iter_mut().zip((0..id).rev()) {
             let path = journal_path(directory, id);
-            let Some(journal) = if_found(File::open(&path)).map_err(failed_to("open", &path))? else {
-                // fjall has flushed this journal to the tables and deleted it. In place of its end, record a position
-                // that the tables have reached and that is not beyond the first record of the next journal.
-                //
-                // Read the tables' position first. If the next journal turns out to be empty, any record that it gets
-                // later is then beyond that position.
-                let flushed_to = rows.tree.get_highest_persisted_seqno().map_or(0, |highest| highest + 1);
-                let first = first_number(oldest.as_ref().unwrap_or(&file));
-                let first = first.map_err(failed_to("read", &journal_path(directory, id + 1)))?;
-                *end = first.map_or(flushed_to, |first| first.min(flushed_to));
-                break;
-            };
+            let Some(journal) = if_found(File::open(&path)).map_err(failed_to("open", &path))? else { break };
             *end = sealed_position(&journal).map_err(failed_to("read", &path))?;
+            oldest_id = id;
             oldest = Some(journal);
         }
-        if id == 0 {
-            // The first journal may have lost its flushed records. Record a lower bound of its start, as after a
-            // deleted journal.
+        if let Some(start) = sealed.get_mut((id - oldest_id) as usize) {
+            // The records before the oldest journal are only in the tables. Record a position that the tables have
+            // reached, and that is not beyond the first record of that journal.
+            //
+            // Read the tables' position first. If the journal turns out to be empty, any record that it gets later is
+            // then beyond that position.
             let flushed_to = rows.tree.get_highest_persisted_seqno().map_or(0, |highest| highest + 1);
-            let first = first_number(&file).map_err(failed_to("read", &path))?;
-            sealed[0] = first.map_or(flushed_to, |first| first.min(flushed_to));
+            let first = first_number(oldest.as_ref().unwrap_or(&file));
+            let first = first.map_err(failed_to("read", &journal_path(directory, oldest_id)))?;
+            *start = first.map_or(flushed_to, |first| first.min(flushed_to));
         }
         mark.journal = id;
         mark.sealed = sealed;

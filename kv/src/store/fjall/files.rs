@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
 use super::error::{OpenError, failed_to};
@@ -55,7 +55,13 @@ pub(super) fn replace(file: &Path, mut content: impl Read) -> io::Result<()> {
         // Do not reuse a temporary file from an earlier attempt. It may have pages whose write has failed, and which no
         // later sync writes.
         if_found(fs::remove_file(&temporary))?;
-        let mut out = io::BufWriter::with_capacity(1 << 20, File::create_new(&temporary)?);
+        let new = File::create_new(&temporary)?;
+        // After `sudo seriatim …`, the server must still be able to write the file. Only root may give a file away.
+        if let Ok(old) = file.metadata() {
+            new.set_permissions(old.permissions()).ok();
+            fchown(&new, Some(old.uid()), Some(old.gid())).ok();
+        }
+        let mut out = io::BufWriter::with_capacity(1 << 20, new);
         // Between two files, `io::copy` may ask the kernel to share the original's disk blocks, but the bytes have to
         // be written anew. Passing the reader as `dyn Read` hides that it is a file.
         io::copy(&mut content as &mut dyn Read, &mut out)?;
@@ -67,6 +73,11 @@ pub(super) fn replace(file: &Path, mut content: impl Read) -> io::Result<()> {
         return Err(error);
     }
     sync_directory_of(file)
+}
+
+/// Whether the disk is full, or the user's quota is used up.
+pub(super) fn is_out_of_space(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
 /// The space that this process may still use on the disk that holds `path`, or `None` if that is unknown.

@@ -148,7 +148,7 @@ pub(super) fn current_manifest(directory: &Path) -> Option<u64> {
 pub(super) fn rewrite_current(directory: &Path) -> Result<bool, OpenError> {
     let file = directory.join(CURRENT_FILE);
     match File::open(&file).and_then(|current| files::replace(&file, current)) {
-        Err(error) if error.kind() == io::ErrorKind::StorageFull => files::sync_directory_of(&file).map(|()| false),
+        Err(error) if files::is_out_of_space(&error) => files::sync_directory_of(&file).map(|()| false),
         replaced => replaced.map(|()| true),
     }
     .map_err(failed_to("rewrite", &file))

@@ -14,7 +14,7 @@
 //!
 //! fjall starts a new journal only after 64 MB, and its replay takes a system call and a lookup even for an item that it
 //! then skips. With small rows that takes seconds. So the repair drops the start of the oldest journal, as far as the
-//! tables have its records. Before that, the tables' manifest is made durable, and the manifest before it is removed,
+//! tables have its records. Before that, the file `current` is made durable, and the earlier manifest is removed,
 //! which would need those records. The new mark then records where the journal starts, as after a deleted journal.
 //!
 //! # Opening with an earlier manifest
@@ -125,14 +125,14 @@ impl Content {
             }
         }
         // The same holds for the first journal, if records that the tables have were dropped from it.
-        if mark.journal == 0
-            && let Some(journal) = self.journal(0)
-            && journal.numbers.is_some_and(|numbers| numbers.first < mark.sealed[0])
+        let first_journal_start = mark.sealed.get(mark.journal as usize).copied().unwrap_or(0);
+        if let Some(journal) = self.journal(0)
+            && journal.numbers.is_some_and(|numbers| numbers.first < first_journal_start)
         {
             return Err(damaged(&journal.path, 0, "this record and the one before are out of sequence"));
         }
         self.require(mark.journal, mark.position, REASON)?;
-        if mark.journal == 0 && self.flushed_to < mark.sealed[0] {
+        if self.flushed_to < first_journal_start {
             let current = self.keyspaces[0].join(CURRENT_FILE);
             return Err(damaged(&current, 0, "its tables lack records that they had when the store was last opened"));
         }
@@ -251,7 +251,7 @@ impl Verified {
         for keyspace in &content.keyspaces {
             is_current_durable &= rewrite_current(keyspace)?;
         }
-        // A store without a mark has no anchor yet, so the position that its tables reach may still fall.
+        // A store without a mark may lack the key `ANCHOR`, so the position that its tables reach may still fall.
         let flushed_bytes = if is_current_durable && self.mark.is_some() { content.flushed_bytes() } else { 0 };
         if flushed_bytes > 0 {
             remove_earlier_manifest(&content.keyspaces[0])?;
@@ -283,7 +283,7 @@ fn cut_journal(journal: &Journal, start: u64, mark: &Mark) -> io::Result<()> {
     if must_copy || start > 0 {
         file.seek(SeekFrom::Start(start))?;
         match files::replace(&journal.path, (&file).take(journal.end - start)) {
-            Err(error) if !must_copy && error.kind() == io::ErrorKind::StorageFull => {}
+            Err(error) if !must_copy && files::is_out_of_space(&error) => files::sync_directory_of(&journal.path)?,
             copied => return copied,
         }
     }
@@ -430,11 +430,14 @@ fn verify_keyspaces(directory: &Path, journals: Vec<Journal>) -> Result<Content,
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+
     use fjall::{AbstractTree, SeqNo};
     use seriatim_core::WritePointer;
     use xxhash_rust::xxh3::xxh3_128;
 
     use super::super::FjallStore;
+    use super::super::durable::Durable;
     use super::*;
     use crate::store::{Durability, Store};
 
@@ -607,25 +610,50 @@ mod tests {
     }
 
     #[test]
-    fn tables_that_lack_the_dropped_records_are_refused() {
-        for has_opened in [false, true] {
+    fn shortened_journal_keeps_its_owner_and_mode() {
+        let directory = tempfile::tempdir().unwrap();
+        flush_most_rows(directory.path());
+        let journal = journal_path(directory.path(), 0);
+        fs::set_permissions(&journal, fs::Permissions::from_mode(0o660)).unwrap();
+        // This succeeds only for root.
+        chown(&journal, Some(1), Some(1)).ok();
+        let access = || journal.metadata().map(|file| (file.uid(), file.gid(), file.mode())).unwrap();
+        let before = access();
+        drop(FjallStore::open(&directory, Durability::Sync).unwrap());
+        assert_eq!(access(), before);
+    }
+
+    #[test]
+    fn earlier_manifest_is_refused_once_records_are_dropped() {
+        let directory = tempfile::tempdir().unwrap();
+        let manifest = flush_most_rows(directory.path());
+        Verified::new(directory.path()).unwrap().repair().unwrap();
+        fs::write(&manifest, b"").unwrap();
+        assert_refused_for(directory.path(), &manifest);
+    }
+
+    #[test]
+    fn older_tables_that_lack_the_dropped_records_are_refused() {
+        for is_sealed in [false, true] {
             let directory = tempfile::tempdir().unwrap();
-            let manifest = flush_most_rows(directory.path());
-            let earlier = manifest.with_file_name("v0");
+            let directory = directory.path();
+            let earlier = flush_most_rows(directory).with_file_name("v0");
             let without_tables = fs::read(&earlier).unwrap();
-            Verified::new(directory.path()).unwrap().repair().unwrap();
-            if has_opened {
-                drop(FjallStore::open(&directory, Durability::Sync).unwrap());
-                // Imitate an older copy of the keyspace.
-                let checksum = xxh3_128(&without_tables).to_le_bytes();
-                let current = manifest.with_file_name(CURRENT_FILE);
-                fs::write(&earlier, without_tables).unwrap();
-                fs::write(&current, [&[0; 8][..], &checksum[..], &[0][..]].concat()).unwrap();
-                assert_refused_for(directory.path(), &current);
-            } else {
-                fs::write(&manifest, b"").unwrap();
-                assert_refused_for(directory.path(), &manifest);
+            let store = FjallStore::open(directory, Durability::Sync).unwrap();
+            if is_sealed {
+                // Imitate that fjall has begun its second journal, and that a sync has noticed it.
+                fs::write(journal_path(directory, 1), b"").unwrap();
             }
+            let mark = Durable::new(directory, &store.rows, Mark::read(directory).unwrap().unwrap()).unwrap().mark;
+            drop(store);
+            mark.write(directory).unwrap();
+            assert!(Verified::new(directory).is_ok());
+
+            let checksum = xxh3_128(&without_tables).to_le_bytes();
+            let current = earlier.with_file_name(CURRENT_FILE);
+            fs::write(&earlier, without_tables).unwrap();
+            fs::write(&current, [&[0; 8][..], &checksum[..], &[0][..]].concat()).unwrap();
+            assert_refused_for(directory, &current);
         }
     }
 
