@@ -22,7 +22,7 @@ use seriatim_kv::{Entry, Table, View};
 
 use super::backup::{Backup, Moment};
 use super::holder::{DeadlineArgs, Holder};
-use super::lead::Lead;
+use super::lead::{ClockArgs, Lead};
 use super::progress::{self, Progress};
 use super::restore::MOMENT_HELP;
 use super::restore::moment::AsOf;
@@ -72,6 +72,8 @@ pub struct ExportArgs {
     #[command(flatten)]
     deadline: DeadlineArgs,
     #[command(flatten)]
+    clock: ClockArgs,
+    #[command(flatten)]
     output: OutputArgs,
 }
 
@@ -100,6 +102,9 @@ fn export(args: &ExportArgs) -> Outcome {
     if args.at.is_some() && args.backup.is_none() {
         return Err("only a backup has the moment of --at: give --backup in place of the database".into());
     }
+    if args.clock.is_given() && args.backup.is_some() {
+        return Err("a backup has only the clock that has dated its moments: leave out --clock".into());
+    }
     let to = args.to.as_deref().filter(|to| *to != Path::new("-"));
     let format = args.format.or(to.and_then(FileFormat::of)).unwrap_or(FileFormat::Jsonl);
     let to = to.map(destination).transpose()?;
@@ -114,7 +119,7 @@ fn export(args: &ExportArgs) -> Outcome {
         None => args.database.place()?.open_for_reading()?,
     };
     require_database(&db)?;
-    let holder = client.map(|client| Holder::begin(&client, args.deadline, "export")).transpose()?;
+    let holder = client.as_ref().map(|client| Holder::begin(client, args.deadline, "export")).transpose()?;
     let view = if unpacked.is_some() { transfer::view_of_moment(&db)? } else { transfer::lasting_view(&db)? };
     let owner = if unpacked.is_some() { "the chosen moment" } else { "the database" };
     let all = choose_tables(transfer::all_tables(&db)?, &selection, owner)?;
@@ -123,9 +128,10 @@ fn export(args: &ExportArgs) -> Outcome {
     let may_have_expiring_keys = transfer::may_have_expiring_keys(&db, &view)?;
     let lead = match &unpacked {
         _ if !may_have_expiring_keys => Lead::default(),
-        Some(unpacked) => Lead::between(view.snapshot().settled(), unpacked.as_of.time_ms),
-        None => Lead::of(&db)?,
+        Some(unpacked) => unpacked.lead,
+        None => args.clock.measure_lead(&db, client.as_ref())??,
     };
+    lead.warn();
     let tables = Tables { view, all, keys: selection.keys.clone(), empty, may_have_expiring_keys, lead, holder };
     let stored = db.tables()?;
     for table in tables.all.iter().filter(|table| !table.is_counters() && !stored.contains(table)) {

@@ -31,7 +31,7 @@ use self::report::{Compared, Found, Named, Report};
 use self::source::{Source, SourceArgs};
 use self::spool::Spool;
 use self::targets::{TableArgs, Targets};
-use super::lead::Lead;
+use super::lead::{ClockArgs, MeasuredLead};
 use super::progress::Progress;
 use super::rows::columns::{Each, Part};
 use super::rows::kind::TableRows;
@@ -63,6 +63,8 @@ pub struct ImportArgs {
     #[arg(long, value_name = "DIR")]
     temp_dir: Option<PathBuf>,
     #[command(flatten)]
+    clock: ClockArgs,
+    #[command(flatten)]
     output: OutputArgs,
     #[command(flatten)]
     source: SourceArgs,
@@ -91,7 +93,8 @@ fn import(args: &ImportArgs) -> Outcome {
     })?;
     let (mut targets, mut report) =
         (Targets::new(&db, &args.targets)?, Report { ok: true, dry_run: args.dry_run, ..Report::default() });
-    let lead = Lead::of(&db)?;
+    let lead = args.clock.measure_lead(&db, place.connect_to_sequencer()?.as_ref())?;
+    lead.unwrap_or_default().warn();
     let rows = read(args, &source, &mut targets, lead, "reading", &mut report)?;
     source.refuse_skipped(&report.skipped)?;
     count(args, &source, &targets, &rows, &mut report)?;
@@ -153,7 +156,7 @@ fn read(
     args: &ImportArgs,
     source: &Source<'_>,
     targets: &mut Targets<'_>,
-    lead: Lead,
+    lead: MeasuredLead,
     step: &str,
     report: &mut Report,
 ) -> Result<Spool, Box<dyn Error>> {
@@ -166,7 +169,10 @@ fn read(
         }
         let (table, value) = targets.check(&row)?;
         first_row.get_or_insert_with(|| format!("key {}, value {}", quote_key(&row.key), quote(&row.value)));
-        let expires_ms = row.expires_ms.map(|ms| lead.database_time(ms));
+        let expires_ms = match row.expires_ms {
+            Some(real_ms) => Some(lead.map_err(|why| (Part::None, why.to_owned()))?.database_time(real_ms)),
+            None => None,
+        };
         rows.push(table, &row.key, &value, expires_ms, row.origin).map_err(|why| (Part::None, why))
     };
     source.read(step, &args.temp_dir(), each, report)?;

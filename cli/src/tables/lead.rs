@@ -3,40 +3,89 @@
 //! Keys expire by write pointers. After a run whose clock was ahead, the pointers stay ahead of the real time for long. An
 //! import would then take living rows for expired, and an export would prolong their lives.
 
+use std::error::Error;
+
+use clap::{Args, ValueEnum};
+use serde::{Deserialize, Serialize};
+use seriatim_client::Client;
 use seriatim_core::WritePointer;
-use seriatim_kv::{Db, Error, RunOptions};
+use seriatim_kv::{Db, RunOptions};
 use seriatim_net::{Clock, SystemClock};
 
 const MINUTE_MS: u64 = 60_000;
 /// A smaller lead is ignored. Crashes and restores leave such leads, which the clock soon makes up.
 const MINUTES_MIN: u64 = 5;
 
+#[derive(Args, Clone, Copy)]
+pub struct ClockArgs {
+    /// Whose clock is right for `expires_ms`. Needed only if this machine's clock is minutes behind the sequencer's
+    #[arg(long, value_name = "WHOSE")]
+    clock: Option<RightClock>,
+}
+
+#[derive(ValueEnum, Clone, Copy)]
+enum RightClock {
+    Machine,
+    Sequencer,
+}
+
+/// The lead of a running database, or the refusal for a command that needs the lead although the clocks disagree.
+pub type MeasuredLead = Result<Lead, &'static str>;
+
+impl ClockArgs {
+    pub fn is_given(self) -> bool {
+        self.clock.is_some()
+    }
+
+    /// Measures the lead of a running database. `client` is `None` for an embedded sequencer.
+    ///
+    /// A sequencer's time does not follow a step of its machine's clock, so either of the two times may be wrong.
+    pub fn measure_lead(self, db: &Db, client: Option<&Client>) -> Result<MeasuredLead, Box<dyn Error>> {
+        let pointer = db.run_with(RunOptions::default(), |_| Ok(()))?.tx;
+        let state = client.map(Client::state).transpose()?;
+        let machine_ms = SystemClock::default().wall_ms();
+        let sequencer_ms = state.map_or(machine_ms, |state| state.server_time_ms);
+        let is_machine_behind = sequencer_ms >= machine_ms + MINUTES_MIN * MINUTE_MS;
+        Ok(match self.clock {
+            Some(RightClock::Machine) => Ok(Lead::between(pointer, machine_ms)),
+            None if is_machine_behind => Err(
+                "this machine's clock is minutes behind the sequencer's, so `expires_ms` could be wrong: name the right \
+                 clock with `--clock machine` or `--clock sequencer`",
+            ),
+            Some(RightClock::Sequencer) | None => Ok(Lead::between(pointer, sequencer_ms)),
+        })
+    }
+}
+
 /// How far a database's write pointers are ahead of the real time. The lead is rounded to minutes, so that a repeated
 /// import normally computes the same deadlines.
-#[derive(Clone, Copy, Default)]
+#[derive(Serialize, Deserialize, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[serde(transparent)]
 pub struct Lead {
     ms: u64,
 }
 
 impl Lead {
-    /// The lead of a running database over this machine's clock.
-    pub fn of(db: &Db) -> Result<Lead, Error> {
-        let pointer = db.run_with(RunOptions::default(), |_| Ok(()))?.tx;
-        Ok(Lead::between(pointer, SystemClock::default().wall_ms()))
-    }
-
     /// The lead of a database that had reached `pointer` at the real time `real_ms`.
     pub fn between(pointer: WritePointer, real_ms: u64) -> Lead {
         let exact_ms = pointer.ms_since_epoch().saturating_sub(real_ms);
         let minutes = (exact_ms + MINUTE_MS / 2) / MINUTE_MS;
-        if minutes < MINUTES_MIN {
-            return Lead::default();
+        if minutes < MINUTES_MIN { Lead::default() } else { Lead { ms: minutes * MINUTE_MS } }
+    }
+
+    /// Tells the operator if deadlines are converted.
+    pub fn warn(self) {
+        let minutes = self.ms / MINUTE_MS;
+        if minutes > 0 {
+            tracing::warn!(
+                "the database's time is {minutes} min ahead of the clock, so any `expires_ms` is converted by that much"
+            );
         }
-        tracing::warn!(
-            "the database's time is {minutes} min ahead, so any `expires_ms` is converted by that much: if this \
-             machine's clock is wrong, correct it and repeat the command"
-        );
-        Lead { ms: minutes * MINUTE_MS }
+    }
+
+    /// A pointer that the database had reached at this real time, however the lead was rounded.
+    pub fn pointer_reached_at(self, real_ms: u64) -> WritePointer {
+        WritePointer::at_ms(real_ms + self.ms.saturating_sub(MINUTE_MS))
     }
 
     pub fn real_time(self, database_ms: u64) -> u64 {
@@ -45,5 +94,72 @@ impl Lead {
 
     pub fn database_time(self, real_ms: u64) -> u64 {
         real_ms.saturating_add(self.ms)
+    }
+}
+
+/// The leads that a backup has measured, in the order of their times. Only changes are listed, so the list is normally
+/// empty. The entries of a backup cannot tell the lead: they show neither idle time nor their real dates.
+#[derive(Serialize, Deserialize, Clone, Default, PartialEq, Debug)]
+pub struct Leads(Vec<Measurement>);
+
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Debug)]
+struct Measurement {
+    /// The first and the last time at which this lead was found.
+    at_ms: u64,
+    until_ms: u64,
+    #[serde(rename = "lead_ms")]
+    lead: Lead,
+}
+
+impl Leads {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn note(&mut self, at_ms: u64, lead: Lead) {
+        let at_ms = self.0.last().map_or(at_ms, |last| last.until_ms.max(at_ms));
+        match self.0.last_mut() {
+            Some(last) if last.lead == lead => last.until_ms = at_ms,
+            None if lead == Lead::default() => {}
+            _ => self.0.push(Measurement { at_ms, until_ms: at_ms, lead }),
+        }
+    }
+
+    /// The lead at a real time. Between two measurements it is the least possible lead, so that no key expires early.
+    pub fn at(&self, real_ms: u64) -> Lead {
+        let (earlier, later) = self.0.split_at(self.count_up_to(real_ms));
+        let Some(before) = earlier.last() else { return Lead::default() };
+        let Some(after) = later.first() else { return before.lead };
+        // A lead falls fastest while the sequencer is stopped, because its pointers then stand still.
+        let passed_ms = real_ms.saturating_sub(before.until_ms);
+        let if_stopped = Lead { ms: before.lead.ms.saturating_sub(passed_ms) };
+        after.lead.clamp(if_stopped, before.lead)
+    }
+
+    /// Forgets the measurements that no moment from this real time on needs.
+    pub fn forget_before(&mut self, real_ms: u64) {
+        let outdated = self.count_up_to(real_ms).saturating_sub(1);
+        self.0.drain(..outdated);
+    }
+
+    fn count_up_to(&self, real_ms: u64) -> usize {
+        self.0.partition_point(|measured| measured.at_ms <= real_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn moment_between_measurements_has_the_least_possible_lead() {
+        let mut leads = Leads::default();
+        for (at_ms, ms) in [(10, 0), (20, 9), (30, 8), (40, 8), (60, 0)] {
+            leads.note(at_ms, Lead { ms });
+        }
+        assert_eq!([15, 20, 25, 40, 45, 55, 99].map(|at_ms| leads.at(at_ms).ms), [0, 9, 8, 8, 3, 0, 0]);
+        leads.forget_before(45);
+        assert_eq!(leads.0.len(), 2);
+        assert_eq!(leads.at(45).ms, 3);
     }
 }

@@ -285,6 +285,14 @@ impl Place<'_> {
         }
     }
 
+    /// A client of the database's sequencer. `None` for an embedded database.
+    pub fn connect_to_sequencer(&self) -> Result<Option<Client>, Box<dyn Error>> {
+        Ok(match self {
+            Place::Embedded(_) => None,
+            Place::Served(_, target) | Place::Running(target) => Some(target.connect()?),
+        })
+    }
+
     /// Opens the database for a command that only reads rows, and so accepts stores that are not durable.
     pub fn open_for_reading(self) -> Result<Reading, Box<dyn Error>> {
         let place = match self {

@@ -1,20 +1,21 @@
 //! `tables restore`, `tables export --backup` and `tables put-back`, with a backup that has many moments.
 
 use std::path::PathBuf;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 use std::{fs, iter};
 
 use serde_json::Value;
 use seriatim_core::feed::FeedError;
 use seriatim_core::{Published, WritePointer};
-use seriatim_kit::wait_until;
+use seriatim_kit::{installed, wait_until};
 use seriatim_kv::{Db, Error, FeedPosition, FollowOptions, RunOptions, StoreName, Table, Tx};
 use seriatim_net::{Clock, SavedState, SystemClock};
 use seriatim_wal::{DiskOptions, DiskStorage};
 
 use super::backups::{RESTORED, killing_proxy, serve_restored};
 use super::{Site, contents, write};
-use crate::common::{Ended, Served, command};
+use crate::common::{BINARY, Ended, Served, command};
 
 /// A directory with the embedded database `shop`, whose backup `backup` begins before the first commit.
 struct Shop {
@@ -47,6 +48,13 @@ impl Shop {
 
     fn run(&self, line: &str) -> Ended {
         Ended::after(command(&format!("tables {line}")).current_dir(&self.home).env("TMPDIR", self.path("temp")))
+    }
+
+    /// Runs a command whose clock is off by an `offset` such as `-1h`.
+    fn run_with_clock(&self, offset: &str, line: &str) -> Ended {
+        let mut faked = Command::new("faketime");
+        faked.args(["-m", "--exclude-monotonic", "-f", offset, BINARY, "tables"]).args(line.split(' '));
+        Ended::after(faked.current_dir(&self.home).stdout(Stdio::piped()).stderr(Stdio::piped()))
     }
 
     fn back_up(&self) {
@@ -164,12 +172,52 @@ fn files_have_real_deadlines_after_a_clock_that_was_ahead() {
     shop.run("import rows.csv --data shop").prints(0, "1 rows have expired already");
     shop.back_up();
     for source in ["--data shop", "--backup backup"] {
-        let exported = shop.run(&format!("export {source}")).prints(0, "imported");
-        let deadlines =
-            exported.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()["expires_ms"].as_u64());
-        let are_right = Vec::from_iter(deadlines.map(|ms| ms.unwrap().abs_diff(in_an_hour) < 600_000));
-        assert_eq!(are_right, [true, true], "{exported}");
+        assert_deadlines(shop.run(&format!("export {source}")), &[in_an_hour; 2]);
     }
+}
+
+#[track_caller]
+fn assert_deadlines(export: Ended, expected_ms: &[u64]) {
+    let exported = export.prints(0, "expires_ms");
+    assert_eq!(exported.lines().count(), expected_ms.len(), "{exported}");
+    for (line, expected_ms) in exported.lines().zip(expected_ms) {
+        let deadline_ms = serde_json::from_str::<Value>(line).unwrap()["expires_ms"].as_u64().unwrap();
+        assert!(deadline_ms.abs_diff(*expected_ms) < 600_000, "{line} instead of {expected_ms}");
+    }
+}
+
+#[test]
+fn exported_backup_counts_the_time_after_the_last_commit() {
+    let Some(_) = installed("faketime", "faketime") else { return };
+    let now_ms = SystemClock::default().wall_ms();
+    let shop = Shop::dated(now_ms + DAY_MS);
+    commit(&shop.open("shop"), |tx| {
+        tx.put_expiring(&Table::new("codes"), b"short", b"v", Duration::from_secs(3_600))?;
+        tx.put_expiring(&Table::new("codes"), b"long", b"v", Duration::from_secs(3 * 3_600))
+    });
+    // Two hours of the database's time pass without a write.
+    shop.run_with_clock("+26h", "export --data shop").prints(0, "long");
+    shop.back_up();
+    assert_deadlines(shop.run("export --backup backup"), &[now_ms + 3_600_000]);
+}
+
+#[test]
+fn deadlines_need_the_right_clock_if_the_clocks_disagree() {
+    let Some(_) = installed("faketime", "faketime") else { return };
+    let in_an_hour = SystemClock::default().wall_ms() + 3_600_000;
+    let shop = Shop::new();
+    let served = shop.serve("shop");
+    fs::write(shop.path("rows.csv"), format!("table,key,value,expires_ms\ncodes,a,v,{in_an_hour}\n")).unwrap();
+    let an_hour_behind = |line: &str| shop.run_with_clock("-1h", &format!("{line} --addr {}", served.address));
+    fs::write(shop.path("plain.csv"), "table,key,value\nplain,a,v\n").unwrap();
+    an_hour_behind("import plain.csv -o json").ok();
+    an_hour_behind("export").prints(0, "plain");
+    an_hour_behind("import rows.csv").fails(1, "--clock sequencer");
+    an_hour_behind("import rows.csv --clock sequencer -o json").ok();
+    an_hour_behind("export").fails(1, "--clock sequencer");
+    assert_deadlines(an_hour_behind("export --table codes --clock sequencer"), &[in_an_hour]);
+    assert_deadlines(an_hour_behind("export --table codes --clock machine"), &[in_an_hour - 3_600_000]);
+    shop.run("export --backup backup --clock machine").fails(1, "leave out --clock");
 }
 
 #[test]

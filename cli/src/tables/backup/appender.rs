@@ -20,12 +20,15 @@ use super::blocks::BlockWriter;
 use super::catalog::{Catalog, ENTRIES_PREFIX, EntriesFile, Point, Stretch, is_backup};
 use super::retention::{self, Age, Reason};
 use super::writer::Writer;
+use crate::tables::lead::Lead;
 use crate::tables::progress::Progress;
 
 /// How often a long round saves its progress, and how often a follower begins a round.
 pub const SYNC_EVERY: Duration = Duration::from_secs(1);
 /// If the sequencer's clock is further behind the end of the backup than this, the backup begins a new stretch.
 const CLOCK_BEHIND_MS_MAX: u64 = 10_000;
+/// How often a round measures the [`Lead`], which takes an empty transaction.
+const LEAD_EVERY: Duration = Duration::from_secs(60);
 
 /// Tells whether the work is to end.
 pub type IsStopping<'a> = &'a dyn Fn() -> bool;
@@ -42,6 +45,8 @@ pub struct Appender {
     copied_commit: u64,
     /// Whether the last round found the end of the backup in the future, as after a start with a corrected clock.
     is_clock_behind: bool,
+    /// When this appender has last measured the [`Lead`] for the last stretch.
+    lead_measured_at: Option<Instant>,
     /// The entries that this appender has added, and the bytes that it has pruned.
     pub entries: u64,
     pub pruned_bytes: u64,
@@ -134,6 +139,7 @@ impl Appender {
             open_file,
             copied_commit,
             is_clock_behind: false,
+            lead_measured_at: None,
             entries: 0,
             pruned_bytes: 0,
         })
@@ -159,6 +165,7 @@ impl Appender {
         if let Some(stretch) = new_stretch {
             self.close_file()?;
             self.writer.catalog.stretches.push(stretch);
+            self.lead_measured_at = None;
         }
         self.copied_commit = commit;
         self.writer.catalog.is_copying = true;
@@ -177,6 +184,9 @@ impl Appender {
         mut progress: Option<&mut Progress>,
     ) -> Result<Option<Reason>, Box<dyn Error>> {
         let Some(mut position) = self.end() else { return Ok(Some(Reason::First)) };
+        let is_lead_due = self.lead_measured_at.is_none_or(|measured| measured.elapsed() >= LEAD_EVERY);
+        // The pointer is taken before the time, so that a pause between the two cannot pass for a lead.
+        let mut pointer = if is_lead_due { self.tap.new_pointer() } else { None };
         let now_ms = self.tap.now_ms()?;
         let goal = self.tap.end()?;
         self.is_clock_behind = self.stretch_mut().end.at_ms > now_ms + CLOCK_BEHIND_MS_MAX;
@@ -192,6 +202,11 @@ impl Appender {
                     return Ok(Some(reason));
                 }
             };
+            // A stretch that ends in the future has the dates of the wrong clock, with which its pointers agree.
+            if let Some(pointer) = pointer.take().filter(|_| !self.is_clock_behind) {
+                self.stretch_mut().leads.note(now_ms, Lead::between(pointer, now_ms));
+                self.lead_measured_at = Some(Instant::now());
+            }
             self.correct_future_dates(&mut page.pieces, now_ms)?;
             for piece in page.pieces {
                 if let Some(entry) = pieces.push(piece)? {

@@ -13,6 +13,7 @@ use seriatim_core::CommitNumber;
 use seriatim_core::feed::{FeedPosition, Timeline};
 
 use crate::tables::files::Damaged;
+use crate::tables::lead::Leads;
 
 pub const CATALOG: &str = "backup.json";
 pub const SPARE_CATALOG: &str = "backup-spare.json";
@@ -48,6 +49,8 @@ pub struct Stretch {
     /// From the oldest to the newest, as are the entries.
     pub copies: Vec<CopyFile>,
     pub entries: Vec<EntriesFile>,
+    #[serde(default, skip_serializing_if = "Leads::is_empty")]
+    pub leads: Leads,
 }
 
 /// Why a stretch does not continue the stretch before it.
@@ -150,6 +153,11 @@ pub fn is_backup(directory: &Path) -> bool {
 }
 
 impl Stretch {
+    /// A stretch that has no file yet.
+    pub fn new(cause: Cause, timeline: u64, end: Point) -> Stretch {
+        Stretch { cause, timeline, end, copies: vec![], entries: vec![], leads: Leads::default() }
+    }
+
     pub fn position(&self, commit: u64) -> FeedPosition {
         FeedPosition { timeline: Timeline(self.timeline), csn: CommitNumber(commit) }
     }

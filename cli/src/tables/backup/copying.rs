@@ -69,8 +69,7 @@ impl Copying<'_> {
         let position = copier.start();
         let start = Point { commit: position.csn.0, at_ms: appender.tap.now_ms()? };
         let timeline = position.timeline.0;
-        let new_stretch =
-            reason.cause().map(|cause| Stretch { cause, timeline, end: start, copies: vec![], entries: vec![] });
+        let new_stretch = reason.cause().map(|cause| Stretch::new(cause, timeline, start));
         appender.begin_copy(start.commit, new_stretch)?;
         appender.writer.catalog.partitions = copier.partitions();
         appender.save()?;

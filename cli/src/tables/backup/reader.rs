@@ -24,6 +24,7 @@ use super::ranges::{self, Damage};
 use crate::directory::require_directory;
 use crate::format::utc;
 use crate::tables::files::{Damaged, MANIFEST};
+use crate::tables::lead::Lead;
 use crate::tables::progress::Progress;
 
 /// The directory of a backup, with its catalog as of the time at which it was opened.
@@ -36,6 +37,7 @@ pub struct Backup {
 pub struct Source {
     extent: Extent,
     at_ms: u64,
+    lead: Lead,
     rows: u64,
     entries: u64,
     copy: BlockFile,
@@ -297,6 +299,8 @@ impl Backup {
         Ok(Some(Source {
             extent,
             at_ms: end.at_ms,
+            // A salvaged backup has no measurements, but its newest pointer shows the least possible lead.
+            lead: stretch.leads.at(end.at_ms).max(Lead::between(newest, end.at_ms)),
             rows: copy.blocks.records,
             entries,
             copy: copy_file,
@@ -369,6 +373,11 @@ impl Source {
     /// A time at which the database had this state, in ms since the Unix epoch.
     pub fn at_ms(&self) -> u64 {
         self.at_ms
+    }
+
+    /// How far the database's time was ahead of [`Source::at_ms`].
+    pub fn lead(&self) -> Lead {
+        self.lead
     }
 
     /// The number of rows in the copy.

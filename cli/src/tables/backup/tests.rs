@@ -414,7 +414,7 @@ fn stretch(copied_at: &[u64], end: u64, entries_mb: u64) -> Stretch {
         first: point(copy + 1),
         last: point(*end),
     });
-    Stretch { cause: Cause::Gap, timeline: 1, end: point(end), copies, entries: entries.collect() }
+    Stretch { copies, entries: entries.collect(), ..Stretch::new(Cause::Gap, 1, point(end)) }
 }
 
 #[test]

@@ -245,8 +245,7 @@ impl CopyWriter {
         let catalog = &mut self.writer.catalog;
         catalog.database = extent.database;
         catalog.partitions = extent.partitions;
-        catalog.stretches =
-            vec![Stretch { cause: Cause::First, timeline, end: of, copies: vec![copy], entries: vec![] }];
+        catalog.stretches = vec![Stretch { copies: vec![copy], ..Stretch::new(Cause::First, timeline, of) }];
         self.writer.save()?;
         self.writer.remove_unlisted()
     }

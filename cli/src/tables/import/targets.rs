@@ -88,8 +88,10 @@ impl<'a> Targets<'a> {
             self.check_expiry(at).map_err(|why| (Part::Expiry, why))?;
         }
         let (table, len) = (&self.tables[at], row.value.len());
-        transfer::check_key(self.db, table, &row.key)
-            .map_err(|error| (Part::Key, format!("{error}: use a shorter key")))?;
+        transfer::check_key(self.db, table, &row.key).map_err(|error| match error {
+            seriatim_kv::Error::KeyTooLong { .. } => (Part::Key, format!("{error}: use a shorter key")),
+            _ => (Part::Key, format!("the key could not be checked: {error}: run the import again")),
+        })?;
         let value = match table.is_counters() {
             true if !row.is_binary => {
                 let mark = if row.is_number { Some(DecimalMark::Point) } else { self.args.decimal_mark };

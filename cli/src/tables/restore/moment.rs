@@ -12,7 +12,7 @@ use std::{fmt, iter};
 use rustix::rand::{GetRandomFlags, getrandom};
 use serde::{Serialize, Serializer};
 use seriatim_core::feed::FeedPosition;
-use seriatim_core::{CommitNumber, OUTCOMES_MAX_DEFAULT, Published, WritePointer};
+use seriatim_core::{CommitNumber, OUTCOMES_MAX_DEFAULT, Published};
 use seriatim_kv::backup::{self, BackupSource, Loaded};
 use seriatim_kv::transfer::Selection;
 use seriatim_kv::{BoxError, Identity};
@@ -72,7 +72,7 @@ pub fn restore_source(source: &mut Source, purpose: Purpose<'_>, target: &Target
     getrandom(&mut id, GetRandomFlags::empty())?;
     let newest = match purpose {
         Purpose::Serving => source.extent().newest,
-        Purpose::Reading(_) => source.extent().newest.max(WritePointer::at_ms(source.at_ms())),
+        Purpose::Reading(_) => source.extent().newest.max(source.lead().pointer_reached_at(source.at_ms())),
     };
     let intended = Intended { id: SequencerId(u128::from_ne_bytes(id)), commits: CommitNumber(0), newest };
     target.fill(&mut SourceContents { source, purpose, intended })

@@ -22,6 +22,7 @@ use signal_hook::iterator::Signals;
 use super::moment::{AsOf, Purpose, restore_source, target_for};
 use crate::directory::temp_dir_or_default;
 use crate::tables::backup::Source;
+use crate::tables::lead::Lead;
 use crate::tables::stores::{History, Place};
 
 /// The start of the names of the temporary directories.
@@ -33,6 +34,7 @@ pub struct Unpacked {
     /// The rows. No transaction may run here: its end would move the time by which values expire to the present.
     pub db: Db,
     pub as_of: AsOf,
+    pub lead: Lead,
     /// Declared after `db`, so that the database is closed before its files are removed.
     _directory: LockedDirectory,
 }
@@ -53,7 +55,7 @@ impl Unpacked {
         let target = target_for(source.extent().partitions, &directory.path, None);
         restore_source(source, Purpose::Reading(selection), &target).map_err(|error| failed(&*error))?;
         let db = Place::Embedded(&directory.path).open(History::ReadOnly)?;
-        Ok(Unpacked { db, as_of: AsOf::of(source), _directory: directory })
+        Ok(Unpacked { db, as_of: AsOf::of(source), lead: source.lead(), _directory: directory })
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use seriatim_core::feed::{
     FeedError, FeedId, FeedPage, FeedPosition, FeedReply, FeedRequest, Follow, HistoryMode, HolderKind, Release,
 };
-use seriatim_core::{RegisteredStore, StoreName, StoreRefusal, WritePointer};
+use seriatim_core::{BeginOptions, RegisteredStore, StoreName, StoreRefusal, WritePointer};
 
 use crate::db::Db;
 use crate::db::backend::Mode;
@@ -179,5 +179,13 @@ impl Tap {
         self.report(0)?;
         let removed = || Error::Transport(TransportError::new("the bookmark of backups was removed: try again", true));
         Ok(self.read_bookmark()?.ok_or_else(removed)?.acknowledged_ms)
+    }
+
+    /// A new write pointer, which tells the time by which keys expire. `None` if the sequencer refuses a begin or does
+    /// not answer.
+    pub fn new_pointer(&self) -> Option<WritePointer> {
+        let begun = self.sequencer().begin(BeginOptions { deferred: true, ..BeginOptions::default() }).ok()?;
+        self.sequencer().abandon(begun.tx);
+        Some(begun.tx)
     }
 }
