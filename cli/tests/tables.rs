@@ -33,7 +33,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
-use seriatim_kit::{Proxy, Redis, Signal, Way, installed, until};
+use seriatim_kit::{Proxy, Redis, Signal, Supervised, Way, installed, postgres, until};
 use seriatim_kv::{AnyStore, Db, Durability, StoreName, Table};
 
 use crate::common::{Ended, Served, command};
@@ -44,6 +44,14 @@ const QUICK: [&str; 6] = ["--snapshot-age-secs", "1", "--write-delay-secs", "1",
 /// Settings under which no add is folded during a test, which would be an entry of the feed.
 const STEADY: [&str; 2] = ["--conflict-index-mb", "4"];
 const WITHOUT_HISTORY: [&str; 4] = ["--conflict-index-mb", "4", "--feed-history-mb", "0"];
+
+/// A PostgreSQL server that answers. `None` if PostgreSQL is not installed.
+fn start_postgres(settings: &str) -> Option<Supervised> {
+    postgres::programs().or_else(|| installed("postgres", "postgresql"))?;
+    let server = postgres::start(settings, None).unwrap();
+    until("PostgreSQL answers", || postgres::query(&server, "SELECT 1").ok());
+    Some(server)
+}
 
 /// A Redis server that syncs, and a directory for the test's files. Each of its numbered databases is a store.
 struct Site {

@@ -218,11 +218,8 @@ fn import_refuses_the_tables_of_the_database_itself() {
 
 #[test]
 fn put_back_names_a_way_out_for_a_key_that_no_longer_fits() {
-    if postgres::programs().or_else(|| installed("postgres", "postgresql")).is_none() {
-        return;
-    }
-    let (server, home) = (postgres::start("fsync=on", None).unwrap(), tempfile::tempdir().unwrap());
-    until("PostgreSQL answers", || postgres::query(&server, "SELECT 1").ok());
+    let Some(server) = start_postgres("fsync=on") else { return };
+    let home = tempfile::tempdir().unwrap();
     let address = postgres::address(&server, postgres::USER);
     std::fs::write(home.path().join("stores.toml"), format!("rome = {address:?}\n")).unwrap();
     let served = Served::start(&STEADY);

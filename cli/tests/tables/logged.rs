@@ -113,11 +113,8 @@ fn missing_log_is_named_and_not_replaced() {
 
 #[test]
 fn long_key_stops_a_restore_only_while_it_has_a_value() {
-    if postgres::programs().or_else(|| installed("postgres", "postgresql")).is_none() {
-        return;
-    }
-    let (server, home) = (postgres::start("fsync=on", None).unwrap(), tempfile::tempdir().unwrap());
-    until("PostgreSQL answers", || postgres::query(&server, "SELECT 1").ok());
+    let Some(server) = start_postgres("fsync=on") else { return };
+    let home = tempfile::tempdir().unwrap();
     let address = postgres::address(&server, postgres::USER);
     std::fs::write(home.path().join("bank.toml"), format!("rome = {address:?}\n")).unwrap();
     let run = |line: &str| Ended::after(command(&format!("tables {line}")).current_dir(&home));
@@ -142,12 +139,9 @@ fn long_key_stops_a_restore_only_while_it_has_a_value() {
 
 #[test]
 fn wiped_postgres_table_is_named_and_restored() {
-    if postgres::programs().or_else(|| installed("postgres", "postgresql")).is_none() {
-        return;
-    }
-    let (server, directory) = (postgres::start("fsync=on", None).unwrap(), tempfile::tempdir().unwrap());
+    let Some(server) = start_postgres("fsync=on") else { return };
+    let directory = tempfile::tempdir().unwrap();
     let sql = |statement| postgres::query(&server, statement);
-    until("PostgreSQL answers", || sql("SELECT 1").ok());
     let address = postgres::address(&server, postgres::USER);
     std::fs::write(directory.path().join("bank.toml"), format!("rome = {address:?}\n")).unwrap();
     let run = |line: &str| Ended::after(command(&format!("tables {line} --stores bank.toml")).current_dir(&directory));

@@ -383,11 +383,8 @@ fn key_that_expires_during_an_import_is_no_change() {
 
 #[test]
 fn import_reads_a_postgres_query() {
-    if postgres::programs().or_else(|| installed("postgres", "postgresql")).is_none() {
-        return;
-    }
-    let (server, directory) = (postgres::start("fsync=off", None).unwrap(), tempfile::tempdir().unwrap());
-    until("PostgreSQL answers", || postgres::query(&server, "SELECT 1").ok());
+    let Some(server) = start_postgres("fsync=off") else { return };
+    let directory = tempfile::tempdir().unwrap();
     let run = |line: &str, more: &[&str]| Ended::after(command(line).args(more).current_dir(&directory));
     run("tables init --data db", &[]).prints(0, "created");
     fs::write(directory.path().join("address"), postgres::address(&server, postgres::USER) + "\n").unwrap();
