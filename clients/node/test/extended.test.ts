@@ -138,10 +138,14 @@ test("extended calls with a table server", LIMIT, async (t) => {
   });
 });
 
-test("a function that hangs is left behind at the deadline", async () => {
+test("a function that hangs is left behind at the deadline", async (t) => {
   await using server = await Scripted.startTables();
   let left!: TableTransaction;
+  // The clock is stopped until the function runs, so that the deadline cannot pass earlier on a busy machine.
+  const stoppedAt = performance.now();
+  const clock = t.mock.method(performance, "now", () => stoppedAt);
   const hang = (tx: TableTransaction) => {
+    clock.mock.restore();
     left = tx;
     return new Promise(() => {});
   };
