@@ -154,16 +154,6 @@ pub(super) fn rewrite_current(directory: &Path) -> Result<bool, OpenError> {
     .map_err(failed_to("rewrite", &file))
 }
 
-/// Durably removes the manifest that could serve as a [`Fallback`] for the keyspace in `directory`.
-pub(super) fn remove_earlier_manifest(directory: &Path) -> Result<(), OpenError> {
-    let current = directory.join(CURRENT_FILE);
-    let version = current_manifest(directory).ok_or_else(|| damaged(&current, 0, "it can no longer be read"))?;
-    let Some(earlier) = version.checked_sub(1) else { return Ok(()) };
-    let file = directory.join(format!("v{earlier}"));
-    let removed = files::if_found(std::fs::remove_file(&file));
-    removed.and_then(|_| files::sync_directory_of(&file)).map_err(failed_to("remove", &file))
-}
-
 /// The encoded entry of each table that a manifest lists. Returns `None` if the manifest cannot be parsed.
 fn tables_in(manifest: &[u8]) -> Option<Vec<&[u8]>> {
     let archive = sfa::Reader::from_reader(&mut io::Cursor::new(manifest)).ok()?;

@@ -50,7 +50,8 @@ pub(super) struct Mark {
     /// The end of a journal that fjall has deleted is unknown. The newest such journal gets a substitute: a position
     /// that fjall's tables have reached, and that is not beyond the first record of the next journal. All further
     /// entries are zero. While journal 0 exists, such a substitute follows the ends, for the records that were
-    /// dropped from journal 0 by a [trim](super::trim) or by an opening.
+    /// dropped from journal 0 by a [trim](super::trim) or by an opening. The last entry is no end of a journal: see
+    /// [`Mark::requiring_tables_to`].
     pub sealed: [u64; SEALED_MAX],
 }
 
@@ -73,6 +74,19 @@ impl Mark {
             None => Err(damaged(&file, 0, "the sync mark fails its checksum")),
             mark => Ok(mark),
         }
+    }
+
+    /// This mark, with a position that fjall's tables must reach. An opening writes such a mark before it drops records
+    /// from a journal. The position takes the last entry of `sealed`, which earlier releases either ignore, or check as
+    /// the end of a deleted journal.
+    pub fn requiring_tables_to(mut self, position: u64) -> Mark {
+        self.sealed[SEALED_MAX - 1] = position;
+        self
+    }
+
+    /// The position from [`Mark::requiring_tables_to`], or 0.
+    pub fn required_of_tables(&self) -> u64 {
+        self.sealed[SEALED_MAX - 1]
     }
 
     /// Writes the mark durably, and returns its file for [`Mark::update`].

@@ -14,8 +14,8 @@
 //!
 //! fjall starts a new journal only after 64 MB, and its replay takes a system call and a lookup even for an item that it
 //! then skips. With small rows that takes seconds. So the repair drops the start of the oldest journal, as far as the
-//! tables have its records. Before that, the file `current` is made durable, and the earlier manifest is removed,
-//! which would need those records. The new mark then records where the journal starts, as after a deleted journal.
+//! tables have its records. Before that, the file `current` is made durable, and the mark records how far the tables
+//! reach. An earlier manifest or an older copy of the tables, which would need the dropped records, is then refused.
 //!
 //! # Opening with an earlier manifest
 //!
@@ -38,7 +38,7 @@ use super::error::{OpenError, damaged, failed_to, missing};
 use super::fence::{self, VERSION_FILE};
 use super::files::{self, Lock, if_found, numbered};
 use super::journal::{JOURNAL_SUFFIX, Journal, holds_record, journal_path};
-use super::keyspace::{CURRENT_FILE, Fallback, remove_earlier_manifest, rewrite_current, verify_keyspace};
+use super::keyspace::{CURRENT_FILE, Fallback, rewrite_current, verify_keyspace};
 use super::mark::Mark;
 
 const KEYSPACES: &str = "keyspaces";
@@ -132,7 +132,7 @@ impl Content {
             return Err(damaged(&journal.path, 0, "this record and the one before are out of sequence"));
         }
         self.require(mark.journal, mark.position, REASON)?;
-        if self.flushed_to < first_journal_start {
+        if self.flushed_to < first_journal_start.max(mark.required_of_tables()) {
             let current = self.keyspaces[0].join(CURRENT_FILE);
             return Err(damaged(&current, 0, "its tables lack records that they had when the store was last opened"));
         }
@@ -254,7 +254,7 @@ impl Verified {
         // A store without a mark may lack the key `ANCHOR`, so the position that its tables reach may still fall.
         let flushed_bytes = if is_current_durable && self.mark.is_some() { content.flushed_bytes() } else { 0 };
         if flushed_bytes > 0 {
-            remove_earlier_manifest(&content.keyspaces[0])?;
+            mark.requiring_tables_to(content.flushed_to).write(directory)?;
         }
         // Journals are dropped newest first, and before a fallback is installed. After a crash in between, the next
         // opening thus finds the same hole, and no journal missing between two others.
@@ -649,12 +649,26 @@ mod tests {
             mark.write(directory).unwrap();
             assert!(Verified::new(directory).is_ok());
 
-            let checksum = xxh3_128(&without_tables).to_le_bytes();
-            let current = earlier.with_file_name(CURRENT_FILE);
-            fs::write(&earlier, without_tables).unwrap();
-            fs::write(&current, [&[0; 8][..], &checksum[..], &[0][..]].concat()).unwrap();
-            assert_refused_for(directory, &current);
+            assert_refused_with_first_manifest(directory, &earlier, &without_tables);
         }
+    }
+
+    #[test]
+    fn older_tables_are_refused_after_an_interrupted_opening() {
+        let directory = tempfile::tempdir().unwrap();
+        let earlier = flush_most_rows(directory.path()).with_file_name("v0");
+        let without_tables = fs::read(&earlier).unwrap();
+        Verified::new(directory.path()).unwrap().repair().unwrap();
+        assert_refused_with_first_manifest(directory.path(), &earlier, &without_tables);
+    }
+
+    /// Imitates an older copy of the keyspace, by making the manifest `v0` current again.
+    fn assert_refused_with_first_manifest(directory: &Path, manifest: &Path, content: &[u8]) {
+        let checksum = xxh3_128(content).to_le_bytes();
+        let current = manifest.with_file_name(CURRENT_FILE);
+        fs::write(manifest, content).unwrap();
+        fs::write(&current, [&[0; 8][..], &checksum[..], &[0][..]].concat()).unwrap();
+        assert_refused_for(directory, &current);
     }
 
     /// No checksum covers the earlier manifest. With a changed byte it could omit tables, or claim later records.
