@@ -102,9 +102,6 @@ fn export(args: &ExportArgs) -> Outcome {
     if args.at.is_some() && args.backup.is_none() {
         return Err("only a backup has the moment of --at: give --backup in place of the database".into());
     }
-    if args.clock.is_given() && args.backup.is_some() {
-        return Err("a backup has only the clock that has dated its moments: leave out --clock".into());
-    }
     let to = args.to.as_deref().filter(|to| *to != Path::new("-"));
     let format = args.format.or(to.and_then(FileFormat::of)).unwrap_or(FileFormat::Jsonl);
     let to = to.map(destination).transpose()?;
@@ -128,7 +125,7 @@ fn export(args: &ExportArgs) -> Outcome {
     let may_have_expiring_keys = transfer::may_have_expiring_keys(&db, &view)?;
     let lead = match &unpacked {
         _ if !may_have_expiring_keys => Lead::default(),
-        Some(unpacked) => unpacked.lead,
+        Some(unpacked) => args.clock.choose_lead(unpacked.lead, unpacked.date_lead)?,
         None => args.clock.measure_lead(&db, client.as_ref())??,
     };
     lead.warn();

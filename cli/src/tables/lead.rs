@@ -18,7 +18,8 @@ const MINUTES_MIN: u64 = 5;
 
 #[derive(Args, Clone, Copy)]
 pub struct ClockArgs {
-    /// Whose clock is right for `expires_ms`. Needed only if this machine's clock is minutes behind the sequencer's
+    /// Whose clock is right for `expires_ms`. Needed only if this machine, or the machine that took a backup, is
+    /// minutes behind the sequencer
     #[arg(long, value_name = "WHOSE")]
     clock: Option<RightClock>,
 }
@@ -29,31 +30,31 @@ enum RightClock {
     Sequencer,
 }
 
-/// The lead of a running database, or the refusal for a command that needs the lead although the clocks disagree.
+/// The lead of a database, or the refusal for a command that needs the lead although the clocks disagree.
 pub type MeasuredLead = Result<Lead, &'static str>;
 
 impl ClockArgs {
-    pub fn is_given(self) -> bool {
-        self.clock.is_some()
+    /// The lead over the right clock. `sequencer_ahead` is the lead of the sequencer's time over the machine's clock.
+    ///
+    /// A sequencer's time does not follow a step of its own machine's clock, so either of the two times may be wrong.
+    pub fn choose_lead(self, over_sequencer: Lead, sequencer_ahead: Lead) -> MeasuredLead {
+        match self.clock {
+            Some(RightClock::Machine) => Ok(Lead { ms: over_sequencer.ms + sequencer_ahead.ms }),
+            None if sequencer_ahead.ms > 0 => Err(
+                "the sequencer's clock is minutes ahead of this machine, or was ahead of the machine that took the \
+                 backup, so `expires_ms` could be wrong: name the right clock with `--clock machine` or `--clock \
+                 sequencer`",
+            ),
+            Some(RightClock::Sequencer) | None => Ok(over_sequencer),
+        }
     }
 
     /// Measures the lead of a running database. `client` is `None` for an embedded sequencer.
-    ///
-    /// A sequencer's time does not follow a step of its machine's clock, so either of the two times may be wrong.
     pub fn measure_lead(self, db: &Db, client: Option<&Client>) -> Result<MeasuredLead, Box<dyn Error>> {
         let pointer = db.run_with(RunOptions::default(), |_| Ok(()))?.tx;
         let state = client.map(Client::state).transpose()?;
-        let machine_ms = SystemClock::default().wall_ms();
-        let sequencer_ms = state.map_or(machine_ms, |state| state.server_time_ms);
-        let is_machine_behind = sequencer_ms >= machine_ms + MINUTES_MIN * MINUTE_MS;
-        Ok(match self.clock {
-            Some(RightClock::Machine) => Ok(Lead::between(pointer, machine_ms)),
-            None if is_machine_behind => Err(
-                "this machine's clock is minutes behind the sequencer's, so `expires_ms` could be wrong: name the right \
-                 clock with `--clock machine` or `--clock sequencer`",
-            ),
-            Some(RightClock::Sequencer) | None => Ok(Lead::between(pointer, sequencer_ms)),
-        })
+        let sequencer_ms = state.map_or_else(|| SystemClock::default().wall_ms(), |state| state.server_time_ms);
+        Ok(self.choose_lead(Lead::between(pointer, sequencer_ms), Lead::over_this_machine(sequencer_ms)))
     }
 }
 
@@ -71,6 +72,11 @@ impl Lead {
         let exact_ms = pointer.ms_since_epoch().saturating_sub(real_ms);
         let minutes = (exact_ms + MINUTE_MS / 2) / MINUTE_MS;
         if minutes < MINUTES_MIN { Lead::default() } else { Lead { ms: minutes * MINUTE_MS } }
+    }
+
+    /// The lead of a sequencer's present time over this machine's clock.
+    pub fn over_this_machine(sequencer_ms: u64) -> Lead {
+        Lead::between(WritePointer::at_ms(sequencer_ms), SystemClock::default().wall_ms())
     }
 
     /// Tells the operator if deadlines are converted.
@@ -130,7 +136,7 @@ impl Leads {
         let (earlier, later) = self.0.split_at(self.count_up_to(real_ms));
         let Some(before) = earlier.last() else { return Lead::default() };
         let Some(after) = later.first() else { return before.lead };
-        // A lead falls fastest while the sequencer is stopped, because its pointers then stand still.
+        // A lead falls fastest while the sequencer is stopped, because its pointers then do not advance.
         let passed_ms = real_ms.saturating_sub(before.until_ms);
         let if_stopped = Lead { ms: before.lead.ms.saturating_sub(passed_ms) };
         after.lead.clamp(if_stopped, before.lead)

@@ -217,7 +217,11 @@ fn deadlines_need_the_right_clock_if_the_clocks_disagree() {
     an_hour_behind("export").fails(1, "--clock sequencer");
     assert_deadlines(an_hour_behind("export --table codes --clock sequencer"), &[in_an_hour]);
     assert_deadlines(an_hour_behind("export --table codes --clock machine"), &[in_an_hour - 3_600_000]);
-    shop.run("export --backup backup --clock machine").fails(1, "leave out --clock");
+
+    an_hour_behind("backup --to backup -o json").ok();
+    shop.run("export --backup backup").fails(1, "--clock sequencer");
+    assert_deadlines(shop.run("export --backup backup --table codes --clock sequencer"), &[in_an_hour]);
+    assert_deadlines(shop.run("export --backup backup --table codes --clock machine"), &[in_an_hour - 3_600_000]);
 }
 
 #[test]

@@ -205,6 +205,7 @@ impl Appender {
             // A stretch that ends in the future has the dates of the wrong clock, with which its pointers agree.
             if let Some(pointer) = pointer.take().filter(|_| !self.is_clock_behind) {
                 self.stretch_mut().leads.note(now_ms, Lead::between(pointer, now_ms));
+                self.stretch_mut().date_leads.note(now_ms, Lead::over_this_machine(now_ms));
                 self.lead_measured_at = Some(Instant::now());
             }
             self.correct_future_dates(&mut page.pieces, now_ms)?;

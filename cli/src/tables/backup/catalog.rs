@@ -49,8 +49,12 @@ pub struct Stretch {
     /// From the oldest to the newest, as are the entries.
     pub copies: Vec<CopyFile>,
     pub entries: Vec<EntriesFile>,
+    /// How far the write pointers were ahead of the stretch's dates.
     #[serde(default, skip_serializing_if = "Leads::is_empty")]
     pub leads: Leads,
+    /// How far the stretch's dates were ahead of the clock of the backup's machine.
+    #[serde(default, skip_serializing_if = "Leads::is_empty")]
+    pub date_leads: Leads,
 }
 
 /// Why a stretch does not continue the stretch before it.
@@ -155,7 +159,15 @@ pub fn is_backup(directory: &Path) -> bool {
 impl Stretch {
     /// A stretch that has no file yet.
     pub fn new(cause: Cause, timeline: u64, end: Point) -> Stretch {
-        Stretch { cause, timeline, end, copies: vec![], entries: vec![], leads: Leads::default() }
+        Stretch {
+            cause,
+            timeline,
+            end,
+            copies: vec![],
+            entries: vec![],
+            leads: Leads::default(),
+            date_leads: Leads::default(),
+        }
     }
 
     pub fn position(&self, commit: u64) -> FeedPosition {

@@ -38,6 +38,7 @@ pub struct Source {
     extent: Extent,
     at_ms: u64,
     lead: Lead,
+    date_lead: Lead,
     rows: u64,
     entries: u64,
     copy: BlockFile,
@@ -301,6 +302,7 @@ impl Backup {
             at_ms: end.at_ms,
             // A salvaged backup has no measurements, but its newest pointer shows the least possible lead.
             lead: stretch.leads.at(end.at_ms).max(Lead::between(newest, end.at_ms)),
+            date_lead: stretch.date_leads.at(end.at_ms),
             rows: copy.blocks.records,
             entries,
             copy: copy_file,
@@ -378,6 +380,11 @@ impl Source {
     /// How far the database's time was ahead of [`Source::at_ms`].
     pub fn lead(&self) -> Lead {
         self.lead
+    }
+
+    /// How far [`Source::at_ms`] was ahead of the clock of the machine that took the backup.
+    pub fn date_lead(&self) -> Lead {
+        self.date_lead
     }
 
     /// The number of rows in the copy.

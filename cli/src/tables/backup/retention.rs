@@ -103,6 +103,7 @@ pub fn prune(catalog: &mut Catalog, keep: Age, now_ms: u64, is_whole: impl Fn(&S
         };
         let base_commit = stretch.copies[base].start_commit;
         stretch.leads.forget_before(stretch.copies[base].of.at_ms);
+        stretch.date_leads.forget_before(stretch.copies[base].of.at_ms);
         stretch.copies.drain(..base);
         stretch.entries.retain(|file| file.last.commit > base_commit);
     }

@@ -35,6 +35,7 @@ pub struct Unpacked {
     pub db: Db,
     pub as_of: AsOf,
     pub lead: Lead,
+    pub date_lead: Lead,
     /// Declared after `db`, so that the database is closed before its files are removed.
     _directory: LockedDirectory,
 }
@@ -55,7 +56,13 @@ impl Unpacked {
         let target = target_for(source.extent().partitions, &directory.path, None);
         restore_source(source, Purpose::Reading(selection), &target).map_err(|error| failed(&*error))?;
         let db = Place::Embedded(&directory.path).open(History::ReadOnly)?;
-        Ok(Unpacked { db, as_of: AsOf::of(source), lead: source.lead(), _directory: directory })
+        Ok(Unpacked {
+            db,
+            as_of: AsOf::of(source),
+            lead: source.lead(),
+            date_lead: source.date_lead(),
+            _directory: directory,
+        })
     }
 }
 
