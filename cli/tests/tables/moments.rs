@@ -187,7 +187,7 @@ fn assert_deadlines(export: Ended, expected_ms: &[u64]) {
 }
 
 #[test]
-fn exported_backup_counts_the_time_after_the_last_commit() {
+fn backup_counts_the_time_after_the_last_commit() {
     let Some(_) = installed("faketime", "faketime") else { return };
     let now_ms = SystemClock::default().wall_ms();
     let shop = Shop::dated(now_ms + DAY_MS);
@@ -199,6 +199,8 @@ fn exported_backup_counts_the_time_after_the_last_commit() {
     shop.run_with_clock("+26h", "export --data shop").prints(0, "long");
     shop.back_up();
     assert_deadlines(shop.run("export --backup backup"), &[now_ms + 3_600_000]);
+    shop.run("restore backup --to restored -o json").ok();
+    assert_deadlines(shop.run("export --data restored"), &[now_ms + 3_600_000]);
 }
 
 #[test]
