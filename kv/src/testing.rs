@@ -54,8 +54,7 @@ pub enum PartitionCall<'a> {
     Upgrade,
 }
 
-/// Test code that runs around the calls to a store. It does not see the calls for the reserved rows, which hold the
-/// store's identity and the table kinds.
+/// Test code that runs around the calls to a store.
 pub trait Interceptor: Send + Sync + 'static {
     /// Whether `put_all` becomes one `put` for each row, so that a fault can fall between two rows.
     const SPLITS_PUT_ALL: bool = true;
@@ -77,6 +76,15 @@ pub trait Interceptor: Send + Sync + 'static {
         forward: impl FnOnce() -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let _ = call;
+        forward()
+    }
+
+    /// As [`Interceptor::intercept`], for the calls that create or open a database. These calls concern the manifest,
+    /// the layout, and the reserved rows with the store's identity and the table kinds. The default passes the call on.
+    ///
+    /// # Errors
+    /// The store's error, or an injected one.
+    fn intercept_metadata<T>(&self, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
         forward()
     }
 }
@@ -109,7 +117,7 @@ impl<S, I: Interceptor> Intercepted<S, I> {
         call: StoreCall,
         forward: impl FnOnce() -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        if is_reserved(row) { forward() } else { self.intercept(call, forward) }
+        if is_reserved(row) { self.intercept_metadata(forward) } else { self.intercept(call, forward) }
     }
 }
 
@@ -152,7 +160,7 @@ impl<S: Store, I: Interceptor> Store for Intercepted<S, I> {
     }
 
     fn put_and_flush(&self, row: &[u8], version: WritePointer, value: &[u8]) -> Result<(), StoreError> {
-        self.store.put_and_flush(row, version, value)
+        self.intercept_metadata(|| self.store.put_and_flush(row, version, value))
     }
 
     fn store_location(&self) -> Location {
@@ -174,11 +182,11 @@ fn partitions_of(store: &impl Store) -> Result<&dyn Partitions, StoreError> {
 
 impl<S: Store, I: Interceptor> Partitions for Intercepted<S, I> {
     fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        partitions_of(&self.store)?.manifest()
+        self.intercept_metadata(|| partitions_of(&self.store)?.manifest())
     }
 
     fn check_creation(&self) -> Result<String, StoreError> {
-        partitions_of(&self.store)?.check_creation()
+        self.intercept_metadata(|| partitions_of(&self.store)?.check_creation())
     }
 
     fn create(
@@ -188,15 +196,15 @@ impl<S: Store, I: Interceptor> Partitions for Intercepted<S, I> {
         partitions: &[Partition],
         header: Header,
     ) -> Result<Vec<u8>, StoreError> {
-        partitions_of(&self.store)?.create(layout, manifest, partitions, header)
+        self.intercept_metadata(|| partitions_of(&self.store)?.create(layout, manifest, partitions, header))
     }
 
     fn layout(&self) -> Result<Option<Layout>, StoreError> {
-        partitions_of(&self.store)?.layout()
+        self.intercept_metadata(|| partitions_of(&self.store)?.layout())
     }
 
     fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
-        partitions_of(&self.store)?.add(partition, header)
+        self.intercept_metadata(|| partitions_of(&self.store)?.add(partition, header))
     }
 
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
@@ -277,7 +285,7 @@ fn upgradable(store: &impl Store) -> &dyn Upgradable {
 
 impl<S: Store, I: Interceptor> Upgradable for Intercepted<S, I> {
     fn stage(&self) -> Result<UpgradeStage, StoreError> {
-        upgradable(&self.store).stage()
+        self.intercept_metadata(|| upgradable(&self.store).stage())
     }
 
     fn room(&self, at_once: Size, all: Size) -> Result<Room, StoreError> {
@@ -313,11 +321,11 @@ struct InterceptedSide<'a, I> {
 
 impl<I: Interceptor> Partitions for InterceptedSide<'_, I> {
     fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        self.side.manifest()
+        self.interceptor.intercept_metadata(|| self.side.manifest())
     }
 
     fn check_creation(&self) -> Result<String, StoreError> {
-        self.side.check_creation()
+        self.interceptor.intercept_metadata(|| self.side.check_creation())
     }
 
     fn create(
@@ -327,15 +335,15 @@ impl<I: Interceptor> Partitions for InterceptedSide<'_, I> {
         partitions: &[Partition],
         header: Header,
     ) -> Result<Vec<u8>, StoreError> {
-        self.side.create(layout, manifest, partitions, header)
+        self.interceptor.intercept_metadata(|| self.side.create(layout, manifest, partitions, header))
     }
 
     fn layout(&self) -> Result<Option<Layout>, StoreError> {
-        self.side.layout()
+        self.interceptor.intercept_metadata(|| self.side.layout())
     }
 
     fn add(&self, partition: Partition, header: Header) -> Result<Option<Header>, StoreError> {
-        self.side.add(partition, header)
+        self.interceptor.intercept_metadata(|| self.side.add(partition, header))
     }
 
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {

@@ -34,7 +34,7 @@ fn shorten() {
 /// Receives whether the next call is a put.
 type Hook = Box<dyn FnMut(bool) + Send>;
 
-/// Runs a hook before each call except `flush`, while no other such call is in progress.
+/// Runs a hook before each call for data. No other call except `flush` is in progress meanwhile.
 struct Exclusive(Mutex<Hook>);
 
 impl Interceptor for Exclusive {
@@ -56,6 +56,12 @@ impl Interceptor for Exclusive {
         let mut hook = self.0.lock().unwrap();
         let writes = |step: &Step<'_>| !step.puts.is_empty() || !step.overwrites.is_empty();
         hook(matches!(call, PartitionCall::Apply(steps) if steps.iter().any(writes)));
+        forward()
+    }
+
+    // While the applier of a case waits in the hook for a restart, the case's own thread may open another database.
+    fn intercept_metadata<T>(&self, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
+        let _hook = self.0.lock().unwrap();
         forward()
     }
 }
