@@ -69,10 +69,11 @@ impl ScriptedServer {
 
     /// A further server of a sequencer, like a member of a cluster.
     pub fn over(sequencer: Arc<TestSequencer>) -> ScriptedServer {
-        // A listener that was bound to port 0 would lose its port in `stop`.
-        let port = Port::reserve().expect("a port is free");
-        let listener = TcpListener::bind(port.address()).expect("the port is reserved");
-        ScriptedServer::start(sequencer, listener.into(), port.address().to_string(), None)
+        // A client tries to abort its transactions for some seconds after its test has ended. If the server of a later
+        // test got this port, that server would count the client's requests.
+        let address = Port::reserve().expect("a port is free").keep();
+        let listener = TcpListener::bind(address).expect("the port is reserved");
+        ScriptedServer::start(sequencer, listener.into(), address.to_string(), None)
     }
 
     /// A server on a Unix socket.
