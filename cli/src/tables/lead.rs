@@ -79,9 +79,13 @@ impl Lead {
         Lead::between(WritePointer::at_ms(sequencer_ms), SystemClock::default().wall_ms())
     }
 
+    pub fn minutes(self) -> u64 {
+        self.ms / MINUTE_MS
+    }
+
     /// Tells the operator if deadlines are converted.
     pub fn warn(self) {
-        let minutes = self.ms / MINUTE_MS;
+        let minutes = self.minutes();
         if minutes > 0 {
             tracing::warn!(
                 "the database's time is {minutes} min ahead of the clock, so any `expires_ms` is converted by that much"

@@ -20,6 +20,7 @@ use seriatim_kv::store::partitions::Partition;
 use seriatim_kv::{AnyStore, Durability, FjallStore, StoreName};
 
 use super::backup::CopyWriter;
+use super::lead::Lead;
 use super::progress::Progress;
 use super::stores::{DurabilityArgs, Place, Stores};
 
@@ -68,6 +69,8 @@ struct Report {
     written: bool,
     /// The rows in the backup, including one for each table's kind.
     rows: u64,
+    /// How far the newest of these rows is dated ahead of the clock.
+    minutes_ahead: u64,
 }
 
 #[derive(Serialize)]
@@ -94,6 +97,7 @@ impl Report {
             missing: remains.missing(),
             written: false,
             rows: 0,
+            minutes_ahead: 0,
         }
     }
 
@@ -115,7 +119,9 @@ pub fn run(args: &SalvageArgs) -> Outcome {
     let is_accepted = args.accept_loss && (args.accept_partial_commits || !report.has_partial_commits());
     let written_to = args.to.as_deref().filter(|_| is_accepted);
     if let Some(to) = written_to {
-        report.rows = write_backup(&remains, to)?;
+        let (rows, newest) = write_backup(&remains, to)?;
+        report.rows = rows;
+        report.minutes_ahead = Lead::over_this_machine(newest.ms_since_epoch()).minutes();
         report.written = true;
     }
     args.output.print(&report, |report, out| text(report, written_to, out))?;
@@ -142,8 +148,8 @@ fn connect_stores(file: &Path) -> Result<Vec<(StoreName, AnyStore)>, Box<dyn Err
     Ok(connected.map_err(|why| format!("{why}; {advice}"))?)
 }
 
-/// Returns the number of rows.
-fn write_backup(remains: &Remains<'_>, to: &Path) -> Result<u64, Box<dyn Error>> {
+/// Returns the number of rows, and their newest write pointer.
+fn write_backup(remains: &Remains<'_>, to: &Path) -> Result<(u64, WritePointer), Box<dyn Error>> {
     let mut writer = CopyWriter::create(to)?;
     let mut progress = Progress::new();
     let mut rows = 0;
@@ -160,7 +166,7 @@ fn write_backup(remains: &Remains<'_>, to: &Path) -> Result<u64, Box<dyn Error>>
     let position = FeedPosition { timeline: Timeline(RandomState::new().hash_one(())), csn: remains.whole_to() };
     let partitions = remains.partition_count();
     writer.finish(Extent { database: remains.database(), partitions, copied_at: position, end: position, newest })?;
-    Ok(rows)
+    Ok((rows, newest))
 }
 
 fn list(partitions: impl Iterator<Item = Partition>) -> String {
@@ -192,6 +198,12 @@ fn text(report: &Report, written_to: Option<&Path>, out: &mut dyn Write) -> io::
     }
     if report.half_undone {
         writeln!(out, "partial: some partitions still have commits that a restore of the sequencer has undone")?;
+    }
+    if report.minutes_ahead > 0 {
+        let minutes = report.minutes_ahead;
+        writeln!(out, "lost:    the time since the last write, which is dated {minutes} min ahead of the clock")?;
+        writeln!(out, "         Times to live go on from that write. If a table's keys must not expire late,")?;
+        writeln!(out, "         run `seriatim tables empty TABLE` after the restore")?;
     }
     let Some(to) = written_to.map(Path::display) else {
         writeln!(out, "nothing was written. If you have a backup, compare its end: `seriatim tables backups DIR`")?;

@@ -204,6 +204,19 @@ fn backup_counts_the_time_after_the_last_commit() {
 }
 
 #[test]
+fn salvage_reports_that_times_to_live_have_lost_time() {
+    for lead_ms in [0, DAY_MS] {
+        let shop = Shop::dated(SystemClock::default().wall_ms() + lead_ms);
+        commit(&shop.open("shop"), |tx| tx.put_expiring(&Table::new("codes"), b"k", b"v", Duration::from_secs(3_600)));
+        fs::remove_dir_all(shop.path("shop/log")).unwrap();
+        let salvage = shop.run("salvage --data shop --to remains --accept-loss");
+        assert_eq!(salvage.prints(0, "wrote a backup").contains("tables empty"), lead_ms > 0);
+        shop.run("restore remains --to restored -o json").ok();
+        shop.serve("restored").run("tables empty codes --yes").prints(0, "emptied");
+    }
+}
+
+#[test]
 fn deadlines_need_the_right_clock_if_the_clocks_disagree() {
     let Some(_) = installed("faketime", "faketime") else { return };
     let in_an_hour = SystemClock::default().wall_ms() + 3_600_000;
