@@ -157,15 +157,14 @@ fn acknowledge(AckArgs { holder, position }: &AckArgs) -> Outcome {
     let ask = holder.common.open()?;
     let (feed, HolderInfo { name, .. }) = holder.find(&ask, false)?;
     ask(FeedRequest::Release(Release { feed, holder: name, to: *position, replicas: 0, confirmed: 0, map: 0 }))?;
-    let mut done = format!("holds no entry up to {position}");
     // The command cannot refuse such a name, which a plain follower of an earlier release may have too.
     if holder.name.as_str().ends_with(seriatim_kv::hosted::HOLDER_SUFFIX) {
-        done.push_str(
-            ". The function of `consume` may never get the commits up to there. For a new first copy, run `seriatim \
-             tables remove-consumer` with this name",
+        tracing::warn!(
+            "the function of `consume` may never get the commits up to this position. To start over, stop the \
+             consumer, run `seriatim tables remove-consumer` with this name, and empty the tables of its effects"
         );
     }
-    holder.finish(feed, &done)
+    holder.finish(feed, &format!("holds no entry up to {position}"))
 }
 
 fn remove_consumer(RemoveConsumerArgs { holder, confirm }: &RemoveConsumerArgs) -> Outcome {

@@ -161,7 +161,9 @@ fn consumer_whose_position_was_lost_is_told() {
     // The rebuild could take the consumer's position from any commits that its holder keeps.
     let end = Db::open(home.path().join("data")).unwrap().follow(Default::default()).unwrap().position();
     let served = serve();
-    served.run(&format!("feed ack counter@consumer {end}")).prints(0, "may never get the commits");
+    let acknowledged = served.run(&format!("feed ack counter@consumer {end} -o json"));
+    acknowledged.ok();
+    assert!(acknowledged.errors.contains("empty the tables of its effects"), "{}", acknowledged.errors);
     served.stop();
     std::fs::remove_dir_all(home.path().join("data/store")).unwrap();
     Ended::after(&mut tables_in(home.path(), "rebuild --data data --accept-loss")).prints(0, "are told");
