@@ -69,8 +69,8 @@ struct Report {
     written: bool,
     /// The rows in the backup, including one for each table's kind.
     rows: u64,
-    /// How far the newest of these rows is dated ahead of the clock.
-    minutes_ahead: u64,
+    /// How far the newest of these rows is dated ahead of the clock. `None` if the rows were not read.
+    minutes_ahead: Option<u64>,
 }
 
 #[derive(Serialize)]
@@ -97,7 +97,7 @@ impl Report {
             missing: remains.missing(),
             written: false,
             rows: 0,
-            minutes_ahead: 0,
+            minutes_ahead: None,
         }
     }
 
@@ -121,7 +121,7 @@ pub fn run(args: &SalvageArgs) -> Outcome {
     if let Some(to) = written_to {
         let (rows, newest) = write_backup(&remains, to)?;
         report.rows = rows;
-        report.minutes_ahead = Lead::over_this_machine(newest.ms_since_epoch()).minutes();
+        report.minutes_ahead = Some(Lead::over_this_machine(newest.ms_since_epoch()).minutes());
         report.written = true;
     }
     args.output.print(&report, |report, out| text(report, written_to, out))?;
@@ -199,8 +199,7 @@ fn text(report: &Report, written_to: Option<&Path>, out: &mut dyn Write) -> io::
     if report.half_undone {
         writeln!(out, "partial: some partitions still have commits that a restore of the sequencer has undone")?;
     }
-    if report.minutes_ahead > 0 {
-        let minutes = report.minutes_ahead;
+    if let Some(minutes @ 1..) = report.minutes_ahead {
         writeln!(out, "lost:    the time since the last write, which is dated {minutes} min ahead of the clock")?;
         writeln!(out, "         Times to live go on from that write. If a table's keys must not expire late,")?;
         writeln!(out, "         run `seriatim tables empty TABLE` after the restore")?;

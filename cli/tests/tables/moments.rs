@@ -209,6 +209,7 @@ fn salvage_reports_that_times_to_live_have_lost_time() {
         let shop = Shop::dated(SystemClock::default().wall_ms() + lead_ms);
         commit(&shop.open("shop"), |tx| tx.put_expiring(&Table::new("codes"), b"k", b"v", Duration::from_secs(3_600)));
         fs::remove_dir_all(shop.path("shop/log")).unwrap();
+        assert_eq!(shop.run("salvage --data shop --dry-run -o json").ok()["minutes_ahead"], Value::Null);
         let salvage = shop.run("salvage --data shop --to remains --accept-loss");
         assert_eq!(salvage.prints(0, "wrote a backup").contains("tables empty"), lead_ms > 0);
         shop.run("restore remains --to restored -o json").ok();
