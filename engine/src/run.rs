@@ -18,7 +18,7 @@ use crate::options::Options;
 
 /// How far the pointer window reaches ahead of the clock while pointers are in demand: 2 s, or more on a slow disk.
 pub const WINDOW_MS: u64 = 2_000;
-/// How far the pointer window of an idle sequencer reaches: 30 s, so that it writes four times a minute.
+/// How far the pointer window of an idle sequencer without feeds reaches: 30 s, so that it writes four times a minute.
 pub const WINDOW_IDLE_MS: u64 = 30_000;
 
 /// The decided state of one run, and its first snapshot.

@@ -24,7 +24,10 @@ impl<S: Storage> GroupCommit<S> {
             return;
         }
         if !self.is_out_of_space() {
-            self.run.window.renew(&mut self.run.publisher, self.demand.is_idle(now), self.tally.expected_sync(), now);
+            // A crash skips the rest of the window, and the values of tables expire by pointers. So a sequencer with a
+            // feed never takes the long window of an idle sequencer.
+            let is_idle = self.demand.is_idle(now) && self.published.feeds().is_empty();
+            self.run.window.renew(&mut self.run.publisher, is_idle, self.tally.expected_sync(), now);
         }
         if !self.run.appender.lacks_space() {
             self.reporter.log_shortage(self.log.log(), self.log.log().shortage());
