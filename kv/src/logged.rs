@@ -79,7 +79,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use seriatim_core::feed::{FeedInfo, FeedPosition, FeedWrites, PIECE_BYTES_MAX};
+use seriatim_core::feed::{FeedInfo, FeedPosition, FeedWrites, HolderKind, PIECE_BYTES_MAX};
 use seriatim_core::{CommitNumber, Snapshot, StoreName, WritePointer};
 
 use self::applier::repair::Repairs;
@@ -317,6 +317,15 @@ impl Logged {
     /// Syncs each store, and tells the sequencer that it may drop the entries which the store now has durably.
     pub async fn release(&self, io: &impl Io) -> Result<(), Error> {
         Turn::new(self, io, Cause::Request).release().await
+    }
+
+    /// Whether the sequencer has been told that every store has the entries up to `goal` durably.
+    pub(crate) async fn have_stores_released(&self, io: &impl Io, goal: CommitNumber) -> Result<bool, Error> {
+        let (info, _) = self.learn_map(io).await?;
+        // A restore of the sequencer may have taken the feed back below the goal.
+        let goal = goal.min(info.last);
+        let mut stores = info.holders.iter().filter(|holder| matches!(holder.kind, HolderKind::Store { .. }));
+        Ok(stores.all(|store| store.released >= goal))
     }
 
     /// Removes a limited number of old versions from each store, guided by the garbage records that list what was

@@ -81,7 +81,7 @@ use crate::identity::Identity;
 use crate::identity::shards::Shards;
 use crate::identity::shards::kinds::Kinds;
 use crate::logged::expiry::reaper::Reaper;
-use crate::logged::{self, Hooks, INJECTED_BUG, Logged, Manifest, Merged, Settings};
+use crate::logged::{self, ATTEMPTS_MAX, Hooks, INJECTED_BUG, Logged, Manifest, Merged, Settings, unsteady};
 use crate::read::ready;
 use crate::read::row::Table;
 use crate::sequencer::Coordinator;
@@ -366,6 +366,21 @@ impl Driver {
     /// Applies all committed writes to every store that answers. Then it *releases* them: it tells the sequencer which
     /// writes the stores have durably, so that the sequencer can drop them from memory.
     pub fn catch_up(&self) -> Result<(), Error> {
+        let Process { core, io, .. } = self.process();
+        self.apply_and_release()?;
+        let goal = core.mirror().last();
+        // A store that crashes or fails over just before its sync loses the applied writes, and reports no failure.
+        for _ in 0..ATTEMPTS_MAX {
+            if ready(core.have_stores_released(io, goal))? {
+                return Ok(());
+            }
+            self.apply_and_release()?;
+        }
+        Err(unsteady())
+    }
+
+    /// One attempt at [`Driver::catch_up`].
+    fn apply_and_release(&self) -> Result<(), Error> {
         let Process { core, io, .. } = self.process();
         let applied = ready(core.apply(io));
         if let Err(error) = &applied {

@@ -296,3 +296,16 @@ fn older_copy_of_the_sequencer_takes_no_commit() {
     assert_mismatch!(set(&bank.open(), 2), Mismatch::PartitionAhead { .. });
     assert_eq!(states_of_b(&bank.open()), [PartitionState::Ahead]);
 }
+
+#[test]
+fn catch_up_outlasts_a_failover_just_before_the_sync() {
+    let bank = Bank::new();
+    bank.stop_appliers();
+    let db = bank.open();
+    let replica = bank.b.replica();
+    set(&db, 1).unwrap();
+    *bank.b.0.successor.lock().unwrap() = Some(replica);
+    db.catch_up().unwrap();
+    assert_eq!(states_of_b(&db), [PartitionState::Current]);
+    assert_eq!(tail_bytes(&db), 0);
+}
