@@ -167,7 +167,8 @@ pub struct FjallStore {
     /// Held by a writer while it replaces a full memtable with an empty memtable, so that a second writer does not
     /// replace the new, empty memtable too.
     sealing: Mutex<()>,
-    /// The ID of a memtable that counts as full at any size, because the opening took long to replay it.
+    /// The ID of a memtable that the opening took long to replay. That memtable counts as full at any size, unless the
+    /// disk lacks the space to flush it.
     replayed_memtable: Option<u64>,
     reclaimer: Reclaimer,
     /// Set while the store closes. This must be the last field, so that it is dropped after every handle of fjall.

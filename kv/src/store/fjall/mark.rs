@@ -3,7 +3,7 @@
 //! The mark holds *positions*. A position is one more than the sequence number of a record in fjall's journal.
 //!
 //! ```text
-//! the file `synced`:   "SRTMSYN1" · ID · position · journal · 16 ends of sealed journals · xxh3 of these
+//! the file `synced`:   "SRTMSYN1" · ID · position · journal · 16 positions, see `sealed` · xxh3 of these
 //! a witness:           ID · position · xxh3 of these                                  each a little-endian u64
 //! ```
 //!
@@ -29,8 +29,8 @@ use super::journal::number;
 
 const MARK_FILE: &str = "synced";
 const MAGIC: u64 = u64::from_le_bytes(*b"SRTMSYN1");
-/// The number of sealed journals, which fjall has finished writing, whose ends a mark can record. A store never has
-/// that many journals at once, because fjall stops writes once four memtables wait for their flush.
+/// The length of [`Mark::sealed`], which has the ends of the journals that fjall has finished writing. Those ends never
+/// reach the last entry, because fjall stops writes once four memtables wait for their flush.
 pub(super) const SEALED_MAX: usize = 16;
 /// The length of the mark's file in 64-bit words: the ends of the sealed journals, and five other fields.
 const WORDS: usize = SEALED_MAX + 5;

@@ -251,7 +251,8 @@ impl Verified {
         for keyspace in &content.keyspaces {
             is_current_durable &= rewrite_current(keyspace)?;
         }
-        // A store without a mark may lack the key `ANCHOR`, so the position that its tables reach may still fall.
+        // A compaction may drop the newest deletions, which lowers the highest sequence number in the tables. The key
+        // `ANCHOR` prevents that, but a store without a mark may lack that key.
         let flushed_bytes = if is_current_durable && self.mark.is_some() { content.flushed_bytes() } else { 0 };
         if flushed_bytes > 0 {
             mark.requiring_tables_to(content.flushed_to).write(directory)?;

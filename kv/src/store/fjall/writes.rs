@@ -68,7 +68,8 @@ impl FjallStore {
         let bytes_max = if is_overwritten { OVERWRITTEN_MEMTABLE_BYTES_MAX } else { MEMTABLE_BYTES_MAX };
         let is_full = || {
             let memtable = self.rows.tree.active_memtable();
-            memtable.size() > bytes_max || Some(memtable.id()) == self.replayed_memtable
+            let is_replayed = Some(memtable.id()) == self.replayed_memtable;
+            memtable.size() > bytes_max || (is_replayed && has_space_for_flush(&self.rows))
         };
         if is_full() {
             let _sealing = lock(&self.sealing);
@@ -84,7 +85,7 @@ impl FjallStore {
 /// The ID of the memtable that fjall has just filled from its journal, if that memtable is worth an early flush.
 pub(super) fn replayed_memtable(rows: &Keyspace) -> Option<u64> {
     let memtable = rows.tree.active_memtable();
-    (memtable.len() >= REPLAYED_ITEMS_MIN && has_space_for_flush(rows)).then(|| memtable.id())
+    (memtable.len() >= REPLAYED_ITEMS_MIN).then(|| memtable.id())
 }
 
 /// Whether the disk has ample space for a table with the memtable's items. A failed flush stops all writes.
