@@ -19,7 +19,7 @@ const MINUTES_MIN: u64 = 5;
 #[derive(Args, Clone, Copy)]
 pub struct ClockArgs {
     /// Whose clock is right for `expires_ms`. Needed only if this machine, or the machine that took a backup, is
-    /// minutes behind the sequencer
+    /// minutes behind the sequencer or ahead of it
     #[arg(long, value_name = "WHOSE")]
     clock: Option<RightClock>,
 }
@@ -40,8 +40,8 @@ impl ClockArgs {
     pub fn choose_lead(self, over_sequencer: Lead, sequencer_ahead: Lead) -> MeasuredLead {
         match self.clock {
             Some(RightClock::Machine) => Ok(Lead { ms: over_sequencer.ms + sequencer_ahead.ms }),
-            None if sequencer_ahead.ms > 0 => Err(
-                "the sequencer's clock is minutes ahead of this machine, or was ahead of the machine that took the \
+            None if sequencer_ahead.ms != 0 => Err(
+                "the sequencer's clock differs by minutes from that of this machine, or of the machine that took the \
                  backup, so `expires_ms` could be wrong: name the right clock with `--clock machine` or `--clock \
                  sequencer`",
             ),
@@ -59,51 +59,58 @@ impl ClockArgs {
 }
 
 /// How far a database's write pointers are ahead of the real time. The lead is rounded to minutes, so that a repeated
-/// import normally computes the same deadlines.
+/// import normally computes the same deadlines. The lead is negative if the sequencer's clock is behind.
 #[derive(Serialize, Deserialize, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[serde(transparent)]
 pub struct Lead {
-    ms: u64,
+    ms: i64,
 }
 
 impl Lead {
-    /// The lead of a database that had reached `pointer` at the real time `real_ms`.
+    fn of_time(time_ms: u64, real_ms: u64) -> Lead {
+        let minutes = (time_ms.abs_diff(real_ms) + MINUTE_MS / 2) / MINUTE_MS;
+        let ms = if minutes < MINUTES_MIN { 0 } else { (minutes * MINUTE_MS).cast_signed() };
+        Lead { ms: if time_ms < real_ms { -ms } else { ms } }
+    }
+
+    /// The lead of a database that had reached `pointer` at the real time `real_ms`. An earlier pointer shows no lead,
+    /// because the database may have been idle since.
     pub fn between(pointer: WritePointer, real_ms: u64) -> Lead {
-        let exact_ms = pointer.ms_since_epoch().saturating_sub(real_ms);
-        let minutes = (exact_ms + MINUTE_MS / 2) / MINUTE_MS;
-        if minutes < MINUTES_MIN { Lead::default() } else { Lead { ms: minutes * MINUTE_MS } }
+        Lead::of_time(pointer.ms_since_epoch().max(real_ms), real_ms)
     }
 
     /// The lead of a sequencer's present time over this machine's clock.
     pub fn over_this_machine(sequencer_ms: u64) -> Lead {
-        Lead::between(WritePointer::at_ms(sequencer_ms), SystemClock::default().wall_ms())
+        Lead::of_time(sequencer_ms, SystemClock::default().wall_ms())
     }
 
+    /// The size of the lead, without its sign.
     pub fn minutes(self) -> u64 {
-        self.ms / MINUTE_MS
+        self.ms.unsigned_abs() / MINUTE_MS
     }
 
     /// Tells the operator if deadlines are converted.
     pub fn warn(self) {
         let minutes = self.minutes();
+        let side = if self.ms < 0 { "behind" } else { "ahead of" };
         if minutes > 0 {
             tracing::warn!(
-                "the database's time is {minutes} min ahead of the clock, so any `expires_ms` is converted by that much"
+                "the database's time is {minutes} min {side} the clock, so any `expires_ms` is converted by that much"
             );
         }
     }
 
-    /// A pointer that the database had reached at this real time, however the lead was rounded.
+    /// A pointer that the database had reached at this time of its sequencer, however the lead was rounded.
     pub fn pointer_reached_at(self, real_ms: u64) -> WritePointer {
-        WritePointer::at_ms(real_ms + self.ms.saturating_sub(MINUTE_MS))
+        WritePointer::at_ms(self.database_time(real_ms).saturating_sub(MINUTE_MS).max(real_ms))
     }
 
     pub fn real_time(self, database_ms: u64) -> u64 {
-        database_ms.saturating_sub(self.ms)
+        database_ms.saturating_sub_signed(self.ms)
     }
 
     pub fn database_time(self, real_ms: u64) -> u64 {
-        real_ms.saturating_add(self.ms)
+        real_ms.saturating_add_signed(self.ms)
     }
 }
 
@@ -142,7 +149,7 @@ impl Leads {
         let Some(after) = later.first() else { return before.lead };
         // A lead falls fastest while the sequencer is stopped, because its pointers then do not advance.
         let passed_ms = real_ms.saturating_sub(before.until_ms);
-        let if_stopped = Lead { ms: before.lead.ms.saturating_sub(passed_ms) };
+        let if_stopped = Lead { ms: before.lead.ms.saturating_sub_unsigned(passed_ms) };
         after.lead.clamp(if_stopped, before.lead)
     }
 

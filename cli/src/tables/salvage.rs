@@ -18,6 +18,7 @@ use seriatim_kv::backup::Extent;
 use seriatim_kv::salvage::{MOVED_STORES_FILE, Remains};
 use seriatim_kv::store::partitions::Partition;
 use seriatim_kv::{AnyStore, Durability, FjallStore, StoreName};
+use seriatim_net::{Clock, SystemClock};
 
 use super::backup::CopyWriter;
 use super::lead::Lead;
@@ -121,7 +122,7 @@ pub fn run(args: &SalvageArgs) -> Outcome {
     if let Some(to) = written_to {
         let (rows, newest) = write_backup(&remains, to)?;
         report.rows = rows;
-        report.minutes_ahead = Some(Lead::over_this_machine(newest.ms_since_epoch()).minutes());
+        report.minutes_ahead = Some(Lead::between(newest, SystemClock::default().wall_ms()).minutes());
         report.written = true;
     }
     args.output.print(&report, |report, out| text(report, written_to, out))?;

@@ -146,7 +146,8 @@ fn restored_pointers_pass_both_the_backup_and_the_clock() {
     }
 }
 
-const DAY_MS: u64 = 24 * 3_600_000;
+const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
 
 #[test]
 fn commits_after_a_clock_that_was_ahead_cost_no_copies() {
@@ -220,24 +221,41 @@ fn salvage_reports_that_times_to_live_have_lost_time() {
 #[test]
 fn deadlines_need_the_right_clock_if_the_clocks_disagree() {
     let Some(_) = installed("faketime", "faketime") else { return };
-    let in_an_hour = SystemClock::default().wall_ms() + 3_600_000;
-    let shop = Shop::new();
-    let served = shop.serve("shop");
-    fs::write(shop.path("rows.csv"), format!("table,key,value,expires_ms\ncodes,a,v,{in_an_hour}\n")).unwrap();
-    let an_hour_behind = |line: &str| shop.run_with_clock("-1h", &format!("{line} --addr {}", served.address));
-    fs::write(shop.path("plain.csv"), "table,key,value\nplain,a,v\n").unwrap();
-    an_hour_behind("import plain.csv -o json").ok();
-    an_hour_behind("export").prints(0, "plain");
-    an_hour_behind("import rows.csv").fails(1, "--clock sequencer");
-    an_hour_behind("import rows.csv --clock sequencer -o json").ok();
-    an_hour_behind("export").fails(1, "--clock sequencer");
-    assert_deadlines(an_hour_behind("export --table codes --clock sequencer"), &[in_an_hour]);
-    assert_deadlines(an_hour_behind("export --table codes --clock machine"), &[in_an_hour - 3_600_000]);
+    let in_two_hours = SystemClock::default().wall_ms() + 2 * HOUR_MS;
+    for (offset, by_machine) in [("-1h", in_two_hours - HOUR_MS), ("+1h", in_two_hours + HOUR_MS)] {
+        let shop = Shop::new();
+        let served = shop.serve("shop");
+        fs::write(shop.path("rows.csv"), format!("table,key,value,expires_ms\ncodes,a,v,{in_two_hours}\n")).unwrap();
+        let an_hour_off = |line: &str| shop.run_with_clock(offset, &format!("{line} --addr {}", served.address));
+        fs::write(shop.path("plain.csv"), "table,key,value\nplain,a,v\n").unwrap();
+        an_hour_off("import plain.csv -o json").ok();
+        an_hour_off("export").prints(0, "plain");
+        an_hour_off("import rows.csv").fails(1, "--clock sequencer");
+        an_hour_off("import rows.csv --clock sequencer -o json").ok();
+        fs::write(shop.path("rows.csv"), format!("table,key,value,expires_ms\ncodes,b,v,{by_machine}\n")).unwrap();
+        an_hour_off("import rows.csv --clock machine -o json").ok();
+        an_hour_off("export").fails(1, "--clock sequencer");
+        assert_deadlines(an_hour_off("export --table codes --clock sequencer"), &[in_two_hours; 2]);
+        assert_deadlines(an_hour_off("export --table codes --clock machine"), &[by_machine; 2]);
 
-    an_hour_behind("backup --to backup -o json").ok();
-    shop.run("export --backup backup").fails(1, "--clock sequencer");
-    assert_deadlines(shop.run("export --backup backup --table codes --clock sequencer"), &[in_an_hour]);
-    assert_deadlines(shop.run("export --backup backup --table codes --clock machine"), &[in_an_hour - 3_600_000]);
+        an_hour_off("backup --to backup -o json").ok();
+        shop.run("export --backup backup").fails(1, "--clock sequencer");
+        assert_deadlines(shop.run("export --backup backup --table codes --clock sequencer"), &[in_two_hours; 2]);
+        assert_deadlines(shop.run("export --backup backup --table codes --clock machine"), &[by_machine; 2]);
+    }
+}
+
+#[test]
+fn restore_counts_idle_time_under_a_clock_that_was_ahead() {
+    let Some(_) = installed("faketime", "faketime") else { return };
+    let now_ms = SystemClock::default().wall_ms();
+    let shop = Shop::new();
+    let deadline_ms = now_ms + 27 * HOUR_MS;
+    fs::write(shop.path("rows.csv"), format!("table,key,value,expires_ms\ncodes,a,v,{deadline_ms}\n")).unwrap();
+    shop.run_with_clock("+24h", "import rows.csv --data shop -o json").ok();
+    shop.run_with_clock("+26h", "backup --data shop --to backup -o json").ok();
+    shop.run("restore backup --to restored -o json").ok();
+    assert_deadlines(shop.run("export --data restored"), &[now_ms + HOUR_MS]);
 }
 
 #[test]

@@ -188,6 +188,7 @@ impl Appender {
         // The pointer is taken before the time, so that a pause between the two cannot pass for a lead.
         let mut pointer = if is_lead_due { self.tap.new_pointer() } else { None };
         let now_ms = self.tap.now_ms()?;
+        let date_lead = Lead::over_this_machine(now_ms);
         let goal = self.tap.end()?;
         self.is_clock_behind = self.stretch_mut().end.at_ms > now_ms + CLOCK_BEHIND_MS_MAX;
         // Pruning comes first, because it may make room on a full disk.
@@ -205,7 +206,7 @@ impl Appender {
             // A stretch that ends in the future has the dates of the wrong clock, with which its pointers agree.
             if let Some(pointer) = pointer.take().filter(|_| !self.is_clock_behind) {
                 self.stretch_mut().leads.note(now_ms, Lead::between(pointer, now_ms));
-                self.stretch_mut().date_leads.note(now_ms, Lead::over_this_machine(now_ms));
+                self.stretch_mut().date_leads.note(now_ms, date_lead);
                 self.lead_measured_at = Some(Instant::now());
             }
             self.correct_future_dates(&mut page.pieces, now_ms)?;
