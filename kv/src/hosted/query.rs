@@ -248,10 +248,18 @@ impl Held<'_> {
 
 /// The key after which a selection's cursor continues the scan, if the selection has a cursor.
 fn key_of_cursor(selection: &Selection<'_>) -> Result<Option<Vec<u8>>, Error> {
-    match selection.cursor {
-        "" => Ok(None),
-        text => cursor::decode(selection.range.table, selection.is_reverse, text).map(Some),
+    if selection.cursor.is_empty() {
+        return Ok(None);
     }
+    let key = cursor::decode(selection.range.table, selection.is_reverse, selection.cursor)?;
+    // The cursor of another list would give an empty page, or the first page again. A start or an end is not checked,
+    // because such a bound may move between two pages, for example with the clock.
+    if !key.starts_with(selection.range.prefix) {
+        return Err(Error::argument(
+            "the cursor is from a scan of another prefix: pass the prefix of its page, or start without a cursor",
+        ));
+    }
+    Ok(Some(key))
 }
 
 /// The most keys that a selection gets from a request that can afford `affordable` keys.
