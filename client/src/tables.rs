@@ -39,6 +39,7 @@ mod scan;
 mod selection;
 mod trace;
 mod tx;
+mod worker;
 
 pub use consumer::ConsumeOptions;
 pub use database::Tables;
@@ -54,6 +55,7 @@ pub use seriatim_wire::tables::replies::TableInfo;
 pub use seriatim_wire::tables::{Conflict, Failure, FailureKind, FeedReason};
 pub use trace::{AttemptOutcome, AttemptReport};
 pub use tx::{Tx, View};
+pub use worker::{Job, WorkOptions};
 
 #[doc(hidden)]
 pub use crate::connection::store_calls::StoreCall;

@@ -24,6 +24,7 @@
 //! | `hosted/query.rs`, `hosted/cursor.rs` | reads of several tables and range deletes in one request; the cursors of pages |
 //! | `hosted/manage.rs` | creates, empties and drops a table |
 //! | `hosted/idempotency.rs` | idempotency keys |
+//! | `hosted/jobs.rs`, `hosted/jobs/offers.rs` | adds jobs to queues, and leases them to workers; keeps concurrent leases apart |
 //! | `hosted/audience.rs` | the part of the feed that a consumer has selected and may read |
 //! | `hosted/consumer.rs` | consumers whose position commits with their effects, and their first copy |
 //! | `hosted/rebuilt.rs` | refuses the writes of a consumer that its rebuild would repeat |
@@ -39,6 +40,7 @@ mod consumer;
 mod cursor;
 mod held;
 mod idempotency;
+mod jobs;
 mod kinds;
 mod manage;
 mod memory;
@@ -66,6 +68,7 @@ use seriatim_wire::tables::Keys;
 pub use self::audience::{Audience, FeedRights};
 pub use self::consumer::{ConsumerWork, HOLDER_SUFFIX, WorkRequest, has_lost_position};
 pub use self::held::{Held, Patience};
+use self::jobs::Offers;
 use self::kinds::KnownKinds;
 use self::memory::Memory;
 pub use self::memory::{Misses, ReadContext, Recalled};
@@ -95,6 +98,7 @@ pub struct Host {
     db: Db,
     id: SequencerId,
     kinds: KnownKinds,
+    offers: Offers,
     /// Whether the sequencer runs in this process, so that a snapshot takes no waiting.
     has_local_sequencer: bool,
     /// Set when a request has failed in a way that a full disk at the sequencer may have caused, and cleared when
@@ -155,6 +159,11 @@ pub fn has_gone_back(error: &Error) -> bool {
 }
 
 impl Run {
+    /// Whether an earlier attempt of the run has failed.
+    pub fn is_retry(&self) -> bool {
+        self.attempts.failures() > 0
+    }
+
     /// The change ID (hash) of the contended key in whose queue the next attempt begins. `None` if the attempt begins
     /// at once.
     pub fn queue(&self) -> Option<ChangeId> {
@@ -211,6 +220,7 @@ impl Host {
             kinds: KnownKinds::default(),
             has_local_sequencer,
             lacks_space: false.into(),
+            offers: Offers::default(),
         };
         host.prepare_fine_marks();
         Ok(host)

@@ -80,6 +80,10 @@ impl<'g> Limited<'g> {
                 Ok(())
             }
             Extension::Manage(manage) => self.require(RightsCheck::Manage, Right::Write, manage.table),
+            Extension::Lease(lease) => {
+                self.require(RightsCheck::Lease, Right::Write, lease.queue)?;
+                lease.failed_table().map_or(Ok(()), |failed| self.require(RightsCheck::Lease, Right::Write, &failed))
+            }
             Extension::Watch(watch) => self.require(RightsCheck::Watch, Right::Read, watch.table),
             Extension::Claim(_) => self.check_claim(),
             Extension::Consume(_, consume) => {

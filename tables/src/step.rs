@@ -12,7 +12,7 @@ use seriatim_wire::tables::replies::{Found, Reply, ResultWriter};
 use seriatim_wire::tables::{Action, Step};
 
 use crate::failure;
-use crate::job::{Request, Work};
+use crate::job::{ClientRun, Request, Work};
 use crate::lanes::Lane;
 use crate::rights::Limited;
 
@@ -95,7 +95,7 @@ impl<'h> Stepper<'_, 'h> {
 
     /// Adds a request's writes to its transaction, unless an earlier call has, and then does its action.
     fn transact(&mut self, step: &Step<'_>, work: &mut Work<'h>) -> Result<Outcome, Error> {
-        let Work { held, has_written, misses, .. } = work;
+        let Work { held, has_written, misses, run, .. } = work;
         let held: &mut Held<'h> = held.as_mut().expect("the caller has checked");
         let tx = held.tx();
         let lane_for_long_work = Lane::alone(self.host.is_logged());
@@ -123,7 +123,7 @@ impl<'h> Stepper<'_, 'h> {
                 let recalled = self.recall(tx, |context, result| held.scan_from_memory(range, context, result))?;
                 return Ok(recalled.unwrap_or(Outcome::GoesOn(Lane::Store(None))));
             }
-            Action::Write if !matches!(self.extension, Extension::None) => return self.extend(held),
+            Action::Write if !matches!(self.extension, Extension::None) => return self.extend(held, run.as_deref()),
             Action::Write | Action::Abort | Action::Settle => Found::Nothing,
         };
         Ok(self.answer(step, tx, found))
@@ -131,7 +131,7 @@ impl<'h> Stepper<'_, 'h> {
 
     /// Does the action of an extended step. Each such action may need a store, but a query is first tried from memory.
     #[inline(never)]
-    fn extend(&mut self, held: &mut Held<'h>) -> Result<Outcome, Error> {
+    fn extend(&mut self, held: &mut Held<'h>, run: Option<&ClientRun>) -> Result<Outcome, Error> {
         if !self.may_read_stores() {
             let Extension::Query(parts) = self.extension else { return Ok(Outcome::GoesOn(Lane::Store(None))) };
             return Ok(match held.query_from_memory(parts, self.context)? {
@@ -157,6 +157,9 @@ impl<'h> Stepper<'_, 'h> {
                 Answer::Plain(Found::Nothing)
             }
             Extension::Manage(manage) => Answer::Managed(held.manage(manage)?),
+            Extension::Lease(lease) => {
+                Answer::Leased(held.lease(lease, run.is_some_and(|run| run.attempts.is_retry()))?)
+            }
             _ => unreachable!("only a follow has any other extension"),
         };
         self.request.answer_extended(&ExtendedReply::Transaction(Ok((held.tx(), answer))), self.out);

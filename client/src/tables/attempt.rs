@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 use seriatim_types::feed::FeedPosition;
 use seriatim_types::{CommitNumber, WritePointer};
 use seriatim_wire::BODY_BYTES_MAX;
-use seriatim_wire::tables::extended::{Answer, Claim, Extension, IDEMPOTENCY_KEY_BYTES_MAX, Manage, RESULT_BYTES_MAX};
+use seriatim_wire::tables::extended::{
+    self, Answer, Claim, Extension, IDEMPOTENCY_KEY_BYTES_MAX, Manage, RESULT_BYTES_MAX,
+};
 use seriatim_wire::tables::replies::Found;
 use seriatim_wire::tables::{Action, Begin, FailureKind, ITEMS_MAX, Keys, PAGE_BYTES, Step, Target, Write, Writes};
 
@@ -48,8 +50,8 @@ pub(super) struct State {
     /// The ends of the unsent groups of writes that fill a request, and the number of writes after the last.
     full: VecDeque<usize>,
     count: usize,
-    /// The end of the last write with a time to live, which only an extended request can carry.
-    expiring_end: usize,
+    /// The end of the last write with a timing, which only an extended request can carry.
+    timed_end: usize,
     /// The transaction has writes that the server has made, so it needs a commit even if `writes` is empty.
     has_writes_at_server: bool,
     /// The number of requests that may have deleted a range.
@@ -125,7 +127,7 @@ impl Attempt {
             sent: 0,
             full: VecDeque::new(),
             count: 0,
-            expiring_end: 0,
+            timed_end: 0,
             has_writes_at_server: false,
             range_deletes: 0,
             is_in_spare: false,
@@ -190,8 +192,8 @@ impl State {
         }
     }
 
-    /// Buffers a write. Only a put can have a time to live.
-    pub fn write(&mut self, write: Write<'_>, time_to_live_ms: Option<NonZeroU64>) -> Result<(), Error> {
+    /// Buffers a write. Only a put can have a timing.
+    pub fn write(&mut self, write: Write<'_>, timing: Option<extended::Timing>) -> Result<(), Error> {
         let (name, key, value) = match write {
             Write::Put(table, key, value) => (table, key, value),
             Write::Delete(table, key) | Write::Add(table, key, _) | Write::Set(table, key, _) => (table, key, &[][..]),
@@ -202,9 +204,9 @@ impl State {
         check_size("a write", bytes, self.capacity)?;
         check_size("a transaction", start + bytes, WRITES_BYTES_MAX)?;
         self.writes.reserve(bytes + OVERHEAD_BYTES);
-        if let Some(time_to_live_ms) = time_to_live_ms {
-            Write::put_expiring(name, key, value, time_to_live_ms, &mut self.writes);
-            self.expiring_end = self.writes.len();
+        if let Some(timing) = timing {
+            Write::put_timed(name, key, value, timing, &mut self.writes);
+            self.timed_end = self.writes.len();
         } else {
             write.put(&mut self.writes);
         }
@@ -453,7 +455,7 @@ impl State {
         let target = self.tx.map_or(Target::New(self.labelled_begin()), Target::Open);
         let (link, step) =
             (self.connection.link(), Step { target, writes: Writes(&self.writes[self.sent..end]), action });
-        let result = match extension.or((self.sent < self.expiring_end).then_some(&Extension::None)) {
+        let result = match extension.or((self.sent < self.timed_end).then_some(&Extension::None)) {
             Some(extension) => table_calls::extended_step(link, step, extension, deadline),
             None => table_calls::step(link, step, deadline).map(|(tx, found)| (tx, Answer::Plain(found))),
         };
@@ -511,9 +513,13 @@ pub(super) fn timeout_ms(timeout: Option<Duration>) -> u64 {
     timeout.map_or(0, |time| finite(time).as_millis().max(1) as u64)
 }
 
+/// A time on the wire, rounded up.
+pub(super) fn whole_ms(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
+}
+
 /// A time to live on the wire.
 pub(super) fn time_to_live_ms(time: Duration) -> Result<NonZeroU64, Error> {
-    let ms = u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
-    NonZeroU64::new(ms)
+    NonZeroU64::new(whole_ms(time))
         .ok_or(Error::InvalidCall("a time to live cannot be zero: give a positive time, or delete the key"))
 }

@@ -112,6 +112,18 @@ impl Tables {
         self.write_once(|tx| tx.put_expiring(table, &key, &value, time_to_live))
     }
 
+    /// [`Tx::enqueue`] in a transaction of its own.
+    #[track_caller]
+    pub fn enqueue(&self, queue: &str, payload: impl AsRef<[u8]>) -> Result<(), Error> {
+        self.enqueue_after(queue, payload, Duration::ZERO)
+    }
+
+    /// [`Tx::enqueue_after`] in a transaction of its own.
+    #[track_caller]
+    pub fn enqueue_after(&self, queue: &str, payload: impl AsRef<[u8]>, delay: Duration) -> Result<(), Error> {
+        self.write_once(|tx| tx.enqueue_after(queue, &payload, delay))
+    }
+
     /// [`Tx::delete`] in a transaction of its own.
     #[track_caller]
     pub fn delete(&self, table: &str, key: impl AsRef<[u8]>) -> Result<(), Error> {

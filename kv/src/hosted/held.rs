@@ -6,12 +6,12 @@
 //! values, and as a read of counters.
 
 use std::collections::BTreeSet;
-use std::num::NonZeroU64;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use seriatim_core::{CommitNumber, Isolation, WritePointer};
+use seriatim_wire::tables::extended::Timing;
 use seriatim_wire::tables::replies::{Found, ResultWriter};
 use seriatim_wire::tables::{Action, ITEMS_MAX, Keys, PAGE_BYTES, Range, Step, Write, Writes};
 use smallvec::SmallVec;
@@ -58,7 +58,7 @@ pub enum Patience {
 /// A remote client's open transaction, which the table server holds between the client's requests. Dropping it aborts
 /// the transaction.
 pub struct Held<'h> {
-    host: &'h Host,
+    pub(super) host: &'h Host,
     mode: Mode<'h>,
     /// The snapshot, the noted reads and the buffered writes, as a local program has them.
     pub(super) tx: Tx<'h>,
@@ -79,6 +79,8 @@ pub struct Held<'h> {
     pub(super) is_of_consumer: bool,
     /// Set if the transaction takes the effects of a consumer that rebuilds its tables.
     pub(super) rebuilt: Option<Box<RebuiltTables>>,
+    /// The number of jobs that the transaction has added to queues.
+    pub(super) enqueued_jobs: u32,
 }
 
 impl<'h> Held<'h> {
@@ -101,6 +103,7 @@ impl<'h> Held<'h> {
             is_managing: false,
             is_of_consumer: false,
             rebuilt: None,
+            enqueued_jobs: 0,
         }
     }
 
@@ -216,7 +219,7 @@ impl<'h> Held<'h> {
             return Ok(true);
         }
         self.check_not_managing()?;
-        let writes: SmallVec<[_; 4]> = writes.with_lifetimes().collect();
+        let writes: SmallVec<[_; 4]> = writes.with_timings().collect();
         if let Some(rebuilt) = &self.rebuilt {
             for &(write, _) in &writes {
                 rebuilt.check(write)?;
@@ -237,8 +240,8 @@ impl<'h> Held<'h> {
                 }
             }
         }
-        for &(write, time_to_live_ms) in &writes {
-            self.buffer(write, time_to_live_ms)?;
+        for &(write, timing) in &writes {
+            self.buffer(write, timing)?;
         }
         Ok(true)
     }
@@ -333,7 +336,7 @@ impl<'h> Held<'h> {
     }
 
     /// Adds one write to the transaction. The write's table must be in `self.written`.
-    fn buffer(&mut self, write: Write<'_>, time_to_live_ms: Option<NonZeroU64>) -> Result<(), Error> {
+    fn buffer(&mut self, write: Write<'_>, timing: Option<Timing>) -> Result<(), Error> {
         let Held { tx, written, .. } = self;
         let known = |name: &str| &*written[place_of(written, name).expect("the table was noted")];
         match write {
@@ -345,9 +348,12 @@ impl<'h> Held<'h> {
                     return Err(Error::NotACounter { table: name.to_owned(), key: key.to_vec(), len: value.len() });
                 }
                 known.note_value(value.len());
-                match time_to_live_ms {
+                match timing {
                     None => tx.put(&known.table, key, value),
-                    Some(ms) => tx.put_expiring(&known.table, key, value, Duration::from_millis(ms.get())),
+                    Some(Timing::ExpiresAfter(ms)) => {
+                        tx.put_expiring(&known.table, key, value, Duration::from_millis(ms.get()))
+                    }
+                    Some(Timing::DueAfter(delay_ms)) => self.enqueue(name, value, delay_ms),
                 }
             }
             Write::Delete(name, key) => tx.delete(&known(name).table, key),

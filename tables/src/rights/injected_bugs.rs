@@ -33,6 +33,8 @@ pub enum RightsCheck {
     Manage,
     /// So does each table that a consumer rebuilds.
     Rebuild,
+    /// So do the queue of a lease, and its table of failed jobs.
+    Lease,
     /// A filter names only readable tables and granted topics.
     Selector,
     /// No limited token reads the server's own tables.
@@ -88,6 +90,7 @@ impl RightsCheck {
         RightsCheck::DeleteRange,
         RightsCheck::Manage,
         RightsCheck::Rebuild,
+        RightsCheck::Lease,
         RightsCheck::Selector,
         RightsCheck::InternalTable,
         RightsCheck::Claim,

@@ -71,6 +71,8 @@ const TABLE: &[Row] = &[
     row("range delete of a readable", "ac...", Some(RightsCheck::DeleteRange), |c| deletes_range(c, "prices")),
     row("drop", "ac.s.", Some(RightsCheck::Manage), |c| drops(c, "shop.carts")),
     row("drop of a readable", "ac...", Some(RightsCheck::Manage), |c| drops(c, "prices")),
+    row("lease", "ac.s.", Some(RightsCheck::Lease), |c| leases(c, "shop.jobs", 3)),
+    row("lease of another", "ac...", Some(RightsCheck::Lease), |c| leases(c, "jobs", 0)),
     row("watch of a readable", "acrs.", Some(RightsCheck::Watch), |c| watches(c, "prices")),
     row("watch of another", "acr..", Some(RightsCheck::Watch), |c| watches(c, "users")),
     row("scan of an internal", "ac...", Some(RightsCheck::InternalTable), |c| {

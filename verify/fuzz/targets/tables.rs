@@ -9,8 +9,8 @@ use libfuzzer_sys::fuzz_target;
 use seriatim_core::{CommitNumber, WritePointer};
 use seriatim_fuzz::{begin_with, check_written, within};
 use seriatim_wire::tables::extended::{
-    Answer, Claim, Consume, Effect, ExtendedCall, ExtendedReply, Extension, Filter, FollowAnswer, Manage, ManageAction,
-    Part, PartResult, Selection, Selector, Watch,
+    Answer, Claim, Consume, Effect, ExtendedCall, ExtendedReply, Extension, Filter, FollowAnswer, Lease, Leased,
+    Manage, ManageAction, Part, PartResult, QueuedJob, Selection, Selector, Timing, Watch,
 };
 use seriatim_wire::tables::replies::{Commit, Followed, Found, Reply};
 use seriatim_wire::tables::{
@@ -37,7 +37,8 @@ fn encode_extended(request: &ExtendedCall<'_>, id: u64) -> Vec<u8> {
 fn extended_seeds() -> Vec<Vec<u8>> {
     let tx = WritePointer(7);
     let mut bytes = Vec::new();
-    Write::put_expiring("t", b"k", b"v", NonZeroU64::MIN, &mut bytes);
+    Write::put_timed("t", b"k", b"v", Timing::ExpiresAfter(NonZeroU64::MIN), &mut bytes);
+    Write::put_timed("q", b"", b"job", Timing::DueAfter(9), &mut bytes);
     let step = |action, extension| {
         let call = Call::Transaction(Step { target: Target::Open(tx), action, writes: Writes(&bytes) });
         ExtendedCall { call, extension }
@@ -61,6 +62,8 @@ fn extended_seeds() -> Vec<Vec<u8>> {
     let filter = Filter { accepts_drops: true, skips_copy: false, selectors };
     let commit = Commit { position: "p".into(), tx, at_ms: 1, label: "l", writes: Vec::new() };
     let create = ManageAction::Create { is_counters: false, time_to_live_ms: Some(9) };
+    let lease = Lease { queue: "q", lease_ms: NonZeroU64::MIN, attempts_max: 3 };
+    let job = QueuedJob { key: vec![1], id: "7-0".into(), attempts: 1, payload: vec![2] };
     let repeated = Failure::new(FailureKind::Repeated(vec![1]), "why");
     let all = [
         (step(Action::Write, Extension::Query(parts)), answer(Answer::Parts(results))),
@@ -69,6 +72,7 @@ fn extended_seeds() -> Vec<Vec<u8>> {
             ExtendedReply::Transaction(Err(repeated)),
         ),
         (step(Action::Write, Extension::Manage(Manage { table: "t", action: create })), answer(Answer::Managed(true))),
+        (step(Action::Write, Extension::Lease(lease)), answer(Answer::Leased(Leased::Job(job)))),
         (step(Action::Commit, Extension::None), answer(Answer::Committed(CommitNumber(3), "p".into()))),
         (
             poll(Extension::Filter(filter.clone())),

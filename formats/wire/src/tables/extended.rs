@@ -5,16 +5,19 @@
 //! with everything that a plain request cannot say.
 
 mod filter;
+mod jobs;
 mod query;
 mod replies;
 
 pub use filter::{Filter, SELECTORS_MAX, Selector};
+pub use jobs::{Lease, Leased, QueuedJob};
 pub use query::{EncodedItems, PARTS_MAX, Part, PartResult, Selection};
 pub use replies::{Answer, Effect, ExtendedReply, FollowAnswer};
 
 use super::TableOp;
 use super::requests::{Action, Begin, Call, Follow, FollowAction, SpareKeys, Step, Target, check_flags};
-use super::writes::{Lifetimes, Writes};
+pub use super::writes::Timing;
+use super::writes::{Timings, Writes};
 use crate::bytes::{Reader, put_blob, put_text, put_varint};
 use crate::error::DecodeError;
 use crate::feed::{put_option, take_option};
@@ -29,6 +32,7 @@ pub const RESULT_BYTES_MAX: usize = 64 << 10;
 const QUERY: u8 = 7;
 const CLAIM: u8 = 8;
 const MANAGE: u8 = 9;
+const LEASE: u8 = 10;
 const CONSUME: u8 = 5;
 const WATCH: u8 = 6;
 
@@ -55,6 +59,8 @@ pub enum Extension<'a> {
     Claim(Claim<'a>),
     /// Makes the transaction create, empty or drop a table.
     Manage(Manage<'a>),
+    /// After the step's writes, leases a job of a queue.
+    Lease(Lease<'a>),
     /// The follow's own action, for a part of the feed.
     Filter(Filter<'a>),
     /// Asks for a consumer's next work, in a new transaction.
@@ -124,7 +130,7 @@ impl Extension<'_> {
     pub fn writes(&self) -> bool {
         match self {
             Extension::Query(parts) => parts.iter().any(|part| matches!(part, Part::Delete(_))),
-            Extension::Claim(_) | Extension::Manage(_) | Extension::Consume(..) => true,
+            Extension::Claim(_) | Extension::Manage(_) | Extension::Lease(_) | Extension::Consume(..) => true,
             Extension::None | Extension::Filter(_) | Extension::Watch(_) => false,
         }
     }
@@ -181,13 +187,13 @@ fn take_step<'a>(reader: &mut Reader<'a>) -> Result<ExtendedCall<'a>, DecodeErro
         QUERY => (Action::Write, Extension::Query(Part::take_all(reader)?)),
         CLAIM => (Action::Write, Extension::Claim(Claim { key: reader.blob()?, result: reader.blob()? })),
         MANAGE => (Action::Write, Extension::Manage(Manage::take(reader)?)),
+        LEASE => (Action::Write, Extension::Lease(Lease::take(reader)?)),
         code => (Action::take(code, target, reader, &mut SpareKeys::default())?, Extension::None),
     };
     if target.is_once() && extension.writes() {
         return Err(DecodeError::UnknownFlags { what: "begin of a request that writes", flags: 2 });
     }
-    let writes =
-        if action.takes_writes(target) { Writes::take(reader, Lifetimes::Allowed)? } else { Writes::default() };
+    let writes = if action.takes_writes(target) { Writes::take(reader, Timings::Allowed)? } else { Writes::default() };
     Ok(ExtendedCall { call: Call::Transaction(Step { target, writes, action }), extension })
 }
 
@@ -209,6 +215,10 @@ fn put_step(step: &Step<'_>, extension: &Extension<'_>, body: &mut Vec<u8>) {
         Extension::Manage(manage) => {
             body.push(MANAGE);
             manage.put(body);
+        }
+        Extension::Lease(lease) => {
+            body.push(LEASE);
+            lease.put(body);
         }
         _ => step.action.put(body),
     }

@@ -4,7 +4,7 @@ use seriatim_types::{CommitNumber, WritePointer};
 
 use super::failure::Failure;
 use super::requests::{Action, Call, FollowAction};
-use super::writes::{Lifetimes, Write};
+use super::writes::{Timings, Write};
 use crate::bytes::{Reader, put_blob, put_text, put_u64, put_varint};
 use crate::error::DecodeError;
 use crate::feed::{put_option, take_option};
@@ -251,7 +251,7 @@ impl<'a> Commit<'a> {
         let (at_ms, label) = (reader.varint()?, reader.text("label")?);
         let mut writes = Vec::new();
         for _ in 0..reader.varint()? {
-            let (write, _) = Write::take(reader, Lifetimes::Refused)?;
+            let (write, _) = Write::take(reader, Timings::Refused)?;
             writes.push(write);
         }
         Ok(Commit { position, tx, at_ms, label, writes })

@@ -2,7 +2,7 @@
 
 use seriatim_types::WritePointer;
 
-use super::writes::{Lifetimes, Writes};
+use super::writes::{Timings, Writes};
 use super::{ITEMS_MAX, TableOp};
 use crate::bytes::{Reader, put_blob, put_text, put_u64, put_varint};
 use crate::error::DecodeError;
@@ -205,7 +205,7 @@ impl<'a> Step<'a> {
         let target = Target::take(reader)?;
         let action = Action::take(reader.u8()?, target, reader, spare)?;
         let writes =
-            if action.takes_writes(target) { Writes::take(reader, Lifetimes::Refused)? } else { Writes::default() };
+            if action.takes_writes(target) { Writes::take(reader, Timings::Refused)? } else { Writes::default() };
         Ok(Step { target, writes, action })
     }
 

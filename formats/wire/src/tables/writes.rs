@@ -8,12 +8,23 @@ use crate::error::DecodeError;
 
 /// The tag of a put with a time to live, which only an extended request may have.
 const EXPIRING_PUT: u8 = 5;
+/// The tag of a new job, which only an extended request may have.
+const ENQUEUE: u8 = 6;
 
-/// Whether a message may have puts with a time to live.
+/// Whether a message may have puts with a [`Timing`].
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Lifetimes {
+pub(super) enum Timings {
     Refused,
     Allowed,
+}
+
+/// The time that an extended request can give a put.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Timing {
+    /// The key expires after this many ms.
+    ExpiresAfter(NonZeroU64),
+    /// The value is a job, which is due after this many ms. The put has an empty key, and the server chooses the real key.
+    DueAfter(u64),
 }
 
 /// One write. All but a message start with table and key.
@@ -61,21 +72,24 @@ impl<'a> Write<'a> {
         }
     }
 
-    /// Appends a put whose key expires after a time to live. Only an extended request may have such a write.
-    pub fn put_expiring(table: &str, key: &[u8], value: &[u8], time_to_live_ms: NonZeroU64, body: &mut Vec<u8>) {
-        body.push(EXPIRING_PUT);
+    /// Appends a put with a timing. Only an extended request may have such a write.
+    pub fn put_timed(table: &str, key: &[u8], value: &[u8], timing: Timing, body: &mut Vec<u8>) {
+        let (tag, key, time_ms) = match timing {
+            Timing::ExpiresAfter(ms) => (EXPIRING_PUT, Some(key), ms.get()),
+            Timing::DueAfter(ms) => (ENQUEUE, None, ms),
+        };
+        body.push(tag);
         put_text(body, table);
-        put_blob(body, key);
+        if let Some(key) = key {
+            put_blob(body, key);
+        }
         put_blob(body, value);
-        put_varint(body, time_to_live_ms.get());
+        put_varint(body, time_ms);
     }
 
-    /// Takes a write, and its time to live in ms.
+    /// Takes a write, and its timing.
     #[inline(always)]
-    pub(super) fn take(
-        reader: &mut Reader<'a>,
-        lifetimes: Lifetimes,
-    ) -> Result<(Write<'a>, Option<NonZeroU64>), DecodeError> {
+    pub(super) fn take(reader: &mut Reader<'a>, timings: Timings) -> Result<(Write<'a>, Option<Timing>), DecodeError> {
         let (tag, name, bytes) = (reader.u8()?, reader.text("table or topic")?, reader.blob()?);
         let write = match tag {
             0 => Write::Put(name, bytes, reader.blob()?),
@@ -83,12 +97,15 @@ impl<'a> Write<'a> {
             2 => Write::Add(name, bytes, reader.u64()? as i64),
             3 => Write::Set(name, bytes, reader.u64()? as i64),
             4 => Write::Emit(name, bytes),
-            EXPIRING_PUT if lifetimes == Lifetimes::Allowed => {
+            EXPIRING_PUT if timings == Timings::Allowed => {
                 let put = Write::Put(name, bytes, reader.blob()?);
                 return match NonZeroU64::new(reader.varint()?) {
                     None => Err(DecodeError::OutOfRange { what: "time to live", value: 0 }),
-                    time_to_live_ms => Ok((put, time_to_live_ms)),
+                    Some(ms) => Ok((put, Some(Timing::ExpiresAfter(ms)))),
                 };
+            }
+            ENQUEUE if timings == Timings::Allowed => {
+                return Ok((Write::Put(name, b"", bytes), Some(Timing::DueAfter(reader.varint()?))));
             }
             _ => return Err(DecodeError::UnknownNumber { what: "write", code: tag.into() }),
         };
@@ -96,33 +113,33 @@ impl<'a> Write<'a> {
     }
 }
 
-/// The writes of a request, as [`Write::put`] and [`Write::put_expiring`] have encoded them.
+/// The writes of a request, as [`Write::put`] and [`Write::put_timed`] have encoded them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Writes<'a>(pub &'a [u8]);
 
 impl<'a> Writes<'a> {
     #[inline]
-    pub(super) fn take(reader: &mut Reader<'a>, lifetimes: Lifetimes) -> Result<Writes<'a>, DecodeError> {
+    pub(super) fn take(reader: &mut Reader<'a>, timings: Timings) -> Result<Writes<'a>, DecodeError> {
         let writes = Writes(reader.0);
         for _ in 0..ITEMS_MAX {
             if reader.is_empty() {
                 break;
             }
-            Write::take(reader, lifetimes)?;
+            Write::take(reader, timings)?;
         }
         if reader.is_empty() { Ok(writes) } else { Err(DecodeError::TooMany { what: "writes", max: ITEMS_MAX as u64 }) }
     }
 
-    /// Each write, in order. A put with a time to live looks like any other put.
+    /// Each write, in order. A put with a timing looks like any other put.
     pub fn iter(self) -> impl Iterator<Item = Write<'a>> {
-        self.with_lifetimes().map(|(write, _)| write)
+        self.with_timings().map(|(write, _)| write)
     }
 
-    /// Each write, in order, with its time to live in ms. Only a put can have one.
-    pub fn with_lifetimes(self) -> impl Iterator<Item = (Write<'a>, Option<NonZeroU64>)> {
+    /// Each write, in order, with its timing. Only a put can have a timing.
+    pub fn with_timings(self) -> impl Iterator<Item = (Write<'a>, Option<Timing>)> {
         let mut reader = Reader(self.0);
         std::iter::from_fn(
-            move || if reader.is_empty() { None } else { Write::take(&mut reader, Lifetimes::Allowed).ok() },
+            move || if reader.is_empty() { None } else { Write::take(&mut reader, Timings::Allowed).ok() },
         )
     }
 }

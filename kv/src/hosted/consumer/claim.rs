@@ -35,7 +35,7 @@ fn obstacle(held: &Held<'_>, consumer: &str, tables: &[String]) -> Result<Option
         if held.unchecked_reader().scan(&held.table(name)?.table, ..)?.next().transpose()?.is_some() {
             return Ok(Some(Error::argument(format!(
                 "table {} has rows that the new consumer {} has not written, and would lose them in a rebuild: \
-                 call empty_table if they are left from an earlier consumer, or else rebuild another table",
+                 empty the table if they are left from an earlier consumer, or else rebuild another table",
                 quote(name),
                 quote(consumer)
             ))));

@@ -1,13 +1,15 @@
 //! The probes of the table of rights. Each tries one thing with the caller's token, and returns whether it got that.
 
 use std::io::Write as _;
+use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
 use seriatim_client::{Client, ClientOptions};
 use seriatim_core::WritePointer;
 use seriatim_wire::tables::extended::Selector;
 use seriatim_wire::tables::extended::{
-    Claim, Consume, ExtendedCall, ExtendedReply, Extension, Filter, FollowAnswer, Manage, ManageAction, Part, Watch,
+    Claim, Consume, ExtendedCall, ExtendedReply, Extension, Filter, FollowAnswer, Lease, Manage, ManageAction, Part,
+    Watch,
 };
 use seriatim_wire::tables::replies::{Followed, Reply};
 use seriatim_wire::tables::store_calls::{StorePiece, decode_answer};
@@ -58,6 +60,11 @@ pub fn deletes_range(caller: &mut Caller<'_>, table: &str) -> bool {
 pub fn drops(caller: &mut Caller<'_>, table: &str) -> bool {
     let manage = Extension::Manage(Manage { table, action: ManageAction::Drop });
     granted(caller.peer.extended(new(), Action::Write, manage)).is_some()
+}
+
+pub fn leases(caller: &mut Caller<'_>, queue: &str, attempts_max: u64) -> bool {
+    let lease = Extension::Lease(Lease { queue, lease_ms: NonZeroU64::MIN, attempts_max });
+    granted(caller.peer.extended(new(), Action::Write, lease)).is_some()
 }
 
 pub fn meets_anothers_idempotency_key(caller: &mut Caller<'_>) -> bool {

@@ -98,6 +98,11 @@ pub struct Step {
     pub idle_ms: Option<u64>,
     pub batch: Option<u32>,
     pub rebuilds: Option<Vec<String>>,
+
+    pub queue: String,
+    pub delay_ms: u64,
+    pub lease_ms: Option<u64>,
+    pub saves: Option<bool>,
 }
 
 impl Step {

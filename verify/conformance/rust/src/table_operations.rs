@@ -141,6 +141,7 @@ pub fn in_transaction<'t>(db: &Tables, tx: &'t Tx, scan: &mut Option<Scan<'t>>, 
         "add" => tx.add(&op.table, &op.key, amount()?),
         "set_counter" => tx.set_counter(&op.table, &op.key, amount()?),
         "emit" => tx.emit(&op.topic, &op.payload),
+        "enqueue" => tx.enqueue_after(&op.table, &op.payload, Duration::from_millis(op.delay_ms)),
         "set_result" => tx.set_result(&op.value),
         "delete_range" => return Ok(json!({"count": tx.delete_range(&selection(op)?)?})),
         "nested" => match (with_options(db, op), op.call.as_str()) {
@@ -161,6 +162,7 @@ pub fn on_client(db: &Tables, op: &Step) -> Result<Value, Failed> {
             db.put_expiring(&op.table, &op.keys[0], op.repeated_value(), time)
         }
         "put" => db.put(&op.table, &op.keys[0], op.repeated_value()),
+        "enqueue" => db.enqueue_after(&op.table, &op.payload, Duration::from_millis(op.delay_ms)),
         "delete" => db.delete(&op.table, &op.key),
         "add" => db.add(&op.table, &op.key, op.amount.parse().map_err(Failed::invalid_argument)?),
         "scan" => return Ok(KeyForm::of(op).entries(db.scan(&selection(op)?)?)?),

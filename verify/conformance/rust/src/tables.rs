@@ -5,8 +5,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 use seriatim_client::tables::{
-    AttemptOutcome, AttemptReport, ChangeKind, Committed, ConsumeOptions, FeedFilter, FollowOptions, Follower,
-    RunOptions, Tables, Tx,
+    AttemptOutcome, AttemptReport, ChangeKind, Committed, ConsumeOptions, FeedFilter, FollowOptions, Follower, Job,
+    RunOptions, Tables, Tx, WorkOptions,
 };
 use seriatim_client::testing::TemporaryTables;
 use seriatim_client::{ClientOptions, Error, StoreName};
@@ -105,6 +105,20 @@ pub fn perform(opened: &Opened, step: &Step, driver: &Driver) -> Result<Value, F
                 operate(tx, json!({"commit": commit(committed, KeyForm::of(step))?}))
             })?;
         }
+        "table_work" => {
+            let perform = |job: &Job| {
+                let fields = json!({"id": job.id, "payload": bytes_text(&job.payload), "attempt": job.attempt});
+                driver.operate_with(step, json!({"job": fields}), |op| Err(Failed::unknown(&op.op)))?;
+                Ok(job.id.clone())
+            };
+            let save = |tx: &Tx, id: &String| match step.saves {
+                Some(false) => Ok(()),
+                _ => operate(tx, json!({"performed": id})),
+            };
+            // The step's `attempts` are those of a job.
+            let run = RunOptions { attempts_max: RunOptions::default().attempts_max, ..options };
+            db.work(&step.queue, work_options(step).transactions(run), perform, save)?;
+        }
         "table_attempts" => return Ok(json!({"attempts": std::mem::take(&mut *opened.attempts.lock().unwrap())})),
         "table_get" => return Ok(values_fields(&db.get_many(&step.table, &step.keys)?)),
         "table_settle" => return Ok(json!({"committed": db.settle(step.pointer.0)?.is_some()})),
@@ -149,6 +163,13 @@ fn consume_options(step: &Step) -> ConsumeOptions {
         Some(ms) => options.until_idle(Duration::from_millis(ms)),
         None => options,
     }
+}
+
+fn work_options(step: &Step) -> WorkOptions {
+    let options = WorkOptions::default();
+    let options = if let Some(ms) = step.lease_ms { options.lease(Duration::from_millis(ms)) } else { options };
+    let options = if let Some(attempts) = step.attempts { options.attempts(attempts) } else { options };
+    if let Some(ms) = step.idle_ms { options.until_idle(Duration::from_millis(ms)) } else { options }
 }
 
 fn follow(follower: &mut Follower, op: &Step) -> Result<Value, Failed> {

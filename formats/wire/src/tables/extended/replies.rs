@@ -2,6 +2,7 @@
 
 use seriatim_types::{CommitNumber, WritePointer};
 
+use super::jobs::Leased;
 use super::query::{Part, PartResult};
 use super::{ExtendedCall, Extension};
 use crate::bytes::{Reader, put_blob, put_text, put_u64, put_varint};
@@ -33,6 +34,8 @@ pub enum Answer {
     Parts(Vec<PartResult>),
     /// Whether a create has made its table, or an empty or a drop has found its table.
     Managed(bool),
+    /// The result of a lease.
+    Leased(Leased),
 }
 
 /// The result of an extended follow.
@@ -124,6 +127,7 @@ impl Answer {
                 }
             }
             Answer::Managed(has_changed) => body.push((*has_changed).into()),
+            Answer::Leased(leased) => leased.put(body),
         }
     }
 
@@ -131,6 +135,7 @@ impl Answer {
         Ok(match (extension, action) {
             (Extension::Query(parts), _) => Answer::Parts(take_results(parts, reader)?),
             (Extension::Manage(_), _) => Answer::Managed(take_bool(reader)?),
+            (Extension::Lease(_), _) => Answer::Leased(Leased::take(reader)?),
             (_, Action::Commit | Action::Settle) => {
                 Answer::Committed(CommitNumber(reader.varint()?), reader.text("position")?.to_owned())
             }
