@@ -53,7 +53,9 @@ impl ClockArgs {
     pub fn measure_lead(self, db: &Db, client: Option<&Client>) -> Result<MeasuredLead, Box<dyn Error>> {
         let pointer = db.run_with(RunOptions::default(), |_| Ok(()))?.tx;
         let state = client.map(Client::state).transpose()?;
-        let sequencer_ms = state.map_or_else(|| SystemClock::default().wall_ms(), |state| state.server_time_ms);
+        // An embedded sequencer goes by this machine's clock, unless it distrusts that clock after a very long pause.
+        let embedded_ms = || SystemClock::default().wall_ms().min(pointer.ms_since_epoch());
+        let sequencer_ms = state.map_or_else(embedded_ms, |state| state.server_time_ms);
         Ok(self.choose_lead(Lead::between(pointer, sequencer_ms), Lead::over_this_machine(sequencer_ms)))
     }
 }
@@ -82,6 +84,11 @@ impl Lead {
     /// The lead of a sequencer's present time over this machine's clock.
     pub fn over_this_machine(sequencer_ms: u64) -> Lead {
         Lead::of_time(sequencer_ms, SystemClock::default().wall_ms())
+    }
+
+    /// The lead of this database over another database.
+    pub fn over(self, other: Lead) -> Lead {
+        Lead { ms: self.ms - other.ms }
     }
 
     /// The size of the lead, without its sign.

@@ -24,6 +24,7 @@ use std::time::Instant;
 use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain};
+use seriatim_core::WritePointer;
 use seriatim_core::text::quote;
 use seriatim_kv::transfer::{self, Selection};
 use seriatim_kv::{Db, RunOptions, Table};
@@ -34,6 +35,7 @@ use super::import::load::{Command, Duplicates, Existing, Load, Step};
 use super::import::report::{Found, Named};
 use super::import::spool::Spool;
 use super::import::targets::name;
+use super::lead::{ClockArgs, Lead, MeasuredLead};
 use super::progress::Progress;
 use super::restore::MOMENT_HELP;
 use super::restore::moment::AsOf;
@@ -68,6 +70,8 @@ pub struct PutBackArgs {
     /// Accept a backup of another database, such as the original of a restored one
     #[arg(long)]
     other_database: bool,
+    #[command(flatten)]
+    clock: ClockArgs,
     /// Show what would change, and write no row
     #[arg(long)]
     dry_run: bool,
@@ -226,6 +230,7 @@ fn read_wanted(
     let present_tables = db.tables()?;
     // Values expire by write pointers, which need not agree with this machine's clock.
     let now = db.run_with(RunOptions::default(), |_| Ok(()))?.tx;
+    let lead = lead_of_backup(args, &unpacked, db)?;
     let rows = Spool::new(&temp_dir_or_default(args.temp_dir.as_deref()))?;
     let mut wanted =
         Wanted { as_of: unpacked.as_of, tables: Vec::new(), rows, counts: Vec::new(), expired: Named::default() };
@@ -235,7 +240,10 @@ fn read_wanted(
         transfer::check_unowned(db, table.name())?;
         let mut count = 0;
         scan_keys(&view, earlier, &selection.keys, |entry, expires_ms| {
-            let is_too_old = entry.version.is_some_and(|version| transfer::has_expired(&table, version, now));
+            let lead = if expires_ms.is_some() || table.time_to_live().is_some() { lead? } else { Lead::default() };
+            let now_in_backup = WritePointer::at_ms(lead.database_time(now.ms_since_epoch()));
+            let is_too_old = entry.version.is_some_and(|version| transfer::has_expired(&table, version, now_in_backup));
+            let expires_ms = expires_ms.map(|ms| lead.real_time(ms));
             if is_too_old || expires_ms.is_some_and(|ms| transfer::is_past(ms, now)) {
                 wanted.expired.add(|| name(&table, &entry.key));
                 return Ok(());
@@ -250,6 +258,16 @@ fn read_wanted(
     }
     wanted.rows.finish()?;
     Ok(wanted)
+}
+
+/// How far the time by which the backup's keys expire is ahead of the time of `db`.
+fn lead_of_backup(args: &PutBackArgs, unpacked: &Unpacked, db: &Db) -> Result<MeasuredLead, Box<dyn Error>> {
+    if db.verify()?.database == unpacked.original {
+        return Ok(Ok(Lead::default()));
+    }
+    let of_db = args.clock.measure_lead(db, args.database.place()?.connect_to_sequencer()?.as_ref())?;
+    let of_backup = args.clock.choose_lead(unpacked.lead, unpacked.date_lead);
+    Ok(of_backup.and_then(|of_backup| Ok(of_backup.over(of_db?))))
 }
 
 /// A table of the backup, with the kind that it has among the `present` tables. Fails if only one of both has counters,

@@ -259,6 +259,44 @@ fn restore_counts_idle_time_under_a_clock_that_was_ahead() {
 }
 
 #[test]
+fn backup_with_a_lead_gives_other_databases_real_deadlines() {
+    let Some(_) = installed("faketime", "faketime") else { return };
+    let now_ms = SystemClock::default().wall_ms();
+    let shop = Shop::dated(now_ms + DAY_MS);
+    let three_hours = Duration::from_secs(3 * 3_600);
+    commit(&shop.open("shop"), |tx| tx.put_expiring(&Table::new("codes"), b"k", b"v", three_hours));
+    shop.back_up();
+
+    shop.run_with_clock("+2h", "restore backup --to restored -o json").ok();
+    assert_deadlines(shop.run_with_clock("+2h", "export --data restored"), &[now_ms + 3 * HOUR_MS]);
+
+    shop.open("other").init_logged().unwrap();
+    let moment = end(&shop.open("shop"));
+    shop.run(&format!("put-back --backup backup --at {moment} --table codes --data other --other-database -o json"))
+        .ok();
+    assert_deadlines(shop.run("export --data other"), &[now_ms + 3 * HOUR_MS]);
+}
+
+#[test]
+fn export_asks_for_the_clock_after_a_distrusted_pause() {
+    let now_ms = SystemClock::default().wall_ms();
+    let shop = Shop::dated(now_ms - 400 * DAY_MS);
+    commit(&shop.open("shop"), |tx| tx.put_expiring(&Table::new("codes"), b"k", b"v", Duration::from_secs(3_600)));
+    shop.run("export --data shop").fails(1, "--clock machine");
+    assert_deadlines(shop.run("export --data shop --clock machine"), &[now_ms + HOUR_MS]);
+}
+
+#[test]
+fn import_takes_a_null_deadline_and_refuses_microseconds() {
+    let shop = Shop::new();
+    fs::write(shop.path("null.jsonl"), r#"{"table":"codes","key":"k","value":"v","expires_ms":null}"#).unwrap();
+    shop.run("import null.jsonl --data shop -o json").ok();
+    assert_eq!(shop.open("shop").run(|tx| tx.get(&Table::new("codes"), b"k")).unwrap(), Some(b"v".to_vec()));
+    fs::write(shop.path("micros.csv"), "table,key,value,expires_ms\ncodes,a,v,1800000000000000\n").unwrap();
+    shop.run("import micros.csv --data shop").fails(1, "write whole milliseconds");
+}
+
+#[test]
 fn killed_restore_into_other_stores_is_repeated() {
     let Some(site) = Site::start() else { return };
     let shop = Shop::new();

@@ -23,6 +23,10 @@ impl Record for Selected<'_> {
         value.ok_or_else(|| "a key or a value cannot be NULL: use WHERE or coalesce() in the query".to_owned())
     }
 
+    fn is_null(&self, at: usize) -> bool {
+        self.values[at].is_none()
+    }
+
     fn is_number(&self, at: usize) -> bool {
         matches!(self.columns[at].type_name.as_str(), "float4" | "float8" | "numeric")
     }

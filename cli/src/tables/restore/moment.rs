@@ -23,6 +23,7 @@ use super::target::{Contents, Intended, Loading, Target, TargetDatabase};
 use crate::directory::storage_in;
 use crate::format::utc;
 use crate::tables::backup::Source;
+use crate::tables::lead::Lead;
 use crate::tables::progress::Progress;
 use crate::tables::stores::Stores;
 
@@ -70,9 +71,13 @@ pub fn target_for<'a>(partitions: usize, directory: &'a Path, stores: Option<&'a
 pub fn restore_source(source: &mut Source, purpose: Purpose<'_>, target: &Target<'_>) -> Result<(), Box<dyn Error>> {
     let mut id = [0; size_of::<u128>()];
     getrandom(&mut id, GetRandomFlags::empty())?;
-    // The original may have been idle since its last commit, while its pointers were ahead of today's clock. If the
-    // new pointers went on from that commit, the keys that expired in the idle time would come back.
-    let newest = source.extent().newest.max(source.lead().pointer_reached_at(source.at_ms()));
+    // After a wrong clock, the original's pointers may be ahead of today's clock. If the new pointers went on from the
+    // last commit, the keys that have expired since that commit would come back.
+    let until_ms = match purpose {
+        Purpose::Serving if source.lead() != Lead::default() => source.at_ms().max(SystemClock::default().wall_ms()),
+        Purpose::Serving | Purpose::Reading(_) => source.at_ms(),
+    };
+    let newest = source.extent().newest.max(source.lead().pointer_reached_at(until_ms));
     let intended = Intended { id: SequencerId(u128::from_ne_bytes(id)), commits: CommitNumber(0), newest };
     target.fill(&mut SourceContents { source, purpose, intended })
 }

@@ -33,6 +33,8 @@ const REMOVALS_MAX: usize = 10;
 pub struct Unpacked {
     /// The rows. No transaction may run here: its end would move the time by which values expire to the present.
     pub db: Db,
+    /// The ID of the database that the backup was taken from.
+    pub original: u64,
     pub as_of: AsOf,
     pub lead: Lead,
     pub date_lead: Lead,
@@ -58,6 +60,7 @@ impl Unpacked {
         let db = Place::Embedded(&directory.path).open(History::ReadOnly)?;
         Ok(Unpacked {
             db,
+            original: source.extent().database,
             as_of: AsOf::of(source),
             lead: source.lead(),
             date_lead: source.date_lead(),

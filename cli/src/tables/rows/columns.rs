@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use clap::Args;
+use seriatim_core::POINTERS_PER_MS;
 use seriatim_core::text::quote;
 
 use crate::bytes::from_hex;
@@ -69,6 +70,9 @@ pub struct Problem(pub Option<usize>, pub String);
 
 pub trait Record {
     fn field(&self, at: usize) -> Result<Cow<'_, [u8]>, String>;
+
+    /// Whether the field is null, which [`Record::field`] refuses.
+    fn is_null(&self, at: usize) -> bool;
 
     /// A field that [`Record::field`] refuses only for the spaces around it.
     fn padded(&self, _at: usize) -> Option<&[u8]> {
@@ -236,11 +240,16 @@ impl Columns<'_> {
     }
 
     fn read_expiry(&self, record: &dyn Record) -> Result<Option<u64>, Problem> {
+        if self.expiry.text.is_some_and(|at| record.is_null(at)) {
+            return Ok(None);
+        }
         let (text, _) = self.read(self.expiry, record)?;
         if text.is_empty() {
             return Ok(None);
         }
         let ms = str::from_utf8(&text).ok().and_then(|digits| digits.parse().ok());
+        // A greater number is probably in microseconds, and no deadline can hold it.
+        let ms = ms.filter(|ms: &u64| ms.checked_mul(POINTERS_PER_MS).is_some());
         let why = || format!("{} is no time: write whole milliseconds since 1970, or leave it out", quote(&text));
         ms.map(Some).ok_or_else(|| Problem(self.expiry.place(), why()))
     }

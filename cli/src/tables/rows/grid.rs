@@ -131,6 +131,10 @@ impl Line<'_> {
 }
 
 impl Record for Line<'_> {
+    fn is_null(&self, at: usize) -> bool {
+        self.cells.all.get(at).is_some_and(|cell| matches!(cell.form, Form::Null))
+    }
+
     fn field(&self, at: usize) -> Result<Cow<'_, [u8]>, String> {
         Ok(self.cell(at)?.as_bytes().into())
     }

@@ -193,6 +193,10 @@ impl Record for Object {
         }
     }
 
+    fn is_null(&self, at: usize) -> bool {
+        self.bytes[self.members[at].1.clone()].trim_ascii() == b"null"
+    }
+
     fn is_number(&self, at: usize) -> bool {
         matches!(self.bytes[self.members[at].1.clone()].trim_ascii(), [b'-' | b'0'..=b'9', ..])
     }
