@@ -315,6 +315,8 @@ class Operations:
             await done(it.delete(table, key, **options))
         elif op == "emit":
             it.emit(asked["topic"], key_of(asked["payload"]))
+        elif op == "enqueue":
+            await done(it.enqueue(table, key_of(asked["payload"]), delay=seconds(asked, "delay_ms") or 0, **options))
         elif op == "set_result":
             it.set_result(key_of(asked["value"]))
         elif op == "acknowledge":
@@ -617,7 +619,7 @@ class Adapter:
                 failure, last = error, {"last": {"error": describe(error, None)}}
 
     def _function(self, step: Json, tx: Any, **first: object) -> object:
-        """The function of a run or of a consumer."""
+        """The function of a run or of a consumer, or a worker's `save`."""
         if isinstance(tx, aio.TableTransaction):
             return self._operate(step, tx, **first)
         finish(self._operate(step, tx, **first))
@@ -642,6 +644,32 @@ class Adapter:
         options = {**filter_of(step), **present(step, "copy", "rebuilds", "batch", "serializable", "label", "attempts")}
         options.update(idle=seconds(step, "idle_ms"), timeout=seconds(step, "lifetime_ms"))
         await done(self._named[step["client"]].consume(step["name"], function, **options))
+
+    async def do_table_work(self, step: Json) -> None:
+        is_async = self._is_async(step)
+
+        def ask(job: seriatim.Job) -> object:
+            described = {"id": job.id, "payload": shown(job.payload), "attempt": job.attempt}
+            return self._call(is_async, method="operate", step=step["id"], job=described)
+
+        def perform(job: seriatim.Job) -> str:
+            ask(job)
+            return job.id
+
+        async def perform_in_a_task(job: seriatim.Job) -> str:
+            await done(ask(job))
+            return job.id
+
+        def save(tx: Any, performed: str) -> object:
+            return self._function(step, tx, performed=performed)
+
+        options: Json = {"idle": seconds(step, "idle_ms")}
+        if "lease_ms" in step:
+            options["lease"] = seconds(step, "lease_ms")
+        if "attempts" in step:
+            options["attempts"] = step["attempts"] or None
+        functions = perform_in_a_task if is_async else perform, save if step.get("saves", True) else None
+        await done(self._named[step["client"]].work(step["queue"], *functions, **options))
 
     async def do_table_call(self, step: Json) -> Json:
         db = self._named[step["client"]]

@@ -187,6 +187,22 @@ class Driver(BaseClient[_Keeper]):
         if (link := self._link) is not None:
             link.post(ask)
 
+    async def _pause(self, seconds: float) -> None:
+        """Sleeps, but only until the client is closed, which another thread may do."""
+        keeper, loop = self._keeper(), asyncio.get_running_loop()
+        closed = loop.create_future()
+
+        def wake() -> None:
+            with contextlib.suppress(RuntimeError):  # The loop is closed.
+                loop.call_soon_threadsafe(closed.cancel)  # Unlike a result, this may be repeated.
+
+        try:
+            keeper.sleepers.add(wake)
+            if not self._closed:
+                await asyncio.wait([closed], timeout=seconds)
+        finally:
+            keeper.sleepers.discard(wake)
+
     async def _run(self, steps: Steps[T], timeout: Optional[float] = None) -> T:
         start = time.monotonic()
         deadline = self._deadline(start, timeout)

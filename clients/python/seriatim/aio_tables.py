@@ -22,11 +22,12 @@ from .parts import Part, _typed_async
 from .session import Ask, Steps
 from .table_consumer import BATCH, Consumer
 from .table_feed import Filter, TableFilter, Watch
-from .table_messages import Committed, Data, Entry, Key, Page, TableInfo, as_text, begin
+from .table_messages import Committed, Data, Entry, Job, Key, Page, TableInfo, as_text, begin
 from .table_query import results, select
 from .table_run import Done, OnAttempt, Options, Run, check_finished
 from .table_spares import CLOSE_SECONDS
 from .table_transaction import ATTEMPTS, Pages, View, Writes
+from .table_worker import JOB_ATTEMPTS, LEASE_SECONDS, Worker
 from .tls import Tls
 
 if TYPE_CHECKING:
@@ -482,6 +483,19 @@ class Tables(Driver):
         options = Options(deadline=deadline, idempotency_key=idempotency_key, independent=independent)
         await self._write("add", lambda tx: tx.add(table, key, amount), options)
 
+    async def enqueue(
+        self,
+        queue: str,
+        payload: Data,
+        *,
+        delay: float = 0,
+        deadline: Optional[float] = None,
+        idempotency_key: Optional[Key] = None,
+        independent: bool = False,
+    ) -> None:
+        options = Options(deadline=deadline, idempotency_key=idempotency_key, independent=independent)
+        await self._write("enqueue", lambda tx: tx.enqueue(queue, payload, delay=delay), options)
+
     async def _write(self, call: str, write: Callable[[TableTransaction], None], options: Options) -> None:
         async def function(tx: TableTransaction) -> None:
             write(tx)
@@ -559,6 +573,43 @@ class Tables(Driver):
                 if (pause := consumer.failed(tx, error)) is None:
                     raise
                 await asyncio.sleep(pause)
+
+    async def work(
+        self,
+        queue: str,
+        perform: Callable[[Job], Awaitable[T]],
+        save: Optional[Callable[[TableTransaction, T], Awaitable[object]]] = None,
+        *,
+        lease: float = LEASE_SECONDS,
+        attempts: Optional[int] = JOB_ATTEMPTS,
+        idle: Optional[float] = None,
+        serializable: bool = False,
+        timeout: Optional[float] = None,
+        label: Optional[str] = None,
+        independent: bool = False,
+    ) -> None:
+        options = Options(serializable, timeout, label, independent=independent)
+        worker = Worker(self, queue, perform, save, lease, attempts, idle, options)
+
+        async def finish(key: bytes, result: T, tx: TableTransaction) -> bool:
+            if await tx.get(queue, key) is None:
+                return False
+            tx.delete(queue, key)
+            if save is not None:
+                check_finished(await _awaitable(save(tx, result)), save)
+            return True
+
+        while (pause := worker.next_pause()) is not None:
+            if pause:
+                await self._pause(pause)
+            held = None
+            with worker.leasing() as run:
+                held = worker.leased(await self._attempts(lambda tx: tx._read(worker.lease(tx)), run))
+            if held is not None:
+                with worker.working(held) as run:
+                    result = await _awaitable(perform(held.job))
+                    check_finished(result, perform)
+                    worker.finished(held, await self._attempts(functools.partial(finish, held.key, result), run))
 
     async def wait_for_change(
         self, table: str, key: Key, seen: Optional[Data], *, timeout: Optional[float] = None

@@ -53,6 +53,16 @@ class Driver(BaseClient[Keeper]):
         if (link := self._keeper().link) is not None:
             link.post(ask)
 
+    def _pause(self, seconds: float) -> None:
+        """Sleeps, but only until the client is closed."""
+        keeper, alarm, until = self._keeper(), Alarm(), time.monotonic() + seconds
+        try:
+            keeper.sleepers.add(alarm.ring)
+            while not self._closed and (left := until - time.monotonic()) > 0:
+                alarm.wait(left)
+        finally:
+            keeper.sleepers.discard(alarm.ring)
+
     def _run(self, steps: Steps[T], timeout: Optional[float] = None) -> T:
         start = time.monotonic()
         deadline = self._deadline(start, timeout)

@@ -96,6 +96,8 @@ class Keeper:
         self._greeting: Optional[Link] = None
         self._reported: Optional[Link] = None
         self._waiters: dict[Callable[[], None], float] = {}
+        self.sleepers: set[Callable[[], None]] = set()
+        """What wakes each caller whose pause ends with a close. Unlike waiters, these callers need no connection."""
         self._alarm = Alarm()
         self._closed = False
         self._caller_works_until = 0.0
@@ -156,6 +158,8 @@ class Keeper:
                 link.close()
         self._alarm.ring()
         self._notify()
+        for wake in self.sleepers.copy():
+            wake()
 
     def _notify(self) -> None:
         for notify in self._waiters.copy():

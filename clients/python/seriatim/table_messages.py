@@ -16,8 +16,8 @@ Data = Union[str, bytes, bytearray, memoryview]
 Key = Union[Data, tuple[tuples.Element, ...]]
 """A key, or a bound of a range. A tuple is stored as `pack` encodes it."""
 
-WRITE, GET, COUNT, SCAN, COMMIT, ABORT, SETTLE, QUERY, CLAIM, MANAGE = (bytes((code,)) for code in range(10))
-PUT, DELETE, ADD, SET, EMIT, PUT_EXPIRING = (bytes((code,)) for code in range(6))
+WRITE, GET, COUNT, SCAN, COMMIT, ABORT, SETTLE, QUERY, CLAIM, MANAGE, LEASE = (bytes((code,)) for code in range(11))
+PUT, DELETE, ADD, SET, EMIT, PUT_EXPIRING, ENQUEUE = (bytes((code,)) for code in range(7))
 OPEN, POLL, ACKNOWLEDGE, FIRST_COPY, REMOVE, CONSUME, WATCH = (bytes((code,)) for code in range(7))
 CREATE, EMPTY, DROP = (bytes((code,)) for code in range(3))
 SNAPSHOT_POINTER = 1
@@ -53,6 +53,10 @@ def _name(value: str, what: str) -> bytes:
 _known_name, _site = functools.lru_cache(256)(_name), functools.lru_cache(256)(varint)
 
 
+def queue(value: str) -> bytes:
+    return name(value, "a queue name")
+
+
 def is_tuple(value: object) -> bool:
     """Whether a key is packed. A subclass of tuple with `__bytes__` has an encoding of its own."""
     return isinstance(value, tuple) and not hasattr(type(value), "__bytes__")
@@ -65,6 +69,11 @@ def key(value: Any) -> bytes:
         encoded = value.encode()
     elif type(value) in (int, float):
         raise errors.WrongType(f"a key must be str, bytes or a tuple, not {type(value).__name__}: pass (number,)")
+    elif isinstance(value, list) and not hasattr(type(value), "__bytes__"):
+        raise errors.WrongType(
+            f"a key must be str, bytes or a tuple, not {type(value).__name__}: "
+            "pass a tuple for a key of several parts, or else one key in each call"
+        )
     else:
         encoded = tuples.pack(value) if is_tuple(value) else arguments.key(value)
     if len(encoded) > KEY_BYTES_MAX:
@@ -227,6 +236,34 @@ class TableInfo(NamedTuple):
 
 def read_table(reply: Reader) -> TableInfo:
     return TableInfo(reply.text(), bool(reply.u8()), reply.varint() / 1000 if reply.u8() else None)
+
+
+class Job(NamedTuple):
+    """What a worker's `perform` gets."""
+
+    id: str
+    """The same in all attempts at the job."""
+    payload: bytes
+    attempt: int
+    """From 1."""
+
+
+class Lease(NamedTuple):
+    """The result of a Lease that has found a due job."""
+
+    key: bytes
+    job: Job
+    is_given_up: bool
+
+
+def read_lease(reply: Reader) -> Optional[Lease]:
+    kind = reply.u8()
+    if kind == 0:
+        return None
+    if kind > 2:
+        raise ProtocolError(f"unknown result {kind} of a lease")
+    new_key, job_id, attempt, payload = reply.sized(), reply.text(), reply.varint(), reply.sized()
+    return Lease(new_key, Job(job_id, payload, attempt), is_given_up=kind == 2)
 
 
 class Change(NamedTuple):

@@ -32,6 +32,11 @@ def enter(tx: Writes) -> Token[tuple[_Entered, ...]]:
     return _running.set((entered, *(each for each in outer if not each.tx._ended)) if outer else (entered,))
 
 
+def step_outside(db: object) -> Token[tuple[_Entered, ...]]:
+    """Hides the transactions of this client from the code that follows. The result is for `leave`."""
+    return _running.set(tuple(each for each in _running.get() if each.tx._client is not db))
+
+
 def leave(entered: Token[tuple[_Entered, ...]]) -> None:
     try:
         _running.reset(entered)

@@ -21,7 +21,7 @@ from .errors import InvalidArgument, Outcome, ProtocolError, SeriatimError, Tran
 from .interrupts import from_handler, reraise_interrupt
 from .messages import Op
 from .session import Ask, Steps, back_off, pauses
-from .table_messages import Data, Entry, Failure, Key
+from .table_messages import Data, Entry, Failure, Key, Lease
 from .table_query import ITEMS_MAX, REQUEST_BYTES, Part, Progress, Query, RangeProgress, Selection, fitting
 from .table_requests import abort, abort_late, exchange
 from .table_spares import Spares
@@ -36,9 +36,9 @@ _WRITTEN_BYTES_MAX = 64 << 20
 _FIRST_PAGE = 128
 
 
-def _is_expiring(write: bytes) -> bool:
+def _is_extended(write: bytes) -> bool:
     """Only an extended request can carry such a write."""
-    return write.startswith(fields.PUT_EXPIRING)
+    return write.startswith((fields.PUT_EXPIRING, fields.ENQUEUE))
 
 
 class View:
@@ -48,7 +48,7 @@ class View:
     """The deadline of its `run`."""
     _is_near_deadline = False
     """Whether that deadline, and not the client's timeout, has limited the latest call."""
-    _has_expiring_write = False
+    _has_extended_write = False
     _wants_position = False
     _position: Optional[str] = None
     _has_committed_writes = False
@@ -145,7 +145,7 @@ class View:
             is_last = self._sent + len(writes) >= written and (pointer != 0 or not commits)
             if not is_last and not writes:
                 writes = [self._writes[self._sent]]
-            is_extended = extended and is_last or self._has_expiring_write and any(map(_is_expiring, writes))
+            is_extended = extended and is_last or self._has_extended_write and any(map(_is_extended, writes))
             self._sent += len(writes)
             body = b"".join((u64(pointer), b"" if pointer else self._begin, action if is_last else fields.WRITE, *writes))
             ask = Ask(Op.EXTENDED_TRANSACTION if is_extended else Op.TRANSACTION, body, None if pointer else abort_late)
@@ -253,6 +253,13 @@ class Writes(View):
         """Adds a message to the feed, if the transaction commits."""
         self._buffer(fields.EMIT + fields.name(topic, "a topic") + sized(arguments.key(payload, "payload")))
 
+    def enqueue(self, queue: str, payload: Data, *, delay: float = 0) -> None:
+        """Adds a job to a queue, if the transaction commits. The job is due `delay` seconds after the transaction's begin."""
+        name, encoded = fields.queue(queue), sized(arguments.key(payload, "payload"))
+        self._buffer(b"".join((fields.ENQUEUE, name, encoded, varint(arguments.milliseconds("delay", delay)))))
+        for scan in self._live_scans():
+            scan._note_unknown_keys(name)
+
     def _changes(self) -> int:
         """A number that is 0 at first, and grows with each change that the function makes."""
         return len(self._writes) + self._other_changes
@@ -284,6 +291,10 @@ class Writes(View):
         self._must_commit = True
         return self._call(self._request(fields.MANAGE + change, lambda reply: bool(reply.u8()), extended=True))
 
+    def _lease(self, request: bytes) -> Steps[Optional[Lease]]:
+        self._must_commit = True
+        return self._call(self._request(fields.LEASE + request, fields.read_lease, extended=True))
+
     def _delete_range(
         self, table: str, prefix: Optional[Key], start: Optional[Key], end: Optional[Key], limit: Optional[int]
     ) -> Steps[int]:
@@ -302,7 +313,7 @@ class Writes(View):
         if deleted.count:
             self._other_changes += 1
             for scan in self._live_scans():
-                scan._note_deleted_range(selection.table)
+                scan._note_unknown_keys(selection.table)
         return deleted.count
 
     def _buffer(self, write: bytes) -> None:
@@ -314,8 +325,8 @@ class Writes(View):
             advice = "split it, or give a consumer a smaller batch"
             raise InvalidArgument(f"a transaction writes at most {_WRITTEN_BYTES_MAX >> 20} MiB: {advice}")
         self._written_bytes += size
-        if _is_expiring(write):
-            self._has_expiring_write = True  # First, because another thread may send the write at once.
+        if _is_extended(write):
+            self._has_extended_write = True  # First, because another thread may send the write at once.
         self._writes.append(write)
         if self._ended:  # In another thread, whose commit may lack this write.
             self._check()
@@ -397,7 +408,8 @@ class Pages:
         if table == self._selection.table and self._rest().contains(key):
             self._is_stale = True
 
-    def _note_deleted_range(self, table: bytes) -> None:
+    def _note_unknown_keys(self, table: bytes) -> None:
+        """Notes a write whose keys only the server knows."""
         if table == self._selection.table:
             self._is_stale = True
 

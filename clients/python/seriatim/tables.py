@@ -24,11 +24,12 @@ from .parts import Part, _typed
 from .session import Ask, Steps
 from .table_consumer import BATCH, Consumer
 from .table_feed import Filter, TableFilter, Watch
-from .table_messages import Committed, Data, Entry, Key, Page, TableInfo, as_text, begin
+from .table_messages import Committed, Data, Entry, Job, Key, Page, TableInfo, as_text, begin
 from .table_query import results, select
 from .table_run import Done, OnAttempt, Options, Run, check_finished
 from .table_spares import AGE_SECONDS, CLOSE_SECONDS
 from .table_transaction import ATTEMPTS, Pages, View, Writes
+from .table_worker import JOB_ATTEMPTS, LEASE_SECONDS, Worker
 from .tls import Tls
 
 if TYPE_CHECKING:
@@ -504,6 +505,20 @@ class Tables(Driver):
         options = Options(deadline=deadline, idempotency_key=idempotency_key, independent=independent)
         self._write("add", lambda tx: tx.add(table, key, amount), options)
 
+    def enqueue(
+        self,
+        queue: str,
+        payload: Data,
+        *,
+        delay: float = 0,
+        deadline: Optional[float] = None,
+        idempotency_key: Optional[Key] = None,
+        independent: bool = False,
+    ) -> None:
+        """Adds a job to a queue, in a transaction of its own. The job is due after `delay` seconds."""
+        options = Options(deadline=deadline, idempotency_key=idempotency_key, independent=independent)
+        self._write("enqueue", lambda tx: tx.enqueue(queue, payload, delay=delay), options)
+
     def _write(self, call: str, write: Callable[[TableTransaction], None], options: Options) -> None:
         if not options.independent:
             table_nesting.refuse_inside(self, call, f"call tx.{call}")
@@ -599,6 +614,52 @@ class Tables(Driver):
                 if (pause := consumer.failed(tx, error)) is None:
                     raise
                 time.sleep(pause)
+
+    def work(
+        self,
+        queue: str,
+        perform: Callable[[Job], T],
+        save: Optional[Callable[[TableTransaction, T], object]] = None,
+        *,
+        lease: float = LEASE_SECONDS,
+        attempts: Optional[int] = JOB_ATTEMPTS,
+        idle: Optional[float] = None,
+        serializable: bool = False,
+        timeout: Optional[float] = None,
+        label: Optional[str] = None,
+        independent: bool = False,
+    ) -> None:
+        """Calls `perform(job)` for each due job of a queue, one at a time and outside any transaction.
+
+        Then one transaction removes the job, and calls `save(tx, result)` with what `perform` has returned. If either function
+        raises, the worker logs the exception and goes on. The job is due again `lease` seconds after the worker has taken it,
+        and moves to the table `QUEUE.failed` after `attempts` attempts, or never with None. The call returns when no job has
+        been due for `idle` seconds, or when the client is closed. The other arguments are those of `run`, for `save`.
+        """
+        if inspect.iscoroutinefunction(perform) or inspect.iscoroutinefunction(save):
+            raise WrongType("perform and save must not be async functions: use seriatim.aio for those")
+        options = Options(serializable, timeout, label, independent=independent)
+        worker = Worker(self, queue, perform, save, lease, attempts, idle, options)
+
+        def finish(key: bytes, result: T, tx: TableTransaction) -> bool:
+            if tx.get(queue, key) is None:
+                return False
+            tx.delete(queue, key)
+            if save is not None:
+                check_finished(save(tx, result), save)
+            return True
+
+        while (pause := worker.next_pause()) is not None:
+            if pause:
+                self._pause(pause)
+            held = None
+            with worker.leasing() as run:
+                held = worker.leased(self._attempts(lambda tx: tx._read(worker.lease(tx)), run))
+            if held is not None:
+                with worker.working(held) as run:
+                    result = perform(held.job)
+                    check_finished(result, perform)
+                    worker.finished(held, self._attempts(functools.partial(finish, held.key, result), run))
 
     def wait_for_change(
         self, table: str, key: Key, seen: Optional[Data], *, timeout: Optional[float] = None

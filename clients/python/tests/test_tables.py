@@ -77,6 +77,9 @@ class Tables(WithTables):
         self.db.put(self.table, longest, "1")
         self.assertEqual([entry.key_tuple for entry in self.db.scan(self.table, prefix=longest)], [longest])
 
+    def test_list_as_a_key_is_refused_with_a_hint_at_tuples(self) -> None:
+        self.assertRaisesRegex(WrongType, "not list: pass a tuple", self.db.get, self.table, ["a", 1])
+
     def test_refused_arguments_leave_the_transaction_usable(self) -> None:
         def function(tx: Any) -> None:
             for error, call, *given in [
