@@ -4,6 +4,7 @@ import seriatim.Commit;
 import seriatim.ConsumerOptions;
 import seriatim.Done;
 import seriatim.Follower;
+import seriatim.Job;
 import seriatim.Outcome;
 import seriatim.SeriatimException;
 import seriatim.TableEntry;
@@ -15,6 +16,7 @@ import seriatim.TableSnapshot;
 import seriatim.TableTransaction;
 import seriatim.TableView;
 import seriatim.Tables;
+import seriatim.WorkerOptions;
 
 import java.time.Duration;
 import java.util.ArrayList;
@@ -61,6 +63,8 @@ final class TableSteps {
                 return operate(Map.of(), op -> follow(follower, op));
             case "table_consume":
                 return consume();
+            case "table_work":
+                return work();
             case "table_get":
                 return TableReads.getMany(db, step);
             case "table_settle":
@@ -150,6 +154,38 @@ final class TableSteps {
         return Map.of();
     }
 
+    private Map<String, Object> work() {
+        WorkerOptions options = WorkerOptions.defaults();
+        options = step.has("lease_ms") ? options.withLease(step.millis("lease_ms")) : options;
+        options = step.has("idle_ms") ? options.withIdle(step.millis("idle_ms")) : options;
+        if (step.has("attempts")) {
+            int attempts = step.number("attempts");
+            options =
+                    attempts == 0
+                            ? options.withUnlimitedAttempts()
+                            : options.withAttempts(attempts);
+        }
+        if (step.has("saves") && !step.flag("saves")) {
+            db.work(step.text("queue"), this::perform, options);
+        } else {
+            db.work(
+                    step.text("queue"),
+                    this::perform,
+                    (tx, id) -> operate(Map.of("performed", id), op -> write(tx, op)),
+                    options);
+        }
+        return Map.of();
+    }
+
+    private String perform(Job job) {
+        Map<String, Object> fields = new HashMap<>();
+        fields.put("step", step.number("id"));
+        String payload = Results.text(job.payloadBytes());
+        fields.put("job", Map.of("id", job.id(), "payload", payload, "attempt", job.attempt()));
+        Steps.await(adapter.call("operate", fields));
+        return job.id();
+    }
+
     /** {@code first} has the further fields of the first call. */
     private Map<String, Object> operate(
             Map<String, Object> first, Function<Step, Map<String, Object>> perform) {
@@ -213,6 +249,13 @@ final class TableSteps {
                 break;
             case "emit":
                 tx.emit(op.text("topic"), Step.decode(op.text("payload")));
+                break;
+            case "enqueue":
+                if (op.has("delay_ms")) {
+                    tx.enqueue(table, Step.decode(op.text("payload")), op.millis("delay_ms"));
+                } else {
+                    tx.enqueue(table, Step.decode(op.text("payload")));
+                }
                 break;
             case "delete_range":
                 return Map.of("count", tx.deleteRange(TableReads.range(op)));
@@ -286,6 +329,13 @@ final class TableSteps {
                                 k -> view.add(table, k, amount),
                                 k -> view.add(table, k, amount),
                                 k -> view.add(table, k, amount));
+                return Map.of();
+            case "enqueue":
+                if (op.has("delay_ms")) {
+                    view.enqueue(table, Step.decode(op.text("payload")), op.millis("delay_ms"));
+                } else {
+                    view.enqueue(table, Step.decode(op.text("payload")));
+                }
                 return Map.of();
             case "scan":
                 return TableReads.entries(op, view.scan(TableReads.range(op)));

@@ -12,7 +12,9 @@ import java.util.Objects;
 import java.util.PriorityQueue;
 import java.util.Queue;
 import java.util.concurrent.ConcurrentLinkedQueue;
+import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Executor;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.locks.LockSupport;
@@ -67,6 +69,9 @@ final class Engine {
     private volatile boolean quiet;
 
     private volatile boolean closed;
+
+    /** Wakes the threads that pause without a call, which the close would otherwise not reach. */
+    private final CountDownLatch closing = new CountDownLatch(1);
 
     /** The error that has interrupted a change of the state, or null. */
     private volatile Throwable damage;
@@ -126,6 +131,15 @@ final class Engine {
 
     boolean isClosed() {
         return closed;
+    }
+
+    /** Pauses the caller for a time, or until the client is closed. */
+    void awaitClose(long nanos) {
+        try {
+            closing.await(nanos, TimeUnit.NANOSECONDS);
+        } catch (InterruptedException e) {
+            throw CancelledException.afterInterrupt();
+        }
     }
 
     boolean isDamaged() {
@@ -330,6 +344,7 @@ final class Engine {
                         dueAt(0);
                     }
                 });
+        closing.countDown();
         try {
             thread.join(CLOSE_WAIT_MILLIS);
         } catch (InterruptedException e) {

@@ -43,7 +43,7 @@ final class HostedTransaction {
     /** The server has writes that were never in the buffer here, such as a claim. */
     private boolean hasServerWrites;
 
-    private boolean hasExpiringWrites;
+    private boolean hasExtendedWrites;
     private boolean committed;
 
     /** The commit's position in the feed, or empty. Only an extended request learns it. */
@@ -146,13 +146,13 @@ final class HostedTransaction {
     }
 
     /**
-     * Buffers a write. An emit has no key. The number is that of a counter, or with a value its
-     * time to live in milliseconds.
+     * Buffers a write. An emit and an enqueue have no key. The number is that of a counter, or in
+     * milliseconds a value's time to live or a job's delay.
      */
     void write(int kind, String table, byte[] key, byte[] value, Long number) {
         byte[] name = Arguments.table(table);
         long most =
-                (kind == TableTransaction.PUT_EXPIRING ? 24L : 16L)
+                (isExtended(kind) ? 24L : 16L)
                         + name.length
                         + (key == null ? 0 : key.length)
                         + (value == null ? 0 : value.length);
@@ -171,7 +171,7 @@ final class HostedTransaction {
         if (value != null) {
             write.sized(value);
         }
-        if (kind == TableTransaction.PUT_EXPIRING) {
+        if (isExtended(kind)) {
             write.varint(number);
         } else if (number != null) {
             write.u64(number);
@@ -184,8 +184,11 @@ final class HostedTransaction {
                                     + " a smaller batch");
                     if (lastWritten != null && key != null) {
                         lastWritten = lastWritten.append(name, key.clone());
+                    } else if (lastWritten != null && kind == TableTransaction.ENQUEUE) {
+                        // The server chooses the key, so it may lie in any scan of the queue.
+                        lastWritten = lastWritten.append(name, null);
                     }
-                    hasExpiringWrites |= kind == TableTransaction.PUT_EXPIRING;
+                    hasExtendedWrites |= isExtended(kind);
                     unsent.add(write);
                     unsentBytes += write.size();
                     writtenBytes += write.size();
@@ -322,13 +325,13 @@ final class HostedTransaction {
     private Op opFor(Encoder action) {
         boolean extended =
                 action.firstByte() >= StepCall.QUERY
-                        || hasExpiringWrites
-                                && unsent.stream().anyMatch(HostedTransaction::expires);
+                        || hasExtendedWrites
+                                && unsent.stream().anyMatch(write -> isExtended(write.firstByte()));
         return extended ? Op.TRANSACTION_EXTENDED : Op.TRANSACTION;
     }
 
-    private static boolean expires(Encoder write) {
-        return write.firstByte() == TableTransaction.PUT_EXPIRING;
+    private static boolean isExtended(int kind) {
+        return kind == TableTransaction.PUT_EXPIRING || kind == TableTransaction.ENQUEUE;
     }
 
     private <T> StepCall<T> call(Op op, Encoder action, boolean once, Function<Decoder, T> reader) {

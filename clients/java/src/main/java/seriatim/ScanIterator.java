@@ -30,7 +30,7 @@ final class ScanIterator implements Iterator<TableEntry> {
     static final class Written {
         private byte[] table;
 
-        /** Null for the deletion of a range, whose keys only the server knows. */
+        /** Null for an enqueue or the deletion of a range, whose keys only the server knows. */
         private byte[] key;
 
         private Written next;

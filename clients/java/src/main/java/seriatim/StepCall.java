@@ -17,6 +17,7 @@ final class StepCall<T> extends TableCall<T> {
 
     static final int CLAIM = 8;
     static final int MANAGE = 9;
+    static final int LEASE = 10;
 
     private long pointer;
     private boolean isAbort;

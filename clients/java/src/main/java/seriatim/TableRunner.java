@@ -29,8 +29,18 @@ final class TableRunner {
     <T, E extends Exception> Done<T> run(
             long timeout, TableOptions options, TableFunction<T, E> function, boolean wantsPosition)
             throws E {
+        return run(timeout, options, function.getClass().hashCode(), function, wantsPosition);
+    }
+
+    /** The same, for a function whose class does not stand for its place in the program. */
+    <T, E extends Exception> Done<T> run(
+            long timeout,
+            TableOptions options,
+            int site,
+            TableFunction<T, E> function,
+            boolean wantsPosition)
+            throws E {
         long run = newRun();
-        int site = function.getClass().hashCode();
         Retries retries = new Retries(options, timeout);
         while (true) {
             HostedTransaction tx = begin(timeout, options, retries, run, site);

@@ -5,7 +5,7 @@ import java.util.Objects;
 
 /**
  * One attempt of {@link Tables#run}. Its reads see a snapshot and its own writes. The write of a
- * key or a message copies its arguments, does no I/O, and returns this transaction.
+ * key, a message or a job copies its arguments, does no I/O, and returns this transaction.
  */
 public final class TableTransaction extends TableView {
     static final int PUT = 0;
@@ -14,6 +14,7 @@ public final class TableTransaction extends TableView {
     static final int SET = 3;
     static final int EMIT = 4;
     static final int PUT_EXPIRING = 5;
+    static final int ENQUEUE = 6;
 
     private static final int RESULT_BYTES_MAX = 64 << 10;
 
@@ -139,6 +140,33 @@ public final class TableTransaction extends TableView {
     /** As {@link #emit(String, String)}. */
     public TableTransaction emit(String topic, byte[] payload) {
         hosted().write(EMIT, topic, null, Objects.requireNonNull(payload, "the payload"), null);
+        return this;
+    }
+
+    /** Adds a job to a queue, if the transaction commits. {@link Tables#work} performs the job. */
+    public TableTransaction enqueue(String queue, String payload) {
+        return enqueue(queue, payload, Duration.ZERO);
+    }
+
+    /** As {@link #enqueue(String, String)}. */
+    public TableTransaction enqueue(String queue, byte[] payload) {
+        return enqueue(queue, payload, Duration.ZERO);
+    }
+
+    /** Adds a job that is due this long after the transaction has begun. */
+    public TableTransaction enqueue(String queue, String payload, Duration delay) {
+        return enqueue(queue, Arguments.utf8("the payload", payload), delay);
+    }
+
+    /** As {@link #enqueue(String, String, Duration)}. */
+    public TableTransaction enqueue(String queue, byte[] payload, Duration delay) {
+        long millis = Arguments.millis("the delay", delay);
+        hosted().write(
+                        ENQUEUE,
+                        queue,
+                        null,
+                        Objects.requireNonNull(payload, "the payload"),
+                        millis);
         return this;
     }
 

@@ -239,6 +239,30 @@ public final class Tables extends TableReader implements AutoCloseable {
         write("add", tx -> tx.add(table, key, amount));
     }
 
+    /** Adds a job to a queue, in a transaction of its own. */
+    public void enqueue(String queue, String payload) {
+        enqueue(queue, payload, Duration.ZERO);
+    }
+
+    /** As {@link #enqueue(String, String)}. */
+    public void enqueue(String queue, byte[] payload) {
+        enqueue(queue, payload, Duration.ZERO);
+    }
+
+    /** Adds a job that is due after a delay, in a transaction of its own. */
+    public void enqueue(String queue, String payload, Duration delay) {
+        enqueue(queue, Arguments.utf8("the payload", payload), delay);
+    }
+
+    /** As {@link #enqueue(String, String, Duration)}. */
+    public void enqueue(String queue, byte[] payload, Duration delay) {
+        // An idempotency key is claimed before the function runs and checks its arguments.
+        Arguments.table(queue);
+        Objects.requireNonNull(payload, "the payload");
+        Arguments.millis("the delay", delay);
+        write("enqueue", tx -> tx.enqueue(queue, payload, delay));
+    }
+
     private void write(String call, TableFunction<?, RuntimeException> function) {
         runner.nesting().refuse(defaults, call, "use the transaction's own " + call);
         run(function);
@@ -382,6 +406,54 @@ public final class Tables extends TableReader implements AutoCloseable {
                 .run();
     }
 
+    /** As {@link #work(String, JobAction, WorkerOptions)}, with the default options. */
+    public void work(String queue, JobAction perform) {
+        work(queue, perform, WorkerOptions.defaults());
+    }
+
+    /**
+     * As {@link #work(String, JobFunction, SaveFunction, WorkerOptions)}, without a result to save.
+     */
+    public void work(String queue, JobAction perform, WorkerOptions options) {
+        Objects.requireNonNull(perform, "perform");
+        JobFunction<Void> function =
+                job -> {
+                    perform.perform(job);
+                    return null;
+                };
+        work(queue, function, (tx, result) -> {}, options);
+    }
+
+    /**
+     * As {@link #work(String, JobFunction, SaveFunction, WorkerOptions)}, with the default options.
+     */
+    public <T> void work(String queue, JobFunction<T> perform, SaveFunction<? super T> save) {
+        work(queue, perform, save, WorkerOptions.defaults());
+    }
+
+    /**
+     * Leases the due jobs of a queue, one at a time. It calls {@code perform} outside any
+     * transaction, and then {@code save} in the transaction that removes the job. If either throws
+     * an exception, the worker logs it and goes on, and the job is due again after its lease.
+     *
+     * <p>It returns when this client is closed, or {@linkplain WorkerOptions#withIdle the queue is
+     * idle}. It waits for a server that is unreachable.
+     *
+     * @throws CancelledException if the thread is interrupted
+     * @throws SeriatimException if the server refuses to lease jobs, such as for a missing right
+     */
+    public <T> void work(
+            String queue,
+            JobFunction<T> perform,
+            SaveFunction<? super T> save,
+            WorkerOptions options) {
+        Objects.requireNonNull(perform, "perform");
+        Objects.requireNonNull(save, "save");
+        Objects.requireNonNull(options, "options");
+        runner.nesting().refuse(options.transaction(), "work", "call it outside the transaction");
+        new WorkerLoop<>(engine, runner, timeout, queue, perform, save, options).run();
+    }
+
     /**
      * Returns the value of a key, as text, as soon as it differs from the value that the caller has
      * seen. After the wait it returns the unchanged value.
@@ -450,8 +522,8 @@ public final class Tables extends TableReader implements AutoCloseable {
 
     /**
      * Closes the connection, which aborts its transactions, and fails the calls in progress. A
-     * commit that was sent has an unknown outcome. A consumer returns, and the server of {@link
-     * #openTemporary()} stops.
+     * commit that was sent has an unknown outcome. Consumers and workers return, and the server of
+     * {@link #openTemporary()} stops.
      */
     @Override
     public void close() {

@@ -82,6 +82,10 @@ final class Peer implements AutoCloseable {
         return tables;
     }
 
+    int port() {
+        return listener.getLocalPort();
+    }
+
     Client client() {
         return client;
     }

@@ -1,0 +1,13 @@
+package seriatim;
+
+/**
+ * The work of {@link Tables#work} for one job. It runs outside any transaction, and may run several
+ * times for the same job.
+ *
+ * @param <T> its result, which the worker passes to the {@link SaveFunction}
+ */
+@FunctionalInterface
+public interface JobFunction<T> {
+    /** Performs a job. If it throws, the job is due again after its lease. */
+    T perform(Job job) throws Exception;
+}
