@@ -61,6 +61,8 @@ export interface Step extends Partial<Record<"writes" | "reads" | "marks" | "add
   idle_ms?: number;
   batch?: number;
   rebuilds?: string[];
+  lease_ms?: number;
+  saves?: boolean;
 }
 
 export interface Answer {

@@ -20,6 +20,7 @@ export interface Operation extends Record<"op" | "table" | "value" | "amount" | 
   wait_ms?: number;
   parts: Operation[];
   time_to_live_ms?: number;
+  delay_ms?: number;
   idempotency_key?: string;
   counters?: boolean;
   independent?: boolean;
@@ -138,6 +139,7 @@ export function readsAndWrites(db: seriatim.Database, tx: seriatim.TableTransact
     add: ({ table, key, amount }) => tx.add(table, tableKeyOf(key), BigInt(amount)),
     set_counter: ({ table, key, amount }) => tx.setCounter(table, tableKeyOf(key), BigInt(amount)),
     emit: ({ topic, payload }) => tx.emit(topic, keyOf(payload)),
+    enqueue: (op) => tx.enqueue(op.table, keyOf(op.payload), { delayMs: op.delay_ms }),
     delete_range: async (op) => ({ count: await tx.deleteRange(op.table, rangeOf(op)) }),
     set_result: (op) => tx.setResult(valueToPut(op)),
     async nested({ call, table, key, value, independent }) {
@@ -157,6 +159,7 @@ export function handleCalls(db: seriatim.Database): Operations {
     put: (op) => db.put(op.table, keysOf(op)[0] as seriatim.TableKey, valueToPut(op), { ...once(op), timeToLiveMs: op.time_to_live_ms }),
     delete: (op) => db.delete(op.table, tableKeyOf(op.key), once(op)),
     add: (op) => db.add(op.table, tableKeyOf(op.key), BigInt(op.amount), once(op)),
+    enqueue: (op) => db.enqueue(op.table, keyOf(op.payload), { ...once(op), delayMs: op.delay_ms }),
     create_table: async (op) => ({ changed: await db.createTable(op.table, { counters: op.counters, timeToLiveMs: op.time_to_live_ms }) }),
     empty_table: async ({ table }) => ({ changed: await db.emptyTable(table) }),
     drop_table: async ({ table }) => ({ changed: await db.dropTable(table) }),

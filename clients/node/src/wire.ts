@@ -30,7 +30,19 @@ export const Op = {
 } as const;
 
 /** The actions of `Op.transaction`. The last three need `Op.extendedTransaction`. */
-export const Action = { write: 0, get: 1, count: 2, scan: 3, commit: 4, abort: 5, settle: 6, query: 7, claim: 8, manage: 9 } as const;
+export const Action = {
+  write: 0,
+  get: 1,
+  count: 2,
+  scan: 3,
+  commit: 4,
+  abort: 5,
+  settle: 6,
+  query: 7,
+  claim: 8,
+  manage: 9,
+  lease: 10,
+} as const;
 
 /** Added to the op of a request. */
 export const REPLY = 0x80;

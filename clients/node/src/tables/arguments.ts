@@ -52,9 +52,16 @@ export function result(value: unknown): Value {
 }
 
 /** Rounds up to whole milliseconds. */
+export function positiveDuration(what: string, value: unknown): number {
+  return check.integer(what, Math.ceil(check.positiveWait(what, value)), Number.MAX_SAFE_INTEGER, 1);
+}
+
 export function timeToLive(value: unknown): number | undefined {
-  if (value === undefined) return undefined;
-  return check.integer("timeToLiveMs", Math.ceil(check.positiveWait("timeToLiveMs", value)), Number.MAX_SAFE_INTEGER, 1);
+  return value === undefined ? undefined : positiveDuration("timeToLiveMs", value);
+}
+
+export function delay(value: unknown): number {
+  return value === undefined ? 0 : check.duration("delayMs", value);
 }
 
 /** Checks an object with options. A tuple or bytes in its place would otherwise count as an object without any. */

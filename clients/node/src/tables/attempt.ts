@@ -10,7 +10,7 @@ import { nothing } from "../requests.js";
 import type { CallOptions, Key } from "../types.js";
 import { Action, malformed, type Reader, type Writer } from "../wire.js";
 import { abort, type Failure, OutcomeCall, readPointer, TableCall, transactionOp } from "./calls.js";
-import { type Begin, Kind, type Write, writeBegin, writeWrite } from "./records.js";
+import { type Begin, isExtended, type Write, writeBegin, writeWrite } from "./records.js";
 import { allowsSpare, type Spares } from "./spares.js";
 import type { Value } from "./types.js";
 
@@ -23,7 +23,7 @@ const WRITTEN_BYTES_MAX = 64 << 20;
 /** Upper bounds for a Write request without its writes, and for the kind and the lengths in one write. */
 const HEAD_BYTES = 100;
 const FRAMING_BYTES = 10;
-const TIME_TO_LIVE_BYTES = 8;
+const DURATION_BYTES = 8;
 
 export const PLAIN: Begin = { flags: 0, lifetimeMs: 0, run: 0, site: 0, label: "" };
 
@@ -71,7 +71,7 @@ export class Attempt {
   readonly #bodyBytesMax: number;
   #sent = 0;
   #writtenBytes = 0;
-  /** The number of writes up to the last put with a time to live, which needs an extended request. */
+  /** The number of writes up to the last write that needs an extended request. */
   #extendedWrites = 0;
   #idempotencyKey: Key | undefined;
   /** The result to store with the idempotency key. */
@@ -108,10 +108,10 @@ export class Attempt {
     this.pageBytes = Math.min(PAGE_BYTES, this.#bodyBytesMax >>> 2);
   }
 
-  write(kind: number, name: string, key: Write["key"], value: Write["value"], timeToLiveMs?: number): void {
+  write(kind: number, name: string, key: Write["key"], value: Write["value"], durationMs?: number): void {
     this.checkUsable();
     const bytes = Buffer.byteLength(name) + Buffer.byteLength(key ?? "") + (typeof value === "bigint" ? 8 : Buffer.byteLength(value ?? ""));
-    const framing = kind === Kind.expiringPut ? FRAMING_BYTES + TIME_TO_LIVE_BYTES : FRAMING_BYTES;
+    const framing = durationMs === undefined ? FRAMING_BYTES : FRAMING_BYTES + DURATION_BYTES;
     const limit = this.#bodyBytesMax - HEAD_BYTES - framing;
     if (bytes > limit) throw new InvalidArgumentError(`the write has ${bytes} bytes, and the server's limit is ${limit}: split the value`);
     if (this.#writtenBytes + bytes > WRITTEN_BYTES_MAX) {
@@ -119,8 +119,8 @@ export class Attempt {
     }
     this.#writtenBytes += bytes;
     this.#batch = undefined;
-    this.writes.push({ kind, name, key, value, timeToLiveMs, size: bytes + framing });
-    if (kind === Kind.expiringPut) this.#extendedWrites = this.writes.length;
+    this.writes.push({ kind, name, key, value, durationMs, size: bytes + framing });
+    if (isExtended(kind)) this.#extendedWrites = this.writes.length;
   }
 
   /** Fails if a transaction with this idempotency key has committed, and otherwise makes the key part of this transaction. */
@@ -329,7 +329,7 @@ export class Attempt {
 
   /** Whether a request with the unsent writes up to `end` must be extended. */
   #hasExtendedWrite(end: number): boolean {
-    return this.#sent < this.#extendedWrites && this.writes.slice(this.#sent, end).some((write) => write.kind === Kind.expiringPut);
+    return this.#sent < this.#extendedWrites && this.writes.slice(this.#sent, end).some((write) => isExtended(write.kind));
   }
 
   #putWrites(out: Writer, end: number): void {

@@ -21,7 +21,9 @@ import type {
   ConsumeOptions,
   CreateTableOptions,
   Done,
+  EnqueueOptions,
   FollowOptions,
+  Job,
   ManageOptions,
   Page,
   PageOptions,
@@ -40,6 +42,7 @@ import type {
   WaitOptions,
 } from "./types.js";
 import { waitForChange } from "./watch.js";
+import { Worker, type WorkOptions } from "./worker.js";
 
 const SINGLE_READ: Begin = { ...PLAIN, flags: ONCE };
 const Manage = { create: 0, empty: 1, drop: 2 } as const;
@@ -185,6 +188,15 @@ export class Database {
     await this.#write("add", options, (tx) => tx.add(table, keyCopy, amount));
   }
 
+  /** Adds a job to a queue, in a transaction of its own. */
+  async enqueue(queue: string, payload: Value, options: EnqueueOptions & TableRunOptions = check.NO_OPTIONS): Promise<void> {
+    check.options(options);
+    arg.name("queue", queue);
+    const payloadCopy = arg.data("payload", payload);
+    const delay = { delayMs: arg.delay(options.delayMs) };
+    await this.#write("enqueue", options, (tx) => tx.enqueue(queue, payloadCopy, delay));
+  }
+
   /** Returns false if the table exists already with this kind, and fails if it has another kind. */
   async createTable(name: string, options: CreateTableOptions = check.NO_OPTIONS): Promise<boolean> {
     check.options(options);
@@ -228,14 +240,16 @@ export class Database {
     work: (tx: TableTransaction, commit: TableCommit) => unknown,
     options: ConsumeOptions = check.NO_OPTIONS,
   ): Promise<void> {
-    const wasOpen = !this.#dispatcher.closed;
-    const consumer = new Consumer(this.#dispatcher, this.#runner, name, work, options);
-    try {
-      await consumer.run();
-    } catch (error) {
-      const isStoppedByClose = wasOpen && this.#dispatcher.closed && error instanceof SeriatimError;
-      if (!isStoppedByClose) throw error;
-    }
+    await this.#untilClosed(new Consumer(this.#dispatcher, this.#runner, name, work, options));
+  }
+
+  /**
+   * Calls `perform` for the due jobs of a queue, one at a time and outside any transaction, and then `save` in the transaction that
+   * removes the job. A job that fails is reported in a warning, and is due again after its lease. The call resolves after `idleMs` or
+   * `close`, and rejects when `signal` is aborted or the server refuses the worker.
+   */
+  async work<R>(queue: string, perform: (job: Job) => R | PromiseLike<R>, options: WorkOptions<R> = check.NO_OPTIONS): Promise<void> {
+    await this.#untilClosed(new Worker(this.#dispatcher, this.#runner, queue, perform, options));
   }
 
   /** The key's value as soon as it differs from `seen`, or the unchanged value after `waitMs`. `undefined` stands for an absent key. */
@@ -293,6 +307,17 @@ export class Database {
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
+  }
+
+  /** Runs a consumer or a worker, for which a close is an ordinary end. */
+  async #untilClosed(loop: { run(): Promise<void> }): Promise<void> {
+    const wasOpen = !this.#dispatcher.closed;
+    try {
+      await loop.run();
+    } catch (error) {
+      const isStoppedByClose = wasOpen && this.#dispatcher.closed && error instanceof SeriatimError;
+      if (!isStoppedByClose) throw error;
+    }
   }
 
   #get<V>(lookup: Lookup<V>, table: string, keys: readonly TableKey[], options: CallOptions): Promise<V[]> {

@@ -5,30 +5,36 @@ import { DecodeError } from "../errors.js";
 import type { Key } from "../types.js";
 import { malformed, type Reader, type Writer } from "../wire.js";
 import { type TupleElement, unpack } from "./tuple.js";
-import type { Message, StoredKey, TableChange, TableCommit, TableEntry, Value } from "./types.js";
+import type { Job, Message, StoredKey, TableChange, TableCommit, TableEntry, Value } from "./types.js";
 
-export const Kind = { put: 0, delete: 1, add: 2, set: 3, emit: 4, expiringPut: 5 } as const;
+export const Kind = { put: 0, delete: 1, add: 2, set: 3, emit: 4, expiringPut: 5, enqueue: 6 } as const;
 /** What an extended Follow says about each commit. */
 const CommitKind = { ordinary: 0, emptied: 1, dropped: 2, copy: 3 } as const;
+const LeaseKind = { none: 0, leased: 1, givenUp: 2 } as const;
 
 export interface Write {
   readonly kind: number;
-  /** The table, or the topic of a message. */
+  /** The table or queue, or the topic of a message. */
   readonly name: string;
   readonly key: Key | undefined;
   readonly value: Value | bigint | undefined;
-  /** Only for `Kind.expiringPut`. */
-  readonly timeToLiveMs: number | undefined;
+  /** The time to live of `Kind.expiringPut`, or the delay of `Kind.enqueue`. */
+  readonly durationMs: number | undefined;
   /** At least the size of its encoding. */
   readonly size: number;
 }
 
-export function writeWrite(out: Writer, { kind, name, key, value, timeToLiveMs }: Write): void {
+/** Whether a write of this kind needs an extended request. */
+export function isExtended(kind: number): boolean {
+  return kind === Kind.expiringPut || kind === Kind.enqueue;
+}
+
+export function writeWrite(out: Writer, { kind, name, key, value, durationMs }: Write): void {
   out.u8(kind).text(name);
   if (key !== undefined) out.blob(key);
   if (typeof value === "bigint") out.u64(value);
   else if (value !== undefined) out.blob(value);
-  if (timeToLiveMs !== undefined) out.varint(timeToLiveMs);
+  if (durationMs !== undefined) out.varint(durationMs);
 }
 
 /** Refuses what `toString` would replace: written back, that text would destroy the data. */
@@ -140,6 +146,37 @@ export function readExtendedCommit(reader: Reader): TableCommit {
   if (kind === CommitKind.copy) return { ...commit, isCopy: true };
   if (kind !== CommitKind.emptied && kind !== CommitKind.dropped) throw malformed(`the unknown kind of commit ${kind}`);
   return { ...commit, cleared: { table: reader.text(), dropped: kind === CommitKind.dropped } };
+}
+
+class LeasedJob extends Shown implements Job {
+  constructor(
+    readonly id: string,
+    readonly attempt: number,
+    readonly payloadBytes: Buffer,
+  ) {
+    super();
+  }
+
+  get payload(): string {
+    return decode(this.payloadBytes, "payloadBytes");
+  }
+}
+
+export interface Lease {
+  /** The job's key until another worker takes the job over. */
+  readonly key: Buffer;
+  readonly job: Job;
+  /** The job has had all its attempts, and the server has moved it to the table of failed jobs. */
+  readonly isGivenUp: boolean;
+}
+
+/** Returns nothing if no job is due. */
+export function readLease(reader: Reader): Lease | undefined {
+  const kind = reader.u8();
+  if (kind === LeaseKind.none) return undefined;
+  if (kind !== LeaseKind.leased && kind !== LeaseKind.givenUp) throw malformed(`the unknown result of a lease ${kind}`);
+  const key = reader.blob();
+  return { key, job: new LeasedJob(reader.text(), reader.varint(), reader.blob()), isGivenUp: kind === LeaseKind.givenUp };
 }
 
 /** The items up to the end of a reply. */

@@ -47,10 +47,13 @@ export class Runner {
     this.spares = new Spares(dispatcher);
   }
 
-  /** Runs the program's function. The result has a position only `withPosition`, because that takes an extended request. */
-  run<T>(work: Work<T>, options: TableRunOptions, withPosition: boolean): Promise<Done<T>> {
+  /**
+   * Runs the program's function. The result has a position only `withPosition`, because that takes an extended request.
+   * @param source As for `beginOf`, if `work` only wraps the program's function.
+   */
+  run<T>(work: Work<T>, options: TableRunOptions, withPosition: boolean, source?: string): Promise<Done<T>> {
     check.callable("work", work);
-    const begin = this.beginOf(identify(work), options);
+    const begin = this.beginOf(source ?? identify(work), options);
     const isNested = this.#isNested(options);
     const key = arg.idempotencyKey(options.idempotencyKey);
     return this.#retry(begin, this.boundsOf(begin, options), options, true, async (attempt, number) => {

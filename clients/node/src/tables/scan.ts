@@ -3,7 +3,7 @@
 import { Action, malformed, type Reader, type Writer } from "../wire.js";
 import { type Attempt, ITEMS_MAX } from "./attempt.js";
 import { PartKind, RangePart, writeQuery } from "./query.js";
-import { type Keyed, readAll, type Write } from "./records.js";
+import { type Keyed, Kind, readAll, type Write } from "./records.js";
 import { after, contains, type Selection, writeRange } from "./selection.js";
 
 const FIRST_PAGE = 128;
@@ -74,7 +74,9 @@ export class Scan<Item extends Keyed> implements AsyncIterableIterator<Item> {
   }
 
   readonly #outdatesPage = (write: Write): boolean => {
-    if (write.key === undefined || write.name !== this.#selection.table) return false;
+    if (write.name !== this.#selection.table) return false;
+    // The server chooses the key of a job, so that key may lie anywhere.
+    if (write.key === undefined) return write.kind === Kind.enqueue;
     const key = Buffer.from(write.key);
     const pageEnd = this.#page[0]?.keyBytes ?? (this.#last as Buffer);
     const isInLaterPage = this.#more && contains(after(this.#selection, pageEnd), key);

@@ -9,7 +9,18 @@ import { Read, type ReadResults } from "./read.js";
 import { Kind, readKey, readRow, textOf } from "./records.js";
 import { Scan } from "./scan.js";
 import { selectionOf } from "./selection.js";
-import type { Page, PageOptions, PutOptions, RangeOptions, StoredKey, TableEntry, TableKey, TableScanOptions, Value } from "./types.js";
+import type {
+  EnqueueOptions,
+  Page,
+  PageOptions,
+  PutOptions,
+  RangeOptions,
+  StoredKey,
+  TableEntry,
+  TableKey,
+  TableScanOptions,
+  Value,
+} from "./types.js";
 
 /** The reads of a transaction or a snapshot. Each sees the writes that were made before its call. */
 export class TableReader {
@@ -168,6 +179,12 @@ export class TableTransaction extends TableReader {
   /** Adds a message, which followers get if the transaction commits. */
   emit(topic: string, payload: Value): void {
     this.#attempt.write(Kind.emit, arg.name("topic", topic), undefined, arg.data("payload", payload));
+  }
+
+  /** Adds a job to a queue, where a worker finds it if the transaction commits. */
+  enqueue(queue: string, payload: Value, options: EnqueueOptions = NO_OPTIONS): void {
+    if (options !== NO_OPTIONS) arg.fields(options, "{ delayMs }");
+    this.#attempt.write(Kind.enqueue, arg.name("queue", queue), undefined, arg.data("payload", payload), arg.delay(options.delayMs));
   }
 
   /** Stores up to 64 KiB with the run's idempotency key. A repeated run finds them in its `AlreadyCommittedError`. */

@@ -14,7 +14,7 @@ export interface TableConnectOptions extends ConnectOptions {
   detectNesting?: boolean | undefined;
 }
 
-/** One attempt of a `run`, of a write of the database handle, or of a consumer's transaction. */
+/** One attempt of a `run`, of a write of the database handle, or of a transaction of a consumer or a worker. */
 export interface AttemptReport {
   /** The transaction's label, or else the client's. */
   readonly label: string;
@@ -62,6 +62,11 @@ export interface TableRunOptions extends ManageOptions {
 export interface PutOptions {
   /** The value expires this long after its transaction began. Default: the table's time to live, if it has one. */
   timeToLiveMs?: number | undefined;
+}
+
+export interface EnqueueOptions {
+  /** The job is due this long after its transaction began. Default: 0. */
+  delayMs?: number | undefined;
 }
 
 export interface CreateTableOptions extends ManageOptions {
@@ -151,6 +156,16 @@ export interface ConsumeOptions extends FeedFilter, AttemptOptions {
    * consumer starts over with a first copy instead of failing. A new consumer is refused while one of these tables has rows.
    */
   rebuilds?: readonly string[] | undefined;
+}
+
+/** A job of a queue. `payload` is a getter, like those of an `Entry`. */
+export interface Job {
+  /** The same in all attempts. */
+  readonly id: string;
+  readonly payload: string;
+  readonly payloadBytes: Uint8Array;
+  /** From 1. */
+  readonly attempt: number;
 }
 
 export interface FollowOptions extends FeedFilter, CallOptions {
