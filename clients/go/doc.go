@@ -6,7 +6,8 @@
 // commits, and retries after a conflict. [DB.Snapshot] only reads, and [DB.Follow] delivers the commits in their order.
 //
 // [Key] makes keys from tuples. A [Query] reads from several tables in one request. [DB.Put], [DB.Page] and their like need no
-// function. [DB.Consume] acts on each commit exactly once. Package seriatimtest starts a server for a test.
+// function. [DB.Consume] acts on each commit exactly once, and [DB.Work] performs the jobs of a queue. Package seriatimtest
+// starts a server for a test.
 //
 // # Stores of your own
 //

@@ -130,7 +130,7 @@ func WithToken(token string) Option {
 }
 
 // WithLogger sets where the client reports what it cannot return: a failed rollback in [Client.Run], a panic of an
-// observer, and a [DB.Run] that commits inside another. The default is [slog.Default].
+// observer, a [DB.Run] that commits inside another, and the failures that [DB.Work] outlasts. The default is [slog.Default].
 func WithLogger(logger *slog.Logger) Option {
 	return func(s *settings) error {
 		s.logger = logger

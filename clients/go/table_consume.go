@@ -20,7 +20,10 @@ const (
 
 // A ConsumeOption configures [DB.Consume]. Every [FeedOption] is one, and so are [Serializable], [Lifetime], [Label], [Retries]
 // and [Independent].
-type ConsumeOption interface{ configure(*consumer) error }
+type ConsumeOption interface {
+	configure(*consumer) error
+	configureWorker(*worker) error // so that UntilIdle is a WorkOption too
+}
 
 type consumerOption func(*consumer) error
 
@@ -57,13 +60,18 @@ func Rebuilds(tables ...string) ConsumeOption {
 }
 
 // UntilIdle makes [DB.Consume] return nil once nothing has come for this long. With 0 it returns as soon as it has caught up.
-func UntilIdle(d time.Duration) ConsumeOption {
-	return consumerOption(func(c *consumer) error {
-		if c.idle = d; d < 0 {
-			return errorf(ErrInvalidArgument, "the idle time is negative")
-		}
-		return nil
-	})
+// Likewise, [DB.Work] returns nil once no job has been due for this long.
+func UntilIdle(d time.Duration) ConsumeOption { return idleOption(d) }
+
+type idleOption time.Duration
+
+func (o idleOption) configure(c *consumer) error { return o.storeIn(&c.idle) }
+
+func (o idleOption) storeIn(idle *time.Duration) error {
+	if *idle = time.Duration(o); o < 0 {
+		return errorf(ErrInvalidArgument, "the idle time is negative")
+	}
+	return nil
 }
 
 // BatchSize sets how many commits, or rows of the first copy, share one transaction at most. The default is 128.

@@ -152,9 +152,7 @@ func (tx *TableTx) DeleteRange(ctx context.Context, table string, options ...Sca
 		return 0, err
 	}
 	defer tx.leave()
-	tx.stepping.Lock()
-	tx.scans = slices.DeleteFunc(tx.scans, func(scan *scanRange) bool { return scan.noteRangeWrite(table) })
-	tx.stepping.Unlock()
+	tx.noteRangeWrite(table)
 	call := tx.newCall(ctx)
 	if err := tx.finishParts(&call, parts); err != nil {
 		return 0, tx.fail(&call, err)

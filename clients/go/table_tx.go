@@ -101,7 +101,8 @@ type writeBuffer struct {
 
 func (w *writeBuffer) turnPage() { w.full, w.last, w.count = append(w.full, w.last), writePage{}, 0 }
 
-func buffer[T string | []byte](tx *TableTx, kind byte, table, key string, value T, timeToLive time.Duration) (err error) {
+// buffer adds a write. The duration is the time to live of a put that expires, or the delay of a job.
+func buffer[T string | []byte](tx *TableTx, kind byte, table, key string, value T, duration time.Duration) (err error) {
 	defer func() {
 		if err != nil {
 			tx.setFailure(err)
@@ -117,7 +118,8 @@ func buffer[T string | []byte](tx *TableTx, kind byte, table, key string, value 
 	}
 	defer tx.leave()
 	framing := 10 // at most, for the kind and three lengths
-	if kind == writePutExpiring {
+	hasDuration := kind == writePutExpiring || kind == writeEnqueue
+	if hasDuration {
 		framing += 7
 	}
 	w, size, limit := &tx.writes, len(table)+len(key)+len(value), tx.capacity()-framing
@@ -134,20 +136,29 @@ func buffer[T string | []byte](tx *TableTx, kind byte, table, key string, value 
 		w.last.encoded = make([]byte, 0, max(size+framing, 128))
 	}
 	b := appendText(append(w.last.encoded, kind), table)
-	if kind != writeEmit {
+	if kind == writeEnqueue { // The server chooses the key, so the job may lie anywhere in a scan of the queue.
+		tx.noteRangeWrite(table)
+	} else if kind != writeEmit {
 		b = appendText(b, key)
 		tx.stepping.Lock()
 		tx.scans = slices.DeleteFunc(tx.scans, func(scan *scanRange) bool { return scan.noteWrite(table, key) })
 		tx.stepping.Unlock()
 	}
-	if kind == writePut || kind == writePutExpiring || kind == writeEmit {
+	if kind == writePut || kind == writeEmit || hasDuration {
 		b = appendVarint(b, uint64(len(value)))
 	}
-	if b = append(b, value...); kind == writePutExpiring {
-		b, w.last.isExtended = appendVarint(b, milliseconds(timeToLive)), true
+	if b = append(b, value...); hasDuration {
+		b, w.last.isExtended = appendVarint(b, milliseconds(duration)), true
 	}
 	w.last.encoded, w.count, w.bytes, w.used = b, w.count+1, w.bytes+size, true
 	return nil
+}
+
+// noteRangeWrite tells the open scans of a write to a table whose keys the client does not know.
+func (tx *TableTx) noteRangeWrite(table string) {
+	tx.stepping.Lock()
+	defer tx.stepping.Unlock()
+	tx.scans = slices.DeleteFunc(tx.scans, func(scan *scanRange) bool { return scan.noteRangeWrite(table) })
 }
 
 // runOnce also reports whether an error is this transaction's own failure, with no doubt about another joined to it.

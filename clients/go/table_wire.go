@@ -18,6 +18,13 @@ const (
 	actionQuery // This action and those after it need the extended operation.
 	actionClaim
 	actionManage
+	actionLease
+)
+
+const (
+	leaseNoJob = iota
+	leaseGranted
+	leaseGivenUp
 )
 
 const (
@@ -49,6 +56,7 @@ const (
 	writeSet
 	writeEmit
 	writePutExpiring
+	writeEnqueue
 )
 
 const (

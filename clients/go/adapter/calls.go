@@ -126,6 +126,8 @@ func callHandle(ctx context.Context, db *seriatim.DB, s *step, format *keyFormat
 		return nil, db.Delete(ctx, s.Table, key, options...)
 	case "add":
 		return nil, db.Add(ctx, s.Table, key, s.Amount, options...)
+	case "enqueue":
+		return nil, db.Enqueue(ctx, s.Table, []byte(keyOf(s.Payload)), enqueueOptions(s, options)...)
 	case "scan":
 		entries, err := db.Scan(ctx, s.Table, selection(s)...)
 		return object{"entries": format.entries(entries)}, err
@@ -209,6 +211,30 @@ func consumeOptions(s *step) (options []seriatim.ConsumeOption) {
 	}
 	if s.Batch != nil {
 		options = append(options, seriatim.BatchSize(*s.Batch))
+	}
+	return options
+}
+
+func enqueueOptions(s *step, ofTransaction []seriatim.TxOption) (options []seriatim.EnqueueOption) {
+	for _, option := range ofTransaction {
+		options = append(options, option)
+	}
+	if s.DelayMS != nil {
+		options = append(options, seriatim.Delay(duration(*s.DelayMS)))
+	}
+	return options
+}
+
+// workOptions does not use txOptions, because `queue` and `attempts` mean something else in `table_work`.
+func workOptions(s *step) (options []seriatim.WorkOption) {
+	if s.LeaseMS != nil {
+		options = append(options, seriatim.LeaseFor(duration(*s.LeaseMS)))
+	}
+	if s.Attempts != nil {
+		options = append(options, seriatim.MaxAttempts(*s.Attempts))
+	}
+	if s.IdleMS != nil {
+		options = append(options, seriatim.UntilIdle(duration(*s.IdleMS)))
 	}
 	return options
 }

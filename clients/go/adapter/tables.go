@@ -28,13 +28,15 @@ type tableFields struct {
 	Attempts, Times, Limit, Batch   *int
 	Serializable, Independent, Done bool
 	Reverse, Counters, Drops, Trace bool
-	Copy                            *bool
+	Copy, Saves                     *bool
 	Tables                          []*step
 	Topics, Packed, Rebuilds        []string
 	Tuples                          json.RawMessage // a list in `tuple_pack`, and otherwise a boolean
 	Amount                          int64           `json:",string"`
 	WaitMS                          *float64        `json:"wait_ms"`
 	IdleMS                          *float64        `json:"idle_ms"`
+	LeaseMS                         *float64        `json:"lease_ms"`
+	DelayMS                         *float64        `json:"delay_ms"`
 	DeadlineMS                      *float64        `json:"deadline_ms"`
 	TimeToLiveMS                    *float64        `json:"time_to_live_ms"`
 }
@@ -99,6 +101,8 @@ func (a *adapter) doWithTables(ctx context.Context, db *seriatim.DB, s *step) (o
 		return nil, db.Consume(ctx, s.Name, func(tx *seriatim.TableTx, commit seriatim.Commit) error {
 			return a.operate(ctx, s, &operator{db: db, reader: &tx.TableReader, tx: tx, commit: formatOf(s).commit(commit)})
 		}, consumeOptions(s)...)
+	case "table_work":
+		return nil, a.work(ctx, db, s)
 	case "table_call":
 		format := formatOf(s.Do)
 		result, err := callHandle(ctx, db, s.Do, format)
@@ -135,15 +139,33 @@ func (a *adapter) doWithTables(ctx context.Context, db *seriatim.DB, s *step) (o
 	return nil, fmt.Errorf("unknown op %q", s.Op)
 }
 
+// work runs a worker that leaves each job, and the transaction that finishes it, to the driver.
+func (a *adapter) work(ctx context.Context, db *seriatim.DB, s *step) error {
+	return db.Work(ctx, *s.Queue, func(ctx context.Context, job seriatim.Job) (func(*seriatim.TableTx) error, error) {
+		described := object{"id": job.ID, "payload": textOf(job.Payload), "attempt": job.Attempt}
+		err := a.ask(object{"method": "operate", "step": s.ID, "job": described}).failure()
+		if err != nil || s.Saves != nil && !*s.Saves {
+			return nil, err
+		}
+		return func(tx *seriatim.TableTx) error {
+			return a.operate(ctx, s, &operator{db: db, reader: &tx.TableReader, tx: tx, performed: job.ID})
+		}, nil
+	}, workOptions(s)...)
+}
+
 // operate does the driver's operations, until an answer has none.
 func (a *adapter) operate(ctx context.Context, s *step, o *operator) (last error) {
 	call := object{"method": "operate", "step": s.ID}
 	if o.commit != nil {
 		call["commit"] = o.commit
 	}
+	if o.performed != "" {
+		call["performed"] = o.performed
+	}
 	for {
 		answer := a.ask(call)
 		delete(call, "commit")
+		delete(call, "performed")
 		if answer.Do == nil {
 			return answer.failure()
 		} else if answer.Do.Op == "rethrow" {
@@ -158,12 +180,13 @@ func (a *adapter) operate(ctx context.Context, s *step, o *operator) (last error
 
 // An operator is a transaction, a snapshot or a follower.
 type operator struct {
-	db       *seriatim.DB
-	commit   object // that a consumer's function has got
-	reader   *seriatim.TableReader
-	tx       *seriatim.TableTx
-	scan     *seriatim.Scan
-	follower *seriatim.Follower
+	db        *seriatim.DB
+	commit    object // that a consumer's function has got
+	performed string // the ID of the job that a worker's transaction finishes
+	reader    *seriatim.TableReader
+	tx        *seriatim.TableTx
+	scan      *seriatim.Scan
+	follower  *seriatim.Follower
 }
 
 func (o *operator) do(ctx context.Context, s *step, format *keyFormat) (object, error) {
@@ -181,6 +204,8 @@ func (o *operator) do(ctx context.Context, s *step, format *keyFormat) (object, 
 		return nil, o.tx.SetCounter(s.Table, key, s.Amount)
 	case "emit":
 		return nil, o.tx.Emit(s.Topic, []byte(keyOf(s.Payload)))
+	case "enqueue":
+		return nil, o.tx.Enqueue(s.Table, []byte(keyOf(s.Payload)), enqueueOptions(s, nil)...)
 	case "set_result":
 		return nil, o.tx.SetResult(ctx, s.value())
 	case "nested":
