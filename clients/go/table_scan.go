@@ -66,6 +66,12 @@ type scanRange struct {
 	current                   bool // it has a page, which no write has made stale
 }
 
+// boundsHavePrefix is false if the caller has probably taken the start or the end for relative to the prefix.
+func (r *scanRange) boundsHavePrefix() bool {
+	startHasPrefix := r.start == "" || strings.HasPrefix(r.start, r.prefix)
+	return startHasPrefix && (!r.hasEnd || strings.HasPrefix(r.end, r.prefix))
+}
+
 // newScanRange returns a range even with an error.
 func newScanRange(table string, options []ScanOption) (*scanRange, error) {
 	r := &scanRange{table: table, limit: noLimit}

@@ -49,6 +49,9 @@ impl Part {
                 "delete_range needs a prefix, a start or an end: to delete every key, use Tables::empty_table, or give \
                  an empty prefix",
             )),
+            Part::Delete(selection) if selection.has_bound_outside_prefix() => Err(Error::InvalidCall(
+                "the start or the end of delete_range lacks its prefix: give whole keys, or leave the prefix out",
+            )),
             Part::Entries(selection) | Part::Keys(selection) | Part::Size(selection) | Part::Delete(selection) => {
                 selection.check_sizes()
             }

@@ -73,6 +73,12 @@ impl Selection {
         self.prefix.is_some() || self.start.is_some() || self.end.is_some()
     }
 
+    /// Whether the start or the end does not begin with the prefix, as if it were relative to the prefix.
+    pub(super) fn has_bound_outside_prefix(&self) -> bool {
+        let prefix = self.prefix.as_deref().unwrap_or_default();
+        [&self.start, &self.end].into_iter().flatten().any(|bound| !bound.starts_with(prefix))
+    }
+
     /// The range on the wire, where a `limit` of 0 stands for all keys.
     pub(super) fn range(&self, limit: usize) -> Range<'_> {
         Range {

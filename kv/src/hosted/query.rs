@@ -6,7 +6,7 @@
 use std::ops::Bound;
 
 use seriatim_wire::tables::extended::{EncodedItems, Part, PartResult, Selection};
-use seriatim_wire::tables::{ITEMS_MAX, PAGE_BYTES, Range, Write};
+use seriatim_wire::tables::{ITEMS_MAX, PAGE_BYTES, Write};
 
 use super::held::bounds_of;
 use super::memory::PageSink;
@@ -189,7 +189,6 @@ impl Held<'_> {
             Part::Delete(selection) => {
                 let table = selection.range.table;
                 Held::check_writable(table)?;
-                check_bounds_have_prefix(&selection.range)?;
                 let (keys, cursor) = self.take(selection, Keep::Keys, budget)?.into_keys();
                 for key in &keys {
                     self.write_one(Write::Delete(table, key))?;
@@ -245,18 +244,6 @@ impl Held<'_> {
         }
         Ok(taken)
     }
-}
-
-/// A program may take a start or an end for relative to the prefix. Such a bound lies outside the prefix, and a range
-/// delete would then remove all keys with the prefix.
-fn check_bounds_have_prefix(range: &Range<'_>) -> Result<(), Error> {
-    let start = Some(range.start).filter(|start| !start.is_empty());
-    if [start, range.end].into_iter().flatten().all(|bound| bound.starts_with(range.prefix)) {
-        return Ok(());
-    }
-    Err(Error::argument(
-        "the start or the end of a range delete lacks its prefix: pass whole keys, or leave the prefix out",
-    ))
 }
 
 /// The key after which a selection's cursor continues the scan, if the selection has a cursor.

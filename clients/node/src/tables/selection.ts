@@ -45,6 +45,13 @@ function endWithinTuple(prefix: Buffer, end: Buffer | undefined): Buffer | undef
   return end !== undefined && end.compare(escaped) < 0 ? end : escaped;
 }
 
+/** False if the caller has probably taken the start or the end for relative to the prefix. */
+export function boundsHavePrefix({ prefix = "", start, end }: TableScanOptions): boolean {
+  const prefixBytes = Buffer.from(arg.key(prefix, "prefix"));
+  const hasPrefix = (key: Buffer) => key.subarray(0, prefixBytes.length).equals(prefixBytes);
+  return [start, end].every((bound) => bound === undefined || hasPrefix(Buffer.from(arg.key(bound, "bound"))));
+}
+
 /** The part of a selection that follows this key, in the selection's order. */
 export function after(selection: Selection, key: Buffer): Selection {
   return selection.reverse ? { ...selection, end: key } : { ...selection, start: key, excludesStart: true };

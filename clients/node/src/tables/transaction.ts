@@ -8,7 +8,7 @@ import { PartKind, query, RangePart } from "./query.js";
 import { Read, type ReadResults } from "./read.js";
 import { Kind, readKey, readRow, textOf } from "./records.js";
 import { Scan } from "./scan.js";
-import { selectionOf } from "./selection.js";
+import { boundsHavePrefix, selectionOf } from "./selection.js";
 import type {
   EnqueueOptions,
   Page,
@@ -156,6 +156,9 @@ export class TableTransaction extends TableReader {
         throw new InvalidArgumentError(
           'deleteRange needs a prefix, a start or an end: for all keys, call db.emptyTable or pass { prefix: "" }',
         );
+      }
+      if (!boundsHavePrefix(range)) {
+        throw new InvalidArgumentError("the start or the end of deleteRange lacks its prefix: pass whole keys, or no prefix");
       }
       return async (written) => {
         attempt.hasServerWrites ||= !part.finished;

@@ -106,6 +106,9 @@ async def table_range_deletes(stage: Stage) -> None:
 
     error = await refuses(await db.run(), "invalid-argument", "delete_range")
     expect(re.search("empty_?table", error["message"], re.IGNORECASE), f"the way out in {error['message']!r}")
+    for relative in ({"prefix": ["k"], "end": [{"int": "2"}]}, {"prefix": "k", "start": "2"}):
+        error = await refuses(await db.run(), "invalid-argument", "delete_range", **relative)
+        expect("whole keys" in error["message"], f"the way out in {error['message']!r}")
     tx = await db.run(attempts=1)
     equal((await tx.do("delete_range", prefix=""))["count"], 5, "an explicitly empty prefix")
     await db.put(j="concurrent")

@@ -122,6 +122,15 @@ public final class Range {
         return prefix != null || start != null || end != null;
     }
 
+    /** False if the caller has probably taken the start or the end for relative to the prefix. */
+    boolean boundsHavePrefix() {
+        if (prefix == null) {
+            return true;
+        }
+        boolean startHasPrefix = start == null || startsWith(start, prefix);
+        return startHasPrefix && (end == null || startsWith(end, prefix));
+    }
+
     /**
      * The excluded end, or null. The bytes of ("a") are also a prefix of those of ("a\0b"), in
      * which the next byte is FF. No element starts with that byte, so the end leaves it out.

@@ -97,6 +97,10 @@ public final class TableTransaction extends TableView {
                 Objects.requireNonNull(range, "the range").hasBounds(),
                 "the range to delete is the whole table: call Tables.emptyTable, or give a prefix"
                         + " (even an empty one), a start or an end");
+        Arguments.require(
+                range.boundsHavePrefix(),
+                "the start or the end of the range to delete lacks its prefix: give whole keys, or"
+                        + " no prefix");
         return hosted().deleteRange(range);
     }
 
