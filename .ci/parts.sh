@@ -26,7 +26,7 @@ accounts() {
     ((code == 3))
 }
 
-# The same through two table servers, over a cluster and three stores; then the job queue of the recipes, and the example application.
+# The same through two table servers, over a cluster and three stores; then a job queue, and the example application.
 tables() {
     local code=0
     verify/conformance/table_bank.py --secs 15 --kill-every 0.5 --no-build

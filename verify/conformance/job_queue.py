@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Twelve worker processes run the job queue of docs/recipes.md, while workers and the table server are killed at random.
+"""Twelve worker processes run a job queue as in docs/recipes.md, while workers and the table server are killed at random.
 
-The code is taken from the page. Each job's effect must happen exactly once. Exit code 3 for a violation. With --jobs, the program also
+Each job's effect must happen exactly once. Exit code 3 for a violation. With --jobs, the program also
 prints what a job costs early and late in the run. SERIATIM_BIN names the server's binary.
 """
 
@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import importlib
 import os
 import random
 import subprocess
@@ -21,12 +20,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "clients/python"))
-sys.path.extend(str(Path(__file__).resolve().parents[2] / folder) for folder in ("", "verify/kit", "docs"))
+sys.path.extend(str(Path(__file__).resolve().parents[2] / folder) for folder in ("", "verify/kit"))
 
 import kit
-from check import DOCS, TABLES_ADDRESS, blocks
 from conformance.adapter import BINARY, ROOT, Failure
-from conformance.job_worker import EFFECTS, OUTLIVED, QUICK, READY, SLOW, STALLED
+from conformance.job_worker import EFFECTS, OUTLIVED, QUEUE, QUICK, READY, SLOW, STALLED
 from conformance.servers import SMALL
 from perf.rounds import cpu_seconds
 
@@ -34,28 +32,15 @@ import seriatim
 
 WORKERS = 12
 BACKLOG = 300
-"""With --jobs, the driver keeps this many jobs in the queue, which is more than a claim chooses from."""
+"""With --jobs, the driver keeps this many jobs in the queue, so that no worker runs out of jobs."""
 SHORT_BACKLOG = 40
-"""The same with --secs. In a short queue the workers compete more, and a job is claimed again soon after its lease."""
+"""The same with --secs. In a short queue the workers compete more, and a job is taken again soon after its lease."""
 WINDOW = 1000
 """The number of jobs over which a cost is averaged."""
 SHORT_LEASE_SECONDS = 0.5
-RECIPE_LEASE_SECONDS = 60
+LONG_LEASE_SECONDS = 60
 KILLS_PER_SERVER_KILL = 5
 PATIENCE_SECONDS = 120
-LEASE_CHECK = 'if tx.get("jobs", lease) is None:'
-
-
-def replaced(text: str, old: str, new: str) -> str:
-    if text.count(old) != 1:
-        raise ValueError(f"the queue in docs/recipes.md must contain `{old}` once: change job_queue.py together with the page")
-    return text.replace(old, new)
-
-
-def recipe_source(address: str, checks_lease: bool) -> str:
-    (source,) = (block.text for block in blocks(DOCS / "recipes.md") if "def enqueue(" in block.text)
-    source = replaced(source, TABLES_ADDRESS, address)
-    return source if checks_lease else replaced(source, LEASE_CHECK, "if False:")
 
 
 class Sample(NamedTuple):
@@ -106,13 +91,13 @@ def print_costs(samples: list[Sample], jobs: int) -> None:
 
 
 class Worker(kit.Process):
-    def __init__(self, directory: Path, number: int, pace: str, lease_seconds: float) -> None:
+    def __init__(self, directory: Path, number: int, pace: str, *arguments: object) -> None:
         super().__init__(directory / f"worker-{number}.log")
-        self.pace, self._lease_seconds = pace, lease_seconds
+        self.pace, self._arguments = pace, arguments
 
     def start(self) -> None:
-        path = os.pathsep.join(map(str, (self.log.parent, ROOT / "clients/python", ROOT / "verify/conformance")))
-        command = sys.executable, "-m", "conformance.job_worker", self.pace, self._lease_seconds
+        path = os.pathsep.join(map(str, (ROOT / "clients/python", ROOT / "verify/conformance")))
+        command = sys.executable, "-m", "conformance.job_worker", self.pace, *self._arguments
         self.spawn(*command, stdin=subprocess.PIPE, env={**os.environ, "PYTHONPATH": path})
 
 
@@ -121,8 +106,7 @@ class QueueRun:
 
     def __init__(self, server: kit.Server, workers: list[Worker], arguments: argparse.Namespace) -> None:
         self._server, self._workers, self._arguments = server, workers, arguments
-        self._recipe = importlib.import_module("recipe")
-        self._db: seriatim.Tables = self._recipe.db
+        self._db = seriatim.open_tables(server.address, timeout=60)
         self._killed_servers_cpu_seconds = 0.0
         self.jobs_added = 0
         self.kills = Counter[str]()
@@ -134,7 +118,7 @@ class QueueRun:
         kill_at = started + self._arguments.kill_every
         backlog = SHORT_BACKLOG if self._arguments.jobs is None else BACKLOG
         is_adding = True
-        while (waiting := self._db.count("jobs")) or is_adding:
+        while (waiting := self._db.count(QUEUE)) or is_adding:
             now, jobs_done = time.monotonic(), self.jobs_added - waiting
             if not self.samples or jobs_done > self.samples[-1].jobs_done:
                 progress_at = now
@@ -175,7 +159,7 @@ class QueueRun:
 
         def enqueue_all(tx: seriatim.TableTransaction) -> None:
             for number in numbers:
-                self._recipe.enqueue(tx, str(number))
+                tx.enqueue(QUEUE, str(number))
 
         self._db.run(enqueue_all)
         self.jobs_added += len(numbers)
@@ -214,13 +198,12 @@ def check(arguments: argparse.Namespace, directory: Path, stack: contextlib.Exit
     storage = "disk" if arguments.no_kills else "lossy"
     server = kit.TableServer(BINARY, directory / "data", *SMALL, "--storage", storage, address=kit.reserved_address())
     stack.enter_context(server.start())
-    (directory / "recipe.py").write_text(recipe_source(server.address, checks_lease=arguments.inject_bug is None))
-    sys.path.insert(0, str(directory))
 
     paces = [] if arguments.no_kills else [STALLED, SLOW, SLOW]
     paces += [QUICK] * (WORKERS - len(paces))
-    lease_seconds = RECIPE_LEASE_SECONDS if arguments.no_kills else SHORT_LEASE_SECONDS
-    workers = [stack.enter_context(Worker(directory, number, pace, lease_seconds)) for number, pace in enumerate(paces)]
+    lease_seconds = LONG_LEASE_SECONDS if arguments.no_kills else SHORT_LEASE_SECONDS
+    options = lease_seconds, server.address, arguments.inject_bug or ""
+    workers = [stack.enter_context(Worker(directory, number, pace, *options)) for number, pace in enumerate(paces)]
     for worker in workers:
         worker.start()
     for worker in workers:

@@ -12,7 +12,7 @@ Answer = Union[None, str, Json]
 
 
 class Scope:
-    """A step that takes operations: a run, a snapshot, a follower or a consumer."""
+    """A step that takes operations: a run, a snapshot, a follower, a consumer or a worker."""
 
     def __init__(self, db: Tables, op: str, options: Json) -> None:
         self._table, self._id = db.table, db.adapter.number()
@@ -83,6 +83,25 @@ class Scope:
             commits.append(call["commit"])
             self._answers.put_nowait(None if effect is None else await effect(self, call["commit"]))
         return commits
+
+    async def next_job(self) -> Optional[Json]:
+        """Waits until a worker calls `perform`. None if the worker returns."""
+        call = await self._next_call()
+        if call is not None and "job" not in call:
+            raise Failure(f"the worker has called {call} instead of `perform`")
+        return None if call is None else dict(call["job"])
+
+    async def enter_save(self) -> object:
+        """Leaves a worker's `perform`, and returns the result that its `save` gets."""
+        self.answer()
+        call = await self._next_call()
+        if call is None or "performed" not in call:
+            raise Failure("the worker has not called `save`")
+        return call["performed"]
+
+    def answer(self, answer: Answer = None) -> None:
+        """Leaves a worker's function, and does not wait for the next call."""
+        self._answers.put_nowait(answer)
 
     def abandon(self) -> None:
         self._answers.put_nowait("the scenario is over")
@@ -158,6 +177,10 @@ class Tables:
         return await Scope(
             self, "table_consume", {"name": self.table, "tables": [{"table": self.table}], **options}
         ).each_commit(effect)
+
+    def work(self, **options: object) -> Scope:
+        """Starts a worker for the queue `table`."""
+        return Scope(self, "table_work", {"queue": self.table, **options})
 
     async def call(self, op: str, **fields: object) -> Json:
         """An operation on the database handle."""

@@ -36,6 +36,8 @@ def _extended_calls(db: Tables) -> dict[str, Callable[[], Awaitable[object]]]:
         "filter": lambda: db.follow(tables=[{"table": db.table}]),
         "wait_for_change": lambda: db.call("wait_for_change", key="a", seen=None, wait_ms=50),
         "consume": lambda: db.consume(idle_ms=0),
+        "enqueue": lambda: db.call("enqueue", payload=""),
+        "work": lambda: db.work(idle_ms=0).next_job(),
     }
 
 
