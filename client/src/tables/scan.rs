@@ -7,6 +7,7 @@ use std::iter::FusedIterator;
 use std::str::FromStr;
 
 use seriatim_types::tuple::{self, Pack, Unpack};
+use seriatim_wire::tables::extended::Timing;
 use seriatim_wire::tables::extended::{self, Answer, Extension, Part, PartResult};
 use seriatim_wire::tables::replies::Found;
 use seriatim_wire::tables::{Action, ITEMS_MAX, Write, Writes};
@@ -123,8 +124,13 @@ impl<'a> Scan<'a> {
 
     /// Whether the transaction may have changed a key of the page since the last step.
     fn is_page_outdated(&self, state: &State) -> bool {
+        let changes_page = |(write, timing): (Write<'_>, _)| match timing {
+            // The server chooses the key of a job.
+            Some(Timing::DueAfter(_)) => write.table() == Some(self.ahead.table_name()),
+            _ => self.is_ahead(write),
+        };
         state.range_deletes != self.seen_range_deletes
-            || Writes(&state.writes[self.seen_write_bytes..]).iter().any(|write| self.is_ahead(write))
+            || Writes(&state.writes[self.seen_write_bytes..]).with_timings().any(changes_page)
     }
 
     fn fetch_page(&self, state: &mut State) -> Result<Page, Error> {

@@ -121,6 +121,7 @@ impl Tables {
                 }
                 Ok(Leased::GivenUp(QueuedJob { id, attempts, .. })) => {
                     warn(queue, format_args!("job {id} has moved to table {queue}.failed after {attempts} attempts"));
+                    last_job = Instant::now();
                 }
                 Ok(Leased::Nothing) if last_job.elapsed() >= options.idle => break,
                 Ok(Leased::Nothing) => thread::sleep(pause().min(options.idle.saturating_sub(last_job.elapsed()))),

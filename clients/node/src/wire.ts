@@ -29,7 +29,7 @@ export const Op = {
   extendedFollow: 43,
 } as const;
 
-/** The actions of `Op.transaction`. The last three need `Op.extendedTransaction`. */
+/** The actions of `Op.transaction`. The last four need `Op.extendedTransaction`. */
 export const Action = {
   write: 0,
   get: 1,

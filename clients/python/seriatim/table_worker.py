@@ -66,8 +66,7 @@ class Worker:
     def leasing(self) -> Iterator[Run]:
         """The block that runs the transaction of `lease`. It swallows the failures that may pass."""
         try:
-            # The program has passed no function for this transaction, so `on_attempt` is not called.
-            yield Run(self._client, Worker.lease, Options(independent=True), reports_attempts=False)
+            yield Run(self._client, Worker.lease, Options(independent=True))
         except SeriatimError as error:
             if from_handler(error) or _is_permanent(error):
                 raise

@@ -221,8 +221,8 @@ impl<'h> Held<'h> {
         self.check_not_managing()?;
         let writes: SmallVec<[_; 4]> = writes.with_timings().collect();
         if let Some(rebuilt) = &self.rebuilt {
-            for &(write, _) in &writes {
-                rebuilt.check(write)?;
+            for &(write, timing) in &writes {
+                rebuilt.check(write, timing)?;
             }
         }
         // All counters are noted first, because an add anywhere in the request makes a new table one of counters.
@@ -250,7 +250,7 @@ impl<'h> Held<'h> {
     pub(super) fn write_one(&mut self, write: Write<'_>) -> Result<(), Error> {
         self.check_not_managing()?;
         if let Some(rebuilt) = &self.rebuilt {
-            rebuilt.check(write)?;
+            rebuilt.check(write, None)?;
         }
         self.note_written(write, Patience::Full)?;
         self.buffer(write, None)

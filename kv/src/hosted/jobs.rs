@@ -21,6 +21,7 @@ pub(super) use self::offers::Offers;
 use super::Held;
 use crate::error::Error;
 use crate::read::Entry;
+use crate::read::row::Table;
 
 /// The number of jobs that a lease expects to read. The first jobs are often being leased by other workers.
 const EXPECTED_JOBS: usize = 16;
@@ -30,6 +31,8 @@ const CONTENDED_CHOICES: usize = 32;
 const READ_JOBS_MAX: usize = 1024;
 /// A lease reads no further job after this many bytes of payloads.
 const READ_BYTES_MAX: usize = 8 * PAGE_BYTES;
+/// A smaller pointer is from the first second of 1970. So a key with four small numbers is an application's own key.
+const POINTER_MIN: u64 = 1_000_000_000;
 
 /// The key of a job's row.
 #[derive(Clone, Copy)]
@@ -49,14 +52,16 @@ impl JobKey {
 
     /// Fails for any other key, because the program has probably named a table that is no queue.
     fn unpack(queue: &str, key: &[u8]) -> Result<JobKey, Error> {
-        let (due_ms, pointer, index, attempts) = tuple::unpack(key).map_err(|_| {
-            Error::argument(format!(
+        match tuple::unpack(key) {
+            Ok((due_ms, pointer @ POINTER_MIN.., index, attempts)) => {
+                Ok(JobKey { due_ms, enqueued_by: WritePointer(pointer), index, attempts })
+            }
+            _ => Err(Error::argument(format!(
                 "key {} of table {} is no job: give the queue a table of its own, or delete that key",
                 quote_key(key),
                 quote(queue)
-            ))
-        })?;
-        Ok(JobKey { due_ms, enqueued_by: WritePointer(pointer), index, attempts })
+            ))),
+        }
     }
 
     fn with_payload(self, payload: Vec<u8>) -> QueuedJob {
@@ -74,18 +79,18 @@ impl Held<'_> {
         let due_ms = self.tx().ms_since_epoch().saturating_add(delay_ms);
         let key = JobKey { due_ms, enqueued_by: self.tx(), index, attempts: 0 }.pack();
         let known = self.table(queue)?;
+        check_lasting(&known.table)?;
         self.tx.put(&known.table, &key, payload)
     }
 
     /// Leases a due job, or gives the job up. `is_retry` says that the worker's last attempt at a lease has failed. May
-    /// wait for the stores.
+    /// wait for the stores. As with a range delete, the server counts the payload's memory only with the reply.
     pub fn lease(&mut self, lease: &Lease<'_>, is_retry: bool) -> Result<Leased, Error> {
         let failed_table = lease.failed_table();
         Held::check_writable(lease.queue)?;
-        // A bad name must show at the worker's start, and not with the first job that fails.
+        check_lasting(&self.table(lease.queue)?.table)?;
         if let Some(failed_table) = &failed_table {
-            Held::check_writable(failed_table)?;
-            self.table(failed_table)?;
+            self.check_takes_failed_jobs(failed_table)?;
         }
         if is_retry {
             self.host.offers.note_contention(lease.queue);
@@ -101,6 +106,16 @@ impl Held<'_> {
         let leased = JobKey { due_ms, attempts: due.attempts.saturating_add(1), ..due }.with_payload(value);
         self.write_one(Write::Put(lease.queue, &leased.key, &leased.payload))?;
         Ok(Leased::Job(leased))
+    }
+
+    /// A table that cannot take the failed jobs must show at the worker's start, and not with the first job that fails.
+    fn check_takes_failed_jobs(&self, name: &str) -> Result<(), Error> {
+        Held::check_writable(name)?;
+        if self.table(name)?.table.is_counters() {
+            let remedy = "drop that table, or give the queue another name";
+            return Err(Error::argument(format!("table {} holds counters, and no failed jobs: {remedy}", quote(name))));
+        }
+        Ok(())
     }
 
     /// The oldest due job that no other worker is about to lease. If there is no such job, any due job, because the
@@ -127,4 +142,15 @@ impl Held<'_> {
             Ok(fastrand::choice(passed))
         })
     }
+}
+
+/// Fails for a table with a time to live, in which waiting jobs would vanish unnoticed.
+fn check_lasting(queue: &Table) -> Result<(), Error> {
+    if !queue.expires() {
+        return Ok(());
+    }
+    Err(Error::argument(format!(
+        "table {} has a time to live, so its jobs could expire: give the queue a table without a time to live",
+        quote(queue.name())
+    )))
 }

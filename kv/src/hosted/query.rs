@@ -255,9 +255,8 @@ fn key_of_cursor(selection: &Selection<'_>) -> Result<Option<Vec<u8>>, Error> {
     // The cursor of another list would give an empty page, or the first page again. A start or an end is not checked,
     // because such a bound may move between two pages, for example with the clock.
     if !key.starts_with(selection.range.prefix) {
-        return Err(Error::argument(
-            "the cursor is from a scan of another prefix: pass the prefix of its page, or start without a cursor",
-        ));
+        let remedy = "pass the prefix of its page, or start without a cursor";
+        return Err(Error::argument(format!("the cursor is from a scan of another prefix: {remedy}")));
     }
     Ok(Some(key))
 }

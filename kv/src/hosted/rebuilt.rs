@@ -1,10 +1,11 @@
 //! The limit on the writes of a consumer that rebuilds its tables.
 //!
-//! A rebuild empties the consumer's rebuilt tables, and hands the consumer all rows again. A message, or a write to any
-//! other table, would then happen twice.
+//! A rebuild empties the consumer's rebuilt tables, and hands the consumer all rows again. A message, a job, or a write to
+//! any other table would then happen twice.
 
 use seriatim_core::text::quote;
 use seriatim_wire::tables::Write;
+use seriatim_wire::tables::extended::Timing;
 
 use crate::error::Error;
 
@@ -19,8 +20,13 @@ impl RebuiltTables {
     }
 
     /// Fails if a rebuild would repeat this write.
-    pub fn check(&self, write: Write<'_>) -> Result<(), Error> {
+    pub fn check(&self, write: Write<'_>, timing: Option<Timing>) -> Result<(), Error> {
         let problem = match write.table() {
+            // No worker could write to a queue that is a rebuilt table.
+            Some(_) if matches!(timing, Some(Timing::DueAfter(_))) => {
+                "a rebuild would repeat this consumer's job: leave the job to a second consumer that rebuilds no table"
+                    .to_owned()
+            }
             Some(table) if self.0.iter().any(|rebuilt| rebuilt == table) => return Ok(()),
             Some(table) => format!(
                 "a rebuild would repeat this consumer's write to table {}: leave the write to a second consumer that \

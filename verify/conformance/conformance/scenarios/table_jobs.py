@@ -7,7 +7,7 @@ import asyncio
 from ..adapter import Json
 from ..handles import NEVER
 from ..scenario import Stage, equal, expect, fails, scenario
-from ..tables import Scope, Tables
+from ..tables import Scope, Tables, integer
 
 
 async def _jobs_done(db: Tables, **options: object) -> list[Json]:
@@ -35,8 +35,10 @@ async def table_jobs_commit_with_their_transaction(stage: Stage) -> None:
     tx = await db.run()
     for payload in ("first", "hex:00ff", ""):
         await tx.do("enqueue", payload=payload)
+    await tx.do("scan")
+    await tx.next(1)
     await tx.do("enqueue", payload="delayed", delay_ms=NEVER)
-    equal(len(await tx.scan()), 4, "a scan of the transaction's own jobs")
+    equal([value for _, value in await tx.next()], ["hex:00ff", "", "delayed"], "the rest of a scan of own jobs")
     await tx.end()
     await db.call("enqueue", payload="last", idempotency_key=db.table)
     await fails(db.call("enqueue", payload="repeated", idempotency_key=db.table), "already-committed")
@@ -95,13 +97,36 @@ async def table_failing_job_is_given_up(stage: Stage) -> None:
 @scenario()
 async def table_worker_refuses_what_is_no_queue(stage: Stage) -> None:
     db = await stage.tables()
-    await db.call("put", keys=[["alice"]], value="no job")
     await db.call("enqueue", payload="job")
-    error = await fails(_jobs_done(db), "invalid-argument")
-    expect("delete that key" in error["message"], f"the way out in {error['message']!r}")
-    await db.call("delete", key=["alice"])
+    for key in (["alice"], [integer(1)] * 4):
+        await db.call("put", keys=[key], value="no job")
+        error = await fails(_jobs_done(db), "invalid-argument")
+        expect("delete that key" in error["message"], f"the way out in {error['message']!r}")
+        await db.call("delete", key=key)
     equal(len(await _jobs_done(db, attempts=0)), 1, "the jobs after that delete")
     await fails(_jobs_done(db, lease_ms=0), "invalid-argument")
     await fails(_jobs_done(db, queue="seriatim.jobs"), "invalid-argument")
-    await db.call("add", table=f"{db.table}-counters", key="n", amount="1")
-    await fails(db.call("enqueue", table=f"{db.table}-counters", payload="job"), "invalid-argument")
+
+    expiring, counters = f"{db.table}-expiring", f"{db.table}.failed"
+    await db.call("create_table", table=expiring, time_to_live_ms=NEVER)
+    await db.call("create_table", table=counters, counters=True)
+    for table in (expiring, counters):
+        await fails(db.call("enqueue", table=table, payload="job"), "invalid-argument")
+    for queue in (expiring, db.table):
+        await fails(_jobs_done(db, queue=queue), "invalid-argument")
+
+
+@scenario()
+async def table_consumer_enqueues_unless_it_rebuilds(stage: Stage) -> None:
+    db = await stage.tables((await stage.shared.tables_with_drops()).address)
+    queue = f"{db.table}-jobs"
+    await db.put(a="1")
+
+    async def enqueue(tx: Scope, _: Json) -> None:
+        await tx.do("enqueue", table=queue, payload="job")
+
+    error = await fails(db.consume(enqueue, idle_ms=0, rebuilds=[queue]), "invalid-argument")
+    expect("second consumer" in error["message"], f"the way out in {error['message']!r}")
+    await db.step("table_remove_holder", holder=db.table)
+    await db.consume(enqueue, idle_ms=0)
+    equal(len(await _jobs_done(db, queue=queue)), 1, "the jobs of a consumer that rebuilds nothing")

@@ -99,7 +99,6 @@ pub struct Step {
     pub batch: Option<u32>,
     pub rebuilds: Option<Vec<String>>,
 
-    pub queue: String,
     pub delay_ms: u64,
     pub lease_ms: Option<u64>,
     pub saves: Option<bool>,

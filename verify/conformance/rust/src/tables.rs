@@ -117,7 +117,8 @@ pub fn perform(opened: &Opened, step: &Step, driver: &Driver) -> Result<Value, F
             };
             // The step's `attempts` are those of a job.
             let run = RunOptions { attempts_max: RunOptions::default().attempts_max, ..options };
-            db.work(&step.queue, work_options(step).transactions(run), perform, save)?;
+            let queue = String::from_utf8_lossy(step.queue.as_ref().map(Key::as_ref).unwrap_or_default());
+            db.work(&queue, work_options(step).transactions(run), perform, save)?;
         }
         "table_attempts" => return Ok(json!({"attempts": std::mem::take(&mut *opened.attempts.lock().unwrap())})),
         "table_get" => return Ok(values_fields(&db.get_many(&step.table, &step.keys)?)),
