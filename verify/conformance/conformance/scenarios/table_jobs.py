@@ -44,7 +44,9 @@ async def table_jobs_commit_with_their_transaction(stage: Stage) -> None:
     await fails(db.call("enqueue", payload="repeated", idempotency_key=db.table), "already-committed")
 
     jobs = await _jobs_done(db)
-    equal([(job["payload"], job["attempt"]) for job in jobs], [("first", 1), ("hex:00ff", 1), ("", 1), ("last", 1)], "the jobs")
+    equal(
+        [(job["payload"], job["attempt"]) for job in jobs], [("first", 1), ("hex:00ff", 1), ("", 1), ("last", 1)], "the jobs"
+    )
     equal(len({job["id"] for job in jobs}), 4, "different IDs")
     equal([value for _, value in (await db.call("scan"))["entries"]], ["delayed"], "the rest of the queue")
 

@@ -78,7 +78,13 @@ async def table_pages(stage: Stage) -> None:
     equal((await tx.do("page", limit=2, cursor=cursor))["entries"], [["k000x", "own"], ["k001", "v"]], "after a deleted key")
     await tx.end()
     equal(_keys(await first.call("page", start="l", limit=9, cursor=cursor)), ["l"], "a cursor does not widen a range")
-    misuses: list[Json] = [{"cursor": "no cursor"}, {"reverse": True}, {"prefix": "j"}, {"prefix": "l"}, {"table": f"{first.table}-other"}]
+    misuses: list[Json] = [
+        {"cursor": "no cursor"},
+        {"reverse": True},
+        {"prefix": "j"},
+        {"prefix": "l"},
+        {"table": f"{first.table}-other"},
+    ]
     for misuse in misuses:
         await fails(first.call("page", **{"limit": 2, "cursor": cursor, **misuse}), "invalid-argument")
 
