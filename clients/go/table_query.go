@@ -147,7 +147,7 @@ func (tx *TableTx) DeleteRange(ctx context.Context, table string, options ...Sca
 	} else if !parts[0].rest.isBounded {
 		const remedy = `pass Prefix, TuplePrefix, StartAt or EndBefore; to delete all keys, pass Prefix("") or call DB.EmptyTable`
 		return 0, tx.refuse(errorf(ErrInvalidArgument, "DeleteRange has no range in table %q: %s", table, remedy))
-	} else if !parts[0].rest.boundsHavePrefix() {
+	} else if parts[0].rest.hasBoundOutsidePrefix {
 		const remedy = "pass whole keys, or no prefix"
 		return 0, tx.refuse(errorf(ErrInvalidArgument, "the start or the end of DeleteRange lacks its prefix: %s", remedy))
 	}

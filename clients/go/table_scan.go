@@ -63,13 +63,8 @@ type scanRange struct {
 	reverse, keysOnly         bool
 	isTuplePrefix             bool
 	isBounded                 bool // an option has given a prefix, a start or an end
+	hasBoundOutsidePrefix     bool // the caller has probably taken the start or the end for relative to the prefix
 	current                   bool // it has a page, which no write has made stale
-}
-
-// boundsHavePrefix is false if the caller has probably taken the start or the end for relative to the prefix.
-func (r *scanRange) boundsHavePrefix() bool {
-	startHasPrefix := r.start == "" || strings.HasPrefix(r.start, r.prefix)
-	return startHasPrefix && (!r.hasEnd || strings.HasPrefix(r.end, r.prefix))
 }
 
 // newScanRange returns a range even with an error.
@@ -86,6 +81,9 @@ func newScanRange(table string, options []ScanOption) (*scanRange, error) {
 	} else if err := checkKeys(table, r.prefix, r.start, r.end); err != nil {
 		return r, err
 	}
+	startLacksPrefix := r.start != "" && !strings.HasPrefix(r.start, r.prefix)
+	endLacksPrefix := r.hasEnd && !strings.HasPrefix(r.end, r.prefix)
+	r.hasBoundOutsidePrefix = startLacksPrefix || endLacksPrefix
 	// After a packed tuple, the byte FF can only continue the tuple's last element. A prefix of the greatest length has nothing after it.
 	if r.isTuplePrefix && len(r.prefix) < keyBytesMax {
 		if end := r.prefix + "\xff"; !r.hasEnd || end < r.end {

@@ -260,7 +260,7 @@ fn no_rows_of_others_are_put_at_risk_of_a_rebuild() {
     peer.write(&[Write::Put("source", b"a", b""), Write::Put("index", b"of another program", b"")]).unwrap();
     let without_copy = Filter { skips_copy: true, ..only_source() };
     for (filter, table, way_out) in [
-        (only_source(), "index", "empty_table"),
+        (only_source(), "index", "empty the table"),
         (only_source(), "source", "another table"),
         (only_source(), "seriatim.consumers", "reserved"),
         (without_copy, "counts", "first copy"),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from ..adapter import Json
+from ..adapter import Json, StepError
 from ..handles import NEVER
 from ..scenario import Stage, equal, expect, fails, scenario
 from ..tables import Scope, Tables, integer
@@ -93,7 +93,10 @@ async def table_failing_job_is_given_up(stage: Stage) -> None:
     equal((await db.call("count"))["count"], 0, "the jobs in the queue")
     equal((await db.call("counter", table=effects, key="saved"))["value"], "0", "the effects")
     await db.step("close")
-    equal(await worker.next_job(), None, "the worker after the client's close")
+    try:
+        equal(await worker.next_job(), None, "the worker after the client's close")
+    except StepError as ended:  # Go reports the close as an error, as is usual there.
+        expect("closed" in str(ended), f"the close in {ended}")
 
 
 @scenario()
