@@ -69,6 +69,8 @@ def key(value: Any) -> bytes:
         encoded = value.encode()
     elif type(value) in (int, float):
         raise errors.WrongType(f"a key must be str, bytes or a tuple, not {type(value).__name__}: pass (number,)")
+    elif value is None:
+        raise errors.WrongType("a key must be str, bytes or a tuple, not None: check the lookup that has given the key")
     elif isinstance(value, list) and not hasattr(type(value), "__bytes__"):
         raise errors.WrongType(
             f"a key must be str, bytes or a tuple, not {type(value).__name__}: "
