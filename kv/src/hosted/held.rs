@@ -219,28 +219,33 @@ impl<'h> Held<'h> {
             return Ok(true);
         }
         self.check_not_managing()?;
-        let writes: SmallVec<[_; 4]> = writes.with_timings().collect();
+        // A loop decodes each write straight into its place, whereas `collect` copies the writes and then the list.
+        let mut decoded = SmallVec::<[_; 4]>::new();
+        for write in writes.with_timings() {
+            decoded.push(write);
+        }
+        let writes = &decoded[..];
         if let Some(rebuilt) = &self.rebuilt {
-            for &(write, timing) in &writes {
+            for &(write, timing) in writes {
                 rebuilt.check(write, timing)?;
             }
         }
         // All counters are noted first, because an add anywhere in the request makes a new table one of counters.
         let mut has_new_table = false;
-        for &(write, _) in &writes {
+        for &(write, _) in writes {
             if let Write::Add(table, ..) | Write::Set(table, ..) = write {
                 self.note_counted(table);
             }
             has_new_table = has_new_table || !self.note_written(write, Patience::None)?;
         }
         if has_new_table {
-            for &(write, _) in &writes {
+            for &(write, _) in writes {
                 if !self.note_written(write, patience)? {
                     return Ok(false);
                 }
             }
         }
-        for &(write, timing) in &writes {
+        for &(write, timing) in writes {
             self.buffer(write, timing)?;
         }
         Ok(true)

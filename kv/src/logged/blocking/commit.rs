@@ -106,21 +106,24 @@ impl Driver {
         // Collecting would reuse the much larger allocation of `batch`, and copy it to shrink it.
         let mut ends = Vec::with_capacity(batch.len());
         ends.extend(batch.into_iter().map(|commit| {
-            let InBatch { open, snapshot, prepared } = commit?;
-            let Prepared { changes, entry, writes, reads } = prepared;
+            // The prepared commit is large, so it is borrowed in its place instead of being moved out.
+            let (open, snapshot, Prepared { changes, entry, writes, reads }) = match commit {
+                Ok(InBatch { open, ref snapshot, ref prepared }) => (open, snapshot, prepared),
+                Err(error) => return Err(error),
+            };
             let tx = open.tx();
             let mut outcome = outcomes.next().expect("an outcome for each commit");
             if let Err(WritesFailure::Feed(FeedError::OverLimit { .. })) = outcome {
                 // A sequencer with small log segments may not take the writes in one piece. This call sends the commit
                 // alone, in smaller pieces.
-                outcome = built_in.commit_to_feed(tx, &changes, feed, &entry);
+                outcome = built_in.commit_to_feed(tx, changes, feed, entry);
             }
             let end = match answer_of(outcome)? {
                 Err(CommitFailure::Unknown(cause)) => return Err(Error::Unknown { tx, source: Some(cause) }),
-                answer => conclude(open, answer, &writes, &reads, &RetryPolicy::default(), drop)?,
+                answer => conclude(open, answer, writes, reads, &RetryPolicy::default(), drop)?,
             };
             if let Some(csn) = end.csn {
-                core.note_commit(&snapshot, tx, csn, &entry);
+                core.note_commit(snapshot, tx, csn, entry);
             }
             Ok(end)
         }));

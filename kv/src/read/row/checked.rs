@@ -72,7 +72,7 @@ impl Table {
     /// Encodes the table's name and a key, and appends `ending`. The ending decides whether the result is the key's
     /// row, the bound right after that row, or the name of a key prefix.
     fn key_ending(&self, key: &[u8], ending: [u8; 2]) -> Result<Vec<u8>, Error> {
-        let mut row = Vec::new();
+        let mut row = Vec::with_capacity(self.row_capacity(key));
         self.encode_key(key, ending, &mut row)?;
         Ok(row)
     }
@@ -87,12 +87,16 @@ impl Table {
             return Err(Error::KeyTooLong { table: self.name.to_string(), len: key.len(), max: KEY_BYTES_MAX });
         }
         row.clear();
-        // Escaping turns each zero byte into two bytes. Keys that are numbers have many zeros, so the capacity includes
-        // up to 16 bytes for them.
-        row.reserve_exact(self.prefix.len() + key.len() + key.len().min(16) + 2);
+        row.reserve_exact(self.row_capacity(key));
         row.extend_from_slice(&self.prefix);
         escape(key, |piece| row.extend_from_slice(piece));
         row.extend_from_slice(&ending);
         Ok(())
+    }
+
+    /// The bytes that the row of a key probably takes. Escaping turns each zero byte into two bytes. Keys that are
+    /// numbers have many zeros, so the capacity includes up to 16 bytes for them.
+    fn row_capacity(&self, key: &[u8]) -> usize {
+        self.prefix.len() + key.len() + key.len().min(16) + 2
     }
 }
