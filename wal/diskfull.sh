@@ -5,7 +5,7 @@
 # frees the space until commits resume, fills the disk again, kills the server, and starts it four times with no free space.
 # With xfs-reflink and btrfs-snapshot the log shares its blocks with a copy, so even overwriting needs space.
 #
-# Needs root, a loop device and each mkfs; reports and skips the cases that cannot run. Removes its files and mounts on exit.
+# Needs root, a loop device and each mkfs; exits with 1 at a file system that it cannot create. Removes its files and mounts on exit.
 # Set SERIATIM_BIN to use an existing binary.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
@@ -13,8 +13,8 @@ root=$(cd "$(dirname "$0")/.." && pwd)
 cycles=${1:-50}
 shift $(($# < 1 ? 0 : 1))
 if [ "$(id -u)" != 0 ] || ! losetup -f >/dev/null 2>&1; then
-    echo "skipped: root and a free loop device are needed"
-    exit 0
+    echo "cannot create file systems: run as root, on a machine with a free loop device" >&2
+    exit 1
 fi
 
 seriatim=${SERIATIM_BIN:-$root/target/release/seriatim}
@@ -62,13 +62,13 @@ make_file_system() {
 }
 
 for kind in ${FILE_SYSTEMS:-ext4 xfs xfs-reflink btrfs btrfs-snapshot overlayfs tmpfs}; do
-    if make_file_system "$kind"; then
-        echo "$kind:" >&2
-        snapshot=()
-        [ ! -e "$directory/snapshot" ] || snapshot=(--snapshot "$directory/snapshot")
-        "$seriatim" check kills --data "$mount/data" --fill "${snapshot[@]}" --cycles "$cycles" "$@"
-    else
-        echo "skipped: $kind cannot be made or mounted here"
+    if ! make_file_system "$kind"; then
+        echo "cannot create or mount $kind: install its mkfs and its kernel module, or leave it out of FILE_SYSTEMS" >&2
+        exit 1
     fi
+    echo "$kind:" >&2
+    snapshot=()
+    [ ! -e "$directory/snapshot" ] || snapshot=(--snapshot "$directory/snapshot")
+    "$seriatim" check kills --data "$mount/data" --fill "${snapshot[@]}" --cycles "$cycles" "$@"
     unmount
 done

@@ -5,11 +5,12 @@
 # cut would; the backing file keeps the flushed ones. Each cycle puts a server under load, cuts the power, kills the server,
 # remounts the file system, and verifies every acknowledged commit.
 #
-# With --embedded a program that calls `Db::open` takes the server's place, and each cycle also makes the disk's writes fail
+# With --embedded a program with a logged database takes the server's place, and each cycle also makes the disk's writes fail
 # and restarts the program without a remount. ext4 then has its journal on a second device, so that it stays writable.
 # Some cycles fill the store's journal, so that faults also strike its rotation and the flush to tables.
+# With --embedded --direct the database is direct.
 #
-# Needs root, loop devices, FUSE, and the Debian packages nbdkit, libnbd-bin and fuse3; otherwise it reports that and exits.
+# Needs root, loop devices, FUSE, and the Debian packages nbdkit, libnbd-bin and fuse3; without them it exits with 1.
 # Removes its files and mounts on exit. Set SERIATIM_BIN to use an existing binary.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
@@ -96,11 +97,11 @@ answer() {
 cycles=${1:-20}
 shift $(($# < 1 ? 0 : 1))
 for tool in nbdkit nbdfuse fusermount3 losetup mkfs.ext4; do
-    command -v "$tool" >/dev/null || { echo "skipped: $tool is not installed (Debian: nbdkit libnbd-bin fuse3)"; exit 0; }
+    command -v "$tool" >/dev/null || { echo "$tool is missing: install nbdkit libnbd-bin fuse3 mount e2fsprogs (Debian)" >&2; exit 1; }
 done
 if [ "$(id -u)" != 0 ] || [ ! -e /dev/fuse ] || ! losetup -f >/dev/null 2>&1; then
-    echo "skipped: root, /dev/fuse and a free loop device are needed"
-    exit 0
+    echo "cannot cut a disk's power: run as root, on a machine with /dev/fuse and a free loop device" >&2
+    exit 1
 fi
 
 seriatim=${SERIATIM_BIN:-$root/target/release/seriatim}
