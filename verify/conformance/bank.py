@@ -38,6 +38,7 @@ DEADLINES_MS = (400, 400, 20_000)
 BAD_NETWORK_DEADLINES_MS = (1500, 4000, 20_000)
 """A frozen address alone takes a second."""
 PASSING = ("conflict", "too-old", "expired", "not-in-progress", "unavailable", "unknown-outcome")
+BUGS = {"undeclared-write": "a transfer declares only one of its two writes, so that updates are lost"}
 
 Attempt = Callable[[Transaction], Awaitable[Optional[str]]]
 
@@ -201,7 +202,7 @@ async def check(arguments: argparse.Namespace, directory: Path) -> int:
 
 
 def main() -> int:
-    parser = options(__doc__, LANGUAGES, ["undeclared-write"])
+    parser = options(__doc__, LANGUAGES, BUGS)
     parser.add_argument("--bad-network", action="store_true", help="slow lookups, frozen first addresses, cut connections")
     parser.add_argument("--lateness-max-ms", type=float, default=1000, help="what a busy machine may add to a deadline")
     arguments = parser.parse_args()

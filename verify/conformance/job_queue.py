@@ -226,7 +226,8 @@ def main() -> int:
     parser.add_argument("--kill-every", type=float, default=0.4, metavar="SECS", help="the mean pause between two kills")
     faults = parser.add_mutually_exclusive_group()
     faults.add_argument("--no-kills", action="store_true", help="for measuring: no kills, and no slow workers")
-    faults.add_argument("--inject-bug", choices=["no-lease-check"], help="to see that the check finds it")
+    bug = "a bug that the check must find: a worker completes a job although its lease has passed to another worker"
+    faults.add_argument("--inject-bug", choices=["no-lease-check"], help=bug)
     arguments = parser.parse_args()
     if arguments.jobs is not None and arguments.jobs < 2 * WINDOW:
         parser.error(f"--jobs must be at least {2 * WINDOW}; for a shorter run, pass --secs")

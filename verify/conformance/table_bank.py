@@ -33,8 +33,11 @@ from conformance.workload import CALLERS, KV, Workload, language_of, options
 DEADLINES_MS = (400, 400, 20_000)
 """One for each caller of a program. The short ones pass during an election, which leaves commits in doubt."""
 PASSING = ("conflict", "lost", "unavailable", "store", "unknown-outcome")
-BUGS = ("half-transfer", "denied-commit", "write-skew")
-"""One each for the sums, the receipts and the history checker."""
+BUGS = {
+    "half-transfer": "a transfer takes nothing from the payer, which the sums show",
+    "denied-commit": "a committed transfer is reported as refused, which the receipts show",
+    "write-skew": "a serializable transfer runs under snapshot isolation, which the history shows",
+}
 
 
 class TableBank(Workload):

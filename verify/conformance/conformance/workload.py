@@ -25,12 +25,14 @@ def language_of(program: str) -> str:
     return "rust" if program == KV else program
 
 
-def options(description: Optional[str], programs: Sequence[str], bugs: Sequence[str]) -> argparse.ArgumentParser:
+def options(description: Optional[str], programs: Sequence[str], bugs: dict[str, str]) -> argparse.ArgumentParser:
+    """`bugs` has a description for the name of each injected bug."""
+    described = "; ".join(f"{name}: {description}" for name, description in bugs.items())
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--clients", nargs="+", choices=programs, default=list(programs))
     parser.add_argument("--secs", type=float, default=600)
     parser.add_argument("--kill-every", type=float, default=2, metavar="SECS", help="the mean pause between faults")
-    parser.add_argument("--inject-bug", choices=bugs, help="to see that the check finds it")
+    parser.add_argument("--inject-bug", choices=list(bugs), help=f"a bug that the check must find. {described}")
     parser.add_argument("--no-build", action="store_true", help="use the adapters that are in target/clients")
     return parser
 
