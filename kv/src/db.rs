@@ -157,7 +157,7 @@ impl Db {
     /// Missing directories are created with mode 0700. Existing data is read and verified whole, and then recovered.
     ///
     /// A commit is durable before it is acknowledged. The last clone to be dropped stops the store and the sequencer
-    /// cleanly.
+    /// cleanly. If a crash has interrupted [`Db::init_logged`], opening completes that call.
     ///
     /// # Errors
     /// If the directory cannot be used: another process has it open, or synced data is damaged or missing. The source
@@ -229,7 +229,11 @@ impl Db {
         if outlasts_losses {
             db.shards().losses.outlast();
         }
-        db.check_snapshot().map_err(|error| failed(error.into()))?;
+        match db.check_snapshot() {
+            Ok(()) => {}
+            Err(error) if !options.read_only_history && db.backend.complete_creation(&error) => {}
+            Err(error) => return Err(failed(error.into())),
+        }
         // An empty store must not pass for a new database if the log cannot tell the number of partitions.
         if is_store_lost && !db.backend.known_mode().is_logged() {
             let wiped = crate::Mismatch::Wiped { store: db.shards().all()[0].name.clone() };

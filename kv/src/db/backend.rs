@@ -196,6 +196,19 @@ impl Backend {
         }
         driver.identity()
     }
+
+    /// Completes the creation of a logged database, if `error` shows that a crash has interrupted the creation. Returns
+    /// whether the database is usable now.
+    ///
+    /// A program cannot repeat `init_logged` for an embedded database that does not open. A log with commits has lost
+    /// its feed or the registration in another way, which an operator has to judge.
+    #[cfg(all(feature = "fjall", feature = "embedded"))]
+    pub fn complete_creation(&self, error: &Error) -> bool {
+        let is_incomplete = matches!(error.mismatch(), Some(Mismatch::NoFeed { .. } | Mismatch::Unregistered { .. }));
+        let is_unused = self.coordinator.snapshot().is_ok_and(|snapshot| snapshot.csn.0 == 0);
+        // The store has its manifest already, and keeps the layout and the partitions that the manifest names.
+        is_incomplete && is_unused && self.init_logged(Layout::Two, crate::logged::PARTITIONS_DEFAULT).is_ok()
+    }
 }
 
 /// Whether `error` says that a store was used as part of a direct database, although it is logged or is being
