@@ -1,4 +1,6 @@
 //! `Db::open` after torn writes, damage and lost files: it has every commit, or refuses and changes nothing.
+//!
+//! The databases are logged, unless a test names another [`Kind`].
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -6,12 +8,15 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use seriatim_kv::core::WritePointer;
+use seriatim_kv::core::feed::FeedRequest;
 use seriatim_kv::store::fjall::OpenError;
-use seriatim_kv::{Db, Durability, Error, FjallStore, Mismatch, PageLimits, Store};
+use seriatim_kv::store::partitions::{Answer, Header, Put, Query, Read, Step};
+use seriatim_kv::{Coordinator, Db, Durability, Error, FjallStore, Mismatch, PageLimits, Store};
 use tempfile::TempDir;
 
 const JOURNAL: &str = "store/0.jnl";
 const MARK: &str = "store/synced";
+const VERSION: &str = "store/version";
 
 fn value(seed: u64, bytes: usize) -> Vec<u8> {
     let mut value = vec![0; bytes];
@@ -19,23 +24,45 @@ fn value(seed: u64, bytes: usize) -> Vec<u8> {
     value
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Logged,
+    Direct,
+}
+
 /// A database directory whose commits have the keys `0..commits`.
 struct Directory {
     root: TempDir,
+    kind: Kind,
     commits: u64,
 }
 
 impl Directory {
+    fn empty() -> Directory {
+        Directory { root: tempfile::tempdir().unwrap(), kind: Kind::Logged, commits: 0 }
+    }
+
     fn with(commits: u64) -> Directory {
-        let mut directory = Directory { root: tempfile::tempdir().unwrap(), commits: 0 };
+        Directory::of(Kind::Logged, commits)
+    }
+
+    fn of(kind: Kind, commits: u64) -> Directory {
+        let mut directory = Directory { kind, ..Directory::empty() };
         directory.commit(commits);
         directory
     }
 
     fn commit(&mut self, commits: u64) {
         let db = Db::open(&self.root).unwrap();
+        if self.kind == Kind::Logged && self.commits == 0 {
+            db.init_logged().unwrap();
+        }
         for key in self.commits..self.commits + commits {
             db.run(|tx| tx.put(&db.table("rows"), &key.to_be_bytes(), &value(key, 100))).unwrap();
+        }
+        if self.kind == Kind::Logged {
+            // Otherwise the feed's tail would have the commits, whatever happens to the store.
+            db.catch_up().unwrap();
         }
         self.commits += commits;
         drop(db);
@@ -59,17 +86,48 @@ impl Directory {
         fs::write(self.path(name), content).unwrap();
     }
 
+    /// Writes a row that belongs to no table, as one record of the journal.
+    fn put(&self, store: &FjallStore, row: &[u8], value: &[u8]) {
+        if self.kind == Kind::Direct {
+            return store.put(row, WritePointer::MAX, Some(value)).unwrap();
+        }
+        let Header { timeline, position, bound, .. } = ask(store, Query::Header).header.unwrap();
+        let step = Step {
+            partition: 0,
+            timeline,
+            from: position,
+            to: position,
+            puts: vec![Put { row, version: WritePointer::MAX, value: Some(value) }],
+            overwrites: Vec::new(),
+            removals: Vec::new(),
+            bound,
+        };
+        store.partitions().unwrap().apply(&[step]).unwrap();
+    }
+
+    /// Whether a logged store has a row that [`Directory::put`] has written.
+    fn has_row(&self, row: &[u8]) -> bool {
+        let query = Query::Row { row: row.into(), at_most: WritePointer::MAX, limit: 1 };
+        !ask(&self.store(), query).page.rows.is_empty()
+    }
+
     /// Appends a record of 20 kB that the mark does not cover, as if the machine had stopped before its sync.
     fn write_unsynced(&self, rows: &[&[u8]]) {
         let (store, mark) = (self.store(), self.read(MARK));
-        rows.iter().for_each(|row| store.put(row, WritePointer::MAX, Some(&value(0, 20_000))).unwrap());
+        for row in rows {
+            self.put(&store, row, &value(0, 20_000));
+        }
         drop(store);
         self.write(MARK, &mark);
     }
 
     /// Moves the journal's records into a table, and returns the number of the last.
     fn flush(&self) -> u64 {
+        // A logged store keeps earlier releases out with a version that fjall does not know.
+        let version = self.read(VERSION);
+        self.write(VERSION, b"FJL\x03");
         let database = fjall::Database::builder(self.path("store")).open().unwrap();
+        self.write(VERSION, &version);
         let rows = database.keyspace("seriatim_rows", Default::default).unwrap();
         rows.rotate_memtable_and_wait().unwrap();
         fjall::AbstractTree::get_highest_persisted_seqno(&rows.tree).unwrap()
@@ -118,6 +176,10 @@ impl Directory {
     }
 }
 
+fn ask(store: &FjallStore, query: Query) -> Answer {
+    store.partitions().unwrap().read(&[Read { partition: 0, query }]).unwrap().remove(0)
+}
+
 /// The offsets at which the records of a journal start, and its end.
 fn record_starts(journal: &[u8]) -> Vec<usize> {
     let ends = journal.windows(4).enumerate().filter(|(_, bytes)| bytes == b"FJL\x03").map(|(at, _)| at + 4);
@@ -162,7 +224,7 @@ fn store_alone_refuses_any_changed_byte_of_a_record() {
 /// After a power cut the mark is behind. An older copy of the whole store looks the same.
 #[test]
 fn log_notices_the_loss_of_the_last_commit() {
-    let mut directory = Directory::with(3);
+    let mut directory = Directory::of(Kind::Direct, 3);
     let (journal, mark) = (directory.read(JOURNAL), directory.read(MARK));
     directory.commit(1);
     let whole = directory.read(JOURNAL);
@@ -174,13 +236,23 @@ fn log_notices_the_loss_of_the_last_commit() {
 }
 
 #[test]
+fn history_repairs_the_loss_of_the_last_commit() {
+    let mut directory = Directory::with(3);
+    let (journal, mark) = (directory.read(JOURNAL), directory.read(MARK));
+    directory.commit(1);
+    directory.write(MARK, &mark);
+    directory.write(JOURNAL, &journal);
+    directory.assert_whole();
+}
+
+#[test]
 fn torn_unsynced_tail_is_dropped() {
     let mut directory = Directory::with(3);
     for lost_page in [0, 2, 4] {
         let synced = directory.read(JOURNAL).len();
         directory.write_unsynced(&[b"\xfe1", b"\xfe2"]);
         overwrite(&directory.path(JOURNAL), synced + lost_page * 4096, &[0; 4096]);
-        assert!(directory.store().versions(b"\xfe2", WritePointer::MAX, 1).unwrap().newest.is_empty());
+        assert!(!directory.has_row(b"\xfe2"));
         directory.commit(1);
         directory.assert_whole();
     }
@@ -194,7 +266,7 @@ fn records_beyond_the_mark_are_copied_to_a_new_file() {
     let is_replaced = || original.metadata().unwrap().nlink() == 0;
     directory.write_unsynced(&[b"\xfe"]);
     assert!(!is_replaced());
-    assert_eq!(directory.store().versions(b"\xfe", WritePointer::MAX, 1).unwrap().newest.len(), 1);
+    assert!(directory.has_row(b"\xfe"));
     assert!(is_replaced());
 }
 
@@ -254,17 +326,35 @@ fn interrupted_creation_opens() {
         [MARK, "store/keyspaces/1/current"].iter().for_each(|name| fs::remove_file(path.join(name)).unwrap());
     };
     for create in [&create_store as &dyn Fn(&Path), &create_log, &create_part] {
-        let mut directory = Directory { root: tempfile::tempdir().unwrap(), commits: 0 };
+        let mut directory = Directory::empty();
         create(directory.root.path());
         directory.commit(1);
         directory.assert_whole();
     }
 }
 
-/// Earlier releases wrote no mark.
+/// The store gets its manifest first. Then the log gets the feed, and at last the registration.
+#[test]
+fn interrupted_init_logged_is_completed_by_the_next_opening() {
+    for has_feed in [false, true] {
+        let mut directory = Directory::empty();
+        let identity = Db::open(&directory.root).unwrap().init_logged_with(3).unwrap();
+        let log = seriatim_net::Embedded::open(directory.path("log"), &Default::default()).unwrap();
+        log.remove_store(&identity.registration).unwrap();
+        if !has_feed {
+            Coordinator::feed(&log, FeedRequest::Remove(identity.feed.unwrap())).unwrap();
+        }
+        drop(log);
+        assert_eq!(Db::open(&directory.root).unwrap().verify().unwrap(), identity);
+        directory.commit(1);
+        directory.assert_whole();
+    }
+}
+
+/// The earliest releases wrote no mark, and had only direct databases.
 #[test]
 fn store_without_a_mark_opens_unless_records_follow_damage() {
-    let directory = Directory::with(10);
+    let directory = Directory::of(Kind::Direct, 10);
     let journal = directory.read(JOURNAL);
     directory.write_unsynced(&[b"\xfe"]);
     fs::remove_file(directory.path(MARK)).unwrap();
@@ -297,7 +387,7 @@ fn sealed_journal_is_verified_until_the_tables_have_it() {
 fn lost_journal_is_refused_however_little_the_tables_lack() {
     let mut directory = Directory::with(30);
     directory.flush();
-    directory.store().put(b"\xfe", WritePointer(1), None).unwrap();
+    directory.put(&directory.store(), b"\xfe", b"");
     directory.seal(1, 1);
     for name in [JOURNAL, "store/1.jnl"] {
         let (journal, path) = (directory.read(name), directory.path(name));
@@ -359,7 +449,7 @@ fn log_decides_whether_the_earlier_manifest_is_enough() {
         }
         directory.assert_whole();
         for row in [b"\xfe2", b"\xfe3"] {
-            assert!(directory.store().versions(row, WritePointer::MAX, 1).unwrap().newest.is_empty());
+            assert!(!directory.has_row(row));
         }
         directory.commit(1);
         directory.assert_whole();
@@ -408,7 +498,7 @@ fn older_copy_of_any_file_is_refused_or_harmless() {
 /// After a power cut the mark is behind, and a store beside a server has no log to ask.
 #[test]
 fn store_alone_notices_damage_before_its_last_sync() {
-    let directory = Directory { root: tempfile::tempdir().unwrap(), commits: 0 };
+    let directory = Directory::empty();
     let (store, mark) = (directory.store(), directory.read(MARK));
     for version in 1..=4 {
         store.put(b"row", WritePointer(version), Some(&value(version, 100))).and_then(|()| store.flush()).unwrap();
@@ -433,21 +523,28 @@ fn store_alone_notices_damage_before_its_last_sync() {
 
 #[test]
 fn refusal_of_an_older_log_leaves_the_store_unchanged() {
-    for is_flushed in [false, true] {
-        let mut directory = Directory::with(1);
+    for (kind, is_flushed) in [Kind::Logged, Kind::Direct].into_iter().flat_map(|kind| [(kind, false), (kind, true)]) {
+        let mut directory = Directory::of(kind, 1);
         let log = directory.path("log");
-        let older: Vec<_> = directory.files().into_iter().filter(|(path, _)| path.parent() == Some(&log)).collect();
+        let older: Vec<_> = directory.files().into_iter().filter(|(path, _)| path.starts_with(&log)).collect();
         directory.commit(1);
         if is_flushed {
             directory.flush();
         }
-        fs::remove_dir_all(&log).and_then(|()| fs::create_dir(&log)).unwrap();
-        older.into_iter().for_each(|(path, content)| fs::write(path, content.unwrap()).unwrap());
+        fs::remove_dir_all(&log).unwrap();
+        for (path, content) in older {
+            content.map_or_else(|| fs::create_dir(&path), |content| fs::write(&path, content)).unwrap();
+        }
         // A torn tail, which opening would drop.
         directory.write(JOURNAL, &[directory.read(JOURNAL), vec![1; 9]].concat());
         let (before, error) = (directory.files(), Db::open(&directory.root).err().expect("a refusal"));
-        assert!(matches!(error.mismatch(), Some(Mismatch::SequencerBehind { .. })), "{error}");
-        assert!(directory.files() == before, "flushed: {is_flushed}");
+        let Error::Open { source, .. } = &error else { panic!("{error}") };
+        let names_the_log = match kind {
+            Kind::Logged => matches!(source.downcast_ref(), Some(OpenError::LogBehind { .. })),
+            Kind::Direct => matches!(error.mismatch(), Some(Mismatch::SequencerBehind { .. })),
+        };
+        assert!(names_the_log, "{source}");
+        assert!(directory.files() == before, "{kind:?}, flushed: {is_flushed}");
     }
 }
 

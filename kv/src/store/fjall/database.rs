@@ -149,9 +149,12 @@ fn previewed_headers(rows: &MemoryStore) -> Result<Vec<Header>, StoreError> {
 ///
 /// This does not check that the history reaches back far enough. The first read of the database finds that out.
 fn is_repairable_copy(store: &Verified, store_path: &Path, state: &Published) -> Result<bool, BoxError> {
-    let is_of_this_log = store.mark.is_some_and(|mark| state.stores().get(bookmark(&mark).as_str()).is_some());
+    let synced = store.mark.and_then(|mark| state.stores().get(bookmark(&mark).as_str()));
+    // A store with records after the missing ones has a hole. Its headers may claim the commits in that hole, which
+    // the history would then never apply again.
+    let is_older_copy = synced.is_some_and(|synced| !store.reaches_beyond(synced.bound.0));
     let has_history = |feed| state.feeds().history_mode(feed).is_some_and(|mode| mode != HistoryMode::Off);
-    if !is_of_this_log || !state.feeds().ids().any(has_history) || store.has_records_after_damage()? {
+    if !is_older_copy || !state.feeds().ids().any(has_history) || store.has_records_after_damage()? {
         return Ok(false);
     }
     match reserved_rows(store, store_path) {

@@ -194,7 +194,7 @@ impl Verified {
 
     /// Whether any record was ever written to the store.
     pub fn has_data(&self) -> bool {
-        self.content.as_ref().is_some_and(|content| content.end() > 0)
+        self.reaches_beyond(0)
     }
 
     /// Fails if the store lacks the records before `position`, which the caller knows to be synced. A store passes if
@@ -222,6 +222,11 @@ impl Verified {
         if let Some(mark) = &mut self.mark {
             mark.id = fastrand::u64(..);
         }
+    }
+
+    /// Whether the store has a valid record that was written after `position`.
+    pub fn reaches_beyond(&self, position: u64) -> bool {
+        self.content.as_ref().is_some_and(|content| content.end() > position)
     }
 
     /// Drops the torn end of a journal or the files of an unfinished creation, makes the remaining data durable, and
