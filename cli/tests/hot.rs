@@ -30,7 +30,7 @@ fn check_passes_with_folds_kills_and_stuck_holders() {
 
 #[test]
 fn check_detects_wrong_counters() {
-    for bug in ["add-overlooks-write", "fold-drops-add"] {
+    for bug in ["add-overlooks-write", "fold-drops-add", "fold-drops-add --direct"] {
         let (code, report) = run(&format!("check hot --secs 2 --callers 16 --inject-bug {bug}"));
         assert_eq!((code, &report["failed"]), (3, &true.into()));
         assert!(report["examples"][0].as_str().unwrap().starts_with("the history has anomalies"));

@@ -26,6 +26,11 @@ fn lost_store_without_its_guard_is_found() {
 }
 
 #[test]
+fn logged_store_that_lacks_commits_is_found() {
+    is_found("old-store", "position-unchecked");
+}
+
+#[test]
 fn old_sequencer_without_its_guard_is_found() {
     is_found("old-sequencer", "old-sequencer-unchecked");
     is_found("early-restore", "restore-unchecked");

@@ -2,6 +2,8 @@
 //! injected bug. Not a stable API.
 
 mod coordinator;
+#[cfg(feature = "client")]
+pub mod relay;
 
 use std::ops::Deref;
 

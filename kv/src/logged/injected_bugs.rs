@@ -1,4 +1,4 @@
-//! Deliberate bugs of a logged database. The simulator and `seriatim check logged` inject them to show that their checks
+//! Deliberate bugs of a logged database. The simulator and `seriatim check` inject them to show that their checks
 //! would detect such a bug.
 //!
 //! The rest of the code names no bug, and only calls the hooks in this file. Unless `Settings::bug` is set, every hook
@@ -107,6 +107,8 @@ pub enum LoggedBug {
     FinePrefixUnread,
     /// A serializable scan reads only its fine predicate, and misses the writers of earlier releases.
     CoarsePrefixUnread,
+    /// The sum that replaces a counter's adds lacks the newest of these adds.
+    FoldDropsAdd,
 }
 
 /// The injected bug, if there is one, with a method for each place at which a bug can change the behaviour.
@@ -232,6 +234,11 @@ impl Hooks {
     /// Returns the keys that a range delete removes, normally all `keys` of the range.
     pub fn deleted_of_range(self, keys: &[Vec<u8>]) -> &[Vec<u8>] {
         if self.has(LoggedBug::RangeDeleteSparesLast) { &keys[..keys.len().saturating_sub(1)] } else { keys }
+    }
+
+    /// With the bug, returns the pointer at which the sum of a fold ends, just below the fold's `newest` add.
+    pub fn early_end_of_fold(self, newest: WritePointer) -> Option<WritePointer> {
+        self.has(LoggedBug::FoldDropsAdd).then(|| WritePointer(newest.0 - 1))
     }
 
     pub fn fold_uses_mirror(self) -> bool {

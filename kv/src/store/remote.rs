@@ -5,9 +5,9 @@
 //! [`Partitions`] hold as for Redis or PostgreSQL: a call without an answer may still take effect, and every call but
 //! [`Partitions::replace_header`] is sent again after a lost connection.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
@@ -36,8 +36,19 @@ const STEPS_BYTES: usize = 2 << 20;
 const STOP_CHECK_EVERY: Duration = Duration::from_millis(100);
 const UPGRADE: &str = "be upgraded";
 
+/// Carries calls to the process that has the stores. Outside of checks, that process is a table server.
+pub(crate) trait Carrier: Send + Sync {
+    fn carry(&self, call: StoreCall<'_>) -> Result<Vec<u8>, BoxError>;
+}
+
+impl Carrier for Tables {
+    fn carry(&self, call: StoreCall<'_>) -> Result<Vec<u8>, BoxError> {
+        self.call_store(call).map_err(|error| format!("the table server: {}", with_causes(&error)).into())
+    }
+}
+
 /// Sends a call with these fields to a table server, and returns the answer. An error means that there is no answer.
-pub(crate) fn call_server<T>(server: &Tables, operation: Operation, fields: &[&dyn Encode]) -> Result<T, BoxError>
+pub(crate) fn call_server<T>(server: &dyn Carrier, operation: Operation, fields: &[&dyn Encode]) -> Result<T, BoxError>
 where
     T: for<'a> Decode<'a>,
 {
@@ -50,7 +61,7 @@ where
         is_repeatable: operation != Operation::ReplaceHeader,
         timeout: if is_long { LONG_TIMEOUT } else { TIMEOUT },
     };
-    let answer = server.call_store(call).map_err(|error| format!("the table server: {}", with_causes(&error)))?;
+    let answer = server.carry(call)?;
     let decoded = Input(&answer).take_last::<T>()?;
     Ok(decoded)
 }
@@ -58,7 +69,7 @@ where
 /// The way to one store of a table server.
 #[derive(Clone)]
 struct Route {
-    server: Tables,
+    server: Arc<dyn Carrier>,
     store: StoreName,
     /// The layout whose partitions the calls mean, during an upgrade.
     side: Option<Layout>,
@@ -71,7 +82,7 @@ impl Route {
     {
         let mut fields: Vec<&dyn Encode> = vec![&self.store, &self.side];
         fields.extend_from_slice(arguments);
-        call_server(&self.server, operation, &fields)
+        call_server(&*self.server, operation, &fields)
     }
 
     /// Makes a call that changes nothing.
@@ -104,7 +115,12 @@ pub(crate) struct RemoteStore {
 impl RemoteStore {
     /// Finds the server's store with this name. Returns `None` if the server has no address for it.
     pub fn find(server: &Tables, store: &StoreName) -> Result<Option<AnyStore>, StoreError> {
-        let route = Route { server: server.clone(), store: store.clone(), side: None };
+        RemoteStore::find_through(Arc::new(server.clone()), store)
+    }
+
+    /// As [`RemoteStore::find`], with any carrier.
+    pub fn find_through(server: Arc<dyn Carrier>, store: &StoreName) -> Result<Option<AnyStore>, StoreError> {
+        let route = Route { server, store: store.clone(), side: None };
         let description: Option<Description> = route.ask(Operation::Describe, "connect", &[])?;
         Ok(description.map(|description| AnyStore(Box::new(RemoteStore::new(route, description)))))
     }

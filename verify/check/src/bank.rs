@@ -1,15 +1,15 @@
 //! `seriatim check bank`: transfers money between accounts while the server and the clients are killed repeatedly.
 //! Auditors verify that the total is constant, no acknowledged transfer is lost, and no commit that was read is rolled
-//! back.
+//! back. The database is logged, or with `--direct` direct.
 //!
 //! ```text
 //!  this process ── spawns and kills ──▶ server (SIGKILL every few seconds, same directory, same port)
-//!       │        ── spawns and kills ──▶ clients (one every second; one in four between its two writes)
+//!       │        ── spawns and kills ──▶ clients (one every second; one in four half-way through a transfer)
 //!       │        ── spawns ───────────▶ the store host, which is never killed
 //!       └─ auditors: threads that take snapshots and remember what they saw
 //! ```
 //!
-//! To test the check itself, `--inject-bug` starts a server with a known bug, which the auditors must find.
+//! To test the check itself, `--inject-bug` gives the server or the clients a known bug, which the auditors must find.
 
 pub mod accounts;
 pub mod audit;
@@ -23,7 +23,7 @@ mod run;
 
 use std::path::PathBuf;
 
-use crate::harness::args::CommonArgs;
+use crate::harness::args::{CommonArgs, KindArgs};
 use crate::harness::report::usage_error;
 use crate::harness::run::run_and_print;
 use crate::harness::server::StorageKind;
@@ -54,6 +54,8 @@ pub struct BankArgs {
     /// Record every transaction in this file, for `seriatim check history`
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
+    #[command(flatten)]
+    kind: KindArgs,
     #[command(flatten)]
     common: CommonArgs,
 }

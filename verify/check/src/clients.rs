@@ -28,12 +28,14 @@ use seriatim_kit::Process;
 
 use self::record::HistoryFile;
 use crate::error::{CheckError, doing};
+use crate::harness::args::InjectedBug;
 use crate::harness::child_process;
 use crate::harness::run::Run;
 use crate::harness::server::open_log;
 use crate::harness::store_host;
 
-/// One in this many kills happens between the two writes of a transaction.
+/// One in this many kills happens half-way: between two writes to a direct database, or between the commit of a logged
+/// database and the writes to its stores.
 const HALF_WAY_ONE_IN: u64 = 4;
 /// Time for a client to reach that point; after it the client is killed anyway.
 const HALF_WAY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -92,7 +94,7 @@ pub struct ClientPool {
     next_number: u32,
     /// Clients killed.
     pub kills: u64,
-    /// Clients killed between their two writes.
+    /// Clients killed half-way through a transaction.
     pub half_way_kills: u64,
 }
 
@@ -195,6 +197,7 @@ impl Client {
         let log = open_log(&setup.run.directory.join("clients.log"))?;
         let started = child_process::start(|command| {
             command.arg("check").args(&setup.command).args(setup.record.is_some().then_some("--record"));
+            command.args(setup.run.bug.map(InjectedBug::flag));
             command.args(["--server", server, "--number", &number.to_string(), "--seed", &seed.to_string()]);
             command.arg("--store").arg(store_host::socket(&setup.run.directory));
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log)

@@ -24,7 +24,7 @@ use seriatim_client::Client;
 use self::faults::{Fault, HANDOVER_TIMEOUT};
 use crate::anomalies::round::{Round, RoundResult};
 use crate::error::CheckError;
-use crate::harness::args::value_name;
+use crate::harness::args::{DatabaseKind, value_name};
 use crate::harness::report::{Durations, write_counts};
 use crate::harness::server::StorageKind;
 use crate::harness::threads::alongside;
@@ -165,7 +165,8 @@ fn run_round(
     };
     let mut reported = Vec::new();
     let inject_faults = || {
-        let round = Round { run, servers: vec![harness.servers.addresses().into()], clients: args.clients, secs };
+        let servers = vec![harness.servers.addresses().into()];
+        let round = Round { run, kind: DatabaseKind::Direct, servers, clients: args.clients, secs };
         round.run(&faults, random, |fault, pool, random| {
             let from = Instant::now();
             reported.extend(fault.inject(harness, client, random, &mut results.handovers)?);

@@ -17,9 +17,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use serde::Serialize;
-use seriatim_kv::{Durability, FjallStore, MemoryStore, Store, StoreError};
+use seriatim_kv::{Db, Durability, FjallStore, MemoryStore, Store, StoreError};
 
 use crate::error::CheckError;
+use crate::harness::args::KindArgs;
 use crate::harness::stores::{Postgres, redis_failed, redis_store, start_redis};
 use crate::harness::{self, Harness, HarnessArgs, Requirements};
 use seriatim_console::output::Outcome;
@@ -42,6 +43,8 @@ pub struct HotArgs {
     /// Seconds between server kills. No fold is possible for the first 2 s after a start
     #[arg(long, value_name = "SECS", default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=600))]
     kill_every: u64,
+    #[command(flatten)]
+    kind: KindArgs,
     #[command(flatten)]
     harness: HarnessArgs,
 }
@@ -100,6 +103,10 @@ fn check<S: Store>(
 ) -> Result<Results, CheckError> {
     let store =
         Arc::new(store.map_err(|error| CheckError::Database { doing: "open the store", source: error.into() })?);
+    if let Some(bug) = harness.bug {
+        bug.inject_into_logged_databases();
+    }
+    args.kind.choose(harness.bug).create(&Db::new(store.clone(), harness.connect()?))?;
     let counters = counters::check(args, harness, &store, restart_store)?;
     Ok(Results { counters, queue: queue::check(harness, store)? })
 }

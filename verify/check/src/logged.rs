@@ -47,7 +47,6 @@ use crate::bank::rows;
 use crate::clients::record::HistoryFile;
 use crate::clients::{ClientPool, ClientSetup};
 use crate::error::{CheckError, running};
-use crate::harness::args::value_name;
 use crate::harness::report::{Violations, write_counts};
 use crate::harness::server::connect;
 use crate::harness::stores::open_shards;
@@ -174,7 +173,6 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
         vec!["logged-client".into(), format!("--accounts={}", args.accounts), format!("--pause-us={pause_us}")];
     command.extend(shards.iter().map(|shard| format!("--shard={shard}")).chain(args.direct.then(|| "--direct".into())));
     command.extend(args.extended_calls.then(|| "--extended-calls".into()));
-    command.extend(harness.bug.map(|bug| format!("--inject-bug={}", value_name(bug))));
     let tally = Arc::new(Mutex::new(Tally::default()));
     let setup = ClientSetup {
         command,

@@ -2,6 +2,9 @@
 //!
 //! Each mistake (`operator.rs`) is made, tried with a new client, and undone. The running clients (`bank.rs`) meet it too, if it
 //! touches their stores or their sequencer. Every client must get a typed refusal or right values.
+//!
+//! A second database, the shop, shares the sequencer. The shop is always direct, because only a direct database depends on
+//! being cleaned.
 
 mod bank;
 mod operator;
@@ -17,7 +20,7 @@ use serde::Serialize;
 use self::bank::{Bank, Site};
 use self::operator::Operator;
 use crate::error::CheckError;
-use crate::harness::args::{InjectedBug, value_name};
+use crate::harness::args::{DatabaseKind, InjectedBug, KindArgs, value_name};
 use crate::harness::report::write_counts;
 use crate::harness::stores::start_redis;
 use crate::harness::threads::SetOnDrop;
@@ -37,6 +40,8 @@ pub struct MistakesArgs {
     #[arg(long, value_enum, value_name = "MISTAKE", value_delimiter = ',')]
     only: Vec<Mistake>,
     #[command(flatten)]
+    kind: KindArgs,
+    #[command(flatten)]
     harness: HarnessArgs,
 }
 
@@ -54,7 +59,7 @@ enum Mistake {
     OldSequencer,
     /// The sequencer is restored to a point before the last cleaning
     EarlyRestore,
-    /// A second database is never cleaned, and then its registration is removed
+    /// A second database, which is direct, is never cleaned, and then its registration is removed
     UncleanedDatabase,
     /// A table of counters is read without its adds
     WrongTableKind,
@@ -90,12 +95,13 @@ fn check(args: &MistakesArgs, harness: &Harness) -> Result<Results, CheckError> 
     if let Some(overlooked) = harness.bug.and_then(InjectedBug::overlooked) {
         seriatim_kv::testing::OVERLOOKED.get_or_init(|| overlooked);
     }
+    if let Some(bug) = harness.bug {
+        bug.inject_into_logged_databases();
+    }
     let stores = (0..3).map(|number| start_redis(&harness.directory.join(format!("redis-{number}"))));
     let stores = stores.collect::<Result<Vec<_>, _>>()?;
-    let (bank, shop) = (
-        Bank::open(&harness.violations, Site::of(harness, &stores, 0))?,
-        Bank::open(&harness.violations, Site::of(harness, &stores[..1], 2))?,
-    );
+    let bank = Bank::open(&harness.violations, args.kind.choose(harness.bug), Site::of(harness, &stores, 0))?;
+    let shop = Bank::open(&harness.violations, DatabaseKind::Direct, Site::of(harness, &stores[..1], 2))?;
     let (mut results, stop) = (Results::default(), AtomicBool::new(false));
     let mut operator = Operator::new(harness, &stores, &bank, &shop);
     let made = thread::scope(|scope| {

@@ -164,9 +164,13 @@ async fn commit_folds(
             continue;
         }
         for &row in of_table {
-            if let Some(version) = reader.restate(row, visible).await? {
-                folds.push(&table, row, version);
+            let Some(mut version) = reader.restate(row, visible).await? else { continue };
+            if let Some(end) = db.hooks().early_end_of_fold(version.pointer)
+                && let Some(incomplete) = reader.restate(row, end).await?
+            {
+                version.value = incomplete.value;
             }
+            folds.push(&table, row, version);
         }
     }
     folds.commit(db, io, begun).await

@@ -3,13 +3,16 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use seriatim_client::ClientOptions;
 use seriatim_history::Report;
 
 use crate::clients::record::HistoryFile;
 use crate::clients::{ClientPool, ClientSetup};
 use crate::error::CheckError;
+use crate::harness::args::DatabaseKind;
 use crate::harness::run::Run;
-use crate::harness::store_host;
+use crate::harness::server::connect;
+use crate::harness::store_host::{self, HostedStore};
 
 /// Interval between faults, in ms.
 const FAULT_EVERY_MS: std::ops::Range<u64> = 100..900;
@@ -18,6 +21,7 @@ const FAULT_EVERY_MS: std::ops::Range<u64> = 100..900;
 pub struct Round<'a> {
     /// With an empty directory for the round's files.
     pub run: &'a Run,
+    pub kind: DatabaseKind,
     /// Server addresses, assigned to clients round-robin.
     pub servers: Vec<String>,
     /// Client processes.
@@ -42,9 +46,12 @@ impl Round<'_> {
     ) -> Result<RoundResult, CheckError> {
         let path = self.run.directory.join("history.jsonl");
         let _host = store_host::start(&self.run.directory)?;
+        let store = HostedStore::new(&store_host::socket(&self.run.directory));
+        let sequencer = connect(&self.servers[0], ClientOptions::default())?;
+        self.kind.create(&store.open(self.kind, sequencer)?)?;
         let record = Arc::new(HistoryFile::create(&path)?);
         let setup = ClientSetup {
-            command: vec!["anomalies-client".into()],
+            command: ["anomalies-client".into()].into_iter().chain(self.kind.flag()).collect(),
             servers: self.servers,
             run: self.run.clone(),
             seed: random.u64(..),

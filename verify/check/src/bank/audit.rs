@@ -2,9 +2,10 @@
 //!
 //! A *full* audit sums all balances in one snapshot. A *quick* audit takes a snapshot and reads only the most recently
 //! written versions, in well under a millisecond. Its reads are therefore very recent when the server is killed, which
-//! catches commits that were visible before they were durable.
+//! catches commits that were visible before they were durable. The store of a logged database gets no version that early.
+//! There the final audit finds such a commit, because the restarted server has given its number to another transfer.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -89,6 +90,8 @@ struct PastReads {
     accounts: HashMap<u32, WritePointer>,
     /// Which rows of the ledger were ever read.
     ledger: HashMap<TransferId, Seen>,
+    /// The last snapshot from each run of the server, by the run's boot number.
+    last_snapshots: HashMap<u64, Snapshot>,
 }
 
 /// The first read of a ledger row.
@@ -179,7 +182,9 @@ impl<'a> Auditor<'a> {
 
         let ledger: HashMap<TransferId, WritePointer> =
             transfers.into_iter().map(|(id, _, version)| (id, version)).collect();
+        let by_number = expected_state.acknowledged.values().map(|transfer| (transfer.csn, transfer.tx)).collect();
         for past in others.iter().map(|other| &other.past).chain([&self.past]) {
+            past.compare_numbers(&by_number, self.findings);
             for (id, seen) in &past.ledger {
                 let Seen { version, csn: seen_csn } = *seen;
                 if ledger.get(id) != Some(&version) {
@@ -237,6 +242,19 @@ impl PastReads {
             }
         }
         self.csn = csn;
+        self.last_snapshots.insert(self.boot, snapshot.clone());
+    }
+
+    /// A snapshot must see the transfer that has the snapshot's commit number, or the closest number below.
+    fn compare_numbers(&self, acknowledged: &BTreeMap<CommitNumber, WritePointer>, findings: &Findings) {
+        for snapshot in self.last_snapshots.values() {
+            if let Some((csn, tx)) = acknowledged.range(..=snapshot.csn).next_back()
+                && !snapshot.is_visible(*tx)
+            {
+                findings
+                    .rollback(format!("{tx:?} committed as {csn:?}, but a snapshot at {:?} lacks it", snapshot.csn));
+            }
+        }
     }
 }
 

@@ -25,11 +25,11 @@ pub struct Report {
     pub restarts: u64,
     /// How many client processes were killed.
     pub client_kills: u64,
-    /// Clients killed between their two writes.
+    /// Clients killed before the store had all writes of their transfer.
     pub half_way_kills: u64,
     /// Snapshots in which all balances were added up.
     pub audits: u64,
-    /// Snapshots in which only the newest rows were read.
+    /// Snapshots in which at most the newest rows were read.
     pub quick_audits: u64,
     /// In-doubt commits that were settled.
     pub unknown_settled: u64,
@@ -65,7 +65,7 @@ impl fmt::Display for Report {
             ("duplicate write pointers", self.duplicate_write_pointers),
             ("server restarts", self.restarts),
             ("clients killed", self.client_kills),
-            ("  between two writes", self.half_way_kills),
+            ("  in mid-transfer", self.half_way_kills),
             ("in-doubt commits settled", self.unknown_settled),
             ("outcomes unknown", self.unknown),
             ("seconds", self.secs),

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use seriatim_client::ClientOptions;
-use seriatim_kv::{Db, Error};
+use seriatim_kv::Error;
 
 use super::accounts::Bank;
 use super::audit::{Auditor, Findings};
@@ -37,11 +37,16 @@ pub fn check(args: &BankArgs, run: &Run) -> Result<Report, CheckError> {
     let directory = &run.directory;
     let _host = store_host::start(directory)?;
     let server = Server::start(ServerSetup { storage: args.storage, bug: run.bug, ..ServerSetup::within(directory) })?;
-    let store = Arc::new(HostedStore::new(&store_host::socket(directory)));
+    let socket = store_host::socket(directory);
+    let store = HostedStore::new(&socket);
     // The run looks again by itself, and sooner than the client would.
     let (label, request_timeout) = ("bank-auditors".into(), Duration::from_secs(10));
     let options = ClientOptions { attempts_max: 1, request_timeout, label, ..ClientOptions::default() };
-    let db = Db::new(store.clone(), connect(server.address(), options)?);
+    let kind = args.kind.choose(run.bug);
+    let db = HostedStore::new(&socket).open(kind, connect(server.address(), options)?)?;
+    kind.create(&db)?;
+    // The audits have to show what the store and the feed have, and not what this process has read before.
+    db.set_cache_bytes(0);
     let bank = Bank::new(args.accounts);
     for opened in bank.open(&db).map_err(running("open the accounts"))? {
         if let Some(record) = &record {
@@ -50,8 +55,10 @@ pub fn check(args: &BankArgs, run: &Run) -> Result<Report, CheckError> {
     }
 
     let findings = Arc::new(Findings::default());
+    let mut command = vec!["bank-client".into(), format!("--accounts={}", args.accounts)];
+    command.extend(kind.flag());
     let setup = ClientSetup {
-        command: ["bank-client", "--accounts", &args.accounts.to_string()].map(Into::into).into(),
+        command,
         servers: vec![server.address().to_string()],
         run: run.clone(),
         seed: run.seed,
@@ -64,6 +71,9 @@ pub fn check(args: &BankArgs, run: &Run) -> Result<Report, CheckError> {
     let (auditors, ()) =
         alongside(AUDITS, |audit, end| watch(auditor(), audit, &store, &schedule, end), inject_faults)?;
     let auditors = auditors.into_iter().collect::<Result<Vec<_>, _>>().map_err(running("audit"))?;
+    if kind.is_logged() {
+        db.catch_up().map_err(running("apply the feed"))?;
+    }
     let acknowledged_lost = auditor().final_audit(&auditors).map_err(running("make the last audit"))?;
     let expected_state = lock(&findings.expected_state);
     if expected_state.acknowledged.is_empty() {

@@ -22,6 +22,7 @@ use super::history_recorder::HistoryRecorder;
 use super::messages::Message;
 use super::record;
 use crate::error::CheckError;
+use crate::harness::args::{DatabaseKind, InjectedBug};
 use crate::harness::server::connect;
 use crate::harness::store_host::HostedStore;
 use crate::harness::stores::open_shards;
@@ -39,9 +40,12 @@ pub struct ClientArgs {
     /// The stores, each as NAME=URL, in place of the store host.
     #[arg(long)]
     pub shard: Vec<String>,
-    /// Those stores hold a direct database.
+    /// The database is direct.
     #[arg(long)]
     pub direct: bool,
+    /// The check's injected bug. The client ignores the bugs of servers.
+    #[arg(long, value_enum)]
+    inject_bug: Option<InjectedBug>,
     /// Client number, unique within the run.
     #[arg(long)]
     pub number: u32,
@@ -77,6 +81,9 @@ impl Worker {
     /// # Errors
     /// If the server is unreachable.
     pub fn new(args: &ClientArgs, label: &str) -> Result<Worker, CheckError> {
+        if let Some(bug) = args.inject_bug {
+            bug.inject_into_logged_databases();
+        }
         // Odd clients leave lost connections to `Db`, even clients to the connection's retries. So both ways of
         // resolving an in-doubt commit are tested.
         let attempts_max = if args.number.is_multiple_of(2) { ClientOptions::default().attempts_max } else { 1 };
@@ -87,9 +94,18 @@ impl Worker {
         let recorder = Arc::new(HistoryRecorder::new(args.record.then_some(args.number.into())));
         let reporting = Reporting { recorder: recorder.clone(), halts: halts.clone() };
         let coordinator = InterceptedCoordinator::new(coordinator, reporting);
-        let db = match args.shard.is_empty() {
-            true => Db::new(Intercepted::<_, Halting>::new(HostedStore::new(&args.store), halting), coordinator),
-            false => open_shards(&args.shard, args.direct, coordinator)?,
+        let hosted = HostedStore::new(&args.store);
+        let db = if !args.shard.is_empty() {
+            open_shards(&args.shard, args.direct, coordinator)?
+        } else if args.direct {
+            Db::new(Intercepted::<_, Halting>::new(hosted, halting), coordinator)
+        } else {
+            let db = hosted.open(DatabaseKind::Logged, coordinator)?;
+            if args.number.is_multiple_of(3) {
+                // The tables are small, so a client with a cache soon stops reading the store.
+                db.set_cache_bytes(0);
+            }
+            db
         };
         let retry = RetryPolicy { attempts_max: ATTEMPTS_MAX, pause_max: PAUSE_MAX, ..RetryPolicy::default() };
         Ok(Worker { db, options: RunOptions { retry, ..RunOptions::default() }, recorder, halts })
@@ -148,17 +164,17 @@ fn halt() -> ! {
 /// Intercepts the calls to the sequencer, to report each begin and each settled commit, and to record the history.
 struct Reporting {
     recorder: Arc<HistoryRecorder>,
-    /// On shards, a client halts between a commit and its return, when a logged database's stores have none of
-    /// the writes.
+    /// On shards and in a logged database, a client halts between a commit and its return. The stores of a logged
+    /// database then have none of the writes, and the history lacks the outcome.
     halts: Arc<AtomicBool>,
 }
 
 impl Reporting {
     fn committed(&self, tx: WritePointer, sent: u64, answer: Result<&CommitNumber, &CommitFailure>) {
-        self.recorder.committed(tx, sent, answer);
         if answer.is_ok() && self.halts.load(Ordering::Relaxed) {
             halt();
         }
+        self.recorder.committed(tx, sent, answer);
     }
 }
 

@@ -1,19 +1,63 @@
 //! Flags that several checks share, and the bugs that `--inject-bug` accepts.
 
 use seriatim_console::output::{OutputArgs, parse_id};
-use seriatim_kv::Mismatch;
 use seriatim_kv::logged::LoggedBug;
+use seriatim_kv::testing::INJECTED_BUG;
+use seriatim_kv::{Db, Mismatch};
+
+use crate::error::{CheckError, running};
 
 /// Flags of every check that can run against a server with an injected bug.
 #[derive(Clone, Debug, clap::Args)]
 pub struct CommonArgs {
-    /// Start the servers with this known bug; the check must then fail
+    /// Run with this known bug; the check must then fail
     #[arg(long, alias = "plant", value_enum, value_name = "BUG")]
     pub inject_bug: Option<InjectedBug>,
     #[command(flatten)]
     pub seed: SeedArgs,
     #[command(flatten)]
     pub output: OutputArgs,
+}
+
+/// The `--direct` flag.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub struct KindArgs {
+    /// Check a direct database instead of a logged database
+    #[arg(long)]
+    direct: bool,
+}
+
+impl KindArgs {
+    /// The kind of database for a run with this bug.
+    pub fn choose(self, bug: Option<InjectedBug>) -> DatabaseKind {
+        let is_direct = self.direct || bug.is_some_and(InjectedBug::implies_direct);
+        if is_direct { DatabaseKind::Direct } else { DatabaseKind::Logged }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DatabaseKind {
+    Logged,
+    Direct,
+}
+
+impl DatabaseKind {
+    pub fn is_logged(self) -> bool {
+        self == DatabaseKind::Logged
+    }
+
+    /// Creates the database unless it exists. The first write creates a direct database by itself.
+    pub fn create(self, db: &Db) -> Result<(), CheckError> {
+        if self.is_logged() {
+            db.init_logged().map_err(running("create the database"))?;
+        }
+        Ok(())
+    }
+
+    /// The flag that passes the kind on to a child process.
+    pub fn flag(self) -> Option<String> {
+        (!self.is_logged()).then(|| "--direct".into())
+    }
 }
 
 /// The `--seed` flag.
@@ -34,21 +78,21 @@ impl SeedArgs {
 /// Bugs that a server, or the client of a check, can be started with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum InjectedBug {
-    /// Commits are not checked for conflicts
+    /// Commits are not checked for conflicts; implies --direct
     LostUpdate,
-    /// Commits are visible before they are durable. Use with --storage lossy
+    /// Commits are visible before they are durable. Use with --storage lossy; implies --direct
     EarlyVisible,
-    /// Open transactions are aborted as soon as their connection closes
+    /// Open transactions are aborted as soon as their connection closes. For `check bank`; implies --direct
     AbortOnDisconnect,
-    /// The end of a transaction is acknowledged before it is durable. Use with --storage lossy
+    /// The end of a transaction is acknowledged before it is durable. Use with --storage lossy; implies --direct
     AckBeforeSync,
-    /// A repeated commit is reported as aborted, whatever its outcome
+    /// A repeated commit is reported as aborted, whatever its outcome. For `check once`
     RepeatDenied,
-    /// Timestamps are taken directly from the clock
+    /// Timestamps are taken directly from the clock. For `check pointers`
     ClockTimestamps,
     /// A cluster member acknowledges log entries before it syncs them. Use with --storage lossy
     AnswerBeforeSync,
-    /// A restarted cluster member loses the last log entry that it acknowledged
+    /// A restarted cluster member loses the last log entry that it acknowledged. For `check cluster`
     LastEntryForgotten,
     /// An atomic batch is visible before it is fully applied. For `check shards`
     HalfBatch,
@@ -62,19 +106,19 @@ pub enum InjectedBug {
     FoldDropsAdd,
     /// The queue of a hot key is never passed on to its next transaction. For `check hot`
     LeaseOutlivesHolder,
-    /// A database accepts another sequencer. For `check mistakes`
+    /// A database accepts another sequencer. For `check mistakes`; implies --direct
     SequencerUnchecked,
-    /// A database accepts another list of shards. For `check mistakes`
+    /// A database accepts another list of shards. For `check mistakes`; implies --direct
     ShardsUnchecked,
-    /// A database accepts a store that has lost its identity record. For `check mistakes`
+    /// A database accepts a store that has lost its identity record. For `check mistakes`; implies --direct
     WipeUnchecked,
-    /// A database accepts an older copy of a store. For `check mistakes`
+    /// A database accepts an older copy of a store. For `check mistakes`; implies --direct
     OldStoreUnchecked,
-    /// A database accepts an older copy of the sequencer. For `check mistakes`
+    /// A database accepts an older copy of the sequencer. For `check mistakes`; implies --direct
     OldSequencerUnchecked,
-    /// A database accepts a sequencer that was restored to before the last cleaning. For `check mistakes`
+    /// A database accepts a sequencer that was restored to before the last cleaning. For `check mistakes`; implies --direct
     RestoreUnchecked,
-    /// A database accepts a sequencer that has not registered it. For `check mistakes`
+    /// A database accepts a sequencer that has not registered it. For `check mistakes`; implies --direct
     RegistrationUnchecked,
     /// A database accepts a table as another kind. For `check mistakes`
     TableKindUnchecked,
@@ -87,10 +131,15 @@ pub enum InjectedBug {
     /// A transaction judges expiry by its snapshot, and not by its own begin. For `check logged --extended-calls`
     ExpiryBySnapshot,
     /// A serializable transaction that finds a key expired does not conflict with the key's earlier readers. For `check logged
-    /// --extended-calls`
+    /// --extended-calls`; the race is rare, so use --secs 60
     ExpiryUnmarked,
     /// A serializable scan overlooks inserts under its prefix. For `check logged --extended-calls`
     FinePrefixUnread,
+    /// A read of a logged database does not wait for the commits of its snapshot. For `check bank`, `check anomalies` and
+    /// `check mistakes`
+    SnapshotNotAwaited,
+    /// A read of a logged database accepts a store that lacks commits. For `check kills --embedded` and `check mistakes`
+    PositionUnchecked,
 }
 
 impl InjectedBug {
@@ -112,6 +161,35 @@ impl InjectedBug {
         })
     }
 
+    /// Whether the bug can be shown only with a direct database.
+    fn implies_direct(self) -> bool {
+        match self {
+            // A logged database writes to no store before the commit, so an abort leaves nothing behind.
+            InjectedBug::AbortOnDisconnect => true,
+            // The server injects this bug only into commits that carry no writes.
+            InjectedBug::LostUpdate => true,
+            // A run on a logged database can miss this bug.
+            InjectedBug::AckBeforeSync => true,
+            // A server with this bug cannot answer the request that creates a feed.
+            InjectedBug::EarlyVisible => true,
+            // Of the guards that a bug can turn off, a logged database shares only this guard.
+            InjectedBug::TableKindUnchecked => false,
+            _ => self.overlooked().is_some(),
+        }
+    }
+
+    /// The flag that passes the bug on to a child process.
+    pub fn flag(self) -> String {
+        format!("--inject-bug={}", value_name(self))
+    }
+
+    /// If this is a bug of logged databases, gives it to those that this process opens from now on.
+    pub fn inject_into_logged_databases(self) {
+        if let Some(bug) = self.in_logged_database() {
+            INJECTED_BUG.get_or_init(|| bug);
+        }
+    }
+
     /// The bug of a logged database that this is, if any.
     pub fn in_logged_database(self) -> Option<LoggedBug> {
         Some(match self {
@@ -121,13 +199,15 @@ impl InjectedBug {
             InjectedBug::ExpiryBySnapshot => LoggedBug::ExpiryBySnapshot,
             InjectedBug::ExpiryUnmarked => LoggedBug::ExpiryUnmarked,
             InjectedBug::FinePrefixUnread => LoggedBug::FinePrefixUnread,
+            InjectedBug::SnapshotNotAwaited => LoggedBug::SnapshotNotAwaited,
+            InjectedBug::PositionUnchecked => LoggedBug::PositionUnchecked,
+            InjectedBug::FoldDropsAdd => LoggedBug::FoldDropsAdd,
             _ => return None,
         })
     }
 
     pub fn is_in_server(self) -> bool {
-        let is_of_counters = matches!(self, InjectedBug::AddOverlooksWrite | InjectedBug::FoldDropsAdd);
-        !is_of_counters && self.overlooked().is_none() && self.in_logged_database().is_none()
+        self != InjectedBug::AddOverlooksWrite && self.overlooked().is_none() && self.in_logged_database().is_none()
     }
 }
 

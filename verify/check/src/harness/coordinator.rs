@@ -1,4 +1,4 @@
-//! A sequencer wrapper that counts conflicts, and can hide the queues or alter change sets.
+//! A sequencer wrapper that counts conflicts and folds, and can hide the queues or alter change sets.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,6 +16,8 @@ pub struct Wrapper {
     pub alter: Option<fn(&mut ChangeSet)>,
     /// Commits that lost to another transaction.
     pub conflicts: Arc<AtomicU64>,
+    /// Commits in which a logged database has folded counters.
+    pub folds: Arc<AtomicU64>,
 }
 
 impl Wrapper {
@@ -48,7 +50,12 @@ impl CoordinatorInterceptor for Wrapper {
         changes: ChangeSet,
         forward: impl FnOnce(ChangeSet) -> Result<CommitNumber, WritesFailure>,
     ) -> Result<CommitNumber, WritesFailure> {
+        // A fold restates values, and so declares nothing but reads.
+        let is_fold = changes.writes.is_empty() && changes.marks.is_empty() && !changes.reads.is_empty();
         let answer = forward(self.altered(changes));
+        if is_fold && answer.is_ok() {
+            self.folds.fetch_add(1, Ordering::Relaxed);
+        }
         if let Err(WritesFailure::Commit(failure)) = &answer {
             self.count_if_conflict(failure);
         }

@@ -1,8 +1,8 @@
 //! The store host: a separate process that serves a store over a Unix socket.
 //!
-//! Checks kill sequencers and clients, never the store. The host owns a fjall store and offers [`seriatim_kv::Store`]
-//! through [`HostedStore`]. It also tracks the most recently written versions, so that an auditor finds the newest rows
-//! with one request.
+//! Checks kill sequencers and clients, never the store. The host owns a fjall store, in which [`HostedStore`] opens a
+//! logged or a direct database. For a direct database the host also tracks the most recently written versions, so that an
+//! auditor finds the newest rows with one request.
 //!
 //! ```text
 //!  client process ── HostedStore ──┐   length-prefixed frames, one reply to each request

@@ -1,5 +1,6 @@
 //! The injected bugs that lie in the client, and the cleaners' store, which carries one of them.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use seriatim_core::{ChangeSet, WritePointer};
@@ -10,13 +11,13 @@ pub fn overlook_writes(changes: &mut ChangeSet) {
     changes.reads.retain(|id| !changes.marks.contains(&id.adds()));
 }
 
-/// The store as cleaners use it.
+/// The store as the cleaners of a direct database use it.
 pub struct CleanerStore<S> {
     pub store: S,
     /// `fold-drops-add`: each fold misses one add.
     pub drops_add: bool,
     /// A cleaner writes nothing but folds, so this counts its puts.
-    pub folds: AtomicU64,
+    pub folds: Arc<AtomicU64>,
 }
 
 impl<S: Store> Store for CleanerStore<S> {

@@ -38,6 +38,8 @@ const HOLDS: [Duration; 2] = [Duration::ZERO, Duration::from_secs(2)];
 const CLEANERS: usize = 2;
 /// More than one pass makes, so that readers run beside folds, and folds build on each other.
 const FOLDS_MIN: u64 = 20;
+/// The same for a logged database, which folds all counters in one commit.
+const FOLDING_COMMITS_MIN: u64 = 5;
 const CLEAN_PAUSE: Duration = Duration::from_millis(200);
 const PAUSE: Duration = Duration::from_millis(10);
 
@@ -52,6 +54,7 @@ pub struct Results {
     in_doubt: u64,
     /// Values read outside transactions.
     readings: u64,
+    /// Folded counters in a direct database, and commits with folds in a logged database.
     folds: u64,
     servers_killed: u64,
     stores_killed: u64,
@@ -83,9 +86,15 @@ pub fn check<S: Store>(
     if harness.bug == Some(InjectedBug::AddOverlooksWrite) {
         wrapper.alter = Some(overlook_writes);
     }
-    let drops_add = harness.bug == Some(InjectedBug::FoldDropsAdd);
-    let cleaned = Arc::new(CleanerStore { store: store.clone(), drops_add, folds: 0.into() });
-    let (cleaner, name) = (Db::new(cleaned.clone(), harness.connect()?), StoreName::new("hot").expect("a short name"));
+    let is_logged = args.kind.choose(harness.bug).is_logged();
+    let folds_min = if is_logged { FOLDING_COMMITS_MIN } else { FOLDS_MIN };
+    let cleaner = if is_logged {
+        Db::new(store.clone(), wrapper.around(harness.connect()?))
+    } else {
+        let drops_add = harness.bug == Some(InjectedBug::FoldDropsAdd);
+        Db::new(CleanerStore { store: store.clone(), drops_add, folds: wrapper.folds.clone() }, harness.connect()?)
+    };
+    let name = StoreName::new("hot").expect("a short name");
     let run = &Run {
         db: Db::new(store.clone(), wrapper.around(harness.connect()?)),
         table: Table::new("counters").with_adds(),
@@ -111,7 +120,7 @@ pub fn check<S: Store>(
         }
         kill_repeatedly(args, harness, restart_store, &mut results)?;
         harness.wait_until("too few folds or no plain write have happened", || {
-            cleaned.folds.load(Ordering::Relaxed) >= FOLDS_MIN && lock(&run.ledger).count(Debit::ReadAndWrite) > 0
+            wrapper.folds.load(Ordering::Relaxed) >= folds_min && lock(&run.ledger).count(Debit::ReadAndWrite) > 0
         })
     })?;
     // Running totals could hide a wrong fold, but they hold only until a restart.
@@ -128,7 +137,7 @@ pub fn check<S: Store>(
     let ledger = std::mem::take(&mut *lock(&run.ledger));
     let [adds, adds_after_read, writes] =
         [Debit::Add, Debit::ReadAndAdd, Debit::ReadAndWrite].map(|debit| ledger.count(debit));
-    let (readings, folds) = (ledger.readings.len() as u64, cleaned.folds.load(Ordering::Relaxed));
+    let (readings, folds) = (ledger.readings.len() as u64, wrapper.folds.load(Ordering::Relaxed));
     lock(&run.errors).iter().for_each(|error| violations.add(error));
     history::check(&ledger, violations);
     ledger.verify(violations);

@@ -1,4 +1,4 @@
-//! `check kills --embedded`: the same faults against a program that calls `Db::open`.
+//! `check kills --embedded`: the same faults against a program with an embedded database.
 //!
 //! ```text
 //! start ─▶ verify ─▶ load ─▶ writes fail ─▶ SIGKILL ─▶ start ─▶ verify ─▶ load ─▶ power cut ─▶ SIGKILL ─▶ repeat
@@ -9,6 +9,9 @@
 //!
 //! The load alone takes minutes to fill a journal. So with `--power`, some runs add ballast until the store has gone on to its
 //! next journal. The first fault waits until the sealed journal is flushed and deleted; the others strike meanwhile.
+//!
+//! A logged database writes a commit to its store only after a second, and then syncs the store and releases the commit.
+//! Most runs are over by then. So some runs last longer, under a light load that keeps the database small.
 
 use std::fmt;
 use std::io::{BufRead, BufReader, Write};
@@ -21,10 +24,14 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use seriatim_console::output::{Outcome, chain};
 use seriatim_kit::Process;
+use seriatim_kv::store::fjall::CACHE_BYTES_DEFAULT;
+use seriatim_kv::testing::ON_APPLIED;
 use seriatim_kv::{BoxError, Db};
+use seriatim_net::Options;
 
 use super::{KillsArgs, power};
 use crate::error::{CheckError, doing};
+use crate::harness::args::{InjectedBug, KindArgs, value_name};
 use crate::harness::child_process::{self, Restrictions};
 use crate::harness::report::{Durations, verdict, write_counts};
 use crate::harness::run::Run;
@@ -36,14 +43,30 @@ const FAIL_TIMEOUT: Duration = Duration::from_secs(2);
 const EARLY_EVERY: u32 = 5;
 /// Large values span many pages, and fill journals and tables.
 const VALUE_BYTES_MAX: usize = 40_000;
-/// Every this many faults, one follows ballast. It is odd, so that both kinds of fault do.
-const BALLAST_EVERY: usize = 3;
+/// Every this many faults, one follows ballast and one a light load. It is odd, so that both kinds of fault do.
+const LOADS_REPEAT_EVERY: usize = 3;
 /// Three runs have ballast, and one more for this many cycles. Every opening reads it.
 const CYCLES_PER_BALLAST: usize = 50;
 const BALLAST_BYTES: usize = 1 << 20;
+/// How long a run under light load goes on at most, once the store has been written. The store is synced every second.
+const LIGHT_RUN_MS_MAX: u64 = 2_000;
+/// The longest pause of a thread between two commits, under light load.
+const LIGHT_PAUSE_MS_MAX: u64 = 100;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const READY: &str = "ready";
 const OPENED: &str = "opened";
+const APPLIED: &str = "applied";
+
+/// What one run of the program commits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Load {
+    /// Rows, as fast as possible
+    Full,
+    /// Also large values, until the store has gone on to its next journal
+    Ballast,
+    /// Rows, with pauses between them
+    Light,
+}
 
 /// Results of the run. Field names are stable JSON keys.
 #[derive(Debug, Default, Serialize)]
@@ -62,10 +85,12 @@ pub struct Report {
     faults_while_sealed: u64,
     /// Faults after which some rows were only in tables.
     faults_after_flush: u64,
+    /// Faults in runs in which a logged database had written commits to its store.
+    faults_after_apply: u64,
     acknowledged: u64,
     /// Commits that were acknowledged or read, and missing later. Must be 0.
     acknowledged_lost: u64,
-    /// From the start of the process until `Db::open` has returned, in ms.
+    /// From the start of the process until the database is open, in ms.
     recovery_ms: Durations,
     seed: u64,
 }
@@ -78,10 +103,13 @@ struct Program {
 }
 
 impl Program {
-    fn start(args: &KillsArgs, data: &Path, has_ballast: bool) -> Result<Program, CheckError> {
+    fn start(args: &KillsArgs, data: &Path, load: Load) -> Result<Program, CheckError> {
         let (data, threads) = (data.display().to_string(), args.threads.to_string());
         let arguments = ["check", "kills-program", "--data", &data, "--threads", &threads];
-        let arguments = arguments.into_iter().chain(has_ballast.then_some("--ballast"));
+        let mut arguments = Vec::from(arguments.map(String::from));
+        arguments.push(format!("--load={}", value_name(load)));
+        arguments.extend(args.kind.choose(args.common.inject_bug).flag());
+        arguments.extend(args.common.inject_bug.map(InjectedBug::flag));
         let restrictions = Restrictions { deny: args.deny, ..Restrictions::default() };
         // Its log would only repeat the injected errors.
         let process = child_process::command(&restrictions).and_then(|mut command| {
@@ -100,6 +128,8 @@ struct Observer {
     /// For each thread, the rows that were acknowledged or read.
     counts: Vec<u64>,
     is_ready: bool,
+    /// Whether a logged database has written to its store in this run.
+    has_applied: bool,
     recoveries: Vec<Duration>,
     report: Report,
 }
@@ -119,6 +149,7 @@ impl Observer {
                 }
                 None if line == OPENED => self.recoveries.push(program.started.elapsed()),
                 None if line == READY => self.is_ready = true,
+                None if line == APPLIED => self.has_applied = true,
                 None => return Some(line),
             }
         }
@@ -134,18 +165,18 @@ impl Observer {
             .map_or(Ok(()), |why| Err(CheckError::Client { number: 0, why }))
     }
 
-    /// Lets the program commit until the store's journals are as wanted.
+    /// Lets the program commit until `is_done`. On timeout, fails with the message `on_timeout`.
     fn run_until(
         &mut self,
         program: &Program,
-        data: &Path,
-        is_done: impl Fn(&[u64]) -> bool,
+        on_timeout: &'static str,
+        is_done: impl Fn(&Observer) -> bool,
     ) -> Result<(), CheckError> {
         let give_up = Instant::now() + OPEN_TIMEOUT;
-        while !is_done(&journals(data)) {
+        while !is_done(self) {
             self.run(program, POLL_INTERVAL)?;
             if Instant::now() > give_up {
-                return Err(CheckError::Inconclusive("the store did not replace its journal"));
+                return Err(CheckError::Inconclusive(on_timeout));
             }
         }
         Ok(())
@@ -155,6 +186,8 @@ impl Observer {
     fn kill(&mut self, mut program: Program) {
         program.process.end();
         while self.follow(&program, OPEN_TIMEOUT, |_| false).is_some() {}
+        self.report.faults_after_apply += u64::from(self.has_applied);
+        self.has_applied = false;
         self.is_ready = false;
     }
 }
@@ -175,16 +208,28 @@ fn newest(journals: &[u64]) -> u64 {
 pub fn cycles(args: &KillsArgs, run: &Run, data: PathBuf) -> Result<Report, CheckError> {
     let (mut random, seed) = (run.random(), run.seed);
     let (counts, report) = (vec![0; args.threads as usize], Report { seed, ..Report::default() });
-    let mut observer = Observer { counts, is_ready: false, recoveries: Vec::new(), report };
+    let mut observer = Observer { counts, is_ready: false, has_applied: false, recoveries: Vec::new(), report };
     let faults: &[_] = if args.fail_writes { &[("fail", "heal"), ("off", "on")] } else { &[("off", "on")] };
     let ballasts = if args.power.is_some() { 3 + args.cycles as usize / CYCLES_PER_BALLAST } else { 0 };
+    let kind = args.kind.choose(run.bug);
     for (number, (strike, mend)) in faults.iter().cycle().take(faults.len() * args.cycles as usize).enumerate() {
         run.check_interrupted()?;
-        let has_ballast = number % BALLAST_EVERY == 0 && number / BALLAST_EVERY < ballasts;
-        let (active, program) = (newest(&journals(&data)), Program::start(args, &data, has_ballast)?);
-        if has_ballast {
-            observer.run_until(&program, &data, |ids| newest(ids) > active && (number > 0 || ids[0] > active))?;
+        let load = match number % LOADS_REPEAT_EVERY {
+            0 if number / LOADS_REPEAT_EVERY < ballasts => Load::Ballast,
+            1 if kind.is_logged() => Load::Light,
+            _ => Load::Full,
+        };
+        let active = newest(&journals(&data));
+        let program = Program::start(args, &data, load)?;
+        if load == Load::Ballast {
+            observer.run_until(&program, "the store did not replace its journal", |_| {
+                let ids = journals(&data);
+                newest(&ids) > active && (number > 0 || ids[0] > active)
+            })?;
             observer.run(&program, Duration::from_millis(random.u64(..=args.load_ms / 10)))?;
+        } else if load == Load::Light {
+            observer.run_until(&program, "no commit reached the store", |observer| observer.has_applied)?;
+            observer.run(&program, Duration::from_millis(random.u64(..=LIGHT_RUN_MS_MAX)))?;
         } else if random.u32(..EARLY_EVERY) == 0 {
             thread::sleep(observer.recoveries.last().unwrap_or(&Duration::from_millis(100)).mul_f64(random.f64()));
             observer.report.interrupted_starts += 1;
@@ -204,7 +249,7 @@ pub fn cycles(args: &KillsArgs, run: &Run, data: PathBuf) -> Result<Report, Chec
         report.faults_while_sealed += u64::from(left.len() > 1);
         report.faults_after_flush += u64::from(left.first().is_some_and(|oldest| *oldest > 0));
     }
-    observer.run(&Program::start(args, &data, false)?, Duration::ZERO)?;
+    observer.run(&Program::start(args, &data, Load::Full)?, Duration::ZERO)?;
     let Observer { mut recoveries, report, .. } = observer;
     if report.acknowledged == 0 {
         return Err(CheckError::Inconclusive("no commit was acknowledged"));
@@ -226,6 +271,7 @@ impl fmt::Display for Report {
             ("journal rotations", self.journal_rotations),
             ("faults that left a sealed journal", self.faults_while_sealed),
             ("faults after a flush to tables", self.faults_after_flush),
+            ("faults after commits were applied", self.faults_after_apply),
             ("commits acknowledged", self.acknowledged),
             ("  of these lost", self.acknowledged_lost),
         ];
@@ -244,9 +290,28 @@ pub struct ProgramArgs {
     /// Threads that commit
     #[arg(long)]
     threads: u32,
-    /// Also commit large values, until the store has gone on to its next journal
-    #[arg(long)]
-    ballast: bool,
+    /// What the threads commit
+    #[arg(long, value_enum, default_value_t = Load::Full)]
+    load: Load,
+    /// The check's injected bug
+    #[arg(long, value_enum)]
+    inject_bug: Option<InjectedBug>,
+    #[command(flatten)]
+    kind: KindArgs,
+}
+
+/// Opens or creates the database, with the calls that `tables serve` makes.
+fn open_database(args: &ProgramArgs) -> Result<Db, BoxError> {
+    if let Some(bug) = args.inject_bug {
+        bug.inject_into_logged_databases();
+    }
+    ON_APPLIED.get_or_init(|| |_| say(APPLIED));
+    let outlasts_losses = true;
+    let db = Db::open_embedded(&args.data, &Options::default(), CACHE_BYTES_DEFAULT, outlasts_losses)?;
+    if !db.is_logged()? {
+        args.kind.choose(args.inject_bug).create(&db)?;
+    }
+    Ok(db)
 }
 
 /// Runs until it is killed, or until all its threads have printed an error.
@@ -254,7 +319,7 @@ pub fn run_program(args: &ProgramArgs) -> Outcome {
     let mut noise = vec![0; 2 * VALUE_BYTES_MAX];
     fastrand::Rng::with_seed(0).fill(&mut noise);
     let open = || {
-        let db = Db::open(&args.data)?;
+        let db = open_database(args)?;
         say(OPENED);
         let counts = (0..args.threads).map(|thread| verify(&db, thread, &noise)).collect::<Result<Vec<_>, _>>()?;
         say(READY);
@@ -265,9 +330,9 @@ pub fn run_program(args: &ProgramArgs) -> Outcome {
         Ok((db, counts)) => thread::scope(|scope| {
             for (thread, count) in (0..).zip(counts) {
                 let (db, noise) = (&db, &noise);
-                scope.spawn(move || say(chain(&commit(db, thread, count, noise))));
+                scope.spawn(move || say(chain(&commit(db, args.load, thread, count, noise))));
             }
-            if args.ballast
+            if args.load == Load::Ballast
                 && let Err(error) = add_ballast(&db, &args.data)
             {
                 say(chain(&error));
@@ -309,14 +374,15 @@ fn verify(db: &Db, thread: u32, noise: &[u8]) -> Result<u64, BoxError> {
 fn add_ballast(db: &Db, data: &Path) -> Result<(), seriatim_kv::Error> {
     let (active, mut value) = (newest(&journals(data)), vec![0; BALLAST_BYTES]);
     fastrand::fill(&mut value);
-    while newest(&journals(data)) == active {
-        db.run(|tx| tx.put(&db.table("ballast"), b"", &value))?;
+    // Each value has its own key, because the store of a logged database gets only the last of a key's recent values.
+    for key in (0..=u8::MAX).cycle().take_while(|_| newest(&journals(data)) == active) {
+        db.run(|tx| tx.put(&db.table("ballast"), &[key], &value))?;
     }
     Ok(())
 }
 
 /// Commits rows until that fails.
-fn commit(db: &Db, thread: u32, mut count: u64, noise: &[u8]) -> seriatim_kv::Error {
+fn commit(db: &Db, load: Load, thread: u32, mut count: u64, noise: &[u8]) -> seriatim_kv::Error {
     let (rows, counts) = (db.table(&format!("rows-{thread}")), db.table("counts"));
     loop {
         let committed = db.run(|tx| {
@@ -332,5 +398,8 @@ fn commit(db: &Db, thread: u32, mut count: u64, noise: &[u8]) -> seriatim_kv::Er
         }
         count += 1;
         say(format_args!("{thread} {count}"));
+        if load == Load::Light {
+            thread::sleep(Duration::from_millis(fastrand::u64(..=LIGHT_PAUSE_MS_MAX)));
+        }
     }
 }

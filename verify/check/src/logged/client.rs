@@ -4,7 +4,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use seriatim_console::output::Outcome;
-use seriatim_kv::testing::INJECTED_BUG;
 use seriatim_kv::{Error, StoreError};
 
 use super::branches::Branches;
@@ -13,7 +12,6 @@ use crate::bank::accounts::{Bank, TransferId};
 use crate::bank::client::{BankClientArgs, transfer};
 use crate::bank::coupons::Coupons;
 use crate::clients::Worker;
-use crate::harness::args::InjectedBug;
 
 /// Short, because the transaction of a killed client holds up the removal of old versions.
 const TIMEOUT_MS: u64 = 3_000;
@@ -33,18 +31,12 @@ pub struct LoggedClientArgs {
     /// Also use ranges, drops and expiry.
     #[arg(long)]
     extended_calls: bool,
-    /// The check's injected bug. The client ignores the bugs of servers.
-    #[arg(long, value_enum)]
-    inject_bug: Option<InjectedBug>,
 }
 
 /// Moves money until told to quit.
 pub fn run(args: &LoggedClientArgs) -> Outcome {
     let BankClientArgs { client, accounts } = &args.bank;
     super::writes::report_to_run();
-    if let Some(bug) = args.inject_bug.and_then(InjectedBug::in_logged_database) {
-        INJECTED_BUG.get_or_init(|| bug);
-    }
     let (bank, branches, coupons) = (Bank::new(*accounts), Branches::new(), Coupons::new());
     let (mut random, mut worker) = (fastrand::Rng::with_seed(client.seed), Worker::new(client, "logged")?);
     worker.options.timeout_ms = Some(TIMEOUT_MS);

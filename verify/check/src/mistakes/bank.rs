@@ -10,6 +10,7 @@ use std::time::Duration;
 use seriatim_client::{Client, ClientOptions};
 use seriatim_core::WritePointer;
 use seriatim_kit::Redis;
+use seriatim_kv::logged::rebuild::outlast_losses;
 use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
 use seriatim_kv::{
     AnyStore, Db, Durability, Error, RedisStore, RetryPolicy, RunOptions, StoreError, StoreName, Table, TransportError,
@@ -18,11 +19,14 @@ use seriatim_kv::{
 
 use crate::error::{CheckError, running};
 use crate::harness::Harness;
+use crate::harness::args::DatabaseKind;
 use crate::harness::report::Violations;
 
 const ACCOUNTS: u8 = 24;
 const COINS: i64 = 100;
 const TELLERS: usize = 3;
+/// Short, because an audit that is open while the sequencer is killed holds up the removal of old versions.
+const AUDIT_TIMEOUT_MS: u64 = 5_000;
 /// The pause of a client after an error, and between cleaning passes.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -52,6 +56,13 @@ impl Site {
         self.open_with(AnyStore::from)
     }
 
+    /// Opens the database as `tables serve` does. A logged database then serves what is left after a store's loss.
+    pub fn open_as_server(&self) -> Result<Db, Error> {
+        let db = self.open()?;
+        outlast_losses(&db);
+        Ok(db)
+    }
+
     fn open_with(&self, wrap: impl Fn(RedisStore) -> AnyStore) -> Result<Db, Error> {
         let mut shards = Vec::new();
         for (name, address) in &self.shards {
@@ -79,6 +90,7 @@ impl Interceptor for Dies {
 }
 
 pub struct Bank<'a> {
+    pub kind: DatabaseKind,
     pub site: Site,
     pub is_neglected: AtomicBool,
     tellers: [Teller; TELLERS],
@@ -91,6 +103,25 @@ pub struct Bank<'a> {
 struct Teller {
     acknowledged: AtomicI64,
     attempts: AtomicU64,
+}
+
+/// What an audit has read at one snapshot.
+struct Reading {
+    coins: i64,
+    /// The transfers of each teller.
+    counts: Vec<i64>,
+    /// The transfers of all tellers.
+    counter: i64,
+}
+
+impl Reading {
+    fn by(transfers: &Table, read: impl Fn(&Table, &[u8]) -> Result<i64, Error>) -> Result<Reading, Error> {
+        Ok(Reading {
+            coins: (0..ACCOUNTS).map(|key| read(&accounts(), &[key])).sum::<Result<i64, Error>>()?,
+            counts: (0..TELLERS as u8).map(|key| read(&counts(), &[key])).collect::<Result<Vec<_>, Error>>()?,
+            counter: read(transfers, b"all")?,
+        })
+    }
 }
 
 fn accounts() -> Table {
@@ -111,10 +142,12 @@ fn change(tx: &mut Tx<'_>, table: &Table, key: u8, by: i64) -> Result<i64, Error
 }
 
 impl<'a> Bank<'a> {
-    pub fn open(violations: &'a Violations, site: Site) -> Result<Bank<'a>, CheckError> {
+    pub fn open(violations: &'a Violations, kind: DatabaseKind, site: Site) -> Result<Bank<'a>, CheckError> {
         let (is_neglected, tellers, audits, refusals) = Default::default();
-        let bank = Bank { site, is_neglected, tellers, audits, refusals, violations };
-        bank.site.open().and_then(|db| bank.fill(&db)).map_err(running("open the accounts"))?;
+        let bank = Bank { kind, site, is_neglected, tellers, audits, refusals, violations };
+        let db = bank.site.open().map_err(running("open the database"))?;
+        kind.create(&db)?;
+        bank.fill(&db).map_err(running("open the accounts"))?;
         Ok(bank)
     }
 
@@ -122,12 +155,15 @@ impl<'a> Bank<'a> {
         db.run(|tx| (0..ACCOUNTS).try_for_each(|key| tx.put(&accounts(), &[key], &COINS.to_be_bytes())))
     }
 
-    /// Starts the tellers, a cleaner, and clients that die.
+    /// Starts the tellers, a cleaner, and in a direct database clients that die between their writes.
     pub fn start_load<'s>(&'s self, scope: &'s Scope<'s, '_>, stop: &'s AtomicBool) {
         for number in 0..TELLERS {
             scope.spawn(move || self.serve(stop, |db| self.work(db, number)));
         }
         scope.spawn(|| self.clean_until(stop));
+        if self.kind.is_logged() {
+            return;
+        }
         scope.spawn(|| {
             while !stop.load(SeqCst) {
                 drop(self.die_halfway());
@@ -151,7 +187,9 @@ impl<'a> Bank<'a> {
     fn serve(&self, stop: &AtomicBool, step: impl Fn(&Db) -> Result<(), Error>) {
         let mut open = None;
         while !stop.load(SeqCst) {
-            let Ok(db) = open.take().map_or_else(|| self.site.open(), Ok).inspect_err(|_| thread::sleep(PAUSE)) else {
+            let Ok(db) =
+                open.take().map_or_else(|| self.site.open_as_server(), Ok).inspect_err(|_| thread::sleep(PAUSE))
+            else {
                 continue;
             };
             let error = step(&db).err().inspect(|_| thread::sleep(PAUSE));
@@ -192,11 +230,15 @@ impl<'a> Bank<'a> {
     /// Reads everything at one snapshot, and notes a violation if a value is wrong. Returns whether all are right.
     pub fn audit(&self, db: &Db, transfers: &Table, client: &str) -> Result<bool, Error> {
         let acknowledged = self.tellers.each_ref().map(|teller| teller.acknowledged.load(SeqCst));
-        let view = db.snapshot()?;
-        let read =
-            |table: Table, keys: u8| (0..keys).map(|key| view.counter(&table, &[key])).collect::<Result<Vec<_>, _>>();
-        let (coins, counts) = (read(accounts(), ACCOUNTS)?.iter().sum::<i64>(), read(counts(), TELLERS as u8)?);
-        let (counter, expected) = (view.counter(transfers, b"all")?, i64::from(ACCOUNTS) * COINS);
+        let Reading { coins, counts, counter } = if self.kind.is_logged() {
+            // The first read of an old copy waits for its repair, which may outlast a view but not a transaction.
+            let options = RunOptions { timeout_ms: Some(AUDIT_TIMEOUT_MS), ..RunOptions::default() };
+            db.run_with(options, |tx| Reading::by(transfers, |table, key| tx.counter(table, key)))?.value
+        } else {
+            let view = db.snapshot()?;
+            Reading::by(transfers, |table, key| view.counter(table, key))?
+        };
+        let expected = i64::from(ACCOUNTS) * COINS;
         let is_right = coins == expected
             && counter == counts.iter().sum::<i64>()
             && counts.iter().zip(acknowledged).all(|(count, acknowledged)| *count >= acknowledged);

@@ -1,6 +1,7 @@
 //! The mistakes of `check mistakes`. Each is undone afterwards, so that the bank goes on with all its commits.
 
 use std::fs;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::Ordering::SeqCst;
@@ -9,7 +10,8 @@ use std::time::Duration;
 
 use seriatim_core::WritePointer;
 use seriatim_kit::Redis;
-use seriatim_kv::{Error, Progress, Table, TransportError};
+use seriatim_kv::store::partitions::{Query, Read};
+use seriatim_kv::{Db, Error, Mismatch, Progress, Store, Table, TransportError};
 
 use super::bank::{Bank, Site, transfers};
 use super::{Mistake, SERVER_FLAGS, Trials};
@@ -17,6 +19,7 @@ use crate::error::{CheckError, doing, running};
 use crate::harness::Harness;
 use crate::harness::args::value_name;
 use crate::harness::server::{Server, ServerSetup};
+use crate::harness::stores::redis_store;
 use seriatim_console::output::chain;
 
 /// Copies database 0 of a Redis server to database 1, atomically.
@@ -26,6 +29,8 @@ const EMPTY_SPARE: &str = "redis.call('SELECT', 1) redis.call('FLUSHDB')";
 const STAMPS_KNOWN_AFTER: Duration = Duration::from_secs(1);
 /// Attempts of a new client, which a busy machine can make fail for other reasons.
 const ATTEMPTS: usize = 5;
+/// The partitions of a new logged database.
+const PARTITIONS: u16 = 16;
 
 pub struct Operator<'a> {
     harness: &'a Harness,
@@ -43,8 +48,12 @@ impl<'a> Operator<'a> {
     pub fn make(&mut self, mistake: Mistake, trials: &mut Trials) -> Result<(), CheckError> {
         let (bank, scratch) =
             (self.bank, tempfile::tempdir_in(&self.harness.directory).map_err(doing("create a directory"))?);
-        let mut try_with =
-            |bank: &Bank<'_>, site: &Site, transfers: &Table| try_new_client(bank, site, transfers, mistake, trials);
+        let mut try_with = |bank: &Bank<'_>, site: &Site, transfers: &Table| {
+            try_new_client(bank, Opener::Program, site, transfers, mistake, trials);
+            if bank.kind.is_logged() {
+                try_new_client(bank, Opener::TableServer, site, transfers, mistake, trials);
+            }
+        };
         let mut try_at = |site: &Site| try_with(bank, site, &transfers());
         bank.wait_for_recovery(self.harness)?;
         match mistake {
@@ -56,7 +65,7 @@ impl<'a> Operator<'a> {
                 run_on(stores, &["EVAL", EMPTY_SPARE, "0"])?;
                 if mistake == Mistake::OldStore {
                     run_on(stores, &["EVAL", COPY, "0"])?;
-                    self.wait_for_stamps()?;
+                    self.wait_until_stores_advance()?;
                     thread::sleep(STAMPS_KNOWN_AFTER);
                     bank.wait_for_attempts(self.harness)?;
                 }
@@ -69,7 +78,7 @@ impl<'a> Operator<'a> {
             Mistake::OldSequencer => {
                 let (data, copy) = (self.data(), scratch.path().join("copy"));
                 self.while_down(|| copy_directory(&data, &copy))?;
-                self.wait_for_stamps()?;
+                self.wait_until_stores_advance()?;
                 let spare = scratch.path().join("spare");
                 let swap = || fs::rename(&data, &spare).and(fs::rename(&copy, &data)).and(fs::rename(&spare, &copy));
                 self.while_down(swap)?;
@@ -80,9 +89,8 @@ impl<'a> Operator<'a> {
             Mistake::EarlyRestore => {
                 let (archive, restored) = (scratch.path().join("archive"), scratch.path().join("data"));
                 seriatim(&["backup", "create", "--data"], &self.data(), &archive)?;
-                self.wait_for_stamps()?;
-                let later = self.progress(bank)?[0].stamp;
-                self.wait_for(bank, |progress| progress.collected > later)?;
+                self.wait_until_stores_advance()?;
+                self.wait_until_versions_are_gone()?;
                 seriatim(&["backup", "restore"], &archive, &restored)?;
                 try_at(&self.at(&other_server(scratch.path())?));
             }
@@ -100,10 +108,10 @@ impl<'a> Operator<'a> {
             self.harness.check_interrupted()?;
             dead = shop.die_halfway().map_err(running("leave half a transaction"))?;
         }
-        self.wait_for(self.bank, |progress| Some(progress.cleaned) > dead)?;
-        // The report follows the bound in the stores.
-        let cleaned = self.progress(self.bank)?[0].cleaned;
-        self.wait_for(self.bank, |progress| progress.cleaned > cleaned)?;
+        self.poll(|| {
+            let reported = self.bank.site.open()?.clean_pass(&mut |_| ControlFlow::Continue(()))?.bounds;
+            Ok(Some(reported.clean) > dead)
+        })?;
         try_at(&shop.site);
         let remove = || {
             let registration = shop.site.open()?.verify()?.registration;
@@ -146,32 +154,92 @@ impl<'a> Operator<'a> {
         server.restart()
     }
 
-    fn progress(&self, bank: &Bank<'_>) -> Result<Vec<Progress>, CheckError> {
-        let records = bank.site.open().and_then(|db| db.identities()).map_err(running("read the identity records"))?;
+    /// The progress that each store of the direct bank has recorded.
+    fn progress(&self) -> Result<Vec<Progress>, CheckError> {
+        let records =
+            self.bank.site.open().and_then(|db| db.identities()).map_err(running("read the identity records"))?;
         Ok(records.into_iter().map(|(_, record)| record.map(|record| record.progress).unwrap_or_default()).collect())
     }
 
-    fn wait_for(&self, bank: &Bank<'_>, holds: impl Fn(&Progress) -> bool) -> Result<(), CheckError> {
+    fn wait_for(&self, holds: impl Fn(&Progress) -> bool) -> Result<(), CheckError> {
+        self.poll(|| Ok(self.progress().is_ok_and(|all| all.iter().all(&holds))))
+    }
+
+    /// Repeats `probe` until it returns true. An error counts as false.
+    fn poll(&self, probe: impl Fn() -> Result<bool, Error>) -> Result<(), CheckError> {
         self.harness.wait_until("the stores make no progress", || {
             thread::sleep(Duration::from_millis(50));
-            self.progress(bank).is_ok_and(|all| all.iter().all(&holds))
+            probe().unwrap_or(false)
         })
     }
 
-    /// Waits for further commits, and until the sequencer has stamps from after them.
-    fn wait_for_stamps(&self) -> Result<(), CheckError> {
+    /// Waits until the stores have removed or overwritten versions that are current now.
+    fn wait_until_versions_are_gone(&self) -> Result<(), CheckError> {
+        if !self.bank.kind.is_logged() {
+            let now = self.progress()?[0].stamp;
+            return self.wait_for(|progress| progress.collected > now);
+        }
+        let view = self.bank.site.open().and_then(|db| db.snapshot()).map_err(running("take a snapshot"))?;
+        let now = view.snapshot().read_pointer;
+        drop(view);
+        self.poll(|| Ok(self.highest_bound()? > now))
+    }
+
+    /// The pointer below which some partition in the first store of the logged bank may lack versions.
+    fn highest_bound(&self) -> Result<WritePointer, Error> {
+        let store = redis_store(&self.stores[0])?;
+        let partitions = store.partitions().expect("Redis keeps partitions");
+        let reads = Vec::from_iter((0..PARTITIONS).map(|partition| Read { partition, query: Query::Header }));
+        let headers = partitions.read(&reads)?.into_iter().filter_map(|answer| answer.header);
+        Ok(headers.map(|header| header.bound).max().unwrap_or(WritePointer(0)))
+    }
+
+    /// Waits for further commits, and until the sequencer knows that the stores have these commits.
+    fn wait_until_stores_advance(&self) -> Result<(), CheckError> {
         self.bank.wait_for_recovery(self.harness).and_then(|()| self.bank.wait_for_recovery(self.harness))?;
-        let before = self.progress(self.bank)?.iter().map(|progress| progress.stamp).max().unwrap_or(WritePointer(0));
-        self.wait_for(self.bank, |progress| progress.confirmed > before)
+        if self.bank.kind.is_logged() {
+            return self.harness.wait_until_ok("the stores do not catch up", || self.bank.site.open()?.catch_up());
+        }
+        let before = self.progress()?.iter().map(|progress| progress.stamp).max().unwrap_or(WritePointer(0));
+        self.wait_for(|progress| progress.confirmed > before)
+    }
+}
+
+/// The ways in which a new client opens the database.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Opener {
+    Program,
+    TableServer,
+}
+
+impl Opener {
+    fn open(self, site: &Site) -> Result<Db, Error> {
+        match self {
+            Opener::Program => site.open(),
+            Opener::TableServer => site.open_as_server(),
+        }
+    }
+
+    /// A table server goes on committing while a store is lost, because the feed keeps the writes for the rebuild.
+    fn may_write_despite(self, mismatch: &Mismatch) -> bool {
+        self == Opener::TableServer && matches!(mismatch, Mismatch::Missing { .. } | Mismatch::PartitionMissing { .. })
     }
 }
 
 /// A new client must be refused, reading and writing alike, or read right values.
-fn try_new_client(bank: &Bank<'_>, site: &Site, transfers: &Table, mistake: Mistake, trials: &mut Trials) {
+fn try_new_client(
+    bank: &Bank<'_>,
+    opener: Opener,
+    site: &Site,
+    transfers: &Table,
+    mistake: Mistake,
+    trials: &mut Trials,
+) {
     let (client, mut unclear) = (format!("after {}, a new client", value_name(mistake)), String::new());
     for _ in 0..ATTEMPTS {
-        let is_right = site.open().and_then(|db| {
+        let is_right = opener.open(site).and_then(|db| {
             bank.audit(&db, transfers, &client).or_else(|refusal| match refusal.mismatch() {
+                Some(mismatch) if opener.may_write_despite(mismatch) => Err(refusal),
                 Some(_) => db.run(|tx| (0..32).try_for_each(|key| tx.delete(transfers, &[key]))).map(|()| {
                     bank.violations.add(format!("{client} could write, but not read: {refusal}"));
                     false
@@ -210,8 +278,16 @@ fn seriatim(command: &[&str], from: &Path, to: &Path) -> Result<(), CheckError> 
 
 fn copy_directory(from: &Path, to: &Path) -> std::io::Result<()> {
     fs::create_dir(to)?;
-    from.read_dir()?
-        .try_for_each(|file| file.and_then(|file| fs::copy(file.path(), to.join(file.file_name()))).map(drop))
+    for entry in from.read_dir()? {
+        let entry = entry?;
+        let copy = to.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            copy_directory(&entry.path(), &copy)?;
+        } else {
+            fs::copy(entry.path(), copy)?;
+        }
+    }
+    Ok(())
 }
 
 fn run_on(stores: &[Redis], words: &[&str]) -> Result<(), CheckError> {

@@ -7,9 +7,13 @@ use std::sync::Mutex;
 
 use serde::de::DeserializeOwned;
 use seriatim_core::WritePointer;
-use seriatim_kv::{Page, PageLimits, Store, StoreError, Versions};
+use seriatim_kv::logged::rebuild::outlast_losses;
+use seriatim_kv::testing::relay;
+use seriatim_kv::{Coordinator, Db, Page, PageLimits, Store, StoreError, Versions};
 
 use super::protocol::{Reply, Request, SentPage, SentVersions, read_frame, write_frame};
+use crate::error::{CheckError, asking};
+use crate::harness::args::DatabaseKind;
 use crate::harness::threads::lock;
 
 /// A store that lives in another process. Any number of threads may use it; each call in progress has a connection of
@@ -25,7 +29,18 @@ impl HostedStore {
         HostedStore { path: path.to_path_buf(), idle: Mutex::default() }
     }
 
-    /// Rows and versions that were put last and not removed since, newest first.
+    /// Opens the database in this store. A logged database is opened as by `tables serve`.
+    pub fn open(self, kind: DatabaseKind, sequencer: impl Coordinator) -> Result<Db, CheckError> {
+        if !kind.is_logged() {
+            return Ok(Db::new(self, sequencer));
+        }
+        let store = relay::connect(move |call| Ok(self.call("pass a call on", Request::Logged { call })?));
+        let db = Db::new(store.map_err(asking("reach the store host"))?, sequencer);
+        outlast_losses(&db);
+        Ok(db)
+    }
+
+    /// Rows and versions that a direct database has put last and not removed since, newest first.
     ///
     /// # Errors
     /// If the host does not answer.

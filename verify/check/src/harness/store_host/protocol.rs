@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use seriatim_core::WritePointer;
 use seriatim_kv::{Page, Row, Version, Versions};
 
-/// Write pointers travel as their numbers.
+/// Write pointers travel as their numbers. The calls of a logged database have the bytes that `seriatim_kv` gives them.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum Request<'a> {
     Put { row: &'a [u8], version: u64, value: Option<&'a [u8]> },
@@ -16,6 +16,7 @@ pub enum Request<'a> {
     Scan { start: &'a [u8], end: &'a [u8], at_most: u64, rows: usize, versions: usize },
     Flush,
     Recent { limit: u32 },
+    Logged { call: &'a [u8] },
 }
 
 /// A result, a definite failure, or a failure with an unknown effect.

@@ -8,6 +8,7 @@ use std::thread;
 use serde::Serialize;
 use seriatim_console::output::chain;
 use seriatim_core::WritePointer;
+use seriatim_kv::testing::relay;
 use seriatim_kv::{PageLimits, Store, StoreError};
 
 use super::protocol::{Reply, Request, SentPage, SentVersions, read_frame, write_frame};
@@ -46,6 +47,7 @@ fn reply(store: &impl Store, recent: &Recent, stream: &mut UnixStream) -> io::Re
             let page = store.scan(start, end, WritePointer(at_most), PageLimits { rows, versions });
             send(page.map(SentPage::from), stream)
         }
+        Request::Logged { call } => send(Ok(relay::answer(store, call).map_err(io::Error::other)?), stream),
         Request::Flush => send(store.flush(), stream),
         Request::Recent { limit } => {
             let newest = recent.newest(limit as usize).into_iter();
