@@ -32,6 +32,7 @@ fn main() -> Result<()> {
 fn measure(step: &str, directory: &Path) -> Result<()> {
     let started = Instant::now();
     let db = Db::open(directory)?;
+    db.init_logged()?;
     let open = started.elapsed();
     let table = db.table("numbers");
     let commit = |number: u64| -> Result<Duration> {

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
 use std::time::Duration;
 
-use seriatim_kv::{Db, Durability, RedisStore, RunOptions, StoreName};
+use seriatim_kv::{Db, Durability, RedisStore, StoreName};
 
 const ACCOUNTS: [&str; 6] = ["Ada", "Ben", "Cleo", "Dora", "Emil", "Finn"];
 
@@ -21,14 +21,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     let sequencer = seriatim_net::Embedded::open(directory.path().join("log"), &seriatim_net::Options::default())?;
     let db = Db::sharded(stores, sequencer);
+    db.init_logged()?;
 
-    // An atomic batch: once it is recorded, all its writes are applied, even after a crash.
-    let recorded = RunOptions { recorded: true, ..RunOptions::default() };
     let accounts = db.table("accounts");
-    db.run_with(recorded, |tx| ACCOUNTS.iter().try_for_each(|name| tx.put(&accounts, name.as_bytes(), &[100])))?;
+    db.run(|tx| ACCOUNTS.iter().try_for_each(|name| tx.put(&accounts, name.as_bytes(), &[100])))?;
 
     let collect = |coins: u8| {
-        db.run_with(recorded, |tx| {
+        db.run(|tx| {
             let mut collected = 0;
             for name in &ACCOUNTS[1..] {
                 let balance = tx.get(&accounts, name.as_bytes())?.map_or(0, |value| value[0]);
@@ -50,8 +49,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     collect(10)?;
     show("Ada has collected 10 from each")?;
 
-    // Reads need the servers, so they stop after the reads.
-    let done = db.run_with(recorded, |tx| {
+    // Reads need the servers, so they stop after the reads. The commit needs only the sequencer's log.
+    db.run(|tx| {
         for (name, coins) in [("Ada", 100), ("Ben", 140)] {
             tx.get(&accounts, name.as_bytes())?;
             tx.put(&accounts, name.as_bytes(), &[coins])?;
@@ -59,17 +58,11 @@ fn main() -> Result<(), Box<dyn Error>> {
         servers.iter_mut().for_each(Redis::stop);
         Ok(())
     })?;
-    println!("Ada gives 50 to Ben, and the servers are down: the batch is pending: {}", done.pending);
+    println!("Ada has given 50 to Ben while the servers were down");
     for server in &mut servers {
         server.start()?;
     }
-    show("the servers are back, and the batch is not visible yet")?;
-
-    // Any client of the stores can apply the batch. `seriatim replay` does the same.
-    while db.replay()?.committed == 0 {
-        sleep(Duration::from_millis(100));
-    }
-    show("applied")
+    show("the servers are back")
 }
 
 /// A Redis child process and its directory.

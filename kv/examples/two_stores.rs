@@ -2,7 +2,7 @@
 //!
 //! `cargo run --release -p seriatim-kv --example two_stores`
 
-use seriatim_kv::{Db, Durability, FjallStore, RunOptions, StoreName};
+use seriatim_kv::{Db, Durability, FjallStore, StoreName};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let directory = tempfile::tempdir()?;
@@ -13,17 +13,16 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // The sequencer is in this process, with a log of its own. `Client::connect(…)` would share one with others.
     let sequencer = seriatim_net::Embedded::open(directory.path().join("log"), &seriatim_net::Options::default())?;
     let db = Db::sharded([store("left")?, store("right")?], sequencer);
+    db.init_logged()?;
 
     let stock = db.table("stock");
-    // An atomic batch. After a power failure, `db.replay()` would finish it at the next start.
-    let recorded = RunOptions { recorded: true, ..RunOptions::default() };
-    let done = db.run_with(recorded, |tx| {
+    // The commit is one record in the sequencer's log. Both stores get their rows from there, also after a power failure.
+    db.run(|tx| {
         for article in ["anvil", "bolt", "cog", "dial"] {
             tx.put(&stock, article.as_bytes(), b"100")?;
         }
         Ok(())
     })?;
-    println!("committed as {}, in both: {}", done.tx, !done.pending);
 
     // Each article is in one of the two stores; a scan reads them as one.
     let view = db.snapshot()?;

@@ -7,6 +7,7 @@ use seriatim_kv::{Db, Error, Isolation, RetryPolicy, RunOptions};
 fn main() -> Result<(), Error> {
     for isolation in [Isolation::Snapshot, Isolation::Serializable] {
         let db = Db::in_memory()?;
+        db.init_logged()?;
         let on_call = db.table("on call");
         db.run(|tx| [b"ann", b"bob"].iter().try_for_each(|doctor| tx.put(&on_call, *doctor, b"yes")))?;
 
@@ -15,7 +16,7 @@ fn main() -> Result<(), Error> {
         let ann = db.run_with(options, |tx| {
             let bob_stays = is_there(tx.get(&on_call, b"bob")?);
             // Meanwhile Bob sees the same snapshot, asks about Ann, and leaves.
-            db.run_with(options, |other| match is_there(other.get(&on_call, b"ann")?) {
+            db.independent().run_with(options, |other| match is_there(other.get(&on_call, b"ann")?) {
                 true => other.put(&on_call, b"bob", b"no"),
                 false => Ok(()),
             })?;
