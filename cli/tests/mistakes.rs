@@ -4,7 +4,7 @@ fn is_found(mistake: &str, bug: &str) {
     if seriatim_kit::installed("redis-server", "redis-server").is_none() {
         return;
     }
-    let (code, report) = crate::common::report("check mistakes --rounds 5", &["--only", mistake, "--inject-bug", bug]);
+    let (code, report) = crate::common::report("check mistakes --rounds 20", &["--only", mistake, "--inject-bug", bug]);
     assert_eq!(code, 3, "{bug}: {report}");
     assert!(
         report["examples"].as_array().unwrap().iter().any(|example| example.as_str().unwrap().contains(" read ")),
