@@ -19,14 +19,15 @@
 //! | `backend.rs` | the state that clones share; recognises the kind of database, and passes calls on accordingly |
 //! | `cleaned.rs` | the result of a cleaning pass, and the extra name under which a pass can report |
 //! | `cleaner.rs` | the thread of [`Db::clean_in_background`], and its pauses between passes |
-//! | `fork.rs` | a cheap process ID, by which inherited values notice a `fork()` |
+//! | `halves.rs` | opening the store and the log of an embedded database, and checking that they match |
 //! | `manage.rs` | creating, emptying and dropping tables |
 //! | `nested.rs` | the warning about a transaction that commits inside the closure of another |
 
 pub(crate) mod backend;
 pub(crate) mod cleaned;
 pub mod cleaner;
-pub(crate) mod fork;
+#[cfg(all(feature = "fjall", feature = "embedded"))]
+mod halves;
 mod manage;
 mod nested;
 
@@ -50,8 +51,6 @@ use crate::db::cleaner::Cleaner;
 use crate::db::nested::warn_of_nested_commit;
 use crate::direct::recorded::{Replayed, replay};
 use crate::error::Error;
-#[cfg(all(feature = "fjall", feature = "embedded"))]
-use crate::error::boxed::BoxError;
 use crate::identity::guard::Guarded;
 use crate::identity::shards::Shards;
 use crate::identity::{Identity, StoreIdentity};
@@ -63,6 +62,8 @@ use crate::read::internal::is_internal_table;
 use crate::read::row::Table;
 use crate::sequencer::Coordinator;
 use crate::store::AnyStore;
+#[cfg(all(feature = "fjall", feature = "embedded"))]
+use crate::store::BoxError;
 use crate::store::partitions::Layout;
 use crate::tx::Tx;
 use crate::tx::attempt::{Beginning, Origin};
@@ -212,8 +213,7 @@ impl Db {
         let failed = |source: BoxError| Error::Open { directory: directory.to_path_buf(), source };
         #[cfg(feature = "_servers")]
         crate::admin::moved_stores::refuse_copy(directory).map_err(failed)?;
-        let halves =
-            crate::store::fjall::open_database(directory, options, cache_bytes, outlasts_losses).map_err(failed)?;
+        let halves = halves::open_database(directory, options, cache_bytes, outlasts_losses).map_err(failed)?;
         crate::admin::backup::remove_restore_journal(directory).map_err(|error| failed(error.into()))?;
         let (store, sequencer, is_store_lost) = (halves.store, halves.sequencer, halves.is_store_lost);
         sequencer.abort_own_survivors().map_err(|error| failed(error.into()))?;

@@ -7,14 +7,8 @@
 //!
 //! Change this file to add a variant, to reword its message, or to change which errors are retried. A message must name
 //! the next step, or have a row in the handbook's pages about errors. The messages of wrapped errors are kept with
-//! their types: [`StoreError`] in `store.rs`, [`Mismatch`] in `identity/`, [`TransportError`] in `sequencer.rs`,
+//! their types: [`StoreError`] in `seriatim-stores`, [`Mismatch`] in `identity/`, [`TransportError`] in `sequencer.rs`,
 //! [`MoveError`] in `logged/moves/`, and [`UpgradeError`] in `admin/upgrade/`.
-//!
-//! | file | job |
-//! |---|---|
-//! | `boxed.rs` | [`BoxError`], which the wrapped error types can import without an import cycle |
-
-pub(crate) mod boxed;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,9 +18,9 @@ use seriatim_core::feed::{FeedError, FeedPosition};
 use seriatim_core::text::{conflict_winner, escape, invalid_reason, quote, quote_key, with_causes};
 use seriatim_core::tuple::TupleError;
 use seriatim_core::{BeginError, CommitError, CommitNumber, InvalidCause, StoreName, StoreRefusal, WritePointer};
+pub use seriatim_stores::BoxError;
 
 use crate::admin::upgrade::error::UpgradeError;
-pub use crate::error::boxed::BoxError;
 use crate::identity::mismatch::Mismatch;
 use crate::logged::moves::change::MoveError;
 use crate::sequencer::{BeginFailure, FeedFailure, StoreFailure, TransportError};

@@ -68,11 +68,11 @@
 //! | `logged/` | logged databases: the feed, the cache, applying commits to stores, garbage, moving partitions |
 //! | `direct/` | direct databases: the store writes of a commit, atomic batches, cleaning |
 //! | `identity/` | the checks that stores, sequencer and table kinds belong together; the placement of rows in shards |
-//! | `store/` | the [`Store`] trait, and the drivers for fjall, Redis, PostgreSQL and memory |
+//! | `store/` | the [`Store`] trait and its drivers, from `seriatim-stores`; the stores of a running table server |
 //! | `sequencer/` | the [`Coordinator`] trait, for a server and for an embedded sequencer |
 //! | `hosted/` | the transactions that a table server runs for its remote clients |
 //! | `admin/` | the work behind operators' commands: backup, conversion, upgrade, transfer, changes of the stores |
-//! | `error/` | [`Error`], its messages, and which errors are retried |
+//! | `error.rs` | [`Error`], its messages, and which errors are retried |
 #![forbid(unsafe_code)]
 
 mod admin;
@@ -153,11 +153,7 @@ pub use seriatim_core::{Isolation, StoreName, tuple};
 #[cfg(feature = "embedded")]
 pub use seriatim_engine::{FeedSettings, HistorySettings};
 
-/// Locks a mutex even if a thread has panicked while it held the lock. The values behind this crate's mutexes stay
-/// usable after a panic, and one failed caller must not take all others down.
-fn lock<T: ?Sized>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-}
+use seriatim_stores::lock;
 
 /// Compiles the examples of the READMEs and of the handbook. `pages/` holds symbolic links, which `cargo package`
 /// resolves.

@@ -43,7 +43,7 @@ use seriatim_core::{
 use seriatim_wire::BatchInfo;
 
 use self::registry::{BuiltInSequencer, Registry};
-use crate::error::boxed::BoxError;
+use crate::store::BoxError;
 
 /// The default time for which a snapshot may be read: 60 s. After that, the old versions that the snapshot needs may be
 /// removed from the stores.

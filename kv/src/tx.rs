@@ -71,8 +71,7 @@ use crate::tx::predicate::{FINE_MARKS_MAX, Predicate, Rule, mark};
 use crate::tx::scan::Scan;
 use crate::tx::touched::{Reads, TX_BYTES_MAX, Touched, WrittenTables};
 
-/// The longest value: 16 MiB.
-pub const VALUE_BYTES_MAX: usize = 16 << 20;
+pub use seriatim_stores::VALUE_BYTES_MAX;
 
 /// The longest topic of a message: 255 bytes.
 pub const TOPIC_BYTES_MAX: usize = 255;

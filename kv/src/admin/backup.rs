@@ -32,7 +32,6 @@ use crate::db::Db;
 use crate::db::backend::Mode;
 use crate::direct::recorded::readdress;
 use crate::error::Error;
-use crate::error::boxed::BoxError;
 use crate::identity::shards::kinds;
 use crate::identity::{Identity, records};
 use crate::logged::blocking::io::Blocking;
@@ -41,6 +40,7 @@ use crate::logged::{Manifest, Restore, owners};
 use crate::read::source::Stores;
 use crate::read::{Entry, Lifetime, NO_WRITES, Reader, Source, ready};
 use crate::sequencer::registry::Entries;
+use crate::store::BoxError;
 use crate::store::{DynStore, PageLimits, Row, RowVersion, StoreError, Version, Write};
 
 const PAGE: PageLimits = PageLimits { rows: 256, versions: 2 };

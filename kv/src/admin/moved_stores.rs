@@ -28,12 +28,12 @@ use seriatim_core::text::quote;
 use super::stores_file;
 use crate::db::Db;
 use crate::error::Error;
-use crate::error::boxed::BoxError;
 use crate::identity::Mismatch;
 use crate::identity::guard::Guarded;
 use crate::lock;
 use crate::logged::Manifest;
 use crate::logged::moves::change::MoveError;
+use crate::store::BoxError;
 use crate::store::calls::{Accepted, NamedAddress, Offer};
 use crate::store::{AnyStore, Durability};
 

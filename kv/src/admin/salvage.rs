@@ -22,7 +22,6 @@ use crate::admin::catalog::{all_tables, is_current};
 pub use crate::admin::moved_stores::FILE as MOVED_STORES_FILE;
 use crate::counter::horizon::Horizon;
 use crate::error::Error;
-use crate::error::boxed::BoxError;
 use crate::identity::shards::kinds;
 use crate::identity::{Mismatch, records};
 use crate::logged::Manifest;
@@ -31,6 +30,7 @@ use crate::logged::{expiry, owners};
 use crate::read::internal::is_internal_table;
 use crate::read::row::Table;
 use crate::read::{Entry, NO_WRITES, Reader, Source, ready};
+use crate::store::BoxError;
 use crate::store::partitions::{Header, Order, Partition, Partitions, Position, Query, Read, StoreScan};
 use crate::store::{AnyStore, PAGE_BYTES_MAX, Page, PageLimits, StoreError, Version, Versions, is_reserved};
 

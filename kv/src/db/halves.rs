@@ -14,26 +14,20 @@
 use std::cell::Cell;
 use std::fs::File;
 use std::path::Path;
-use std::sync::PoisonError;
 use std::{panic, thread};
 
 use seriatim_core::feed::HistoryMode;
-use seriatim_core::{Published, StoreName, WritePointer};
+use seriatim_core::{Published, StoreName};
 use seriatim_engine::{Embedded, Options, RecoveryReport, StartError};
 
-use super::FjallStore;
-use super::error::{OpenError, failed_to, missing};
-use super::files::{Lock, create_private, if_found};
-use super::mark::Mark;
-use super::partitions::headers_in;
-use super::preview::reserved_rows;
-use super::recovery::Verified;
-use crate::error::boxed::BoxError;
 use crate::identity::guard::check_before_start;
 use crate::sequencer::registry::Entries;
-use crate::store::memory::MemoryStore;
+use crate::store::BoxError;
+use crate::store::fjall::beside_log::{
+    self, Lock, Verified, create_private, failed_to, if_found, missing, previewed_headers, reserved_rows,
+};
+use crate::store::fjall::{FjallStore, OpenError};
 use crate::store::partitions::Header;
-use crate::store::{Durability, Store, StoreError};
 
 const BOOKMARK_PREFIX: &str = "fjall/";
 const STORE_HAS_DATA: &str = "the store beside it has data";
@@ -65,7 +59,7 @@ pub(crate) fn open_database(
     let _opening = File::open(directory).ok().filter(|directory| directory.lock().is_ok()).map(Lock);
     let store_path = directory.join("store");
     let log_path = directory.join("log");
-    let open_store = |verified| FjallStore::open_verified(&store_path, verified, Durability::Sync, cache_bytes);
+    let open_store = |verified| beside_log::open(&store_path, verified, cache_bytes);
     let identity = log_path.join("identity");
     let has_log = if_found(identity.metadata()).map_err(failed_to("read", &identity))?.is_some();
     let is_store_lost = Cell::new(false);
@@ -97,8 +91,7 @@ pub(crate) fn open_database(
             // Check again, on the open store, that no partition has a commit that the log lacks, because the rows
             // cannot always be read beforehand, for example on a full disk. A refusal here still leaves the log
             // unchanged.
-            if store.kind.is_logged() {
-                let headers = headers_in(|start, end, limits| store.scan_rows(start, end, WritePointer::MAX, limits))?;
+            if let Some(headers) = beside_log::headers(&store)? {
                 check_positions(&headers, state, &log_path)?;
             } else {
                 check_before_start(&store, state)?;
@@ -126,21 +119,16 @@ pub(crate) fn open_database(
         })?
     };
     if !is_store_lost.get() {
-        let durable = store.durable.get_mut().unwrap_or_else(PoisonError::into_inner);
-        durable.has_log = true;
-        sequencer.track_bookmark(bookmark(&durable.mark), durable.position.clone())?;
+        let synced = beside_log::entrust_position(&mut store);
+        sequencer.track_bookmark(bookmark(synced.store_id), synced.position)?;
     }
     Ok(Halves { store, sequencer, is_store_lost: is_store_lost.get() })
 }
 
 /// The name under which the sequencer's log keeps the store's synced position. The name contains the store's ID,
 /// because a store that was rebuilt has another ID and counts its positions from the start again.
-fn bookmark(mark: &Mark) -> StoreName {
-    StoreName::bookmark(&format!("{BOOKMARK_PREFIX}{:016x}", mark.id)).expect("a short name")
-}
-
-fn previewed_headers(rows: &MemoryStore) -> Result<Vec<Header>, StoreError> {
-    headers_in(|start, end, limits| rows.scan(start, end, WritePointer::MAX, limits))
+fn bookmark(store_id: u64) -> StoreName {
+    StoreName::bookmark(&format!("{BOOKMARK_PREFIX}{store_id:016x}")).expect("a short name")
 }
 
 /// Whether a store that lacks records which, according to the log, were synced can be repaired instead of refused. It
@@ -149,7 +137,7 @@ fn previewed_headers(rows: &MemoryStore) -> Result<Vec<Header>, StoreError> {
 ///
 /// This does not check that the history reaches back far enough. The first read of the database finds that out.
 fn is_repairable_copy(store: &Verified, store_path: &Path, state: &Published) -> Result<bool, BoxError> {
-    let is_of_this_log = store.mark.is_some_and(|mark| state.stores().get(bookmark(&mark).as_str()).is_some());
+    let is_of_this_log = store.id().is_some_and(|id| state.stores().get(bookmark(id).as_str()).is_some());
     let has_history = |feed| state.feeds().history_mode(feed).is_some_and(|mode| mode != HistoryMode::Off);
     if !is_of_this_log || !state.feeds().ids().any(has_history) || store.has_records_after_damage()? {
         return Ok(false);
@@ -188,7 +176,7 @@ fn check_halves(
     if report.new_store && store.has_data() {
         return Err(missing(log_path, STORE_HAS_DATA));
     }
-    if let Some(synced) = store.mark.and_then(|mark| state.stores().get(bookmark(&mark).as_str())) {
+    if let Some(synced) = store.id().and_then(|id| state.stores().get(bookmark(id).as_str())) {
         let reason = "the log has commits whose records are invalid or missing from here on, \
             as in an older copy that no history repairs";
         return store.require(synced.bound.0, reason);
@@ -198,7 +186,7 @@ fn check_halves(
     // earlier store was lost.
     let is_of_store = |name: &StoreName| name.bookmark_text().is_some_and(|text| text.starts_with(BOOKMARK_PREFIX));
     let had_store = state.stores().bookmarks().any(|(name, _)| is_of_store(name));
-    let was_used = state.csn().0 > 0 || (store.mark.is_none() && had_store);
+    let was_used = state.csn().0 > 0 || (store.id().is_none() && had_store);
     if was_used && !store.has_data() {
         let evidence = if state.feeds().is_empty() { LOG_WAS_USED } else { LOG_HAS_FEED };
         return Err(missing(store_path, evidence));

@@ -75,7 +75,6 @@ use self::io::Blocking;
 use self::report::Glance;
 use self::threads::BackgroundThreads;
 use crate::db::cleaned::{Cleaned, register_alias};
-use crate::db::fork::process_id;
 use crate::error::Error;
 use crate::identity::Identity;
 use crate::identity::shards::Shards;
@@ -86,6 +85,7 @@ use crate::read::ready;
 use crate::read::row::Table;
 use crate::sequencer::Coordinator;
 use crate::sequencer::registry::briefly;
+use crate::store::fork::process_id;
 use crate::store::partitions::Layout;
 
 /// An open logged database, with blocking methods for a [`Db`](crate::Db) to call.

@@ -16,6 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::{ChangeId, POINTERS_PER_MS, WritePointer};
+use seriatim_stores::ZERO;
+pub(crate) use seriatim_stores::table_end;
 
 use self::generation::split_generation;
 pub(crate) use self::generation::{GENERATION_BYTES_MAX, row_in_generation};
@@ -27,8 +29,6 @@ pub const KEY_BYTES_MAX: usize = 16 << 10;
 /// The longest name of a table: 255 bytes.
 pub const TABLE_BYTES_MAX: usize = 255;
 
-/// The encoding of a zero byte within a table's name or a key.
-const ZERO: [u8; 2] = [0x00, 0xff];
 /// The terminator of a table's name, and of a key.
 const END: [u8; 2] = [0x00, 0x01];
 /// A terminator for the bounds of ranges. A key that ends with it sorts right after everything that starts with the
@@ -279,12 +279,6 @@ pub(crate) fn pointers_in(time: Duration) -> u64 {
 #[inline]
 pub(crate) fn change_id(row: &[u8]) -> ChangeId {
     ChangeId::of(split_generation(row).1)
-}
-
-/// Finds the two-byte terminator of the table's name in a row, and returns the position of its second byte. That byte
-/// differs between the row of a key and the row of an add to a counter.
-pub(crate) fn table_end(row: &[u8]) -> Option<usize> {
-    row.windows(2).position(|pair| pair[0] == 0 && pair != ZERO).map(|zero| zero + 1)
 }
 
 /// Returns the bound that sorts right after a key's row, and before the row of any other key. It serves as the excluded

@@ -23,8 +23,8 @@ use super::partitions::{
     Scanned, Step, StoreIsLogged, StoreScan, Upgradable, UpgradeStage, Wait,
 };
 use super::{AnyStore, DynStore, Location, Page, PageLimits, RowVersion, StoreError, Versions, Write};
-use crate::error::boxed::BoxError;
 use crate::lock;
+use crate::store::BoxError;
 
 /// The time that the server may take for a call. Its drivers have shorter timeouts of their own.
 const TIMEOUT: Duration = Duration::from_secs(10 * 60);

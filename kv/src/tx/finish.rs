@@ -20,12 +20,12 @@ use seriatim_core::{
 };
 
 use crate::counter::rows::key_row;
-use crate::db::fork::process_id;
 use crate::error::Error;
 use crate::logged::generations::{clearing_id, tables_of};
 use crate::read::Buffer;
 use crate::read::row::{self, Table};
 use crate::sequencer::{CommitFailure, Coordinator, TransportError};
+use crate::store::fork::process_id;
 use crate::tx::expiry_marks::whole_table_id;
 use crate::tx::predicate::Predicate;
 use crate::tx::retry::RetryPolicy;

@@ -5,7 +5,7 @@ use super::{Durability, DynStore, Store, StoreError, first_rows, unquoted};
 /// A type-erased store. Every [`Store`] converts into it.
 ///
 /// The conversion does not compile for a store that keeps only the newest version.
-pub struct AnyStore(pub(crate) Box<dyn DynStore>);
+pub struct AnyStore(#[doc(hidden)] pub Box<dyn DynStore>);
 
 impl<S: Store> From<S> for AnyStore {
     fn from(store: S) -> AnyStore {

@@ -19,8 +19,8 @@
 //! | `errors.rs` | the bytes of a store's error, which keep the causes that callers act on |
 //! | `answer.rs` | makes a call to a store, in the table server |
 
-pub(crate) mod answer;
-pub(crate) mod encoding;
+pub mod answer;
+pub mod encoding;
 mod errors;
 
 use seriatim_core::StoreName;
@@ -29,11 +29,11 @@ use super::Location;
 use super::partitions::Confirmation;
 
 /// The first byte of each call. Command and server must agree on it, so it changes with the bytes of any call.
-pub(crate) const FORMAT: u8 = 2;
+pub const FORMAT: u8 = 2;
 
 /// What a call asks for. All but the first two and the last concern one store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Operation {
+pub enum Operation {
     /// The names of the database's stores. The result is `None` for a direct database.
     ListStores,
     /// Tells an embedded database the addresses of external stores, in an [`Offer`]. The result is an [`Accepted`].
@@ -100,20 +100,20 @@ impl Operation {
 
 /// The facts about a store that a `Db` asks for without expecting a failure.
 #[derive(Clone, Debug)]
-pub(crate) struct Description {
+pub struct Description {
     pub row_bytes_max: usize,
     pub location: Location,
     pub syncs_slowly: bool,
 }
 
 /// A confirmation, with the store's explanation if a replica has not confirmed.
-pub(crate) struct Confirmed {
+pub struct Confirmed {
     pub confirmation: Confirmation,
     pub why_unconfirmed: Option<String>,
 }
 
 /// The external stores to which an embedded database is to move.
-pub(crate) struct Offer {
+pub struct Offer {
     pub stores: Vec<NamedAddress>,
     /// Whether the stores may lose acknowledged writes in a power failure.
     pub is_volatile: bool,
@@ -122,7 +122,7 @@ pub(crate) struct Offer {
 }
 
 /// The server's answer to an [`Offer`] that it can take.
-pub(crate) struct Accepted {
+pub struct Accepted {
     /// The name of the embedded store.
     pub embedded: StoreName,
     /// The longest row that all of the offered stores can hold.
@@ -130,7 +130,7 @@ pub(crate) struct Accepted {
 }
 
 /// A store of an [`Offer`]. The address may contain a password.
-pub(crate) struct NamedAddress {
+pub struct NamedAddress {
     pub name: StoreName,
     pub address: String,
 }

@@ -16,7 +16,7 @@ use seriatim_core::text::with_causes;
 use super::pool::Pool;
 use super::socket::TIMEOUT;
 use super::{Budget, PartlyDone, ROWS_PER_DEADLINE_CHECK, RequiredVersionMissing, RowVersion, StoreError, Write};
-use crate::error::boxed::BoxError;
+use crate::BoxError;
 
 /// A connection that was idle for longer than this is pinged before it carries a put. A firewall or a reboot may have
 /// ended the connection silently, and a put cannot be repeated.

@@ -28,8 +28,8 @@
 //! # Which changes belong here
 //!
 //! The layout of keys in fjall, syncing, recovery from a crash, the detection of damaged files, and whatever a new
-//! release of fjall requires. The rules that all stores follow for partitions are in `store/partitions/`. The decision
-//! what to write or remove is made in `logged/` and `direct/`.
+//! release of fjall requires. The rules that all stores follow for partitions are in `partitions/`. The decision
+//! what to write or remove is made in `seriatim-kv`.
 //!
 //! | file | job |
 //! |---|---|
@@ -56,14 +56,14 @@
 //! | `fjall/mark.rs` | the format of the sync mark |
 //! | `fjall/recovery.rs` | verifying and repairing a directory before fjall opens it |
 //! | `fjall/journal.rs`, `fjall/keyspace.rs` | read-only parsers of fjall's journals, manifests and tables |
-//! | `fjall/database.rs` | opening a store with the log of an embedded sequencer, and checking that they match |
+//! | `fjall/beside_log.rs` | what an embedded database needs to compare its store with its log |
 //! | `fjall/preview.rs` | reading a store's identity and partition headers before it is open |
 //! | `fjall/files.rs`, `fjall/error.rs` | file operations, and the errors of opening |
 
+#[doc(hidden)]
+pub mod beside_log;
 mod changes;
 mod convert;
-#[cfg(feature = "embedded")]
-mod database;
 mod durable;
 mod error;
 mod fence;
@@ -78,7 +78,6 @@ mod mark;
 mod memory;
 mod newest;
 mod partitions;
-#[cfg(feature = "embedded")]
 mod preview;
 mod reclaim;
 mod recovery;
@@ -99,8 +98,6 @@ use lsm_tree::Guard;
 use seriatim_core::WritePointer;
 use smallvec::SmallVec;
 
-#[cfg(feature = "embedded")]
-pub(crate) use self::database::open_database;
 use self::durable::Durable;
 pub use self::error::OpenError;
 use self::gaps::Gaps;
@@ -117,8 +114,8 @@ use self::trim::Trim;
 use self::writes::{KEY_BYTES_MAX, flush_memtable, replayed_memtable};
 use super::partitions::{Partitions, StoreIsLogged};
 use super::{Budget, Durability, Location, Page, PageLimits, RowVersion, Store, StoreError, Version, Versions};
-use crate::db::fork::process_id;
-use crate::error::boxed::BoxError;
+use crate::BoxError;
+use crate::fork::process_id;
 use crate::lock;
 
 const KEYSPACE: &str = "seriatim_rows";

@@ -16,7 +16,7 @@ thread_local! {
 /// Returns the same ID as [`process::id`], but makes the system call only at a thread's first call and after a
 /// `fork()`.
 #[inline]
-pub(crate) fn process_id() -> u32 {
+pub fn process_id() -> u32 {
     CACHED.with_borrow_mut(|CachedId { guard, id }| {
         if guard.detected_fork() {
             *id = process::id();

@@ -3,7 +3,7 @@
 //!
 //! A store keeps several versions of each row, and knows nothing of transactions. A *row* is a table's name together
 //! with a key. A version is numbered with the *write pointer* (the ID) of the transaction that wrote it. The code above
-//! this folder decides which version a reader may see, so it works in the same way with every driver.
+//! this crate decides which version a reader may see, so it works in the same way with every driver.
 //!
 //! Each driver implements two interfaces:
 //!
@@ -19,15 +19,15 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `store.rs` | the trait [`Store`], pages of rows, and errors |
+//! | `lib.rs` | the trait [`Store`], pages of rows, and errors |
 //! | `any.rs` | [`AnyStore`], and the choice of a driver by the scheme of an address |
 //! | `partitions.rs`, `partitions/` | the interface for logged databases, and the rules that all drivers share |
 //! | `fjall.rs`, `fjall/` | the embedded store on disk: its keys, syncs and recovery |
 //! | `redis.rs`, `redis/` | Redis and Valkey: addresses, keys, scripts, Sentinels and clusters |
 //! | `postgres.rs`, `postgres/` | PostgreSQL: addresses, the table, statements and standbys |
 //! | `memory.rs`, `tree.rs` | the store in memory, and its sorted map of versions |
-//! | `remote.rs` | a store of a running table server, for an operator's command |
-//! | `calls.rs`, `calls/` | the bytes of the calls to such a store, and the server's answers |
+//! | `calls.rs`, `calls/` | the bytes of the calls to a store of a running table server, and that server's answers |
+//! | `fork.rs` | a cheap process ID, by which inherited values notice a `fork()` |
 //! | `connections.rs` | which failed requests to a server are repeated, and how large writes are split |
 //! | `pool.rs` | idle connections, and the queue of callers that wait for a connection |
 //! | `socket.rs` | timeouts, keepalives and other options of sockets |
@@ -35,16 +35,20 @@
 //! | `tls.rs`, `tls/` | which certificates a connection to a store accepts and presents |
 //!
 //! A change belongs here if it concerns how rows are laid out in a store, how a server is reached, or how a write is
-//! proved durable. Which version a transaction sees belongs to `read/`. What is written or removed, and when, belongs
-//! to `direct/` and `logged/`. Noticing a wiped or swapped store belongs to `identity/`, and the file that lists the
-//! stores' addresses belongs to `admin/`.
+//! proved durable. Which version a transaction sees, what is written or removed, and noticing a wiped or swapped store
+//! belong to `seriatim-kv`. Programs use the drivers through that crate. They are a crate of their own so that they
+//! compile beside the sequencer.
+#![forbid(unsafe_code)]
 
 mod any;
-pub(crate) mod calls;
+#[doc(hidden)]
+pub mod calls;
 #[cfg(any(feature = "redis", feature = "postgres"))]
 mod connections;
 #[cfg(feature = "fjall")]
 pub mod fjall;
+#[doc(hidden)]
+pub mod fork;
 #[cfg(any(feature = "redis", feature = "postgres"))]
 mod logins;
 pub mod memory;
@@ -56,15 +60,13 @@ mod pool;
 pub mod postgres;
 #[cfg(feature = "redis")]
 pub mod redis;
-#[cfg(feature = "client")]
-pub(crate) mod remote;
 #[cfg(any(feature = "redis", feature = "postgres"))]
 mod socket;
 #[cfg(any(feature = "redis", feature = "postgres"))]
 mod tls;
 mod tree;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use seriatim_core::text::{quote, with_causes};
 use seriatim_core::{StoreName, WritePointer};
@@ -72,26 +74,55 @@ use seriatim_core::{StoreName, WritePointer};
 pub use self::any::AnyStore;
 use self::partitions::Partitions;
 
-use crate::error::boxed::BoxError;
+/// A boxed error of any type that can be sent to other threads and shared between them.
+pub type BoxError = Box<dyn std::error::Error + Send + Sync + 'static>;
+
+/// The longest value: 16 MiB.
+pub const VALUE_BYTES_MAX: usize = 16 << 20;
 
 /// The maximum number of rows that a transaction writes to a store before it checks its deadline again.
-pub(crate) const ROWS_PER_DEADLINE_CHECK: usize = 1024;
+#[doc(hidden)]
+pub const ROWS_PER_DEADLINE_CHECK: usize = 1024;
 
 /// The number of versions that the first request for a row asks for. A few are enough, because the reader can nearly
 /// always see the newest version.
-pub(crate) const VERSIONS_FIRST: usize = 4;
+#[doc(hidden)]
+pub const VERSIONS_FIRST: usize = 4;
 
 /// The prefix of the reserved rows, which belong to no table. A database keeps its own records there, such as the
-/// identity of the store (see `identity/`).
-pub(crate) const RESERVED: [u8; 8] = [0xff; 8];
+/// identity of the store (see `kv/src/identity`).
+#[doc(hidden)]
+pub const RESERVED: [u8; 8] = [0xff; 8];
 
-pub(crate) fn is_reserved(row: &[u8]) -> bool {
+#[inline]
+#[doc(hidden)]
+pub fn is_reserved(row: &[u8]) -> bool {
     row.starts_with(&RESERVED)
+}
+
+/// How a row holds a zero byte of its table's name or of its key.
+#[doc(hidden)]
+pub const ZERO: [u8; 2] = [0, 0xff];
+
+/// Finds the two-byte terminator of the table's name in a row, and returns the position of its second byte. That byte
+/// differs between the row of a key and the row of an add to a counter.
+#[inline]
+#[doc(hidden)]
+pub fn table_end(row: &[u8]) -> Option<usize> {
+    row.windows(2).position(|pair| pair[0] == 0 && pair != ZERO).map(|zero| zero + 1)
+}
+
+/// Locks a mutex even if a thread has panicked while it held the lock. The values behind the mutexes of a database stay
+/// usable after a panic, and one failed caller must not take all others down.
+#[doc(hidden)]
+pub fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The maximum size of a page or of a write request: 1 MiB of rows and values. A single version that is larger gets a
 /// page or a request to itself.
-pub(crate) const PAGE_BYTES_MAX: usize = 1 << 20;
+#[doc(hidden)]
+pub const PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// A store of versioned rows.
 ///
@@ -103,7 +134,7 @@ pub(crate) const PAGE_BYTES_MAX: usize = 1 << 20;
 /// All calls may come from many threads at once. Each of `put` and `remove` is atomic, and seen by every call that
 /// starts after it returned.
 pub trait Store: Send + Sync + 'static {
-    /// True if old versions stay readable below newer ones. A [`Db`](crate::Db) needs that; a store that keeps only the
+    /// True if old versions stay readable below newer ones. A `Db` needs that; a store that keeps only the
     /// last writer's value cannot serve a snapshot.
     const VERSIONED: bool;
     /// The maximum row length in bytes. Longer rows are refused before anything is written. Default: no limit.
@@ -370,7 +401,8 @@ fn scan_row(store: &impl Store, row: &[u8], at_most: WritePointer, limit: usize)
 }
 
 /// Returns the store's first `count` rows that belong to any table, each with the write pointer of its newest version.
-pub(crate) fn first_rows(store: &dyn DynStore, count: usize) -> Result<Vec<(Vec<u8>, WritePointer)>, StoreError> {
+#[doc(hidden)]
+pub fn first_rows(store: &dyn DynStore, count: usize) -> Result<Vec<(Vec<u8>, WritePointer)>, StoreError> {
     let mut rows = Vec::new();
     let mut next = Some(Vec::new());
     while let Some(start) = next
@@ -429,7 +461,8 @@ impl StoreError {
         matches!(self, StoreError::Refused { .. })
     }
 
-    pub(crate) fn lacks_required_version(&self) -> bool {
+    #[doc(hidden)]
+    pub fn lacks_required_version(&self) -> bool {
         self.cause_as::<RequiredVersionMissing>().is_some()
     }
 
@@ -441,7 +474,7 @@ impl StoreError {
     }
 
     /// True if the store is out of service because it is being upgraded to another layout, or because that upgrade was
-    /// interrupted. The call may be repeated once [`Db::upgrade_stores`](crate::Db::upgrade_stores) has ended.
+    /// interrupted. The call may be repeated once `Db::upgrade_stores` has ended.
     pub fn is_upgrading(&self) -> bool {
         self.cause_as::<partitions::StoreIsUpgrading>().is_some()
     }
@@ -454,7 +487,8 @@ impl StoreError {
 
     /// Adds the name of the store to this error's message, so that an operator can tell which of several stores has
     /// failed.
-    pub(crate) fn in_store(self, store: &StoreName) -> StoreError {
+    #[doc(hidden)]
+    pub fn in_store(self, store: &StoreName) -> StoreError {
         let named = |cause| InStore { store: store.clone(), cause }.into();
         match self {
             StoreError::Refused { action, source } => StoreError::Refused { action, source: named(source) },
@@ -464,7 +498,8 @@ impl StoreError {
     }
 
     /// Whether [`StoreError::in_store`] has added a store's name to this error.
-    pub(crate) fn names_its_store(&self) -> bool {
+    #[doc(hidden)]
+    pub fn names_its_store(&self) -> bool {
         match self {
             StoreError::Refused { source, .. } | StoreError::Doubtful { source, .. } => source.is::<InStore>(),
             StoreError::Corrupt { .. } => false,
@@ -483,7 +518,8 @@ impl StoreError {
     }
 
     /// True if no part of the request can take effect later, so that removing its versions undoes it for good.
-    pub(crate) fn is_final(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_final(&self) -> bool {
         self.is_definite() || matches!(self, StoreError::Doubtful { source, .. } if source.is::<PartlyDone>())
     }
 }
@@ -569,7 +605,8 @@ impl<S: Store> Store for Arc<S> {
 
 /// A form of [`Store`] that can be used as a trait object, because it has no associated constants. With it,
 /// transactions need not name the type of their store.
-pub(crate) trait DynStore: Send + Sync {
+#[doc(hidden)]
+pub trait DynStore: Send + Sync {
     fn row_bytes_max(&self) -> usize;
     fn put_all(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError>;
     fn remove_all(&self, versions: &[RowVersion<'_>]) -> Result<(), StoreError>;

@@ -37,7 +37,7 @@ pub mod convertible;
 mod encoding;
 mod in_memory;
 mod layout;
-pub(crate) mod order;
+pub mod order;
 #[cfg(any(feature = "redis", feature = "postgres"))]
 pub(super) mod replicas;
 mod rules;
@@ -66,7 +66,7 @@ pub(super) const APPLY: &str = "apply a step";
 pub(super) const READ: &str = "read a partition";
 pub(super) const ADD: &str = "add a partition";
 pub(super) const REPLACE: &str = "replace a header";
-pub(crate) const CONFIRM: &str = "confirm its positions";
+pub const CONFIRM: &str = "confirm its positions";
 
 /// The number of a partition.
 pub type Partition = u16;
@@ -115,24 +115,24 @@ impl Header {
 
     /// The header of a draft that has no rows, because it is new or has been emptied. Nobody writes under this header:
     /// a mover gives the draft another number before it fills the draft.
-    pub(crate) fn empty_draft(number: Timeline) -> Header {
+    pub fn empty_draft(number: Timeline) -> Header {
         Header { position: KNOWN_EMPTY, ..Header::draft(number) }
     }
 
     /// Whether this is the header of an [empty draft](Header::empty_draft). Any other draft may or may not have rows.
-    pub(crate) fn is_empty_draft(&self) -> bool {
+    pub fn is_empty_draft(&self) -> bool {
         self.is_draft() && self.position == KNOWN_EMPTY
     }
 
     /// The header of a draft that takes the place of a lost partition. With this header, [`Partitions::create`] and
     /// [`Partitions::add`] are not stopped by what a store has left of its manifest or of the partition. Nobody writes
     /// under this header, and the draft may have old rows.
-    pub(crate) fn replacement(number: Timeline) -> Header {
+    pub fn replacement(number: Timeline) -> Header {
         Header { position: REPLACING, ..Header::draft(number) }
     }
 
     /// Whether this is the header of a [replacement](Header::replacement).
-    pub(crate) fn is_replacement(&self) -> bool {
+    pub fn is_replacement(&self) -> bool {
         self.is_draft() && self.position == REPLACING
     }
 
@@ -220,7 +220,7 @@ impl Query {
 
     /// Asks only where the first row of a range is, for [`Answer::first_row`]. The page has room for one byte, so the
     /// store sends no value, and names the row as the start of the next page.
-    pub(crate) fn first_row_in(Range { start, end }: Range<Vec<u8>>) -> Query {
+    pub fn first_row_in(Range { start, end }: Range<Vec<u8>>) -> Query {
         let limits = PageLimits { rows: 1, versions: 1 };
         Query::Range { start, end, at_most: WritePointer::MAX, limits, share: Some(1) }
     }
@@ -237,7 +237,7 @@ pub struct Answer {
 
 impl Answer {
     /// The first row in the range that was read. `None` if the range is empty.
-    pub(crate) fn first_row(&self) -> Option<&[u8]> {
+    pub fn first_row(&self) -> Option<&[u8]> {
         let found = self.page.rows.first().map(|found| &found.row[..]);
         found.or(self.page.next.as_deref())
     }

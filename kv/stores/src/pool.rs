@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 
-use crate::db::fork::process_id;
+use crate::fork::process_id;
 use crate::lock;
 
 /// The time for which a pool with a limit keeps an idle connection beyond the `spare_max` that always stay open. It is

@@ -90,7 +90,7 @@ use super::{
     Budget, Durability, Location, PAGE_BYTES_MAX, Page, PageLimits, Row, RowVersion, Store, StoreError, Version,
     Versions, Write, scan_row,
 };
-use crate::store::is_reserved;
+use crate::is_reserved;
 
 /// The maximum number of versions that one statement puts or removes.
 const CHUNK_LEN: usize = 1024;

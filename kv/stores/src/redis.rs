@@ -86,7 +86,7 @@ use super::{
     Durability, Location, Page, PageLimits, RequiredVersionMissing, RowVersion, Store, StoreError, Version, Versions,
     Write, scan_row,
 };
-use crate::store::{VERSIONS_FIRST, is_reserved};
+use crate::{VERSIONS_FIRST, is_reserved};
 
 /// The key of the sorted set that lists all rows of a direct database. A logged database keeps its manifest under this
 /// key, as a hash, so that direct calls fail with `WRONGTYPE`.

@@ -54,7 +54,7 @@ use x509_cert::der::{Decode, Encode};
 
 use self::chain::Chain;
 use self::revocation::RevocationList;
-use crate::error::boxed::BoxError;
+use crate::BoxError;
 
 /// How thoroughly a client checks the server's certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@
 use seriatim_core::WritePointer;
 use seriatim_core::feed::{FeedPiece, FeedPosition};
 
-use crate::error::boxed::BoxError;
+use crate::store::BoxError;
 use crate::store::Version;
 
 /// What a [`BackupSource`] covers.

@@ -14,7 +14,6 @@ use super::report::{Base, Damage, Halt, Progress, RebuildError, Request, Stage, 
 use super::search::{Found, Lost};
 use crate::admin::backup::{BackupSource, EachEntry, EachRow, Extent};
 use crate::error::Error;
-use crate::error::boxed::BoxError;
 use crate::logged::applier::PartitionCopy;
 use crate::logged::applier::standing::Examiner;
 use crate::logged::blocking::bookmarks;
@@ -27,6 +26,7 @@ use crate::logged::unsteady;
 use crate::read::ready;
 use crate::sequencer::StoreFailure;
 use crate::sequencer::registry::raise;
+use crate::store::BoxError;
 use crate::store::partitions::{Header, Layout, Partition, Position};
 
 /// The pause between two looks at another rebuild's drafts, or at the sequencer's bounds.

@@ -8,9 +8,9 @@ use seriatim_core::{CommitNumber, StoreName};
 
 use crate::admin::backup::BackupSource;
 use crate::error::Error;
-use crate::error::boxed::BoxError;
 use crate::identity::Mismatch;
 use crate::read::row::Table;
+use crate::store::BoxError;
 use crate::store::StoreError;
 
 /// What a rebuild may use and do.

@@ -29,7 +29,6 @@ use crate::admin::catalog;
 use crate::counter::horizon::Horizon;
 use crate::counter::rows::is_beside;
 use crate::error::Error;
-use crate::error::boxed::BoxError;
 use crate::identity::shards::kinds;
 use crate::identity::{Mismatch, records};
 use crate::logged::Settings;
@@ -40,6 +39,7 @@ use crate::logged::generations::ended_by;
 use crate::logged::io::Io;
 use crate::read::ready;
 use crate::read::row::{Table, table_end};
+use crate::store::BoxError;
 use crate::store::partitions::{
     Header, Layout, Order, Partition, Position, Put, Query, Reach, Read, Removal, Step, StoreScan,
 };

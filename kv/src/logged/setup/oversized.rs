@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 use seriatim_core::text::{quote, quote_key};
 
 use crate::counter::rows::{is_in, key_row};
-use crate::error::boxed::BoxError;
 use crate::logged::feed::entry::{Kind, Write};
 use crate::logged::generations::ended_by;
 use crate::read::row::split;
+use crate::store::BoxError;
 
 pub(super) struct OversizedKeys {
     row_bytes_max: usize,

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::encoding::{Encode, Input, Unreadable};
 use super::{Confirmed, Description, Operation};
-use crate::store::partitions::{Answer, Layout, Partition, Partitions, Read, Step, StoreScan, Upgradable};
-use crate::store::{DynStore, StoreError};
+use crate::partitions::{Answer, Layout, Partition, Partitions, Read, Step, StoreScan, Upgradable};
+use crate::{DynStore, StoreError};
 
 /// A call's reads go on until their answers have this many bytes. The command asks again for the others.
 const ANSWER_BYTES: usize = 4 << 20;
@@ -15,7 +15,7 @@ const READS_FIRST: usize = 4;
 const READS_GROWTH: usize = 16;
 
 /// One call to one store.
-pub(crate) struct StoreCall<'a> {
+pub struct StoreCall<'a> {
     pub operation: Operation,
     /// The layout whose partitions the call means, during an upgrade.
     pub side: Option<Layout>,
@@ -133,12 +133,12 @@ impl StoreCall<'_> {
 }
 
 /// Appends the answer to a call that cannot fail.
-pub(crate) fn succeed(result: impl Encode, out: &mut Vec<u8>) {
+pub fn succeed(result: impl Encode, out: &mut Vec<u8>) {
     Ok::<_, StoreError>(result).encode_to(out);
 }
 
 /// Appends the answer to a call that has failed.
-pub(crate) fn fail(error: StoreError, out: &mut Vec<u8>) {
+pub fn fail(error: StoreError, out: &mut Vec<u8>) {
     Err::<(), _>(error).encode_to(out);
 }
 

@@ -8,12 +8,12 @@ use seriatim_core::{CommitNumber, StoreName, WritePointer};
 use seriatim_wire::tables::store_calls::{put_varint, take_varint};
 
 use super::{Accepted, Confirmed, Description, NamedAddress, Offer, Operation};
-use crate::store::partitions::convertible::{Room, Size};
-use crate::store::partitions::{
+use crate::partitions::convertible::{Room, Size};
+use crate::partitions::{
     Answer, Confirmation, Header, Layout, Order, Position, Put, Query, Reach, Read, Removal, Scanned, Step,
     UpgradeStage,
 };
-use crate::store::{Location, Page, PageLimits, Row, Version, Versions};
+use crate::{Location, Page, PageLimits, Row, Version, Versions};
 
 /// The bytes of a call or of an answer are not what this release writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -21,17 +21,17 @@ use crate::store::{Location, Page, PageLimits, Row, Version, Versions};
 pub struct Unreadable;
 
 /// A value that a call or an answer can contain.
-pub(crate) trait Encode {
+pub trait Encode {
     fn encode_to(&self, out: &mut Vec<u8>);
 }
 
 /// A value that can be read from a call or an answer, from which it may borrow.
-pub(crate) trait Decode<'a>: Sized {
+pub trait Decode<'a>: Sized {
     fn decode_from(input: &mut Input<'a>) -> Result<Self, Unreadable>;
 }
 
 /// The unread part of a call or an answer.
-pub(crate) struct Input<'a>(pub &'a [u8]);
+pub struct Input<'a>(pub &'a [u8]);
 
 impl<'a> Input<'a> {
     pub fn take<T: Decode<'a>>(&mut self) -> Result<T, Unreadable> {

@@ -7,10 +7,10 @@ use std::sync::Mutex;
 use seriatim_core::text::with_causes;
 
 use super::encoding::{Decode, Encode, Input, Unreadable, put_variant};
-use crate::error::boxed::BoxError;
+use crate::BoxError;
 use crate::lock;
-use crate::store::partitions::{StoreIsDirect, StoreIsLogged, StoreIsUpgrading, Unconfirmable};
-use crate::store::{InStore, StoreError};
+use crate::partitions::{StoreIsDirect, StoreIsLogged, StoreIsUpgrading, Unconfirmable};
+use crate::{InStore, StoreError};
 
 impl Encode for StoreError {
     fn encode_to(&self, out: &mut Vec<u8>) {

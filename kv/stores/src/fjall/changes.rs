@@ -17,8 +17,8 @@ use seriatim_core::WritePointer;
 
 use super::keys::{NEWEST, Newest, has_newest_key, newest_key, stored_row};
 use super::{doubtful, encode, key, split, value_in};
-use crate::store::StoreError;
-use crate::store::partitions::{APPLY, Layout, Partition, Put, StepRows};
+use crate::StoreError;
+use crate::partitions::{APPLY, Layout, Partition, Put, StepRows};
 
 /// The maximum number of rows in one [`Floors`] cache. A full map is emptied before the next row is added.
 const FLOORS_MAX: usize = 256;

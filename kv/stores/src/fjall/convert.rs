@@ -16,10 +16,10 @@ use super::hints::Hints;
 use super::keys::{PARTITION_ROWS, header_key, manifest_key};
 use super::{ANCHOR, FjallStore, REMOVALS_PER_RECORD, doubtful, encode, fence, files};
 use crate::lock;
-use crate::store::partitions::convertible::action::{DROP_ASIDE, PUT_ASIDE, PUT_BACK, SCAN_ASIDE, SET_ASIDE};
-use crate::store::partitions::convertible::{Convertible, Room, Size};
-use crate::store::partitions::{Header, Layout, Partition, UpgradeStage};
-use crate::store::{Page, PageLimits, RESERVED, Store, StoreError, Write};
+use crate::partitions::convertible::action::{DROP_ASIDE, PUT_ASIDE, PUT_BACK, SCAN_ASIDE, SET_ASIDE};
+use crate::partitions::convertible::{Convertible, Room, Size};
+use crate::partitions::{Header, Layout, Partition, UpgradeStage};
+use crate::{Page, PageLimits, RESERVED, Store, StoreError, Write};
 
 /// An estimate of the bytes that one version takes in fjall's table files, in addition to its row and its value.
 const VERSION_BYTES: u64 = 24;

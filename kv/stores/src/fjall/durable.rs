@@ -23,7 +23,7 @@ use super::files::{if_found, numbered, sync_directory_of};
 use super::journal::{JOURNAL_SUFFIX, first_number, journal_path, sealed_position};
 use super::mark::{Mark, SEALED_MAX};
 use super::{ANCHOR, encode};
-use crate::error::boxed::BoxError;
+use crate::BoxError;
 
 /// The minimum time between two updates of the sync mark's file, which records how much is durable, in an embedded
 /// database. There the sequencer's log has the exact synced position, so the file may lag behind.

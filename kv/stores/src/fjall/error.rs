@@ -10,7 +10,7 @@ const ONLY_THE_STORE: &str = "if the database is logged and its folder `log` is 
 /// The way out if the store of a logged database is intact.
 const ONLY_THE_LOG: &str = "If only the log is lost, `seriatim tables salvage --data DIR` gets the rows out";
 
-/// The reason why a store's directory was not opened. It is the source of an [`Error::Open`](crate::Error::Open) or a
+/// The reason why a store's directory was not opened. It is the source of an `Error::Open` or a
 /// [`StoreError::Refused`](crate::StoreError::Refused).
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -76,10 +76,12 @@ pub(super) fn damaged(file: &Path, offset: u64, reason: &'static str) -> OpenErr
     OpenError::Damaged { file: file.into(), offset, reason }
 }
 
-pub(super) fn missing(file: &Path, evidence: &'static str) -> OpenError {
+#[doc(hidden)]
+pub fn missing(file: &Path, evidence: &'static str) -> OpenError {
     OpenError::Missing { file: file.into(), evidence }
 }
 
-pub(super) fn failed_to(action: &'static str, file: &Path) -> impl FnOnce(io::Error) -> OpenError {
+#[doc(hidden)]
+pub fn failed_to(action: &'static str, file: &Path) -> impl FnOnce(io::Error) -> OpenError {
     move |source| OpenError::Io { action, file: file.into(), source }
 }

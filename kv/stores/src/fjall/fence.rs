@@ -31,8 +31,8 @@ use lsm_tree::compaction::Factory;
 
 use super::error::{OpenError, failed_to};
 use super::files::{self, if_found};
-use crate::error::boxed::BoxError;
-use crate::store::partitions::Layout;
+use crate::BoxError;
+use crate::partitions::Layout;
 
 pub(super) const VERSION_FILE: &str = "version";
 /// The name of the empty file that is the inner fence. It lies among a keyspace's tables, and fjall refuses to open a

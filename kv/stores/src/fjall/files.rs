@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use super::error::{OpenError, failed_to};
 
 /// A file on which this process holds an exclusive `flock`. Dropping the value releases the lock.
-pub(super) struct Lock(pub File);
+#[doc(hidden)]
+pub struct Lock(pub File);
 
 impl Drop for Lock {
     /// Unlocks the file explicitly. Closing the file would not be enough, because a child process that was forked
@@ -19,12 +20,14 @@ impl Drop for Lock {
 }
 
 /// Creates a directory and its missing parents with mode 0700. Existing directories keep their mode.
-pub(super) fn create_private(directory: &Path) -> Result<(), OpenError> {
+#[doc(hidden)]
+pub fn create_private(directory: &Path) -> Result<(), OpenError> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed_to("create", directory))
 }
 
 /// Turns the error "not found" into `Ok(None)`, and a success into `Ok(Some(_))`.
-pub(super) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+#[doc(hidden)]
+pub fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         result => result.map(Some),

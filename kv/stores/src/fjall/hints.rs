@@ -8,7 +8,7 @@ use rustc_hash::FxHashMap;
 use super::changes::Floors;
 use super::gaps::Gaps;
 use super::unflushed::Unflushed;
-use crate::store::partitions::{Header, Partition};
+use crate::partitions::{Header, Partition};
 
 /// The number of locks for all partitions of a store.
 pub(super) const LOCKS: usize = 16;

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::error::{OpenError, damaged, failed_to};
-use crate::store::is_reserved;
+use crate::is_reserved;
 
 pub(super) const JOURNAL_SUFFIX: &str = ".jnl";
 const START: u8 = 1;
@@ -60,7 +60,6 @@ pub(super) struct Journal {
     /// The journal's last change to each key of a reserved row. Reserved rows hold the store's identity and the headers
     /// of its partitions, which an embedded database compares with its log before it opens the store, to refuse a pair
     /// that does not match.
-    #[cfg_attr(not(feature = "embedded"), expect(dead_code))]
     pub reserved: BTreeMap<Vec<u8>, ReservedChange>,
 }
 
@@ -72,7 +71,6 @@ pub(super) struct SequenceNumbers {
 }
 
 /// An insert or a removal of one key of a reserved row, as found in a journal.
-#[cfg_attr(not(feature = "embedded"), expect(dead_code))]
 pub(super) struct ReservedChange {
     pub sequence_number: u64,
     /// The inserted value. `None` if the key was removed, or if the value is so long that fjall has compressed it.

@@ -23,8 +23,8 @@ use std::ops::Range;
 use seriatim_core::WritePointer;
 
 use super::{FjallStore, ShortBytes, TOMBSTONE, VALUE, key, value_in};
-use crate::store::partitions::{Layout, Partition};
-use crate::store::{RESERVED, Store, StoreError, is_reserved};
+use crate::partitions::{Layout, Partition};
+use crate::{RESERVED, Store, StoreError, is_reserved};
 
 /// The first byte of the keys that end with a write pointer, in layout 2.
 const SECOND_VERSIONS: u8 = 0xfb;

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use fjall::Keyspace;
 
 use super::keys::{manifest_key, upgrading_key};
-use crate::store::StoreError;
-use crate::store::partitions::{Layout, StoreIsLogged, UpgradeStage};
+use crate::StoreError;
+use crate::partitions::{Layout, StoreIsLogged, UpgradeStage};
 
 const UNWRITTEN: u8 = 0;
 const DIRECT: u8 = 1;

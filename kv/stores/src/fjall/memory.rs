@@ -61,8 +61,8 @@ mod tests {
 
     use super::super::FjallStore;
     use super::*;
-    use crate::store::Durability;
-    use crate::store::partitions::{Header, Layout, Partitions};
+    use crate::Durability;
+    use crate::partitions::{Header, Layout, Partitions};
 
     #[test]
     fn compacted_tables_keep_no_filter_or_whole_index_in_memory() {

@@ -15,8 +15,8 @@ use super::hints::{Hints, PartitionState};
 use super::keys::{Newest, ROW_BYTES_MAX, newest_key, stored_row};
 use super::scan::{Cursor, Entry, SKIPS_BEFORE_SEEK};
 use super::{FjallStore, decode, doubtful, short_key, split};
-use crate::store::partitions::{Layout, Order, Partition, READ, Scanned, StoreScan};
-use crate::store::{Budget, Page, PageLimits, RESERVED, Row, StoreError, VERSIONS_FIRST, Version, Versions};
+use crate::partitions::{Layout, Order, Partition, READ, Scanned, StoreScan};
+use crate::{Budget, Page, PageLimits, RESERVED, Row, StoreError, VERSIONS_FIRST, Version, Versions};
 
 /// The bytes of unwanted rows after which a page ends.
 const PASSED_BYTES_MAX: usize = 2 << 20;

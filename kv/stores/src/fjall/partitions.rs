@@ -33,14 +33,14 @@ use super::scan::{Cursor, read_page};
 use super::unflushed::KeyHash;
 use super::{ANCHOR, FjallStore, decode, doubtful, encode, fence};
 use crate::lock;
-use crate::store::partitions::convertible::Convertible;
-use crate::store::partitions::sides::{Access, Sided};
-use crate::store::partitions::{
+use crate::partitions::convertible::Convertible;
+use crate::partitions::sides::{Access, Sided};
+use crate::partitions::{
     ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Layout, Partition, Partitions, Query, READ, REPLACE,
     Read, Scanned, Step, StoreIsDirect, StoreScan, Upgradable, UpgradeStage, Wait, check_overwrites, check_steps,
     row_page, scan_each_partition, without_prefix,
 };
-use crate::store::{Budget, Page, PageLimits, RESERVED, Store, StoreError, Versions};
+use crate::{Budget, Page, PageLimits, RESERVED, Store, StoreError, Versions};
 
 /// The text that a store of layout 2 has where earlier releases look for a manifest and for headers. They meet it only
 /// if they get past the [`fence`], and quote it when they fail to decode it.
@@ -48,7 +48,6 @@ const NOTICE: &[u8] = b"this store needs a newer release of Seriatim";
 
 /// Reads the headers of all partitions in a store, in both layouts. `scan` returns a page of the store's rows between a
 /// start and an end, so that this works both for an open store and for the preview of a closed store.
-#[cfg(feature = "embedded")]
 pub(super) fn headers_in(
     scan: impl Fn(&[u8], &[u8], PageLimits) -> Result<Page, StoreError>,
 ) -> Result<Vec<Header>, StoreError> {
@@ -476,8 +475,8 @@ mod tests {
 
     use super::super::changes::Floors;
     use super::*;
-    use crate::store::Durability;
-    use crate::store::partitions::{Position, Put, Reach, Removal, StepRows};
+    use crate::Durability;
+    use crate::partitions::{Position, Put, Reach, Removal, StepRows};
 
     #[test]
     fn cached_header_follows_changes_and_an_undone_conversion() {

@@ -16,10 +16,9 @@ use super::fence::INNER_FILE;
 use super::files::if_found;
 use super::recovery::{Content, Verified};
 use super::{ANCHOR, decode, split};
-use crate::error::boxed::BoxError;
-use crate::identity::records;
-use crate::store::Store;
-use crate::store::memory::MemoryStore;
+use crate::BoxError;
+use crate::memory::MemoryStore;
+use crate::{RESERVED, Store};
 
 /// The name of a temporary directory with symbolic links to the files of a keyspace. Opening an LSM tree deletes the
 /// files that it does not need. The tree is opened in this directory, so that only links are deleted.
@@ -31,7 +30,7 @@ type Entries = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 /// Returns a copy of the reserved rows that the store in `directory` will have once it is open. Returns `None` if the
 /// store has no content yet, or if the rows cannot be read.
-pub(super) fn reserved_rows(store: &Verified, directory: &Path) -> Option<MemoryStore> {
+pub fn reserved_rows(store: &Verified, directory: &Path) -> Option<MemoryStore> {
     // The tree would be opened with the manifest that `current` names, even if that manifest is invalid.
     let content = store.content.as_ref().filter(|content| content.fallbacks.is_empty())?;
     let links = directory.join(LINKS);
@@ -80,7 +79,7 @@ fn read_tables(keyspace: &Path, links: &Path, entries: &mut Entries) -> Result<(
         }
     }
     let tree = Config::new(links, Default::default(), Default::default()).open()?;
-    for entry in tree.range(records::row(0, &[])..ANCHOR.to_vec(), SeqNo::MAX, None) {
+    for entry in tree.range([&RESERVED[..], &[0]].concat()..ANCHOR.to_vec(), SeqNo::MAX, None) {
         let (key, value) = entry.into_inner()?;
         entries.insert(key.to_vec(), Some(value.to_vec()));
     }

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use fjall::{AbstractTree, Database, Keyspace};
 
 use super::rewrite::Rewriter;
-use crate::error::boxed::BoxError;
+use crate::BoxError;
 use crate::lock;
 
 /// The least waste that starts a rewrite by itself.
@@ -209,8 +209,8 @@ mod tests {
     use super::super::FjallStore;
     use super::super::writes::flush_memtable;
     use super::*;
-    use crate::store::Durability;
-    use crate::store::partitions::{Header, Layout, Partitions, Position, Put, Query, Reach, Read, Removal, Step};
+    use crate::Durability;
+    use crate::partitions::{Header, Layout, Partitions, Position, Put, Query, Reach, Read, Removal, Step};
 
     const TIMELINE: Timeline = Timeline(1);
     const VERSION: WritePointer = WritePointer(1);

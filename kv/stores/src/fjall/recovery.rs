@@ -51,12 +51,12 @@ const LOCK_ATTEMPTS: u32 = 3;
 const LOCK_PAUSE: Duration = Duration::from_millis(100);
 
 /// A store's directory in which no synced data was found damaged or missing, and which fjall has not opened yet.
-pub(super) struct Verified {
+pub struct Verified {
     directory: PathBuf,
-    pub mark: Option<Mark>,
+    pub(super) mark: Option<Mark>,
     /// The journals and keyspaces that were found. `None` if the store's creation has not finished, in which case no
     /// data was ever written.
-    pub content: Option<Content>,
+    pub(super) content: Option<Content>,
     /// fjall's lock on the directory. `None` if the lock file does not exist yet.
     lock: Option<Lock>,
     /// Whether the caller compares the store with the synced position in the log of an embedded database.
@@ -173,7 +173,6 @@ impl Verified {
 
     /// Like [`Verified::new`], for the store of an embedded database. The caller must [require](Verified::require) the
     /// synced position that the database's log has.
-    #[cfg(feature = "embedded")]
     pub fn beside_log(directory: &Path) -> Result<Verified, OpenError> {
         let has_log = true;
         Verified::read(directory, has_log)
@@ -192,6 +191,11 @@ impl Verified {
         Ok(Verified { directory: directory.into(), mark, content, lock, has_log })
     }
 
+    /// The store's random ID, or `None` if the store has no sync mark yet.
+    pub fn id(&self) -> Option<u64> {
+        self.mark.map(|mark| mark.id)
+    }
+
     /// Whether any record was ever written to the store.
     pub fn has_data(&self) -> bool {
         self.content.as_ref().is_some_and(|content| content.end() > 0)
@@ -199,7 +203,6 @@ impl Verified {
 
     /// Fails if the store lacks the records before `position`, which the caller knows to be synced. A store passes if
     /// it has no content, or no sync mark (its own record of how much is durable).
-    #[cfg(feature = "embedded")]
     pub fn require(&self, position: u64, reason: &'static str) -> Result<(), OpenError> {
         match (&self.content, self.mark) {
             (Some(content), Some(mark)) => content.require(mark.journal, position, reason),
@@ -207,9 +210,8 @@ impl Verified {
         }
     }
 
-    /// Whether valid records follow an invalid record in the active journal. [`Verified::repair`] would drop those
+    /// Whether valid records follow an invalid record in the active journal. `Verified::repair` would drop those
     /// valid records, because it cuts the journal at the invalid record.
-    #[cfg(feature = "embedded")]
     pub fn has_records_after_damage(&self) -> Result<bool, OpenError> {
         let Some(content) = &self.content else { return Ok(false) };
         Ok(holds_record(&content.active().rest()?))
@@ -217,7 +219,6 @@ impl Verified {
 
     /// Gives the store a new random ID, which is saved when `mark` is next written to its file. A sequencer's log keeps
     /// synced positions by ID, so the positions that it has for the old ID no longer apply to this store.
-    #[cfg(feature = "embedded")]
     pub fn renew_id(&mut self) {
         if let Some(mark) = &mut self.mark {
             mark.id = fastrand::u64(..);
@@ -230,7 +231,7 @@ impl Verified {
     /// Returns the sync mark, the record of how much is durable, to write once fjall has opened the directory. For a
     /// logged store it also returns the inner [`fence`], a file that keeps earlier releases from opening the store
     /// until then.
-    pub fn repair(self) -> Result<(Mark, Option<fence::Inner>), OpenError> {
+    pub(super) fn repair(self) -> Result<(Mark, Option<fence::Inner>), OpenError> {
         let directory = &self.directory;
         if self.lock.is_none() {
             files::create_private(directory)?;
@@ -440,7 +441,7 @@ mod tests {
     use super::super::FjallStore;
     use super::super::durable::Durable;
     use super::*;
-    use crate::store::{Durability, Store};
+    use crate::{Durability, Store};
 
     const VERSION: WritePointer = WritePointer(1);
 

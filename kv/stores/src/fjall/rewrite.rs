@@ -33,7 +33,7 @@ use lsm_tree::compaction::filter::{CompactionFilter, Context, Factory, ItemAcces
 use super::files::free_bytes;
 use super::keyspace::current_manifest;
 use super::writes::flush_memtable;
-use crate::error::boxed::BoxError;
+use crate::BoxError;
 use crate::lock;
 
 /// The size of the new tables. fjall's own compactions use the same size.
@@ -195,7 +195,7 @@ mod tests {
     use super::super::FjallStore;
     use super::super::keyspace::CURRENT_FILE;
     use super::*;
-    use crate::store::Durability;
+    use crate::Durability;
 
     /// The filter of a rewrite that has kept its first key.
     fn watch(rows: &Keyspace) -> Watch {

@@ -16,8 +16,8 @@ use super::gaps::{Ahead, Gaps, successor};
 use super::writes::KEY_BYTES_MAX;
 use super::{ANCHOR, POINTER_BYTES, decode, doubtful, key, split};
 use crate::lock;
-use crate::store::partitions::Order;
-use crate::store::{Budget, Page, PageLimits, Row, StoreError, Version, Versions};
+use crate::partitions::Order;
+use crate::{Budget, Page, PageLimits, Row, StoreError, Version, Versions};
 
 const SCAN: &str = "scan rows";
 /// The number of unwanted versions of one row that a scan skips one by one. At that number the scan seeks past the

@@ -2,7 +2,7 @@
 
 use std::sync::{Condvar, Mutex, PoisonError};
 
-use crate::error::boxed::BoxError;
+use crate::BoxError;
 use crate::lock;
 
 /// Group commit for journal syncs: each caller waits for the first sync that starts after its request.

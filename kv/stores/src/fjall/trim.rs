@@ -19,7 +19,7 @@ use super::files::numbered;
 use super::journal::{JOURNAL_SUFFIX, Journal};
 use super::recovery::lock;
 use super::writes::{flush_memtable, has_space_for_flush};
-use crate::error::boxed::BoxError;
+use crate::BoxError;
 
 /// The size below which a journal is left alone.
 const JOURNAL_BYTES_MIN: u64 = 1 << 20;
@@ -89,7 +89,7 @@ mod tests {
 
     use super::super::FjallStore;
     use super::*;
-    use crate::store::{Durability, Store};
+    use crate::{Durability, Store};
 
     const VERSION: WritePointer = WritePointer(1);
 

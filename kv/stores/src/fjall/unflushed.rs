@@ -93,8 +93,8 @@ mod tests {
 
     use super::super::FjallStore;
     use super::*;
-    use crate::store::Durability;
-    use crate::store::partitions::{Header, Layout, Partition, Partitions, Position, Put, Query, Read, Step};
+    use crate::Durability;
+    use crate::partitions::{Header, Layout, Partition, Partitions, Position, Put, Query, Read, Step};
 
     #[test]
     fn lookups_equal_those_of_fjall_and_skip_memtables() {

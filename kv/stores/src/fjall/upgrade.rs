@@ -13,10 +13,10 @@ use super::hints::{Hints, lock_index};
 use super::keys::{first_layout_keys, header_key, upgrading_key};
 use super::{ANCHOR, FjallStore, encode};
 use crate::lock;
-use crate::store::partitions::convertible::{Convertible, Room, Size};
-use crate::store::partitions::sides::{Side, UPGRADING, require_begun, require_logged};
-use crate::store::partitions::{Layout, Partition, Partitions, Upgradable, UpgradeStage};
-use crate::store::{Store, StoreError};
+use crate::partitions::convertible::{Convertible, Room, Size};
+use crate::partitions::sides::{Side, UPGRADING, require_begun, require_logged};
+use crate::partitions::{Layout, Partition, Partitions, Upgradable, UpgradeStage};
+use crate::{Store, StoreError};
 
 impl Upgradable for FjallStore {
     fn stage(&self) -> Result<UpgradeStage, StoreError> {

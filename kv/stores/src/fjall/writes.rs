@@ -19,8 +19,8 @@ use super::files::free_bytes;
 use super::memory::release_replaced;
 use super::{FjallStore, doubtful, encode, key};
 use crate::lock;
-use crate::store::partitions::Layout;
-use crate::store::{Store, StoreError};
+use crate::partitions::Layout;
+use crate::{Store, StoreError};
 
 /// The longest key that fjall can hold or search for.
 pub(super) const KEY_BYTES_MAX: usize = u16::MAX as usize;
@@ -120,8 +120,8 @@ mod tests {
     use seriatim_core::feed::Timeline;
 
     use super::*;
-    use crate::store::partitions::{Header, Partitions, Position, Put, Step};
-    use crate::store::{Durability, PageLimits, Versions};
+    use crate::partitions::{Header, Partitions, Position, Put, Step};
+    use crate::{Durability, PageLimits, Versions};
 
     /// Writes 70 MiB, and checks that no write leaves a full memtable for fjall's workers to replace, which could
     /// deadlock.

@@ -6,13 +6,13 @@ use std::ops::AddAssign;
 use seriatim_core::WritePointer;
 
 use super::{Header, Partition};
-use crate::store::{Page, PageLimits, StoreError, Write};
+use crate::{Page, PageLimits, StoreError, Write};
 
 // The names of the operations, as they appear in the message of a `StoreError`.
 #[cfg(any(feature = "redis", feature = "postgres"))]
-pub(in crate::store) const INSPECT: &str = "prepare a conversion";
+pub(crate) const INSPECT: &str = "prepare a conversion";
 #[cfg(any(feature = "fjall", feature = "redis", feature = "postgres"))]
-pub(in crate::store) mod action {
+pub(crate) mod action {
     pub const SET_ASIDE: &str = "set the direct rows aside";
     pub const PUT_BACK: &str = "put the direct rows back";
     pub const SCAN_ASIDE: &str = "read the direct rows";

@@ -13,7 +13,7 @@ use seriatim_core::feed::Timeline;
 use seriatim_core::{CommitNumber, WritePointer};
 
 use super::{Header, Position};
-use crate::store::StoreError;
+use crate::StoreError;
 
 impl Position {
     fn encode(self) -> Vec<u8> {
@@ -22,14 +22,14 @@ impl Position {
 }
 
 impl Header {
-    pub(in crate::store) fn encode(self) -> Vec<u8> {
+    pub(crate) fn encode(self) -> Vec<u8> {
         let timeline = self.timeline.0.to_be_bytes();
         let bound = self.bound.0.to_be_bytes();
         let undoing = self.undoing.map(|timeline| timeline.0.to_be_bytes());
         [&timeline[..], &self.position.encode(), &bound, undoing.as_slice().as_flattened()].concat()
     }
 
-    pub(in crate::store) fn decode(bytes: &[u8]) -> Result<Header, StoreError> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Header, StoreError> {
         if !matches!(bytes.len(), 28 | 36) {
             return Err(StoreError::Corrupt { what: "header of a partition", bytes: bytes.to_vec() });
         }
@@ -47,7 +47,7 @@ impl Header {
 impl super::Step<'_> {
     /// Encodes this change's `timeline`, `from`, `to` and `bound`. A server compares these bytes with the partition's
     /// header to decide whether the change applies, and to compute the new header.
-    pub(in crate::store) fn terms(&self) -> Vec<u8> {
+    pub(crate) fn terms(&self) -> Vec<u8> {
         let timeline = self.timeline.0.to_be_bytes();
         let bound = self.bound.0.to_be_bytes();
         [&timeline[..], &self.from.encode(), &self.to.encode(), &bound].concat()

@@ -6,10 +6,10 @@ use std::ops::RangeInclusive;
 use seriatim_core::WritePointer;
 
 use super::{Answer, Header, Put, Query, Step, StepRows, row_page};
-use crate::store::tree::Tree;
-use crate::store::{Budget, Page};
+use crate::tree::Tree;
+use crate::{Budget, Page};
 
-/// A partition of a [`MemoryStore`](crate::MemoryStore). A test can keep a clone of the partition to model a replica,
+/// A partition of a [`MemoryStore`](crate::memory::MemoryStore). A test can keep a clone of the partition to model a replica,
 /// or the state to which a crash returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemoryPartition {
@@ -60,7 +60,7 @@ impl MemoryPartition {
         self.rows.iter().map(|(row, version, value)| Put { row, version, value })
     }
 
-    pub(in crate::store) fn version_count(&self) -> usize {
+    pub(crate) fn version_count(&self) -> usize {
         self.rows.version_count()
     }
 }

@@ -3,7 +3,7 @@
 
 use super::convertible::{Room, Size};
 use super::{Partition, Partitions};
-use crate::store::StoreError;
+use crate::StoreError;
 
 /// The way in which a store arranges the rows of a logged database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,7 +20,7 @@ pub enum Layout {
 /// [`Layout::Two`]: an identity record whose first field says that it has format 2. A release that knows only the first
 /// layout then refuses the store, and tells the operator to upgrade the program.
 #[cfg(any(feature = "redis", feature = "postgres"))]
-pub(in crate::store) const LATER_FORMAT: &[u8] = b"\x06format\x02\x32";
+pub(crate) const LATER_FORMAT: &[u8] = b"\x06format\x02\x32";
 
 /// How far the upgrade of a store has come. Each stage is recorded in the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,11 +13,11 @@ use seriatim_core::text::quote;
 
 /// While a write waits for replicas, the replicas and the caller's time limit ([`Wait`](super::Wait)) are checked at
 /// least this often.
-pub(in crate::store) const PAUSE_MAX: Duration = Duration::from_millis(100);
+pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// The replicas' connections to a primary, at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::store) struct Links {
+pub(crate) struct Links {
     /// The number of open connections from replicas.
     pub open: u32,
     /// The number of different names or addresses among the open connections. It is lower than `open` if a replica has
@@ -28,7 +28,7 @@ pub(in crate::store) struct Links {
 /// The number of replicas that a primary has, and the number of replicas that have confirmed a write, that is, reported
 /// that they have it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::store) struct Counts {
+pub(crate) struct Counts {
     pub replicas: u32,
     pub confirmed: u32,
     /// A message for the operator with the cause and the remedy, if the primary knows of a replica that has not
@@ -61,14 +61,14 @@ impl Counts {
 
 /// Builds the message for the operator about replicas that are connected but lack a write. It names the first of
 /// `names`, and is `None` if `names` is empty.
-pub(in crate::store) fn lagging(names: &[&str]) -> Option<String> {
+pub(crate) fn lagging(names: &[&str]) -> Option<String> {
     let name = quote(names.first()?);
     Some(format!("replica {name} is connected, but has not received the write in time: let it catch up, or stop it"))
 }
 
 /// Collects what a primary reports about its replicas while a caller polls it, waiting for the replicas to acknowledge
 /// one write.
-pub(in crate::store) struct Tally {
+pub(crate) struct Tally {
     /// The number of replica connections at the time of the write. A connection that was opened later may belong to a
     /// replica that has acknowledged on its old connection already, and must not count twice.
     open_before: u32,

@@ -6,11 +6,11 @@ use std::ops::RangeInclusive;
 use seriatim_core::WritePointer;
 
 use super::{Header, Layout, Put, Reach, Removal, Step};
-use crate::store::{StoreError, is_reserved};
+use crate::{StoreError, is_reserved};
 
 /// Access to the rows of a partition while a [`Step`] (an atomic set of puts and removals) changes them. Each call must
 /// see the effects of the earlier calls of the same step.
-pub(in crate::store) trait StepRows {
+pub(crate) trait StepRows {
     type Error;
 
     fn put(&mut self, put: &Put<'_>) -> Result<(), Self::Error>;
@@ -27,7 +27,7 @@ pub(in crate::store) trait StepRows {
 impl Step<'_> {
     /// Applies this step's changes to the `rows` of a partition whose current header is `header`. Returns the header
     /// that the caller must store together with the changed rows.
-    pub(in crate::store) fn run<R: StepRows>(&self, header: Header, rows: &mut R) -> Result<Header, R::Error> {
+    pub(crate) fn run<R: StepRows>(&self, header: Header, rows: &mut R) -> Result<Header, R::Error> {
         if header.timeline != self.timeline || header.position < self.from {
             return Ok(header);
         }
@@ -57,7 +57,7 @@ impl Step<'_> {
 }
 
 /// Refuses rows and versions that a store's layout cannot hold, before any of the changes in `steps` is applied.
-pub(in crate::store) fn check_steps(steps: &[Step<'_>], row_bytes_max: usize) -> Result<(), StoreError> {
+pub(crate) fn check_steps(steps: &[Step<'_>], row_bytes_max: usize) -> Result<(), StoreError> {
     let puts = steps.iter().flat_map(|step| step.puts.iter().chain(&step.overwrites)).map(|put| (put.row, put.version));
     let removals = steps.iter().flat_map(|step| &step.removals).map(|removal| (removal.row, removal.version));
     let is_wrong = |(row, version): &(&[u8], WritePointer)| {
@@ -80,7 +80,7 @@ pub(in crate::store) fn check_steps(steps: &[Step<'_>], row_bytes_max: usize) ->
 }
 
 /// Refuses overwrites in a store whose layout has no place for them.
-pub(in crate::store) fn check_overwrites(steps: &[Step<'_>], layout: Layout) -> Result<(), StoreError> {
+pub(crate) fn check_overwrites(steps: &[Step<'_>], layout: Layout) -> Result<(), StoreError> {
     if layout == Layout::One && steps.iter().any(|step| !step.overwrites.is_empty()) {
         return refuse("it has the first layout, in which no row can be overwritten".into());
     }

@@ -3,7 +3,7 @@
 use seriatim_core::WritePointer;
 
 use super::{Answer, Header, Order, Partition, Query, Read};
-use crate::store::{Page, PageLimits, StoreError};
+use crate::{Page, PageLimits, StoreError};
 
 /// A request for one page of the rows that several partitions of a store have in a range. The range has no reserved
 /// rows.
@@ -51,10 +51,10 @@ pub fn scan_each_partition(
 impl Read {
     /// The scan that answers this read, if it is a [`Query::ReverseRange`]. A store that keeps the rows of all
     /// partitions in one order needs no other code for such a read.
-    pub(in crate::store) fn as_reverse_scan(&self) -> Option<StoreScan<'_>> {
+    pub(crate) fn as_reverse_scan(&self) -> Option<StoreScan<'_>> {
         let Query::ReverseRange { start, end, at_most, limits, share } = &self.query else { return None };
         let partitions = std::slice::from_ref(&self.partition);
-        let bytes = crate::store::Budget::of_share(*share).left;
+        let bytes = crate::Budget::of_share(*share).left;
         Some(StoreScan { partitions, start, end, order: Order::Descending, at_most: *at_most, limits: *limits, bytes })
     }
 }
@@ -62,7 +62,7 @@ impl Read {
 #[cfg(any(feature = "fjall", feature = "postgres"))]
 impl Scanned {
     /// Turns the answer to [`Read::as_reverse_scan`] into the answer to that read.
-    pub(in crate::store) fn into_answer(self) -> Answer {
+    pub(crate) fn into_answer(self) -> Answer {
         match self.headers[..] {
             [Some(header)] => Answer { header: Some(header), page: self.page },
             _ => Answer::default(),
@@ -78,7 +78,7 @@ impl StoreScan<'_> {
     }
 
     /// The query that each of [`StoreScan::reads`] has.
-    pub(crate) fn query(&self) -> Query {
+    pub fn query(&self) -> Query {
         // The merged page ends where the shortest of the pages ends, so each partition is asked for somewhat more than
         // its even share of the rows.
         let count = self.partitions.len().max(1);

@@ -4,15 +4,15 @@ use super::{
     ADD, APPLY, Answer, CREATE, Confirmation, Header, Layout, Partition, Partitions, REPLACE, Read, Step,
     StoreIsUpgrading, UpgradeStage, Wait,
 };
-use crate::error::boxed::BoxError;
-use crate::store::StoreError;
+use crate::BoxError;
+use crate::StoreError;
 
 /// The name of the calls of [`Upgradable`](super::Upgradable) in the message of a `StoreError`.
-pub(in crate::store) const UPGRADING: &str = "upgrade its layout";
+pub(crate) const UPGRADING: &str = "upgrade its layout";
 
 /// The way by which a call has reached a store.
 #[derive(Clone, Copy)]
-pub(in crate::store) enum Access {
+pub(crate) enum Access {
     /// Through the store's own [`Partitions`].
     InService,
     /// Through one [side](super::Upgradable::side) of the store.
@@ -34,7 +34,7 @@ impl Access {
 
 impl UpgradeStage {
     /// The stage of a store that was created with this layout.
-    pub(in crate::store) fn of_new_store(layout: Layout) -> UpgradeStage {
+    pub(crate) fn of_new_store(layout: Layout) -> UpgradeStage {
         match layout {
             Layout::One => UpgradeStage::NotBegun,
             Layout::Two => UpgradeStage::Done,
@@ -43,13 +43,13 @@ impl UpgradeStage {
 }
 
 /// Refuses a call of the upgrade in a store that is not logged.
-pub(in crate::store) fn require_logged(stage: Option<UpgradeStage>) -> Result<UpgradeStage, StoreError> {
+pub(crate) fn require_logged(stage: Option<UpgradeStage>) -> Result<UpgradeStage, StoreError> {
     stage.ok_or_else(|| refusal(UPGRADING, "it does not belong to a logged database"))
 }
 
 /// Refuses a call that must follow the fence. The call is still allowed once the upgrade is done, because a second
 /// command may lag behind the first.
-pub(in crate::store) fn require_begun(stage: Option<UpgradeStage>, action: &'static str) -> Result<(), StoreError> {
+pub(crate) fn require_begun(stage: Option<UpgradeStage>, action: &'static str) -> Result<(), StoreError> {
     match stage {
         Some(UpgradeStage::Fenced | UpgradeStage::Done) => Ok(()),
         Some(UpgradeStage::NotBegun) | None => Err(refusal(action, "it has not been fenced for an upgrade")),
@@ -61,7 +61,7 @@ fn refusal(action: &'static str, why: impl Into<BoxError>) -> StoreError {
 }
 
 /// The calls of [`Partitions`] that work on a side of a store too.
-pub(in crate::store) trait Sided: Partitions {
+pub(crate) trait Sided: Partitions {
     fn add_by(&self, access: Access, partition: Partition, header: Header) -> Result<Option<Header>, StoreError>;
 
     fn read_by(&self, access: Access, reads: &[Read]) -> Result<Vec<Answer>, StoreError>;
@@ -80,7 +80,7 @@ pub(in crate::store) trait Sided: Partitions {
 }
 
 /// The partitions of a fenced store in one layout.
-pub(in crate::store) struct Side<'a> {
+pub(crate) struct Side<'a> {
     pub store: &'a dyn Sided,
     pub layout: Layout,
 }

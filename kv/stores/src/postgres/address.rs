@@ -15,7 +15,7 @@ use tokio_postgres::config::{ChannelBinding, Host, LoadBalanceHosts, SslMode, Ss
 
 use super::ssl::{Mode, Roots, Ssl};
 use super::syntax::{self, Given, Parts};
-use crate::store::connections::Failure;
+use crate::connections::Failure;
 
 const PORT_DEFAULT: u16 = 5432;
 /// The default limit on a store's connections. It is low because a PostgreSQL server by default accepts only 100

@@ -33,9 +33,9 @@ use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
 use super::session::{Parameters, Session, first};
-use crate::store::connections::{Failure, Fault, Request};
-use crate::store::partitions::replicas::{Counts, Links, PAUSE_MAX, Tally, lagging};
-use crate::store::partitions::{Unconfirmable, Wait};
+use crate::connections::{Failure, Fault, Request};
+use crate::partitions::replicas::{Counts, Links, PAUSE_MAX, Tally, lagging};
+use crate::partitions::{Unconfirmable, Wait};
 
 /// The time for which the wait for standbys goes on, to learn whether a client at the start of a log segment is a
 /// standby. After the log has switched segments, an idle standby looks like an archiver until it reports the next

@@ -14,11 +14,11 @@ use super::partitions::{IS_LOGGED, first_lines};
 use super::session::{Parameters, first};
 use super::table::VACUUM;
 use super::{CHUNK_LEN, PUT, PostgresStore, SCAN, Scan, number};
-use crate::store::connections::{Request, put_in_chunks};
-use crate::store::partitions::convertible::action::{DROP_ASIDE, PUT_ASIDE, PUT_BACK, SCAN_ASIDE, SET_ASIDE};
-use crate::store::partitions::convertible::{Convertible, INSPECT, Room, Size};
-use crate::store::partitions::{Header, Layout, Partition};
-use crate::store::{Budget, Page, PageLimits, StoreError, Write};
+use crate::connections::{Request, put_in_chunks};
+use crate::partitions::convertible::action::{DROP_ASIDE, PUT_ASIDE, PUT_BACK, SCAN_ASIDE, SET_ASIDE};
+use crate::partitions::convertible::{Convertible, INSPECT, Room, Size};
+use crate::partitions::{Header, Layout, Partition};
+use crate::{Budget, Page, PageLimits, StoreError, Write};
 
 /// An estimate of the bytes that one version takes in the table and its index, in addition to its key and its value.
 const LINE_BYTES: u64 = 80;

@@ -12,9 +12,9 @@ use tokio_postgres::config::{Host, LoadBalanceHosts, TargetSessionAttrs};
 use super::address::{Address, Server};
 use super::login::{Login, is_crowded, log_in};
 use super::session::Session;
-use crate::store::connections::{Failure, Fault};
-use crate::store::logins::HasLogin;
-use crate::store::{Durability, socket};
+use crate::connections::{Failure, Fault};
+use crate::logins::HasLogin;
+use crate::{Durability, socket};
 
 /// The time for which a connection to a read-only server is reused, if the address has only that one host. Afterwards
 /// the host's name is looked up again, because it may lead to a new primary by then.

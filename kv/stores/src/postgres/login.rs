@@ -18,10 +18,10 @@ use tokio_postgres::{AsyncMessage, Client, Config, Error};
 
 use super::address::{Address, Server};
 use super::ssl::{Mode, Secured, Stream};
-use crate::error::boxed::BoxError;
-use crate::store::connections::{Failure, Fault};
-use crate::store::socket::{self, TIMEOUT};
-use crate::store::tls;
+use crate::BoxError;
+use crate::connections::{Failure, Fault};
+use crate::socket::{self, TIMEOUT};
+use crate::tls;
 
 /// A connection on which the login has succeeded. The server may still turn out to be a standby, or to have `fsync`
 /// off.

@@ -49,10 +49,10 @@ use self::side::{HEADERS, Side};
 use super::session::{IS_OWNER, Session, first};
 use super::table::{FILL, VACUUM};
 use super::{PostgresStore, confirm, has_code};
-use crate::store::StoreError;
-use crate::store::connections::{Failure, Fault, Request};
-use crate::store::partitions::convertible::Convertible;
-use crate::store::partitions::{
+use crate::StoreError;
+use crate::connections::{Failure, Fault, Request};
+use crate::partitions::convertible::Convertible;
+use crate::partitions::{
     ADD, APPLY, AddressSource, Answer, CONFIRM, CREATE, Confirmation, Header, LATER_FORMAT, Layout, Partition,
     Partitions, READ, REPLACE, Read, Scanned, Step, StoreIsDirect, StoreIsUpgrading, StoreScan, Upgradable,
     UpgradeStage, Wait, confirm_creation,

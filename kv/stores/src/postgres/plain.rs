@@ -6,8 +6,8 @@ use tokio_postgres::Client;
 use super::address::Address;
 use super::hosts;
 use super::login::{Login, announced_pid};
-use crate::error::boxed::BoxError;
-use crate::store::connections::Failure;
+use crate::BoxError;
+use crate::connections::Failure;
 
 /// A connection that runs on its caller's thread. Unlike a store's connection, it does not notice if the server turns
 /// read-only or loses rows, and never repeats a statement.

@@ -10,8 +10,8 @@ use super::address::Address;
 use super::hosts;
 use super::login::Login;
 use super::table::search_path;
-use crate::store::StoreError;
-use crate::store::connections::Failure;
+use crate::StoreError;
+use crate::connections::Failure;
 
 /// Starts the read-only transaction of an import. It turns the server's timeouts off, so that a slow reader is not cut
 /// off. It also fixes the output formats, so that the text of a value does not depend on the server's defaults. The

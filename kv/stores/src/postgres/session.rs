@@ -25,9 +25,9 @@ use tokio_postgres::{Client, Error, Row, Statement};
 use super::address::Address;
 use super::login::{self, Driver, Login, announced_pid};
 use super::table::{self, Need};
-use crate::store::Durability;
-use crate::store::connections::{Connection, Failure, Fault, Request};
-use crate::store::socket::{self, TIMEOUT};
+use crate::Durability;
+use crate::connections::{Connection, Failure, Fault, Request};
+use crate::socket::{self, TIMEOUT};
 
 /// The time for which reads of partitions may skip asking whether the server is a standby or has turned read-only.
 /// After a switchover has made the old primary read-only, such reads may go on using it for this long.

@@ -21,8 +21,8 @@ use x509_cert::der::oid::db::rfc5912 as oid;
 use x509_cert::der::{Decode, TagNumber, Tagged};
 use x509_cert::spki::AlgorithmIdentifierRef;
 
-use crate::error::boxed::BoxError;
-use crate::store::tls::{self, Tls, Verify};
+use crate::BoxError;
+use crate::tls::{self, Tls, Verify};
 
 /// The message `SSLRequest` of PostgreSQL's protocol, with which a client asks the server to start TLS.
 const REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];

@@ -5,7 +5,7 @@
 
 use percent_encoding::percent_decode_str;
 
-use crate::store::unquoted;
+use crate::unquoted;
 
 /// One option as the address gives it, with its escapes decoded.
 pub(super) struct Given {

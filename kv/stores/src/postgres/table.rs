@@ -4,7 +4,7 @@
 use tokio_postgres::Row;
 
 use super::syntax;
-use crate::store::connections::{Failure, Fault};
+use crate::connections::{Failure, Fault};
 
 const COLUMNS: &str = "(key bytea NOT NULL, version bigint NOT NULL, value bytea, PRIMARY KEY (key, version))";
 /// The table's autovacuum settings, which make it vacuum earlier and faster than by default.

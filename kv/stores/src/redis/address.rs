@@ -9,8 +9,8 @@ use std::path::PathBuf;
 
 use redis::{ConnectionAddr, ConnectionInfo, parse_redis_url};
 
-use crate::store::tls::{Tls, Verify};
-use crate::store::unquoted;
+use crate::tls::{Tls, Verify};
+use crate::unquoted;
 
 const INVALID: &str = "invalid address: use redis://USER:PASSWORD@HOST:PORT/DB, rediss:// for TLS, \
                        redis+sentinel://HOST:PORT,HOST:PORT/NAME or redis+unix:///PATH, \
@@ -84,7 +84,7 @@ fn parse_scheme(scheme: &str) -> Option<Scheme> {
 }
 
 /// Whether an address with this scheme names a Redis store.
-pub(in crate::store) fn is_scheme(scheme: &str) -> bool {
+pub(crate) fn is_scheme(scheme: &str) -> bool {
     parse_scheme(scheme).is_some()
 }
 
@@ -339,7 +339,7 @@ impl fmt::Display for Endpoint {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::logins::HasLogin;
+    use crate::logins::HasLogin;
 
     fn summary(text: &str) -> String {
         let Address { hosts, login, database, prefix, tls, service, warnings, .. } = Address::parse(text).unwrap();

@@ -74,9 +74,9 @@ use super::read::corrupt;
 use super::session::Call;
 use super::upgrade::REPLACE_FIELD;
 use super::{RedisStore, TOMBSTONE, VALUE};
-use crate::store::connections::Request;
-use crate::store::partitions::{Header, Partition};
-use crate::store::{StoreError, Version};
+use crate::connections::Request;
+use crate::partitions::{Header, Partition};
+use crate::{StoreError, Version};
 
 /// The weight above which a chunk is overfull. That is about 100 000 rows with values of 100 bytes.
 pub(super) const WEIGHT_MAX: usize = 32 << 20;

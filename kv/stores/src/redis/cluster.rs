@@ -25,11 +25,11 @@ use self::map::{Listing, Map, Node, foreign};
 use super::address::Endpoint;
 use super::session::{Batch, Call, Session, Terms, code};
 use super::transport::{Crowded, first_of};
-use crate::store::StoreError;
-use crate::store::connections::{Failure, Fault, Request};
-use crate::store::partitions::Unconfirmable;
-use crate::store::pool::Pool;
-use crate::store::socket::TIMEOUT;
+use crate::StoreError;
+use crate::connections::{Failure, Fault, Request};
+use crate::partitions::Unconfirmable;
+use crate::pool::Pool;
+use crate::socket::TIMEOUT;
 
 /// The number of times that a request is sent again without a pause, after a redirection or a failure. Further rounds
 /// follow pauses that double, up to `PAUSE_MAX`.
@@ -91,7 +91,7 @@ impl Attempts {
         Attempts { action, request, began: Instant::now(), rounds: 0, failed: Vec::new(), in_doubt: false }
     }
 
-    fn error(&self, source: impl Into<crate::error::boxed::BoxError>) -> StoreError {
+    fn error(&self, source: impl Into<crate::BoxError>) -> StoreError {
         let action = self.action;
         let source = source.into();
         if self.in_doubt { StoreError::Doubtful { action, source } } else { StoreError::Refused { action, source } }

@@ -25,10 +25,10 @@ use super::replication::Replication;
 use super::rounds::AppendOnlyFile;
 use super::session::{Checks, Session, if_enabled};
 use super::settings::{info_field, text};
-use crate::store::connections::{Failure, Fault, Request};
-use crate::store::partitions::replicas::{Counts, PAUSE_MAX, Tally, lagging};
-use crate::store::partitions::{Unconfirmable, Wait};
-use crate::store::socket::TIMEOUT;
+use crate::connections::{Failure, Fault, Request};
+use crate::partitions::replicas::{Counts, PAUSE_MAX, Tally, lagging};
+use crate::partitions::{Unconfirmable, Wait};
+use crate::socket::TIMEOUT;
 
 /// The longest time for which one `WAIT` or `WAITAOF` may block. The command has to return before the socket's read
 /// times out.

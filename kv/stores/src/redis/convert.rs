@@ -20,11 +20,11 @@ use seriatim_core::WritePointer;
 use super::create::{MAKE, make};
 use super::session::Call;
 use super::{CHUNK_LEN, ROWS, RedisStore, member, range_of, scan};
-use crate::store::connections::{Request, put_in_chunks};
-use crate::store::partitions::convertible::action::{DROP_ASIDE, PUT_ASIDE, PUT_BACK, SCAN_ASIDE, SET_ASIDE};
-use crate::store::partitions::convertible::{Convertible, INSPECT, Markers, Room, Size};
-use crate::store::partitions::{Header, Layout, Partition, Partitions, StoreIsLogged};
-use crate::store::{Page, PageLimits, RESERVED, StoreError, Write};
+use crate::connections::{Request, put_in_chunks};
+use crate::partitions::convertible::action::{DROP_ASIDE, PUT_ASIDE, PUT_BACK, SCAN_ASIDE, SET_ASIDE};
+use crate::partitions::convertible::{Convertible, INSPECT, Markers, Room, Size};
+use crate::partitions::{Header, Layout, Partition, Partitions, StoreIsLogged};
+use crate::{Page, PageLimits, RESERVED, StoreError, Write};
 
 /// The key under which the index of the direct rows is kept during a conversion.
 const ASIDE: &str = "seriatim:direct";

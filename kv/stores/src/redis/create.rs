@@ -16,12 +16,12 @@ use super::keys::Keys;
 use super::manifest::{FIELD, PLANNED, Stored, notice};
 use super::rounds::{Plan, Proof};
 use super::session::Call;
-use crate::store::StoreError;
-use crate::store::connections::Request;
-use crate::store::partitions::{
+use crate::StoreError;
+use crate::connections::Request;
+use crate::partitions::{
     ADD, CREATE, Header, Layout, Partition, Partitions, StoreIsDirect, UpgradeStage, confirm_creation, require_replicas,
 };
-use crate::store::socket::TIMEOUT;
+use crate::socket::TIMEOUT;
 
 /// The start of the scripts that create partitions. Its function `fill` creates an empty partition, whose keys begin at
 /// `KEYS[at]` in the order of [`Keys::add_all`]. The name of the first key tells the layout. `chunks.rs` describes what

@@ -9,7 +9,7 @@
 use redis::Cmd;
 
 use super::ROWS;
-use crate::store::partitions::{Layout, Partition};
+use crate::partitions::{Layout, Partition};
 
 const PREFIX_DEFAULT: &str = "seriatim:";
 /// The last parts of the names of a partition's three keys in the first layout.

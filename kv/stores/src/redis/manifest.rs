@@ -12,9 +12,9 @@ use seriatim_wire::put_write;
 
 use super::RedisStore;
 use super::session::{Call, Checks, Session, is_fenced, probe};
-use crate::store::StoreError;
-use crate::store::connections::Request;
-use crate::store::partitions::{LATER_FORMAT, Layout, READ, StoreIsUpgrading, UpgradeStage};
+use crate::StoreError;
+use crate::connections::Request;
+use crate::partitions::{LATER_FORMAT, Layout, READ, StoreIsUpgrading, UpgradeStage};
 
 /// The name of the field with the manifest.
 pub(super) const FIELD: &str = "manifest";

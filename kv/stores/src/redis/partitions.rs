@@ -32,14 +32,14 @@ use super::read::{self, header};
 use super::rounds::{Plan, Proof, Round};
 use super::session::{Call, Script};
 use super::{END, RedisStore, TOMBSTONE, UnprovedWrite, VALUE, add_joined, chunks, create, place, remains};
-use crate::store::connections::Request;
-use crate::store::partitions::convertible::Convertible;
-use crate::store::partitions::{
+use crate::connections::Request;
+use crate::partitions::convertible::Convertible;
+use crate::partitions::{
     ADD, APPLY, AddressSource, Answer, CONFIRM, CREATE, Confirmation, Header, Layout, Partition, Partitions, Query,
     READ, REPLACE, Reach, Read, Scanned, Step, StoreScan, Upgradable, Wait, check_overwrites, check_steps,
     scan_each_partition,
 };
-use crate::store::{Store, StoreError};
+use crate::{Store, StoreError};
 
 impl RedisStore {
     pub(super) fn add_in(

@@ -5,7 +5,7 @@ use redis::{Cmd, Value};
 
 use super::RedisStore;
 use super::transport::Transport;
-use crate::error::boxed::BoxError;
+use crate::BoxError;
 
 /// A connection to one Redis server that goes on working if the server becomes a replica or stops syncing, and never
 /// repeats a failed request.

@@ -11,9 +11,9 @@ use redis::{Cmd, Value};
 use super::manifest::upgrading;
 use super::session::Call;
 use super::{RedisStore, place, scan, version_of};
-use crate::store::connections::Request;
-use crate::store::partitions::{Answer, Header, Order, Query, READ, Read, row_page};
-use crate::store::{Budget, Page, StoreError, VERSIONS_FIRST, Versions};
+use crate::connections::Request;
+use crate::partitions::{Answer, Header, Order, Query, READ, Read, row_page};
+use crate::{Budget, Page, StoreError, VERSIONS_FIRST, Versions};
 
 /// The maximum number of rows in a page, and of versions of one row. The limit keeps a script short, because Redis
 /// serves no other client while a script runs.

@@ -13,9 +13,9 @@ use super::keys::{HEAD, Keys};
 use super::manifest::{FIELD, Stored};
 use super::read::FENCE;
 use super::session::Call;
-use crate::store::StoreError;
-use crate::store::connections::Request;
-use crate::store::partitions::{ADD, CREATE, Header, Layout, Partition, StoreIsDirect};
+use crate::StoreError;
+use crate::connections::Request;
+use crate::partitions::{ADD, CREATE, Header, Layout, Partition, StoreIsDirect};
 
 /// The script that gives the hash `KEYS[1]` the field `ARGV[1]` with the value `ARGV[2]`, unless it has that field. It
 /// returns the field's value afterwards, and always writes, so that the caller can wait for the replicas.

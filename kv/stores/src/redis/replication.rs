@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use super::settings::info_field;
-use crate::store::partitions::replicas::Links;
+use crate::partitions::replicas::Links;
 
 pub(super) struct Replication {
     /// The primary's replication ID, which no other primary has. Some hosted services leave it out of the reply.

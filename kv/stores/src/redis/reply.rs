@@ -10,7 +10,7 @@ use std::io::{self, BufRead, Read};
 
 use redis::Value;
 
-use crate::store::connections::{Failure, Fault};
+use crate::connections::{Failure, Fault};
 
 const LINE_BYTES_MAX: u64 = 64 << 10;
 /// The deepest nesting of arrays that a reply may have. No command of this driver gets a deeper reply, and the limit

@@ -23,9 +23,9 @@ use std::time::{Duration, Instant};
 use redis::Value;
 
 use super::settings::info_field;
-use crate::store::StoreError;
-use crate::store::partitions::Wait;
-use crate::store::partitions::replicas::Counts;
+use crate::StoreError;
+use crate::partitions::Wait;
+use crate::partitions::replicas::Counts;
 
 /// The least time between the two writes that prove a sync: the server's sync period of one second, plus a margin in
 /// case its clock runs slower than the client's.

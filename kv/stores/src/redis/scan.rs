@@ -7,8 +7,8 @@ use redis::{Cmd, RedisError, Value, cmd, pipe};
 use seriatim_core::WritePointer;
 
 use super::{ROWS, RedisStore, newest, place, version_of, versions_of};
-use crate::store::connections::Request;
-use crate::store::{PAGE_BYTES_MAX, Page, PageLimits, Row, StoreError, Version, Versions};
+use crate::connections::Request;
+use crate::{PAGE_BYTES_MAX, Page, PageLimits, Row, StoreError, Version, Versions};
 
 const ACTION: &str = "scan rows";
 

@@ -18,8 +18,8 @@ use redis::{FromRedisValue, cmd};
 use super::address::{Address, Endpoint, Service};
 use super::session::{Session, Terms, code};
 use super::transport::{Dialer, Transport, first_of};
-use crate::store::connections::{Connections, Failure, Request};
-use crate::store::logins::Logins;
+use crate::connections::{Connections, Failure, Request};
+use crate::logins::Logins;
 
 /// The Sentinels of one store, and the primary that they named last. The atomic fields are only hints, so they use
 /// relaxed ordering.

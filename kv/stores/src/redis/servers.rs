@@ -14,10 +14,10 @@ use super::rounds::{Plan, Proof, Round, prove};
 use super::sentinel::Sentinels;
 use super::session::{Batch, Call, IsCluster, SPARE_MAX, Session, Terms};
 use super::transport::{Dialer, first_of};
-use crate::error::boxed::BoxError;
-use crate::store::connections::{Connections, Failure, Request};
-use crate::store::partitions::Wait;
-use crate::store::{Durability, StoreError};
+use crate::BoxError;
+use crate::connections::{Connections, Failure, Request};
+use crate::partitions::Wait;
+use crate::{Durability, StoreError};
 
 pub(super) struct Servers {
     pub terms: Arc<Terms>,
@@ -104,7 +104,7 @@ impl Servers {
     }
 
     /// Runs calls that always write, and waits until the writes are durable, as
-    /// [`Partitions::confirm`](crate::store::partitions::Partitions::confirm) describes. The calls may run more than
+    /// [`Partitions::confirm`](crate::partitions::Partitions::confirm) describes. The calls may run more than
     /// once.
     pub fn confirm<T: FromRedisValue>(
         &self,
@@ -154,7 +154,7 @@ impl Servers {
     }
 
     /// Returns a warning if the server may lose writes that were reported as durable. This implements
-    /// [`Partitions::risk`](crate::store::partitions::Partitions::risk).
+    /// [`Partitions::risk`](crate::partitions::Partitions::risk).
     pub fn risk(&self) -> Option<String> {
         match &self.route {
             Route::Primary { connections, .. } => {
@@ -173,7 +173,7 @@ impl Servers {
     }
 
     /// Closes the idle connections, and finds the servers again from the address. This implements
-    /// [`Partitions::reconnect`](crate::store::partitions::Partitions::reconnect).
+    /// [`Partitions::reconnect`](crate::partitions::Partitions::reconnect).
     pub fn reconnect(&self) {
         match &self.route {
             Route::Primary { connections, .. } => connections.clear(),

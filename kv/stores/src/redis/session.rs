@@ -17,9 +17,9 @@ use super::reply::Form;
 use super::settings::{self, Demands, field, text};
 use super::transport::{Crowded, Dialer, Transport};
 use super::{ROWS, key_of};
-use crate::store::Durability;
-use crate::store::connections::{Connection, Failure, Fault, Request};
-use crate::store::partitions::StoreIsLogged;
+use crate::Durability;
+use crate::connections::{Connection, Failure, Fault, Request};
+use crate::partitions::StoreIsLogged;
 
 /// The number of idle connections to one server that a store keeps open indefinitely. It is low because the small plans
 /// of hosting providers allow only 20 connections in all.

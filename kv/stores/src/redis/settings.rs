@@ -7,7 +7,7 @@
 use redis::{Cmd, Value, cmd};
 
 use super::transport::Transport;
-use crate::store::connections::Failure;
+use crate::connections::Failure;
 
 /// The name of each setting that decides whether the server can lose writes, and the value without which a direct
 /// database refuses the server.

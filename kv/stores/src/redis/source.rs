@@ -13,9 +13,9 @@ use super::keys::Keys;
 use super::servers::Servers;
 use super::session::{Call, Checks, Session, code};
 use super::{ROWS, key_of};
-use crate::store::connections::{Failure, Fault, Request};
-use crate::store::{Durability, StoreError};
-use crate::tx::VALUE_BYTES_MAX;
+use crate::VALUE_BYTES_MAX;
+use crate::connections::{Failure, Fault, Request};
+use crate::{Durability, StoreError};
 
 const ACTION: &str = "read the keys";
 /// The number of keys that one `SCAN` asks for, and of fields that one `HSCAN` asks for.
@@ -304,7 +304,7 @@ impl Stores<'_> {
             None if keys.has_rows() && is("zset")? => {
                 let first = ask(about("ZRANGE", ROWS).arg(0).arg(0).clone())?.remove(0);
                 let rows = Vec::<Vec<u8>>::from_redis_value(first).unwrap_or_default();
-                rows.iter().any(|row| crate::store::is_reserved(row) || crate::read::row::table_end(row).is_some())
+                rows.iter().any(|row| crate::is_reserved(row) || crate::table_end(row).is_some())
             }
             None => false,
         };

@@ -17,11 +17,11 @@ use socket2::{SockAddr, Socket};
 
 use super::address::{Address, DEFAULT_USER, Endpoint, Login};
 use super::reply::{self, Form};
-use crate::error::boxed::BoxError;
-use crate::store::connections::{Connection, Failure, Fault, Request};
-use crate::store::logins::{HasLogin, Logins};
-use crate::store::socket::{self, TIMEOUT};
-use crate::store::tls;
+use crate::BoxError;
+use crate::connections::{Connection, Failure, Fault, Request};
+use crate::logins::{HasLogin, Logins};
+use crate::socket::{self, TIMEOUT};
+use crate::tls;
 
 /// Time limit for sending a large request to a server that keeps reading.
 const SEND_MAX: Duration = Duration::from_secs(20);

@@ -18,10 +18,10 @@ use super::manifest::{FIELD, Stored, upgrading};
 use super::read::{self, FENCE};
 use super::rounds::Plan;
 use super::session::Call;
-use crate::store::StoreError;
-use crate::store::connections::Request;
-use crate::store::partitions::convertible::{Room, Size};
-use crate::store::partitions::{
+use crate::StoreError;
+use crate::connections::Request;
+use crate::partitions::convertible::{Room, Size};
+use crate::partitions::{
     Answer, Confirmation, Header, Layout, Partition, Partitions, Read, Step, Upgradable, UpgradeStage, Wait,
 };
 

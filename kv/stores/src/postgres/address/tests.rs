@@ -2,7 +2,7 @@
 //! meaning they had in earlier releases.
 
 use super::*;
-use crate::store::logins::HasLogin;
+use crate::logins::HasLogin;
 
 fn parse(text: &str) -> Address {
     assert!(syntax::is_address(text), "{text}");
@@ -139,7 +139,7 @@ fn user_that_names_the_database_is_not_rotated() {
 
 #[test]
 fn options_without_an_effect_are_documented() {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/addresses.md")).unwrap();
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/addresses.md")).unwrap();
     let table = page.split_once("have no effect:").unwrap().1.split("\n#").next().unwrap();
     let mut listed: Vec<_> = table.split('`').skip(1).step_by(2).filter_map(known).collect();
     let mut ignored: Vec<_> = IGNORED.split_whitespace().collect();

@@ -9,11 +9,11 @@ use tokio_postgres::types::Type;
 use super::VERSIONS_MAX;
 use super::lines::key;
 use super::side::Side;
-use crate::store::connections::Request;
-use crate::store::partitions::{Answer, Order, Partition, Query, READ, Read, row_page, without_prefix};
-use crate::store::postgres::session::{Parameters, Session};
-use crate::store::postgres::{SCAN, Scan, number, one_more, version};
-use crate::store::{Budget, PAGE_BYTES_MAX, PageLimits, StoreError, Versions};
+use crate::connections::Request;
+use crate::partitions::{Answer, Order, Partition, Query, READ, Read, row_page, without_prefix};
+use crate::postgres::session::{Parameters, Session};
+use crate::postgres::{SCAN, Scan, number, one_more, version};
+use crate::{Budget, PAGE_BYTES_MAX, PageLimits, StoreError, Versions};
 
 /// The length of the partition's number at the start of each key. A header's key has nothing else.
 const PREFIX_BYTES: usize = size_of::<Partition>();
@@ -57,7 +57,7 @@ const ROW: &str = "SELECT 1 AS number, version, value, true AS has_value FROM se
 
 /// Builds the statement that scans a partition. Its first result line is the header of the partition in which the scan
 /// starts. The other lines are those of [`SCAN`], the scan of a direct store.
-pub(in crate::store::postgres) fn scan_statement(order: Order) -> String {
+pub(in crate::postgres) fn scan_statement(order: Order) -> String {
     let scan = match order {
         Order::Ascending => SCAN.to_owned(),
         Order::Descending => SCAN

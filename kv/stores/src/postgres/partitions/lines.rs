@@ -28,8 +28,8 @@
 
 use seriatim_core::WritePointer;
 
-use crate::store::partitions::{Layout, Partition, Put};
-use crate::store::{StoreError, Version, is_reserved};
+use crate::partitions::{Layout, Partition, Put};
+use crate::{StoreError, Version, is_reserved};
 
 /// The key of the manifest in layout 1.
 pub(super) const OLD_MANIFEST_KEY: &[u8] = b"";

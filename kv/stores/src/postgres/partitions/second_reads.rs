@@ -24,13 +24,11 @@ use tokio_postgres::types::Type;
 use super::VERSIONS_MAX;
 use super::lines::{HEADER_TAG, NEWEST_TAG, Record, head, key_of_older, newest_key, partition_of_head, pointer_in};
 use super::side::Side;
-use crate::store::connections::Request;
-use crate::store::partitions::{
-    Answer, Header, Layout, Order, Partition, Query, READ, Read, Scanned, StoreScan, row_page,
-};
-use crate::store::postgres::session::Parameters;
-use crate::store::postgres::{Scan, number, one_more};
-use crate::store::{Budget, PAGE_BYTES_MAX, Page, PageLimits, Row, StoreError, VERSIONS_FIRST, Versions};
+use crate::connections::Request;
+use crate::partitions::{Answer, Header, Layout, Order, Partition, Query, READ, Read, Scanned, StoreScan, row_page};
+use crate::postgres::session::Parameters;
+use crate::postgres::{Scan, number, one_more};
+use crate::{Budget, PAGE_BYTES_MAX, Page, PageLimits, Row, StoreError, VERSIONS_FIRST, Versions};
 
 /// The index entries that a range of one partition examines for each row that it asks for. The entries belong to all
 /// partitions of the store, so this fills the page in a store with somewhat fewer partitions than this number.

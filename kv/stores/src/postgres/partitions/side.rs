@@ -8,14 +8,14 @@ use tokio_postgres::types::Type;
 
 use super::lines::{FENCE, head};
 use super::upgrading;
-use crate::store::connections::Request;
-use crate::store::partitions::{
+use crate::connections::Request;
+use crate::partitions::{
     ADD, APPLY, Answer, CONFIRM, CREATE, Confirmation, Header, Layout, Partition, Partitions, REPLACE, Read, Scanned,
     Step, StoreScan, Wait, check_overwrites, check_steps, scan_each_partition,
 };
-use crate::store::postgres::session::Parameters;
-use crate::store::postgres::{PostgresStore, confirm};
-use crate::store::{Store, StoreError};
+use crate::postgres::session::Parameters;
+use crate::postgres::{PostgresStore, confirm};
+use crate::{Store, StoreError};
 
 /// Selects the keys and values of the headers whose keys are in `$1`. It finds a manifest in the same way.
 pub(super) const HEADERS: &str =

@@ -19,10 +19,10 @@ use tokio_postgres::types::{ToSql, Type};
 
 use super::lines::{Record, head, key, key_of_older, newest_key, older_key, partition_of_head, pointer_in};
 use super::side::{HEADERS, Side};
-use crate::store::StoreError;
-use crate::store::connections::{Request, chunks};
-use crate::store::partitions::{APPLY, Header, Layout, Partition, Put, Reach, Removal, Step};
-use crate::store::postgres::number;
+use crate::StoreError;
+use crate::connections::{Request, chunks};
+use crate::partitions::{APPLY, Header, Layout, Partition, Put, Reach, Removal, Step};
+use crate::postgres::number;
 
 /// The bytes that each put or removal counts towards the size of a request, in addition to its row and value. This
 /// keeps a request from holding a huge number of tiny changes.

@@ -13,15 +13,13 @@ use tokio_postgres::types::Type;
 use super::lines::{FENCE, head};
 use super::side::{HEADERS, Side, UNSYNCED};
 use super::{Content, STATE_KEYS, leave_room_in_pages, literal};
-use crate::store::connections::Request;
-use crate::store::partitions::convertible::{Convertible, Room, Size};
-use crate::store::partitions::{
-    LATER_FORMAT, Layout, Partition, Partitions, Upgradable, UpgradeStage, require_replicas,
-};
-use crate::store::postgres::session::{Parameters, first};
-use crate::store::postgres::{PostgresStore, confirm};
-use crate::store::socket::TIMEOUT;
-use crate::store::{Store, StoreError};
+use crate::connections::Request;
+use crate::partitions::convertible::{Convertible, Room, Size};
+use crate::partitions::{LATER_FORMAT, Layout, Partition, Partitions, Upgradable, UpgradeStage, require_replicas};
+use crate::postgres::session::{Parameters, first};
+use crate::postgres::{PostgresStore, confirm};
+use crate::socket::TIMEOUT;
+use crate::{Store, StoreError};
 
 // The names of the operations, as they appear in the message of a `StoreError`.
 const STAGE: &str = "read the stage of its upgrade";

@@ -8,14 +8,14 @@
 use redis::{Cmd, Value};
 
 use super::directory::Directory;
-use crate::store::StoreError;
-use crate::store::connections::Request;
-use crate::store::partitions::{Header, Partition, READ};
-use crate::store::redis::RedisStore;
-use crate::store::redis::keys::HEAD;
-use crate::store::redis::read::corrupt;
-use crate::store::redis::reply::{List, Strings};
-use crate::store::redis::session::Call;
+use crate::StoreError;
+use crate::connections::Request;
+use crate::partitions::{Header, Partition, READ};
+use crate::redis::RedisStore;
+use crate::redis::keys::HEAD;
+use crate::redis::read::corrupt;
+use crate::redis::reply::{List, Strings};
+use crate::redis::session::Call;
 
 const MARK_LEN: usize = 16;
 

@@ -14,8 +14,8 @@ use std::time::Instant;
 use arc_swap::ArcSwapOption;
 use redis::Value;
 
-use crate::store::StoreError;
-use crate::store::redis::END;
+use crate::StoreError;
+use crate::redis::END;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {

@@ -8,11 +8,11 @@ use seriatim_core::WritePointer;
 use super::commands::{Head, Record, chunk_call, head_command, learn_directories, run};
 use super::directory::Directory;
 use super::flagged_version_of;
-use crate::store::partitions::{Answer, Partition, Query, Read, row_page};
-use crate::store::redis::RedisStore;
-use crate::store::redis::read::corrupt;
-use crate::store::redis::session::Call;
-use crate::store::{StoreError, Versions};
+use crate::partitions::{Answer, Partition, Query, Read, row_page};
+use crate::redis::RedisStore;
+use crate::redis::read::corrupt;
+use crate::redis::session::Call;
+use crate::{StoreError, Versions};
 
 /// A read of the newest version of a row.
 struct Get<'r> {

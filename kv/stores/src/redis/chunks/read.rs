@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 
 use super::directory::Directory;
 use super::{ATTEMPTS_MAX, Reply, flagged_version_of, newest, restless, run_scripts, script_arguments};
-use crate::store::StoreError;
-use crate::store::connections::Request;
-use crate::store::partitions::{Answer, Partition, Query, READ, Read};
-use crate::store::redis::read::{add_query, corrupt, is_empty_range, wants_newest, with_bound};
-use crate::store::redis::session::{Call, Script};
-use crate::store::redis::{RedisStore, scan};
+use crate::StoreError;
+use crate::connections::Request;
+use crate::partitions::{Answer, Partition, Query, READ, Read};
+use crate::redis::read::{add_query, corrupt, is_empty_range, wants_newest, with_bound};
+use crate::redis::session::{Call, Script};
+use crate::redis::{RedisStore, scan};
 
 /// A partition with at most this many chunks is checked at every read of its header.
 const ALWAYS_CHECKED_MAX: usize = 8;
@@ -37,7 +37,7 @@ struct Window {
     is_cut: bool,
 }
 
-pub(in crate::store::redis) fn read(store: &RedisStore, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
+pub(in crate::redis) fn read(store: &RedisStore, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
     let mut answers = vec![Answer::default(); reads.len()];
     let is_plain = |at: &usize| wants_newest(&reads[*at].query) || is_empty_range(&reads[*at].query);
     let (plain, mut scripted): (Vec<usize>, Vec<usize>) = (0..reads.len()).partition(is_plain);

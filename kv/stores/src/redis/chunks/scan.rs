@@ -15,12 +15,12 @@ use redis::Cmd;
 use super::commands::{Head, Record, chunk_call, head_command, learn_directories, run};
 use super::directory::{Chunk, Directory};
 use super::{flagged_version_of, read};
-use crate::store::partitions::{Answer, Header, Order, Partition, Query, Read, Scanned, StoreScan};
-use crate::store::redis::RedisStore;
-use crate::store::redis::read::{PAGE_LEN_MAX, corrupt, is_empty_range};
-use crate::store::redis::reply::{List, Strings};
-use crate::store::redis::session::Call;
-use crate::store::{Budget, Page, Row, StoreError, Versions};
+use crate::partitions::{Answer, Header, Order, Partition, Query, Read, Scanned, StoreScan};
+use crate::redis::RedisStore;
+use crate::redis::read::{PAGE_LEN_MAX, corrupt, is_empty_range};
+use crate::redis::reply::{List, Strings};
+use crate::redis::session::Call;
+use crate::{Budget, Page, Row, StoreError, Versions};
 
 /// A sorted set holds its mark behind this prefix, which sorts behind all rows.
 const MARK_PREFIX: [u8; 17] = [0xff; 17];
@@ -319,7 +319,7 @@ fn scan_plainly(store: &RedisStore, scans: &mut [Progress<'_>]) -> Result<(), St
 }
 
 /// Answers a scan. A partition that plain commands cannot read is read with the script.
-pub(in crate::store::redis) fn scan(store: &RedisStore, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
+pub(in crate::redis) fn scan(store: &RedisStore, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
     let mut progress = Progress::new(*scan);
     scan_plainly(store, std::slice::from_mut(&mut progress))?;
 
@@ -337,7 +337,7 @@ pub(in crate::store::redis) fn scan(store: &RedisStore, scan: &StoreScan<'_>) ->
 }
 
 /// Answers several scans in the round trips of one. A scan gets `None` if it needs the script.
-pub(in crate::store::redis) fn scan_together(
+pub(in crate::redis) fn scan_together(
     store: &RedisStore,
     scans: &[StoreScan<'_>],
 ) -> Result<Vec<Option<Scanned>>, StoreError> {

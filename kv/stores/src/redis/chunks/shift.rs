@@ -7,12 +7,12 @@ use redis::Value;
 
 use super::directory::{Chunk, Directory, Kind, encode};
 use super::{Reply, random, run_scripts, script_arguments};
-use crate::store::StoreError;
-use crate::store::connections::Request;
-use crate::store::partitions::{APPLY, Partition};
-use crate::store::redis::RedisStore;
-use crate::store::redis::read::corrupt;
-use crate::store::redis::session::{Call, Script};
+use crate::StoreError;
+use crate::connections::Request;
+use crate::partitions::{APPLY, Partition};
+use crate::redis::RedisStore;
+use crate::redis::read::corrupt;
+use crate::redis::session::{Call, Script};
 
 /// One run of `shift.lua`, which describes the operations.
 struct Shift<'d> {

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use redis::Cmd;
 
 use super::{ATTEMPTS_MAX, NO_FLAGS, Reply, restless, run_scripts, script_arguments, shift};
-use crate::store::StoreError;
-use crate::store::connections::Request;
-use crate::store::partitions::{APPLY, Header, Put, Reach, Removal, Step};
-use crate::store::redis::read::corrupt;
-use crate::store::redis::session::{Call, Script};
-use crate::store::redis::{RedisStore, TOMBSTONE, VALUE, add_joined, place};
+use crate::StoreError;
+use crate::connections::Request;
+use crate::partitions::{APPLY, Header, Put, Reach, Removal, Step};
+use crate::redis::read::corrupt;
+use crate::redis::session::{Call, Script};
+use crate::redis::{RedisStore, TOMBSTONE, VALUE, add_joined, place};
 
 /// The part of a step that concerns one chunk of rows.
 #[derive(Default)]
@@ -22,10 +22,7 @@ struct Part<'s> {
 
 /// Applies the steps in rounds. A step may have to be sent again, and must not be overtaken by the next step of its
 /// partition, so a round has only one step for each partition.
-pub(in crate::store::redis) fn apply(
-    store: &RedisStore,
-    steps: &[Step<'_>],
-) -> Result<Vec<Option<Header>>, StoreError> {
+pub(in crate::redis) fn apply(store: &RedisStore, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
     let mut headers: Vec<Option<Header>> = vec![None; steps.len()];
     let mut left = Vec::from_iter(0..steps.len());
     let mut fruitless_rounds = 0;

@@ -23,13 +23,13 @@ use redis::{FromRedisValue, Value, cmd};
 
 use super::map::Node;
 use super::{Attempts, Cluster, unsettled, without_errors};
-use crate::store::StoreError;
-use crate::store::connections::{Failure, Request};
-use crate::store::partitions::replicas::Counts;
-use crate::store::partitions::{Unconfirmable, Wait};
-use crate::store::redis::confirm::{self, Before};
-use crate::store::redis::rounds::Round;
-use crate::store::redis::session::{Batch, Call, Checks, Session};
+use crate::StoreError;
+use crate::connections::{Failure, Request};
+use crate::partitions::replicas::Counts;
+use crate::partitions::{Unconfirmable, Wait};
+use crate::redis::confirm::{self, Before};
+use crate::redis::rounds::Round;
+use crate::redis::session::{Batch, Call, Checks, Session};
 
 /// One node's view of the cluster: the text of its reply to `CLUSTER NODES`.
 struct View(String);

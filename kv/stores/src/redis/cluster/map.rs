@@ -11,10 +11,10 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use redis::{Cmd, FromRedisValue, Value, cmd};
 
-use crate::store::connections::{Connections, Failure, Request};
-use crate::store::redis::address::Endpoint;
-use crate::store::redis::keys::SLOTS;
-use crate::store::redis::session::{Checks, SPARE_MAX, Session, Terms};
+use crate::connections::{Connections, Failure, Request};
+use crate::redis::address::Endpoint;
+use crate::redis::keys::SLOTS;
+use crate::redis::session::{Checks, SPARE_MAX, Session, Terms};
 
 /// The entry in [`Map::owners`] for a hash slot that has no primary.
 const UNSERVED: u16 = u16::MAX;

@@ -1,0 +1,49 @@
+//! What an embedded database needs to compare its store with its sequencer's log, before and after it opens the store.
+//! `kv/src/db/halves.rs` makes that comparison.
+
+use std::path::Path;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, PoisonError};
+
+use seriatim_core::WritePointer;
+
+use super::FjallStore;
+pub use super::error::{failed_to, missing};
+pub use super::files::{Lock, create_private, if_found};
+use super::partitions::headers_in;
+pub use super::preview::reserved_rows;
+pub use super::recovery::Verified;
+use crate::memory::MemoryStore;
+use crate::partitions::Header;
+use crate::{BoxError, Durability, Store, StoreError};
+
+/// The position up to which a store is synced. The store advances it, and the log records it with each commit.
+pub struct SyncedPosition {
+    pub store_id: u64,
+    pub position: Arc<AtomicU64>,
+}
+
+/// Opens a verified store, with a cache of `cache_bytes`.
+pub fn open(directory: &Path, verified: Verified, cache_bytes: u64) -> Result<FjallStore, BoxError> {
+    FjallStore::open_verified(directory, verified, Durability::Sync, cache_bytes)
+}
+
+/// The headers of the partitions among the [reserved rows](reserved_rows) of a closed store.
+pub fn previewed_headers(rows: &MemoryStore) -> Result<Vec<Header>, StoreError> {
+    headers_in(|start, end, limits| rows.scan(start, end, WritePointer::MAX, limits))
+}
+
+/// The headers of an open store's partitions, or `None` if the store belongs to no logged database.
+pub fn headers(store: &FjallStore) -> Result<Option<Vec<Header>>, StoreError> {
+    if !store.kind.is_logged() {
+        return Ok(None);
+    }
+    headers_in(|start, end, limits| store.scan_rows(start, end, WritePointer::MAX, limits)).map(Some)
+}
+
+/// Tells the store that a log records its synced position from now on, and returns that position.
+pub fn entrust_position(store: &mut FjallStore) -> SyncedPosition {
+    let durable = store.durable.get_mut().unwrap_or_else(PoisonError::into_inner);
+    durable.has_log = true;
+    SyncedPosition { store_id: durable.mark.id, position: durable.position.clone() }
+}
