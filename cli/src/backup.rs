@@ -11,12 +11,11 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use seriatim_net::SavedState;
-use seriatim_wal::{Inspection, LogRange, Lsn, OpenError, archive};
-
-use crate::directory::{is_embedded_log, log_in, require_directory};
-use crate::format::{SequencerIdKeys, utc};
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape};
+use seriatim_database::directory::{is_embedded_log, log_in, require_directory};
+use seriatim_net::SavedState;
+use seriatim_values::format::{SequencerIdKeys, utc};
+use seriatim_wal::{Inspection, LogRange, Lsn, OpenError, archive};
 
 #[derive(Subcommand)]
 pub enum BackupCommand {

@@ -4,14 +4,14 @@ use std::io::{self, Write};
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use seriatim_console::output::{Outcome, escape};
+use seriatim_console::target::TimedClient;
 use seriatim_core::{Status, WritePointer};
+use seriatim_values::format::duration;
 use seriatim_wire::{BatchAction, BatchInfo, Writes};
 
 use crate::args::CommonArgs;
-use crate::format::duration;
 use crate::tx::{EndArgs, StatusReport, TxArgs, pointer};
-use seriatim_console::output::{Outcome, escape};
-use seriatim_console::target::TimedClient;
 
 /// Batches per list request.
 const PAGE: u32 = 1_000;

@@ -8,13 +8,13 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use seriatim_console::output::{Outcome, escape, parse_id};
+use seriatim_console::target::{TargetArgs, TimedClient};
+use seriatim_values::format::duration;
 use seriatim_wire::{MemberInfo, MemberRole, Members, MembersChange};
 
 use crate::args::CommonArgs;
 use crate::confirm::ConfirmArgs;
-use crate::format::duration;
-use seriatim_console::output::{Outcome, escape, parse_id};
-use seriatim_console::target::{TargetArgs, TimedClient};
 
 /// A member counts as silent after 2 s without a message to the leader. Heartbeats come many times a second.
 const SILENT_MS: u64 = 2000;

@@ -7,13 +7,11 @@ use std::process::ExitCode;
 
 use clap::{Arg, Args, FromArgMatches, Subcommand};
 use serde::Serialize;
-use seriatim_files::secret::{printable, without_passwords};
-
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, print_error};
+use seriatim_database::serve::{self as tables, TableServerArgs};
+use seriatim_files::secret::{printable, without_passwords};
 use seriatim_server::serve::ServeArgs;
 use seriatim_server::settings::{self, Layers, SEQUENCER, Settings, all, is_switch, name};
-
-use crate::tables::serve::{self as tables, TableServerArgs};
 
 /// Settings whose value may be, by mistake, the secret instead of the name of its file.
 const SECRET_FILES: [&str; 5] = ["token-file", "tls-key", "tokens", "cluster-secret", "join-token-file"];

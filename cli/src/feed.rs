@@ -14,9 +14,9 @@ use seriatim_console::output::{Outcome, OutputArgs, quoted};
 use seriatim_console::target::TargetArgs;
 use seriatim_core::StoreName;
 use seriatim_core::feed::{FeedError, FeedId, FeedPosition, FeedReply, FeedRequest, HolderInfo, HolderKind, Release};
+use seriatim_database::stores::{History, Place};
 
 use crate::confirm::ConfirmArgs;
-use crate::tables::stores::{History, Place};
 
 #[derive(Subcommand)]
 pub enum FeedCommand {

@@ -12,14 +12,13 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use seriatim_client::Client;
-use seriatim_core::feed::{FeedInfo, FeedPosition};
-use seriatim_net::SavedState;
-use seriatim_wal::{FoundImage, ImageFile};
-
-use crate::directory::{DirectoryArgs, open_directory};
-use crate::format::{SequencerIdKeys, duration};
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, escape, restrict_output_file};
 use seriatim_console::target::TargetArgs;
+use seriatim_core::feed::{FeedInfo, FeedPosition};
+use seriatim_database::directory::{DirectoryArgs, open_directory};
+use seriatim_net::SavedState;
+use seriatim_values::format::{SequencerIdKeys, duration};
+use seriatim_wal::{FoundImage, ImageFile};
 
 #[derive(Subcommand)]
 pub enum ImageCommand {

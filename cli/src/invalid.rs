@@ -6,17 +6,17 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use seriatim_client::Client;
+use seriatim_console::output::{Outcome, quoted};
 use seriatim_core::{InvalidCause, Status, WritePointer};
+use seriatim_values::format::{cause_name, duration, kind_name, utc};
+use seriatim_values::time_arg::TimeArg;
 use seriatim_wire::{CleanHolder, ListKind, ListRequest, PruneReport, Truncated};
 
 use crate::args::CommonArgs;
 use crate::confirm::ConfirmArgs;
-use crate::format::{cause_name, duration, kind_name, utc};
 use crate::store::{Bounds, StoreRow, bounds_text, stores_text};
-use crate::time_arg::TimeArg;
 use crate::tx::{self, PageArgs, pointer};
 use crate::uncleaned;
-use seriatim_console::output::{Outcome, quoted};
 
 #[derive(Subcommand)]
 pub enum InvalidCommand {

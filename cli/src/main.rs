@@ -5,14 +5,11 @@
 // These macros panic on a closed or full stream; `output` has the replacements.
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
-#[allow(unsafe_code)]
-mod allocator;
 mod args;
 mod backup;
 mod batch;
 #[cfg(feature = "lab")]
 mod bench;
-mod bytes;
 #[cfg(feature = "lab")]
 mod check;
 mod cluster;
@@ -20,11 +17,9 @@ mod completions;
 mod config;
 mod confirm;
 mod conflicts;
-mod directory;
 mod event;
 mod feed;
 mod fence;
-mod format;
 mod image;
 mod invalid;
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
@@ -35,7 +30,6 @@ mod status;
 mod store;
 mod tables;
 mod tephra;
-mod time_arg;
 mod token;
 mod top;
 mod ts;
@@ -196,7 +190,7 @@ enum Command {
 fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     name_service::use_built_in_services();
-    entry::main(&[settings::SEQUENCER, tables::serve::SETTINGS], run)
+    entry::main(&[settings::SEQUENCER, seriatim_database::serve::SETTINGS], run)
 }
 
 fn run(Arguments { command }: Arguments) -> Outcome {

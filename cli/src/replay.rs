@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde::Serialize;
 use seriatim_client::Client;
+use seriatim_console::output::{Outcome, chain, escape};
 use seriatim_core::WritePointer;
+use seriatim_database::stores::{Stores, StoresArgs, stop_on_signals};
 use seriatim_kv::{Db, Replayed, StoreName};
 use seriatim_wire::BatchInfo;
 
 use crate::args::CommonArgs;
-use crate::tables::stores::{Stores, StoresArgs, stop_on_signals};
-use seriatim_console::output::{Outcome, chain, escape};
 
 /// Pause when there is no work, or the server is unreachable.
 const PAUSE: Duration = Duration::from_millis(500);

@@ -4,15 +4,15 @@ use std::io::{self, Write};
 
 use serde::Serialize;
 use seriatim_client::Client;
+use seriatim_console::output::{Outcome, escape, quoted};
 use seriatim_core::WritePointer;
+use seriatim_values::format::{SequencerIdKeys, duration, kind_name};
 use seriatim_wire::{ListKind, ListRequest};
 
 use crate::args::CommonArgs;
 use crate::cluster;
 use crate::feed::list::{self, Feed};
-use crate::format::{SequencerIdKeys, duration, kind_name};
 use crate::store::StoreRow;
-use seriatim_console::output::{Outcome, escape, quoted};
 
 #[derive(Serialize)]
 struct Report {

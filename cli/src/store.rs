@@ -5,13 +5,13 @@ use std::io::{self, Write};
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use seriatim_console::output::{Outcome, escape, parse_id, quoted};
 use seriatim_core::{RegisteredStore, StoreName, TABLES_PREFIX, UNREGISTERED_PARTICIPANTS, Unregistered, WritePointer};
+use seriatim_values::format::duration;
 use seriatim_wire::{CleanBound, PruneReport};
 
 use crate::args::CommonArgs;
 use crate::confirm::ConfirmArgs;
-use crate::format::duration;
-use seriatim_console::output::{Outcome, escape, parse_id, quoted};
 
 #[derive(Subcommand)]
 pub enum StoreCommand {

@@ -7,31 +7,26 @@ mod clean;
 mod convert;
 mod entries;
 mod export;
-mod files;
 mod holder;
 mod import;
 mod init;
-mod lead;
 mod manage;
 mod move_to_stores;
 mod moves;
-mod progress;
 mod put_back;
 mod rebuild;
 mod restore;
 mod rows;
-mod running;
 mod salvage;
 mod selection;
-pub mod serve;
 mod setup;
 mod status;
-pub mod stores;
 mod upgrade;
 mod verify;
 
 use clap::Subcommand;
 use seriatim_console::output::Outcome;
+use seriatim_database::serve;
 use seriatim_kv::StoreChange;
 
 #[derive(Subcommand)]

@@ -1,12 +1,11 @@
 //! `seriatim token`: creates authentication tokens.
 
 use clap::{Args, Subcommand, ValueEnum};
-use rustix::rand::{GetRandomFlags, getrandom};
 use serde::Serialize;
+use seriatim_console::output::{Outcome, OutputArgs, restrict_output_file};
+use seriatim_console::token::random_token;
 use seriatim_net::{NamePattern, Right, Rights, Tokens};
 use seriatim_wire::Role;
-
-use seriatim_console::output::{Outcome, OutputArgs, restrict_output_file};
 
 #[derive(Subcommand)]
 pub enum TokenCommand {
@@ -75,15 +74,6 @@ enum RoleName {
 struct NewToken {
     token: String,
     line: String,
-}
-
-/// 256 random bits, in hexadecimal.
-pub fn random_token() -> std::io::Result<String> {
-    let mut bytes = [0; 32];
-    // `getrandom` never returns a short count for 32 bytes.
-    let count = getrandom(&mut bytes, GetRandomFlags::empty())?;
-    assert_eq!(count, bytes.len(), "the system gave {count} random bytes");
-    Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
 /// Runs the command.

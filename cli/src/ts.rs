@@ -5,12 +5,12 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use serde::Serialize;
+use seriatim_console::output::{Outcome, OutputArgs, parse_id};
 use seriatim_core::{POINTERS_PER_MS, WritePointer};
 use seriatim_net::{Clock, SystemClock};
+use seriatim_values::time_arg::TimeArg;
 
 use crate::args::CommonArgs;
-use crate::time_arg::TimeArg;
-use seriatim_console::output::{Outcome, OutputArgs, parse_id};
 
 #[derive(Subcommand)]
 pub enum TsCommand {

@@ -7,16 +7,16 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use seriatim_client::Client;
+use seriatim_console::output::{Outcome, note, parse_id, quoted};
+use seriatim_console::target::TimedClient;
 use seriatim_core::{Kind, Status, WritePointer};
+use seriatim_values::format::{cause_name, duration, kind_name};
 use seriatim_wire::{ListKind, ListRequest, TransactionInfo};
 
 use crate::args::CommonArgs;
 use crate::confirm::ConfirmArgs;
 use crate::conflicts::{self, ConflictsArgs};
-use crate::format::{cause_name, duration, kind_name};
 use crate::uncleaned;
-use seriatim_console::output::{Outcome, note, parse_id, quoted};
-use seriatim_console::target::TimedClient;
 
 #[derive(Subcommand)]
 pub enum TxCommand {

@@ -7,15 +7,15 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
-use seriatim_net::SavedState;
-use seriatim_wal::{Group, Recovered, SegmentFile, SegmentState};
-
-use crate::directory::{DirectoryArgs, open_directory};
-use crate::event::{ID_KEYS, Row};
-use crate::format::SequencerIdKeys;
-use crate::image::ImageRow;
 use seriatim_console::output::json::write_line;
 use seriatim_console::output::{EXIT_FAILED, Format, Outcome, chain, escape, stdout_result};
+use seriatim_database::directory::{DirectoryArgs, open_directory};
+use seriatim_net::SavedState;
+use seriatim_values::format::SequencerIdKeys;
+use seriatim_wal::{Group, Recovered, SegmentFile, SegmentState};
+
+use crate::event::{ID_KEYS, Row};
+use crate::image::ImageRow;
 
 #[derive(Subcommand)]
 pub enum WalCommand {

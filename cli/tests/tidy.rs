@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 /// The folder of each crate with its dependencies, those of its tests included. A crate is named after the last part of its
 /// folder, and may depend only on earlier ones.
-const CRATES: [(&str, &str); 25] = [
+const CRATES: [(&str, &str); 30] = [
     ("core/types", ""),
     ("core", "types"),
     ("wal", ""),
@@ -20,9 +20,11 @@ const CRATES: [(&str, &str); 25] = [
     ("engine", "core wal quorum wire"),
     ("net", "engine core files finding wal quorum wire tephra kit"),
     ("client", "types core files finding wire kit"),
-    ("kv", "core files wal engine net client wire kit"),
+    ("kv/stores", "core files wire kit"),
+    ("kv", "stores core files wal engine net client wire kit"),
     ("tables", "core net client kv wal wire kit"),
-    ("perf", "core wire wal net client kv kit"),
+    ("perf/load", "core wire net client"),
+    ("perf", "load core wire wal net client kv kit"),
     ("benches", "core engine wal wire net kv tables"),
     ("verify/conformance/rust", "core wire client kv"),
     ("verify/history", "files"),
@@ -31,14 +33,17 @@ const CRATES: [(&str, &str); 25] = [
     ("cli/console", "core files client"),
     ("cli/discovery", "finding kit"),
     ("cli/server", "core files wal quorum wire net client console discovery kit"),
+    ("cli/generator", "net load console server"),
+    ("cli/values", "core"),
+    ("cli/database", "core wal quorum wire net client kv tables console server values kit"),
     ("verify/check", "core wal wire net client kv perf history console kit"),
-    ("cli", "console server check core files wal quorum wire tephra net client kv tables perf kit"),
+    ("cli", "console server generator values database check core files wal quorum wire tephra net client kv perf kit"),
 ];
 
 /// The only files with unsafe code. Each entry says why safe code is not enough.
 const UNSAFE: [&str; 15] = [
     // An option of the allocator has to be set before `main`.
-    "cli/src/allocator.rs",
+    "cli/database/src/allocator.rs",
     // A function of glibc that no crate wraps, in the static binary only.
     "cli/src/name_service.rs",
     // A real fork.

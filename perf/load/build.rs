@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// The measured crates. A change in one of them reruns this script, which marks the commit as dirty.
-const MEASURED: [&str; 7] = ["core", "wal", "formats/wire", "engine", "net", "client", "perf"];
+const MEASURED: [&str; 8] = ["core", "wal", "formats/wire", "engine", "net", "client", "perf", "perf/load"];
 
 fn git(arguments: &[&str]) -> Option<String> {
     let output = Command::new("git").args(arguments).output().ok().filter(|output| output.status.success())?;
@@ -19,7 +19,7 @@ fn main() {
         return;
     }
     for name in MEASURED {
-        println!("cargo:rerun-if-changed=../{name}/src");
+        println!("cargo:rerun-if-changed=../../{name}/src");
     }
     // Building outside a repository is fine; the commit is then empty.
     if let Some(log) = git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|log| Path::new(log).exists()) {

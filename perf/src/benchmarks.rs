@@ -22,12 +22,12 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::cpu::Steal;
-use crate::error::Error;
-use crate::load::Load;
 use crate::markdown::{Disturbance, STEAL};
 pub use crate::spread::Spread;
 use open_loop::HALF;
+use seriatim_load::cpu::Steal;
+use seriatim_load::error::Error;
+use seriatim_load::load::Load;
 pub use table::{write_markdown, write_table};
 
 /// Warm-up of a load on a server.

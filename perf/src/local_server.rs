@@ -4,16 +4,16 @@ use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
 use seriatim_client::Address;
+use seriatim_load::error::Error;
+use seriatim_load::load::{Commits, Load};
+use seriatim_load::report::Report;
+use seriatim_load::server_driver::{drive_server, drive_server_with};
+use seriatim_load::watch::Moment;
 use seriatim_net::{Failure, Server, ServerOptions, Stop, StorageKind};
 use seriatim_wal::Storage;
 use tempfile::TempDir;
 
 use crate::benchmarks::in_process::server_options;
-use crate::error::Error;
-use crate::load::{Commits, Load};
-use crate::report::Report;
-use crate::server_driver::{drive_server, drive_server_with};
-use crate::watch::Moment;
 
 /// A durable server on a free port, in a temporary directory. It ends when this is dropped.
 pub(crate) struct LocalServer {

@@ -3,12 +3,11 @@
 
 mod chart;
 
+use chart::{Chart, Line, XScale, YScale};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 use seriatim_core::text::escape;
-
-use crate::load::Kind;
-use crate::report::{Latency, Report};
-use chart::{Chart, Line, XScale, YScale};
+use seriatim_load::load::Kind;
+use seriatim_load::report::{Latency, Report};
 
 /// A chart has no more lines than this, so that they can be told apart.
 const LINES_MAX: usize = 12;

@@ -23,16 +23,16 @@ use std::time::Duration;
 
 use serde::Serialize;
 use seriatim_client::Address;
+use seriatim_load::cpu::Steal;
+use seriatim_load::error::Error;
+use seriatim_load::load::{Commits, Kind, Load};
+use seriatim_load::machine::RunInfo;
+use seriatim_load::report::Report;
+use seriatim_load::server_driver::drive_server_with;
 
 use crate::benchmarks::{Spread, WARM_UP};
-use crate::cpu::Steal;
-use crate::error::Error;
-use crate::load::{Commits, Kind, Load};
 use crate::local_server::LocalServer;
-use crate::machine::RunInfo;
 use crate::markdown::{Disturbance, rounded, write_header};
-use crate::report::Report;
-use crate::server_driver::drive_server_with;
 
 /// Keys per transaction where the other system detects conflicts too.
 const WRITES: u32 = 10;

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use serde::Serialize;
 use seriatim_core::{BeginOptions, Kind, WritePointer};
+use seriatim_load::error::{Error, refused};
+use seriatim_load::preload::BEGIN;
+use seriatim_load::rng::seed_of;
 use seriatim_net::Embedded;
 
 use crate::benchmarks::in_process::{Driver, rate, server_options, sum_on};
-use crate::error::{Error, refused};
-use crate::preload::BEGIN;
-use crate::rng::seed_of;
 
 /// Change IDs of a transaction.
 pub(crate) const WRITES: u32 = 10;

@@ -8,3 +8,5 @@ pub mod open_files;
 pub mod output;
 pub mod small_file;
 pub mod target;
+#[doc(hidden)]
+pub mod token;

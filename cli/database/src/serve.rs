@@ -35,6 +35,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use seriatim_console::output::{Outcome, chain};
+use seriatim_kv::Mismatch;
 use seriatim_net::Admin;
 use seriatim_net::port::Port;
 use seriatim_server::entry;
@@ -134,7 +135,7 @@ fn serve(args: &TableServerArgs) -> Outcome {
     if let Err(error) = &served
         && args.mode() == Mode::BuiltInSequencer
     {
-        super::move_to_stores::warn_if_unfinished(error.as_ref(), &args.data);
+        warn_of_unfinished_move(error.as_ref(), &args.data);
     }
     served?;
     tracing::info!("stopped; everything acknowledged is {}", if args.is_durable() { "kept" } else { "discarded" });
@@ -163,4 +164,16 @@ fn open_with_built_in(
     let connect =
         || Database::connect(stores, client.clone(), Mode::BuiltInSequencer).map_err(|error| chain(error.as_ref()));
     Ok((waiting.until(connect), Some(own)))
+}
+
+/// Explains why a table server could not start on the directory `data` with external stores alone, if a move may still
+/// have left partitions in the directory's embedded store.
+fn warn_of_unfinished_move(error: &(dyn Error + 'static), data: &Path) {
+    let mismatch = error.downcast_ref().and_then(seriatim_kv::Error::mismatch);
+    if matches!(mismatch, Some(Mismatch::Unlisted { .. })) && data.join("store").is_dir() {
+        tracing::warn!(
+            "the move to the external stores may be unfinished: start the server with its earlier settings, and repeat \
+             `seriatim tables move-to-stores`"
+        );
+    }
 }

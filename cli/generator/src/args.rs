@@ -5,11 +5,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use seriatim_perf::Arrival;
-
 use seriatim_console::output::{OutputArgs, parse_id};
 use seriatim_console::target::ServerArgs;
-use seriatim_perf::Target;
+use seriatim_load::Arrival;
+use seriatim_load::Target;
 
 #[derive(Args)]
 pub struct LoadArgs {
@@ -157,7 +156,7 @@ impl From<Arrivals> for Arrival {
     }
 }
 
-pub(super) fn seconds(text: &str) -> Result<Duration, String> {
+pub fn seconds(text: &str) -> Result<Duration, String> {
     match text.parse::<f64>().map(Duration::try_from_secs_f64) {
         Ok(Ok(duration)) => Ok(duration),
         _ => Err("expected a number of seconds".to_owned()),

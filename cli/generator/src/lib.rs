@@ -1,70 +1,60 @@
-//! `seriatim bench`: load generators.
+//! `seriatim bench tx`, `bench begin` and `bench tso`: the commands that put load on a sequencer.
+//!
+//! They are a crate of their own so that they can be built without the tables.
+#![forbid(unsafe_code)]
+// These macros panic on a closed or full stream; `seriatim_console::output` has the replacements.
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+// Only the binaries of Seriatim use this crate.
+#![doc(hidden)]
 
-mod args;
-mod report;
-mod sweep;
-mod tables;
-mod text;
+pub mod args;
+pub mod text;
 
 use std::io;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Subcommand;
-use seriatim_net::Options;
-use seriatim_perf::{
+use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, note, print_error};
+use seriatim_load::{
     Commits, EmbeddedTarget, Error, Failed, Kind, Load, Moment, Report, drive_embedded, drive_server_with,
 };
+use seriatim_net::Options;
 
 use args::{BeginArgs, LoadArgs, Storage, TsoArgs, TxArgs};
-use seriatim_check::workload::{self, WorkloadCommand};
-use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, note, print_error};
 use text::{Progress, write_text};
 
 /// Default of `--depth` in a closed loop and in an open loop.
 const DEPTH_CLOSED: u32 = 64;
-const DEPTH_OPEN: u32 = 16_384;
+pub const DEPTH_OPEN: u32 = 16_384;
 /// The size of the key space is not an ID, but may also exceed 2^53.
-const WIDE_KEYS: &[&str] = &["keys"];
+pub const WIDE_KEYS: &[&str] = &["keys"];
 
 #[derive(Subcommand)]
-pub enum BenchCommand {
+pub enum GeneratorCommand {
     Tx(TxArgs),
     Begin(BeginArgs),
     Tso(TsoArgs),
-    #[command(flatten)]
-    Workload(WorkloadCommand),
-    Hot(workload::hot::HotArgs),
-    Transfer(workload::transfer::TransferArgs),
-    Tables(tables::TablesArgs),
-    Workloads(workload::all::AllArgs),
-    Soak(workload::soak::SoakArgs),
-    Sweep(sweep::SweepArgs),
-    Report(report::ReportArgs),
 }
 
 /// Runs the command.
-pub fn run(command: &BenchCommand) -> Outcome {
+pub fn run(command: &GeneratorCommand) -> Outcome {
     match command {
-        BenchCommand::Tx(args) if args.embedded => {
+        GeneratorCommand::Tx(args) if args.embedded => {
             let (load, mut progress) = (tx_load(args), Progress::new());
             let result = embedded(args, &load, &mut |moment| progress.show(moment))?;
             progress.clear();
             print(result, args.load.output)
         }
-        BenchCommand::Tx(args) => over_network(&tx_load(args), &args.load, Commits::new(args.chain, args.feed_bytes)),
-        BenchCommand::Begin(args) => over_network(&load_of(Kind::Begin, &args.load), &args.load, Commits::default()),
-        BenchCommand::Tso(args) => {
+        GeneratorCommand::Tx(args) => {
+            over_network(&tx_load(args), &args.load, Commits::new(args.chain, args.feed_bytes))
+        }
+        GeneratorCommand::Begin(args) => {
+            over_network(&load_of(Kind::Begin, &args.load), &args.load, Commits::default())
+        }
+        GeneratorCommand::Tso(args) => {
             over_network(&Load { block: args.block, ..load_of(Kind::Tso, &args.load) }, &args.load, Commits::default())
         }
-        BenchCommand::Workload(command) => workload::run(command),
-        BenchCommand::Hot(args) => workload::hot::run(args),
-        BenchCommand::Transfer(args) => workload::transfer::run(args),
-        BenchCommand::Tables(args) => tables::run(args),
-        BenchCommand::Workloads(args) => workload::all::run(args),
-        BenchCommand::Soak(args) => workload::soak::run(args),
-        BenchCommand::Sweep(args) => sweep::run(args),
-        BenchCommand::Report(args) => report::run(args),
     }
 }
 
@@ -135,7 +125,7 @@ fn print(result: Result<Report, Failed>, output: OutputArgs) -> Outcome {
 }
 
 /// Exit code 3 if a run is not valid. The reason goes to stderr too, because stdout is often a file.
-fn exit_code(runs: &[Report]) -> ExitCode {
+pub fn exit_code(runs: &[Report]) -> ExitCode {
     let Some(run) = runs.iter().find(|run| !run.valid) else { return ExitCode::SUCCESS };
     note!("seriatim: a run is not valid: {}; lower --rate, or use an idle machine", run.invalid_because.join("; "));
     ExitCode::from(EXIT_FAILED)
@@ -155,7 +145,7 @@ fn embedded(args: &TxArgs, load: &Load, watch: &mut dyn FnMut(&Moment)) -> io::R
 }
 
 /// A seed that differs for each run and is short enough to retype.
-fn seed() -> u64 {
+pub fn seed() -> u64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     (since.as_nanos() as u64 ^ u64::from(std::process::id()) << 20) & 0xffff_ffff
 }

@@ -3,9 +3,8 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
-use seriatim_perf::{Kind, Latency, Moment, Phase, Report};
-
 use seriatim_console::output::{escape, write_stderr};
+use seriatim_load::{Kind, Latency, Moment, Phase, Report};
 
 /// A progress line on the terminal, redrawn every second.
 pub struct Progress {
@@ -152,7 +151,7 @@ fn percent(part: u64, of: u64) -> f64 {
 }
 
 /// Formats a number with spaces as thousands separators.
-pub(super) fn thousands(number: u64) -> String {
+pub fn thousands(number: u64) -> String {
     let digits = number.to_string();
     let mut out = String::with_capacity(digits.len() * 4 / 3);
     for (index, digit) in digits.chars().enumerate() {

@@ -1,5 +1,6 @@
 //! `seriatim-server`: a binary with `serve` as its only command. It is what `cargo run` starts, because it builds much sooner
-//! than `seriatim`. Under `cargo run` it hands every other command to `seriatim`, which cargo then builds.
+//! than `seriatim`. Under `cargo run` it hands every other command to the smallest binary that has the command,
+//! which cargo then builds.
 #![forbid(unsafe_code)]
 
 use std::env;
@@ -22,8 +23,8 @@ enum Arguments {
 }
 
 fn main() -> ExitCode {
-    if env::args_os().nth(1).is_none_or(|command| command != "serve")
-        && let Some(mut cargo) = cargo_run_seriatim()
+    if let Some(binary) = binary_for_command()
+        && let Some(mut cargo) = cargo_run(binary)
     {
         let error = cargo.args(env::args_os().skip(1)).exec();
         note!("seriatim: cannot run cargo: {error}; use `cargo run --bin seriatim`");
@@ -32,9 +33,20 @@ fn main() -> ExitCode {
     entry::main(&[settings::SEQUENCER], |Arguments::Serve(args)| entry::run_server(&args))
 }
 
-/// The command that runs `seriatim` with this binary's profile, target and target directory. `None` unless cargo started
+/// The smallest binary that has this process's command, or `None` if that is this binary.
+fn binary_for_command() -> Option<&'static str> {
+    let word = |place| env::args_os().nth(place).unwrap_or_default();
+    match (word(1).to_str(), word(2).to_str()) {
+        (Some("serve"), _) => None,
+        (Some("bench"), Some("tx" | "begin" | "tso")) => Some("seriatim-generator"),
+        (Some("tables"), Some("serve")) => Some("seriatim-table-server"),
+        _ => Some("seriatim"),
+    }
+}
+
+/// The command that runs `other` with this binary's profile, target and target directory. `None` unless cargo started
 /// this process.
-fn cargo_run_seriatim() -> Option<Command> {
+fn cargo_run(other: &str) -> Option<Command> {
     env::var_os("CARGO_PKG_NAME").filter(|name| name == env!("CARGO_PKG_NAME"))?;
     let mut cargo = Command::new(env::var_os("CARGO")?);
     // Build scripts watch the variables that `cargo run` has set, so inheriting them would rebuild their crates on every call.
@@ -45,7 +57,7 @@ fn cargo_run_seriatim() -> Option<Command> {
     }
     // The workspace's manifest selects the same features as the first build, so that its crates are reused.
     let manifest = Path::new(&env::var_os("CARGO_MANIFEST_DIR")?).parent()?.with_file_name("Cargo.toml");
-    cargo.args(["run", "--bin", "seriatim", "--manifest-path"]).arg(manifest);
+    cargo.args(["run", "--bin", other, "--manifest-path"]).arg(manifest);
 
     // The path is TARGET_DIR[/TARGET]/PROFILE/seriatim-server.
     let binary = env::current_exe().ok()?;

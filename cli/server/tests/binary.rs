@@ -39,10 +39,24 @@ fn other_commands_go_to_cargo_with_the_same_build_options() {
         let binary = directory.join(folder).join("seriatim-server");
         fs::create_dir_all(binary.parent().unwrap()).unwrap();
         fs::hard_link(BINARY, &binary).unwrap();
-        let output = under_cargo(binary).args(["bench", "tx"]).output().unwrap();
+        let output = under_cargo(binary).args(["bench", "hot"]).output().unwrap();
         let run = "run --bin seriatim --manifest-path /clone/Cargo.toml";
-        let expected = format!("{run}{options} --target-dir {} --quiet -- bench tx\n", directory.display());
+        let expected = format!("{run}{options} --target-dir {} --quiet -- bench hot\n", directory.display());
         assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
+    }
+}
+
+#[test]
+fn first_commands_build_only_their_own_binary() {
+    for (command, binary) in [
+        ("bench tx --secs 1", "seriatim-generator"),
+        ("tables serve", "seriatim-table-server"),
+        ("tables status", "seriatim"),
+        ("--help", "seriatim"),
+    ] {
+        let output = under_cargo(BINARY).args(command.split(' ')).output().unwrap();
+        let line = String::from_utf8_lossy(&output.stdout);
+        assert!(line.starts_with(&format!("run --bin {binary} ")), "{line}");
     }
 }
 

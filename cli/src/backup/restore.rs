@@ -11,17 +11,17 @@ use std::time::UNIX_EPOCH;
 
 use clap::Args;
 use serde::Serialize;
+use seriatim_console::output::{Outcome, OutputArgs, chain, escape, parse_id};
 use seriatim_core::{Published, WritePointer};
+use seriatim_database::directory::{check_empty, storage_in, write_directory};
 use seriatim_net::{Clock, SavedState, SystemClock, Until};
 use seriatim_server::serve::tephra::RESTORED_MARK;
+use seriatim_values::format::SequencerIdKeys;
+use seriatim_values::time_arg::{TimeArg, TimeArgError};
 use seriatim_wal::{FileName, Inspection, LogRange, Lsn, OpenError};
 
 use super::earlier_restores::EarlierRestores;
 use super::{Part, open_archive, utc};
-use crate::directory::{check_empty, storage_in, write_directory};
-use crate::format::SequencerIdKeys;
-use crate::time_arg::{TimeArg, TimeArgError};
-use seriatim_console::output::{Outcome, OutputArgs, chain, escape, parse_id};
 
 #[derive(Args)]
 pub struct RestoreArgs {

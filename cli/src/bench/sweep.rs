@@ -5,13 +5,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use seriatim_perf::{Failed, Kind, Latency, Load, Report, Sweep, drive_server};
-
-use super::args::{KeySpaceArgs, seconds};
-use super::text::{Progress, thousands};
-use super::{DEPTH_OPEN, WIDE_KEYS, exit_code, seed};
 use seriatim_console::output::{Outcome, OutputArgs, parse_id, print_error};
 use seriatim_console::target::ServerArgs;
+use seriatim_generator::args::{KeySpaceArgs, seconds};
+use seriatim_generator::text::{Progress, thousands};
+use seriatim_generator::{DEPTH_OPEN, WIDE_KEYS, exit_code, seed};
+use seriatim_perf::{Failed, Kind, Latency, Load, Report, Sweep, drive_server};
 
 /// A sweep of more than 10 000 runs is refused.
 const RUNS_MAX: usize = 10_000;
@@ -126,7 +125,7 @@ pub fn run(args: &SweepArgs) -> Outcome {
     }
     // Validate all loads first, so that a mistake in the last one does not cost an hour.
     loads.iter().try_for_each(Load::check)?;
-    let address = super::args::target(&args.server)?;
+    let address = seriatim_generator::args::target(&args.server)?;
     let (mut sweep, mut failed) = (Sweep { runs: Vec::new(), complete: true }, None);
     for (index, load) in loads.iter().enumerate() {
         let mut progress = Progress::of(index + 1, loads.len());

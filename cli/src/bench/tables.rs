@@ -13,8 +13,7 @@ use clap::{Args, ValueEnum, value_parser};
 use serde::Serialize;
 use serde_json::{Value, json};
 use seriatim_console::output::{Format, Outcome, OutputArgs};
-
-use super::args::seconds;
+use seriatim_generator::args::seconds;
 
 const SCRIPT: &str = "perf/clients/tables.py";
 

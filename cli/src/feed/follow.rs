@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use seriatim_console::output::{EXIT_FAILED, Outcome, chain, escape, print_error, quoted, stdout_result};
 use seriatim_core::feed::FeedError;
+use seriatim_database::stores::{DatabaseArgs, History};
 use seriatim_kv::{FeedPosition, FollowOptions, Follower, StoreName};
 
 use super::delivery::Delivery;
 use super::line::Line;
-use crate::tables::stores::{DatabaseArgs, History};
 
 /// The interval of acknowledgements, and of attempts while the sequencer is down.
 const CHECK_EVERY: Duration = Duration::from_secs(1);

@@ -2,8 +2,7 @@
 
 use serde::Serialize;
 use seriatim_kv::{ChangeKind, Committed, FeedPosition};
-
-use crate::bytes::Bytes;
+use seriatim_values::bytes::Bytes;
 
 #[derive(Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]

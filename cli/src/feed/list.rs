@@ -9,11 +9,10 @@ use seriatim_core::feed::{
     FeedId, FeedInfo, FeedPosition, FeedReply, FeedRequest, HistoryInfo, HistoryMode, HolderInfo, HolderKind,
     HolderLimits,
 };
-
+use seriatim_values::format::{duration, utc};
 use seriatim_wire::AlarmInfo;
 
 use super::{Ask, SequencerArgs};
-use crate::format::{duration, utc};
 
 #[derive(Serialize)]
 struct List {

@@ -3,9 +3,9 @@
 use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{Outcome, OutputArgs, chain, escape, quoted};
+use seriatim_database::stores::{DatabaseArgs, History, Place, open_halves};
 
 use super::status::Status;
-use super::stores::{DatabaseArgs, History, Place, open_halves};
 use crate::confirm::ConfirmArgs;
 
 #[derive(Args)]

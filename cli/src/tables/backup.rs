@@ -1,40 +1,9 @@
 //! `seriatim tables backup`: copies of the tables and the feed since then, from which any moment can be restored.
 //!
-//! | file | job |
-//! |---|---|
-//! | `backup.rs` | the flags, and the choice between the two kinds of backup |
-//! | `backup/catalog.rs` | the list of a backup's files |
-//! | `backup/blocks.rs` | the bytes of copies and of entries |
-//! | `backup/moment.rs` | a moment, as an operator writes it |
-//! | `backup/ranges.rs` | the moments that can be restored |
-//! | `backup/reader.rs` | reading a backup as of one moment, and verifying all of it |
-//! | `backup/writer.rs` | the lock, and the order in which files become durable |
-//! | `backup/retention.rs` | when a new copy is due, and what is pruned |
-//! | `backup/appender.rs` | appending the feed's entries |
-//! | `backup/copying.rs` | taking a copy while the feed is appended |
-//! | `backup/update.rs` | bringing a backup up to date once, and the dry run |
-//! | `backup/follow.rs` | keeping a backup up to date through failures |
-//! | `backup/background.rs` | the flags and the thread with which `tables serve` does that |
-//! | `backup/report.rs` | the command's output |
-//! | `backup/image.rs` | the older kind of backup, with one moment and an image of the sequencer |
-//! | `backup/tests.rs` | tests against a model, with damaged files, and with killed writers |
+//! This file has the flags, and the choice between the two kinds of backup. `cli/database/src/backup.rs` keeps the
+//! files of a backup. `backup/image.rs` writes the older kind, with one moment and an image of the sequencer.
 
-mod appender;
-pub mod background;
-mod blocks;
-pub mod catalog;
-mod copying;
-mod follow;
 mod image;
-mod moment;
-pub mod ranges;
-mod reader;
-mod report;
-mod retention;
-#[cfg(test)]
-mod tests;
-mod update;
-mod writer;
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -45,24 +14,20 @@ use std::time::Duration;
 use clap::builder::ArgPredicate;
 use clap::{Arg, Args};
 use seriatim_console::output::{Outcome, note};
+use seriatim_database::backup::copying::Interrupted;
+use seriatim_database::backup::follow::Follower;
+use seriatim_database::backup::report::Report;
+use seriatim_database::backup::retention::Age;
+use seriatim_database::backup::update::{self, Settings};
+use seriatim_database::backup::{Backup, writer};
 use seriatim_kv::Db;
 
-use self::copying::Interrupted;
-use self::follow::Follower;
-pub use self::moment::Moment;
-pub use self::reader::{Backup, Source};
-use self::report::Report;
-use self::retention::Age;
-use self::update::Settings;
-pub use self::update::bring_up_to_date;
-pub use self::writer::CopyWriter;
-pub use super::files::Damaged;
 use super::holder::DeadlineArgs;
-use super::progress::Progress;
-use super::stores::{
+use crate::args::CommonArgs;
+use seriatim_database::progress::Progress;
+use seriatim_database::stores::{
     DurabilityArgs, EXIT_INTERRUPTED, Place, SEQUENCER_ADDRESS, Stores, TABLE_SERVER_ADDRESS, stop_on_signals,
 };
-use crate::args::CommonArgs;
 
 pub const EXAMPLES: &str = "Examples:
   seriatim tables backup --to /backup/shop --keep 7d             from the running table server; repeat it to add the rest

@@ -7,11 +7,10 @@ use std::process::ExitCode;
 use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, print_error};
-
-use super::backup::catalog::{Cause, Stretch};
-use super::backup::ranges::{Damage, Range, ranges_of};
-use super::backup::{Backup, Damaged};
-use crate::format::{size, utc};
+use seriatim_database::backup::catalog::{Cause, Stretch};
+use seriatim_database::backup::ranges::{Damage, Range, ranges_of};
+use seriatim_database::backup::{Backup, Damaged};
+use seriatim_values::format::{size, utc};
 
 #[derive(Args)]
 pub struct BackupsArgs {

@@ -11,12 +11,13 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{Outcome, OutputArgs, chain, escape};
+use seriatim_database::progress::Progress;
+use seriatim_database::stores::{
+    DatabaseArgs, EXIT_INTERRUPTED, History, fail_on_mismatch, is_mismatch, stop_on_signals,
+};
 use seriatim_kv::cleaner::Pacing;
 use seriatim_kv::{Cleaned, Db};
-
-use super::progress::Progress;
-use super::stores::{DatabaseArgs, EXIT_INTERRUPTED, History, fail_on_mismatch, is_mismatch, stop_on_signals};
-use crate::format::duration;
+use seriatim_values::format::duration;
 
 /// Interval at which a pause looks for signals.
 const SIGNAL_CHECK: Duration = Duration::from_millis(100);
@@ -82,7 +83,7 @@ fn clean(args: &CleanArgs) -> Outcome {
         // A client refuses another sequencer at its address for good. A new one shows that as a mismatch.
         let opened = db.take().map_or_else(|| place.open(History::Maintained), Ok);
         let pause = match opened.and_then(|opened| {
-            super::stores::require_database(&opened)?;
+            seriatim_database::stores::require_database(&opened)?;
             Ok((pass(&opened, &stop, args.output)?, opened))
         }) {
             Ok((report, opened)) => {

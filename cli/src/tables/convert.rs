@@ -9,12 +9,12 @@ use clap::Args;
 use serde::Serialize;
 use serde_json::json;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, escape, print_error, print_note, quoted};
+use seriatim_database::progress::Progress;
+use seriatim_database::stores::{DatabaseArgs, History, Place, Sequencer, fail_on_mismatch};
 use seriatim_kv::convert::{self, ConvertError, Converted, Options, Phase, Plan, Size, Stage};
 use seriatim_kv::logged::{PARTITIONS_DEFAULT, PARTITIONS_MAX};
 use seriatim_kv::{Db, backup};
 
-use super::progress::Progress;
-use super::stores::{DatabaseArgs, History, Place, Sequencer, fail_on_mismatch};
 use crate::confirm::ConfirmArgs;
 
 #[derive(Args)]

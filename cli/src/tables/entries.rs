@@ -16,10 +16,9 @@ use seriatim_console::output::{EXIT_FAILED, Format, Outcome, OutputArgs, json, n
 use seriatim_console::target::TargetArgs;
 use seriatim_core::text::{key_as_tuple, needs_escape, quote, quote_key};
 use seriatim_core::tuple::{self, Tuple};
-
-use super::serve::ADDRESS;
-use crate::bytes::{Bytes, as_text, from_hex, hex};
-use crate::format::duration;
+use seriatim_database::serve::ADDRESS;
+use seriatim_values::bytes::{Bytes, as_text, from_hex, hex};
+use seriatim_values::format::duration;
 
 /// The timeout of a scan's snapshot. A pager may read slowly, but a forgotten one must not hold back cleaning for long.
 const SCAN_WITHIN: Duration = Duration::from_secs(3600);

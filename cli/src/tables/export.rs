@@ -17,13 +17,15 @@ use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{EXIT_FAILED, Format, Outcome, OutputArgs, json, note, restrict_output_file};
 use seriatim_core::text::quote;
+use seriatim_database::backup::{Backup, Moment};
+use seriatim_database::lead::{ClockArgs, Lead};
+use seriatim_database::progress::{self, Progress};
+use seriatim_database::stores::{DatabaseArgs, Reading, fail_on_mismatch, require_database};
 use seriatim_kv::transfer::{self, Keys};
 use seriatim_kv::{Entry, Table, View};
+use seriatim_values::bytes::{Bytes, hex};
 
-use super::backup::{Backup, Moment};
 use super::holder::{DeadlineArgs, Holder};
-use super::lead::{ClockArgs, Lead};
-use super::progress::{self, Progress};
 use super::restore::MOMENT_HELP;
 use super::restore::moment::AsOf;
 use super::restore::unpacked::Unpacked;
@@ -31,8 +33,6 @@ use super::rows::columns::ColumnArgs;
 use super::rows::kind::{Kind, TableRows};
 use super::rows::{FileArgs, FileFormat, csv};
 use super::selection::{KeysArgs, choose_tables, scan_keys};
-use super::stores::{DatabaseArgs, Reading, fail_on_mismatch, require_database};
-use crate::bytes::{Bytes, hex};
 
 /// The columns of CSV. The last three are there only if the database needs them.
 const COLUMNS: [&str; 9] =

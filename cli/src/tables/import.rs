@@ -24,6 +24,10 @@ use std::time::Instant;
 use clap::Args;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape};
 use seriatim_core::text::{quote, quote_key};
+use seriatim_database::directory::temp_dir_or_default;
+use seriatim_database::lead::{ClockArgs, MeasuredLead};
+use seriatim_database::progress::Progress;
+use seriatim_database::stores::{DatabaseArgs, History, Place, fail_on_mismatch, is_mismatch};
 use seriatim_kv::{Db, StoreError};
 
 use self::load::{Command, Duplicates, Existing, Load, Step};
@@ -31,12 +35,8 @@ use self::report::{Compared, Found, Named, Report};
 use self::source::{Source, SourceArgs};
 use self::spool::Spool;
 use self::targets::{TableArgs, Targets};
-use super::lead::{ClockArgs, MeasuredLead};
-use super::progress::Progress;
 use super::rows::columns::{Each, Part};
 use super::rows::kind::TableRows;
-use super::stores::{DatabaseArgs, History, Place, fail_on_mismatch, is_mismatch};
-use crate::directory::temp_dir_or_default;
 
 pub const EXAMPLES: &str = "Examples:
   seriatim tables import bank.jsonl
@@ -87,7 +87,7 @@ fn import(args: &ImportArgs) -> Outcome {
     // A cache would answer the comparison in place of the stores.
     let open = || place.open(History::unless_dry_run(args.dry_run)).inspect(|db| db.set_cache_bytes(0));
     let db = open()?;
-    super::stores::require_database(&db).map_err(|error| match error.is::<seriatim_kv::Error>() {
+    seriatim_database::stores::require_database(&db).map_err(|error| match error.is::<seriatim_kv::Error>() {
         true => error,
         false => "the stores hold no database: check their addresses, or create one with `seriatim tables init`".into(),
     })?;

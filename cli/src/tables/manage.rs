@@ -6,10 +6,10 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use seriatim_console::output::{Outcome, OutputArgs};
 use seriatim_core::text::quote;
+use seriatim_database::stores::{DatabaseArgs, History, fail_on_mismatch, require_database};
 use seriatim_kv::{Db, StoreName, transfer};
 
 use super::rows::kind::{Kind, table_name};
-use super::stores::{DatabaseArgs, History, fail_on_mismatch, require_database};
 use crate::confirm::ConfirmArgs;
 
 #[derive(Subcommand)]

@@ -9,18 +9,18 @@
 
 use std::error::Error;
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{Outcome, quoted};
 use seriatim_console::target::TargetArgs;
-use seriatim_kv::{BoxError, Mismatch};
+use seriatim_database::progress::Progress;
+use seriatim_database::running;
+use seriatim_database::stores::{DurabilityArgs, Stores, TABLE_SERVER_ADDRESS};
+use seriatim_kv::BoxError;
 
 use super::moves::{MoveOptions, Report, fail_on_difference};
-use super::progress::Progress;
-use super::running;
-use super::stores::{DurabilityArgs, Stores, TABLE_SERVER_ADDRESS};
 
 const ADDRESS_HELP: &str = "The table server: HOST:PORT or unix:PATH";
 
@@ -79,18 +79,6 @@ fn move_to_stores(args: &MoveToStoresArgs) -> Outcome {
     let summary = Summary { moves, unused };
     options.output.print(&summary, |summary, out| summary.text(options.dry_run, out))?;
     Ok(options.exit_code(&summary.moves))
-}
-
-/// Explains why a table server could not start on the directory `data` with external stores alone, if a move may still
-/// have left partitions in the directory's embedded store.
-pub fn warn_if_unfinished(error: &(dyn Error + 'static), data: &Path) {
-    let mismatch = error.downcast_ref().and_then(seriatim_kv::Error::mismatch);
-    if matches!(mismatch, Some(Mismatch::Unlisted { .. })) && data.join("store").is_dir() {
-        tracing::warn!(
-            "the move to the external stores may be unfinished: start the server with its earlier settings, and repeat \
-             `seriatim tables move-to-stores`"
-        );
-    }
 }
 
 /// The same error, in the type that commands return.

@@ -12,11 +12,10 @@ use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape, print_error, quoted};
 use seriatim_core::feed::FeedError;
+use seriatim_database::progress::{Progress, bar};
+use seriatim_database::running;
+use seriatim_database::stores::{DatabaseArgs, EXIT_INTERRUPTED, History, Place, fail_on_mismatch, stop_on_signals};
 use seriatim_kv::{Db, MoveError, Moved, PartitionMove, StoreChange, StoreName};
-
-use super::progress::{Progress, bar};
-use super::running;
-use super::stores::{DatabaseArgs, EXIT_INTERRUPTED, History, Place, fail_on_mismatch, stop_on_signals};
 
 pub const RETRY_PAUSE: Duration = Duration::from_millis(500);
 

@@ -26,24 +26,24 @@ use serde::Serialize;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain};
 use seriatim_core::WritePointer;
 use seriatim_core::text::quote;
+use seriatim_database::backup::{Backup, Moment, Source, bring_up_to_date};
+use seriatim_database::directory::temp_dir_or_default;
+use seriatim_database::lead::{ClockArgs, Lead, MeasuredLead};
+use seriatim_database::progress::Progress;
+use seriatim_database::stores::{DatabaseArgs, History, Place, fail_on_mismatch, is_mismatch, require_database};
 use seriatim_kv::transfer::{self, Selection};
 use seriatim_kv::{Db, RunOptions, Table};
 
-use super::backup::{Backup, Moment, Source, bring_up_to_date};
 use super::import::apply_feed;
 use super::import::load::{Command, Duplicates, Existing, Load, Step};
 use super::import::report::{Found, Named};
 use super::import::spool::Spool;
 use super::import::targets::name;
-use super::lead::{ClockArgs, Lead, MeasuredLead};
-use super::progress::Progress;
 use super::restore::MOMENT_HELP;
 use super::restore::moment::AsOf;
 use super::restore::unpacked::Unpacked;
 use super::rows::kind::{Kind, TableRows};
 use super::selection::{KeysArgs, choose_tables, scan_keys};
-use super::stores::{DatabaseArgs, History, Place, fail_on_mismatch, is_mismatch, require_database};
-use crate::directory::temp_dir_or_default;
 
 pub const EXAMPLES: &str = "Examples:
   seriatim tables put-back --backup /backup/shop --at '15 min ago' --table orders --dry-run

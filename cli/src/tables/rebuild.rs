@@ -4,9 +4,7 @@
 //! |---|---|
 //! | `rebuild.rs` | the flags, opening a database that has lost a store, and repeating after a failover |
 //! | `rebuild/report.rs` | what the command prints |
-//! | `rebuild/healer.rs` | the thread with which a table server rebuilds a missing partition by itself |
 
-pub mod healer;
 mod report;
 
 use std::error::Error;
@@ -19,21 +17,22 @@ use std::time::Instant;
 
 use clap::{Args, value_parser};
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape, print_error};
+use seriatim_database::backup::{Damaged, Source};
+use seriatim_database::progress::Progress;
+use seriatim_database::rebuild::{inner_error, open_backup, warn_of_namesakes};
+use seriatim_database::running::advise_if_locked;
+use seriatim_database::stores::{
+    DatabaseArgs, EXIT_INTERRUPTED, History, Place, check_embedded, is_mismatch, open_halves, stop_on_signals,
+};
 use seriatim_kv::backup::BackupSource;
 use seriatim_kv::logged::PARTITIONS_MAX;
-use seriatim_kv::logged::rebuild::{self, Namesakes, RebuildError, Rebuilt, Request};
+use seriatim_kv::logged::rebuild::{self, RebuildError, Rebuilt, Request};
 use seriatim_kv::store::fjall::CACHE_BYTES_DEFAULT;
 use seriatim_kv::{Db, MemoryStore};
 use seriatim_net::Embedded;
 
 use self::report::{Report, Step};
-use super::backup::{Backup, Damaged, Moment, Source};
 use super::moves::{RETRY_PAUSE, is_passing};
-use super::progress::Progress;
-use super::running::advise_if_locked;
-use super::stores::{
-    DatabaseArgs, EXIT_INTERRUPTED, History, Place, check_embedded, is_mismatch, open_halves, stop_on_signals,
-};
 
 pub const EXAMPLES: &str = "First check the store's address: an empty store at a wrong address looks wiped too. The \
 command can be killed and repeated.
@@ -124,27 +123,6 @@ fn open_and_rebuild(args: &RebuildArgs) -> Outcome {
     }))
 }
 
-/// Warns if `db` may have been created by mistake, in empty stores that were meant for another database. That is no
-/// reason to refuse: the databases of one sequencer may well give their stores the same names.
-pub fn warn_of_namesakes(db: &Db) {
-    let Ok(Namesakes { own, others }) = rebuild::namesakes(db) else { return };
-    if others.is_empty() {
-        return;
-    }
-    let others = Vec::from_iter(others.iter().map(ToString::to_string)).join(", ");
-    tracing::warn!(
-        "these stores hold database {own}, and the sequencer has another database at other addresses: {others}. If you \
-         meant the other database, correct the addresses. Only if {own} was created by mistake, in the replacements \
-         for lost stores: export its rows, stop its table servers, run `seriatim feed remove {own} --yes`, empty these \
-         stores, and run `seriatim tables rebuild`"
-    );
-}
-
-/// A backup up to its newest moment.
-fn open_backup(directory: &Path) -> Result<Source, Box<dyn Error>> {
-    Backup::open(directory)?.at(&Moment::default())
-}
-
 /// Opens an embedded database whose folder `store` may be empty or gone.
 fn open_embedded(data: &Path, history: History) -> Result<Db, Box<dyn Error>> {
     if !data.join("log/identity").is_file() {
@@ -163,15 +141,6 @@ fn open_embedded(data: &Path, history: History) -> Result<Db, Box<dyn Error>> {
     match Db::open_embedded(data, &history.options(), CACHE_BYTES_DEFAULT, outlasts_losses) {
         Err(error) if error.mismatch().is_some() => Ok(open_halves(data, true, history)?.0),
         opened => Ok(opened?),
-    }
-}
-
-/// The error that a [`RebuildError`] merely wraps, by whose type the exit code is chosen.
-fn inner_error(error: RebuildError) -> Box<dyn Error> {
-    match error {
-        RebuildError::Database(error) => error.into(),
-        RebuildError::Backup(error) => error,
-        error => error.into(),
     }
 }
 

@@ -22,12 +22,12 @@ use std::process::ExitCode;
 use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, print_error};
+use seriatim_database::backup::{Backup, Moment};
+use seriatim_database::files;
+use seriatim_database::stores::{DurabilityArgs, Stores};
 
 use self::moment::{AsOf, Purpose};
 use self::target::Target;
-use super::backup::{Backup, Moment};
-use super::files;
-use super::stores::{DurabilityArgs, Stores};
 
 pub const EXAMPLES: &str = "Examples:
   seriatim tables restore /backup/shop --dry-run

@@ -14,16 +14,15 @@ use serde::Serialize;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, escape};
 use seriatim_core::WritePointer;
 use seriatim_core::feed::{FeedPosition, Timeline};
+use seriatim_database::backup::CopyWriter;
+use seriatim_database::lead::Lead;
+use seriatim_database::progress::Progress;
+use seriatim_database::stores::{DurabilityArgs, Place, Stores};
 use seriatim_kv::backup::Extent;
 use seriatim_kv::salvage::{MOVED_STORES_FILE, Remains};
 use seriatim_kv::store::partitions::Partition;
 use seriatim_kv::{AnyStore, Durability, FjallStore, StoreName};
 use seriatim_net::{Clock, SystemClock};
-
-use super::backup::CopyWriter;
-use super::lead::Lead;
-use super::progress::Progress;
-use super::stores::{DurabilityArgs, Place, Stores};
 
 pub const EXAMPLES: &str = "Examples:
   seriatim tables salvage --stores bank.toml --dry-run

@@ -10,8 +10,7 @@ use seriatim_core::text::quote;
 use seriatim_core::tuple::{self, Tuple};
 use seriatim_kv::transfer::{self, Keys, Selection};
 use seriatim_kv::{Entry, Table, View};
-
-use crate::bytes::from_hex;
+use seriatim_values::bytes::from_hex;
 
 /// A refusal lists at most this many of the tables that exist.
 const KNOWN_TABLES_MAX: usize = 20;

@@ -19,14 +19,13 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{Outcome, OutputArgs};
+use seriatim_console::token::random_token;
+use seriatim_database::directory::check_empty_except;
+use seriatim_database::serve::MemberList;
+use seriatim_database::stores::{Stores, StoresArgs};
 use seriatim_net::Tokens;
 use seriatim_server::serve::membership::{SECRET_BEGINS, SECRET_ENDS};
 use seriatim_wire::Role;
-
-use super::serve::MemberList;
-use super::stores::{Stores, StoresArgs};
-use crate::directory::check_empty_except;
-use crate::token::random_token;
 
 const AUTHORITY_KEY: &str = "ca.key";
 const AUTHORITY: &str = "ca.pem";

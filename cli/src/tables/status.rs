@@ -7,11 +7,11 @@ use std::process::ExitCode;
 use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, escape, quoted};
+use seriatim_database::stores::{DatabaseArgs, History, Sequencer};
 use seriatim_kv::{Db, Mismatch, StoreIdentity, StoreName, upgrade};
+use seriatim_values::format::utc;
 
-use super::stores::{DatabaseArgs, History, Sequencer};
 use super::upgrade::StoreLayout;
-use crate::format::utc;
 
 #[derive(Args)]
 pub struct StatusArgs {

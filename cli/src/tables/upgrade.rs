@@ -9,12 +9,12 @@ use std::time::Instant;
 use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape, print_error, print_note, quoted};
+use seriatim_database::progress::{Progress, bar};
+use seriatim_database::stores::{DatabaseArgs, History, fail_on_mismatch};
 use seriatim_kv::upgrade::{self, Options, Phase, StorePlan, UpgradeStage};
 use seriatim_kv::{Db, Error, UpgradeError};
 
 use super::moves::{RETRY_PAUSE, is_passing};
-use super::progress::{Progress, bar};
-use super::stores::{DatabaseArgs, History, fail_on_mismatch};
 use crate::confirm::ConfirmArgs;
 
 /// What a dry run says unless all stores have been upgraded.

@@ -8,9 +8,9 @@ use std::process::ExitCode;
 use clap::Args;
 use serde::Serialize;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape, quoted};
+use seriatim_database::stores::{DatabaseArgs, History, Place};
 use seriatim_kv::{AnyStore, Db, MemoryStore, PartitionReport, PartitionState, StoreName, StoreReport};
 
-use super::stores::{DatabaseArgs, History, Place};
 use crate::feed::list::Feed;
 
 #[derive(Args)]

@@ -8,11 +8,11 @@ use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Style, Stylize};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Paragraph, Row, Sparkline, Table, Wrap};
+use seriatim_console::output::escape;
+use seriatim_values::format::duration;
 
 use super::panels;
 use super::reading::{Oldest, Reading, Status, rate, time};
-use crate::format::duration;
-use seriatim_console::output::escape;
 
 /// Readings that are kept: as many as a wide terminal has columns.
 const KEPT: usize = 400;

@@ -9,14 +9,14 @@ use serde::Deserialize;
 use serde_json::Value;
 use seriatim_client::Client;
 use seriatim_client::tables::Tables;
+use seriatim_console::output::chain;
+use seriatim_console::target::TargetArgs;
 use seriatim_core::WritePointer;
+use seriatim_values::format::kind_name;
 use seriatim_wire::{ErrorCode, ListKind, ListRequest, MemberInfo, Members, State, TransactionInfo};
 
 use super::reading::{Alarm, Cluster, Counters, Member, Oldest, Status, Transactions};
 use super::tables::{Database, Details, TableReport, as_sequencers_status};
-use crate::format::kind_name;
-use seriatim_console::output::chain;
-use seriatim_console::target::TargetArgs;
 
 /// Timeout of a request to the admin port: 3 s.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde_json::Value;
+use seriatim_values::format::duration;
 
 use super::panels::{Column, Entry, Panel};
-use crate::format::duration;
 
 /// The displayed fields of a table server's `/status` that a sequencer's lacks, with those of `/details`.
 #[derive(Clone, Debug)]

@@ -12,7 +12,7 @@ const SEED_INDEX: u64 = u64::MAX;
 
 /// A generator of arrivals.
 #[derive(Clone, Debug)]
-pub(crate) struct Arrivals {
+pub struct Arrivals {
     rng: Rng,
     process: Arrival,
     /// Mean interval between arrivals.
@@ -28,7 +28,7 @@ pub(crate) struct Arrivals {
 
 /// A burst of transactions, due at the same time on one connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Due {
+pub struct Due {
     pub at: Instant,
     pub count: u32,
     pub connection: usize,

@@ -22,7 +22,7 @@ type Ask = fn(&mut Session, WritePointer) -> AnswerPlace;
 
 /// A connection and its session.
 #[derive(Debug)]
-pub(crate) struct BlockingConnection {
+pub struct BlockingConnection {
     pub socket: Socket,
     pub session: Session,
 }

@@ -1,7 +1,7 @@
 //! One pipelined connection of a load. It begins transactions as others end (closed loop) or as they arrive (open
 //! loop).
 
-pub(crate) mod recorded;
+pub mod recorded;
 
 use std::collections::VecDeque;
 use std::io::{self, Write};

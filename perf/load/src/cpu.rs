@@ -15,7 +15,7 @@ const OWN_TIME: [usize; 2] = [11, 12];
 const ENDED_CHILDREN_TIME: [usize; 2] = [13, 14];
 
 /// CPU time of the calling thread, accurate to one scheduler tick. `None` if the kernel does not report it.
-pub(crate) fn of_this_thread() -> Option<Duration> {
+pub fn of_this_thread() -> Option<Duration> {
     of_thread(Path::new("/proc/thread-self"))
 }
 
@@ -51,18 +51,18 @@ pub fn parent(pid: u32) -> Option<u32> {
 }
 
 /// The share of a processor that this process uses while the caller sleeps for `time`.
-pub(crate) fn share_while_asleep(time: Duration) -> f64 {
+pub fn share_while_asleep(time: Duration) -> f64 {
     share_during(|| std::thread::sleep(time)).1
 }
 
 /// The result of `work`, and the processors that this process kept busy meanwhile.
-pub(crate) fn share_during<T>(work: impl FnOnce() -> T) -> (T, f64) {
+pub fn share_during<T>(work: impl FnOnce() -> T) -> (T, f64) {
     let (before, started) = (of_this_process(), Instant::now());
     (work(), (of_this_process() - before).max(0.0) / started.elapsed().as_secs_f64())
 }
 
 /// The result of `work`, during which another thread keeps one processor busy.
-pub(crate) fn beside_busy_thread<T>(work: impl FnOnce() -> T) -> T {
+pub fn beside_busy_thread<T>(work: impl FnOnce() -> T) -> T {
     std::thread::scope(|scope| {
         // A panic drops the sender too. The loop has no pause instruction, at which a hypervisor may take the processor.
         let (_working, ended) = mpsc::channel::<()>();
@@ -72,7 +72,7 @@ pub(crate) fn beside_busy_thread<T>(work: impl FnOnce() -> T) -> T {
 }
 
 /// Processor time that a process has used so far, all its threads together, in steps of 10 ms. `None` if it is gone.
-pub(crate) fn of_process(pid: u32) -> Option<Duration> {
+pub fn of_process(pid: u32) -> Option<Duration> {
     Some(Duration::from_secs_f64(ticks_in(&stat_of(pid)?, OWN_TIME)? as f64 / TICKS_PER_S))
 }
 

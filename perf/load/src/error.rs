@@ -106,7 +106,7 @@ impl<E: Into<Error>> From<E> for Failed {
     }
 }
 
-pub(crate) fn refused<E: std::error::Error + 'static>(error: EmbeddedError<E>) -> Error {
+pub fn refused<E: std::error::Error + 'static>(error: EmbeddedError<E>) -> Error {
     match error {
         EmbeddedError::Refused(error) => Error::Refused(error.to_string()),
         EmbeddedError::Failed(failure) => failure.into(),

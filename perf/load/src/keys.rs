@@ -16,7 +16,7 @@ enum Draw {
 
 /// A generator of change sets with `writes` keys each, or none for read-only transactions.
 #[derive(Clone, Debug)]
-pub(crate) struct Keys {
+pub struct Keys {
     rng: Rng,
     keys: u64,
     writes: u32,

@@ -284,13 +284,15 @@ impl Load {
     }
 
     /// Moves on to the next seed, so that a round does not repeat the keys of the one before.
-    pub(crate) fn reseeded(&mut self) -> &Load {
+    #[doc(hidden)]
+    pub fn reseeded(&mut self) -> &Load {
         self.seed += 1;
         self
     }
 
     /// A generous bound on the run's duration, as the timeout of transactions that stay open throughout.
-    pub(crate) fn at_most(&self) -> Duration {
+    #[doc(hidden)]
+    pub fn at_most(&self) -> Duration {
         self.warmup + self.measured + self.think + Duration::from_secs(60)
     }
 }

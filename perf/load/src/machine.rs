@@ -59,7 +59,7 @@ impl Machine {
 }
 
 /// Resident memory of this process, in bytes. `None` if the kernel does not report it.
-pub(crate) fn resident_bytes() -> Option<u64> {
+pub fn resident_bytes() -> Option<u64> {
     Some(kib_of(&fs::read_to_string("/proc/self/status").ok()?, "VmRSS")? << 10)
 }
 

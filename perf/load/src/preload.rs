@@ -16,7 +16,7 @@ const SEED_INDEX: u64 = u64::MAX - 1;
 const BLOCK: u32 = 2048;
 
 /// Begin options of a load. Its transactions write to no store, so they need not become invalid if this process dies.
-pub(crate) const BEGIN: BeginOptions =
+pub const BEGIN: BeginOptions =
     BeginOptions { kind: seriatim_core::Kind::Short, timeout_ms: None, deferred: true, detached: false };
 
 /// Begin options of transactions that stay open for the whole run.

@@ -26,7 +26,7 @@ impl TryRng for Rng {
 }
 
 /// A seed for one of many generators that share a run's seed.
-pub(crate) fn seed_of(seed: u64, index: u64) -> u64 {
+pub fn seed_of(seed: u64, index: u64) -> u64 {
     // Weyl's sequence: as many different seeds as there are indices.
     seed.wrapping_add(index.wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }

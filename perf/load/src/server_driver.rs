@@ -31,7 +31,7 @@ const EXTENSION_MAX: Duration = Duration::from_secs(10);
 /// Events taken from the poll at once.
 const EVENTS: usize = 1024;
 /// Minimum timer interval of an open loop. Arrivals within it are sent together, delayed by at most this much.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_micros(50);
+pub const POLL_INTERVAL: Duration = Duration::from_micros(50);
 /// The event of the timer.
 const TIMER: Token = Token(usize::MAX);
 

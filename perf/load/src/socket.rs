@@ -15,7 +15,7 @@ use crate::target::Target;
 
 /// A socket that blocks until it is registered with a poll.
 #[derive(Debug)]
-pub(crate) enum Socket {
+pub enum Socket {
     Tcp(net::TcpStream),
     Tls(Box<StreamOwned<ClientConnection, net::TcpStream>>),
     Unix(unix::net::UnixStream),

@@ -283,11 +283,11 @@ impl Tally {
 }
 
 /// An empty histogram of latencies in ns.
-pub(crate) fn histogram() -> Histogram<u64> {
+pub fn histogram() -> Histogram<u64> {
     Histogram::new_with_max(LATENCY_NS_MAX, DIGITS).expect("valid histogram bounds")
 }
 
-pub(crate) fn record(histogram: &mut Histogram<u64>, latency: Duration, count: u64) {
+pub fn record(histogram: &mut Histogram<u64>, latency: Duration, count: u64) {
     let ns = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX).clamp(1, LATENCY_NS_MAX);
     histogram.record_n(ns, count).expect("held within its bounds");
 }

@@ -13,7 +13,7 @@ use rustix::time::{
 
 /// A timerfd. It is registered edge-triggered, so it never needs to be read.
 #[derive(Debug)]
-pub(crate) struct Timer(OwnedFd);
+pub struct Timer(OwnedFd);
 
 impl Timer {
     /// Creates a disarmed timer.

@@ -12,9 +12,9 @@ use std::time::Instant;
 use hdrhistogram::Histogram;
 use rustix::fs::OFlags;
 use rustix::io::{ReadWriteFlags, pwritev2};
+use seriatim_load::tally::{histogram, record};
 
 use self::ring::Ring;
-use crate::tally::{histogram, record};
 
 /// Block size; every write is a multiple of it.
 pub const BLOCK_BYTES: usize = 4096;

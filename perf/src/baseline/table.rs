@@ -7,8 +7,7 @@
 use bytemuck::{Pod, Zeroable};
 use memmap2::MmapMut;
 use seriatim_core::ChangeId;
-
-use crate::keys::Keys;
+use seriatim_load::keys::Keys;
 
 const SLOTS: usize = 4;
 /// Change IDs per transaction while the table is prefilled.

@@ -8,15 +8,15 @@ use std::iter::zip;
 use std::time::{Duration, Instant};
 
 use seriatim_core::{BeginOptions, ChangeSet, CommitError, Scratch, WritePointer};
+use seriatim_load::error::{Error, refused};
+use seriatim_load::keys::Keys;
+use seriatim_load::preload::BEGIN;
+use seriatim_load::rng::seed_of;
 use seriatim_net::{Embedded, EmbeddedError, Options};
 use seriatim_wal::{GROUP_HEADER_BYTES, Log, MemoryStorage};
 
 use super::{Pass, Round, Sizes};
 use crate::baseline::table::Table;
-use crate::error::{Error, refused};
-use crate::keys::Keys;
-use crate::preload::BEGIN;
-use crate::rng::seed_of;
 
 /// Size of the key space: large enough that conflicts are negligible.
 pub(crate) const KEYS: u64 = 1 << 48;

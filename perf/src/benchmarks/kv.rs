@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::WritePointer;
 use seriatim_kv::{Db, Durability, FjallStore, Store, Table};
+use seriatim_load::error::Error;
+use seriatim_load::rng::seed_of;
 
 use super::in_process::sum_on;
 use super::{Pass, Round, Sizes};
-use crate::error::Error;
 use crate::local_server::scratch;
-use crate::rng::seed_of;
 
 /// Threads, each with a transaction at a time.
 const THREADS: u64 = 8;

@@ -4,12 +4,13 @@
 
 use std::time::Duration;
 
+use seriatim_load::error::Error;
+use seriatim_load::load::Load;
+use seriatim_load::machine::resident_bytes;
+use seriatim_load::watch::Moment;
+
 use super::{Pass, Round, Sizes};
-use crate::error::Error;
-use crate::load::Load;
 use crate::local_server::LocalServer;
-use crate::machine::resident_bytes;
-use crate::watch::Moment;
 
 /// Prefill loads as (transactions, keys each). The first fills the conflict index (16 million IDs in 256 MiB), the
 /// second the 2^20 retained outcomes. They are long enough to trigger images, which temporarily keep old state alive.

@@ -3,11 +3,12 @@
 //! Both sides get the same arrivals, bytes and two round trips. The echo is timed on the first, which like a commit
 //! comes at any moment: its second ones come just after a sync, and none come during a stall.
 
+use seriatim_load::error::Error;
+use seriatim_load::load::Load;
+
 use super::served::{echo_load, echoes, io};
 use super::{Pass, Round};
 use crate::baseline::echo::echo_open;
-use crate::error::Error;
-use crate::load::Load;
 use crate::local_server::LocalServer;
 
 /// Transactions in flight on each connection, at most: enough that arrivals never wait.

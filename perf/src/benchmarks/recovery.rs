@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use seriatim_load::error::Error;
 use seriatim_net::{Embedded, Options};
 use seriatim_wal::{BLOCK_BYTES, DiskOptions, DiskStorage, Log};
 
 use super::in_process::{Driver, WRITES};
 use super::{Pass, Round};
 use crate::baseline::cold_read::{files_of, make_cold, read};
-use crate::error::Error;
 use crate::local_server::scratch;
 
 /// Commits between restarts.

@@ -5,16 +5,16 @@ use std::time::{Duration, Instant};
 
 use seriatim_client::{Address, Answer};
 use seriatim_core::{ChangeId, ChangeSet, WritePointer};
+use seriatim_load::blocking_connection::BlockingConnection;
+use seriatim_load::connection::recorded::STORE;
+use seriatim_load::error::Error;
+use seriatim_load::load::Load;
+use seriatim_load::preload::BEGIN;
 use seriatim_net::BATCH_GRACE_MS;
 use seriatim_wire::{BatchReply, BatchRequest, RecordRequest};
 
 use super::{Pass, Round};
-use crate::blocking_connection::BlockingConnection;
-use crate::connection::recorded::STORE;
-use crate::error::Error;
-use crate::load::Load;
 use crate::local_server::LocalServer;
-use crate::preload::BEGIN;
 
 /// Bytes that a batch writes.
 const BYTES: u32 = 1_000;

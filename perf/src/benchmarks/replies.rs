@@ -2,9 +2,10 @@
 //!
 //! The baseline is a fixed byte budget.
 
+use seriatim_load::error::Error;
+use seriatim_load::load::{Kind, Load};
+
 use super::{Pass, Round};
-use crate::error::Error;
-use crate::load::{Kind, Load};
 use crate::local_server::LocalServer;
 
 /// Number of invalid transactions.

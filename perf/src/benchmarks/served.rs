@@ -7,17 +7,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use seriatim_load::cpu;
+use seriatim_load::error::Error;
+use seriatim_load::load::{Commits, Kind, Load};
+use seriatim_load::report::Report;
 use seriatim_wal::{DiskOptions, DiskStorage, Stallable};
 use tempfile::TempDir;
 
 use super::{Pass, Round};
 use crate::baseline::echo::{EchoLoad, EchoServer, echo};
 use crate::baseline::sync_write::{BLOCK_BYTES, Engine, SyncFile, SyncPath};
-use crate::cpu;
-use crate::error::Error;
-use crate::load::{Commits, Kind, Load};
 use crate::local_server::LocalServer;
-use crate::report::Report;
 
 /// A short run is retried, because a disk stall can leave it without any commit.
 const ATTEMPTS: u32 = 3;

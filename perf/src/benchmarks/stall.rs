@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use seriatim_load::error::Error;
+use seriatim_load::load::Load;
+use seriatim_load::watch::Phase;
 use seriatim_wal::{DiskOptions, DiskStorage, Stallable};
 
 use super::{Pass, Round};
-use crate::error::Error;
-use crate::load::Load;
 use crate::local_server::LocalServer;
-use crate::watch::Phase;
 
 /// Duration of the stall.
 const STALL: Duration = Duration::from_millis(900);

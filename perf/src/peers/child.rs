@@ -8,9 +8,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use seriatim_kit::{Port, Process};
+use seriatim_load::error::Error;
 use tempfile::TempDir;
 
-use crate::error::Error;
 use crate::local_server::scratch;
 
 /// Where a program's standard error goes. A pipe that nobody reads would block the program once it is full.

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 use seriatim_kit::Port;
+use seriatim_load::error::Error;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
@@ -14,7 +15,6 @@ use tonic_prost::ProstCodec;
 use super::child::{self, Running as Child};
 use super::tasks::{self, Round};
 use super::{Measured, ONE_ID, ONE_ID_CHAINED, Pair, Running, Shape};
-use crate::error::Error;
 
 const SERVER: &str = "etcd";
 /// Timeout for the first put: the members must first elect a leader.

@@ -6,12 +6,12 @@ use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use seriatim_kit::Process;
+use seriatim_load::cpu;
+use seriatim_load::error::Error;
 use tempfile::NamedTempFile;
 
 use super::child::{Running as Child, failed};
 use super::{EMPTY_ROUND, KEYS, Measured, Shape, WRITES};
-use crate::cpu;
-use crate::error::Error;
 
 pub(super) const JAVA: &str = "java";
 

@@ -6,10 +6,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use seriatim_load::error::Error;
+
 use super::child::{self, Running as Child};
 use super::generator::{Generator, JAVA};
 use super::{Measured, Pair, Running, Shape, TEN_IDS_CHAINED, WARM_UP, maven};
-use crate::error::Error;
 use crate::local_server::scratch;
 
 const OPTIONS: [&str; 5] = [

@@ -4,8 +4,9 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::{env, fs, io};
 
+use seriatim_load::error::Error;
+
 use super::child;
-use crate::error::Error;
 
 pub(super) const MAVEN: &str = "mvn";
 

@@ -6,10 +6,11 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use seriatim_load::error::Error;
+
 use self::lua::Lua;
 use super::child::{self, Running as Child};
 use super::{Measured, ONE_ID, ONE_ID_CHAINED, Pair, Running, Shape, TEN_IDS_CHAINED, TIMESTAMP};
-use crate::error::Error;
 
 const SERVER: &str = "redis-server";
 const BENCHMARK: &str = "redis-benchmark";

@@ -4,13 +4,13 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use serde::Serialize;
+use seriatim_load::cpu::Steal;
+use seriatim_load::error::Error;
 
 use super::generator::Generator;
 use super::java::{JIT_MAX, JIT_ROUNDS, TEPHRA};
 use crate::benchmarks::in_process::KEYS;
 use crate::benchmarks::{Sizes, Spread};
-use crate::cpu::Steal;
-use crate::error::Error;
 use crate::markdown::{Disturbance, STEAL, ratios, rounded, write_header};
 use crate::scenarios::{Measured, SCENARIOS, Scenario, WRITES};
 

@@ -5,14 +5,14 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
+use seriatim_load::error::Error;
+use seriatim_load::tally::histogram;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::LocalSet;
 
 use super::Measured;
 use super::child::failed;
 use crate::benchmarks::WARM_UP;
-use crate::error::Error;
-use crate::tally::histogram;
 
 /// How long the last replies may take.
 const DRAIN_MAX: Duration = Duration::from_secs(60);

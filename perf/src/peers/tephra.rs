@@ -16,9 +16,9 @@ use self::servers::Server;
 use super::generator::Generator;
 use super::java::{JIT_MAX, TEPHRA};
 use super::{Shape, WARM_UP};
-use crate::cpu::Steal;
-use crate::error::Error;
-use crate::machine::RunInfo;
+use seriatim_load::cpu::Steal;
+use seriatim_load::error::Error;
+use seriatim_load::machine::RunInfo;
 
 /// The JIT compilers' time after a server's start, in rounds, so that a trial with short rounds stays short.
 const JIT_ROUNDS: u32 = 8;

@@ -20,8 +20,8 @@ use super::blocks::BlockWriter;
 use super::catalog::{Catalog, ENTRIES_PREFIX, EntriesFile, Point, Stretch, is_backup};
 use super::retention::{self, Age, Reason};
 use super::writer::Writer;
-use crate::tables::lead::Lead;
-use crate::tables::progress::Progress;
+use crate::lead::Lead;
+use crate::progress::Progress;
 
 /// How often a long round saves its progress, and how often a follower begins a round.
 pub const SYNC_EVERY: Duration = Duration::from_secs(1);

@@ -22,7 +22,7 @@ use seriatim_kv::backup::EachRow;
 use seriatim_kv::{BoxError, Version};
 
 use super::catalog::Blocks;
-use crate::tables::files::{self, Damaged};
+use crate::files::{self, Damaged};
 
 const HEADER_BYTES: usize = 12;
 /// A block takes no further record once it has this size: 256 KiB.

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use seriatim_core::CommitNumber;
 use seriatim_core::feed::{FeedPosition, Timeline};
 
-use crate::tables::files::Damaged;
-use crate::tables::lead::Leads;
+use crate::files::Damaged;
+use crate::lead::Leads;
 
 pub const CATALOG: &str = "backup.json";
 pub const SPARE_CATALOG: &str = "backup-spare.json";

@@ -19,7 +19,7 @@ use super::appender::{Appender, IsStopping, SYNC_EVERY, another_database};
 use super::blocks::BlockWriter;
 use super::catalog::{COPY_PREFIX, CopyFile, Point, Stretch, file_name};
 use super::retention::Reason;
-use crate::tables::progress::Progress;
+use crate::progress::Progress;
 
 /// While others commit, the copy pauses for this many times as long as it has worked.
 const PAUSE_PER_WORK: u32 = 3;

@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 
 use seriatim_console::output::chain;
 use seriatim_kv::Db;
+use seriatim_values::format::size;
 
 use super::appender::{Appender, IsStopping, SYNC_EVERY, identify};
 use super::copying::{Copying, Interrupted};
 use super::retention::Reason;
 use super::update::Settings;
-use crate::format::size;
 
 /// The time between two rounds once nothing has been committed for as long. Such a round only records that the backup
 /// is still complete, and costs a write on the backup's disk and on the sequencer's.

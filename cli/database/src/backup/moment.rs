@@ -6,8 +6,7 @@ use seriatim_console::output::parse_id;
 use seriatim_core::CommitNumber;
 use seriatim_core::feed::FeedPosition;
 use seriatim_net::{Clock, SystemClock};
-
-use crate::time_arg::{TimeArg, TimeArgError};
+use seriatim_values::time_arg::{TimeArg, TimeArgError};
 
 /// A moment in the life of a database.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

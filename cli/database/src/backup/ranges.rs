@@ -5,9 +5,9 @@ use std::fmt;
 
 use serde::{Serialize, Serializer};
 use seriatim_core::feed::FeedPosition;
+use seriatim_values::format::utc;
 
 use super::catalog::{Catalog, EntriesFile, Point, Stretch};
-use crate::format::utc;
 
 /// The files that are known to be damaged, by name. A file of entries has its last intact entry, if there is one.
 pub type Damage = BTreeMap<String, Option<Point>>;

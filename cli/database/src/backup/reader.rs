@@ -16,16 +16,16 @@ use seriatim_console::output::note;
 use seriatim_core::WritePointer;
 use seriatim_kv::BoxError;
 use seriatim_kv::backup::{BackupSource, EachEntry, EachRow, Extent};
+use seriatim_values::format::utc;
 
 use super::blocks::BlockFile;
 use super::catalog::{CATALOG, Catalog, CopyFile, Point, SPARE_CATALOG, Stretch, is_backup};
 use super::moment::Moment;
 use super::ranges::{self, Damage};
 use crate::directory::require_directory;
-use crate::format::utc;
-use crate::tables::files::{Damaged, MANIFEST};
-use crate::tables::lead::Lead;
-use crate::tables::progress::Progress;
+use crate::files::{Damaged, MANIFEST};
+use crate::lead::Lead;
+use crate::progress::Progress;
 
 /// The directory of a backup, with its catalog as of the time at which it was opened.
 pub struct Backup {

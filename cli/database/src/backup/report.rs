@@ -4,12 +4,12 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
+use seriatim_values::format::size;
 
 use super::catalog::Catalog;
 use super::copying::Copied;
 use super::ranges::{Damage, Range, ranges_of};
 use super::retention::Reason;
-use crate::format::size;
 
 #[derive(Serialize, Debug)]
 pub struct Report {

@@ -6,9 +6,9 @@
 use std::str::FromStr;
 
 use serde::Serialize;
+use seriatim_values::time_arg::span_ms;
 
 use super::catalog::{Catalog, Cause, CopyFile, Stretch};
-use crate::time_arg::span_ms;
 
 /// Entries of less than this size never call for a new copy, however small the tables are: 4 MiB.
 const ENTRIES_BYTES_MIN: u64 = 4 << 20;

@@ -21,7 +21,7 @@ use super::report::Report;
 use super::retention::{self, Age, Reason};
 use super::update::{self, Settings};
 use super::{Backup, Damaged, Moment, Source, bring_up_to_date};
-use crate::tables::progress::Progress;
+use crate::progress::Progress;
 
 type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
 

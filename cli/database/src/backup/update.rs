@@ -20,7 +20,7 @@ use super::reader::Backup;
 use super::report::Report;
 use super::retention::{self, Age, Reason};
 use super::writer::{Locked, ask_for_round};
-use crate::tables::progress::Progress;
+use crate::progress::Progress;
 
 /// How long to wait for another writer whose catalog does not change.
 const OTHER_WRITER_WAIT: Duration = Duration::from_secs(15);

@@ -27,7 +27,7 @@ use super::catalog::{
     is_file_of_blocks,
 };
 use crate::directory::check_empty_except;
-use crate::tables::files::MANIFEST;
+use crate::files::MANIFEST;
 
 const LOCK: &str = "lock";
 const NEW_CATALOG: &str = "backup.json.new";

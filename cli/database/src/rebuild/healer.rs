@@ -18,8 +18,7 @@ use seriatim_kv::Db;
 use seriatim_kv::backup::BackupSource;
 use seriatim_kv::logged::rebuild::{self, Outcome, Progress, Rebuilt, Request, Stage};
 
-use super::report::list;
-use super::{inner_error, open_backup};
+use super::{inner_error, list, open_backup};
 
 /// How often the thread looks whether a loss was met.
 const LOOK_EVERY: Duration = Duration::from_millis(200);

@@ -11,6 +11,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use seriatim_client::{Client, ClientOptions};
 use seriatim_console::open_files::{OTHER_FILES, connections_beside};
 use seriatim_console::target::describe;
+use seriatim_console::token::random_token;
 use seriatim_kv::Db;
 use seriatim_net::table_admin::Sequencer;
 use seriatim_net::{Authenticator, ClusterStart, Embedded, Options, Server, ServerOptions, Tokens};
@@ -25,8 +26,7 @@ use super::lifecycle::Lifecycle;
 use super::log_directory::{Content, LogDirectory};
 use super::member_list::{ListedMember, MemberList, OwnMarks, SEQUENCER_PORT};
 use super::waiting::Waiting;
-use crate::tables::stores::Stores;
-use crate::token::random_token;
+use crate::stores::Stores;
 
 /// The flags that choose the sequencer's TCP addresses.
 const ADDRESS_FLAGS: &str = "--members, --sequencer-listen, --peers or --tephra";

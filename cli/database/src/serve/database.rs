@@ -11,8 +11,8 @@ use seriatim_server::serve::sequencer::Adjustable;
 use seriatim_server::serve::warnings::check_directory;
 
 use super::flags::{Mode, TableServerArgs};
-use crate::tables::rebuild::warn_of_namesakes;
-use crate::tables::stores::{Stores, open_or_create};
+use crate::rebuild::warn_of_namesakes;
+use crate::stores::{Stores, open_or_create};
 
 /// A database that is ready to be served.
 pub struct Database {

@@ -20,8 +20,8 @@ use seriatim_tables::TableLimits;
 
 use super::member_list::MemberList;
 use super::monitoring::MonitoringArgs;
-use crate::tables::backup::background::BackgroundArgs;
-use crate::tables::stores::{DurabilityArgs, Stores};
+use crate::backup::background::BackgroundArgs;
+use crate::stores::{DurabilityArgs, Stores};
 
 /// The default address of a table server.
 pub const ADDRESS: &str = TABLE_SERVER_ADDRESS;

@@ -36,7 +36,7 @@ use seriatim_wire::ErrorCode;
 use super::log_directory::{Content, LogDirectory};
 use super::member_list::{ListedMember, MemberList};
 use super::waiting::Waiting;
-use crate::tables::stores::Stores;
+use crate::stores::Stores;
 
 /// The sequencer IDs of the two kinds of waiting rooms. Real IDs are random.
 const EMPTY_ROOM: u128 = 1;

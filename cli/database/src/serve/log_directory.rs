@@ -12,7 +12,7 @@ use seriatim_quorum::raft::Memory;
 use seriatim_wal::{Inspection, OpenError, Recovered, SequencerId, create_private_file};
 
 use crate::directory::{check_empty_except, log_in, refuse_unfinished_restore};
-use crate::tables::stores::EXTERNAL_STORES_MARK;
+use crate::stores::EXTERNAL_STORES_MARK;
 
 /// A server that was just killed holds its directory until its last write has finished.
 const PREDECESSOR_GONE_AFTER: Duration = Duration::from_secs(1);

@@ -16,8 +16,8 @@ use super::flags::TableServerArgs;
 use super::lifecycle::Lifecycle;
 use super::started::{Started, write_started};
 use super::temporary::write_address;
-use crate::tables::rebuild::healer::Healer;
-use crate::tables::stores::Stores;
+use crate::rebuild::healer::Healer;
+use crate::stores::Stores;
 
 /// Everything that a table server has once its database is open.
 pub struct Running<'a> {

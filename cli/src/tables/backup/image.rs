@@ -10,16 +10,16 @@ use serde::Serialize;
 use seriatim_client::Client;
 use seriatim_console::output::{Outcome, escape};
 use seriatim_core::event::Event;
+use seriatim_database::directory::once_created;
+use seriatim_database::files::{self, Database, FORMAT, IMAGE, MANIFEST, Manifest, rows_file};
+use seriatim_database::progress::Progress;
+use seriatim_database::stores::{DurabilityArgs, Stores, require_database};
 use seriatim_kv::Db;
 use seriatim_net::SavedState;
+use seriatim_values::format::utc;
 
 use crate::args::CommonArgs;
-use crate::directory::once_created;
-use crate::format::utc;
-use crate::tables::files::{self, Database, FORMAT, IMAGE, MANIFEST, Manifest, rows_file};
 use crate::tables::holder::{DeadlineArgs, Holder};
-use crate::tables::progress::Progress;
-use crate::tables::stores::{DurabilityArgs, Stores, require_database};
 
 /// How often a backup tries to get its transaction and its image.
 const STARTS_MAX: u32 = 3;

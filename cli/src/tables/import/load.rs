@@ -10,13 +10,13 @@ use std::time::Instant;
 
 use clap::ValueEnum;
 use seriatim_console::output::{chain, escape};
+use seriatim_database::progress::Progress;
 use seriatim_kv::transfer::{self, Keys};
 use seriatim_kv::{BoxError, Db, RetryPolicy, RunOptions, Table, Tx};
 
 use super::report::{Found, Named};
 use super::spool::{Item, Sorted, Spool};
 use super::targets::name;
-use crate::tables::progress::Progress;
 
 /// While one waits for a sync, the others read and encode.
 const THREADS: usize = 4;

@@ -8,8 +8,8 @@ use seriatim_core::text::quote;
 pub use seriatim_kv::store::postgres::is_address;
 use seriatim_kv::store::postgres::{QueryColumn, query_rows};
 
-use crate::bytes::hex;
 use crate::tables::rows::columns::{ColumnArgs, Each, Problem, Record, Row};
+use seriatim_values::bytes::hex;
 
 struct Selected<'a> {
     columns: &'a [QueryColumn],

@@ -8,12 +8,12 @@ use std::path::Path;
 
 use clap::{Args, ValueEnum};
 use seriatim_core::text::quote;
+use seriatim_database::progress::Progress;
 use seriatim_kv::VALUE_BYTES_MAX;
 use seriatim_kv::store::redis::{Content, Field, PlainKey, plain_keys};
 
 use super::report::Skipped;
 use super::spool::Spool;
-use crate::tables::progress::Progress;
 use crate::tables::rows::columns::{Each, Row};
 
 const EXPIRING: &str = "time to live";

@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use clap::error::ErrorKind;
 use seriatim_console::small_file;
+use seriatim_database::progress::Progress;
 use seriatim_files::secret::printable;
 
 use super::postgres;
 use super::redis::{EXPIRES, RedisArgs};
 use super::report::{Report, Skipped};
-use crate::tables::progress::Progress;
 use crate::tables::rows::FileArgs;
 use crate::tables::rows::columns::{ColumnArgs, Each};
 

@@ -4,11 +4,11 @@ use std::io::{self, Write};
 
 use serde::Serialize;
 use seriatim_console::output::{escape, quoted};
+use seriatim_database::progress::bar;
+use seriatim_database::rebuild::list;
 use seriatim_kv::Table;
 use seriatim_kv::logged::rebuild::{Base, Damage, Gap, Outcome, Plan, Progress, Rebuilt, Stage};
-
-use crate::format::utc;
-use crate::tables::progress::bar;
+use seriatim_values::format::utc;
 
 /// The progress, which is printed once a second.
 #[derive(Serialize)]
@@ -130,12 +130,6 @@ impl Missing {
             counter_tables: names(Table::is_counters),
         }
     }
-}
-
-/// "partition 3", or "partitions 1, 3, 5".
-pub fn list(partitions: impl Iterator<Item = u16>) -> String {
-    let numbers = Vec::from_iter(partitions.map(|partition| partition.to_string()));
-    format!("partition{} {}", if numbers.len() == 1 { "" } else { "s" }, numbers.join(", "))
 }
 
 fn names(names: &[String]) -> String {

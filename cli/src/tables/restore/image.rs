@@ -12,17 +12,17 @@ use serde::Serialize;
 use seriatim_console::output::{Outcome, escape};
 use seriatim_core::feed::HolderKind;
 use seriatim_core::{Published, StoreName, WritePointer};
+use seriatim_database::directory::storage_in;
+use seriatim_database::files::{self, Database, IMAGE, Manifest, rows_file};
+use seriatim_database::progress::Progress;
+use seriatim_database::stores::Stores;
 use seriatim_kv::{Identity, Version, backup};
 use seriatim_net::{Clock, SavedState, SystemClock};
+use seriatim_values::format::utc;
 
 use super::RestoreArgs;
 use super::target::{Contents, Intended, Loading, Target, TargetDatabase};
 use crate::backup::restore::{mark_restored, reach};
-use crate::directory::storage_in;
-use crate::format::utc;
-use crate::tables::files::{self, Database, IMAGE, Manifest, rows_file};
-use crate::tables::progress::Progress;
-use crate::tables::stores::Stores;
 
 /// Rows are loaded in parts of this many, or of this many bytes.
 const PART_ROWS: usize = 8_192;

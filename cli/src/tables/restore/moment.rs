@@ -13,19 +13,19 @@ use rustix::rand::{GetRandomFlags, getrandom};
 use serde::{Serialize, Serializer};
 use seriatim_core::feed::FeedPosition;
 use seriatim_core::{CommitNumber, OUTCOMES_MAX_DEFAULT, Published};
+use seriatim_database::backup::Source;
+use seriatim_database::directory::storage_in;
+use seriatim_database::lead::Lead;
+use seriatim_database::progress::Progress;
+use seriatim_database::stores::Stores;
 use seriatim_kv::backup::{self, BackupSource, Loaded};
 use seriatim_kv::transfer::Selection;
 use seriatim_kv::{BoxError, Identity};
 use seriatim_net::{Clock, SavedState, SystemClock};
+use seriatim_values::format::utc;
 use seriatim_wire::SequencerId;
 
 use super::target::{Contents, Intended, Loading, Target, TargetDatabase};
-use crate::directory::storage_in;
-use crate::format::utc;
-use crate::tables::backup::Source;
-use crate::tables::lead::Lead;
-use crate::tables::progress::Progress;
-use crate::tables::stores::Stores;
 
 /// The moment of a backup that a command has read.
 #[derive(Clone, Copy, Serialize)]

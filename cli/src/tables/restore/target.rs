@@ -19,14 +19,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use seriatim_core::{CommitNumber, Published, WritePointer};
+use seriatim_database::directory::{check_empty_except, has_unfinished_restore, is_part, write_directory};
+use seriatim_database::stores::{Stores, is_mismatch};
 use seriatim_kv::backup::{self, LoggedRestore, RESTORE_JOURNAL};
 use seriatim_kv::{Db, Durability, FjallStore, Identity, Mismatch, StoreError};
 use seriatim_net::{Embedded, Options};
 use seriatim_wal::FileName;
 use seriatim_wire::SequencerId;
-
-use crate::directory::{check_empty_except, has_unfinished_restore, is_part, write_directory};
-use crate::tables::stores::{Stores, is_mismatch};
 
 /// The folders of an embedded database.
 const STORE: &str = "store";

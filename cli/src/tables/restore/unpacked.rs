@@ -13,6 +13,10 @@ use std::path::{Path, PathBuf};
 use std::thread;
 
 use seriatim_console::output::chain;
+use seriatim_database::backup::Source;
+use seriatim_database::directory::temp_dir_or_default;
+use seriatim_database::lead::Lead;
+use seriatim_database::stores::{History, Place};
 use seriatim_kv::Db;
 use seriatim_kv::backup::BackupSource;
 use seriatim_kv::transfer::Selection;
@@ -20,10 +24,6 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use super::moment::{AsOf, Purpose, restore_source, target_for};
-use crate::directory::temp_dir_or_default;
-use crate::tables::backup::Source;
-use crate::tables::lead::Lead;
-use crate::tables::stores::{History, Place};
 
 /// The start of the names of the temporary directories.
 const PREFIX: &str = "seriatim-unpacked-";

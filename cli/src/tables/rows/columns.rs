@@ -5,8 +5,7 @@ use std::borrow::Cow;
 use clap::Args;
 use seriatim_core::POINTERS_PER_MS;
 use seriatim_core::text::quote;
-
-use crate::bytes::from_hex;
+use seriatim_values::bytes::from_hex;
 
 pub const NULL: &str = "a key or a value cannot be null: fill it in, or remove the row";
 

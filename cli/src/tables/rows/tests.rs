@@ -3,11 +3,11 @@
 use std::io::{Cursor, Write};
 
 use clap::Parser;
+use seriatim_values::bytes::from_hex;
 use zip::write::{SimpleFileOptions, ZipWriter};
 
 use super::counter::DecimalMark;
 use super::*;
-use crate::bytes::from_hex;
 
 #[derive(Parser)]
 struct Flags {

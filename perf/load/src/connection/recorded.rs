@@ -10,7 +10,7 @@ use crate::error_kind;
 use crate::tally::Tally;
 
 /// The name of the fictitious store.
-pub(crate) const STORE: &str = "bench";
+pub const STORE: &str = "bench";
 
 /// A batch that awaits the reply to either request.
 #[derive(Debug)]

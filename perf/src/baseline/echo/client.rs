@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
 use mio::{Events, Poll, Token};
+use seriatim_load::arrivals::Arrivals;
+use seriatim_load::keys::Keys;
+use seriatim_load::load::Load;
+use seriatim_load::server_driver::POLL_INTERVAL;
+use seriatim_load::tally::{histogram, record};
+use seriatim_load::timer::Timer;
 
 use super::{EchoLoad, Echoed, End, FRAME_BYTES_MIN, UNSYNCED, put_frame};
-use crate::arrivals::Arrivals;
-use crate::keys::Keys;
-use crate::load::Load;
-use crate::server_driver::POLL_INTERVAL;
-use crate::tally::{histogram, record};
-use crate::timer::Timer;
 
 const TIMER: Token = Token(usize::MAX);
 

@@ -8,12 +8,12 @@ use std::fmt::Display;
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
+use seriatim_load::error::Error;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 
 use super::SERVER;
-use crate::error::Error;
 use crate::peers::child::{Running as Child, failed};
 use crate::peers::tasks::{self, Round};
 use crate::peers::{KEYS, Measured, Running, Shape, WRITES};

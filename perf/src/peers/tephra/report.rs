@@ -4,10 +4,10 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use serde::Serialize;
+use seriatim_load::error::Error;
+use seriatim_load::machine::RunInfo;
 
 use crate::benchmarks::Spread;
-use crate::error::Error;
-use crate::machine::RunInfo;
 use crate::markdown::{Disturbance, rounded, write_header};
 use crate::peers::generator::Window;
 use crate::peers::{Measured, WRITES};

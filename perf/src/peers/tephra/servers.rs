@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
+use seriatim_load::error::Error;
 use tempfile::TempDir;
 
 use super::Options;
-use crate::error::Error;
 use crate::local_server::{scratch, scratch_in};
 use crate::peers::child::{self, Running as Child, failed};
 use crate::peers::generator::{Generator, JAVA};

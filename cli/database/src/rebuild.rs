@@ -1,0 +1,47 @@
+//! What `tables rebuild` shares with a table server, which rebuilds a missing partition by itself (`rebuild/healer.rs`).
+
+pub(crate) mod healer;
+
+use std::error::Error;
+use std::path::Path;
+
+use seriatim_kv::Db;
+use seriatim_kv::logged::rebuild::{self, Namesakes, RebuildError};
+
+use crate::backup::{Backup, Moment, Source};
+
+/// Warns if `db` may have been created by mistake, in empty stores that were meant for another database. That is no
+/// reason to refuse: the databases of one sequencer may well give their stores the same names.
+pub fn warn_of_namesakes(db: &Db) {
+    let Ok(Namesakes { own, others }) = rebuild::namesakes(db) else { return };
+    if others.is_empty() {
+        return;
+    }
+    let others = Vec::from_iter(others.iter().map(ToString::to_string)).join(", ");
+    tracing::warn!(
+        "these stores hold database {own}, and the sequencer has another database at other addresses: {others}. If you \
+         meant the other database, correct the addresses. Only if {own} was created by mistake, in the replacements \
+         for lost stores: export its rows, stop its table servers, run `seriatim feed remove {own} --yes`, empty these \
+         stores, and run `seriatim tables rebuild`"
+    );
+}
+
+/// A backup up to its newest moment.
+pub fn open_backup(directory: &Path) -> Result<Source, Box<dyn Error>> {
+    Backup::open(directory)?.at(&Moment::default())
+}
+
+/// The error that a [`RebuildError`] merely wraps, by whose type the exit code is chosen.
+pub fn inner_error(error: RebuildError) -> Box<dyn Error> {
+    match error {
+        RebuildError::Database(error) => error.into(),
+        RebuildError::Backup(error) => error,
+        error => error.into(),
+    }
+}
+
+/// "partition 3", or "partitions 1, 3, 5".
+pub fn list(partitions: impl Iterator<Item = u16>) -> String {
+    let numbers = Vec::from_iter(partitions.map(|partition| partition.to_string()));
+    format!("partition{} {}", if numbers.len() == 1 { "" } else { "s" }, numbers.join(", "))
+}
