@@ -13,8 +13,8 @@
 //!
 //! **Steady counts.** The machine may be so busy that the server stalls for seconds. Three things keep that from
 //! changing a count. Requests arrive in rounds of 64 in one write, so the server's batches have a fixed size. The
-//! commits of a sample are applied together, so the applier's steps have a fixed size too. And the server's timers only
-//! ever add instructions, so the lowest of several samples is reported.
+//! commits of a sample are applied together, so the applier's steps have a fixed size too. And the median of several
+//! samples is reported, so the timers that fire during one stall do not count.
 #![forbid(unsafe_code)]
 
 mod bank;
@@ -33,7 +33,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const TRANSFER_SAMPLES: usize = 3;
 const GET_SAMPLES: usize = 50;
-/// A sample of gets is short, so that some samples pass with hardly any timer.
+/// A sample of gets is short, so that most samples pass with hardly any timer.
 const GETS_PER_SAMPLE: usize = 10 * DEPTH;
 
 fn main() {
@@ -72,7 +72,7 @@ fn count_transfer(counter: &mut Counter, bank: &mut Bank) -> u64 {
         }
     }
     eprintln!("samples of a transfer: {counts:?}");
-    counts.into_iter().min().expect("the store takes all writes of some sample as overwrites")
+    median(counts).expect("the store takes all writes of some sample as overwrites")
 }
 
 /// The instructions of a get outside a transaction. These gets also check every balance that the transfers have left.
@@ -84,7 +84,11 @@ fn count_get(counter: &mut Counter, bank: &mut Bank) -> u64 {
         bank.check_balances(sample);
         counts.push(counter.take_instructions() / GETS_PER_SAMPLE as u64);
     }
+    median(counts).expect("there are samples")
+}
+
+/// The middle count. Of an even number of counts, it is the higher of the two in the middle.
+fn median(mut counts: Vec<u64>) -> Option<u64> {
     counts.sort_unstable();
-    eprintln!("samples of a get: lowest {}, median {}", counts[0], counts[GET_SAMPLES / 2]);
-    counts[0]
+    counts.get(counts.len() / 2).copied()
 }
