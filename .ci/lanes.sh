@@ -2,14 +2,15 @@
 # Runs the parts of `.ci/run`. A lane is a list of parts that run one after another, and all lanes run side by side. A failed part stops
 # only the parts that need it, so one run reports every failure.
 #
-# Lanes share their state through the scratch directory: `results/PART` appears when a part has ended, and contains `passed`, `skipped`,
-# `FAILED`, `blocked` (a part that it needs has failed) or `unwanted` (other parts were named).
+# Lanes share their state through the scratch directory: `results/PART` appears when a part has ended, and contains `passed`,
+# `FAILED`, `blocked` (a part that it needs has failed) or `unwanted` (other parts were named, or only the full run has the part).
 
 started=$SECONDS
 scratch=$(mktemp -d)
 mkdir "$scratch"/{results,output}
 lanes=()
 wanted=()
+is_full=false
 
 stop_lanes() {
     local process
@@ -88,27 +89,9 @@ part() { # part NAME [COMMAND...]; the default command is NAME
     end_part "$name" "$result" $((SECONDS - from)) $(($(processor_seconds "$shell") - before))
 }
 
-# A part whose result follows from its input files alone. It is skipped if exactly these inputs have passed before.
-deterministic_part() { # deterministic_part NAME 'PATHSPEC...' [COMMAND...]
-    local name=$1 inputs record
-    # A run of named parts may use binaries that are older than the inputs, so it neither reads nor writes records.
-    if ((${#wanted[@]} > 0)); then
-        part "$name" "${@:3}"
-        return
-    fi
-    read -r -d '' -a inputs <<<"$2" || true
-    record=$(record_of "$name" "${inputs[@]}")
-    if [ -e "$record" ]; then
-        echo "== $name is skipped: the same inputs passed on $(date -r "$record" '+%F at %R'); --cold runs it"
-        end_part "$name" skipped
-        return
-    fi
-    part "$name" "${@:3}"
-    # An input may have been edited while the part ran.
-    if grep -q passed "$scratch/results/$name" && [ -n "$record" ] && [ "$record" = "$(record_of "$name" "${inputs[@]}")" ]; then
-        mkdir -p "${record%/*}"
-        : >"$record"
-    fi
+# A part that runs only in `.ci/run full`, or if it is named.
+full_part() { # full_part NAME [COMMAND...]
+    if $is_full || ((${#wanted[@]} > 0)); then part "$@"; else end_part "$1" unwanted; fi
 }
 
 # Waits for all lanes, and prints the end of each failed part's output and the table of minutes. Fails if a part or a lane has failed.
@@ -132,6 +115,6 @@ finish_lanes() {
         cat "$table"
     done
     cat "$scratch/remarks" 2>/dev/null || true
-    printf '\n%-14s %s of 45\n' all "$(minutes $((SECONDS - started)))"
+    printf '\n%-14s %s\n' all "$(minutes $((SECONDS - started)))"
     return "$code"
 }
