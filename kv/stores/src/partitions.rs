@@ -61,11 +61,11 @@ pub use self::scan::{Scanned, StoreScan, scan_each_partition};
 use super::{Page, PageLimits, Row, StoreError, Versions};
 
 // The names of the operations, as they appear in the message of a `StoreError`.
-pub(super) const CREATE: &str = "create a logged database";
-pub(super) const APPLY: &str = "apply a step";
-pub(super) const READ: &str = "read a partition";
-pub(super) const ADD: &str = "add a partition";
-pub(super) const REPLACE: &str = "replace a header";
+pub const CREATE: &str = "create a logged database";
+pub const APPLY: &str = "apply a step";
+pub const READ: &str = "read a partition";
+pub const ADD: &str = "add a partition";
+pub const REPLACE: &str = "replace a header";
 pub const CONFIRM: &str = "confirm its positions";
 
 /// The number of a partition.
@@ -519,7 +519,7 @@ pub trait Partitions: Send + Sync {
 pub struct StoreIsLogged;
 
 impl StoreIsLogged {
-    pub(super) fn refusal(action: &'static str) -> StoreError {
+    pub fn refusal(action: &'static str) -> StoreError {
         StoreError::Refused { action, source: StoreIsLogged.into() }
     }
 }

@@ -141,7 +141,7 @@ pub struct Commits {
 
 impl Commits {
     /// Commits that are chained or not, with this many bytes of writes.
-    pub fn new(chained: bool, feed_bytes: u32) -> Commits {
+    pub const fn new(chained: bool, feed_bytes: u32) -> Commits {
         Commits { chained, feed_bytes }
     }
 

@@ -34,7 +34,7 @@ const WAYS: [(Engine, SyncPath); 4] = [
 const PROBE_ROUNDS: u32 = 3;
 const PROBE_WRITES: u64 = 100;
 /// The commits of P23.
-const WITH_WRITES: Commits = Commits { chained: false, feed_bytes: 100 };
+const WITH_WRITES: Commits = Commits::new(false, 100);
 /// The commits of a round of P23/syncs: enough that the creation and the last release of the feed do not matter.
 const COUNTED_COMMITS: u64 = 1_000;
 
