@@ -12,7 +12,7 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use clap::builder::PossibleValuesParser;
+use clap::builder::{PossibleValue, PossibleValuesParser};
 use seriatim_sim::{
     BUGS, Bug, CLUSTER_BUGS, Campaign, HOT_KEY_BUGS, LOGGED_BUGS, Outcome, RunOptions, Tally, bugs_of_cluster,
 };
@@ -65,10 +65,14 @@ struct Arguments {
     quiet: bool,
 }
 
+/// The name of each injected bug, with its description for `--help`.
 fn bug_names() -> PossibleValuesParser {
-    let names = BUGS.iter().chain(CLUSTER_BUGS).map(|(name, _, _)| *name);
-    let names = names.chain(HOT_KEY_BUGS.iter().map(|(name, _, _)| *name));
-    PossibleValuesParser::new(names.chain(LOGGED_BUGS.iter().map(|(name, _, _)| *name)).chain(["all"]))
+    fn described<B>((name, _, description): &(&'static str, B, &'static str)) -> PossibleValue {
+        PossibleValue::new(name).help(description)
+    }
+    let bugs = BUGS.iter().chain(CLUSTER_BUGS).map(described);
+    let bugs = bugs.chain(HOT_KEY_BUGS.iter().map(described)).chain(LOGGED_BUGS.iter().map(described));
+    PossibleValuesParser::new(bugs.chain([PossibleValue::new("all")]))
 }
 
 /// The first error in writing to standard output, other than a closed pipe.
