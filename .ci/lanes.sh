@@ -62,7 +62,7 @@ is_wanted() { ((${#wanted[@]} == 0)) || [[ " ${wanted[*]} " == *" $1 "* ]]; }
 
 end_part() { # end_part NAME RESULT [SECONDS PROCESSOR_SECONDS]
     if [ "$2" != unwanted ]; then
-        printf '%-14s %-8s %s %s %s\n' "$1" "$2" "$(minutes "${3:-0}")" "$(minutes "${4:-0}")" "$(minutes $((SECONDS - started)))" \
+        printf '%-16s %-8s %s %s %s\n' "$1" "$2" "$(minutes "${3:-0}")" "$(minutes "${4:-0}")" "$(minutes $((SECONDS - started)))" \
             >>"$scratch/table-$lane"
     fi
     echo "$2" >"$scratch/results/$1"
@@ -115,6 +115,6 @@ finish_lanes() {
         cat "$table"
     done
     cat "$scratch/remarks" 2>/dev/null || true
-    printf '\n%-14s %s\n' all "$(minutes $((SECONDS - started)))"
+    printf '\n%-16s %s\n' all "$(minutes $((SECONDS - started)))"
     return "$code"
 }

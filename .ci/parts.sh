@@ -16,27 +16,30 @@ each_client() {
     for language in java go node; do "clients/$language/check" "$@"; done
 }
 
-# All five clients on one store of accounts, under kills.
+# All five clients on one store of accounts, under kills. A busy machine can stall any process for seconds.
 accounts() {
-    local code=0
-    # A busy machine can stall any process for seconds.
     verify/conformance/bank.py --secs 20 --kill-every 1.5 --lateness-max-ms 10000
     verify/conformance/bank.py --secs 20 --kill-every 8 --lateness-max-ms 10000 --bad-network --no-build
-    verify/conformance/bank.py --clients go --secs 20 --lateness-max-ms 10000 --inject-bug undeclared-write --no-build || code=$?
-    ((code == 3))
 }
 
 # The same through two table servers, over a cluster and three stores; then a job queue, and the example application.
 tables() {
-    local code=0
     verify/conformance/table_bank.py --secs 15 --kill-every 0.5 --no-build
-    verify/conformance/table_bank.py --clients go --secs 20 --inject-bug half-transfer --no-build || code=$?
-    ((code == 3))
     verify/conformance/job_queue.py --secs 4
-    code=0
-    verify/conformance/job_queue.py --secs 1 --inject-bug no-lease-check || code=$?
-    ((code == 3))
     examples/shop/check
+}
+
+# Each of those three programs must find its injected bug.
+bank_bugs() {
+    finds_bug verify/conformance/bank.py --clients go --secs 20 --lateness-max-ms 10000 --inject-bug undeclared-write --no-build
+    finds_bug verify/conformance/table_bank.py --clients go --secs 20 --inject-bug half-transfer --no-build
+    finds_bug verify/conformance/job_queue.py --secs 1 --inject-bug no-lease-check
+}
+
+finds_bug() { # finds_bug COMMAND...
+    local code=0
+    "$@" || code=$?
+    ((code == 3))
 }
 
 # The StatefulSet's command, probes and start-up order, with local processes.
@@ -51,22 +54,29 @@ kubernetes() {
     "$interpreter" packaging/kubernetes/check_tables.py
 }
 
-# Deterministic simulation with fixed seeds. Longer runs try new seeds, and their findings become tests.
-# `verify/sim/tests` verifies that it finds every injected bug.
+# 500 fixed seeds, half of them with a logged database.
 simulation() {
-    # The tests have run the first 200 seeds.
-    "$sim" --first-seed 201 --seeds 2800
-    "$sim" --seeds 100 --twice --quiet
-    "$sim" --frames 100000
+    "$sim" --seeds 200 --quiet
+    "$sim" --nodes 3 --seeds 50 --quiet
+    "$sim" --logged --seeds 200 --quiet
+    "$sim" --logged --nodes 3 --seeds 50 --quiet
 }
 
-# Simulated clusters of one to five members.
-clusters() {
-    "$sim" --nodes 1 --seeds 40 --quiet
-    "$sim" --nodes 2 --seeds 40 --quiet
-    "$sim" --nodes 3 --seeds 240 --quiet
-    "$sim" --nodes 5 --seeds 30 --quiet
-    "$sim" --nodes 3 --seeds 20 --twice --quiet
+# Seeds that no earlier run has tried, also with clusters of other sizes. A seed that fails here becomes a test.
+new_seeds() {
+    local first=${SERIATIM_FIRST_SEED:-$(($(date +%s) * 10000))}
+    local search=("$sim" --quiet --first-seed "$first")
+    echo "to repeat: SERIATIM_FIRST_SEED=$first .ci/run new-seeds"
+    "${search[@]}" --seeds 2800
+    "${search[@]}" --seeds 100 --twice
+    "${search[@]}" --logged --seeds 200
+    "${search[@]}" --nodes 1 --seeds 40
+    "${search[@]}" --nodes 2 --seeds 40
+    "${search[@]}" --nodes 3 --seeds 240
+    "${search[@]}" --nodes 5 --seeds 30
+    "${search[@]}" --nodes 3 --seeds 20 --twice
+    "${search[@]}" --nodes 3 --logged --seeds 50
+    "$sim" --frames 100000
 }
 
 # Contended transactions under faults, verified by the history checker.
@@ -115,11 +125,15 @@ shards() {
     must_fail shards --secs 16 --kill-every 60 --inject-bug late-applier
 }
 
-# Logged databases while replicas that lag are promoted, which a direct one does not survive; then a consumer of the feed.
+# A logged database while replicas that lag are promoted.
 logged() {
-    local -x SERIATIM_REDIS_SERVER
-    SERIATIM_REDIS_SERVER=$(.ci/redis-server)
+    local -x SERIATIM_REDIS_SERVER=$valkey
     "$seriatim" check logged --secs 15 --kill-every 2 --rate 200 --extended-calls -o json
+}
+
+# The same on the other kinds of store, and on a direct database, which does not survive it; then a consumer of the feed.
+stores() {
+    local -x SERIATIM_REDIS_SERVER=$valkey
     # This mostly waits for replicas that are away. The run beside it has time for an upgrade meanwhile.
     "$seriatim" check logged --secs 1 --kill-every 1 --rate 100 --shards 1 --nodes 1 --maintenance -o json &
     local maintenance=$!
@@ -138,8 +152,7 @@ logged() {
 # The history checker must find an injected bug in each of the extended calls. `logged` has the run without a bug.
 extended() {
     local bug run runs=() code=0
-    local -x SERIATIM_REDIS_SERVER TMPDIR=$scratch
-    SERIATIM_REDIS_SERVER=$(.ci/redis-server)
+    local -x SERIATIM_REDIS_SERVER=$valkey TMPDIR=$scratch
     # These mostly wait for a replica and for timeouts.
     for bug in reverse-page-skips-row range-delete-spares-last clearing-unmarked expiry-by-snapshot fine-prefix-unread; do
         must_fail logged --secs 1 --kill-every 1 --accounts 32 --shards 1 --nodes 1 --extended-calls --inject-bug "$bug" |
@@ -158,8 +171,7 @@ mistakes() {
 # A wrong delete, a wiped store and a lost sequencer under load. The three drills mostly wait for backups and stores.
 recovery() {
     local store drill drills=() code=0
-    local -x SERIATIM_REDIS_SERVER
-    SERIATIM_REDIS_SERVER=$(.ci/redis-server)
+    local -x SERIATIM_REDIS_SERVER=$valkey
     for store in embedded cluster postgres; do
         "$seriatim" check recovery --store "$store" --secs 1 --moments 2 -o json &
         drills+=($!)
@@ -249,7 +261,7 @@ bench() {
 # A build of the workspace turns on every feature that one of its crates wants, which hides code that needs one without saying so.
 features() {
     local crate
-    for crate in core wal quorum engine net client kv tables perf; do
+    for crate in core wal quorum engine net client stores kv tables load perf database; do
         cargo check --quiet -p "seriatim-$crate" --no-default-features
     done
     cargo check --quiet -p seriatim-kv --no-default-features --features embedded,fjall
