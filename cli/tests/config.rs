@@ -39,6 +39,33 @@ fn flag_overrides_environment_overrides_file() {
 }
 
 #[test]
+fn address_is_refused_wherever_a_path_is_expected() {
+    let directory = tempfile::tempdir().unwrap();
+    let run_there = |line: &str| Ended::after(command(line).current_dir(&directory));
+    for line in [
+        "tables init --data s3://bucket/shop",
+        "tables init --data s3:/bucket/shop",
+        "tables init --data 127.0.0.1:7650",
+        "tables init --data localhost:7650",
+        "tables serve --listen 127.0.0.1:0 --backup-to s3://bucket/shop",
+        "tables backup --data shop --to backup@vault:/shop",
+        "tables export --data shop --to gs://bucket/shop.jsonl",
+        "backup create --data shop --to file:///backup",
+    ] {
+        run_there(line).fails(2, "this is an address");
+    }
+    run_with("config tables show", &[("SERIATIM_TABLES_BACKUP_TO", "s3://bucket/shop")]).fails(2, "this is an address");
+    assert!(check("data = \"s3://bucket/shop\"").errors.contains("this is an address"));
+    assert_eq!(directory.path().read_dir().unwrap().count(), 0);
+
+    // The way out that the message names also reaches a folder that an earlier release has created.
+    run_there("tables init --data ./s3://bucket/shop").prints(0, "");
+    assert!(directory.path().join("s3:/bucket/shop/log").is_dir());
+    run_there("tables status --data s3://bucket/shop").fails(2, "put ./ before");
+    run_there("tables init --data shop-12:30").prints(0, "");
+}
+
+#[test]
 fn flag_overrides_conflicting_file_settings() {
     let file = file("storage = \"disk\"\ncluster-init = true\n");
     let path = file.path().to_str().unwrap();

@@ -3,7 +3,9 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
+use seriatim_core::text::with_causes;
 use seriatim_kv::{Db, Durability, FjallStore};
+use seriatim_net::{Embedded, Options};
 
 #[test]
 fn new_directories_are_private_and_existing_ones_unchanged() {
@@ -70,4 +72,18 @@ fn cleaning_releases_the_hold_on_a_private_sequencer() {
     drop(sequencer);
     Db::open(&root).unwrap().clean_pass(&mut |_| std::ops::ControlFlow::Continue(())).unwrap();
     assert!(!log().remove_store(&seriatim_kv::StoreName::new("unregistered writers").unwrap()).unwrap());
+}
+
+#[test]
+fn address_never_becomes_a_directory() {
+    let address = "redis://127.0.0.1:1/shop";
+    let refusals = [
+        Db::open(address).err().map(|error| with_causes(&error)),
+        FjallStore::open(address, Durability::Sync).err().map(|error| with_causes(&error)),
+        Embedded::open(address, &Options::default()).err().map(|error| with_causes(&error)),
+    ];
+    assert!(fs::remove_dir_all("redis:").is_err(), "the address has become a directory");
+    for refusal in refusals {
+        assert!(refusal.as_ref().is_some_and(|why| why.contains("this is an address")), "{refusal:?}");
+    }
 }
