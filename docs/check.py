@@ -32,19 +32,19 @@ from perf import charts
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
 OTHERS = ("README.md", "ARCHITECTURE.md", "examples/shop/README.md", "CONTRIBUTING.md", "formats/wire/PROTOCOL.md", "wal/FORMAT.md", "verify/history/FORMAT.md",
-          "formats/tephra/PROTOCOL.md", "benches/README.md", "clients/python/README.md", "packaging/README.md",
+          "formats/tephra/PROTOCOL.md", "benches/README.md", "clients/python/README.md",
           "clients/java/README.md", "clients/go/README.md", "clients/node/README.md", "verify/conformance/ADAPTER.md",
           "verify/TESTS.md", "formats/wire/TABLES.md", "verify/README.md", "verify/compat/README.md", "kv/FORMAT.md", "perf/RESULTS.md",
           "client/SEQUENCER.md", "clients/python/SEQUENCER.md", "clients/java/SEQUENCER.md", "clients/go/SEQUENCER.md",
           "clients/node/SEQUENCER.md")  # fmt: skip
-TROUBLESHOOTING = (DOCS / "failures.md", DOCS / "errors.md")
+TROUBLESHOOTING = DOCS / "failures.md"
 # A message states its own next step if a clause starts with one of these verbs, or if it says what is expected.
 REMEDIES = """begin call change check choose commit connect correct delete empty end fix free give join keep let list lower name open
     pass promote put raise read remove repeat restore restrict retry run serve start stop take try upgrade use wait write""".split()
 NEXT_STEP = re.compile(
     rf"[:;,.] (?:{'|'.join(REMEDIES)}) |: `seriatim |\bmust (?:be|have) |^expected |, or write |did you mean", re.IGNORECASE
 )
-# Files with user-facing errors. A message without a next step needs a row in one of the pages above.
+# Files with user-facing errors. A message without a next step needs a row in the page above.
 MESSAGES = """engine/src/failure.rs net/src/transport/tokens.rs net/src/transport/rights.rs
     net/src/transport/tls.rs wal/src/error.rs wal/src/options.rs client/src/error.rs
     client/src/context/failure.rs client/src/context/executor.rs client/src/config/tls.rs client/src/config/address.rs
@@ -134,6 +134,9 @@ def check_summary() -> Iterator[str]:
         yield f"docs/SUMMARY.md does not list {name}"
     for name in sorted(listed - there):
         yield f"docs/SUMMARY.md lists {name}, which does not exist"
+    for old, new in re.findall(r'^"/(\S+)\.html" = "(\S+)\.html"', (DOCS / "book.toml").read_text(), re.MULTILINE):
+        if f"{old}.md" in listed or f"{new}.md" not in listed:
+            yield f"docs/book.toml: the redirect of {old}.html must lead from a removed page to a listed page"
 
 
 def unescaped(literal: str) -> str:
@@ -168,11 +171,11 @@ def errors() -> Iterator[tuple[Path, str]]:
 
 def check_messages() -> Iterator[str]:
     """Reports alarms without a row, and errors and log warnings with neither a row nor a next step of their own."""
-    handbook = " ".join(word for page in TROUBLESHOOTING for word in page.read_text().split())
+    handbook = " ".join(TROUBLESHOOTING.read_text().split())
     for file, literal in (*errors(), *warnings()):
         message = unescaped(literal)
         if not NEXT_STEP.search(message) and not is_documented(message, handbook):
-            yield f"{file}: add the next step to this message, or a row to docs/failures.md or docs/errors.md: {message}"
+            yield f"{file}: add the next step to this message, or a row to docs/failures.md: {message}"
     alarms = set(re.findall(r'(?:=>|name:) "([a-z_]+)"', (ROOT / "formats/wire/src/alarm.rs").read_text()))
     rows = set(re.findall(r"\| `([a-z_]+)` \|", handbook))
     for name in sorted(alarms ^ rows):
@@ -183,11 +186,10 @@ def check_rows() -> Iterator[str]:
     """Reports rows that quote, in their first cell, words that no source contains."""
     files = (file for folder in PRODUCT for file in (ROOT / folder).rglob("*.rs") if "src" in file.relative_to(ROOT).parts)
     source = "".join(unescaped(file.read_text()) for file in files)
-    for page in TROUBLESHOOTING:
-        for cell in re.findall(r"^\| (.*?) \|", page.read_text(), re.MULTILINE):
-            for quoted in re.findall(r"`([^`]+)`", cell):
-                if not all(piece.strip(" ,()") in source for piece in re.split(r"[…:;]", quoted)):
-                    yield f"{page.relative_to(ROOT)}: no source has the message `{quoted}`"
+    for cell in re.findall(r"^\| (.*?) \|", TROUBLESHOOTING.read_text(), re.MULTILINE):
+        for quoted in re.findall(r"`([^`]+)`", cell):
+            if not all(piece.strip(" ,()") in source for piece in re.split(r"[…:;]", quoted)):
+                yield f"docs/failures.md: no source has the message `{quoted}`"
 
 
 def check_charts() -> Iterator[str]:
@@ -224,8 +226,7 @@ class Runner:
         first_line = block.text.splitlines()[0]
         if "stores.toml" in first_line:
             return None  # Reading a stores file would connect to its stores.
-        is_for_tables = "tables.toml" in first_line or block.page.name == "table-server.md"
-        config = ["config", "tables"] if is_for_tables else ["config"]
+        config = ["config", "tables"] if "tables.toml" in first_line else ["config"]
         file = self.directory / "checked.toml"
         file.write_text(block.text)
         # `config check` would require the files named in the settings to exist.
@@ -321,24 +322,20 @@ def check_blocks(every: list[Block], runner: Runner) -> Iterator[Optional[str]]:
                     yield (runner.line if block.page.name == "start.md" else runner.parse)(block.where(), line[2:])
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seriatim", type=Path, default=ROOT / "target/release/seriatim", help="the binary to run")
-    parser.add_argument("--cargo", action="store_true", help="also run the commands that build with cargo")
-    arguments = parser.parse_args()
-    binary = arguments.seriatim.resolve()
-    if not binary.exists():
-        parser.error(f"{binary} does not exist: build it with `cargo build --release`, or name one with --seriatim")
-
-    pages = sorted(DOCS.glob("*.md")) + [ROOT / name for name in OTHERS]
-    every = [block for page in pages for block in blocks(page)]
+def check_text(pages: list[Path]) -> list[str]:
+    """The findings of all checks that need no server."""
     wrong = [*check_links(pages), *check_summary(), *check_messages(), *check_rows(), *check_charts()]
-    wrong += [*check_tables(pages), *check_subjects(), *check_languages()]
+    return [*wrong, *check_tables(pages), *check_subjects(), *check_languages()]
+
+
+def check_examples(every: list[Block], binary: Path, with_cargo: bool) -> list[str]:
+    """Starts both servers on the addresses that the pages name, and tries the blocks with them."""
+    wrong: list[str] = []
     with tempfile.TemporaryDirectory(prefix="seriatim-docs-") as name:
         directory = Path(name)
         server = Server(binary, directory / "data", address=ADDRESS).start()
         try:
-            runner = Runner(binary, server, directory, arguments.cargo)
+            runner = Runner(binary, server, directory, with_cargo)
             with TableServer(binary, directory / "tables", address=TABLES_ADDRESS).start():
                 wrong += filter(None, check_blocks(every, runner))
             for file, config in SETTINGS.items():
@@ -347,6 +344,24 @@ def main() -> int:
             code = server.stop(signal.SIGINT)
         if code != 0:
             wrong.append(f"the server exited with {code}: {server.log.read_text()}")
+    return wrong
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--seriatim", type=Path, default=ROOT / "target/release/seriatim", help="the binary to run")
+    parser.add_argument("--cargo", action="store_true", help="also run the commands that build with cargo")
+    parser.add_argument("--text", action="store_true", help="check only the text, which needs no binary")
+    arguments = parser.parse_args()
+    binary = arguments.seriatim.resolve()
+    if not arguments.text and not binary.exists():
+        parser.error(f"{binary} does not exist: build it with `cargo build --release`, or name one with --seriatim")
+
+    pages = sorted([*DOCS.glob("*.md"), *ROOT.glob("packaging/**/*.md")]) + [ROOT / name for name in OTHERS]
+    every = [block for page in pages for block in blocks(page)]
+    wrong = check_text(pages)
+    if not arguments.text:
+        wrong += check_examples(every, binary, arguments.cargo)
     for line in wrong:
         print(line, file=sys.stderr)
     print(f"{len(pages)} pages, {len(every)} blocks: {len(wrong) or 'nothing'} wrong")

@@ -7,7 +7,7 @@ from typing import Iterator
 DOCS = Path(__file__).resolve().parent
 LANGUAGE_PAGES = {"python.md": "python", "java.md": "java", "go.md": "go", "node.md": "(js|ts)", "rust.md": "rust"}
 # The parts of SUMMARY.md that a user of tables reads, and the subjects that have pages of their own instead.
-PARTS_FOR_TABLES = ("Deciding", "Writing an application", "Operating tables")
+PARTS_FOR_TABLES = ("Deciding", "Writing an application")
 SPECIAL_SUBJECTS = re.compile(r"write\s+pointer|direct\s+database|earlier\s+release", re.IGNORECASE)
 TABLE_SHARE_MAX = 0.2
 
@@ -19,7 +19,7 @@ def prose(page: Path) -> str:
 
 def pages_by_part() -> dict[str, list[Path]]:
     parts = (DOCS / "SUMMARY.md").read_text().split("\n# ")[1:]
-    return {part.splitlines()[0]: [DOCS / name for name in re.findall(r"\]\(([^)]+)\)", part)] for part in parts}
+    return {part.splitlines()[0]: [page for page in sorted(DOCS.glob("*.md")) if f"({page.name})" in part] for part in parts}
 
 
 def table_share() -> float:
@@ -45,10 +45,10 @@ def check_subjects() -> Iterator[str]:
     """Reports a special subject on a page for users of tables. A paragraph that links to the subject's own page may name it."""
     for part in PARTS_FOR_TABLES:
         for page in pages_by_part()[part]:
-            for paragraph in [] if page.name == "upgrading.md" else prose(page).split("\n\n"):
+            for paragraph in [] if page.name == "concepts.md" else prose(page).split("\n\n"):
                 found = SPECIAL_SUBJECTS.search(paragraph)
-                if found and not re.search(r"\]\((sequencer|direct|upgrading)\.md", paragraph):
-                    yield f"{page.name}: `{found[0]}` belongs in sequencer.md, direct.md or upgrading.md"
+                if found and not re.search(r"\]\((sequencer|older|upgrading)\.md", paragraph):
+                    yield f"{page.name}: `{found[0]}` belongs in sequencer.md, older.md or upgrading.md"
 
 
 def sections_with_examples(page: str) -> list[tuple[str, bool]]:
