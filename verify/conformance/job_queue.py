@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Twelve worker processes run a job queue as in docs/recipes.md, while workers and the table server are killed at random.
+"""Twelve worker processes run a job queue as in docs/feed.md, while workers and the table server are killed at random.
 
 Each job's effect must happen exactly once. Exit code 3 for a violation. With --jobs, the program also
 prints what a job costs early and late in the run. SERIATIM_BIN names the server's binary.

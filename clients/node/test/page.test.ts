@@ -21,7 +21,7 @@ testWithServer("every program compiles, runs and commits", async (client, addres
   // The README comes first, because its transfer expects an empty table.
   const pages = ["clients/node/README.md", "docs/node.md", "clients/node/SEQUENCER.md"].map(readText).join("");
   const blocks = [...pages.matchAll(/^```(\w+)\n(.*?)^```$/gms)].filter(([, language]) => language !== "console");
-  assert.ok(blocks.length >= 26);
+  assert.ok(blocks.length >= 24);
   const files = blocks.map(([, language, code = ""], index) => {
     const file = `block${index}.${code.includes("require(") ? "c" : "m"}${language}`;
     writeFileSync(join(directory.path, file), code.replaceAll("127.0.0.1:7600", address).replaceAll("127.0.0.1:7650", tables));

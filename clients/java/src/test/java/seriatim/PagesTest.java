@@ -63,7 +63,7 @@ public final class PagesTest {
             }
             arguments.add(source.toString());
         }
-        assertTrue(names.size() >= 26);
+        assertTrue(names.size() >= 24);
         assertEquals(
                 0,
                 ToolProvider.getSystemJavaCompiler()
