@@ -23,6 +23,7 @@ import tempfile
 from pathlib import Path
 from typing import Iterator, NamedTuple, Optional
 
+from neighbours import NEIGHBOURS, in_book
 from readability import check_languages, check_subjects, check_tables, prose
 
 sys.path.extend(str(Path(__file__).resolve().parents[1] / folder) for folder in ("", "verify/kit"))
@@ -36,11 +37,11 @@ OTHERS = ("README.md", "ARCHITECTURE.md", "examples/shop/README.md", "CONTRIBUTI
           "clients/java/README.md", "clients/go/README.md", "clients/node/README.md", "verify/conformance/ADAPTER.md",
           "verify/TESTS.md", "formats/wire/TABLES.md", "verify/README.md", "verify/compat/README.md", "kv/FORMAT.md", "perf/RESULTS.md",
           "client/SEQUENCER.md", "clients/python/SEQUENCER.md", "clients/java/SEQUENCER.md", "clients/go/SEQUENCER.md",
-          "clients/node/SEQUENCER.md")  # fmt: skip
+          "clients/node/SEQUENCER.md", "verify/compat/tephra/METHODS.md")  # fmt: skip
 TROUBLESHOOTING = DOCS / "failures.md"
 # A message states its own next step if a clause starts with one of these verbs, or if it says what is expected.
-REMEDIES = """begin call change check choose commit connect correct delete empty end fix free give join keep let list lower name open
-    pass promote put raise read remove repeat restore restrict retry run serve start stop take try upgrade use wait write""".split()
+REMEDIES = """add begin call change check choose commit connect convert correct delete empty end fix free give join keep let list lower
+    name open pass promote put raise read remove repeat restore restrict retry run serve start stop take try upgrade use wait write""".split()
 NEXT_STEP = re.compile(
     rf"[:;,.] (?:{'|'.join(REMEDIES)}) |: `seriatim |\bmust (?:be|have) |^expected |, or write |did you mean", re.IGNORECASE
 )
@@ -135,8 +136,8 @@ def check_summary() -> Iterator[str]:
     for name in sorted(listed - there):
         yield f"docs/SUMMARY.md lists {name}, which does not exist"
     for old, new in re.findall(r'^"/(\S+)\.html" = "(\S+)\.html"', (DOCS / "book.toml").read_text(), re.MULTILINE):
-        if f"{old}.md" in listed or f"{new}.md" not in listed:
-            yield f"docs/book.toml: the redirect of {old}.html must lead from a removed page to a listed page"
+        if f"{old}.md" in listed or f"{new}.md" not in {*listed, *map(in_book, NEIGHBOURS)}:
+            yield f"docs/book.toml: the redirect of {old}.html must lead from a removed page to a page of the book"
 
 
 def unescaped(literal: str) -> str:

@@ -173,10 +173,6 @@ mod pages {
     struct ClientSequencer;
     #[doc = include_str!("../pages/embedded.md")]
     struct Embedded;
-    #[doc = include_str!("../pages/direct.md")]
-    struct Direct;
-    #[doc = include_str!("../pages/batches.md")]
-    struct Batches;
-    #[doc = include_str!("../pages/migrating.md")]
-    struct Migrating;
+    #[doc = include_str!("../pages/older.md")]
+    struct Older;
 }

@@ -50,7 +50,7 @@ func Start(t testing.TB) (address string) {
 		t.Fatalf("seriatimtest: %v", err)
 	}
 	if err := server.Start(); err != nil {
-		t.Fatalf("seriatimtest: %v: install the program `seriatim` as docs/install.md says, and put it on the PATH or set SERIATIM_BIN to its path", err)
+		t.Fatalf("seriatimtest: %v: install the program `seriatim` as docs/start.md says, and put it on the PATH or set SERIATIM_BIN to its path", err)
 	}
 	killLater := func() *time.Timer { return time.AfterFunc(patience, func() { server.Process.Kill() }) }
 	stop := func() error {

@@ -32,7 +32,7 @@ class _Server:
                 self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log)
             except OSError as error:
                 raise _not_started(
-                    f"cannot run {binary}: {error.strerror}. Install Seriatim as docs/install.md describes, and put "
+                    f"cannot run {binary}: {error.strerror}. Install Seriatim as docs/start.md describes, and put "
                     "`seriatim` on the PATH or its path into the environment variable SERIATIM_BIN"
                 ) from None
             try:

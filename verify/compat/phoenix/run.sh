@@ -39,4 +39,4 @@ cd "$out/run"
 # The run is too short for the optimising compiler to pay off.
 CLASSPATH=$out/classes:$(<"$out/classpath") SERIATIM_BIN=$binary exec "${isolated[@]}" \
     "$JAVA_HOME/bin/java" -Xmx2g -XX:TieredStopAtLevel=1 -Djava.net.preferIPv4Stack=true -Djava.io.tmpdir="$PWD/tmp" \
-    -Dhandbook="$root/docs/replacing-tephra.md" seriatim.phoenix.Main "$@" 2>cluster.log
+    -Dhandbook="$root/docs/tephra.md" seriatim.phoenix.Main "$@" 2>cluster.log

@@ -16,7 +16,7 @@ import type { TableConnectOptions } from "./types.js";
 const START_MS_MAX = 60_000;
 /** How much of the end of the server's log an error shows. */
 const LOG_CHARS_MAX = 2000;
-const INSTALL = "install Seriatim as docs/install.md describes, and put `seriatim` on the PATH or its path into SERIATIM_BIN";
+const INSTALL = "install Seriatim as docs/start.md describes, and put `seriatim` on the PATH or its path into SERIATIM_BIN";
 
 /**
  * Starts a table server with an empty database, and opens that database. `close` stops the server and removes the data.

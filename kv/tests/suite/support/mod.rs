@@ -161,7 +161,7 @@ pub fn steps(full: u64) -> u64 {
 /// The code spans in the sentence that begins with `start`, on the handbook's page about stores or about direct databases.
 #[cfg(any(feature = "postgres", feature = "redis"))]
 pub fn documented(start: &str) -> impl Iterator<Item = &'static str> {
-    let pages = concat!(include_str!("../../../../docs/stores.md"), include_str!("../../../../docs/direct.md"));
+    let pages = concat!(include_str!("../../../../docs/stores.md"), include_str!("../../../../docs/older.md"));
     let rest = &pages[pages.find(start).expect(start)..];
     let sentence = rest.split(". ").next().and_then(|text| text.split(".\n").next());
     sentence.unwrap_or_default().split('`').skip(1).step_by(2)

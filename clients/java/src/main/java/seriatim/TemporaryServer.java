@@ -83,7 +83,7 @@ final class TemporaryServer {
             throw failure(
                     "cannot run `"
                             + binary
-                            + "` for a temporary server: install Seriatim as docs/install.md says,"
+                            + "` for a temporary server: install Seriatim as docs/start.md says,"
                             + " and put it on the PATH or name it in SERIATIM_BIN",
                     e);
         }
