@@ -105,7 +105,7 @@ pub enum TablesCommand {
         seriatim tables move-to-stores --stores bank.toml")]
     MoveToStores(move_to_stores::MoveToStoresArgs),
     /// Copy rows from CSV, JSON, Redis or PostgreSQL into tables; exit code 3 if both sides differ afterwards. It can be repeated
-    #[command(after_help = import::EXAMPLES)]
+    #[command(after_help = import::EXAMPLES, after_long_help = import::long_help())]
     Import(Box<import::ImportArgs>),
     /// Write tables as JSON lines or CSV, as of one moment, while transactions go on; exit code 3 if a second read differs
     #[command(after_help = "Examples:\n  seriatim tables export --to bank.jsonl\n  \

@@ -44,6 +44,11 @@ pub const EXAMPLES: &str = "Examples:
   seriatim tables import redis://old:6379 --data bank --table users --strip-prefix user:
   seriatim tables import postgres://app@old/shop --stores bank.toml --table stock --key sku --query 'SELECT * FROM stock'";
 
+/// The end of `--help`: how each kind of source is read, and then the examples.
+pub fn long_help() -> String {
+    [include_str!("import/sources.txt"), EXAMPLES].join("\n")
+}
+
 #[derive(Args)]
 pub struct ImportArgs {
     #[command(flatten)]
