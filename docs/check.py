@@ -25,6 +25,7 @@ from typing import Iterator, NamedTuple, Optional
 
 from neighbours import NEIGHBOURS, in_book
 from readability import check_languages, check_subjects, check_tables, prose
+from remedies import check_remedies
 
 sys.path.extend(str(Path(__file__).resolve().parents[1] / folder) for folder in ("", "verify/kit"))
 from kit import Process, Server, TableServer
@@ -326,7 +327,7 @@ def check_blocks(every: list[Block], runner: Runner) -> Iterator[Optional[str]]:
 def check_text(pages: list[Path]) -> list[str]:
     """The findings of all checks that need no server."""
     wrong = [*check_links(pages), *check_summary(), *check_messages(), *check_rows(), *check_charts()]
-    return [*wrong, *check_tables(pages), *check_subjects(), *check_languages()]
+    return [*wrong, *check_tables(pages), *check_subjects(), *check_languages(), *check_remedies(pages)]
 
 
 def check_examples(every: list[Block], binary: Path, with_cargo: bool) -> list[str]:

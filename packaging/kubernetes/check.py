@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Plays seriatim.yaml and the steps of docs/kubernetes.md through with real servers. Needs PyYAML and a C compiler.
+"""Plays seriatim.yaml and the steps of README.md through with real servers. Needs PyYAML and a C compiler.
 
 SERIATIM_BIN names the binary, which has to be called `seriatim`. Exits with 1 at the first failure, and prints the pods' logs.
 """
@@ -28,7 +28,7 @@ from kubelet import Pod, StatefulSet  # noqa: E402
 
 import seriatim  # noqa: E402
 
-PAGE = (ROOT / "docs/kubernetes.md").read_text().split("\n## Sequencers alone\n")[1]
+PAGE = (ROOT / "packaging/kubernetes/README.md").read_text().split("\n## Sequencers alone\n")[1]
 
 
 def documented(pattern: str) -> str:

@@ -1,4 +1,4 @@
-# A cluster of three sequencers, without table servers. docs/kubernetes.md has the steps, and check.py plays them through.
+# A cluster of three sequencers, without table servers. README.md has the steps, and check.py plays them through.
 
 # Gives each pod its name. Members must find each other before they are ready.
 apiVersion: v1

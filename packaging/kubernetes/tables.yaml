@@ -1,4 +1,4 @@
-# Three identical table servers, each a member of the cluster. docs/kubernetes.md has the steps, and check_tables.py plays them through.
+# Three identical table servers, each a member of the cluster. README.md has the steps, and check_tables.py plays them through.
 
 # Gives each pod its name. Members must find each other before they are ready.
 apiVersion: v1

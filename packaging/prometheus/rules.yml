@@ -28,7 +28,7 @@ groups:
           summary: "{{ $labels.job }} has no leader: transactions cannot begin or commit"
           description: >-
             A cluster needs a majority of its voters. `seriatim cluster status` shows which are unreachable: start them, or
-            repair the network between them. If their disks are lost, first read in docs/cluster.md how to recover from the
+            repair the network between them. If their disks are lost, first read in docs/backup.md how to recover from the
             loss of a majority.
 
       - alert: SeriatimTablesNotReady
@@ -55,7 +55,7 @@ groups:
           summary: "The table server {{ $labels.instance }} cannot use {{ $value }} of its stores"
           description: >-
             Reads of their rows fail. The server's log and its live page name each store and the cause. Bring back a store that is
-            unreachable. For one that has lost data, read docs/rebuild.md.
+            unreachable. For one that has lost data, read docs/backup.md.
 
       - alert: SeriatimDiskFull
         expr: seriatim_alarm{name="disk_full"} == 1

@@ -305,7 +305,7 @@ mod tests {
         assert_eq!(snapshot_age_ms(&["--snapshot-age-secs", "86400"]), 86_400_000);
     }
 
-    /// The figures are those of the table of memory in `docs/table-server.md`.
+    /// The figures are those of the table of memory in `docs/server.md`.
     #[test]
     fn settings_size_the_embedded_sequencer() {
         let limits = |flags: &[&str]| parse(flags).embedded_options().limits;

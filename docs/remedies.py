@@ -1,0 +1,57 @@
+"""Checks that the first remedy which an operator finds for a loss is the one that loses least.
+
+A restore gives up all commits since the backup, while most losses have a remedy that gives up none. So the table at the top of
+`backup.md` chooses the remedy, and other pages link to that table.
+"""
+
+import re
+from pathlib import Path
+from typing import Iterator
+
+from readability import prose
+
+# Words of each loss, and of its best remedy. An operator takes the first row that fits, so the restore comes last.
+BEST_REMEDIES = {
+    "wrong delete": "`tables put-back`",
+    "a store": "`tables rebuild`",
+    "one member": "empty directory",
+    "majority": "`cluster recover`",
+    "sequencer's log": "`wal verify`",
+    "stores are intact": "`tables salvage`",
+    "everything": "`tables restore`",
+}
+# Direct databases have no other remedy than a restore, and neither has the way back to an earlier release.
+PAGES_THAT_MAY_RESTORE = ("backup.md", "older.md", "upgrading.md")
+ADVICE_TO_RESTORE = re.compile(
+    r"(?<!\ba )\brestore (?:[\w']+ ){1,4}backup\b|#restoring-the-whole-database|\$ seriatim tables restore", re.IGNORECASE
+)
+ADVICE_TO_EMPTY = re.compile(r"\b(?:empty|wipe) (?:the|their|its|all|that) (?:[\w']+ ){0,2}(?:director|store)", re.IGNORECASE)
+VERIFICATION = re.compile(r"verify the backup|tables backups \S+ --verify", re.IGNORECASE)
+
+
+def check_table_of_losses(page: Path) -> Iterator[str]:
+    introduction = prose(page).split("\n## ")[0]
+    rows = re.findall(r"^\| (.+?) \| (.+?) \| .+ \|$", introduction, re.MULTILINE)[1:]
+    if len(rows) != len(BEST_REMEDIES):
+        yield f"{page.name} must begin with a table of {len(BEST_REMEDIES)} losses, each with its remedy and its cost"
+        return
+    for (loss, remedy), (expected_loss, best_remedy) in zip(rows, BEST_REMEDIES.items()):
+        if expected_loss not in loss or best_remedy not in remedy:
+            yield f"{page.name}: in place of the row '{loss}', expected '{expected_loss}' with the remedy {best_remedy}"
+
+
+def check_section(page: Path, section: str) -> Iterator[str]:
+    if page.name not in PAGES_THAT_MAY_RESTORE:
+        for advice in ADVICE_TO_RESTORE.findall(section):
+            yield f"{page.name}: '{advice}': another remedy may lose less, so link to the top of backup.md"
+    emptying = ADVICE_TO_EMPTY.search(section)
+    if emptying and "backup" in section and not VERIFICATION.search(section[: emptying.start()]):
+        yield f"{page.name}: '{emptying[0]}…': verify the backup first, or move the data aside"
+
+
+def check_remedies(pages: list[Path]) -> Iterator[str]:
+    for page in pages:
+        if page.name == "backup.md":
+            yield from check_table_of_losses(page)
+        for section in page.read_text().split("\n##"):
+            yield from check_section(page, " ".join(section.split()))
