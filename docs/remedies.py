@@ -23,7 +23,8 @@ BEST_REMEDIES = {
 # Direct databases have no other remedy than a restore, and neither has the way back to an earlier release.
 PAGES_THAT_MAY_RESTORE = ("backup.md", "older.md", "upgrading.md")
 ADVICE_TO_RESTORE = re.compile(
-    r"(?<!\ba )\brestore (?:[\w']+ ){1,4}backup\b|#restoring-the-whole-database|\$ seriatim tables restore", re.IGNORECASE
+    r"(?<!\ba )\brestore (?!of )(?:[\w']+ ){1,4}backup\b|#restoring-the-whole-database|\$ seriatim tables restore",
+    re.IGNORECASE,
 )
 ADVICE_TO_EMPTY = re.compile(r"\b(?:empty|wipe) (?:the|their|its|all|that) (?:[\w']+ ){0,2}(?:director|store)", re.IGNORECASE)
 VERIFICATION = re.compile(r"verify the backup|tables backups \S+ --verify", re.IGNORECASE)
