@@ -96,7 +96,7 @@ func WithReplyTimeout(d time.Duration) Option {
 }
 
 // WithSilenceTimeout sets after how long the client pings a silent member of a cluster that owes it a reply. After as long again
-// it moves to the next member. The default is 1 s.
+// it moves to the next member. The default is 1 s. A lower value also shortens the first attempts to connect.
 func WithSilenceTimeout(d time.Duration) Option {
 	return func(s *settings) error {
 		s.silenceTimeout = d

@@ -13,10 +13,10 @@ const pollWaitMax = 10 * time.Second // of one request
 
 // A Commit is one transaction in the feed.
 type Commit struct {
-	Position string // for [FollowOptions] and [Follower.Acknowledge]
-	ID       uint64
-	Time     time.Time
-	Label    string
+	Position string    // for [FollowOptions] and [Follower.Acknowledge]
+	ID       uint64    // of the transaction
+	Time     time.Time // of the commit
+	Label    string    // of the transaction, or empty
 	Changes  []Change  // one for each key
 	Messages []Message // in the order of [TableTx.Emit]
 

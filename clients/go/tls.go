@@ -24,6 +24,7 @@ func WithTLS(config *tls.Config) Option {
 }
 
 // WithCAFile uses TLS, and trusts only the certificates in this file, in PEM or DER. They replace the RootCAs of [WithTLS].
+// The file has at most 4 MiB.
 func WithCAFile(path string) Option {
 	return func(s *settings) (err error) {
 		if s.tls == nil {

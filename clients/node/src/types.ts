@@ -30,7 +30,10 @@ export interface ConnectOptions {
   timeoutMs?: number | undefined;
   /** A connection that leaves a request unanswered for this long is replaced. Default: 5000. */
   replyTimeoutMs?: number | undefined;
-  /** With several candidates, a member that owes a reply is pinged after this long, and left after twice as long. Default: 1000. */
+  /**
+   * With several candidates, a member that owes a reply is pinged after this long, and left after twice as long. Default: 1000.
+   * A lower value also shortens the first attempts to connect.
+   */
   silenceTimeoutMs?: number | undefined;
   /** Surrounding whitespace and a byte-order mark are removed. */
   token?: string | undefined;

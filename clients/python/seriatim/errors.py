@@ -22,7 +22,11 @@ class SeriatimError(Exception):
     _reported = False
     """A call has raised it to its caller, so it is not the result of any other call."""
     limit: Union[Limit, int, None] = None
-    """The limit that has ended a `run` or a consumer of tables with this error. Only a `ServerError` has a number here."""
+    """The limit that has ended a `run` or a consumer of tables with this error. Only a `ServerError` has a number here.
+
+    `"attempts"` and `"deadline"` stand for those arguments. `"transaction-timeout"` is the `timeout` of `run`, and
+    `"client-timeout"` that of `open_tables`.
+    """
     _explanation = ""
     """What the message says about that limit."""
 

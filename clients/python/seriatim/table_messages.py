@@ -303,7 +303,9 @@ class Message(NamedTuple):
 
 class _CommittedFields(NamedTuple):
     position: str
+    """The position to store or acknowledge once this commit is processed."""
     pointer: int
+    """The transaction's ID."""
     time: float
     """In seconds since the Unix epoch."""
     label: str

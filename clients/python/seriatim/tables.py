@@ -562,6 +562,9 @@ class Tables(Driver):
 
         The feed keeps every entry that the `holder` has not acknowledged. With `tables` or `topics`, the follower gets only
         those. With `drops` it gets the commits that empty or drop a table, at which it would otherwise fail.
+
+        Each item of `tables` is a table's name, or a pair of a name and a prefix, as in `["users", ("comments", (17,))]`.
+        A filter that selects nothing raises `InvalidArgument`.
         """
         follower = Follower(self, holder, Filter(tables, topics, drops))
         self._run(follower._open(after))
@@ -589,7 +592,7 @@ class Tables(Driver):
 
         The database stores the position of the consumer `name` in the same transaction, which has up to `batch` commits. A new
         consumer first gets the existing rows, unless `copy` is false. The call returns when nothing has come for `idle`
-        seconds, or when the client is closed.
+        seconds, with 0 as soon as it has caught up, or when the client is closed. `attempts` limits the failures in a row.
 
         `rebuilds` names tables that hold nothing but this consumer's effects. If the feed cannot go on, the server empties
         them, and the consumer starts over with a first copy instead of raising `FeedError`. The other arguments are those of
@@ -695,7 +698,17 @@ def open_tables(
     tls: Tls = None,
     on_attempt: Optional[OnAttempt] = None,
 ) -> Tables:
-    """Connects to a table server, or to one of several of the same database. The arguments are those of `connect`.
+    """Connects to a table server, or to one of several of the same database.
+
+    `label` names this client's transactions in conflicts and in the feed. `token` is the secret that the server requires.
+    `store` is the expected sequencer ID.
+
+    `tls` is an `ssl.SSLContext`, True for the system's certificates, or the path of a CA file, in which `~` is expanded. The
+    file is in PEM or DER format, and has at most 4 MiB. PEM may be encoded as UTF-8, UTF-16 or Latin-1, with any line ends.
+
+    Each read or commit has `timeout` seconds, by default 10, including reconnects. Without a `timeout`, this call gives up
+    after 1 s if nothing listens. If a server owes a reply and answers not even a ping for `reply_timeout` seconds, the client
+    connects again. With several addresses, it pings after `silence_timeout` seconds, and moves on after twice that time.
 
     `on_attempt` is called with an `Attempt` after each attempt of a transaction, in the caller's thread.
     """

@@ -135,7 +135,7 @@ export interface TablePrefix {
   prefix?: TableKey | undefined;
 }
 
-/** With `tables` or `topics`, the server leaves out all changes and messages that neither option names. */
+/** With `tables` or `topics`, the server leaves out all changes and messages that neither option names. An empty filter is refused. */
 export interface FeedFilter {
   tables?: readonly (string | TablePrefix)[] | undefined;
   topics?: readonly string[] | undefined;
@@ -189,6 +189,7 @@ export interface Entry {
 export interface StoredKey {
   readonly key: string;
   readonly keyBytes: Uint8Array;
+  /** An integer is a `number` if it is safe, and otherwise a `bigint`. A whole float is a `Float64`, which `Number(…)` converts. */
   readonly keyTuple: TupleElement[];
 }
 
@@ -225,7 +226,9 @@ export interface Message {
 
 /** A committed transaction in the feed. */
 export interface Commit {
+  /** The position to store or acknowledge once this commit is processed. */
   readonly position: string;
+  /** The transaction's ID. */
   readonly pointer: bigint;
   readonly time: Date;
   readonly label: string;
