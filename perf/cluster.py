@@ -17,7 +17,7 @@ import tempfile
 from pathlib import Path
 from statistics import median
 
-sys.path.extend(str(Path(__file__).resolve().parents[1] / folder) for folder in ("", "verify/kit"))
+sys.path[1:1] = [str(Path(__file__).resolve().parents[1] / folder) for folder in ("", "verify/kit")]
 import kit
 from perf.rounds import Figures, alternate, cpu_seconds, header, median_of, medians, ratios, row, steal, steal_since
 

@@ -25,7 +25,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any, Callable, TypeVar
 
-sys.path.extend(str(Path(__file__).resolve().parents[1] / folder) for folder in ("", "verify/kit"))
+sys.path[1:1] = [str(Path(__file__).resolve().parents[1] / folder) for folder in ("", "verify/kit")]
 import kit
 from perf import charts, cluster, table_report
 from perf.rounds import (

@@ -17,7 +17,7 @@ import time
 from pathlib import Path
 from statistics import mean, median
 
-sys.path.extend(str(Path(__file__).resolve().parents[2] / folder) for folder in ("", "verify/kit"))
+sys.path[1:1] = [str(Path(__file__).resolve().parents[2] / folder) for folder in ("", "verify/kit")]
 import kit
 from accounts import ACCOUNTS, ROOT, InTables, Table, data_directory
 from perf.rounds import (

@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 from statistics import median
 
-sys.path.extend(str(Path(__file__).resolve().parents[2] / folder) for folder in ("", "verify/kit"))
+sys.path[1:1] = [str(Path(__file__).resolve().parents[2] / folder) for folder in ("", "verify/kit")]
 import kit
 from accounts import ROOT, InTables, Table, data_directory, on_setup
 from perf.rounds import Figures, alternate, disturbance, header, medians, ratios, row, steal, steal_since, with_range

@@ -33,7 +33,7 @@ from pathlib import Path
 from statistics import median
 from typing import Callable
 
-sys.path.extend(str(Path(__file__).resolve().parents[2] / folder) for folder in ("", "verify/kit"))
+sys.path[1:1] = [str(Path(__file__).resolve().parents[2] / folder) for folder in ("", "verify/kit")]
 import kit
 from accounts import ACCOUNTS, ROOT, Accounts, InRedis, OnStores, Table, data_directory, on_three_redis
 from perf.rounds import (
