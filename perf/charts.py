@@ -5,7 +5,7 @@
 
 With `--tables` it first copies the tables of a benchmark's output into the page, each over the one with the same header:
 
-    seriatim bench workloads | perf/charts.py --tables
+    seriatim bench tables | perf/charts.py --tables
 
 `measure.py` does that for every section.
 """
@@ -86,13 +86,6 @@ def targets() -> Iterator[Point]:
 def other_systems() -> Iterator[Point]:
     for other, ours, load, _, _, ratio, *_ in table("| other system | Seriatim |"):
         yield Point(f"{other} / {ours}, {load}", float(ratio), (1, float(ratio)), float(ratio) >= 1)
-
-
-def workloads() -> Iterator[Point]:
-    for name, direct, logged, *_ in table("| workload | direct,"):
-        for kind, rate in ("direct", direct), ("logged", logged):
-            median, low, high = map(float, re.findall(r"[\d.]+", rate))
-            yield Point(f"{name}, {kind}", median, (low, high), kind == "logged")
 
 
 def rate(cell: str) -> int:
@@ -195,9 +188,6 @@ def drawn() -> Iterator[tuple[Path, str]]:
     title = "Seriatim's rate divided by that of other systems"
     legend = "Rows: other system / Seriatim's operation, connections x depth. Blue: Seriatim is faster. Orange: slower."
     yield IMAGES / "other-systems.svg", chart(title, legend, [0.5, 1, 2, 5, 10, 20, 50, 100], list(other_systems()))
-    title = "Transactions a second on one Redis"
-    legend = "Dot: median. Line: quartiles. Orange: a direct database. Blue: a logged one."
-    yield IMAGES / "workloads.svg", chart(title, legend, [300, 1_000, 3_000, 10_000, 30_000], list(workloads()))
 
 
 def write(page: str) -> None:
