@@ -25,7 +25,8 @@ from typing import Iterator, NamedTuple, Optional
 
 from readability import check_languages, check_subjects, check_tables, prose
 
-sys.path[1:1] = [str(Path(__file__).resolve().parents[1] / folder) for folder in ("", "verify/kit")]
+sys.path.insert(1, str(Path(__file__).resolve().parents[1]))
+sys.path.insert(1, str(Path(__file__).resolve().parents[1] / "verify/kit"))
 from kit import Process, Server, TableServer
 from perf import charts
 

@@ -17,23 +17,22 @@ import tempfile
 from pathlib import Path
 from statistics import median
 
-sys.path[1:1] = [str(Path(__file__).resolve().parents[1] / folder) for folder in ("", "verify/kit")]
+sys.path.insert(1, str(Path(__file__).resolve().parents[1]))
+sys.path.insert(1, str(Path(__file__).resolve().parents[1] / "verify/kit"))
 import kit
+
+from perf import ROOT
 from perf.rounds import Figures, alternate, cpu_seconds, header, median_of, medians, ratios, row, steal, steal_since
 
-ROOT = Path(__file__).resolve().parents[1]
 LEADER_MAX, FOLLOWER_MAX, FULL_LOAD = 1.2, 0.5, "16x64"
 
 Servers = tuple[kit.Server, ...]
 
 
-def start(stack: contextlib.ExitStack, binary: Path, parent: Path, members: int, *options: str) -> Servers:
+def start(stack: contextlib.ExitStack, binary: Path, parent: Path, members: int) -> Servers:
     """The first one leads."""
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="seriatim-bench-", dir=parent)))
-    servers = [
-        stack.enter_context(kit.Server(binary, directory / str(number), "--admin", "off", *options))
-        for number in range(members)
-    ]
+    servers = [stack.enter_context(kit.Server(binary, directory / str(number), "--admin", "off")) for number in range(members)]
     servers[0].start(*(["--peers", kit.reserved_address(), "--cluster-init"] if members > 1 else []))
     for server in servers[1:]:
         server.start("--peers", kit.reserved_address(), "--join", servers[0].address).says("as a voter")

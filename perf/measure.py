@@ -11,11 +11,9 @@ import argparse
 import contextlib
 import json
 import os
-import random
 import re
 import subprocess
 import sys
-import tempfile
 import time
 import traceback
 from collections.abc import Iterator
@@ -25,12 +23,14 @@ from pathlib import Path
 from statistics import median
 from typing import Any, Callable, TypeVar
 
-sys.path[1:1] = [str(Path(__file__).resolve().parents[1] / folder) for folder in ("", "verify/kit")]
+sys.path.insert(1, str(Path(__file__).resolve().parents[1]))
+sys.path.insert(1, str(Path(__file__).resolve().parents[1] / "verify/kit"))
 import kit
-from perf import charts, cluster, table_report
+
+from perf import ROOT, charts, cluster
+from perf.cells import BENCHMARKS
 from perf.rounds import (
     alternate,
-    cpu_seconds,
     disturbance,
     header,
     median_of,
@@ -41,15 +41,14 @@ from perf.rounds import (
     steal,
     steal_since,
 )
+from perf.runner.run import EXIT_MISSED, data_directory
 
-ROOT = charts.ROOT
 BINARIES = {
     "seriatim": ("-p seriatim-cli", "seriatim"),
     "perf": ("-p seriatim-perf", "seriatim-perf"),
     "footprint": ("-p seriatim-kv --example footprint", "examples/footprint"),
 }
 """By flag: what Cargo builds, and its file."""
-EXIT_MISSED = 3
 T = TypeVar("T")
 Report = dict[str, Any]
 
@@ -98,13 +97,20 @@ class Run:
 
     def script(self, name: str, *options: str | Path) -> str:
         places = "--seriatim", self.binary("seriatim"), "--dir", self.directory
-        return self.output(Path(sys.executable), ROOT / "perf" / name, *places, *options, allowed=EXIT_MISSED)
+        return self.output(Path(sys.executable), ROOT / "perf" / name, *options, *places, allowed=EXIT_MISSED)
+
+    def flags(self, benchmark: str, full: str) -> str:
+        return self.size(full, str(BENCHMARKS[benchmark].BRIEF[0]))
+
+    def benchmark(self, name: str, sizes: str = "", *options: str) -> Iterator[str]:
+        """A benchmark of `run.py`."""
+        yield self.script("run.py", name, self.flags(name, sizes), *options)
 
     @contextlib.contextmanager
-    def server(self, members: int = 1, *options: str) -> Iterator[str]:
+    def server(self, members: int = 1) -> Iterator[str]:
         """Starts a server or a cluster, and yields the flag that addresses it."""
         with contextlib.ExitStack() as stack:
-            yield f"--addr {cluster.start(stack, self.binary('seriatim'), self.directory, members, *options)[0].address}"
+            yield f"--addr {cluster.start(stack, self.binary('seriatim'), self.directory, members)[0].address}"
 
 
 def use_recent_redis() -> None:
@@ -170,51 +176,12 @@ def long_runs(run: Run) -> Iterator[str]:
             yield row(title, sizes, reads, growth, disturbance(each["steal_percent"] for each in report["samples"]))
 
 
-def imports(run: Run) -> Iterator[str]:
-    yield header("rows | seconds | peak memory of the command, MiB | CPU seconds: command, store")
-    file = run.directory / "rows.csv"
-    for number, (millions, flags) in enumerate([(1, ""), (10, ""), (1, "--snapshot-age-secs 2")]):
-        rows = millions * run.size(1_000_000, 1_000)
-        with file.open("w") as out:
-            out.write("key,value\n")
-            # Steps of a prime visit each key once. A shuffled list would count as the peak memory of this process's children.
-            out.writelines(f"{step * 2_654_435_761 % rows:012},{random.randbytes(50).hex()}\n" for step in range(rows))
-        with run.server(1, *flags.split()) as address, kit.Store(run.directory / str(number)).start() as store:
-            database = f"{address} --store one=redis://{store.address}"
-            run.seriatim("tables init", database)
-            options = f"{database} --table rows --key key --value value".split()
-            before, started = kit.machine_ticks(), time.monotonic()
-            with kit.Process(run.directory / "log").spawn(
-                run.binary("seriatim"), "tables", "import", file, *options
-            ) as command:
-                _, status, used = os.wait4(command.process.pid, 0)
-            if status:
-                raise RuntimeError(f"the import has failed:\n{command.log.read_text()}")
-            title = f"{millions} million" + f", with `serve {flags}`" * bool(flags)
-            cpu = f"{used.ru_utime + used.ru_stime:.0f}, {cpu_seconds(store):.0f}"
-            yield row(title, round(time.monotonic() - started), used.ru_maxrss >> 10, cpu, disturbance([steal_since(before)]))
-
-
-def backups(run: Run) -> Iterator[str]:
-    yield run.script("clients/backups.py", run.size("", "--megabytes 1 2 --rounds 1 --secs 0.3"))
-
-
-def ranges(run: Run) -> Iterator[str]:
-    yield run.script("clients/ranges.py", run.size("", "--rows 1000 --rounds 1 --secs 0.1"))
-
-
 def clients(run: Run, *options: str) -> Iterator[str]:
-    sizes = run.size("--rounds 5 --secs 1.5", "--rounds 1 --secs 0.3 --clients rust go")
-    yield run.script("clients/run.py", sizes, *options, "--no-build" * run.arguments.no_client_build)
+    return run.benchmark("clients", "--rounds 5 --secs 1.5", *options, "--no-build" * run.arguments.no_client_build)
 
 
 def tables(run: Run) -> Iterator[str]:
-    sizes = run.size("--secs 0.6", "--rounds 1 --secs 0.2 --rows 5000 --callers 64")
-    yield table_report.markdown(json.loads(run.seriatim("bench tables -o json --source", ROOT, "--dir", run.directory, sizes)))
-
-
-def ycsb(run: Run) -> Iterator[str]:
-    yield run.script("ycsb/run.py", run.size("--rounds 3 --secs 5", "--rounds 1 --secs 3 --records 1000 --workloads C"))
+    yield run.seriatim("bench tables --source", ROOT, "--dir", run.directory, run.flags("tables", "--secs 0.6"))
 
 
 def tephra_clients(run: Run) -> Iterator[str]:
@@ -323,17 +290,20 @@ SECTIONS: dict[str, Callable[[Run], Iterator[str]]] = {
     "transfers": transfers,
     "workloads": workloads,
     "table-server": lambda run: clients(run, "--transfer"),
-    "ycsb": ycsb,
+    "ycsb": lambda run: run.benchmark("ycsb", "--rounds 3 --secs 5"),
     "tephra-clients": tephra_clients,
     "hot-keys": hot_keys,
     "sliced-requests": sliced_requests,
     "background-work": background_work,
     "startup": startup,
-    "imports": imports,
-    "backups": backups,
-    "ranges": ranges,
+    "imports": lambda run: run.benchmark("imports"),
+    "backups": lambda run: run.benchmark("backups"),
+    "ranges": lambda run: run.benchmark("ranges"),
+    "connections": lambda run: run.benchmark("connections"),
     "long-runs": long_runs,
 }
+ONLY_PRINTED = {"transfers", "workloads", "table-server", "startup", "imports", "connections", "long-runs"}
+"""The sections for which the page has no table. To record a section, copy its tables into the page, and remove it here."""
 
 
 def measure(name: str, arguments: argparse.Namespace) -> bool:
@@ -341,14 +311,14 @@ def measure(name: str, arguments: argparse.Namespace) -> bool:
     print(f"== {name}", flush=True)
     started, output = time.monotonic(), ""
     try:
-        with tempfile.TemporaryDirectory(prefix="seriatim-bench-", dir=arguments.dir.resolve()) as directory:
-            os.chmod(directory, 0o755)  # Under root, PostgreSQL runs as another user.
-            for text in SECTIONS[name](Run(arguments, Path(directory))):
+        with data_directory(arguments.dir) as directory:
+            for text in SECTIONS[name](Run(arguments, directory)):
                 print(text, flush=True)
                 output += text + "\n"
-        page = charts.with_tables(charts.PAGE.read_text(), output)
-        if not arguments.trial:
-            charts.write(page)
+        if name not in ONLY_PRINTED:
+            page = charts.with_tables(charts.PAGE.read_text(), output)
+            if not arguments.trial:
+                charts.write(page)
     except Exception:
         traceback.print_exc(limit=-1)
         return False
@@ -367,7 +337,6 @@ def main() -> None:
     arguments = parser.parse_args()
     if unknown := [name for name in arguments.sections if name not in SECTIONS]:
         parser.error(f"unknown section {unknown[0]}; choose from {', '.join(SECTIONS)}")
-    arguments.dir.mkdir(parents=True, exist_ok=True)
     if failed := [name for name in arguments.sections or SECTIONS if not measure(name, arguments)]:
         sys.exit(f"these sections have failed: {' '.join(failed)}")
 

@@ -10,11 +10,12 @@ import os
 import re
 import signal
 import subprocess
+import sys
 import time
 from collections.abc import Hashable, Iterable, Sequence
 from pathlib import Path
 from statistics import median
-from typing import Any, Callable, Protocol, TypeVar
+from typing import Any, Callable, NoReturn, Protocol, TypeVar
 
 import kit
 
@@ -29,6 +30,10 @@ Figures = dict[str, float]
 
 class HasProcess(Protocol):
     process: subprocess.Popen[Any]
+
+
+def fail(message: str) -> NoReturn:
+    sys.exit(f"seriatim: {message}")
 
 
 def alternate(rounds: int, sides: Sequence[Side], turn: Callable[[Side], Result]) -> dict[Side, list[Result]]:
@@ -158,3 +163,8 @@ def row(*cells: object) -> str:
 def header(columns: str) -> str:
     """The start of a table with these columns, and then `STEAL`."""
     return f"{row(columns, STEAL)}\n{'|---' * (columns.count('|') + 2)}|"
+
+
+def print_table(columns: str, rows: Iterable[str]) -> None:
+    """Takes all rows before it prints, so that no line of progress lands inside the table."""
+    print(header(columns), *rows, "", sep="\n", flush=True)

@@ -14,7 +14,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-sys.path[1:1] = [str(Path(__file__).resolve().parents[1] / folder) for folder in ("", "verify/kit")]
+sys.path.insert(1, str(Path(__file__).resolve().parents[1]))
 from perf.rounds import Figures, header, medians, ratios, row, steal, with_range
 
 Result = dict[str, Any]

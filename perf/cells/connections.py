@@ -1,8 +1,7 @@
-#!/usr/bin/env python3
 """Prints the peak resident memory of a table server with idle and busy connections. Exit code 3 unless it is below 500 MiB.
 
 Each connection is a Python client. An idle one has made one transfer, and a busy one makes them without a pause. The table server has a
-sequencer and three Redis servers, and 100 000 accounts in its cache.
+sequencer and three Redis servers, and 100 000 accounts in its cache. The default of --secs outlasts the snapshot age of 60 s.
 """
 
 from __future__ import annotations
@@ -13,18 +12,30 @@ import contextlib
 import os
 import random
 import resource
-import sys
-import tempfile
 import time
-from pathlib import Path
 from typing import Any
 
-from accounts import ACCOUNTS, ROOT, OnStores, on_three_redis
-from perf.rounds import memory_mib
+import kit
 
+from perf.rounds import disturbance, fail, memory_mib, print_table, rounded, row, steal_since
+from perf.runner.run import Run, common_flags
+from perf.runner.servers import ACCOUNTS, Servers
 from seriatim import aio
 
+BRIEF = ["--idle 20 --busy 4 --secs 0.2"]
 GOAL_MIB = 500
+
+
+def parse(words: list[str]) -> argparse.Namespace:
+    parser = common_flags(__doc__, secs=90)
+    parser.add_argument("--idle", type=int, default=10_000)
+    parser.add_argument("--busy", type=int, default=1000)
+    options = parser.parse_args(words)
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if files_max < options.idle + options.busy + 500:
+        parser.error(f"the limit of {files_max} open files is too low: raise `ulimit -Hn`")
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    return options
 
 
 async def transfer(tx: Any) -> None:
@@ -33,62 +44,47 @@ async def transfer(tx: Any) -> None:
         tx.put(ACCOUNTS.name, key, str(int(value) + change))
 
 
-async def measure(accounts: OnStores, arguments: argparse.Namespace) -> float:
-    """The peak in MiB."""
-    process = Path(f"/proc/{accounts.server.process.pid}")
+async def hold_connections(run: Run, servers: Servers) -> list[str]:
+    """Returns the rows for no connections, for idle connections only, and for idle and busy connections."""
+    server, ticks, rows = servers.table_server(), kit.machine_ticks(), []
 
-    def report(when: str, connections: int) -> float:
-        files = len(os.listdir(process / "fd"))
-        now, peak = memory_mib(accounts.server, "VmRSS"), memory_mib(accounts.server, "VmHWM")
-        print(f"{when}: {now:.0f} MiB resident, peak {peak:.0f} MiB, {files} open files", flush=True)
-        if files < connections:
-            sys.exit("the table server has closed connections")
-        return peak
+    def report(idle: int, busy: int = 0, per_second: float = 0) -> None:
+        files = len(os.listdir(f"/proc/{server.process.pid}/fd"))
+        if files < idle + busy:
+            fail("the table server has closed connections")
+        resident, peak = memory_mib(server, "VmRSS"), memory_mib(server, "VmHWM")
+        memory = round(resident), round(peak), run.verdict(peak < GOAL_MIB)
+        rows.append(row(idle, busy, rounded(per_second), files, *memory, disturbance([steal_since(ticks)])))
 
     async with contextlib.AsyncExitStack() as stack:
         slots = asyncio.Semaphore(100)
 
         async def connect() -> Any:
             async with slots:
-                db = await stack.enter_async_context(aio.open_tables(accounts.address, timeout=60))
+                db = await stack.enter_async_context(aio.open_tables(servers.address, timeout=60))
                 await db.run(transfer)
                 return db
 
-        async def work(db: Any) -> None:
-            while time.monotonic() < start + arguments.secs:
+        async def work(db: Any) -> int:
+            transfers = 0
+            while time.monotonic() < start + run.options.secs:
                 await db.run(transfer)
+                transfers += 1
+            return transfers
 
-        report("at the start", 0)
-        clients = await asyncio.gather(*(connect() for _ in range(arguments.idle + arguments.busy)))
-        report(f"{len(clients)} idle", len(clients))
-        before, start = accounts.commits(), time.monotonic()
-        await asyncio.gather(*map(work, clients[arguments.idle :]))
-        rate = (accounts.commits() - before) / (time.monotonic() - start)
-        return report(f"{arguments.idle} idle, {arguments.busy} busy with {rate:.0f} transfers/s", len(clients))
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seriatim", type=Path, default=ROOT / "target/release/seriatim", help="the server's binary")
-    parser.add_argument("--dir", type=Path, default=ROOT / "target", help="where the servers keep their files")
-    parser.add_argument("--idle", type=int, default=10_000)
-    parser.add_argument("--busy", type=int, default=1000)
-    parser.add_argument("--secs", type=float, default=90, help="the default outlasts the snapshot age of 60 s")
-    arguments = parser.parse_args()
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if files_max < arguments.idle + arguments.busy + 500:
-        parser.error(f"the limit of {files_max} open files is too low: raise `ulimit -Hn`")
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    with tempfile.TemporaryDirectory(prefix="seriatim-bench-", dir=arguments.dir) as data, contextlib.ExitStack() as stack:
-        accounts = on_three_redis(stack, Path(data), arguments.seriatim, snapshot_age_secs=None)
-        accounts.load(ACCOUNTS)
-        was_right = accounts.has_right_sum(ACCOUNTS)
-        peak = asyncio.run(measure(accounts, arguments))
-        if not (was_right and accounts.has_right_sum(ACCOUNTS)):
-            sys.exit("the sum of the accounts is wrong")
-    print(f"peak resident memory: {peak:.0f} MiB; the goal is below {GOAL_MIB}" + "  MISSED" * (peak >= GOAL_MIB))
-    return 3 if peak >= GOAL_MIB else 0
+        report(idle=0)
+        clients = await asyncio.gather(*(connect() for _ in range(run.options.idle + run.options.busy)))
+        report(idle=len(clients))
+        start = time.monotonic()
+        transfers = sum(await asyncio.gather(*map(work, clients[run.options.idle :])))
+        report(run.options.idle, run.options.busy, transfers / (time.monotonic() - start))
+    return rows
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+def measure(run: Run) -> None:
+    side = run.start("three-valkeys-default")
+    side.servers.load(ACCOUNTS)
+    side.check_sum(ACCOUNTS)  # This also fills the table server's cache.
+    rows = asyncio.run(hold_connections(run, side.servers))
+    side.check_sum(ACCOUNTS)
+    print_table(f"idle | busy | transfers a second | open files | resident, MiB | peak, MiB | < {GOAL_MIB} MiB", rows)

@@ -1,98 +1,81 @@
-#!/usr/bin/env python3
 """Compares reverse scans with forward scans, and times the drop of a large table. Exit code 3 if a target is missed.
 
-Both directions take turns on the same server. The load needs target/clients/go/bench.
+Both directions take turns on the same server.
 """
 
 from __future__ import annotations
 
 import argparse
-import contextlib
-import sys
+import itertools
 import time
-from pathlib import Path
 from statistics import median
 
-sys.path[1:1] = [str(Path(__file__).resolve().parents[2] / folder) for folder in ("", "verify/kit")]
 import kit
-from accounts import ROOT, InTables, Table, data_directory, on_setup
-from perf.rounds import Figures, alternate, disturbance, header, medians, ratios, row, steal, steal_since, with_range
-from perf.table_report import SETUPS
-from tables import CACHED_ROWS, OVERWRITES, VALUE_BYTES, GoProgram
 
 import seriatim
+from perf.cells.tables import CACHED_ROWS, OVERWRITES, VALUE_BYTES
+from perf.rounds import Figures, disturbance, fail, medians, print_table, ratios, row, steal, steal_since, with_range
+from perf.runner.loads import GoProgram
+from perf.runner.run import Run, common_flags, positive
+from perf.runner.servers import Table
+from perf.runner.turns import Side
+from perf.table_report import SERVERS, SETUPS
 
+BRIEF = ["--setups embedded --rows 1000 --rounds 1 --secs 0.05"]
 CALLERS = 64, 1
 REVERSE_COST_MAX = 1.3
 DROP_MS_MAX = 100
-EXIT_MISSED = 3
 
 
-def verdict(is_met: bool) -> str:
-    return "met" if is_met else "missed"
+def parse(words: list[str]) -> argparse.Namespace:
+    parser = common_flags(__doc__, rounds=7, secs=0.6)
+    parser.add_argument("--setups", nargs="+", choices=SETUPS, default=list(SETUPS))
+    parser.add_argument("--rows", type=positive, default=1_000_000, help="the size of the large table")
+    return parser.parse_args(words)
 
 
-def compare_scans(
-    arguments: argparse.Namespace, program: GoProgram, setup: str, tables: InTables, table: Table, callers: int
-) -> bool:
-    def turn(operation: str) -> Figures:
-        start, ticks, no_warmup = tables.clocks(), kit.machine_ticks(), 0
-        load = tables.kind, tables.address, callers, no_warmup, arguments.secs, operation
-        figures = program.load(*load, table.name, table.rows, table.value_bytes)
-        return figures | {"cpu": tables.since(start)["servers"] / figures["operations"], "steal": steal_since(ticks)}
-
-    operations = ["scan", "reverse-scan"]
-    alternate(1, operations, turn)  # This round fills the caches.
-    forward, reverse = alternate(arguments.rounds, operations, turn).values()
-    times = ratios(forward, reverse)
-    is_met = median(times) <= REVERSE_COST_MAX
-    rates = f"{medians(forward, 'per_second')}, {medians(reverse, 'per_second')}"
-    costs = with_range(times), with_range(ratios(reverse, forward, "cpu"))
-    print(row(SETUPS[setup], table.name, callers, rates, *costs, verdict(is_met), steal(forward, reverse)), flush=True)
-    return is_met
+def servers_us(turn: Figures) -> float:
+    return sum(turn.get(name, 0) for name in SERVERS)
 
 
-def time_drop(tables: InTables, table: Table) -> Figures:
-    with seriatim.open_tables(tables.address) as db:
+def compare_scans(run: Run, program: GoProgram, side: Side, table: Table, callers: int) -> str:
+    loads = [program.load(side, operation, table, callers) for operation in ("scan", "reverse-scan")]
+    # The warm-up is a whole round, because it has to fill the caches.
+    found = run.measure(f"scans of {table.name} on {side.name}, callers: {callers}", loads, warmup_seconds=run.options.secs)
+    forward, reverse = (rounds.figures() for rounds in found)
+    times = ratios(forward, reverse, "load_only")
+    cpu = [servers_us(down) / servers_us(up) for up, down in zip(forward, reverse)]
+    rates = f"{medians(forward, 'load_only')}, {medians(reverse, 'load_only')}"
+    costs = with_range(times), with_range(cpu), run.verdict(median(times) <= REVERSE_COST_MAX)
+    return row(SETUPS[side.name], table.name, callers, rates, *costs, steal(forward, reverse))
+
+
+def time_drop(run: Run, side: Side, table: Table) -> str:
+    with side.running(), seriatim.open_tables(side.servers.address) as db:
         db.get(table.name, table.key(0))  # The connection is open before the time is taken.
         ticks, started = kit.machine_ticks(), time.monotonic()
         db.drop_table(table.name)
-        figures = {"ms": 1000 * (time.monotonic() - started), "steal": steal_since(ticks)}
+        millis, stolen = 1000 * (time.monotonic() - started), steal_since(ticks)
         if db.count(table.name):
-            sys.exit("the dropped table still has rows")
-    return figures
+            fail("the dropped table still has rows")
+    return row(SETUPS[side.name], table.rows, f"{millis:.1f}", run.verdict(millis < DROP_MS_MAX), disturbance([stolen]))
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seriatim", type=Path, default=ROOT / "target/release/seriatim")
-    parser.add_argument("--dir", type=Path, default=ROOT / "target", help="where the files go, on a disk")
-    parser.add_argument("--setups", nargs="+", choices=SETUPS, default=list(SETUPS))
-    parser.add_argument("--rows", type=int, default=1_000_000, help="the size of the large table")
-    parser.add_argument("--rounds", type=int, default=7)
-    parser.add_argument("--secs", type=float, default=0.6, help="the length of each load")
-    arguments = parser.parse_args()
-    large = Table("uncached", "uncached:", arguments.rows, VALUE_BYTES)
-    small = Table("cached", "cached:", min(arguments.rows, CACHED_ROWS), VALUE_BYTES)
-    results, drops = [], {}
-    print(header(f"setup | table | callers | scans a second: forward, reverse | time (range) | CPU | ≤ {REVERSE_COST_MAX}"))
-    for setup in arguments.setups:
-        with data_directory(arguments.dir) as data, contextlib.ExitStack() as stack:
-            tables = on_setup(stack, data / setup, arguments.seriatim.resolve(), setup)
-            tables.stop_rewrites()
-            for table in [small] * (1 + OVERWRITES) + [large]:
-                tables.load(table)
-            tables.finish()
-            program = GoProgram(stack)
-            for table in small, large:
-                results += [compare_scans(arguments, program, setup, tables, table, callers) for callers in CALLERS]
-            drops[setup] = time_drop(tables, large)
-    print("\n" + header(f"setup | rows | drop, ms | < {DROP_MS_MAX} ms"))
-    for setup, drop in drops.items():
-        results.append(drop["ms"] < DROP_MS_MAX)
-        print(row(SETUPS[setup], large.rows, f"{drop['ms']:.1f}", verdict(results[-1]), disturbance([drop["steal"]])))
-    return 0 if all(results) else EXIT_MISSED
+def measure(run: Run) -> None:
+    large = Table("uncached", "uncached:", run.options.rows, VALUE_BYTES)
+    small = Table("cached", "cached:", min(run.options.rows, CACHED_ROWS), VALUE_BYTES)
 
+    def write_rows(side: Side) -> None:
+        for table in [small] * (1 + OVERWRITES) + [large]:
+            side.servers.load(table)
 
-if __name__ == "__main__":
-    sys.exit(main())
+    program, scans, drops = GoProgram(run), [], []
+    for setup in dict.fromkeys(run.options.setups):
+        side = run.start(setup)
+        run.fill([side], write_rows)
+        for table, callers in itertools.product((small, large), CALLERS):
+            scans.append(compare_scans(run, program, side, table, callers))
+        drops.append(time_drop(run, side, large))
+    columns = f"setup | table | callers | scans a second: forward, reverse | time (range) | CPU | ≤ {REVERSE_COST_MAX}"
+    print_table(columns, scans)
+    print_table(f"setup | rows | drop, ms | < {DROP_MS_MAX} ms", drops)

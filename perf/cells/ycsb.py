@@ -1,34 +1,32 @@
-#!/usr/bin/env python3
 """Runs YCSB's workloads A to F with its unchanged harness, in turn on two sides, and prints the medians as a Markdown table.
 
   Tables  a table server, a sequencer and one Redis with `appendfsync everysec`: the sequencer's log makes each commit durable
   Redis   one Redis with `appendfsync always`
 
 A record has ten fields of 100 bytes. YCSB verifies every read, but no scan; the bindings check a scan's first key. Any failed operation
-or verification ends the script with exit code 1. Each measurement includes the warm-up of a new JVM. In F, YCSB itself calls
+or verification ends the run with exit code 1. Each measurement includes the warm-up of a new JVM. In F, YCSB itself calls
 read and then update, so the pair is atomic on neither side. The rates are YCSB's, and omit the work that is left when it stops.
 """
 
 from __future__ import annotations
 
 import argparse
-import contextlib
-import functools
+import math
+import os
 import re
-import subprocess
-import sys
-import tempfile
-import time
-from collections.abc import Iterator
+import shutil
 from dataclasses import dataclass
-from pathlib import Path
 from statistics import median
 
-sys.path[1:1] = [str(Path(__file__).resolve().parents[2] / folder) for folder in ("", "verify/kit")]
 import kit
-from perf.rounds import Figures, alternate, header, medians, ratios, row, steal, steal_since, with_range
 
-ROOT = Path(__file__).resolve().parents[2]
+from perf.rounds import Figures, fail, medians, print_table, ratios, row, steal, with_range
+from perf.runner.loads import PROGRAMS, build, run_program
+from perf.runner.run import Run, common_flags, positive, program
+from perf.runner.turns import Load, Side
+
+BRIEF = ["--records 200 --threads 2 --rounds 1 --secs 2 --workloads E F"]
+"""These two workloads make every call of the bindings that any workload makes."""
 WORKLOADS = {
     "A": ("zipfian", {"read": 0.5, "update": 0.5}),
     "B": ("zipfian", {"read": 0.95, "update": 0.05}),
@@ -50,75 +48,62 @@ RATE = "overall Throughput(ops/sec)"
 """A figure of YCSB's report is named by its operation and its metric."""
 
 
-@dataclass(eq=False)
-class Side:
-    name: str
-    address: str
+def parse(words: list[str]) -> argparse.Namespace:
+    parser = common_flags(__doc__, rounds=2, secs=6)
+    parser.add_argument("--before", type=program, help="an earlier binary, which gets a row of its own from the same rounds")
+    parser.add_argument("--redis", help="the Redis or Valkey program of both sides (default: that of the tests)")
+    parser.add_argument("--workloads", nargs="+", choices=list(WORKLOADS), default=list(WORKLOADS))
+    parser.add_argument("--records", type=positive, default=100_000)
+    parser.add_argument("--threads", type=positive, default=64)
+    options = parser.parse_args(words)
+    options.secs = math.ceil(options.secs)  # YCSB takes whole seconds.
+    if options.redis:
+        os.environ["SERIATIM_REDIS_SERVER"] = options.redis
+        if kit.recent_redis() != shutil.which(options.redis):
+            parser.error(f"{options.redis} is no Redis or Valkey of version 7.2 or later")
+    return options
+
+
+@dataclass
+class Harness:
+    """YCSB's client on one side."""
+
+    side: Side
     threads: int
-    pause: float = 0
-    """Seconds after writes, to keep deferred work out of the other side's turn."""
     records: int = 0
     """Grows with the inserts, so that those of the next measurement are new keys too."""
 
-    def ycsb(self, phase: str, **properties: object) -> Figures:
-        command = [str(ROOT / "target/clients/java/ycsb"), phase, "-db", f"seriatim.ycsb.{self.name}Binding"]
-        for name, value in {**COMMON, "address": self.address, "threadcount": self.threads, **properties}.items():
+    def run_phase(self, phase: str, **properties: object) -> Figures:
+        servers = self.side.servers
+        command = [str(PROGRAMS / "java/ycsb"), phase, "-db", f"seriatim.ycsb.{servers.kind.title()}Binding"]
+        for name, value in {**COMMON, "address": servers.address, "threadcount": self.threads, **properties}.items():
             command += ["-p", f"{name}={value}"]
-        before = kit.machine_ticks()
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
-        stolen = steal_since(before)
-        lines = re.findall(r"^\[(.+)\], (.+), (.+)$", done.stdout, re.MULTILINE)
+        ended = run_program(*command)
+        lines = re.findall(r"^\[(.+)\], (.+), (.+)$", ended.output, re.MULTILINE)
         figures = {f"{operation.lower()} {metric}": float(value) for operation, metric, value in lines}
         # YCSB exits with 0 after most failures.
         if (
-            done.returncode
-            or not figures.get(RATE)
-            or re.search(r"Return=(?!OK)|-FAILED|Exception", done.stdout + done.stderr)
+            not figures.get(RATE)
+            or re.search(r"Return=(?!OK)|-FAILED|Exception", ended.output + ended.errors)
             or figures.get("verify Return=OK") != figures.get("read Return=OK")
         ):
-            log = re.sub(r"DBWrapper: .*\n", "", done.stderr)
-            sys.exit(f"YCSB failed, or finished no operation: {' '.join(command)}\n{log[:4000]}\n{done.stdout[-6000:]}")
+            log = re.sub(r"DBWrapper: .*\n", "", ended.errors)
+            fail(f"YCSB failed, or finished no operation: {' '.join(command)}\n{log[:4000]}\n{ended.output[-6000:]}")
         self.records += int(figures.get("insert Return=OK", 0))
-        if any(name.startswith(("insert ", "update ")) for name in figures):
-            time.sleep(self.pause)
-        return {**figures, "steal": stolen}
+        operations = figures[RATE] * figures["overall RunTime(ms)"] / 1000
+        return figures | {"per_second": figures[RATE], "operations": operations, "client_seconds": ended.cpu_seconds}
 
-    def measure(self, workload: str, seconds: int) -> Figures:
+    def load(self, workload: str) -> Load:
         keys, mix = WORKLOADS[workload]
         shares = {f"{operation.replace('-', '')}proportion": share for operation, share in mix.items()}
-        # The time ends a run. In E, YCSB widens the range of keys by this count, so it must be realistic.
-        shares["operationcount"] = 50_000 * seconds if workload == "E" else 2**31 - 1
-        return self.ycsb("-t", recordcount=self.records, maxexecutiontime=seconds, requestdistribution=keys, **shares)
 
+        def make(seconds: float) -> Figures:
+            # The time ends a run. In E, YCSB widens the range of keys by this count, so it must be realistic.
+            count = 50_000 * int(seconds) if workload == "E" else 2**31 - 1
+            limits = {"maxexecutiontime": int(seconds), "operationcount": count}
+            return self.run_phase("-t", recordcount=self.records, requestdistribution=keys, **limits, **shares)
 
-@contextlib.contextmanager
-def sides(arguments: argparse.Namespace) -> Iterator[list[Side]]:
-    with contextlib.ExitStack() as stack:
-        data = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="seriatim-ycsb-", dir=arguments.dir)))
-        program = arguments.redis or subprocess.check_output([ROOT / ".ci/redis-server"], text=True).strip()
-
-        def redis(directory: Path, sync: str) -> str:
-            address = kit.reserved_address()
-            directory.mkdir(parents=True)
-            # A rewrite of the log would run into the other side's turn.
-            options = f"--bind 127.0.0.1 --appendonly yes --appendfsync {sync} --auto-aof-rewrite-percentage 0".split()
-            stack.enter_context(kit.redis(directory / "log", "--port", address.split(":")[1], *options, program=program))
-            return address
-
-        def tables(seriatim: Path, directory: Path) -> Side:
-            store = redis(directory / "redis", "everysec")
-            stores = directory / "stores.toml"
-            stores.write_text(f'store = "redis://{store}"\n')
-            options = "--admin", "off", "--snapshot-age-secs", "1"  # Old versions are then removed during the load.
-            sequencer = stack.enter_context(kit.Server(seriatim, directory / "sequencer", *options).start())
-            server = kit.TableServer(seriatim, directory / "tables", "--stores", str(stores), "--addr", sequencer.address)
-            stack.enter_context(server.start())
-            return Side("Tables", server.address, arguments.threads, pause=3)
-
-        started = [tables(arguments.seriatim, data / "now"), Side("Redis", redis(data / "alone", "always"), arguments.threads)]
-        if arguments.before:
-            started.append(tables(arguments.before, data / "before"))
-        yield started
+        return Load(self.side, make, rows_written=0 if list(mix) == ["read"] else 1)
 
 
 def report(workload: str, ours: list[Figures], theirs: list[Figures], prefix: str = "") -> str:
@@ -131,42 +116,21 @@ def report(workload: str, ours: list[Figures], theirs: list[Figures], prefix: st
     return row(*cells, steal(ours, theirs))
 
 
-def positive(text: str) -> int:
-    if int(text) < 1:
-        raise argparse.ArgumentTypeError("must be at least 1")
-    return int(text)
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seriatim", type=Path, default=ROOT / "target/release/seriatim", help="the server's binary")
-    parser.add_argument("--before", type=Path, help="an earlier binary, which gets a row of its own from the same rounds")
-    parser.add_argument("--redis", help="the Redis or Valkey program of both sides (default: that of the tests)")
-    parser.add_argument("--dir", type=Path, default=ROOT / "target", help="where the servers keep their logs")
-    parser.add_argument("--workloads", nargs="+", choices=list(WORKLOADS), default=list(WORKLOADS))
-    parser.add_argument("--records", type=positive, default=100_000)
-    parser.add_argument("--secs", type=positive, default=6, help="of each measurement")
-    parser.add_argument("--threads", type=positive, default=64)
-    parser.add_argument("--rounds", type=positive, default=2)
-    arguments = parser.parse_args()
-    subprocess.run([ROOT / "perf/ycsb/build"], check=True, stdout=sys.stderr)
-
-    verified = 0.0
-    with sides(arguments) as started:
-        for side in started:
-            rate = side.ycsb("-load", recordcount=arguments.records)[RATE]
-            print(f"{side.name}: loaded {side.records} records, {rate:.0f} a second", file=sys.stderr)
-        print(header("workload | tables, ops/s | Redis, ops/s | ratio (range) | tables, p99 ms | Redis, p99 ms"))
-        for workload in arguments.workloads:
-            turn = functools.partial(Side.measure, workload=workload, seconds=arguments.secs)
-            ours, theirs, *earlier = alternate(arguments.rounds, started, turn).values()
-            verified += sum(each.get("verify Return=OK", 0) for each in ours)
-            print(report(workload, ours, theirs), flush=True)
-            for figures in earlier:
-                print(report(workload, figures, theirs, "before, "), flush=True)
-    print(f"\n{arguments.records} records, {arguments.threads} threads, {arguments.rounds} x {arguments.secs} s.", end=" ")
+def measure(run: Run) -> None:
+    options = run.options
+    build("ycsb")
+    sides = [run.start("valkey"), run.start("valkey-alone")]
+    if options.before:
+        sides.append(run.start("valkey", options.before))
+    harnesses = {side: Harness(side, options.threads) for side in sides}
+    run.fill(sides, lambda side: harnesses[side].run_phase("-load", recordcount=options.records))
+    rows, verified = [], 0.0
+    for workload in options.workloads:
+        loads = [harness.load(workload) for harness in harnesses.values()]
+        ours, theirs, *earlier = (rounds.figures() for rounds in run.measure(f"workload {workload}", loads, warmup_seconds=0))
+        verified += sum(each.get("verify Return=OK", 0) for each in ours)
+        rows.append(report(workload, ours, theirs))
+        rows += [report(workload, figures, theirs, "before, ") for figures in earlier]
+    print_table("workload | tables, ops/s | Redis, ops/s | ratio (range) | tables, p99 ms | Redis, p99 ms", rows)
+    print(f"{options.records} records, {options.threads} threads, {options.rounds} x {options.secs} s.", end=" ")
     print(f"No operation failed, and YCSB verified {verified:.0f} reads of the tables.")
-
-
-if __name__ == "__main__":
-    main()

@@ -8,23 +8,20 @@ import json
 import os
 import random
 import re
+import shutil
 import signal
 import socket
 import subprocess
-import sys
-import tempfile
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, Callable, NamedTuple, TypeVar
 
-ROOT = Path(__file__).resolve().parents[2]
-sys.path[:0] = [str(ROOT), str(ROOT / "verify/kit"), str(ROOT / "clients/python")]
-import kit  # noqa: E402
-from perf.rounds import Figures, cpu_seconds, send_to_family  # noqa: E402
+import kit
 
-import seriatim  # noqa: E402
+import seriatim
+from perf.rounds import Figures, cpu_seconds, fail, send_to_family
 
 BALANCE = 1000
 CHUNK_ROWS = 1000
@@ -51,7 +48,7 @@ Store = TypeVar("Store", "Redis", "Postgres")
 
 
 class Table(NamedTuple):
-    """Each value is a balance. With `value_bytes`, a space and random text follow the balance, as in go/tables.go."""
+    """Each value is a balance. With `value_bytes`, a space and random text follow the balance, as in ../clients/go/tables.go."""
 
     name: str
     key_prefix: str
@@ -143,7 +140,12 @@ def started(stack: contextlib.ExitStack, store: Store) -> Store:
     return store
 
 
-class Accounts(ABC):
+def start_sequencer(stack: contextlib.ExitStack, directory: Path, binary: Path, snapshot_age_secs: int | None) -> kit.Server:
+    age = [] if snapshot_age_secs is None else ["--snapshot-age-secs", str(snapshot_age_secs)]
+    return stack.enter_context(kit.Server(binary, directory / "sequencer", "--admin", "off", *age).start())
+
+
+class Servers(ABC):
     """One side of a comparison."""
 
     kind: str
@@ -158,6 +160,9 @@ class Accounts(ABC):
 
     def process_ids(self) -> dict[str, list[int]]:
         return {name: [each.process.pid for each in processes] for name, processes in self._processes.items()}
+
+    def table_server(self) -> kit.Process:
+        return self._processes["tables"][0]
 
     def _all_processes(self) -> list[kit.Process]:
         return [process for group in self._processes.values() for process in group]
@@ -197,9 +202,9 @@ class Accounts(ABC):
         for process in reversed(self._all_processes()):
             send_to_family(process, signal.SIGCONT)
 
-    def finish(self, written_at: float | None = None) -> None:
-        """Waits for the end of all work that the servers have deferred. The last write was just now, or at this monotonic time."""
-        waited = 0 if written_at is None else time.monotonic() - written_at
+    def finish(self, written_at: float) -> None:
+        """Waits for the end of all work that the servers have deferred. The last write was at this monotonic time."""
+        waited = time.monotonic() - written_at
         time.sleep(max(0, self.due_seconds - waited))
         self._finish_due_work()
 
@@ -223,11 +228,11 @@ class Accounts(ABC):
     def _finish_due_work(self) -> None: ...
 
 
-class InRedis(Accounts):
+class InRedis(Servers):
     kind = "redis"
 
     def __init__(self, stack: contextlib.ExitStack, directory: Path) -> None:
-        self._store = started(stack, Redis(directory / "redis-alone", "always"))
+        self._store = started(stack, Redis(directory / "store", "always"))
         self.address, self._processes = self._store.address, {"stores": [self._store]}
 
     def _write(self, table: Table, rows: Rows) -> None:
@@ -245,11 +250,11 @@ class InRedis(Accounts):
         self._store.finish()
 
 
-class InPostgres(Accounts):
+class InPostgres(Servers):
     kind = "postgres"
 
     def __init__(self, stack: contextlib.ExitStack, directory: Path) -> None:
-        self._store = started(stack, Postgres(directory / "postgres-alone"))
+        self._store = started(stack, Postgres(directory / "store"))
         self.address, self._processes = self._store.url(), {"stores": [self._store]}
         self._tables: set[str] = set()
 
@@ -273,14 +278,14 @@ class InPostgres(Accounts):
         self._store.finish()
 
 
-class InTables(Accounts):
+class InTables(Servers):
     """A table server with these options."""
 
     kind = "tables"
 
     def __init__(self, stack: contextlib.ExitStack, directory: Path, binary: Path, *options: str) -> None:
-        self.server = stack.enter_context(kit.TableServer(binary, directory / "tables", *options).start())
-        self.address, self._processes = self.server.address, {"tables": [self.server]}
+        server = stack.enter_context(kit.TableServer(binary, directory / "tables", *options).start())
+        self.address, self._processes = server.address, {"tables": [server]}
         self._db = stack.enter_context(seriatim.open_tables(self.address, timeout=60))
         # Programs from before the second layout of stores hold no commits back.
         asked = subprocess.run([binary, "tables", "upgrade", "--help"], capture_output=True, check=False)
@@ -317,7 +322,6 @@ class Embedded(InTables):
     """A table server with its own sequencer and store. The snapshot age is 1 s, unless the binary has no flag for that."""
 
     def __init__(self, stack: contextlib.ExitStack, directory: Path, binary: Path) -> None:
-        directory.mkdir()
         has_flag = "--snapshot-age-secs" in subprocess.check_output([binary, "tables", "serve", "--help"], text=True)
         super().__init__(stack, directory, binary, *(["--snapshot-age-secs", "1"] if has_flag else []))
         self.due_seconds = (1 if has_flag else DEFAULT_AGE_SECONDS) + DUE_MARGIN_SECONDS
@@ -336,11 +340,7 @@ class OnStores(InTables):
     ) -> None:
         self._stores = stores
         self.due_seconds = (DEFAULT_AGE_SECONDS if snapshot_age_secs is None else snapshot_age_secs) + DUE_MARGIN_SECONDS
-        directory.mkdir(exist_ok=True)
-        options = ["--admin", "off"]
-        if snapshot_age_secs is not None:
-            options += ["--snapshot-age-secs", str(snapshot_age_secs)]
-        self._sequencer = stack.enter_context(kit.Server(binary, directory / "sequencer", *options).start())
+        self._sequencer = start_sequencer(stack, directory, binary, snapshot_age_secs)
         file = directory / "stores.toml"
         file.write_text("".join(f'store-{number} = "{store.url()}"\n' for number, store in enumerate(stores)))
         super().__init__(stack, directory, binary, "--stores", str(file), "--addr", self._sequencer.address)
@@ -362,23 +362,39 @@ class OnStores(InTables):
             store.finish()
 
 
-def on_setup(stack: contextlib.ExitStack, directory: Path, binary: Path, setup: str) -> InTables:
-    """A table server that is "embedded", or has a sequencer and one store, which is "valkey" or "postgres"."""
-    if setup == "embedded":
-        return Embedded(stack, directory, binary)
-    files = directory.with_name(f"{directory.name}-store")
-    if setup == "valkey":
-        return OnStores(stack, directory, binary, [started(stack, Redis(files))])
-    return OnStores(stack, directory, binary, [started(stack, Postgres(files))])
+def require_store(setup: str) -> None:
+    """Ends the run if the store of this setup is not installed."""
+    for program in ("initdb", "postgres", "psql") if "postgres" in setup else ():
+        if not shutil.which(str(POSTGRES_PROGRAMS / program)):
+            fail(f"PostgreSQL's `{program}` is missing: install the server, or run only --setups valkey")
+    if "valkey" in setup:
+        try:
+            kit.recent_redis()
+        except subprocess.CalledProcessError:
+            fail("valkey-server or redis-server of version 7.2 or later is missing: install one")
 
 
-def on_three_redis(stack: contextlib.ExitStack, directory: Path, binary: Path, snapshot_age_secs: int | None = 1) -> OnStores:
-    stores = [started(stack, Redis(directory / f"store-{number}")) for number in range(3)]
-    return OnStores(stack, directory, binary, stores, snapshot_age_secs)
+def start(stack: contextlib.ExitStack, directory: Path, binary: Path, setup: str) -> Servers:
+    """Starts the servers of a setup in a new directory.
 
+    A setup with "default" in its name keeps the default snapshot age. Such a setup shows the memory that a user would see, but it
+    removes old versions a minute late, so its deferred work is not measured.
+    """
 
-@contextlib.contextmanager
-def data_directory(parent: Path) -> Iterator[Path]:
-    with tempfile.TemporaryDirectory(prefix="seriatim-bench-", dir=parent.resolve()) as data:
-        os.chmod(data, 0o755)  # Under root, PostgreSQL runs as another user.
-        yield Path(data)
+    def valkeys(count: int) -> list[Redis]:
+        return [started(stack, Redis(directory / f"store-{number}")) for number in range(count)]
+
+    setups: dict[str, Callable[[], Servers]] = {
+        "embedded": lambda: Embedded(stack, directory, binary),
+        "default": lambda: InTables(stack, directory, binary),
+        "valkey": lambda: OnStores(stack, directory, binary, valkeys(1)),
+        "three-valkeys": lambda: OnStores(stack, directory, binary, valkeys(3)),
+        "three-valkeys-default": lambda: OnStores(stack, directory, binary, valkeys(3), snapshot_age_secs=None),
+        "postgres": lambda: OnStores(stack, directory, binary, [started(stack, Postgres(directory / "store"))]),
+        "valkey-alone": lambda: InRedis(stack, directory),
+        "postgres-alone": lambda: InPostgres(stack, directory),
+    }
+    require_store(setup)
+    directory.mkdir()
+    directory.chmod(0o755)  # Under root, PostgreSQL runs as another user.
+    return setups[setup]()

@@ -1,4 +1,4 @@
-"""The turns of `seriatim bench tables`: keeps the sides apart, and charges each for the work that it defers.
+"""Alternating turns: keeps the sides apart, and charges each for the work that it defers.
 
 A server does a part of the work for a write seconds after its reply: it applies the write to a store, and removes any old version.
 A table server holds a write back for a second, so that the write can overwrite the old value. A stop within that time could make the
@@ -28,8 +28,9 @@ from dataclasses import dataclass, field
 from typing import Callable, TypeVar
 
 import kit
-from accounts import DEFAULT_AGE_SECONDS, Accounts
-from perf.rounds import Figures, alternate, charged, steal_since
+
+from perf.rounds import Figures, alternate, charged, fail, steal_since
+from perf.runner.servers import DEFAULT_AGE_SECONDS, Servers, Table
 
 QUIET_SECONDS = 0.02
 """Servers that are idle for this long have no work in hand."""
@@ -57,7 +58,7 @@ class Debt:
 @dataclass
 class Turn:
     load: Figures
-    """As the client has printed it: operations, seconds, p50_us and p99_us."""
+    """As `Load.make` has returned it."""
     cpu_seconds: Figures
     """During the load, by kind of process, the client included."""
     busy_processors: float
@@ -66,19 +67,18 @@ class Turn:
     def figures(self, *deferred: Figures) -> Figures:
         """The results with this deferred work, which is given in CPU seconds for each operation.
 
-        >>> load = {"operations": 1000, "seconds": 1, "p50_us": 5, "p99_us": 9}
+        >>> load = {"operations": 1000, "per_second": 1000, "p50_us": 5, "p99_us": 9}
         >>> found = Turn(load, {"client": 0.5, "tables": 1.5}, 2, 0).figures({"tables": 0.001}, {"tables": 0.001})
         >>> [round(found[name]) for name in ("load_only", "per_second", "client_us", "tables_us", "deferred_us")]
         [1000, 500, 500, 3500, 2000]
         """
         operations = self.load["operations"]
-        load_only = operations / self.load["seconds"]
+        load_only = self.load["per_second"]
         deferred_seconds = sum(sum(part.values()) for part in deferred)
-        figures = {
+        figures = {name: value for name, value in self.load.items() if name not in ("operations", "client_seconds")}
+        figures |= {
             "per_second": charged(load_only, deferred_seconds, self.busy_processors),
             "load_only": load_only,
-            "p50_us": self.load["p50_us"],
-            "p99_us": self.load["p99_us"],
             "steal": self.steal,
             "deferred_us": deferred_seconds * 1e6,
         }
@@ -90,59 +90,63 @@ class Turn:
 class Side:
     """The servers of one side. After `start_turns` they run only within the methods of this class."""
 
-    def __init__(self, stack: contextlib.ExitStack, name: str, accounts: Accounts) -> None:
-        self.name, self.accounts = name, accounts
-        self.is_late = accounts.due_seconds > DEFAULT_AGE_SECONDS
+    def __init__(self, stack: contextlib.ExitStack, name: str, servers: Servers) -> None:
+        self.name, self.servers = name, servers
+        self.is_late = servers.due_seconds > DEFAULT_AGE_SECONDS
         self.late_debt = Debt()
         self._written_at: float | None = None
         """When its last write was made, as long as deferred work may remain."""
         self._idle: Figures = {}
-        stack.callback(accounts.resume)  # A stopped process would not act on the signal that ends it.
+        stack.callback(servers.resume)  # A stopped process would not act on the signal that ends it.
 
     def start_turns(self, written_at: float) -> None:
         """Waits for the work that loading the tables has deferred, which is not charged, and stops the servers."""
-        self.accounts.finish(written_at)
+        self.servers.finish(written_at)
         # Only the quietest sample is free of the last bits of that work.
-        self._idle = min((self.accounts.idle_processors(0.4) for _ in range(3)), key=lambda idle: idle["servers"])
+        self._idle = min((self.servers.idle_processors(0.4) for _ in range(3)), key=lambda idle: idle["servers"])
         del self._idle["servers"]
-        self.accounts.pause()
+        self.servers.pause()
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
-        self.accounts.resume()
+        self.servers.resume()
         yield
-        self.accounts.pause()
+        self.servers.pause()
+
+    def check_sum(self, table: Table) -> None:
+        """Ends the run if the balances are wrong. The servers must be running."""
+        if not self.servers.has_right_sum(table):
+            fail(f"the sum of the table {table.name} is wrong on the side {self.name}")
 
     def _add_work_since(self, start: Figures, debt: Debt) -> Figures:
         """Returns the clocks, so that the next part begins exactly where this one has ended."""
-        now = self.accounts.clocks()
+        now = self.servers.clocks()
         for kind, idle in self._idle.items():
             debt.cpu_seconds[kind] += now[kind] - start[kind] - idle * (now["time"] - start["time"])
         return now
 
     def prepare(self, work: Callable[[], None]) -> None:
         """Does reads that are not measured. A late side first does the work that has become due, which is charged."""
-        resumed = self.accounts.clocks()
+        resumed = self.servers.clocks()
         with self.running():
             if self.is_late:
-                self.accounts.wait_until_idle(QUIET_SECONDS)
+                self.servers.wait_until_idle(QUIET_SECONDS)
                 self._add_work_since(resumed, self.late_debt)
             work()
-            self.accounts.wait_until_idle(QUIET_SECONDS)
+            self.servers.wait_until_idle(QUIET_SECONDS)
 
     def turn(self, load: Callable[[], Figures], rows_written: int, debt: Debt) -> Turn:
-        """`load` returns what the client has printed, and the client's CPU time as client_seconds."""
-        resumed = self.accounts.clocks()
+        resumed = self.servers.clocks()
         with self.running():
             if self._written_at is not None:
-                self.accounts.wait_until_idle(QUIET_SECONDS)
+                self.servers.wait_until_idle(QUIET_SECONDS)
             began, ticks = self._add_work_since(resumed, self.late_debt if self.is_late else debt), kit.machine_ticks()
             printed = load()
-            ended, steal = self.accounts.clocks(), steal_since(ticks)
+            ended, steal = self.servers.clocks(), steal_since(ticks)
             if rows_written:
                 self._written_at = time.monotonic()
-                time.sleep(self.accounts.drain_seconds)
-            self.accounts.wait_until_idle(QUIET_SECONDS)
+                time.sleep(self.servers.drain_seconds)
+            self.servers.wait_until_idle(QUIET_SECONDS)
         self._add_work_since(ended, debt)
         if self._written_at is not None:
             os.sync()  # The kernel would otherwise write this side's pages in another side's turn.
@@ -155,9 +159,9 @@ class Side:
         """Lets the servers do all work that they have deferred."""
         if self._written_at is None:
             return
-        resumed = self.accounts.clocks()
+        resumed = self.servers.clocks()
         with self.running():
-            self.accounts.finish(self._written_at)
+            self.servers.finish(self._written_at)
         self._add_work_since(resumed, debt)
         self._written_at = None
         os.sync()
@@ -172,9 +176,21 @@ def at_once(sides: Sequence[Side], work: Callable[[Side], Result]) -> list[Resul
         pool.shutdown(wait=False)  # After a failure or Ctrl-C, the end of the servers ends the other threads.
 
 
+@dataclass(eq=False)
+class Load:
+    """What one side does in its turns. Two loads may share a side, but then each may be charged deferred work of the other."""
+
+    side: Side
+    make: Callable[[float], Figures]
+    """Makes the load for so many seconds. Returns per_second, the number of operations, and the client's CPU time as
+    client_seconds. Any further figure, such as p99_us, is passed on to the results."""
+    rows_written: int
+    """By each operation."""
+
+
 @dataclass
 class Rounds:
-    """One side's turns in one cell."""
+    """One load's turns in one cell."""
 
     side: Side
     rows_written: int
@@ -191,19 +207,22 @@ class Rounds:
 class Schedule:
     rounds: int
     seconds: float
+    warmup_seconds: float
     finish_each_turn: bool
 
-    def measure(self, sides: Sequence[Side], rows_written: int, load: Callable[[Side, float], Figures]) -> dict[Side, Rounds]:
-        """Measures one cell: a short round that warms the connections up, and then the rounds that count."""
-        debts = {side: Debt() for side in sides}
+    def measure(self, loads: Sequence[Load]) -> list[Rounds]:
+        """Measures one cell: a round that warms the connections up, and then the rounds that count."""
+        debts = {load: Debt() for load in loads}
 
-        def turn(side: Side, seconds: float) -> Turn:
-            done = side.turn(lambda: load(side, seconds), rows_written, debts[side])
-            if self.finish_each_turn and not side.is_late:
-                side.finish(debts[side])
+        def turn(load: Load, seconds: float) -> Turn:
+            done = load.side.turn(lambda: load.make(seconds), load.rows_written, debts[load])
+            if self.finish_each_turn and not load.side.is_late:
+                load.side.finish(debts[load])
             return done
 
-        alternate(1, sides, lambda side: turn(side, WARMUP_SECONDS))
-        turns = alternate(self.rounds, sides, lambda side: turn(side, self.seconds))
-        at_once([side for side in sides if not side.is_late], lambda side: side.finish(debts[side]))
-        return {side: Rounds(side, rows_written, turns[side], debts[side]) for side in sides}
+        if self.warmup_seconds:
+            alternate(1, loads, lambda load: turn(load, self.warmup_seconds))
+        turns = alternate(self.rounds, loads, lambda load: turn(load, self.seconds))
+        last_debts = {load.side: debts[load] for load in loads if not load.side.is_late}
+        at_once(list(last_debts), lambda side: side.finish(last_debts[side]))
+        return [Rounds(load.side, load.rows_written, turns[load], debts[load]) for load in loads]

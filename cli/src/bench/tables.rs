@@ -1,7 +1,7 @@
 //! `seriatim bench tables`: tables through the Go client, beside Valkey and PostgreSQL alone.
 //!
-//! The load comes from Go programs that have to be built from the source, so the measurement is a script beside them,
-//! `perf/clients/tables.py`. This file defines the flags, and hands them to that script as one argument in JSON.
+//! The load comes from Go programs that have to be built from the source, so the measurement is the Python runner in `perf`,
+//! with the cells of `perf/cells/tables.py`. This file defines the flags, and hands them over as one argument in JSON.
 
 use std::env;
 use std::os::unix::process::CommandExt;

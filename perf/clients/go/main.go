@@ -1,5 +1,5 @@
-// Command bench measures the Go client, or the usual client of Redis or PostgreSQL on the same loop. See usage, ../run.py
-// and ../tables.py.
+// Command bench measures the Go client, or the usual client of Redis or PostgreSQL on the same loop. See usage,
+// perf/cells/clients.py and perf/cells/tables.py.
 //
 // CI does not check redis.go and postgres.go, because their clients take long to compile. So those two files register themselves
 // in the maps sides and stores.

@@ -13,7 +13,7 @@ import (
 
 const scanRows = 50
 
-// A table is filled by ../accounts.py. Each value is a balance, which in a table with valueBytes is followed by a space and random text.
+// A table is filled by the runner. Each value is a balance, which in a table with valueBytes is followed by a space and random text.
 type table struct {
 	name, keyPrefix  string
 	rows, valueBytes int

@@ -1,4 +1,4 @@
-"""bench.py python|asyncio SIDE ADDRESS CALLERS WARMUP_SECS SECS: see ../run.py. Neither client has its optional C extension."""
+"""bench.py python|asyncio SIDE ADDRESS CALLERS WARMUP_SECS SECS: see perf/cells/clients.py. Neither client has its optional C extension."""
 
 from __future__ import annotations
 

@@ -31,7 +31,7 @@ import java.util.function.Function;
 import java.util.stream.LongStream;
 
 /**
- * {@code bench SIDE ADDRESS CALLERS WARMUP_SECS SECS}: see perf/clients/run.py. Each caller is a
+ * {@code bench SIDE ADDRESS CALLERS WARMUP_SECS SECS}: see perf/cells/clients.py. Each caller is a
  * thread.
  */
 public final class Bench {
