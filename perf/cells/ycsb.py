@@ -25,7 +25,7 @@ from perf.runner.loads import PROGRAMS, build, run_program
 from perf.runner.run import Run, common_flags, positive, program
 from perf.runner.turns import Load, Side
 
-BRIEF = ["--records 200 --threads 2 --rounds 1 --secs 2 --workloads E F"]
+BRIEF = ["--records 200 --threads 2 --rounds 1 --operations 100 --workloads E F"]
 """These two workloads make every call of the bindings that any workload makes."""
 WORKLOADS = {
     "A": ("zipfian", {"read": 0.5, "update": 0.5}),
@@ -55,6 +55,7 @@ def parse(words: list[str]) -> argparse.Namespace:
     parser.add_argument("--workloads", nargs="+", choices=list(WORKLOADS), default=list(WORKLOADS))
     parser.add_argument("--records", type=positive, default=100_000)
     parser.add_argument("--threads", type=positive, default=64)
+    parser.add_argument("--operations", type=positive, help="end each load after so many operations, and not after --secs")
     options = parser.parse_args(words)
     options.secs = math.ceil(options.secs)  # YCSB takes whole seconds.
     if options.redis:
@@ -93,7 +94,7 @@ class Harness:
         operations = figures[RATE] * figures["overall RunTime(ms)"] / 1000
         return figures | {"per_second": figures[RATE], "operations": operations, "client_seconds": ended.cpu_seconds}
 
-    def load(self, workload: str) -> Load:
+    def load(self, workload: str, operations: int | None) -> Load:
         keys, mix = WORKLOADS[workload]
         shares = {f"{operation.replace('-', '')}proportion": share for operation, share in mix.items()}
 
@@ -101,6 +102,8 @@ class Harness:
             # The time ends a run. In E, YCSB widens the range of keys by this count, so it must be realistic.
             count = 50_000 * int(seconds) if workload == "E" else 2**31 - 1
             limits = {"maxexecutiontime": int(seconds), "operationcount": count}
+            if operations:  # On a busy machine, the start of the JVM can take all the time of a short load.
+                limits = {"operationcount": operations}
             return self.run_phase("-t", recordcount=self.records, requestdistribution=keys, **limits, **shares)
 
         return Load(self.side, make, rows_written=0 if list(mix) == ["read"] else 1)
@@ -126,11 +129,12 @@ def measure(run: Run) -> None:
     run.fill(sides, lambda side: harnesses[side].run_phase("-load", recordcount=options.records))
     rows, verified = [], 0.0
     for workload in options.workloads:
-        loads = [harness.load(workload) for harness in harnesses.values()]
+        loads = [harness.load(workload, options.operations) for harness in harnesses.values()]
         ours, theirs, *earlier = (rounds.figures() for rounds in run.measure(f"workload {workload}", loads, warmup_seconds=0))
         verified += sum(each.get("verify Return=OK", 0) for each in ours)
         rows.append(report(workload, ours, theirs))
         rows += [report(workload, figures, theirs, "before, ") for figures in earlier]
     print_table("workload | tables, ops/s | Redis, ops/s | ratio (range) | tables, p99 ms | Redis, p99 ms", rows)
-    print(f"{options.records} records, {options.threads} threads, {options.rounds} x {options.secs} s.", end=" ")
+    length = f"{options.operations} operations" if options.operations else f"{options.secs} s"
+    print(f"{options.records} records, {options.threads} threads, {options.rounds} x {length}.", end=" ")
     print(f"No operation failed, and YCSB verified {verified:.0f} reads of the tables.")

@@ -154,8 +154,8 @@ async def transfer_with_tasks(side: str, address: str, callers: int, load: Load)
     await db.close()
 
 
-def readme_example(address: str, load: Load) -> None:
-    """The example of the README, in a loop."""
+def readme_example(address: str, warmup: float, seconds: float) -> Load:
+    """The example of the README, in a loop. The clock starts after the first call, because connecting can outlast a short turn."""
     db = seriatim.open_tables(address)
 
     @db.transactional()
@@ -165,8 +165,11 @@ def readme_example(address: str, load: Load) -> None:
         tx.put("accounts", payee, str(gets + amount))
 
     with db:
+        pay("alice", "bob", 3)
+        load = Load(warmup, seconds)
         for _ in load.keys(0):
             pay("alice", "bob", 3)
+    return load
 
 
 def main(api: str, side: str, address: str, callers: str, warmup: str, seconds: str) -> None:
@@ -175,7 +178,7 @@ def main(api: str, side: str, address: str, callers: str, warmup: str, seconds: 
     transfers = side in ("transfer", "watch")
     load = Load(float(warmup), float(seconds))
     if side == "readme":
-        readme_example(address, load)
+        load = readme_example(address, float(warmup), float(seconds))
     elif api == "asyncio":
         asyncio.run((transfer_with_tasks if transfers else with_tasks)(side, address, int(callers), load))
     else:
