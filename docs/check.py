@@ -27,7 +27,8 @@ from neighbours import NEIGHBOURS, in_book
 from readability import check_languages, check_subjects, check_tables, prose
 from remedies import check_remedies
 
-sys.path.extend(str(Path(__file__).resolve().parents[1] / folder) for folder in ("", "verify/kit"))
+sys.path.insert(1, str(Path(__file__).resolve().parents[1]))
+sys.path.insert(1, str(Path(__file__).resolve().parents[1] / "verify/kit"))
 from kit import Process, Server, TableServer
 from perf import charts
 
