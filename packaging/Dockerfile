@@ -12,6 +12,10 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,targe
     && cp target/release/seriatim /usr/bin/seriatim
 
 FROM debian:bookworm-slim
+# The base image trusts no certificate authority, and most managed stores have a certificate from a public one.
+RUN apt-get update \
+    && apt-get install --yes --no-install-recommends ca-certificates \
+    && rm -rf /var/lib/apt/lists/*
 # A numeric ID lets an orchestrator verify that the user is not root.
 RUN groupadd --gid 7600 seriatim \
     && useradd --uid 7600 --gid 7600 --no-create-home --home-dir /var/lib/seriatim --shell /usr/sbin/nologin seriatim \

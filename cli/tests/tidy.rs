@@ -195,6 +195,18 @@ fn published_sources_include_nothing_outside_their_crate() {
     assert!(includes > 10, "only {includes} includes were found");
 }
 
+/// The binary has no certificate authorities of its own, and most managed stores have a certificate from a public one.
+#[test]
+fn packages_bring_the_public_certificate_authorities() {
+    let dockerfile = fs::read_to_string(root().join("packaging/Dockerfile")).unwrap();
+    let (_, last_stage) = dockerfile.rsplit_once("\nFROM ").unwrap();
+    let control = fs::read_to_string(root().join("packaging/debian/control")).unwrap();
+    for (text, instruction) in [(last_stage, "apt-get install"), (control.as_str(), "Depends:")] {
+        let brings_them = |line: &str| line.contains(instruction) && line.contains(" ca-certificates");
+        assert!(text.lines().any(brings_them), "add ca-certificates to `{instruction}`");
+    }
+}
+
 /// Scanners for secrets report every private key in a binary, even one that protects nothing.
 #[test]
 fn no_file_that_a_crate_can_include_is_a_private_key() {
