@@ -3,7 +3,7 @@
 // Promise hooks slow every promise of the process. So they are on only while a function with rollbacks may write outside a flush, and
 // during rollbacks that no refusal has caused.
 
-import { promiseHooks } from "node:v8";
+import { installHooks } from "./hooks.js";
 
 type Promises = Set<Promise<unknown>>;
 
@@ -11,15 +11,14 @@ const owners = new WeakMap<Promise<unknown>, Promises>();
 const watched = new Set<Promises>();
 /** Receives the promises that the running code creates. */
 let current: Promises | undefined;
-let stopHooks: ReturnType<typeof promiseHooks.createHook> | undefined;
+let stopHooks: (() => void) | undefined;
 
 function leave(): void {
   current = undefined;
 }
 
 function startHooks(): typeof stopHooks {
-  // Other runtimes may lack them.
-  return promiseHooks?.createHook?.({
+  return installHooks({
     init(promise) {
       if (current === undefined) return;
       owners.set(promise, current);
@@ -62,13 +61,13 @@ export class Pending {
     return current !== undefined && current === this.#promises;
   }
 
-  /** Returns whether a promise has yet to settle. */
+  /** Returns whether a promise may have yet to settle. A runtime without promise hooks can never rule that out. */
   stop(): boolean {
     if (this.#promises === undefined || !watched.delete(this.#promises)) return false;
     if (watched.size === 0) {
       stopHooks?.();
       leave();
     }
-    return this.#promises.size > 0;
+    return stopHooks === undefined || this.#promises.size > 0;
   }
 }

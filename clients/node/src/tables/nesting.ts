@@ -4,8 +4,10 @@
 // `AsyncLocalStorage` would also follow callbacks, but on Node 20 it adds about 41 000 instructions to the 56 000 of a transfer, and
 // makes every `await` of the process three times as slow. V8's promise hooks add 10 000, and are installed only while some function of a
 // transaction is running. They also cannot carry a scope into the callbacks of a shared socket, where an unrelated write would be refused.
+// So `AsyncLocalStorage` serves only on a runtime without those hooks, such as Bun.
 
-import { promiseHooks } from "node:v8";
+import { AsyncLocalStorage } from "node:async_hooks";
+import { installHooks } from "../hooks.js";
 
 const SCOPE = Symbol("seriatim.scope");
 type Marked = Promise<unknown> & { [SCOPE]?: Scope };
@@ -15,6 +17,8 @@ let current: Scope | undefined;
 /** The number of scopes that have not ended. */
 let running = 0;
 let removeHooks: (() => void) | undefined;
+/** Carries the scope on a runtime without promise hooks. */
+let storage: AsyncLocalStorage<Scope> | undefined;
 
 const HOOKS = {
   init(promise: Marked): void {
@@ -28,6 +32,20 @@ const HOOKS = {
   },
 };
 
+/** Returns nothing if the runtime's storage needs the missing hooks too. A function is then followed only up to its first `await`. */
+function workingStorage(scope: Scope): typeof storage {
+  try {
+    const created = new AsyncLocalStorage<Scope>();
+    return created.run(scope, () => created);
+  } catch {
+    return undefined;
+  }
+}
+
+function currentScope(): Scope | undefined {
+  return storage === undefined ? current : storage.getStore();
+}
+
 /** One call of a transaction's function, until its promise has settled. Code that outlives the call is outside the transaction. */
 export class Scope {
   /** Cleared at the end. */
@@ -38,20 +56,22 @@ export class Scope {
   /** `end` must follow. */
   constructor(database: object) {
     this.#database = database;
-    this.#outer = current;
+    this.#outer = currentScope();
     running++;
-    removeHooks ??= promiseHooks.createHook(HOOKS) as () => void;
+    removeHooks ??= installHooks(HOOKS);
+    if (removeHooks === undefined) storage ??= workingStorage(this);
   }
 
   /** Whether the running code belongs to the function of a transaction of this database. */
   static isInside(database: object): boolean {
-    for (let scope = current; scope !== undefined; scope = scope.#outer) {
+    for (let scope = currentScope(); scope !== undefined; scope = scope.#outer) {
       if (scope.#database === database) return true;
     }
     return false;
   }
 
   call<A, T>(work: (argument: A) => T | PromiseLike<T>, argument: A): Promise<T> {
+    if (storage !== undefined) return storage.run(this, () => Promise.resolve(work(argument)));
     const outer = current;
     current = this;
     try {
