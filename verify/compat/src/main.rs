@@ -4,6 +4,7 @@
 #![forbid(unsafe_code)]
 #![allow(deprecated)]
 
+mod fourth_api;
 mod names;
 mod second_api;
 mod third_api;
