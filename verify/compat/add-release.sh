@@ -8,6 +8,6 @@ source verify/compat/releases.sh
 
 release=$(git rev-parse --verify "${1:?usage: add-release.sh COMMIT}^{commit}")
 verify/compat/build.sh "$release"
-extract_client "$release"
+extract_clients "$release"
 python_of "$release" verify/compat/write_stored.py
 grep -qxF "$release" verify/compat/releases.txt || echo "$release" >>verify/compat/releases.txt

@@ -1,20 +1,20 @@
 #!/usr/bin/env bash
-# Builds the `seriatim` binary of the newest earlier release into $SERIATIM_CI_CACHE/releases/COMMIT, unless it is there already.
-# `build.sh COMMIT` builds another commit, given by its full hash.
+# Builds the `seriatim` binary of each release that `run.sh --binaries` runs, unless $SERIATIM_CI_CACHE/releases/COMMIT has it.
+# `build.sh COMMIT` builds one commit, given by its full hash.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 # shellcheck source=verify/compat/releases.sh
 source verify/compat/releases.sh
-# shellcheck source=.ci/cargo-settings
-source .ci/cargo-settings
 
-release=${1:-$newest}
+if (($# == 0)); then
+    for release in "${with_binary[@]}"; do verify/compat/build.sh "$release"; done
+    exit
+fi
+release=$1
 if [ -x "$built/$release/seriatim" ]; then exit 0; fi
 
 tree=target/compat/build/$release
-extract "$release" "$tree"
-# Most of a build is third-party crates, which this tree has compiled already. Cargo checks which of them it can use.
-.ci/copy-dependencies target/debug "$tree/target/debug"
+prepare_build "$release" "$tree"
 # The tests need no speed, and unoptimised code builds fastest.
 sed -i 's/^opt-level = [12]/opt-level = 0/' "$tree/Cargo.toml"
 # A copied crate is used only if it has the same features. So rustix gets the feature that it has in this tree, and the build

@@ -12,7 +12,7 @@ from typing import Any
 
 import kit
 from logged import Shop
-from processes import HAS_TABLE_SERVER, Sandbox, commit, run, run_json, wait_until
+from processes import HAS_LAYOUT_2, HAS_TABLE_SERVER, Sandbox, commit, run, run_json, wait_until
 
 import seriatim
 
@@ -20,6 +20,10 @@ import seriatim
 ROUTES = ("/", "/metrics", "/status", "/transactions", "/conflicts", "/healthz", "/readyz", "/caughtupz")
 SEQUENCER_COMMANDS = ("status", "cluster status", "tx ls", "invalid ls", "store ls", "ts get", "bench tx --count 9")
 TABLE_COMMANDS = ("tables ls", "tables get plain 2", "tables scan plain --limit 1")
+# From d8ee047b on, an operator's commands work through the port of a table server too.
+OPERATOR_COMMANDS = ("tables status", "tables verify", "feed ls") if HAS_LAYOUT_2 else ()
+# The lists in a table server's status that are empty until a background thread has filled them.
+LATE_LISTS = (".database.stores", ".sequencer.cleaning.stores", ".sequencer.feeds.0.holders")
 
 
 def flags_in(help_text: str) -> list[str]:
@@ -66,7 +70,14 @@ def sequencer_names(box: Sandbox, binary: Path) -> set[str]:
 def table_server_names(box: Sandbox, binary: Path) -> set[str]:
     server = box.serve_tables(binary, box.directory / "tables", "--admin", kit.reserved_address())
     Shop().fill(server)
-    return command_names(binary, server, TABLE_COMMANDS) | admin_names(server)
+
+    def shows_all_lists() -> bool:
+        shown = dict(leaves(json.loads(get(server, "/status") or "{}")))
+        return all(f"{path}.0.name" in shown for path in LATE_LISTS)
+
+    if HAS_LAYOUT_2:
+        wait_until("the admin port shows the store", shows_all_lists)
+    return command_names(binary, server, TABLE_COMMANDS + OPERATOR_COMMANDS) | admin_names(server)
 
 
 def admin_names(server: kit.Server) -> set[str]:

@@ -5,16 +5,13 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 # shellcheck source=verify/compat/releases.sh
 source verify/compat/releases.sh
-# shellcheck source=.ci/cargo-settings
-source .ci/cargo-settings
 
 release=$(git rev-parse --verify "${1:?usage: pin-api.sh COMMIT ORDINAL}^{commit}")
 ordinal=${2:?usage: pin-api.sh COMMIT ORDINAL}
 module=${ordinal}_api
 tree=target/compat/api/$release
 
-extract "$release" "$tree"
-.ci/copy-dependencies target/debug "$tree/target/debug"
+prepare_build "$release" "$tree"
 # Rustdoc's JSON is an unstable feature, which RUSTC_BOOTSTRAP allows on a stable toolchain.
 (cd "$tree" && RUSTC_BOOTSTRAP=1 RUSTDOCFLAGS="-Z unstable-options --output-format json" \
     cargo doc --quiet --target-dir target --workspace --lib --no-deps)

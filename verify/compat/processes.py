@@ -26,21 +26,25 @@ import seriatim
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 RELEASE = os.environ["COMPAT_RELEASE"]
-# The release's own binary. Only that of the newest release is built.
+# The release's own binary. Only `run.sh --binaries` and `add-release.sh` build it.
 OLD = Path(os.environ["COMPAT_OLD_BIN"])
 NEW = Path(os.environ.get("SERIATIM_BIN", ROOT / "target/debug/seriatim")).resolve()
 # Logged databases came with the table server, in d59a2388.
 HAS_TABLE_SERVER = hasattr(seriatim, "open_tables")
+# Layout 2 came in d8ee047b, together with jobs, the history, continuous backups and all else that `services.py` uses.
+HAS_LAYOUT_2 = hasattr(seriatim, "Job")
+# The release's clients, examples and pages.
+OLD_TREE = Path(seriatim.__file__).resolve().parents[3]
 # PostgreSQL refuses to run as root.
 UNPRIVILEGED: dict[str, Any] = {"user": 65534, "group": 65534} if os.geteuid() == 0 else {}
 
 
-def run(*command: object) -> str:
-    """The output of a command that has to succeed."""
-    done = subprocess.run([str(word) for word in command], capture_output=True, text=True, timeout=120)
+def run(*command: object, timeout: float = 120, **options: Any) -> str:
+    """The output of a command that has to succeed. The options are those of `subprocess.run`."""
+    done = subprocess.run([str(word) for word in command], capture_output=True, text=True, timeout=timeout, **options)
     if done.returncode != 0:
         raise RuntimeError(f"{command} exited with {done.returncode}: {done.stdout}{done.stderr}")
-    return done.stdout
+    return str(done.stdout)
 
 
 def run_json(*command: object) -> Any:
@@ -110,9 +114,14 @@ class Sandbox(contextlib.ExitStack):
         """A path that does not exist yet, in a directory of its own."""
         return Path(tempfile.mkdtemp(dir=self.directory)) / "new"
 
-    def unpack(self, *parts: str) -> Path:
-        """Unpacks these parts of the release's fixture into the directory, and returns the path of the first."""
-        run("tar", "-xzf", fixture(RELEASE), "--no-same-owner", "-C", self.directory, *parts)
+    def unpack(self, *parts: str, as_copy: bool = False) -> Path:
+        """Unpacks these parts of the release's fixture into the directory, and returns the path of the first.
+
+        A sequencer sees from its file `origin` that its directory was copied, and then reports a restore to all consumers. An
+        upgrade copies nothing, so that file is left out unless `as_copy` is set.
+        """
+        left_out = [] if as_copy else ["--exclude=origin"]
+        run("tar", "-xzf", fixture(RELEASE), "--no-same-owner", "-C", self.directory, *left_out, *parts)
         return self.directory / parts[0]
 
     def serve(self, binary: Path, data: Path | str, *options: str, ports: dict[str, str] | None = None) -> Server:
@@ -128,6 +137,11 @@ class Sandbox(contextlib.ExitStack):
         """Starts a table server for these stores, which are given as names with their addresses."""
         options = ("--stores", self.stores_file(stores), "--addr", sequencer, "--accept-volatile", "--timeout-secs", "60")
         return self.serve_tables(binary, self.new_path(), *options, *more)
+
+    def serve_built_in(self, binary: Path, data: Path, stores: dict[str, str], *options: str) -> kit.Server:
+        """Starts a table server whose own sequencer is in `data`. Without any stores, the rows are there too."""
+        where = ("--data", str(data), "--stores", self.stores_file(stores), "--accept-volatile") if stores else ()
+        return self.serve_tables(binary, data, *where, *options)
 
     def stores_file(self, stores: dict[str, str]) -> str:
         file = self.new_path().with_name("shop.toml")

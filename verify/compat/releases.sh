@@ -2,7 +2,10 @@
 
 # The commits of the earlier releases, from the oldest to the newest.
 mapfile -t releases <verify/compat/releases.txt
-newest=${releases[-1]}
+# The newest release that knows only layout 1. Its programs may still share stores with those of this tree.
+newest_of_layout_1=d59a238831083d0234f5ab44aafa340853ce1a75
+# The releases whose binaries run beside this tree's.
+with_binary=("$newest_of_layout_1" "${releases[-1]}")
 # The folder with the finished binary of each release. It lies outside the clone, because a release never changes.
 built=$(realpath -m "${SERIATIM_CI_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/seriatim-ci}/releases")
 
@@ -15,6 +18,14 @@ extract() { # extract COMMIT DIRECTORY [PATHS...]
     git archive "$1" "${@:3}" | tar -x -C "$2"
 }
 
+# Most of a build is third-party crates, which this tree has compiled already. Cargo uses a copied crate only if its settings are
+# the same, so the release gets those of this tree's profile `dev`.
+prepare_build() { # prepare_build COMMIT DIRECTORY
+    extract "$1" "$2"
+    .ci/copy-dependencies target/debug "$2/target/debug"
+    export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=none CARGO_PROFILE_DEV_CODEGEN_UNITS=1
+}
+
 # Runs Python with the release's client as the module `seriatim`. `processes.py` reads the two variables.
 python_of() { # python_of COMMIT ARGUMENTS...
     local client=target/compat/clients/$1
@@ -22,6 +33,9 @@ python_of() { # python_of COMMIT ARGUMENTS...
         python3 -B "${@:2}"
 }
 
-extract_client() { # extract_client COMMIT
-    extract "$1" "target/compat/clients/$1" clients/python/seriatim
+# The clients' tests take their examples from the pages, and the frames of the protocol from its specification.
+extract_clients() { # extract_clients COMMIT
+    local paths
+    mapfile -t paths < <(git ls-tree --name-only "$1" clients docs examples package.json {,formats/}wire)
+    extract "$1" "target/compat/clients/$1" "${paths[@]}"
 }

@@ -1,14 +1,19 @@
 #!/usr/bin/env bash
 # Tests this tree's binaries (SERIATIM_BIN, or target/debug/seriatim) against the earlier releases. README.md explains the tests.
-# `run.sh RELEASE [TESTS...]` takes one release, and only the named tests: run.sh fbb9ef8 test_stored.DirectTables
+#
+#   run.sh                                    stored data, names and old clients; builds no old binary
+#   run.sh --binaries                         also the tests that run old binaries, which it builds first
+#   run.sh [--binaries] RELEASE [TESTS...]    one release, and only the named tests: run.sh fbb9ef8 test_stored.DirectTables
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 # shellcheck source=verify/compat/releases.sh
 source verify/compat/releases.sh
 
+if [[ ${1:-} == --binaries ]]; then shift; else with_binary=(); fi
 only=${1:-}
 chosen=("${@:2}")
 running=()
+code=0
 
 # The groups of tests run side by side, since they mostly wait for other processes.
 start() { # start COMMIT TESTS...
@@ -16,26 +21,34 @@ start() { # start COMMIT TESTS...
     running+=("$!")
 }
 
-if [[ $newest == "$only"* ]]; then verify/compat/build.sh; fi
+# The tests with binaries wait for those before them, because all together would run too many servers for a small machine.
+wait_for_tests() {
+    local process
+    for process in "${running[@]}"; do wait "$process" || code=$?; done
+    running=()
+}
+
+for release in "${with_binary[@]}"; do
+    if [[ $release == "$only"* ]]; then verify/compat/build.sh "$release"; fi
+done
 for release in "${releases[@]}"; do
     [[ $release == "$only"* ]] || continue
-    extract_client "$release"
+    extract_clients "$release"
     if ((${#chosen[@]} > 0)); then
         start "$release" "${chosen[@]}"
-        continue
-    fi
-    start "$release" test_stored test_programs
-    if [[ $release == "$newest" ]]; then
-        start "$release" test_newest_servers
-        start "$release" test_newest_logged
-        start "$release" test_newest_direct
+    else
+        start "$release" test_stored test_programs
     fi
 done
 if ((${#running[@]} == 0)); then
     echo "no release starts with $only: verify/compat/releases.txt lists them" >&2
     exit 2
 fi
+wait_for_tests
 
-code=0
-for process in "${running[@]}"; do wait "$process" || code=$?; done
+for release in "${with_binary[@]}"; do
+    [[ $release == "$only"* && ${#chosen[@]} == 0 ]] || continue
+    for tests in test_newest_{servers,logged,direct}; do start "$release" "$tests"; done
+    wait_for_tests
+done
 exit "$code"

@@ -1,4 +1,4 @@
-"""The running binary of the newest earlier release shares direct databases with this tree."""
+"""The running binary of an earlier release shares direct databases with this tree."""
 
 from __future__ import annotations
 

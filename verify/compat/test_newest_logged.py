@@ -1,13 +1,15 @@
-"""The running binary of the newest earlier release shares logged databases with this tree."""
+"""The running binary of an earlier release shares logged databases with this tree."""
 
 from __future__ import annotations
 
 import contextlib
+import unittest
 
 from cluster import Cluster
 from direct import NEW_PROGRAM, OLD_PROGRAM, Database, Program
 from logged import Shop
-from processes import NEW, OLD, RELEASE, Case, run, run_json, wait_until
+from processes import HAS_LAYOUT_2, NEW, OLD, Case, run, run_json, wait_until
+from services import Services
 
 import seriatim
 
@@ -79,6 +81,7 @@ class SecondLayout(Case):
             with self.assertRaises(RuntimeError):
                 run(OLD, "tables", *command, *db.options())
 
+    @unittest.skipIf(HAS_LAYOUT_2, "the release knows layout 2")
     def test_old_program_refuses_it_without_harm(self) -> None:
         address = self.box.serve(NEW, "data").address
         urls = (self.box.start_redis(), self.box.start_postgres())
@@ -89,11 +92,24 @@ class SecondLayout(Case):
             self.assert_old_program_fails(db)
             db.assert_continues()
 
+    @unittest.skipUnless(HAS_LAYOUT_2, "the release knows only layout 1")
+    def test_old_and_new_servers_continue_each_others_work(self) -> None:
+        for first, second in ((OLD, NEW), (NEW, OLD)):
+            stores = {"bern": self.box.start_redis(), "oslo": self.box.start_postgres()}
+            address = self.box.serve(first, self.box.new_path()).address
+            with Services(self.box.serve_stores(first, stores, address)) as services:
+                services.fill()
+            with Services(self.box.serve_stores(second, stores, address)) as services:
+                services.assert_same_day()
+                services.assert_consumer_continues()
+                services.assert_continues()
+
     def test_old_sequencer_serves_it(self) -> None:
         stores, sequencer = {"bern": self.box.start_redis(), "oslo": self.box.start_postgres()}, self.box.serve(OLD, "data")
         shop = Shop().fill(self.box.serve_stores(NEW, stores, sequencer.address))
         shop.assert_continues(self.box.serve_stores(NEW, stores, sequencer.address))
 
+    @unittest.skipIf(HAS_LAYOUT_2, "the release knows layout 2")
     def test_upgrade_beside_running_servers_keeps_every_round(self) -> None:
         stores, sequencer = {"bern": self.box.start_redis(), "oslo": self.box.start_postgres()}, self.box.serve(OLD, "data")
         db = Database(sequencer.data, stores, sequencer.address)
@@ -124,7 +140,7 @@ class RollingUpgrade(Case):
         for member in cluster.members:
             shop.write(server)
             # Later releases keep a history themselves.
-            if RELEASE.startswith("d59a2388"):
+            if not HAS_LAYOUT_2:
                 self.assertFalse(history_is_on(), "an old member cannot replay the history's records")
             member.kill()
             shop.write(server)

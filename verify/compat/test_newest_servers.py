@@ -1,4 +1,4 @@
-"""The running binary of the newest earlier release beside this tree: as a sequencer, as a client, and as a cluster's member."""
+"""The running binary of an earlier release beside this tree: as a sequencer, as a client, and as a cluster's member."""
 
 from __future__ import annotations
 

@@ -3,12 +3,26 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import sys
+import unittest
 
 from names import flags_in, output_names
-from processes import NEW, Case, commit, read_json, run
+from processes import NEW, OLD_TREE, Case, commit, read_json, run
 
 import seriatim
 from seriatim import State, aio
+
+JUNIT = "/usr/share/java/junit4.jar"
+# The programs run for seconds, so optimising them would only cost time.
+QUICK_JAVA = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
+QUICK_GO = {"GOFLAGS": "-buildvcs=false -gcflags=-N -ldflags=-w", "GOTOOLCHAIN": "local", "GOWORK": "off"}
+
+
+def run_in_release(folder: str, *command: object) -> str:
+    """Runs a compiler or a test in a folder of the release. The servers that a test starts are this tree's."""
+    variables = {**os.environ, **QUICK_GO, "SERIATIM_BIN": str(NEW), "SERIATIM_TABLES_ADMIN": "off"}
+    return run(*command, cwd=OLD_TREE / folder, env=variables, timeout=600)
 
 
 class OldClients(Case):
@@ -30,6 +44,39 @@ class OldClients(Case):
                 return (await client.status(tx.write_pointer)).state
 
         self.assertEqual(asyncio.run(outcome(self.box.serve(NEW, "data").address)), State.COMMITTED)
+
+    def test_old_python_example_pays(self) -> None:
+        example = (OLD_TREE / "clients/python/examples/first.py").read_text()
+        self.assertIn("127.0.0.1:7600", example)
+        program = example.replace("127.0.0.1:7600", self.box.serve(NEW, "data").address)
+        self.assertEqual(run(sys.executable, "-B", "-c", program), "{'alice': 7, 'bob': 3}\n")
+
+
+@unittest.skipUnless((OLD_TREE / "clients/go").exists(), "the release has no clients for Java, Go and Node")
+class OldExamples(unittest.TestCase):
+    """Each client has a test that runs all examples of its pages. The release's own version of that test runs here."""
+
+    def test_old_java_client_runs_its_examples(self) -> None:
+        # With this file, the compiler would take the tests for a part of the client's module.
+        (OLD_TREE / "clients/java/src/main/java/module-info.java").unlink(missing_ok=True)
+        sources = [*OLD_TREE.glob("clients/java/src/main/java/**/*.java"), "src/test/java/seriatim/PagesTest.java"]
+        options = ("-encoding", "UTF-8", "-proc:none", "-cp", JUNIT, "-sourcepath", "src/test/java", "-d", "classes")
+        run_in_release("clients/java", "javac", *(f"-J{flag}" for flag in QUICK_JAVA), *options, *sources)
+        junit = ("java", *QUICK_JAVA, "-cp", f"classes:{JUNIT}", "org.junit.runner.JUnitCore")
+        self.assertIn("OK (1 test)", run_in_release("clients/java", *junit, "seriatim.PagesTest"))
+
+    def test_old_go_client_runs_its_examples(self) -> None:
+        test = "TestTheBlocksOfThePagesRun"
+        self.assertIn(f"--- PASS: {test} ", run_in_release("clients/go", "go", "test", "-v", "-vet=off", "-run", test))
+
+    def test_old_node_client_runs_its_examples(self) -> None:
+        run_in_release("clients/node", "adapter/build")
+        report = run_in_release("target/clients/node/build/test", "node", "--test-reporter=tap", "page.test.js")
+        self.assertIn("\nok 1 - every program compiles, runs and commits\n", report)
+
+    @unittest.skipUnless((OLD_TREE / "examples/shop").exists(), "the release has no example application")
+    def test_old_shop_takes_and_mails_every_order(self) -> None:
+        self.assertIn("lamp: 25 orders, 25 sold, 0 left", run_in_release(".", "examples/shop/check"))
 
 
 class Names(Case):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import unittest
 from pathlib import Path
 
@@ -9,7 +10,8 @@ from cluster import Cluster, claim_stored_ports
 from direct import NEW_PROGRAM, TEN_KILLS, Database, open_embedded, open_stores
 from logged import Shop
 from names import leaves
-from processes import HAS_TABLE_SERVER, NEW, RELEASE, Case, commit, read_json, run, run_json, wait_until
+from processes import HAS_LAYOUT_2, HAS_TABLE_SERVER, NEW, RELEASE, Case, commit, read_json, run, run_json, wait_until
+from services import Services
 
 import seriatim
 from seriatim import State
@@ -139,7 +141,7 @@ class LoggedTables(Case):
             return {store["layout"] for store in run_json(NEW, "tables", "status", *db.options())["stores"]}
 
         rows = run(NEW, "tables", "export", *db.options())
-        self.assertEqual(layouts(), {1})
+        self.assertEqual(layouts(), {2 if HAS_LAYOUT_2 else 1})
         run(NEW, "tables", "upgrade", "--yes", *db.options())
         self.assertEqual(layouts(), {2})
         self.assertEqual(run(NEW, "tables", "export", *db.options()), rows)
@@ -176,3 +178,88 @@ class LoggedTables(Case):
 
     def test_old_image_with_a_feed_reads_the_same(self) -> None:
         assert_image_reads_the_same(self, self.box.unpack("logged/servers"))
+
+
+@unittest.skipUnless(HAS_LAYOUT_2, "the release knows only layout 1")
+class EmbeddedServices(Case):
+    """This part was written with the clock of a year before, so its time goes on from then unless a server accepts the clock."""
+
+    PART = "services/embedded"
+
+    def setUp(self) -> None:
+        super().setUp()
+        directory = self.box.unpack(self.PART)
+        self.data = directory / "data"
+        self.stores = self.box.load_stores(directory)
+        self.first_order = read_json(directory / "expected.json")["first_order"]
+
+    def test_old_database_goes_on_where_it_stopped(self) -> None:
+        with Services(self.box.serve_built_in(NEW, self.data, self.stores)) as services:
+            services.assert_same_day()
+            services.assert_consumer_continues()
+            services.assert_continues()
+            services.assert_feed_has("orders", self.first_order, [("put", b"2"), ("put", b"3")])
+
+    def test_old_leases_and_times_to_live_end(self) -> None:
+        with Services(self.box.serve_built_in(NEW, self.data, self.stores, "--accept-clock")) as services:
+            services.assert_days_later()
+            # The server finds the expired key by the index that the release has written.
+            services.assert_feed_has("sessions", self.first_order, [("put", b"day"), ("put", b"century"), ("delete", b"day")])
+
+
+class RedisServices(EmbeddedServices):
+    PART = "services/redis"
+
+
+class PostgresServices(EmbeddedServices):
+    PART = "services/postgres"
+
+
+@unittest.skipUnless(HAS_LAYOUT_2, "the release has no history and no continuous backups")
+class Recovery(Case):
+    def setUp(self) -> None:
+        super().setUp()
+        directory = self.box.unpack("services/embedded")
+        self.data, self.backup = directory / "data", directory / "backup"
+        self.first_order = read_json(directory / "expected.json")["first_order"]
+
+    def restore(self, backup: Path, moment: str = "end") -> Services:
+        restored = self.box.new_path()
+        run(NEW, "tables", "backups", backup, "--verify")
+        run(NEW, "tables", "restore", backup, "--at", moment, "--to", restored)
+        return Services(self.box.serve_tables(NEW, restored))
+
+    def test_old_history_rebuilds_a_lost_store(self) -> None:
+        shutil.rmtree(self.data / "store")
+        run(NEW, "tables", "rebuild", "--data", self.data)
+        with Services(self.box.serve_tables(NEW, self.data)) as services:
+            services.assert_same_day()
+            services.assert_consumer_continues()
+            services.assert_continues()
+
+    def test_old_backups_restore_from_commits_and_from_a_copy(self) -> None:
+        for backup in (self.backup, self.backup.with_name("late-backup")):
+            with self.restore(backup) as services:
+                services.assert_days_later()
+                services.assert_continues()
+
+    def test_old_backup_restores_an_earlier_moment(self) -> None:
+        with self.restore(self.backup, self.first_order) as services:
+            self.assertEqual(services.rows("orders"), {b"1": b"lamp"})
+
+    def test_old_backup_takes_new_commits(self) -> None:
+        with Services(server := self.box.serve_tables(NEW, self.data)) as services:
+            services.db.put("notes", "upgraded", "yes")
+        run(NEW, "tables", "backup", "--to", self.backup, "--addr", server.address)
+        self.assertEqual(len(run_json(NEW, "tables", "backups", self.backup)["ranges"]), 1, "the backup has a gap")
+        with self.restore(self.backup) as services:
+            self.assertEqual(services.rows("notes"), {b"upgraded": b"yes"})
+            services.assert_continues()
+
+    def test_copy_of_an_old_directory_is_recognised(self) -> None:
+        directory = self.box.unpack("logged/embedded", as_copy=True)
+        server = self.box.serve_tables(NEW, directory / "data")
+        shop = Shop(read_json(directory / "expected.json")["rounds"])
+        shop.assert_continues(server)
+        with self.assertRaises(seriatim.FeedError):
+            shop.assert_consumer_gets_every_round(server)

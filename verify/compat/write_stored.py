@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import time
 from pathlib import Path
 from typing import Callable
+from unittest import mock
 
 import direct
 import kit
@@ -18,6 +20,7 @@ import proxy
 from cluster import Cluster, claim_stored_ports
 from logged import Shop
 from processes import (
+    HAS_LAYOUT_2,
     HAS_TABLE_SERVER,
     OLD,
     RELEASE,
@@ -29,10 +32,11 @@ from processes import (
     run_json,
     wait_until,
 )
+from services import Services
 
 import seriatim
 
-BYTES_MAX = 200_000
+BYTES_MAX = 350_000
 COMMIT_OPCODE = 3
 
 
@@ -178,6 +182,53 @@ def write_logged(box: Sandbox, out: Path) -> None:
     dump_stores(stores, servers)
 
 
+def clock_of_last_year() -> dict[str, str]:
+    """The variables with which a process sees a clock that is 400 days behind.
+
+    A sequencer ignores a clock that is over 300 days ahead of its log. So whenever a test opens what such a process has
+    written, time goes on from the moment of writing, and an idempotency key has its whole day left.
+    """
+    library = run("faketime", "-m", "now", "printenv", "LD_PRELOAD").strip()
+    return {"LD_PRELOAD": library, "FAKETIME": "-400d", "FAKETIME_DONT_FAKE_MONOTONIC": "1", "NO_FAKE_STAT": "1"}
+
+
+def write_services(box: Sandbox, out: Path) -> None:
+    """The database of `services.py` in each kind of store, with its history. The embedded database has two backups."""
+    kinds = {"embedded": {}, "redis": {"bern": box.start_redis()}, "postgres": {"oslo": box.start_postgres()}}
+    for kind, stores in kinds.items():
+        directory = out / "services" / kind
+        directory.mkdir(parents=True)
+        with mock.patch.dict(os.environ, clock_of_last_year()):
+            fill_services(box, directory, stores)
+        dump_stores(stores, directory)
+
+
+def fill_services(box: Sandbox, directory: Path, stores: dict[str, str]) -> None:
+    server = box.serve_built_in(OLD, directory / "data", stores)
+
+    def back_up(name: str) -> None:
+        if not stores:
+            run(OLD, "tables", "backup", "--to", directory / name, "--keep", "7d", "--addr", server.address)
+
+    # The first backup gets all rows as commits, and the late one gets them in its copy.
+    back_up("backup")
+    with Services(server) as services:
+        write_json(directory / "expected.json", services.fill())
+    back_up("backup")
+    back_up("late-backup")
+    # After a stop, the stores and the history have every commit. The part `logged` has servers that were killed.
+    assert server.stop() == 0
+    add_image(server.data / "log")
+
+
+def add_image(log: Path) -> None:
+    """Adds the image that a server would save after 256 MiB of log. Without it, replay would hide an unreadable history."""
+    dumped = log.with_name("dumped.img")
+    run(OLD, "image", "dump", dumped, "--data", log)
+    record = run_json(OLD, "image", "show", dumped)["record"]
+    dumped.rename(log / f"image-{record:020}")
+
+
 # Each part, by the first file or folder that its function writes.
 PARTS: dict[str, Callable[[Sandbox, Path], None]] = {
     "data": write_sequencer,
@@ -189,6 +240,8 @@ PARTS: dict[str, Callable[[Sandbox, Path], None]] = {
 }
 if HAS_TABLE_SERVER:
     PARTS["logged"] = write_logged
+if HAS_LAYOUT_2:
+    PARTS["services"] = write_services
 
 
 def write_fixture(out: Path) -> None:
