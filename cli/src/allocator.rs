@@ -6,6 +6,9 @@
 //!
 //! mimalloc keeps freed memory for a while. A large transaction frees several copies of its buffer as it grows, and
 //! these would exceed the server's limit on buffers. So large allocations bypass the heap, and are returned at once.
+//!
+//! The binary uses mimalloc because a table server frees on one thread what another thread has allocated, which is slow
+//! with glibc's allocator. The libraries choose no allocator.
 
 use std::ffi::c_long;
 use std::fs;

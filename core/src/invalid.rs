@@ -4,6 +4,9 @@
 //! the cause, and the time until which its client may still write. It is stored in sorted copy-on-write pages, so
 //! cloning the state for an image is cheap at any size. Checkpoint pointers are added and removed with their
 //! transaction.
+//!
+//! Invalid transactions are small enough to stay in memory. Each takes 19 to 34 bytes there in all, 2 to 4 bytes in an
+//! image, and 0.14 to 3 bytes on the wire.
 
 use std::sync::Arc;
 

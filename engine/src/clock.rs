@@ -5,6 +5,9 @@
 //! clock, 1 % faster or slower. Values and consumers age by this time, so a wrong clock must not hurry it. A suspension of the
 //! machine is no step, since that time has passed. If the monotonic clock steps back, as it does when some virtual machines
 //! migrate, time continues from its last value.
+//!
+//! A new leader inherits the logged time, and slews from there. The price is that a clock which was rightly corrected
+//! is reached only slowly, or by a restart of all members.
 
 use std::cmp::Ordering;
 use std::ops::RangeInclusive;

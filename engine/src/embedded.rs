@@ -6,6 +6,13 @@
 //! closes the quiet log.
 //!
 //! Durability, refusals, snapshots and crash recovery are the same as in a server.
+//!
+//! The maintenance thread sleeps while callers commit. Waking it for each commit would move the log's state to another
+//! core, which costs a third of the throughput.
+//!
+//! A logged database aborts the transactions of its previous process, because they would stop the short bound until
+//! their deadlines. The log does not say whose a transaction is. So all transactions up to the pointer window of an
+//! operator's last begin stay open.
 
 pub(crate) mod admin;
 mod commits;

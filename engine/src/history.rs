@@ -34,6 +34,10 @@
 //!
 //! **Time.** Ages are in sequencer time, which passes only while a sequencer runs. So neither a wrong clock nor a pause of a week
 //! expires the entries that a store needs at the next start.
+//!
+//! **Files of its own.** Each entry is written twice, to the log and to the history. Keeping the log's segments instead
+//! would reach back far less, because they also have begins, change IDs, padding to 4 KiB and a member's uncommitted
+//! entries.
 
 mod catalog;
 mod expiry;

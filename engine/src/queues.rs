@@ -5,7 +5,7 @@
 //!
 //! The first in a queue has a *lease*. It ends when the holder's end is published, or when its time is up if the holder is
 //! slow or dead. A holder whose commit waits for the disk keeps it, since its successor would only lose. A waiter with a
-//! [`Priority`] may also reserve change IDs for the time of its lease.
+//! [`Priority`] may also reserve change IDs for the time of its lease. A queue covers only one key of a transaction.
 
 use std::collections::VecDeque;
 use std::collections::btree_map::{BTreeMap, Entry};

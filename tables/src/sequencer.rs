@@ -1,4 +1,7 @@
 //! Finds the sequencer of the database, so that admins can reach it through the table server's port.
+//!
+//! A table server lends its token for a separate sequencer only to its own admins. A server without tokens cannot tell
+//! who is an admin, and so relays without that token.
 
 use std::io;
 use std::sync::Arc;

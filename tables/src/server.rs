@@ -9,6 +9,8 @@
 //! another worker waits for the port (the sockets), and starts a new worker if there is none. The limits of the work
 //! queues bound the number of workers.
 //!
+//! The loop has no thread of its own, and each hand-over between workers costs a system call.
+//!
 //! The thread that calls [`TableServer::run`] enforces the time limits. Three further threads probe the sequencer,
 //! watch the stores and maintain the database. Another serves the admins who use the sequencer through this server.
 //! Two more collect what `monitoring.rs` shows: the state of the database, and the sizes of its tables.

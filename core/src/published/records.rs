@@ -2,6 +2,9 @@
 //!
 //! Most records end the transaction after that of the record before. Such neighbours are applied as one range, which
 //! leaves the same state as [`Published::apply`] of each; `core/tests/bulk.rs` compares the two.
+//!
+//! Logged events are published from their written bytes, by the code that also replays them. So publishing and recovery
+//! cannot diverge, and no second copy of an event is kept. Because of the ranges, the log needs no record for a bulk.
 
 use std::ops::Range;
 

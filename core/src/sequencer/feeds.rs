@@ -9,6 +9,9 @@
 //!
 //! A staged piece never changes. A client commits only after each of its pieces was accepted, so the entry is what it sent, whatever
 //! arrives late from an earlier attempt. The removal of a feed drops its pieces, and so ends their transactions.
+//!
+//! An entry is a record of its own, which precedes an ordinary commit record. So plain commits, their replay and the
+//! conflict index know nothing of feeds. The price is that commits with writes contend for the mutex.
 
 use std::collections::BTreeMap;
 use std::sync::PoisonError;

@@ -5,6 +5,9 @@
 //! ```
 //! The outcome is that of [`Sequencer::commit`] at the moment of `commit`, which takes constant time; [`crate::sliced_slot`] has the
 //! argument. Until then the transaction is open and may be ended in any other way.
+//!
+//! A sliced commit reserves nothing until its IDs are checked and logged, so small commits never wait for it. In
+//! return, the sliced commit loses to any commit that writes one of its IDs meanwhile.
 
 use std::borrow::Borrow;
 use std::sync::Arc;

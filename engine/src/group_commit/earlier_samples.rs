@@ -1,4 +1,7 @@
 //! The samples of earlier runs, by which the visibility bound rises although no run lasts for a snapshot age.
+//!
+//! A restarted sequencer logs the settled pointer of its first snapshot, at most four times in a snapshot age. A long
+//! run logs no further sample, so the removal of old versions pauses for one snapshot age after such a run has ended.
 
 use std::time::Duration;
 

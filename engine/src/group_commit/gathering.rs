@@ -3,6 +3,9 @@
 //! Each group costs a cluster a sync and two messages for each member. Under heavy load the clients of the last group commit
 //! again within a millisecond, and one group can serve them too. A wait that does not fill its group was pure delay, so
 //! the waits then pause, for twice as long each time.
+//!
+//! After a group of 128 commits or more, the leader waits until the next group has 768, or for 1 to 2 ms. A pause lasts
+//! up to 2 s. A standalone server never waits, because its groups are cheap and some loads would get slower.
 
 use std::time::Duration;
 

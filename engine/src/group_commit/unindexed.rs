@@ -3,6 +3,9 @@
 //! A new leader checks only the transactions that were open before, and those that it begins itself. So a commit that every open
 //! snapshot holds is of no use in the index, and after a few groups most are such. Skipping one raises the index's floor: at
 //! worst, a transaction is refused as too old.
+//!
+//! Indexing every group would double a follower's processor time. The price of skipping is that an election first
+//! indexes up to 1 MiB. A follower still indexes everything while an old transaction is open, or while none is.
 
 use std::collections::VecDeque;
 

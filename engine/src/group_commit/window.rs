@@ -1,4 +1,8 @@
 //! The pointer window, which the log reserves ahead of the clock so that begins need no sync.
+//!
+//! Values expire by write pointers, and must still expire after a run whose clock was ahead. So in a sequencer with a
+//! feed, pointers that are over 5 min ahead of the clock go on at 99 % of real time. They then stay ahead of the dates
+//! of commits for a hundred times as long as their lead.
 
 use std::time::Duration;
 

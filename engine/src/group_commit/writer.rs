@@ -8,6 +8,10 @@
 //!
 //! A reply that depends on ticket `t` may be sent once `t < released_to`: its group is durable, the published state
 //! includes it, and so does the snapshot of every later begin.
+//!
+//! Begins request no immediate write. They go out with the next commit or abort, or become due at 64 KiB or after
+//! 10 ms. So a lone commit waits for one write instead of two. In return, a crash invalidates the transactions whose
+//! begins it loses.
 
 use std::time::Duration;
 

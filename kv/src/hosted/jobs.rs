@@ -6,6 +6,9 @@
 //!
 //! All times are those of write pointers. A transaction that sees an enqueue has a later pointer, so a job without a
 //! delay is due at once, whatever the clocks of clients and table servers show.
+//!
+//! Because a queue is a table, stores, backups and conflict detection know nothing of jobs. The price is that each job
+//! takes two commits after its enqueue, and that idle workers poll.
 
 mod offers;
 

@@ -5,7 +5,7 @@
 //!
 //! The reads go past the cache of rows. Each page takes a new snapshot, which no transaction or hold protects, so a
 //! measurement never keeps the stores from overwriting a value. A table that changes meanwhile is therefore not counted
-//! as of one moment.
+//! as of one moment. A size that the page shows may be minutes old, and an estimate may be too low for skewed keys.
 
 mod estimate;
 

@@ -11,6 +11,9 @@
 //! tables at its snapshot, normally in the mirror, which keeps the owners together with the generations. The commit that
 //! gives a table an owner marks the same change IDs as a drop (`generations.rs`). So a writer whose snapshot has no owner
 //! either commits before that commit, or is refused.
+//!
+//! The price is that an operator cannot repair such a table by hand. The owner may write to no other table, because a
+//! rebuild would repeat that write.
 
 use std::sync::LazyLock;
 

@@ -8,6 +8,9 @@
 //!
 //! A value needs no marks if it had expired at the snapshot's settled pointer. Every transaction that can have read the
 //! value as alive has a lower pointer, and so has ended.
+//!
+//! With these marks the sequencer needs no clock to order a lease's holders. But a reader that writes nothing may see a
+//! key as absent that a renewal then brings back.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};

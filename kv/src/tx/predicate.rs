@@ -15,7 +15,8 @@
 //! ```
 //!
 //! A scan reads its longest predicate of *both* rules, so a writer may use either. Earlier releases know only the coarse
-//! rule, and `logged/blocking/fine_marks.rs` keeps writers to that rule while such a program may be scanning.
+//! rule, and `logged/blocking/fine_marks.rs` keeps writers to that rule while such a program may be scanning. No
+//! sequencer has to know the rules. A database with a store in layout 1 keeps the false conflicts of the coarse rule.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;

@@ -6,6 +6,9 @@
 //!
 //! A loop that requests never let sleep has the opposite problem: the kernel's thread that completes the sync waits behind
 //! it, for milliseconds. So while a sync is overdue, the loop *naps*: it ignores requests for a moment.
+//!
+//! No thread is bound to a processor. Binding the loop to the processor that takes the disk's interrupts saves about
+//! 3 % beyond polling, but would put every server of a machine on that processor.
 
 use std::time::Duration;
 

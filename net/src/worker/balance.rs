@@ -2,6 +2,9 @@
 //!
 //! A commit on a worker takes two more wake-ups than one on the event loop. So the event loop keeps every connection
 //! until it is short of time, and gets them back once it could serve them again.
+//!
+//! Lending begins when the event loop is 80 % busy, so light loads keep their latency. A connection gains nothing if it
+//! mixes in requests that only the event loop answers.
 
 use std::time::Duration;
 

@@ -3,7 +3,8 @@
 //! Such a backup has nothing of the original sequencer. The restore creates a new one, which counts every write pointer
 //! up to the source's newest as committed, and hands out only greater pointers. Its log is dated now, so the age of the
 //! backup is no jump of the clock. The database gets a new identity and an empty feed. So no store, sequencer or
-//! consumer of the original passes for a part of the restored database, and both can run side by side.
+//! consumer of the original passes for a part of the restored database, and both can run side by side. In return, every
+//! consumer must copy the tables again.
 
 use std::error::Error;
 use std::path::Path;

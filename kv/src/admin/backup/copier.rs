@@ -21,6 +21,9 @@
 //! **Tombstones.** A copy has no tombstones. In a table that has stopped having counters, a tombstone may be all that
 //! hides an old add (`logged/garbage/retired.rs`). Such an add is left out together with its tombstone. If the
 //! tombstone is gone before the copier looks for it, a horizon or a later write of the key hides the add at the end.
+//!
+//! **Counters.** A copy keeps the adds of a counter unsummed. A later fold may cover only some of these adds, and would
+//! not fit their sum.
 
 use std::collections::VecDeque;
 use std::mem::take;

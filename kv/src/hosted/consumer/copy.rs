@@ -1,4 +1,7 @@
 //! Reads the next piece of a consumer's first copy, at the snapshot of the consumer's transaction.
+//!
+//! The copy as a whole holds no snapshot, so it survives restarts and keeps no old versions in the stores. In return,
+//! the consumer's effects during the copy match no single moment of the tables.
 
 use std::ops::Bound;
 

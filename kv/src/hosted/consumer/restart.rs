@@ -11,6 +11,8 @@
 //!
 //! Every process that finds a restart record does steps 2 to 4, so a kill leaves nothing undone. A process that is late
 //! does no harm. It cannot empty a table after step 4, and its holder is never ahead of the new record.
+//!
+//! The tables of the effects are incomplete until the new first copy has ended.
 
 use seriatim_core::StoreName;
 use seriatim_core::feed::FeedPosition;

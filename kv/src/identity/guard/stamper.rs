@@ -6,6 +6,9 @@
 //! next stamp will be written after its change.
 //!
 //! Nothing else depends on the thread. Without it, an old copy is noticed only if the copy predates a cleaning pass.
+//!
+//! The thread stamps twice a second, so a copy that is younger than the last stamp goes unnoticed. The stamp and the
+//! identity are reserved rows, so that every `Store` keeps them without a further call.
 
 use std::process;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

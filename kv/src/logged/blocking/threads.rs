@@ -10,6 +10,10 @@
 //! **Concurrency.** A committer sets a thread's `has_commit` *after* its commit, and the thread clears the flag
 //! *before* a round. Both accesses are `SeqCst`, so a committer that finds the flag set knows that a round will begin
 //! after its commit.
+//!
+//! **Garbage.** Commits wait for applying and releasing, but not for the removal of garbage. A long transaction can
+//! leave minutes of removals, and clients time out sooner. So writers that add versions faster than one thread removes
+//! them make the store grow until their load drops.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};

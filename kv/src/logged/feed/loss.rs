@@ -9,6 +9,8 @@
 //! ```text
 //! FF×8 'l'   an empty value
 //! ```
+//!
+//! The notice is an entry and no new timeline, so that the protocol needs no change.
 
 use std::sync::LazyLock;
 

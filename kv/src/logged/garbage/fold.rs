@@ -9,6 +9,9 @@
 //! writers. But a table without counters has ordinary tombstones, which are collected without regard to later entries.
 //! A fold that followed such a tombstone in the feed could bring the key back. So a fold fails if its table has changed
 //! its kind since the snapshot, and a fold in a table without counters also fails if its key was written since.
+//!
+//! **Failovers.** A fold is a transaction so that no failover can undo a fold whose adds are gone. The price is that
+//! adds stay for twice the snapshot age.
 
 use std::collections::BTreeSet;
 

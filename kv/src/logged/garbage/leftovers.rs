@@ -9,6 +9,9 @@
 //! Each process therefore searches each store a few times a day. The search reads one row of each table and one of its
 //! adds, and skips the rest, so the cost does not depend on the sizes of the tables or on the number of past drops. The
 //! progress is only in memory. A leftover that appears behind the search waits for the next search.
+//!
+//! Preventing leftovers would need a step that depends on an empty range, in every driver. A sync before the record is
+//! removed would not help against a deposed primary.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -9,7 +9,9 @@
 //! cost of a scan follows the rows that it returns, however many rows were deleted in its range.
 //!
 //! Once the memory is full, a page enters only if a similar page was read a short while ago. Scans that never repeat
-//! then copy nothing into the cache, and evict nothing.
+//! then copy nothing into the cache, and evict nothing. That rule spares pages of up to 4 KiB. A span enters and leaves
+//! the cache with one allocation. Spans lie beside the cache's single rows, so a row that was both scanned and read
+//! alone may be cached twice.
 
 use std::cell::Cell;
 use std::cmp::Reverse;

@@ -17,6 +17,9 @@
 //! tables have its records. Before that, the file `current` is made durable, and the mark records how far the tables
 //! reach. An earlier manifest or an older copy of the tables, which would need the dropped records, is then refused.
 //!
+//! The price is that an opening copies the rest of the journal, and that the store depends on the format of fjall's
+//! files.
+//!
 //! # Opening with an earlier manifest
 //!
 //! A [`Fallback`] may lack a table whose journal fjall has deleted since. While the mark's own journal exists, the mark

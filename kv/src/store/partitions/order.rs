@@ -9,6 +9,9 @@
 //! ascending    start..next        next..end
 //! descending   next..end          start..next
 //! ```
+//!
+//! The direction is a parameter of every store's driver. So both directions take one path, and no store reads a range
+//! forwards to reverse it.
 
 use std::cmp::Ordering;
 use std::ops::Range;

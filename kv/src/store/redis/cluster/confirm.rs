@@ -15,6 +15,9 @@
 //!
 //! Redis deletes a moved key at the source before the target's replicas have it. A failover of the target in between
 //! loses the whole key, however much was confirmed before. The partition is then refused as missing.
+//!
+//! **One store.** A whole cluster counts as one store, so Redis can move partitions without a change of the database's
+//! map. The price is that under the strict rule one absent replica holds the tail for all shards.
 
 use std::sync::Arc;
 use std::time::Instant;
