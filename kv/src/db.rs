@@ -424,7 +424,7 @@ impl Db {
                     contender.clone_from(moved);
                 }
                 if contender.is_queued() {
-                    changes = changes_of(&touched.writes, Default::default(), &touched.reads).ok();
+                    changes = changes_of(&touched.writes, &Default::default(), &touched.reads).ok();
                 }
                 let (open, snapshot) = attempt.into_open()?;
                 let tx = open.tx();

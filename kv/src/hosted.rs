@@ -185,7 +185,7 @@ impl Run {
         let commit = held.into_commit();
         if self.queue.is_some() {
             let no_marks = BTreeSet::new();
-            self.changes = changes_of(&commit.touched.writes, no_marks, &commit.touched.reads).ok().map(Box::new);
+            self.changes = changes_of(&commit.touched.writes, &no_marks, &commit.touched.reads).ok().map(Box::new);
         }
         commit
     }
@@ -549,7 +549,7 @@ impl Host {
                 let commit_alone = |(held, run): (Box<Held<'_>>, &mut Run)| {
                     let mode = held.mode();
                     let ToCommit { open, snapshot, touched } = run.prepare_commit(held);
-                    mode.commit(open, &snapshot, touched, &options)
+                    mode.commit(open, &snapshot, *touched, &options)
                 };
                 all.into_iter().map(commit_alone).collect()
             }

@@ -64,6 +64,13 @@ pub(crate) fn is_beside(row: &[u8]) -> bool {
 #[inline]
 pub(crate) fn key_row(row: &[u8]) -> Option<Vec<u8>> {
     let at = table_end(row).filter(|at| row[*at] == 1 + SHIFT)?;
+    unshifted(row, at)
+}
+
+/// The rest of [`key_row`], for a row whose table's name ends with the shifted byte at `at`. Most rows are no such rows,
+/// and should not pay for this function's frame.
+#[inline(never)]
+fn unshifted(row: &[u8], at: usize) -> Option<Vec<u8>> {
     let mut key_row = row.get(..row.len().checked_sub(SUFFIX_BYTES)?)?.to_vec();
     *key_row.get_mut(at)? -= SHIFT;
     row::split(&key_row).is_ok().then_some(key_row)

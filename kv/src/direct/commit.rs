@@ -42,7 +42,7 @@ struct WriteFailure {
 /// does not commit, the written versions are removed again.
 pub(crate) fn finish(mut open: Open<'_>, store: &Shards, touched: Touched, policy: &RetryPolicy) -> Result<End, Error> {
     let Touched { writes, marks, reads, .. } = touched;
-    let changes = changes_of(&writes, marks, &reads)?;
+    let changes = changes_of(&writes, &marks, &reads)?;
     if let Err(failure) = write(&mut open, store, &writes) {
         roll_back(open, store, &writes, failure.puts);
         return Err(failure.error);

@@ -73,7 +73,7 @@ pub(crate) fn record(
     }
     let tx = open.tx();
     let coordinator = open.coordinator();
-    let changes = changes_of(&writes, marks, &reads)?;
+    let changes = changes_of(&writes, &marks, &reads)?;
     let by_store = by_store(shards, &writes);
     let asked = Instant::now();
     let recorded = match coordinator.record(tx, changes, parts_of(&by_store, shards.establish()?)) {

@@ -530,7 +530,7 @@ impl<'h> Held<'h> {
     #[inline(always)]
     pub(super) fn into_commit(self: Box<Self>) -> ToCommit<'h> {
         let snapshot = Arc::clone(&self.tx.started().snapshot);
-        let mut touched = self.tx.into_touched();
+        let mut touched = Box::new(self.tx.into_touched());
         touched.token_name = self.token_name;
         ToCommit { open: self.open, snapshot, touched }
     }

@@ -6,7 +6,6 @@ use seriatim_core::{ChangeSet, WritePointer};
 use super::generations::{clearing_id, tables_of};
 use super::{encode, expiry, kind_conflicts, kind_write};
 use crate::error::Error;
-use crate::read::Buffer;
 use crate::read::row::Table;
 use crate::tx::expiry_marks::whole_table_id;
 use crate::tx::finish::changes_of;
@@ -18,17 +17,15 @@ pub(crate) struct Prepared {
     pub changes: ChangeSet,
     /// The encoded writes and messages, which become an entry of the feed.
     pub entry: Vec<u8>,
-    /// The written rows. The sequencer reports a conflict by a hash, and these rows are searched for its key.
-    pub writes: Buffer,
-    /// The rows and ranges that were read, which are also searched for the key of a conflict.
-    pub reads: Reads,
 }
 
 impl Prepared {
     /// Encodes the writes of the transaction `tx`. Adds the reminders of expiries, and the rows that store the kinds
     /// (counters, time to live) of the tables in `new_kinds`, unless the transaction has only deleted there.
+    ///
+    /// `touched` keeps its writes and reads. The sequencer reports a conflict by a hash, and they are searched for its key.
     #[inline(always)]
-    pub fn new(tx: WritePointer, mut touched: Touched, new_kinds: &[Table]) -> Result<Prepared, Error> {
+    pub fn new(tx: WritePointer, touched: &mut Touched, new_kinds: &[Table]) -> Result<Prepared, Error> {
         let mut kinds_to_store = Vec::new();
         for table in new_kinds {
             // The index of expiries gets its writes only below.
@@ -36,13 +33,13 @@ impl Prepared {
                 kinds_to_store.push(table);
             }
         }
-        let Touched { mut writes, marks, reads, tables, messages, token_name } = touched;
-        let mut changes = changes_of(&writes, marks, &reads)?;
-        for table in &tables {
+        let Touched { writes, marks, reads, tables, messages, token_name } = touched;
+        let mut changes = changes_of(writes, marks, reads)?;
+        for table in tables.iter() {
             changes.reads.push(clearing_id(table, tx));
         }
         if !(reads.rows.is_empty() && reads.ranges.is_empty()) {
-            declare_read_tables(tx, &reads, &mut changes);
+            declare_read_tables(tx, reads, &mut changes);
         }
         for table in kinds_to_store {
             kind_conflicts::declare_write(table, &mut changes);
@@ -50,13 +47,14 @@ impl Prepared {
             writes.insert(&row, kind.as_deref());
         }
         if tables.iter().any(expiry::is_index) {
-            expiry::add_reminders(&tables, tx, &mut writes, &mut changes)?;
+            expiry::add_reminders(tables, tx, writes, &mut changes)?;
         }
-        let mut entry = encode(&writes, &tables, &messages);
+        let mut entry = encode(writes, tables, messages);
+        messages.clear();
         if let Some(name) = token_name {
             name.append_to(&mut entry);
         }
-        Ok(Prepared { changes, entry, writes, reads })
+        Ok(Prepared { changes, entry })
     }
 }
 

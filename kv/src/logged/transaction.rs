@@ -97,7 +97,7 @@ impl<'a, I: Io> Transaction<'a, I> {
                 new_kinds.push(table.clone());
             }
         }
-        let Prepared { changes, entry, .. } = Prepared::new(tx, touched, &new_kinds)?;
+        let Prepared { changes, entry } = Prepared::new(tx, &mut touched, &new_kinds)?;
         Ok((changes, entry))
     }
 

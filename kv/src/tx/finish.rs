@@ -273,12 +273,12 @@ pub(crate) fn conclude<'a>(
 /// Builds the change set of a transaction: the change IDs (hashes) of its writes, its reads and its `marks`, which the
 /// sequencer checks for conflicts. `marks` are the change IDs of the prefixes of written keys. Fails if there are more
 /// IDs than one commit may carry.
-pub(crate) fn changes_of(writes: &Buffer, marks: BTreeSet<ChangeId>, reads: &Reads) -> Result<ChangeSet, Error> {
+pub(crate) fn changes_of(writes: &Buffer, marks: &BTreeSet<ChangeId>, reads: &Reads) -> Result<ChangeSet, Error> {
     let mut changes = ChangeSet::default();
     // Only a serializable transaction has any of these.
     if !(reads.rows.is_empty() && reads.ranges.is_empty() && marks.is_empty()) {
         changes.reads = reads.rows.iter().map(|row| row::change_id(row)).chain(reads.ranges.keys().copied()).collect();
-        changes.marks = marks.into_iter().collect();
+        changes.marks = marks.iter().copied().collect();
     }
     for row in writes.rows() {
         match key_row(row) {

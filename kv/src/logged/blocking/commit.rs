@@ -44,14 +44,8 @@ const KEPT_TWICE_BYTES_MAX: usize = 1 << 20;
 pub(crate) struct ToCommit<'a> {
     pub open: Open<'a>,
     pub snapshot: Arc<Snapshot>,
-    pub touched: Touched,
-}
-
-/// One of the commits that [`Driver::commit_all`] sends in a single round trip.
-struct InBatch<'a> {
-    open: Open<'a>,
-    snapshot: Arc<Snapshot>,
-    prepared: Prepared,
+    /// The reads and writes are large, and a batch would copy them at each step if they were not boxed.
+    pub touched: Box<Touched>,
 }
 
 /// Separates the two ways in which a commit with writes can fail. The outer error says that the feed has refused the
@@ -95,20 +89,23 @@ impl Driver {
         let feed = self.feed();
         let mut checked_tables = WrittenTables::new();
         let mut batch = Vec::with_capacity(all.size_hint().0);
-        batch.extend(all.map(|commit| self.prepare_for_batch(commit, &mut checked_tables)));
+        batch.extend(all);
+        let preparations = batch.iter_mut().map(|commit| self.prepare_for_batch(commit, &mut checked_tables));
+        let preparations = Vec::from_iter(preparations);
         // A transaction whose preparation has failed is not sent, and keeps its error as its result.
         let mut requests = Vec::with_capacity(batch.len());
-        for InBatch { open, prepared, .. } in batch.iter().flatten() {
-            requests.push((open.tx(), &prepared.changes, FeedWrites { feed, staged: 0, bytes: &prepared.entry }));
+        for (commit, preparation) in batch.iter().zip(&preparations) {
+            if let Ok(Prepared { changes, entry }) = preparation {
+                requests.push((commit.open.tx(), changes, FeedWrites { feed, staged: 0, bytes: entry }));
+            }
         }
         let under_way = io.own_commits.enter();
         let mut outcomes = built_in.commit_all(&requests, next).into_iter();
-        // Collecting would reuse the much larger allocation of `batch`, and copy it to shrink it.
         let mut ends = Vec::with_capacity(batch.len());
-        ends.extend(batch.into_iter().map(|commit| {
+        ends.extend(batch.into_iter().zip(preparations).map(|(ToCommit { open, snapshot, touched }, preparation)| {
             // The prepared commit is large, so it is borrowed in its place instead of being moved out.
-            let (open, snapshot, Prepared { changes, entry, writes, reads }) = match commit {
-                Ok(InBatch { open, ref snapshot, ref prepared }) => (open, snapshot, prepared),
+            let Prepared { changes, entry } = match preparation {
+                Ok(ref prepared) => prepared,
                 Err(error) => return Err(error),
             };
             let tx = open.tx();
@@ -120,10 +117,10 @@ impl Driver {
             }
             let end = match answer_of(outcome)? {
                 Err(CommitFailure::Unknown(cause)) => return Err(Error::Unknown { tx, source: Some(cause) }),
-                answer => conclude(open, answer, writes, reads, &RetryPolicy::default(), drop)?,
+                answer => conclude(open, answer, &touched.writes, &touched.reads, &RetryPolicy::default(), drop)?,
             };
             if let Some(csn) = end.csn {
-                core.note_commit(snapshot, tx, csn, entry);
+                core.note_commit(&snapshot, tx, csn, entry);
             }
             Ok(end)
         }));
@@ -138,27 +135,27 @@ impl Driver {
     /// The earlier commit may have another snapshot. That does no harm, because a transaction joins a batch only if it
     /// has itself found a stored kind for each table that it writes (`Held::can_share_commit`).
     #[inline]
-    fn prepare_for_batch<'a>(
+    fn prepare_for_batch(
         &self,
-        commit: ToCommit<'a>,
+        commit: &mut ToCommit<'_>,
         checked_tables: &mut WrittenTables,
-    ) -> Result<InBatch<'a>, Error> {
-        let ToCommit { mut open, snapshot, mut touched } = commit;
+    ) -> Result<Prepared, Error> {
+        let ToCommit { open, snapshot, touched } = commit;
         // If the commit is refused, its abort may be sent later, because no transaction waits for that abort. The
         // refusal itself already lets the next transaction that is queued for a contended key begin.
         open.may_linger = true;
-        self.plan_reminders(&mut touched, &snapshot)?;
+        self.plan_reminders(touched, snapshot)?;
         let mut new_kinds = Vec::new();
         if !touched.tables.iter().map(Table::identity).eq(checked_tables.iter().map(Table::identity)) {
-            let are_unowned = self.check_owners(&touched.tables, &touched.writes, &snapshot)?;
-            new_kinds = self.new_kinds(&touched, &snapshot)?;
+            let are_unowned = self.check_owners(&touched.tables, &touched.writes, snapshot)?;
+            new_kinds = self.new_kinds(touched, snapshot)?;
             if are_unowned && new_kinds.is_empty() {
                 checked_tables.clone_from(&touched.tables);
             }
         }
         let prepared = self.prepare(open.tx(), touched, &new_kinds)?;
         open.check_deadline()?;
-        Ok(InBatch { open, snapshot, prepared })
+        Ok(prepared)
     }
 
     /// Wakes the background threads after a commit. If too many committed writes are unapplied, the caller first
@@ -215,15 +212,15 @@ impl Driver {
 
     /// Encodes a commit as [`Prepared::new`] does. Fails if a key is too long for a store.
     #[inline(always)]
-    fn prepare(&self, tx: WritePointer, touched: Touched, new_kinds: &[Table]) -> Result<Prepared, Error> {
+    fn prepare(&self, tx: WritePointer, touched: &mut Touched, new_kinds: &[Table]) -> Result<Prepared, Error> {
         // If background work has found a store that does not match the database, the stores are compared with the feed
         // again here, and the commit fails if the mismatch is still there. A transaction that only writes reads no
         // store, so it would not notice, and would add writes that can never be applied.
         self.process().io.failures.resolve(|| self.check_mismatches())?;
         let mut prepared = Prepared::new(tx, touched, new_kinds)?;
-        self.check_rows(&prepared.writes, &mut prepared.changes)?;
-        if prepared.writes.bytes() > KEPT_TWICE_BYTES_MAX {
-            prepared.writes.drop_values();
+        self.check_rows(&touched.writes, &mut prepared.changes)?;
+        if touched.writes.bytes() > KEPT_TWICE_BYTES_MAX {
+            touched.writes.drop_values();
         }
         Ok(prepared)
     }
@@ -234,13 +231,13 @@ impl Driver {
         &self,
         open: Open<'_>,
         snapshot: &Snapshot,
-        touched: Touched,
+        mut touched: Touched,
         new_kinds: &[Table],
         policy: &RetryPolicy,
     ) -> Result<End, Error> {
         let Process { core, io, threads, .. } = self.process();
         let tx = open.tx();
-        let Prepared { changes, entry, writes, reads } = self.prepare(tx, touched, new_kinds)?;
+        let Prepared { changes, entry } = self.prepare(tx, &mut touched, new_kinds)?;
         let send = |changes| {
             open.check_deadline()?;
             answer_of(open.coordinator().commit_with_writes(tx, changes, self.feed(), &entry))
@@ -263,13 +260,13 @@ impl Driver {
             }
             answer => answer,
         };
-        let end = conclude(open, answer?, &writes, &reads, policy, drop)?;
+        let end = conclude(open, answer?, &touched.writes, &touched.reads, policy, drop)?;
         if let Some(csn) = end.csn {
             core.note_commit(snapshot, tx, csn, &entry);
         }
         // `keep_up` may take long. Readers must not wait for this commit meanwhile, and its memory is no longer needed.
         drop(under_way);
-        drop(writes);
+        drop(touched);
         drop(entry);
         self.keep_up();
         Ok(end)
