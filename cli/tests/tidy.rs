@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 const CRATES: [(&str, &str); 30] = [
     ("core/types", ""),
     ("core", "types"),
-    ("wal", ""),
     ("formats/files", ""),
+    ("wal", "files"),
     ("formats/wire", "types"),
     ("formats/tephra", "core"),
     ("verify/kit", "core wire"),

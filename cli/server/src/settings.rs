@@ -23,7 +23,7 @@ use clap::{Arg, ArgMatches, Args, Command};
 use seriatim_files::text::NOT_UTF8;
 
 use crate::serve::ServeArgs;
-use arguments::{expand_home, expanding_paths, refuse_key};
+use arguments::{expanding_paths, local_path, refuse_key};
 use seriatim_console::small_file;
 
 /// The flag that names the settings file; it is not a setting itself.
@@ -298,7 +298,7 @@ fn file_from_environment(settings: &Settings) -> Result<Option<PathBuf>, String>
     let variable = settings.variable(FILE_FLAG);
     let Some(file) = std::env::var_os(&variable).filter(|file| !file.is_empty()) else { return Ok(None) };
     refuse_key(&variable, &file.to_string_lossy())?;
-    expand_home(file.into()).map(Some).map_err(|why| format!("{variable}: {why}"))
+    local_path(file.into()).map(Some).map_err(|why| format!("{variable}: {why}"))
 }
 
 /// Parses a settings file.

@@ -3,6 +3,8 @@
 //! A path may lead to the wrong file. So every read has a size limit, and no error quotes the content, which may be a secret.
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod path;
 pub mod secret;
 pub mod text;
 #[cfg(feature = "tls")]

@@ -209,8 +209,9 @@ pub(crate) fn release_pages(map: &Mmap, range: Range<usize>) {
 /// Directories that exist are synced into their parents too: a process may have been killed between creating and syncing them.
 ///
 /// # Errors
-/// If a directory cannot be created or synced.
+/// If a directory cannot be created or synced, or if `path` is an address such as `s3://bucket`.
 pub fn create_directory(path: &Path) -> io::Result<()> {
+    seriatim_files::path::check_new_directory(path)?;
     create_directory_with(path, sync_directory)
 }
 

@@ -1,4 +1,5 @@
-//! Rules for the arguments of every command: `~` in paths is expanded, and a pasted key is refused before a message can quote it.
+//! Rules for the arguments of every command: `~` in paths is expanded, an address is refused in place of a path, and a
+//! pasted key is refused before a message can quote it.
 
 use std::any::TypeId;
 use std::ffi::OsString;
@@ -6,21 +7,33 @@ use std::path::PathBuf;
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Arg, Command, Parser};
+use seriatim_files::path::refuse_address;
 use seriatim_files::secret::is_key_material;
+
+/// The ID of an argument that takes either a path or the address of a server.
+pub const PATH_OR_ADDRESS: &str = "path_or_address";
 
 /// Parses a command line and expands its paths.
 pub fn parse<P: Parser>(given: Vec<OsString>) -> Result<P, clap::Error> {
     P::from_arg_matches_mut(&mut expanding_paths(P::command()).try_get_matches_from(given)?)
 }
 
-/// Applies [`expand_home`] to every path argument of a command and its subcommands.
+/// Applies [`expand_home`] to every path argument of a command and its subcommands. Such an argument refuses an
+/// address, unless its ID is [`PATH_OR_ADDRESS`].
 pub fn expanding_paths(command: Command) -> Command {
     let expanding = |arg: Arg| match (arg.get_value_parser().type_id(), arg.get_long()) {
-        (id, _) if id == TypeId::of::<PathBuf>() => arg.value_parser(PathBufValueParser::new().try_map(expand_home)),
+        _ if arg.get_id() == PATH_OR_ADDRESS => arg.value_parser(PathBufValueParser::new().try_map(expand_home)),
+        (id, _) if id == TypeId::of::<PathBuf>() => arg.value_parser(PathBufValueParser::new().try_map(local_path)),
         (id, Some("addr" | "join")) if id == TypeId::of::<String>() => arg.value_parser(expand_sockets),
         _ => arg,
     };
     command.mut_args(expanding).mut_subcommands(expanding_paths)
+}
+
+/// Refuses an address, and expands any other path.
+pub(crate) fn local_path(path: PathBuf) -> Result<PathBuf, &'static str> {
+    refuse_address(&path)?;
+    expand_home(path)
 }
 
 /// Replaces a leading `~` or `$HOME` with the home directory.

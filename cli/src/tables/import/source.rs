@@ -10,6 +10,7 @@ use clap::error::ErrorKind;
 use seriatim_console::small_file;
 use seriatim_database::progress::Progress;
 use seriatim_files::secret::printable;
+use seriatim_server::settings::arguments::PATH_OR_ADDRESS;
 
 use super::postgres;
 use super::redis::{EXPIRES, RedisArgs};
@@ -20,10 +21,10 @@ use crate::tables::rows::columns::{ColumnArgs, Each};
 #[derive(Args)]
 pub struct SourceArgs {
     /// A file, - for standard input, or the address of Redis or PostgreSQL, as for a store
-    #[arg(value_name = "SOURCE", required_unless_present = "address_file")]
+    #[arg(id = PATH_OR_ADDRESS, value_name = "SOURCE", required_unless_present = "address_file")]
     source: Option<PathBuf>,
     /// File with the address, in place of SOURCE. Arguments show in the process list, so use this for one with a password
-    #[arg(long, value_name = "FILE", conflicts_with = "source")]
+    #[arg(long, value_name = "FILE", conflicts_with = PATH_OR_ADDRESS)]
     address_file: Option<PathBuf>,
     /// The SELECT whose rows to import from PostgreSQL. It runs twice, read-only
     #[arg(long, value_name = "SQL")]

@@ -1,6 +1,6 @@
 //! The frames in which an operator's command calls the stores of a table server. Not a stable API.
 //!
-//! This crate does not know what a call or its answer means: `kv/src/store/calls.rs` has their bytes.
+//! This crate does not know what a call or its answer means: `kv/stores/src/calls.rs` has their bytes.
 
 pub use seriatim_types::encoding::{put_varint, take_varint};
 

@@ -22,6 +22,7 @@ impl Drop for Lock {
 /// Creates a directory and its missing parents with mode 0700. Existing directories keep their mode.
 #[doc(hidden)]
 pub fn create_private(directory: &Path) -> Result<(), OpenError> {
+    seriatim_files::path::check_new_directory(directory).map_err(failed_to("create", directory))?;
     fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed_to("create", directory))
 }
 
