@@ -49,7 +49,8 @@ pub enum TablesCommand {
     #[command(after_help = "Examples:\n  seriatim tables convert --stores bank.toml --dry-run\n  \
         seriatim tables convert --stores bank.toml --yes\n  seriatim tables convert --data bank --yes")]
     Convert(convert::ConvertArgs),
-    /// Take a logged database's stores to layout 2, which is faster. Reads from one store at a time fail meanwhile. It
+    /// Take a logged database's stores to layout 2, which is faster, and which drops, expiring keys, idempotency keys
+    /// and consumers need. Reads from one store at a time fail meanwhile. It
     /// can be killed and repeated; exit code 3 if a check stops it
     #[command(after_help = "First stop all programs of earlier releases: they cannot use layout 2.\n\n\
         Examples:\n  seriatim tables upgrade --dry-run\n  \

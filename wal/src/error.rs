@@ -42,8 +42,8 @@ pub enum OpenError {
     },
     /// Durable data is damaged. The log is never truncated to repair it.
     #[error(
-        "{file} is damaged at byte {offset}: {fault}{}: restore the directory from a copy or, in a cluster, empty it \
-         and let this member fetch the log again",
+        "{file} is damaged at byte {offset}: {fault}{}: in a cluster, move the directory aside and let this member \
+         fetch the log again; for tables, use `seriatim tables salvage`; otherwise restore the directory from a copy",
         successor.as_ref().map(|at| format!(", yet {at} was written after it")).unwrap_or_default()
     )]
     Corrupt {

@@ -88,8 +88,9 @@ fn damage_error_names_location_cause_proof_and_next_step() {
     assert_eq!(
         refusal(&changed).to_string(),
         "memory/segment-00000000000000000001 is damaged at byte 12288: the group's records do not match their digest, yet \
-         memory/segment-00000000000000000001 byte 20480 was written after it: restore the directory from a copy or, in a \
-         cluster, empty it and let this member fetch the log again"
+         memory/segment-00000000000000000001 byte 20480 was written after it: in a cluster, move the directory aside \
+         and let this member fetch the log again; for tables, use `seriatim tables salvage`; otherwise restore the \
+         directory from a copy"
     );
 }
 

@@ -289,7 +289,8 @@ fn print_result(args: &ConvertArgs, db: &Db, sequencer: &Sequencer, converted: C
         }?;
         writeln!(
             out,
-            "next:  once no program of an earlier release is left, `seriatim tables upgrade` makes it faster"
+            "next:  once no program of an earlier release is left, `seriatim tables upgrade` makes it faster, and \
+             allows drops, expiring keys, idempotency keys and consumers"
         )?;
         if !marked.is_empty() {
             writeln!(

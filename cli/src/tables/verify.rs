@@ -118,22 +118,25 @@ impl Partition {
             PartitionState::Missing => (
                 "missing",
                 Some(
-                    "its rows are gone: promote a replica that has them, or use `seriatim tables restore`; after a restore of the sequencer, repeat the last `add-store` or `remove-store`",
+                    "its rows are gone: promote a replica that has them, or use `seriatim tables rebuild`; after a restore of the sequencer, repeat the last `add-store` or `remove-store`",
                 ),
             ),
             PartitionState::BeforeTail => (
                 "before the tail",
                 Some(
-                    "the feed no longer has what it lacks: put a newer copy of the store back, promote a newer replica, or restore the database from a backup",
+                    "the feed no longer has what it lacks: put a newer copy of the store back, promote a newer replica, or use `seriatim tables rebuild`",
                 ),
             ),
-            PartitionState::Ahead => {
-                ("ahead", Some("the sequencer is an older copy: start the right one, or use `seriatim tables restore`"))
-            }
+            PartitionState::Ahead => (
+                "ahead",
+                Some(
+                    "the sequencer is an older copy: start the right one; if that is lost, use `seriatim tables salvage`",
+                ),
+            ),
             PartitionState::Forked => (
                 "on another timeline",
                 Some(
-                    "it is of another database, or the sequencer went back further than it can: use `seriatim tables restore`",
+                    "it is of another database, or the sequencer went back further than it can: start the right sequencer; if that is lost, use `seriatim tables salvage`",
                 ),
             ),
         };

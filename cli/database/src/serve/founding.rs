@@ -44,8 +44,8 @@ const ROOM_WITH_DATA: u128 = 2;
 
 /// Why an empty directory must not get a new sequencer.
 pub const STORES_WITHOUT_LOG: &str = "the stores hold a database, but the log of its sequencer is missing: give --data the \
-    directory with that log, and check that its disk is mounted; if the log is lost for good, restore a backup with \
-    `seriatim tables restore`";
+    directory with that log, and check that its disk is mounted; if the log is lost for good, get the rows out with \
+    `seriatim tables salvage`, or use `seriatim tables restore` if your backup is further than the stores";
 
 /// What another server has answered.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -6,9 +6,12 @@ use std::path::{Path, PathBuf};
 /// Advice at the end of the messages about a damaged or incomplete store. Restoring only the store, and keeping the
 /// log, loses no commit, whereas restoring the whole database does.
 const ONLY_THE_STORE: &str = "if the database is logged and its folder `log` is intact, \
-    first try a copy of the folder `store` alone, which the history repairs";
+    put back a copy of the folder `store` alone, which the history repairs, or move that folder aside and run \
+    `seriatim tables rebuild --data DIR`";
 /// The way out if the store of a logged database is intact.
 const ONLY_THE_LOG: &str = "If only the log is lost, `seriatim tables salvage --data DIR` gets the rows out";
+/// The way out that loses most, and so comes last.
+const OTHERWISE: &str = "Otherwise restore the database from a copy";
 
 /// The reason why a store's directory was not opened. It is the source of an `Error::Open` or a
 /// [`StoreError::Refused`](crate::StoreError::Refused).
@@ -17,7 +20,7 @@ const ONLY_THE_LOG: &str = "If only the log is lost, `seriatim tables salvage --
 pub enum OpenError {
     /// Data that was durable is damaged or cut off. Nothing was changed.
     #[error(
-        "{} is damaged at byte {offset}: {reason}: restore the database from a copy; {ONLY_THE_STORE}",
+        "{} is damaged at byte {offset}: {reason}: {ONLY_THE_STORE}. {OTHERWISE}",
         file.display()
     )]
     Damaged {
@@ -30,8 +33,7 @@ pub enum OpenError {
     },
     /// A part of the database is gone. Nothing was changed.
     #[error(
-        "{} is missing or empty, although {evidence}: put it back, or restore the database from a copy; \
-         {ONLY_THE_STORE}. {ONLY_THE_LOG}",
+        "{} is missing or empty, although {evidence}: put it back; {ONLY_THE_STORE}. {ONLY_THE_LOG}. {OTHERWISE}",
         file.display()
     )]
     Missing {
@@ -43,7 +45,7 @@ pub enum OpenError {
     /// The store of a logged database has a commit that the log beside it lacks. Nothing was changed.
     #[error(
         "the log {} ends at commit {log}, although the store beside it has commit {store}: \
-         put its last segments back, or restore the database from a copy. {ONLY_THE_LOG}",
+         put its last segments back. {ONLY_THE_LOG}. {OTHERWISE}",
         directory.display()
     )]
     LogBehind {

@@ -221,7 +221,7 @@ pub(super) fn wait(
 /// or does not list its replicas. These are risks that the store's durability setting has accepted.
 pub(super) fn risk(session: &mut Session) -> Result<Option<String>, Failure> {
     const OUTCOME: &str = "The feed's history repairs that as far as it reaches back. A store that comes back empty, \
-        or older than the history, is refused and needs a restore from a backup";
+        or older than the history, is refused and needs `seriatim tables rebuild`";
     let Look { replication, persistence, .. } = look(session, None, true)?;
     let restart = match info_field(&persistence, "aof_enabled") {
         Some("0") => Some("has no append-only file, so a restart takes it back to its last snapshot, or empties it"),

@@ -163,7 +163,7 @@ fn move_refused_for_a_replica_names_cause_and_way_out() {
     assert_eq!(sum(&open(Sync)).unwrap(), 60);
 
     let db = open(Process);
-    assert!(warnings_of(|| db.warn_of_risks()).contains("needs a restore"));
+    assert!(warnings_of(|| db.warn_of_risks()).contains("tables rebuild"));
     sequencer.feed(FeedRequest::SetReplicas { feed, holder: name("b"), replicas: 0 }).unwrap();
     assert_eq!((db.add_store(&name("b")).unwrap().partitions, sum(&db).unwrap()), (1, 60));
 }
