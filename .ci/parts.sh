@@ -5,8 +5,9 @@
 seriatim=$PWD/target/debug/seriatim sim=target/debug/seriatim-sim perf=target/debug/seriatim-perf
 export SERIATIM_BIN=$seriatim SERIATIM_ADAPTER=$seriatim-adapter
 
-# The Python client against the protocol specification and this server.
+# The Python client against the protocol specification and this server, and the scripts of the benchmarks.
 python() {
+    python3 -m unittest perf.test_scripts
     (cd clients/python && python3 -W error -m unittest)
 }
 
@@ -244,7 +245,7 @@ page() {
 # Smoke test of the benchmarks. The figures are not enforced.
 bench() {
     local data server address admin
-    PYTHONPATH=.:verify/kit python3 -m doctest perf/charts.py perf/rounds.py perf/table_report.py perf/clients/table_turns.py
+    perf/run.py smoke --seriatim "$seriatim"
     serve
     trap "kill $server 2>/dev/null || true; rm -rf '$data'" EXIT
     "$seriatim" bench tx --addr "$address" --connections 16 --depth 64 --writes 4 --secs 3 -o json
