@@ -7,31 +7,26 @@ mod clean;
 mod convert;
 mod entries;
 mod export;
-mod files;
 mod holder;
 mod import;
 mod init;
-mod lead;
 mod manage;
 mod move_to_stores;
 mod moves;
-mod progress;
 mod put_back;
 mod rebuild;
 mod restore;
 mod rows;
-mod running;
 mod salvage;
 mod selection;
-pub mod serve;
 mod setup;
 mod status;
-pub mod stores;
 mod upgrade;
 mod verify;
 
 use clap::Subcommand;
 use seriatim_console::output::Outcome;
+use seriatim_database::serve;
 use seriatim_kv::StoreChange;
 
 #[derive(Subcommand)]
@@ -54,7 +49,8 @@ pub enum TablesCommand {
     #[command(after_help = "Examples:\n  seriatim tables convert --stores bank.toml --dry-run\n  \
         seriatim tables convert --stores bank.toml --yes\n  seriatim tables convert --data bank --yes")]
     Convert(convert::ConvertArgs),
-    /// Take a logged database's stores to layout 2, which is faster. Reads from one store at a time fail meanwhile. It
+    /// Take a logged database's stores to layout 2, which is faster, and which drops, expiring keys, idempotency keys
+    /// and consumers need. Reads from one store at a time fail meanwhile. It
     /// can be killed and repeated; exit code 3 if a check stops it
     #[command(after_help = "First stop all programs of earlier releases: they cannot use layout 2.\n\n\
         Examples:\n  seriatim tables upgrade --dry-run\n  \
@@ -105,7 +101,7 @@ pub enum TablesCommand {
         seriatim tables move-to-stores --stores bank.toml")]
     MoveToStores(move_to_stores::MoveToStoresArgs),
     /// Copy rows from CSV, JSON, Redis or PostgreSQL into tables; exit code 3 if both sides differ afterwards. It can be repeated
-    #[command(after_help = import::EXAMPLES)]
+    #[command(after_help = import::EXAMPLES, after_long_help = import::long_help())]
     Import(Box<import::ImportArgs>),
     /// Write tables as JSON lines or CSV, as of one moment, while transactions go on; exit code 3 if a second read differs
     #[command(after_help = "Examples:\n  seriatim tables export --to bank.jsonl\n  \

@@ -7,17 +7,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use seriatim_load::cpu;
+use seriatim_load::error::Error;
+use seriatim_load::load::{Commits, Kind, Load};
+use seriatim_load::report::Report;
 use seriatim_wal::{DiskOptions, DiskStorage, Stallable};
 use tempfile::TempDir;
 
 use super::{Pass, Round};
 use crate::baseline::echo::{EchoLoad, EchoServer, echo};
 use crate::baseline::sync_write::{BLOCK_BYTES, Engine, SyncFile, SyncPath};
-use crate::cpu;
-use crate::error::Error;
-use crate::load::{Commits, Kind, Load};
 use crate::local_server::LocalServer;
-use crate::report::Report;
 
 /// A short run is retried, because a disk stall can leave it without any commit.
 const ATTEMPTS: u32 = 3;
@@ -34,7 +34,7 @@ const WAYS: [(Engine, SyncPath); 4] = [
 const PROBE_ROUNDS: u32 = 3;
 const PROBE_WRITES: u64 = 100;
 /// The commits of P23.
-const WITH_WRITES: Commits = Commits { chained: false, feed_bytes: 100 };
+const WITH_WRITES: Commits = Commits::new(false, 100);
 /// The commits of a round of P23/syncs: enough that the creation and the last release of the feed do not matter.
 const COUNTED_COMMITS: u64 = 1_000;
 

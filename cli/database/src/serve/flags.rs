@@ -1,0 +1,327 @@
+//! The flags of `tables serve`, and the settings that they make for its parts.
+
+use std::error::Error;
+use std::path::{Path, PathBuf};
+
+use clap::{Arg, Args, value_parser};
+use seriatim_console::logs::LogFormat;
+use seriatim_console::open_files::{OTHER_FILES, connections_beside, raise_limit};
+use seriatim_console::output::OutputArgs;
+use seriatim_console::target::{TABLE_SERVER_ADDRESS, TargetArgs};
+use seriatim_core::Limits;
+use seriatim_kv::store::fjall::CACHE_BYTES_DEFAULT;
+use seriatim_net::{Options, ServerOptions, StorageKind};
+use seriatim_server::serve::listen_address::ListenAddress;
+use seriatim_server::serve::listeners::ListenArgs;
+use seriatim_server::serve::reload::Reload;
+use seriatim_server::serve::sequencer::{SequencerArgs, names_of};
+use seriatim_server::serve::warnings::{DISK_ONLY, Given};
+use seriatim_tables::TableLimits;
+
+use super::member_list::MemberList;
+use super::monitoring::MonitoringArgs;
+use crate::backup::background::BackgroundArgs;
+use crate::stores::{DurabilityArgs, Stores};
+
+/// The default address of a table server.
+pub const ADDRESS: &str = TABLE_SERVER_ADDRESS;
+
+/// Descriptors that clients leave to the files of the embedded store, or to the connections to other stores.
+const STORE_FILES: u64 = 1024;
+/// The built-in sequencer has room for this many times `--open-max` transactions. The transactions that were open at a
+/// crash keep their places until their timeouts, so this allows for a full server after two such crashes.
+const RUNS_WITH_OPEN_TRANSACTIONS: u32 = 3;
+/// The built-in sequencer's further room, for the server's own transactions and for ends that are not durable yet.
+const OTHER_TRANSACTIONS: u32 = 1 << 16;
+/// The flags that make sense only for a built-in sequencer with `--stores`, by their IDs.
+const OF_OWN_PORT: [&str; 4] = ["members", "cluster_init", "join", "sequencer_listen"];
+/// The flags that name lasting data, or another place for the data than a temporary directory, by their IDs.
+const NOT_TEMPORARY: [&str; 6] = ["config", "data", "stores", "dev", "storage", "backup_to"];
+
+/// Where the rows and the sequencer of the served database are.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    /// Both are in this process's memory.
+    InMemory,
+    /// Both are in the data directory.
+    Embedded,
+    /// The rows are in external stores. The sequencer runs in this process, alone or as a member of a cluster.
+    BuiltInSequencer,
+    /// The rows are in external stores, and the sequencer is at `--addr`.
+    SeparateSequencer,
+}
+
+#[derive(Args)]
+#[command(args_override_self = true, mut_args = adapt)]
+pub struct TableServerArgs {
+    // First, because each later field removes its argument from the matches.
+    #[command(flatten)]
+    pub(super) given: Given,
+    /// Settings file (TOML); its keys are these flags without the leading dashes. `seriatim config tables default` prints a
+    /// template
+    #[arg(short = 'c', long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Directory of the embedded database, or with --stores of the built-in sequencer's log; created if missing
+    #[arg(long, value_name = "DIR", default_value = "seriatim-tables")]
+    pub(super) data: PathBuf,
+    /// Keep all tables in memory, for development
+    #[arg(long, conflicts_with = "storage")]
+    dev: bool,
+    /// For tests: serve a new database in a temporary directory, at a free port and without an admin port, and print only
+    /// the address. Stop and remove the database when standard input ends. Settings in the environment are ignored
+    #[arg(long, conflicts_with_all = NOT_TEMPORARY)]
+    pub(super) temporary: bool,
+    /// Serve the stores in this TOML file; empty stores become a logged database. The sequencer is built in if there is
+    /// --data or --members, and otherwise at --addr. A settings file may list the stores itself, under `[stores]`
+    #[arg(long, value_name = "FILE", conflicts_with = "dev")]
+    pub(super) stores: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) sequencer: TargetArgs,
+    #[command(flatten)]
+    durability: DurabilityArgs,
+    #[command(flatten)]
+    pub(super) listeners: ListenArgs,
+    /// Maximum number of client connections, as far as the limit of open files allows
+    #[arg(long, value_name = "N", default_value_t = 20_000, value_parser = value_parser!(u32).range(1..))]
+    connections_max: u32,
+    /// Maximum number of open transactions; one connection may have half of them. Further begins wait
+    #[arg(long, value_name = "N", default_value_t = TableLimits::default().open_max as u32, value_parser = value_parser!(u32).range(1..))]
+    open_max: u32,
+    /// Megabytes for all open transactions and requests
+    #[arg(long, value_name = "MB", default_value_t = (TableLimits::default().buffer_bytes_max >> 20) as u32, value_parser = value_parser!(u32).range(1..=1 << 20))]
+    buffer_mb: u32,
+    /// Megabytes for the rows that a logged database has read; 0 turns the cache off
+    #[arg(long, value_name = "MB", default_value_t = 64, value_parser = value_parser!(u32).range(..=1 << 20))]
+    pub(super) cache_mb: u32,
+    /// Megabytes for the parts of its files that the embedded store has read
+    #[arg(long, value_name = "MB", default_value_t = (CACHE_BYTES_DEFAULT >> 20) as u32)]
+    #[arg(value_parser = value_parser!(u32).range(1..=1 << 20))]
+    pub(super) store_cache_mb: u32,
+    #[command(flatten)]
+    pub(super) backup: BackgroundArgs,
+    #[command(flatten)]
+    pub(super) monitoring: MonitoringArgs,
+    /// Format of log messages on stderr. SERIATIM_LOG sets the filter
+    #[arg(long, value_enum, default_value_t)]
+    pub(super) log_format: LogFormat,
+    #[command(flatten)]
+    pub output: OutputArgs,
+    /// All machines of the cluster, the same on each, as HOST or HOST:PORT with the sequencer's port (7600). This server
+    /// finds its own entry. The cluster is created once, when all of them run
+    #[arg(long, value_name = "HOST,HOST,HOST", conflicts_with_all = ["cluster_init", "join"], help_heading = "Cluster")]
+    pub(super) members: Option<MemberList>,
+    /// Address of the built-in sequencer for the other members, and for admins. Default: with --members the IP address
+    /// of --listen at this member's port, for other members 127.0.0.1:7600, and otherwise a free port on loopback
+    #[arg(long, value_name = "ADDR", help_heading = "Cluster")]
+    pub(super) sequencer_listen: Option<ListenAddress>,
+    // Last, because its headings in the help would cover later flags.
+    #[command(flatten)]
+    pub(super) built_in: SequencerArgs,
+}
+
+/// Fits the flags that other commands have too.
+fn adapt(arg: Arg) -> Arg {
+    // Ignoring one of these would serve another database than the operator means.
+    let of_stores = |arg: Arg, help: &'static str| {
+        arg.help(help)
+            .requires("stores")
+            .conflicts_with_all(["data", "dev", "temporary"])
+            .conflicts_with_all(OF_OWN_PORT)
+    };
+    match arg.get_id().as_str() {
+        "listen" => arg.default_value(ADDRESS).default_value_if("temporary", "true", "127.0.0.1:0"),
+        "admin" => arg.default_value_if("temporary", "true", "off"),
+        "addr" => {
+            of_stores(arg, "The sequencer of --stores: HOST:PORT or unix:PATH, or a cluster's members with commas")
+        }
+        "token_file" => of_stores(arg, "File with the token for the sequencer. Default: the value of SERIATIM_TOKEN"),
+        "tls_ca" => of_stores(arg, "Connect to the sequencer over TLS, and verify it against this CA file (PEM)"),
+        "conflict_index_mb" => arg.help("Size of the built-in sequencer's conflict index in megabytes"),
+        "no_busy_poll" => arg.help(
+            "Do not busy-poll for fast syncs, or for the next request of a lone, quick client; saves CPU time, and adds \
+             a wake-up to each request",
+        ),
+        "peers" => arg.help(
+            "Address to listen on for other members. With --members the default is the sequencer's address, at its port \
+             plus 2",
+        ),
+        "advertise" => arg.help(
+            "Host name or IP address under which the other members reach this one. With --members it picks this server's \
+             entry, and is needed only if the server cannot tell by its addresses",
+        ),
+        "join_token_file" => arg.help(
+            "File with an admin token, to join a cluster that requires tokens. Default: a token that the members \
+             derive from --cluster-secret",
+        ),
+        id if OF_OWN_PORT.contains(&id) => arg.requires("stores").conflicts_with_all(["dev", "temporary"]),
+        "timeout_secs" => arg.help("Seconds to wait for the sequencer, at the start and in each call"),
+        _ => arg,
+    }
+}
+
+impl TableServerArgs {
+    pub(super) fn mode(&self) -> Mode {
+        let has_own_port =
+            self.members.is_some() || self.sequencer_listen.is_some() || self.built_in.member().asks_for_cluster();
+        match &self.stores {
+            Some(_) if has_own_port || self.given.has("data") => Mode::BuiltInSequencer,
+            Some(_) => Mode::SeparateSequencer,
+            None if self.dev || self.built_in.is_in_memory() => Mode::InMemory,
+            None => Mode::Embedded,
+        }
+    }
+
+    /// The data directory, if the server has one.
+    pub(super) fn directory(&self) -> Option<&Path> {
+        matches!(self.mode(), Mode::Embedded | Mode::BuiltInSequencer).then_some(&self.data)
+    }
+
+    /// Whether acknowledged commits outlast the process.
+    pub(super) fn is_durable(&self) -> bool {
+        self.mode() != Mode::InMemory && !self.temporary
+    }
+
+    /// Warns about each given setting that has no effect in this mode.
+    fn warn_ignored(&self) {
+        let (given, mode) = (&self.given, self.mode());
+        if mode == Mode::InMemory {
+            given.warn_ignored(&DISK_ONLY, "with --dev nothing is written to disk");
+        }
+        if mode != Mode::Embedded {
+            given.warn_ignored(&["store-cache-mb"], "with --dev or --stores there is no embedded store");
+        }
+        match mode {
+            Mode::InMemory | Mode::Embedded => {
+                given.warn_ignored(&["timeout-secs", "accept-volatile"], "there is no --stores");
+                SequencerArgs::warn_ignored_by_embedded(given);
+            }
+            Mode::BuiltInSequencer => {}
+            Mode::SeparateSequencer => {
+                let mut of_sequencer = names_of::<SequencerArgs>();
+                // The tables have a loop of their own.
+                of_sequencer.retain(|name| name != "no-busy-poll");
+                given.warn_ignored(&of_sequencer, "the sequencer is at --addr; set it there");
+            }
+        }
+    }
+
+    /// Reads the files and checks the settings of the tables' port, but starts nothing.
+    pub(super) fn read(&self, reload: &mut Reload) -> Result<(ServerOptions, Option<Stores>), Box<dyn Error>> {
+        self.warn_ignored();
+        if self.mode() == Mode::BuiltInSequencer && self.built_in.is_in_memory() {
+            return Err(
+                "the stores would outlive a sequencer in memory: leave out --storage, or use --dev alone".into()
+            );
+        }
+        let mut options = ServerOptions::new(StorageKind::Memory);
+        self.listeners.describe(&mut options, reload)?;
+        options.check()?;
+        self.listeners.check_admin()?;
+        self.backup.check()?;
+        self.sequencer.server.credentials()?;
+        Ok((options, self.stores.as_deref().map(|file| Stores::in_file(file, self.durability)).transpose()?))
+    }
+
+    pub(super) fn connections_max(&self) -> usize {
+        let asked = self.connections_max as usize;
+        let possible = connections_beside(OTHER_FILES + STORE_FILES.min(raise_limit() / 2));
+        if possible < asked {
+            let why = format!("the limit of open files allows {possible} connections; raise it with `ulimit -n`");
+            self.given.warn_ignored(&["connections-max"], &why);
+        }
+        asked.min(possible)
+    }
+
+    /// The open transactions for which the built-in sequencer has room. A cluster's leader has those of all members.
+    pub(super) fn sequencer_open_max(&self) -> u32 {
+        let most = Limits::default().open_max;
+        let servers = match &self.members {
+            Some(members) => members.all().len() as u32,
+            // The number of table servers is unknown.
+            None if self.sequencer_listen.is_some() || self.built_in.member().asks_for_cluster() => return most,
+            None => 1,
+        };
+        let wanted = self.open_max.saturating_mul(servers * RUNS_WITH_OPEN_TRANSACTIONS);
+        // The whole table is used in turn. Without the upper limit, a huge `--open-max` that is meant as "no limit"
+        // would take gigabytes. The table's size is a power of two, so rounding up costs nothing.
+        wanted.saturating_add(OTHER_TRANSACTIONS).min(most).next_power_of_two()
+    }
+
+    /// The options of an embedded database's sequencer.
+    pub(super) fn embedded_options(&self) -> Options {
+        self.built_in.options(self.sequencer_open_max())
+    }
+
+    pub(super) fn limits(&self) -> TableLimits {
+        let mut limits = TableLimits::default();
+        (limits.open_max, limits.buffer_bytes_max) = (self.open_max as usize, (self.buffer_mb as usize) << 20);
+        limits
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Command, FromArgMatches};
+    use seriatim_core::LabelRetention;
+    use seriatim_server::serve::ServeArgs;
+
+    use super::*;
+
+    fn parse(flags: &[&str]) -> TableServerArgs {
+        let command = TableServerArgs::augment_args(Command::new("serve").no_binary_name(true));
+        let matches = command.try_get_matches_from(flags).unwrap();
+        TableServerArgs::from_arg_matches(&matches).unwrap()
+    }
+
+    fn snapshot_age_ms(flags: &[&str]) -> u32 {
+        parse(flags).embedded_options().snapshot_age_ms
+    }
+
+    #[test]
+    fn snapshot_age_that_is_set_to_its_default_keeps_versions() {
+        let short_age_ms = |args: TableServerArgs| args.built_in.feed_settings(&args.given).short_age_ms;
+        assert_eq!(short_age_ms(parse(&[])), None);
+        assert_eq!(short_age_ms(parse(&["--snapshot-age-secs", "60"])), Some(60_000));
+    }
+
+    #[test]
+    fn every_flag_of_serve_is_one_of_tables_serve() {
+        let own = names_of::<TableServerArgs>();
+        let missing: Vec<_> = names_of::<ServeArgs>().into_iter().filter(|name| !own.contains(name)).collect();
+        assert!(missing.is_empty(), "move these flags into `SequencerArgs`: {missing:?}");
+    }
+
+    #[test]
+    fn settings_of_serve_reach_the_embedded_sequencer() {
+        let options = parse(&["--labels", "off", "--write-delay-secs", "7", "--storage", "lossy"]).embedded_options();
+        assert_eq!(options.limits.labels, LabelRetention::Off);
+        assert_eq!(options.write_delay_ms, 7000);
+        assert!(options.lossy_log);
+    }
+
+    #[test]
+    fn snapshot_age_reaches_the_embedded_sequencer() {
+        assert_eq!(snapshot_age_ms(&[]), Options::default().snapshot_age_ms);
+        assert_eq!(snapshot_age_ms(&["--snapshot-age-secs", "86400"]), 86_400_000);
+    }
+
+    /// The figures are those of the table of memory in `docs/server.md`.
+    #[test]
+    fn settings_size_the_embedded_sequencer() {
+        let limits = |flags: &[&str]| parse(flags).embedded_options().limits;
+        assert_eq!(limits(&[]).index_bytes(), Limits::default().index_bytes());
+        assert_eq!(limits(&["--conflict-index-mb", "16"]).index_bytes(), 16 << 20);
+        assert_eq!(limits(&[]).table_bytes() >> 20, 42);
+        assert_eq!(limits(&["--open-max", "20000"]).table_bytes() >> 20, 31);
+        assert_eq!(limits(&["--open-max", "4000000000"]).table_bytes() >> 20, 109);
+    }
+
+    #[test]
+    fn embedded_sequencer_has_more_room_than_the_clients_get() {
+        for open_max in [1, 1 << 16, 500_000_u32] {
+            let limits = parse(&["--open-max", &open_max.to_string()]).embedded_options().limits;
+            assert_eq!(limits.check(), Ok(()));
+            assert!(limits.open_max >= open_max + OTHER_TRANSACTIONS, "{open_max}");
+        }
+    }
+}
