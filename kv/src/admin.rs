@@ -8,7 +8,6 @@
 //! | file | job |
 //! |---|---|
 //! | `admin/backup.rs` | copies one snapshot out of the stores, and loads such a copy into stores |
-//! | `admin/backup/source.rs` | a logged database as of one moment, as a backup hands it to a restore |
 //! | `admin/backup/copier.rs` | reads the rows of a logged database as they are stored, for a backup |
 //! | `admin/backup/tap.rs` | a backup's calls to the sequencer: entries, its holder, and how recent it is |
 //! | `admin/convert.rs` | the plan and the steps that turn a direct database into a logged one |
@@ -24,7 +23,6 @@
 //! | `admin/moved_stores.rs` | the file in which an embedded database keeps the addresses of those stores |
 //! | `admin/transfer.rs` | what import and export need beyond transactions |
 //! | `admin/selection.rs` | the tables and keys to which an export or a restore is limited |
-//! | `admin/catalog.rs` | finds all tables by scanning the rows |
 //! | `admin/stores_file.rs` | reads the TOML file with the stores' names and addresses |
 //!
 //! Change this folder to alter what such a command checks, copies or does in which order. Flags, printed output and the
@@ -32,7 +30,6 @@
 //! `logged/setup/`, moving partitions between stores to `logged/moves/`, and `attach` and `detach` to `identity/`.
 
 pub mod backup;
-pub(crate) mod catalog;
 pub(crate) mod change_stores;
 pub mod convert;
 #[cfg(feature = "_servers")]

@@ -25,6 +25,7 @@
 //! | file | job |
 //! |---|---|
 //! | `buffer.rs` | the write buffer of a transaction, which its reads consult first |
+//! | `catalog.rs` | finds all tables by scanning the rows |
 //! | `internal.rs` | the names of the tables in which the database keeps its own records |
 //! | `envelope.rs` | the stored form of a value that has its own deadline |
 //! | `expiry.rs` | a reader's time, and whether a value has expired by then |
@@ -36,6 +37,7 @@
 //! | `source.rs` | the [`Source`] that blocking reads use, for both kinds of database |
 
 mod buffer;
+pub(crate) mod catalog;
 pub(crate) mod envelope;
 pub(crate) mod expiry;
 pub(crate) mod internal;

@@ -7,7 +7,6 @@
 //! each counter as its sum.
 
 pub(crate) mod copier;
-pub(crate) mod source;
 mod tap;
 
 use std::collections::BTreeMap;
@@ -23,9 +22,7 @@ use seriatim_core::{FeedChange, FeedRecord, Published, Snapshot, StoreName, Writ
 use seriatim_wire::SequencerId;
 
 pub use self::copier::{CopiedRow, Copier, CopyEnd};
-pub use self::source::{BackupSource, EachEntry, EachRow, Extent};
-pub use self::tap::{HOLDER_PREFIX, Tap, database_id};
-use crate::admin::catalog::{END, Found, all_tables};
+pub use self::tap::{Tap, database_id};
 use crate::admin::selection::Selection;
 use crate::counter::rows::{self, Kind, beside, key_row};
 use crate::db::Db;
@@ -37,7 +34,9 @@ use crate::identity::shards::kinds;
 use crate::identity::{Identity, records};
 use crate::logged::blocking::io::Blocking;
 pub use crate::logged::setup::loader::Loaded;
+pub use crate::logged::setup::source::{BackupSource, EachEntry, EachRow, Extent, HOLDER_PREFIX};
 use crate::logged::{Manifest, Restore, owners};
+use crate::read::catalog::{END, Found, all_tables};
 use crate::read::source::Stores;
 use crate::read::{Entry, Lifetime, NO_WRITES, Reader, Source, ready};
 use crate::sequencer::registry::Entries;

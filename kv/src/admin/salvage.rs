@@ -17,7 +17,6 @@ use seriatim_core::feed::Timeline;
 use seriatim_core::{CommitNumber, Snapshot, StoreName, WritePointer};
 
 use crate::admin::backup::EachRow;
-use crate::admin::catalog::{all_tables, is_current};
 #[cfg(feature = "_servers")]
 pub use crate::admin::moved_stores::FILE as MOVED_STORES_FILE;
 use crate::counter::horizon::Horizon;
@@ -28,6 +27,7 @@ use crate::identity::{Mismatch, records};
 use crate::logged::Manifest;
 use crate::logged::garbage::dependency;
 use crate::logged::{expiry, owners};
+use crate::read::catalog::{all_tables, is_current};
 use crate::read::internal::is_internal_table;
 use crate::read::row::Table;
 use crate::read::{Entry, NO_WRITES, Reader, Source, ready};

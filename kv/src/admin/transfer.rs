@@ -2,13 +2,13 @@
 
 use seriatim_core::{POINTERS_PER_MS, WritePointer};
 
-use crate::admin::catalog;
 pub use crate::admin::selection::{Bounds, Keys, Selection};
 use crate::db::Db;
 use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::logged::expiry::INDEX;
 use crate::logged::owners;
+use crate::read::catalog;
 use crate::read::internal::is_internal_table;
 use crate::read::row::{GENERATION_BYTES_MAX, Table};
 use crate::read::source::Stores;

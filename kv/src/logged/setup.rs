@@ -31,6 +31,7 @@
 //! |---|---|
 //! | `setup.rs` | creating, opening and verifying |
 //! | `manifest.rs` | the manifest and its encoding, and which partition a row belongs to |
+//! | `source.rs` | a logged database as of one moment, as a backup hands it to a restore or a rebuild |
 //! | `loader.rs` | writing the rows and entries of a backup into partitions that are not in service |
 //! | `oversized.rs` | the keys of a backup that are too long for the new stores |
 //! | `restore.rs` | the steps before and after that loading, for a database that is not open yet |
@@ -41,6 +42,7 @@ pub(crate) mod loader;
 pub(crate) mod manifest;
 mod oversized;
 pub(crate) mod restore;
+pub(crate) mod source;
 
 use std::sync::Arc;
 

@@ -7,10 +7,10 @@
 
 use super::Tx;
 use super::touched::Touched;
-use crate::admin::catalog::rows_of;
 use crate::error::Error;
 use crate::identity::shards::kinds;
 use crate::read::Buffer;
+use crate::read::catalog::rows_of;
 use crate::read::row::Table;
 
 /// The rows that a transaction has deleted in a table. `None` if it has also written anything else there.

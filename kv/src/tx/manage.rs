@@ -5,12 +5,12 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use super::Tx;
-use crate::admin::catalog;
 use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::logged::blocking::Driver;
 use crate::logged::generations::{Generations, all_clearing_ids};
 use crate::logged::{Clearing, kind_write, owners};
+use crate::read::catalog;
 use crate::read::row::{TABLE_BYTES_MAX, Table};
 use crate::read::source::Stores;
 use crate::read::{Reader, ready};

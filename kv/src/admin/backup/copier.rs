@@ -32,7 +32,6 @@ use seriatim_core::feed::FeedPosition;
 use seriatim_core::{BeginOptions, CommitNumber, Snapshot, Status, WritePointer};
 
 use super::tap::Tap;
-use crate::admin::catalog::{Found, all_tables};
 use crate::counter::horizon::{self, Horizon};
 use crate::counter::rows::{self, Kind, beside, key_row};
 use crate::db::Db;
@@ -40,6 +39,7 @@ use crate::error::Error;
 use crate::identity::records;
 use crate::identity::shards::kinds;
 use crate::logged::{generations, owners};
+use crate::read::catalog::{Found, all_tables};
 use crate::read::row::Table;
 use crate::read::{Reader, Source, ready};
 use crate::sequencer::TransportError;

@@ -17,10 +17,9 @@ use crate::db::Db;
 use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::logged::follower::page;
+use crate::logged::setup::source::HOLDER_PREFIX;
 use crate::sequencer::{Coordinator, StoreFailure, TransportError};
 
-/// The start of the names of the holders that backups have.
-pub const HOLDER_PREFIX: &str = "seriatim-backup/";
 /// The most holders of backups that a feed keeps. Nobody removes the holder of a backup that was thrown away, and a
 /// new directory every night would otherwise use up all holders of the feed.
 const HOLDERS_KEPT: usize = 16;

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use seriatim_core::{Snapshot, WritePointer};
 
 use crate::admin::backup::copy_values;
-use crate::admin::catalog::all_tables;
 use crate::db::Db;
 use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::identity::guard::Guarded;
 use crate::identity::shards::Shards;
 use crate::logged::setup::conversion::Parts;
+use crate::read::catalog::all_tables;
 use crate::read::source::Stores;
 use crate::read::{Lifetime, Reader, ready};
 use crate::store::partitions::{Partition, Unconfirmable};

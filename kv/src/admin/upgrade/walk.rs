@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use seriatim_core::WritePointer;
 
-use crate::admin::catalog;
+use crate::read::catalog;
 use crate::store::partitions::convertible::Size;
 use crate::store::partitions::{Header, Partition, Partitions, Query, Read};
 use crate::store::{PageLimits, Row, StoreError, Version};

@@ -15,13 +15,13 @@ use std::time::Instant;
 use seriatim_core::{BeginOptions, ChangeSet, Status, StoreName, WritePointer};
 
 use super::Driver;
-use crate::admin::catalog::rows_of;
 use crate::counter::rows::{self, Kind, key_row};
 use crate::direct::recorded::{Replayed, address_row, read};
 use crate::error::Error;
 use crate::identity::shards::Shards;
 use crate::logged;
 use crate::logged::generations::{clearing_id, tables_of};
+use crate::read::catalog::rows_of;
 use crate::read::row::{Table, row_in_generation};
 use crate::read::{Buffer, NO_WRITES, Reader, ready};
 use crate::sequencer::{TransportError, WritesFailure};

@@ -7,9 +7,9 @@
 use seriatim_core::{BeginOptions, Snapshot};
 
 use super::Driver;
-use crate::admin::catalog;
 use crate::error::Error;
 use crate::logged::expiry::{self, INDEX, has_indexed_time_to_live, is_index};
+use crate::read::catalog;
 use crate::read::row::Table;
 use crate::read::{Reader, ready};
 use crate::tx::finish::Open;

@@ -14,9 +14,9 @@ use seriatim_core::Snapshot;
 
 use super::batches::RECEIPTS;
 use super::{Driver, Process};
-use crate::admin::catalog;
 use crate::error::Error;
 use crate::logged::Io;
+use crate::read::catalog;
 use crate::read::ready;
 use crate::read::row::Table;
 use crate::store::partitions::{Answer, Query, Read};

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use seriatim_core::ChangeId;
 
 use super::{Generation, all_clearing_ids};
-use crate::admin::catalog;
 use crate::error::Error;
 use crate::identity::shards::kinds;
 use crate::logged::{Io, Logged, kind_conflicts, kind_write};
+use crate::read::catalog;
 use crate::read::row::Table;
 use crate::read::{Buffer, Reader, Source};
 

@@ -16,7 +16,6 @@ use seriatim_core::{Snapshot, WritePointer};
 
 use super::copy::WholeCopy;
 use super::mover::{Halt, Mover};
-use crate::admin::catalog::{all_tables, is_current};
 use crate::counter::horizon::Horizon;
 use crate::counter::rows::key_row;
 use crate::error::Error;
@@ -27,6 +26,7 @@ use crate::logged::feed::entry::Decoded;
 use crate::logged::io::Io;
 use crate::logged::moves::change::{MoveError, PartitionMove};
 use crate::logged::reads::merged::stored_tables;
+use crate::read::catalog::{all_tables, is_current};
 use crate::read::range::Entries;
 use crate::read::row::Table;
 use crate::read::{Entry, NO_WRITES, Reader, Source};

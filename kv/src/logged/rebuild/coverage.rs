@@ -9,7 +9,6 @@ use seriatim_core::{CommitNumber, WritePointer};
 
 use super::report::{Base, Damage, Gap, LostPartition, Plan, RebuildError, Request};
 use super::search::{Found, Lost};
-use crate::admin::backup::{Extent, HOLDER_PREFIX};
 use crate::error::Error;
 use crate::identity::records;
 use crate::identity::shards::kinds;
@@ -17,6 +16,7 @@ use crate::logged::applier::PartitionCopy;
 use crate::logged::applier::standing::Examiner;
 use crate::logged::blocking::bookmarks;
 use crate::logged::io;
+use crate::logged::setup::source::{Extent, HOLDER_PREFIX};
 use crate::read::ready;
 use crate::read::row::Table;
 

@@ -6,10 +6,10 @@ use seriatim_core::feed::{FeedId, FeedPosition};
 use seriatim_core::text::quote;
 use seriatim_core::{CommitNumber, StoreName};
 
-use crate::admin::backup::BackupSource;
 use crate::error::Error;
 use crate::error::boxed::BoxError;
 use crate::identity::Mismatch;
+use crate::logged::setup::source::BackupSource;
 use crate::read::row::Table;
 use crate::store::StoreError;
 

@@ -7,7 +7,6 @@ use seriatim_core::feed::FeedPosition;
 use seriatim_core::{CommitNumber, WritePointer};
 
 use super::report::{Damage, Halt, RebuildError, Request, Stage, Tracker};
-use crate::admin::catalog;
 use crate::db::Db;
 use crate::error::Error;
 use crate::identity::Mismatch;
@@ -18,6 +17,7 @@ use crate::logged::io::Io;
 use crate::logged::setup::manifest::{Manifest, PARTITIONS_MAX};
 use crate::logged::setup::{Survey, survey};
 use crate::logged::{ATTEMPTS_MAX, Logged, Settings, unsteady};
+use crate::read::catalog;
 use crate::read::ready;
 use crate::store::partitions::{Header, Partition, Query, Read};
 use crate::store::{PageLimits, Row, StoreError};

@@ -24,8 +24,7 @@ use seriatim_core::{CommitNumber, StoreName, WritePointer};
 
 use super::manifest::Manifest;
 use super::oversized::OversizedKeys;
-use crate::admin::backup::source::BackupSource;
-use crate::admin::catalog;
+use super::source::BackupSource;
 use crate::counter::horizon::Horizon;
 use crate::counter::rows::is_beside;
 use crate::error::Error;
@@ -38,6 +37,7 @@ use crate::logged::feed::entry::{Decoded, Kind, Write};
 use crate::logged::garbage::{Encoded, Garbage};
 use crate::logged::generations::ended_by;
 use crate::logged::io::Io;
+use crate::read::catalog;
 use crate::read::ready;
 use crate::read::row::{Table, table_end};
 use crate::store::partitions::{

@@ -1,15 +1,18 @@
 //! A logged database as of one moment, in the form in which a backup hands it to a restore or a rebuild.
 //!
 //! The moment is described by a *copy* of the rows, and by the feed's entries from the start of that copy up to the
-//! moment. Commits go on while a copy is read, so the copy may lack the rows that they write (`copier.rs`). The copy has
-//! the rows as the stores keep them, and does not sum up the counters. The entries therefore fit the copy as they fitted
-//! the stores, even an entry that folds only some of a counter's adds.
+//! moment. Commits go on while a copy is read, so the copy may lack the rows that they write (`admin/backup/copier.rs`).
+//! The copy has the rows as the stores keep them, and does not sum up the counters. The entries therefore fit the copy as
+//! they fitted the stores, even an entry that folds only some of a counter's adds.
 
 use seriatim_core::WritePointer;
 use seriatim_core::feed::{FeedPiece, FeedPosition};
 
 use crate::error::boxed::BoxError;
 use crate::store::Version;
+
+/// The start of the names of the holders that backups have.
+pub const HOLDER_PREFIX: &str = "seriatim-backup/";
 
 /// What a [`BackupSource`] covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
