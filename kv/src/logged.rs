@@ -34,6 +34,7 @@
 //! | `reads/` | the merged view of stores and mirror; the cache of rows; reads from a store that is far behind |
 //! | `rebuild/` | bringing a lost store or partition back, from a backup and the feed's history |
 //! | `setup/` | creating, opening and verifying; the manifest; filling partitions from a backup or a direct database |
+//! | `draft.rs` | how a move, an upgrade, a conversion, a rebuild or a restore takes partitions over and writes to them |
 //! | `follower.rs` | the public `Follower`, with which an application consumes the feed |
 //! | `generations.rs` | how a table is emptied or dropped, and which generation of its rows a snapshot sees |
 //! | `intact.rs` | which partitions of a store stay in service while others are lost |
@@ -56,6 +57,7 @@
 
 pub(crate) mod applier;
 pub(crate) mod blocking;
+pub(crate) mod draft;
 pub(crate) mod expiry;
 pub(crate) mod feed;
 pub(crate) mod follower;

@@ -54,6 +54,7 @@ use crate::identity::guard::Guarded;
 use crate::identity::shards::Shards;
 use crate::identity::{Identity, Mismatch, StoreIdentity};
 use crate::logged::blocking::io::Blocking;
+use crate::logged::draft::Purpose;
 pub use crate::logged::setup::conversion::Stage;
 use crate::logged::setup::conversion::{self, Claim, Digests, Parts};
 use crate::logged::{Io, Manifest, PARTITIONS_DEFAULT};
@@ -551,7 +552,7 @@ impl Conversion<'_> {
         for (place, shard) in self.shards.all().iter().enumerate() {
             if parts.0[place].is_none() {
                 let bytes = manifest.encode(place);
-                let header = conversion::new_claim(&self.io, &manifest);
+                let header = Purpose::Conversion.new_header(&self.io);
                 let fenced = shard.convertible()?.set_aside(&bytes, &manifest.partitions_in(place), header);
                 fenced.map_err(|error| shard.named(error))?;
             }

@@ -370,6 +370,7 @@ impl Upgrade<'_> {
                 let mut progress = |phase: Phase, versions: u64| report(partition, phase, versions);
                 let mut upgrade = PartitionUpgrade {
                     member,
+                    manifest: self.core.manifest(),
                     old: &*old,
                     new: &*new,
                     partition,

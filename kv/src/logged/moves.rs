@@ -17,7 +17,7 @@
 //! | `moves/routes.rs` | each process's copy of the map, which all reads and writes use to find a store |
 //! | `moves/mover.rs` | the state of a mover, and its request that the sequencer keep entries for the new copy |
 //! | `moves/transfer.rs` | the stages of one partition's move: announce, switch and drop |
-//! | `moves/copy.rs` | fills and empties a copy of a partition |
+//! | `moves/copy.rs` | reads the rows and entries with which a new copy is filled |
 //! | `moves/handover.rs` | lets several stores join at once, to replace one store |
 //! | `moves/compare.rs` | compares the new copy with the original |
 //!

@@ -10,31 +10,29 @@
 //! | there | the old header | wait until all replicas have the copy, and drop the old side (`waiting.rs`) |
 //! | no header | the old header | drop the rest of the old side |
 //!
-//! **Concurrency and durability.** A draft is as in a move between stores: its header has a random number that only one
-//! command knows, and counts that command's writes. So the store refuses the writes of a command that has been
-//! replaced, and a failover that loses a write makes the next write fail, or else the last change of the header. Only a
-//! draft is ever taken over, so a command that wakes after the store is back in service cannot change the store.
+//! **Concurrency and durability.** `logged/draft.rs` explains how a draft withstands other commands and failovers. Only
+//! a draft is ever taken over, so a command that wakes after the store is back in service cannot change the store.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
-use seriatim_core::feed::{FeedError, Timeline};
-use seriatim_core::{CommitNumber, StoreName};
+use seriatim_core::StoreName;
+use seriatim_core::feed::FeedError;
 
 use super::Phase;
 use super::error::UpgradeError;
 use super::walk::{Stored, Walk, size_of_partition};
 use crate::error::Error;
 use crate::identity::{Mismatch, records};
-use crate::logged::Settings;
+use crate::logged::draft::{Draft, DraftError, DraftIo, Purpose, Takeover, Target, UPGRADING};
+use crate::logged::{Manifest, Settings};
+use crate::read::ready;
+use crate::store::StoreError;
 use crate::store::partitions::convertible::Size;
 use crate::store::partitions::{
-    Confirmation, Header, Partition, Partitions, Position, Put, Query, Reach, Read, Removal, Step,
+    Answer, Confirmation, Header, Layout, Partition, Partitions, Put, Query, Read, Scanned, Step, StoreScan,
 };
 
-/// The value of `position.writes` in the drafts of an upgrade. It tells them from the drafts that a move has left in
-/// the store, which are copied like any other partition.
-const UPGRADING: u32 = 1 << 30;
 /// The pause between two looks at the draft of another command.
 const WATCH_PAUSE: Duration = Duration::from_millis(50);
 
@@ -70,6 +68,7 @@ pub(super) enum Outcome {
 /// The upgrade of one partition.
 pub(super) struct PartitionUpgrade<'a> {
     pub member: &'a Member,
+    pub manifest: &'a Manifest,
     pub old: &'a dyn Partitions,
     pub new: &'a dyn Partitions,
     pub partition: Partition,
@@ -81,9 +80,41 @@ pub(super) struct PartitionUpgrade<'a> {
     pub progress: &'a mut dyn FnMut(Phase, u64),
 }
 
-fn new_draft() -> Header {
-    let position = Position { csn: CommitNumber(0), writes: UPGRADING };
-    Header { position, ..Header::draft(Timeline(records::random())) }
+/// The new side of a fenced store, as the only store of a draft.
+struct NewSide<'a>(&'a dyn Partitions);
+
+impl DraftIo for NewSide<'_> {
+    async fn layout(&self, _: usize) -> Result<Option<Layout>, StoreError> {
+        self.0.layout()
+    }
+
+    async fn read(&self, _: usize, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
+        self.0.read(reads)
+    }
+
+    async fn scan(&self, _: usize, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
+        self.0.scan_partitions(scan)
+    }
+
+    async fn apply(&self, _: usize, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
+        self.0.apply(steps)
+    }
+
+    async fn replace_header(&self, target: &Target, new: Header) -> Result<Option<Header>, StoreError> {
+        self.0.replace_header(target.partition, target.header, new)
+    }
+
+    fn random(&self) -> u64 {
+        records::random()
+    }
+}
+
+/// Makes a call of a draft. The loss of the draft becomes the error after which an upgrade starts over.
+fn run_draft<T>(call: impl Future<Output = Result<T, DraftError>>) -> Result<T, Error> {
+    ready(call).map_err(|error| match error {
+        DraftError::Lost { store, .. } => UpgradeError::Interrupted { store }.into(),
+        DraftError::Store(error) => error.into(),
+    })
 }
 
 fn is_unfinished(header: &Header) -> bool {
@@ -111,25 +142,30 @@ impl PartitionUpgrade<'_> {
     /// Returns the partition's size once the new side has a copy with the header `original`, whichever command has made
     /// that copy.
     fn complete_copy(&mut self, original: Header) -> Result<Size, Error> {
-        let mut draft = new_draft();
-        let found = self.new.add(self.partition, draft)?.ok_or_else(|| self.interrupted())?;
-        if found != draft {
-            let found = self.watch(found)?;
+        let io = &NewSide(self.new);
+        let added = Purpose::Upgrade.new_header(io);
+        let mut found = self.new.add(self.partition, added)?.ok_or_else(|| self.interrupted())?;
+        if found != added {
+            found = self.watch(found)?;
             if found == original {
                 return Ok(size_of_partition(self.old, self.partition)?);
             } else if !is_unfinished(&found) {
                 return Err(self.differs());
             }
-            self.replace(found, draft)?;
-            self.empty(&mut draft)?;
-            // A store makes the removals of a step again if the step arrives twice. A new number keeps a late
-            // repetition from removing the rows that are copied next.
-            let emptied = std::mem::replace(&mut draft, new_draft());
-            self.replace(emptied, draft)?;
         }
+        let target =
+            Target { store: 0, store_name: self.member.name.clone(), partition: self.partition, header: found };
+        let takeover = Takeover {
+            purpose: Purpose::Upgrade,
+            manifest: self.manifest,
+            settings: &Settings::default(),
+            targets: vec![target],
+            is_known_empty: found == added,
+        };
+        let mut draft = run_draft(Draft::take_over(io, takeover, async |_| Ok(())))?;
         let size = self.fill(original, &mut draft)?;
         self.compare(original, &mut draft)?;
-        self.replace(draft, original)?;
+        run_draft(draft.publish(io, self.partition, original))?;
         Ok(size)
     }
 
@@ -149,25 +185,8 @@ impl PartitionUpgrade<'_> {
         Ok(found)
     }
 
-    /// Removes all rows of a draft.
-    fn empty(&mut self, draft: &mut Header) -> Result<(), Error> {
-        let mut walk = Walk::new(self.new, self.partition);
-        loop {
-            let batch = self.next_batch(&mut walk, *draft)?;
-            if batch.is_empty() {
-                return Ok(());
-            }
-            let removals = batch.iter().map(|Stored { row, version }| Removal {
-                row,
-                version: version.pointer,
-                reach: Reach::Only,
-            });
-            self.write(draft, Vec::new(), removals.collect())?;
-        }
-    }
-
     /// Copies all versions of the old side into an empty draft, and returns their size.
-    fn fill(&mut self, original: Header, draft: &mut Header) -> Result<Size, Error> {
+    fn fill(&mut self, original: Header, draft: &mut Draft) -> Result<Size, Error> {
         let mut size = Size::default();
         let mut walk = Walk::new(self.old, self.partition);
         loop {
@@ -183,18 +202,18 @@ impl PartitionUpgrade<'_> {
                 version: version.pointer,
                 value: version.value.as_deref(),
             });
-            self.write(draft, puts.collect(), Vec::new())?;
+            run_draft(draft.put(&NewSide(self.new), self.partition, puts.collect()))?;
             (self.progress)(Phase::Copying, batch.len() as u64);
         }
     }
 
     /// Reads both sides again, and fails unless they have the same versions with the same values.
-    fn compare(&mut self, original: Header, draft: &mut Header) -> Result<(), Error> {
+    fn compare(&mut self, original: Header, draft: &mut Draft) -> Result<(), Error> {
         let mut old = Walk::new(self.old, self.partition);
         let mut new = Walk::new(self.new, self.partition);
         loop {
             let batch = self.next_batch(&mut old, original)?;
-            if batch != self.next_batch(&mut new, *draft)? {
+            if batch != self.next_batch(&mut new, draft.header(self.partition))? {
                 return Err(self.differs());
             }
             (self.progress)(Phase::Comparing, batch.len() as u64);
@@ -202,7 +221,7 @@ impl PartitionUpgrade<'_> {
                 return Ok(());
             }
             // An empty write changes the header, which shows another command that this command is still at work.
-            self.write(draft, Vec::new(), Vec::new())?;
+            run_draft(draft.put(&NewSide(self.new), self.partition, Vec::new()))?;
         }
     }
 
@@ -223,27 +242,8 @@ impl PartitionUpgrade<'_> {
         if walk.is_cut { Err(self.interrupted()) } else { Ok(batch) }
     }
 
-    /// Makes one atomic write to a draft, and counts the write in the draft's header.
-    fn write(&self, draft: &mut Header, puts: Vec<Put<'_>>, removals: Vec<Removal<'_>>) -> Result<(), Error> {
-        let Header { timeline, position: from, bound, .. } = *draft;
-        let to = Position { csn: CommitNumber(from.csn.0 + 1), ..from };
-        let step =
-            Step { partition: self.partition, timeline, from, to, puts, overwrites: Vec::new(), removals, bound };
-        let after = self.new.apply(&[step])?.remove(0);
-        draft.position = to;
-        self.require(after, *draft)
-    }
-
-    fn replace(&self, old: Header, new: Header) -> Result<(), Error> {
-        self.require(self.new.replace_header(self.partition, old, new)?, new)
-    }
-
     fn header_in(&self, side: &dyn Partitions) -> Result<Option<Header>, Error> {
         Ok(side.read(&[Read { partition: self.partition, query: Query::Header }])?.remove(0).header)
-    }
-
-    fn require(&self, found: Option<Header>, expected: Header) -> Result<(), Error> {
-        if found == Some(expected) { Ok(()) } else { Err(self.interrupted()) }
     }
 
     fn interrupted(&self) -> Error {

@@ -4,13 +4,12 @@ use std::collections::VecDeque;
 
 use seriatim_core::WritePointer;
 
+use crate::logged::draft::END;
 use crate::read::catalog;
 use crate::store::partitions::convertible::Size;
 use crate::store::partitions::{Header, Partition, Partitions, Query, Read};
 use crate::store::{PageLimits, Row, StoreError, Version};
 
-/// A bound for ranges of rows that sorts after every row of a partition, reserved rows included.
-const END: [u8; 9] = [0xff; 9];
 /// The limits of a page. A row's further versions are read with calls of their own.
 const PAGE: PageLimits = PageLimits { rows: 1024, versions: 8 };
 /// The most versions of one row that such a further call reads.

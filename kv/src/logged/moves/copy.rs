@@ -1,15 +1,5 @@
-//! Fills and empties a copy of a partition. While that goes on, the copy is a *draft*, which no client uses.
-//!
-//! A draft's header has a random number in place of a timeline. So clients refuse the draft, and the store refuses all
-//! writes to it but those of the mover that drew the number. The header's position counts those writes: if a failover
-//! loses one of them, the next is refused. Only the last change of the header makes the copy *whole*, that is, usable.
-//! A store makes the removals of a write again when the write is repeated, so a draft gets a new number once it is
-//! empty. A delayed repetition then cannot remove rows that were copied since.
-//!
-//! In fjall and PostgreSQL, a search for one partition's rows passes over the whole store. So a draft that is new, or
-//! that a drop has emptied, says in its header that it is empty, and is not searched. That header has a number under
-//! which nobody writes, and replaces only the header of the drop's last write. So it never stands beside rows, even
-//! after a failover.
+//! Copies a partition from one store to another, and finds the copies that can be dropped. While a copy is filled or
+//! emptied, it is a *draft* (`logged/draft.rs`). Only the last change of its header makes the copy *whole*, or usable.
 //!
 //! The source is read page by page while it changes. The draft therefore also gets every entry of the feed, from a
 //! position that all pages have reached up to a position that no page has passed. So the draft has each version, unless
@@ -21,8 +11,8 @@
 //! the feed, and the source's bound covers the version that is gone. The draft itself takes no overwrites, because a
 //! page may have given it a newer version than the entry has.
 
+use seriatim_core::WritePointer;
 use seriatim_core::feed::{FeedPosition, Timeline};
-use seriatim_core::{CommitNumber, WritePointer};
 
 use super::mover::{Halt, Mover};
 use crate::error::Error;
@@ -30,51 +20,22 @@ use crate::identity::Mismatch;
 use crate::logged::applier::release::Releaser;
 use crate::logged::applier::steps::{NextStep, Terms, next_steps};
 use crate::logged::applier::{Applier, PartitionCopy};
+use crate::logged::draft::{Draft, END, Event, MOVE_CALLS_MAX, Purpose, Takeover, Target, range};
 use crate::logged::garbage::Encoded;
 use crate::logged::io::Io;
 use crate::logged::{ATTEMPTS_MAX, Logged, unsteady};
-use crate::store::partitions::{Answer, Header, Partition, Position, Put, Query, Reach, Read, Removal, Step};
+use crate::store::partitions::{Answer, Header, Partition, Position, Put, Query, Read};
 use crate::store::{Page, PageLimits, Row, StoreError};
 
 /// A bound for ranges of rows. It sorts after all rows of tables, and before the rows that this crate reserves for
 /// itself, such as garbage records.
 const RESERVED: [u8; 1] = [0xff];
-/// A bound for ranges of rows that sorts after every row of a partition, reserved rows included.
-const END: [u8; 9] = [0xff; 9];
 /// The most versions of each row in a page that is copied. A row's older versions are read with further calls.
 const VERSIONS_FIRST: usize = 8;
-/// How often a mover tries a call to a store whose outcome is in doubt. Giving up at once would waste all that was
-/// copied of the partition so far.
-const CALLS_MAX: usize = 3;
-
-/// A copy of a partition that this mover (one run of `add-store` or `remove-store`) has reserved for filling or
-/// emptying, by putting a random number in place of its header's timeline.
-pub(crate) struct Draft {
-    copy: PartitionCopy,
-    /// The header that the copy has after this mover's last write. Any other header means that a failover or another
-    /// mover has interfered.
-    header: Header,
-}
-
-/// A query for the rows from `start` to before `end`, with their newest versions.
-fn range(start: &[u8], end: &[u8], limits: PageLimits) -> Query {
-    Query::Range { start: start.to_vec(), end: end.to_vec(), at_most: WritePointer::MAX, limits, share: None }
-}
-
-/// Makes a call to a store, and repeats it while its outcome is in doubt, up to [`CALLS_MAX`] calls in all.
-async fn retried<T>(call: impl AsyncFn() -> Result<T, StoreError>) -> Result<T, StoreError> {
-    for _ in 1..CALLS_MAX {
-        match call().await {
-            Err(StoreError::Doubtful { .. }) => {}
-            answered => return answered,
-        }
-    }
-    call().await
-}
 
 async fn read(io: &impl Io, copy: PartitionCopy, query: Query) -> Result<Answer, StoreError> {
     let reads = [Read { partition: copy.partition, query }];
-    Ok(retried(async || io.read(copy.store, &reads).await).await?.remove(0))
+    Ok(Purpose::Move.call(async || io.read(copy.store, &reads).await).await?.remove(0))
 }
 
 /// A mover's access to a complete copy of a partition, whether or not that copy is in service. Before a read, the copy
@@ -134,7 +95,7 @@ impl<'a, I: Io> Mover<'a, I> {
         let PartitionCopy { store, partition } = copy;
         // A store may add the partition and read its header in two requests, and a failover between them takes the new
         // partition away again. Only a header that stays absent means that the store has a damaged rest of the partition.
-        for _ in 0..CALLS_MAX {
+        for _ in 0..MOVE_CALLS_MAX {
             if let Some(header) = self.io.add(store, partition, Header::empty_draft(Timeline(self.io.random()))).await?
             {
                 return Ok(header);
@@ -153,7 +114,7 @@ impl<'a, I: Io> Mover<'a, I> {
         let limits = PageLimits { rows: self.db.settings.step_rows, versions: 1 };
         let read_from = |partition, start: &[u8]| Read { partition, query: range(start, &END, limits) };
         let of_headers = Vec::from_iter(partitions.iter().map(|&partition| Read { partition, query: Query::Header }));
-        let headers = retried(async || self.io.read(store, &of_headers).await).await?;
+        let headers = Purpose::Move.call(async || self.io.read(store, &of_headers).await).await?;
         let mut reads = Vec::new();
         for (partition, Answer { header, .. }) in partitions.into_iter().zip(headers) {
             if header.is_some_and(|header| !header.is_empty_draft()) {
@@ -162,7 +123,7 @@ impl<'a, I: Io> Mover<'a, I> {
         }
         let mut copies = Vec::new();
         while !reads.is_empty() {
-            let answers = retried(async || self.io.read(store, &reads).await).await?;
+            let answers = Purpose::Move.call(async || self.io.read(store, &reads).await).await?;
             for (Read { partition, .. }, Answer { header, page }) in std::mem::take(&mut reads).into_iter().zip(answers)
             {
                 let Some(header) = header else { continue };
@@ -192,80 +153,48 @@ impl<'a, I: Io> Mover<'a, I> {
         Ok(false)
     }
 
-    /// Reserves a copy for this mover, by replacing its header with a header that has a new random number. From then on
-    /// clients and other movers cannot use the copy. Returns `None` if the copy's header is no longer `found`.
-    pub async fn seize(&mut self, copy: PartitionCopy, found: Header) -> Result<Option<Draft>, Halt> {
-        if self.db.hooks().empties_whole_copy() && !found.is_draft() {
-            self.empty(&mut Draft { copy, header: found }).await?;
+    /// The takeover of a copy whose header was `found`.
+    fn takeover(&self, copy: PartitionCopy, found: Header) -> Takeover<'a> {
+        let PartitionCopy { store, partition } = copy;
+        let db = self.db;
+        Takeover {
+            purpose: Purpose::Move,
+            manifest: &db.manifest,
+            settings: &db.settings,
+            targets: vec![Target { store, store_name: db.name_of(store), partition, header: found }],
+            is_known_empty: found.is_empty_draft(),
         }
-        let header = Header::draft(Timeline(self.io.random()));
-        let after = self.io.replace_header(copy.store, copy.partition, found, header).await?;
-        Ok((after == Some(header)).then_some(Draft { copy, header }))
     }
 
-    /// Makes one atomic write to a reserved copy, and counts the write in the position of the copy's header. Fails with
-    /// [`Halt::Setback`] if the header shows that a failover or another mover has interfered.
-    async fn write(&self, draft: &mut Draft, puts: Vec<Put<'_>>, removals: Vec<Removal<'_>>) -> Result<(), Halt> {
-        let PartitionCopy { store, partition } = draft.copy;
-        let Header { timeline, position: from, bound, .. } = draft.header;
-        let to = Position { csn: CommitNumber(from.csn.0 + u64::from(draft.header.is_draft())), ..from };
-        let steps = [Step { partition, timeline, from, to, puts, overwrites: Vec::new(), removals, bound }];
-        let after = retried(async || self.io.apply(store, &steps).await).await?;
-        draft.header.position = to;
-        if after == [Some(draft.header)] { Ok(()) } else { Err(Halt::Setback) }
+    fn report_removals(&mut self, event: Event) -> Result<(), Halt> {
+        let Event::Removed { rows } = event else { return Ok(()) };
+        self.moved.dropped += rows as u64;
+        self.report()
     }
 
-    /// Removes all rows of a reserved copy. It removes a page at a time, so that the store goes on serving its other
-    /// partitions.
-    async fn empty(&mut self, draft: &mut Draft) -> Result<(), Halt> {
-        let limits = PageLimits { rows: self.db.settings.step_rows, versions: 1 };
-        let mut next = Some(Vec::new());
-        while let Some(start) = next {
-            let Answer { header, page } = read(self.io, draft.copy, range(&start, &END, limits)).await?;
-            if header != Some(draft.header) {
-                return Err(Halt::Setback);
-            }
-            let removals = page.rows.iter().filter_map(|found| {
-                Some(Removal { row: &found.row, version: found.versions.newest.first()?.pointer, reach: Reach::UpTo })
-            });
-            self.write(draft, Vec::new(), removals.collect()).await?;
-            self.moved.dropped += page.rows.len() as u64;
-            next = page.next;
-            self.report()?;
-        }
-        Ok(())
-    }
-
-    /// Removes all rows of a reserved copy, and then records in its header that the copy is empty. If a failover or
-    /// another mover has changed the header in between, nothing is recorded, and the copy will be searched again.
-    pub async fn discard(&mut self, mut draft: Draft) -> Result<(), Halt> {
-        self.empty(&mut draft).await?;
-        let PartitionCopy { store, partition } = draft.copy;
-        let emptied = Header::empty_draft(Timeline(self.io.random()));
-        self.io.replace_header(store, partition, draft.header, emptied).await?;
-        Ok(())
+    /// Takes a copy out of use, and removes all its rows. Returns false if the copy's header is no longer `found`.
+    pub async fn discard(&mut self, copy: PartitionCopy, found: Header) -> Result<bool, Halt> {
+        Draft::discard(self.io, self.takeover(copy, found), async |event| self.report_removals(event)).await
     }
 
     /// Makes `destination` a complete copy of `source`. The destination must be an unfinished copy with the header
     /// `found`. Any rows that an earlier mover has left there are removed first.
     pub async fn copy(&mut self, source: PartitionCopy, destination: PartitionCopy, found: Header) -> Result<(), Halt> {
-        let mut draft = self.seize(destination, found).await?.ok_or(Halt::Setback)?;
-        if !found.is_empty_draft() {
-            self.empty(&mut draft).await?;
-            draft = self.seize(destination, draft.header).await?.ok_or(Halt::Setback)?;
-        }
-        let filled = self.fill(source, &mut draft).await;
+        debug_assert!(found.is_draft(), "a whole copy is filled again");
+        let takeover = self.takeover(destination, found);
+        let mut draft = Draft::take_over(self.io, takeover, async |event| self.report_removals(event)).await?;
+        let filled = self.fill(source, destination, &mut draft).await;
         // The copy may have filled up a store that also has partitions in service, so its rows are removed again. If
         // that fails too, the next mover removes them.
         if matches!(filled, Err(Halt::Failed(Error::Store(StoreError::Refused { .. })))) {
-            drop(self.empty(&mut draft).await);
+            drop(draft.abandon(self.io, async |event| self.report_removals(event)).await);
         }
         filled
     }
 
-    /// Copies all rows of `source` into an empty reserved copy, writes the entries that are committed meanwhile to the
+    /// Copies all rows of `source` into an empty draft, writes the entries that are committed meanwhile to the
     /// copy too, and finally gives the copy a header that clients accept.
-    async fn fill(&mut self, source: PartitionCopy, draft: &mut Draft) -> Result<(), Halt> {
+    async fn fill(&mut self, source: PartitionCopy, destination: PartitionCopy, draft: &mut Draft) -> Result<(), Halt> {
         let source = self.whole_copy(source);
         let held = self.begin_hold().await?;
         // A full source may stop before `held`. The entries in between are still there for the new copy, because the
@@ -296,34 +225,38 @@ impl<'a, I: Io> Mover<'a, I> {
                 queries.extend(older_versions(found, limits.rows));
             }
             self.moved.copied += puts.len() as u64;
-            self.write(draft, puts, Vec::new()).await?;
-            self.catch_up(draft, &mut whole).await?;
+            draft.put(self.io, destination.partition, puts).await?;
+            self.catch_up(destination, draft, &mut whole).await?;
             self.report()?;
         }
-        let after = self.io.replace_header(draft.copy.store, draft.copy.partition, draft.header, whole).await?;
-        if after == Some(whole) { Ok(()) } else { Err(Halt::Setback) }
+        Ok(draft.publish(self.io, destination.partition, whole).await?)
     }
 
     /// Writes the entries up to the end of the feed to a copy that is being filled. `whole` is the header that the copy
     /// will get when it is complete. Its position says which entries the copy has, and this call advances it.
-    async fn catch_up(&mut self, draft: &mut Draft, whole: &mut Header) -> Result<(), Halt> {
+    async fn catch_up(
+        &mut self,
+        destination: PartitionCopy,
+        draft: &mut Draft,
+        whole: &mut Header,
+    ) -> Result<(), Halt> {
         let end = self.db.refresh(self.io).await?;
         if end.timeline != whole.timeline {
             return Err(Halt::Setback);
         }
         let applier = Applier::new(self.db, self.io);
-        let terms = Terms::versions_only(applier.layout_of(draft.copy.store).await?);
+        let terms = Terms::versions_only(applier.layout_of(destination.store).await?);
         while whole.position.csn < end.csn {
             let entries = applier.entries_after(FeedPosition { csn: whole.position.csn, ..end }).await?;
             let last = entries.last().ok_or(Halt::Setback)?.csn;
             while whole.position.csn < last {
-                let mut steps = next_steps(self.db, &terms, &[draft.copy.partition], &[*whole], &entries);
+                let mut steps = next_steps(self.db, &terms, &[destination.partition], &[*whole], &entries);
                 let NextStep { mut step, garbage } = steps.pop().expect("a step for each partition");
                 whole.position = step.to;
                 whole.bound = whole.bound.max(step.bound);
                 step.puts.extend(garbage.iter().map(Encoded::put));
                 if !step.puts.is_empty() {
-                    self.write(draft, step.puts, Vec::new()).await?;
+                    draft.put(self.io, destination.partition, step.puts).await?;
                 }
             }
         }

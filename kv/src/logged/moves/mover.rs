@@ -11,6 +11,7 @@ use seriatim_core::feed::{FeedError, FeedPosition, FeedRequest, Release};
 
 use crate::error::Error;
 use crate::logged::Logged;
+use crate::logged::draft::DraftError;
 use crate::logged::io::Io;
 use crate::logged::moves::change::{MoveError, Moved};
 use crate::store::StoreError;
@@ -55,6 +56,15 @@ impl From<Error> for Halt {
 impl From<StoreError> for Halt {
     fn from(error: StoreError) -> Halt {
         Halt::Failed(error.into())
+    }
+}
+
+impl From<DraftError> for Halt {
+    fn from(error: DraftError) -> Halt {
+        match error {
+            DraftError::Lost { .. } => Halt::Setback,
+            DraftError::Store(error) => error.into(),
+        }
     }
 }
 

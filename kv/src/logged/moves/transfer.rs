@@ -240,8 +240,8 @@ impl<I: Io> Mover<'_, I> {
             } else if !found.is_draft() && secured_on != Some(info.timeline) {
                 let in_service = self.copy_in(&map.places[usize::from(copy.partition)], copy.partition);
                 secured_on = Some(self.secure(&info, in_service).await?.timeline);
-            } else if let Some(draft) = self.seize(copy, found).await? {
-                return self.discard(draft).await;
+            } else if self.discard(copy, found).await? {
+                return Ok(());
             } else {
                 // The header has changed since it was read. Clients that still have the old map go on writing entries
                 // to this copy until they next sync the stores, which makes them fetch the map, so wait a little longer

@@ -17,17 +17,18 @@ use crate::error::boxed::BoxError;
 use crate::logged::applier::PartitionCopy;
 use crate::logged::applier::standing::Examiner;
 use crate::logged::blocking::bookmarks;
+use crate::logged::draft::{Draft, Purpose, Takeover, Target};
 use crate::logged::feed::entry::Decoded;
 use crate::logged::feed::loss;
 use crate::logged::io::Io;
-use crate::logged::setup::loader::{Follows, Loaded, Loader, Target};
+use crate::logged::setup::loader::{Follows, Loaded, Loader};
 use crate::logged::setup::lowest_layout;
 use crate::logged::setup::source::{BackupSource, EachEntry, EachRow, Extent};
 use crate::logged::unsteady;
 use crate::read::ready;
 use crate::sequencer::StoreFailure;
 use crate::sequencer::registry::raise;
-use crate::store::partitions::{Header, Layout, Partition, Position};
+use crate::store::partitions::{Header, Layout, Position};
 
 /// The pause between two looks at another rebuild's drafts, or at the sequencer's bounds.
 const POLL: Duration = Duration::from_millis(100);
@@ -238,7 +239,7 @@ impl Attempt<'_, '_> {
         for lost in &emptied {
             self.put_into_service(
                 lost.copy,
-                loader.header(lost.copy.partition),
+                loader.draft.header(lost.copy.partition),
                 position,
                 witness.max(loader.newest()),
             )?;
@@ -369,8 +370,9 @@ impl Attempt<'_, '_> {
 
     /// Makes these partitions empty drafts that only this attempt can write.
     fn take_over(&self, lost: &[&Lost]) -> Result<Loader, Halt> {
-        let io = &self.found.io;
-        let mut headers = Vec::new();
+        let Found { db, io, .. } = self.found;
+        let mut targets = Vec::new();
+        let mut layouts = BTreeMap::new();
         for Lost { copy, header, damage } in lost {
             let header = match header.filter(|_| *damage != Damage::Missing) {
                 Some(header) => header,
@@ -379,29 +381,19 @@ impl Attempt<'_, '_> {
                     .filter(Header::is_replacement)
                     .ok_or(Halt::Setback)?,
             };
-            headers.push((*copy, header));
+            let PartitionCopy { store, partition } = *copy;
+            targets.push(Target { store, store_name: db.name_of(store), partition, header });
+            layouts.insert(store, ready(io.layout(store))?.ok_or_else(unsteady)?);
         }
-        let mut emptying = self.seize(&headers)?;
-        ready(emptying.empty(io))?;
-        // A store makes the removals of a step again if the step is repeated. So the drafts get another number before
-        // they get rows, and a late repetition is refused.
-        self.seize(&Vec::from_iter(headers.iter().map(|(copy, _)| (*copy, emptying.header(copy.partition)))))
-    }
-
-    /// Replaces the given headers with that of a new draft. Two rebuilds do so in the same order, so the one that loses
-    /// the first partition leaves the others alone.
-    fn seize(&self, headers: &[(PartitionCopy, Header)]) -> Result<Loader, Halt> {
-        let Found { db, io, .. } = self.found;
-        let header = Header::draft(Timeline(io.random()));
-        let mut targets = BTreeMap::<Partition, Target>::new();
-        for &(PartitionCopy { store, partition }, old) in headers {
-            if ready(io.replace_header(store, partition, old, header))? != Some(header) {
-                return Err(Halt::Setback);
-            }
-            let layout = ready(io.layout(store))?.ok_or_else(unsteady)?;
-            targets.insert(partition, Target { store, store_name: db.name_of(store), layout, header });
-        }
-        Ok(Loader::new(db.manifest.clone(), targets, Follows::SameFeed))
+        let takeover = Takeover {
+            purpose: Purpose::Recovery,
+            manifest: &db.manifest,
+            settings: &db.settings,
+            targets,
+            is_known_empty: false,
+        };
+        let draft = ready(Draft::take_over::<Error>(io, takeover, async |_| Ok(())))?;
+        Ok(Loader::new(db.manifest.clone(), draft, |store| layouts[&store], Follows::SameFeed))
     }
 
     /// Returns the last commit that was loaded.

@@ -277,7 +277,7 @@ impl From<RebuildError> for Halt {
 }
 
 impl From<Error> for Halt {
-    /// The loader reports a draft that has lost a step, or was taken over, as a missing partition.
+    /// A draft that has lost a step, or was taken over, is reported as a missing partition.
     fn from(error: Error) -> Halt {
         match error.mismatch() {
             Some(Mismatch::PartitionMissing { .. }) => Halt::Setback,

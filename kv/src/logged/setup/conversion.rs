@@ -19,25 +19,20 @@
 
 use std::ops::Range;
 
-use seriatim_core::feed::{
-    FEEDS_MAX, FeedError, FeedInfo, FeedLimit, FeedPosition, FeedReply, FeedRequest, Release, Timeline,
-};
+use seriatim_core::feed::{FEEDS_MAX, FeedError, FeedInfo, FeedLimit, FeedPosition, FeedReply, FeedRequest, Release};
 use seriatim_core::{ChangeId, CommitNumber, StoreName, WritePointer};
 
 use super::create;
-use super::loader::partitions_for;
+use super::loader::{Follows, Loader, partitions_for};
 use super::manifest::Manifest;
-use super::restore::{Restore, confirm_store};
+use super::restore::{confirm_all, confirm_store, lost, take_over};
 use crate::error::Error;
+use crate::identity::records;
 use crate::identity::shards::kinds;
-use crate::identity::{Mismatch, records};
+use crate::logged::draft::{CONVERTING, Event, Purpose};
 use crate::logged::io::{Io, feed_info};
 use crate::store::partitions::{Header, Layout, Partition, Query, Read};
 use crate::store::{PageLimits, Version, is_reserved};
-
-/// The value of a header's `bound` that marks a partition as being filled by a conversion. The next higher value,
-/// `WritePointer::MAX`, marks a partition that is being moved between stores.
-const CONVERTING: WritePointer = WritePointer(WritePointer::MAX.0 - 1);
 
 /// How far the conversion of a direct database into a logged one has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,40 +76,16 @@ struct Digest {
 
 /// One attempt's exclusive right to fill the partitions. The right ends when another attempt claims the partitions.
 pub(crate) struct Claim {
-    restore: Restore,
+    loader: Loader,
 }
 
 fn is_converting(header: &Header) -> bool {
     header.bound == CONVERTING
 }
 
-/// A header with which an attempt at the conversion claims partitions, which shuts out the writes of other attempts.
-/// Its timeline is random, so no other attempt has used this header.
-pub(crate) fn new_claim(io: &impl Io, manifest: &Manifest) -> Header {
-    Header { timeline: Timeline(io.random()), ..sealed(manifest) }
-}
-
 /// The header of partition 0 that marks the copy as complete and final.
 fn sealed(manifest: &Manifest) -> Header {
     Header { bound: CONVERTING, ..manifest.first_header() }
-}
-
-/// The error for a partition that is missing or lacks the expected header, as after a failover, or after another
-/// attempt has taken the partition over.
-fn lost(manifest: &Manifest, partition: Partition) -> Error {
-    let store = manifest.stores()[manifest.first_store_of(partition)].clone();
-    Mismatch::PartitionMissing { store, partition }.into()
-}
-
-async fn replace(
-    io: &impl Io,
-    manifest: &Manifest,
-    partition: Partition,
-    old: Header,
-    new: Header,
-) -> Result<(), Error> {
-    let after = io.replace_header(manifest.first_store_of(partition), partition, old, new).await?;
-    if after == Some(new) { Ok(()) } else { Err(lost(manifest, partition)) }
 }
 
 impl Parts {
@@ -167,10 +138,12 @@ impl Parts {
     pub async fn claim_store(&self, io: &impl Io, store: usize) -> Result<Option<(Vec<Partition>, Header)>, Error> {
         let Some(Part { manifest, place, headers }) = &self.0[store] else { return Ok(None) };
         let partitions = manifest.partitions_in(*place);
-        let own = new_claim(io, manifest);
+        let own = Purpose::Conversion.new_header(io);
         let first = headers.first().filter(|(partition, _)| *partition == partitions[0]);
         let &(partition, old) = first.ok_or_else(|| lost(manifest, partitions.first().copied().unwrap_or(0)))?;
-        replace(io, manifest, partition, old, own).await?;
+        if io.replace_header(manifest.first_store_of(partition), partition, old, own).await? != Some(own) {
+            return Err(lost(manifest, partition));
+        }
         let confirmation = confirm_store(io, manifest, store).await?;
         if confirmation.headers[0] != Some(own) {
             return Err(lost(manifest, partition));
@@ -183,53 +156,39 @@ impl Claim {
     /// Gives a new attempt the exclusive right to write to all partitions, durably on all replicas, and removes the
     /// rows that earlier attempts have copied. The conversion must be at [`Stage::Copying`].
     pub async fn take(io: &impl Io, manifest: &Manifest, parts: &Parts) -> Result<Claim, Error> {
-        let mut emptying = Claim::replacing(io, manifest, parts.headers()).await?;
-        emptying.restore.loader.empty(io).await?;
-        // The partitions are claimed a second time, under a new timeline. A removal from the emptying may have been
-        // sent twice, and the stores must refuse the duplicate if it arrives after the new rows.
-        let headers = (0..manifest.places.len() as Partition)
-            .map(|partition| (partition, emptying.restore.loader.header(partition)));
-        Claim::replacing(io, manifest, headers).await
-    }
-
-    /// Replaces the given `headers` with a new header that only this attempt knows, and makes that durable on all
-    /// replicas. The first header must be that of partition 0, which decides between concurrent attempts.
-    async fn replacing(
-        io: &impl Io,
-        manifest: &Manifest,
-        headers: impl Iterator<Item = (Partition, Header)>,
-    ) -> Result<Claim, Error> {
-        let own = new_claim(io, manifest);
-        let mut headers = headers.peekable();
-        if !matches!(headers.peek(), Some((0, _))) {
+        let headers = Vec::from_iter(parts.headers());
+        // Partition 0 decides between concurrent attempts, so it has to be seized first.
+        if !matches!(headers.first(), Some((0, _))) {
             return Err(lost(manifest, 0));
         }
-        for (partition, old) in headers {
-            replace(io, manifest, partition, old, own).await?;
-        }
-        let claim = Claim { restore: Restore::over(manifest.clone(), Layout::One, own) };
-        claim.confirm(io).await?;
-        Ok(claim)
+        // If a failover undid the claim of partition 0, an earlier attempt could seal partitions that this attempt has
+        // emptied. So each claim becomes durable before anything is changed under it.
+        let confirm_claim = async |event| match event {
+            Event::Numbered(header) => confirm_all(io, manifest, |_| header).await,
+            Event::Removed { .. } => Ok(()),
+        };
+        let draft = take_over(io, manifest, Purpose::Conversion, headers, confirm_claim).await?;
+        Ok(Claim { loader: Loader::new(manifest.clone(), draft, |_| Layout::One, Follows::NewFeed) })
     }
 
     /// Syncs everything that this attempt has written. Fails if a replica lacks any of it, or if a later attempt has
     /// taken a partition over.
     pub async fn confirm(&self, io: &impl Io) -> Result<(), Error> {
-        self.restore.confirm(io, |partition| self.restore.loader.header(partition)).await
+        confirm_all(io, &self.loader.manifest, |partition| self.loader.draft.header(partition)).await
     }
 
     /// Fails if another attempt has taken the partitions over. It reads only the header of partition 0, which every
     /// attempt replaces first.
     pub async fn check(&self, io: &impl Io) -> Result<(), Error> {
         let found = io.read(0, &[Read { partition: 0, query: Query::Header }]).await?[0].header;
-        let is_own = found.is_some_and(|header| header.timeline == self.restore.loader.header(0).timeline);
-        if is_own { Ok(()) } else { Err(lost(&self.restore.loader.manifest, 0)) }
+        let is_own = found.is_some_and(|header| header.timeline == self.loader.draft.header(0).timeline);
+        if is_own { Ok(()) } else { Err(lost(&self.loader.manifest, 0)) }
     }
 
     /// Writes rows, each with one version, to their partitions. The row that records a table's kind must be loaded
     /// before the table's rows, because the kind tells whether these rows expire.
     pub async fn load(&mut self, io: &impl Io, versions: &[(Vec<u8>, Version)]) -> Result<(), Error> {
-        self.restore.loader.load_rows(io, versions).await
+        self.loader.load_rows(io, versions).await
     }
 
     /// Reads all partitions back, and compares their checksums with `expected`. Returns the index of the store with the
@@ -241,7 +200,7 @@ impl Claim {
         expected: &Digests,
         progress: &mut dyn FnMut(u64),
     ) -> Result<Option<usize>, Error> {
-        let manifest = &self.restore.loader.manifest;
+        let manifest = &self.loader.manifest;
         let limits = PageLimits { rows: 1024, versions: 2 };
         let mut found = Digests::new(manifest);
         for partition in 0..manifest.places.len() as Partition {
@@ -254,7 +213,7 @@ impl Claim {
                     let query =
                         Query::Range { start, end: end.clone(), at_most: WritePointer::MAX, limits, share: None };
                     let answer = io.read(store, &[Read { partition, query }]).await?.remove(0);
-                    if answer.header != Some(self.restore.loader.header(partition)) {
+                    if answer.header != Some(self.loader.draft.header(partition)) {
                         return Err(lost(manifest, partition));
                     }
                     for row in &answer.page.rows {
@@ -273,11 +232,10 @@ impl Claim {
 
     /// Marks the copy as complete and final, after which the conversion cannot be cancelled. Fails instead if the copy
     /// is not durable on all replicas, or if the sequencer could not create the feed.
-    pub async fn seal(self, io: &impl Io) -> Result<(), Error> {
-        let loader = &self.restore.loader;
-        check_sequencer(io, &loader.manifest).await?;
+    pub async fn seal(mut self, io: &impl Io) -> Result<(), Error> {
+        check_sequencer(io, &self.loader.manifest).await?;
         self.confirm(io).await?;
-        replace(io, &loader.manifest, 0, loader.header(0), sealed(&loader.manifest)).await
+        Ok(self.loader.draft.publish(io, 0, sealed(&self.loader.manifest)).await?)
     }
 }
 

@@ -1,10 +1,5 @@
-//! Writes the rows and entries of a backup into partitions that no client uses yet. A restore, a conversion and a
-//! rebuild all fill their partitions in this way.
-//!
-//! While a partition is being filled, its header is that of a *draft*, which no client accepts. The header counts the
-//! loader's steps (atomic batches of writes) in `position.writes`. So if a failover loses a step, or another attempt
-//! takes the partition over, the next step fails. No step waits for a sync. The caller makes the partitions durable at
-//! the end, and only then gives them a header that clients accept.
+//! Turns the rows and entries of a backup into the writes of a [`Draft`]. A restore, a conversion and a rebuild all
+//! fill their partitions in this way.
 //!
 //! **Versions.** Each version keeps its write pointer. A draft has no readers, so an ordinary put *overwrites* the
 //! row's earlier value at once, and only the last put of a row in one batch is sent. A delete overwrites too, if its
@@ -20,7 +15,7 @@ use std::mem::take;
 use std::ops::Range;
 
 use foldhash::{HashMap, HashMapExt};
-use seriatim_core::{CommitNumber, StoreName, WritePointer};
+use seriatim_core::{CommitNumber, WritePointer};
 
 use super::manifest::Manifest;
 use super::oversized::OversizedKeys;
@@ -29,38 +24,23 @@ use crate::counter::horizon::Horizon;
 use crate::counter::rows::is_beside;
 use crate::error::Error;
 use crate::error::boxed::BoxError;
+use crate::identity::records;
 use crate::identity::shards::kinds;
-use crate::identity::{Mismatch, records};
 use crate::logged::Settings;
 use crate::logged::blocking::io::Blocking;
+use crate::logged::draft::{Draft, Writes};
 use crate::logged::feed::entry::{Decoded, Kind, Write};
 use crate::logged::garbage::{Encoded, Garbage};
 use crate::logged::generations::ended_by;
 use crate::logged::io::Io;
-use crate::read::catalog;
 use crate::read::ready;
 use crate::read::row::{Table, table_end};
-use crate::store::partitions::{
-    Header, Layout, Order, Partition, Position, Put, Query, Reach, Read, Removal, Step, StoreScan,
-};
-use crate::store::{DynStore, PAGE_BYTES_MAX, PageLimits, Row, Version, is_reserved};
+use crate::store::partitions::{Layout, Partition, Position, Put};
+use crate::store::{DynStore, Version, is_reserved};
 
-/// A key that sorts after every row, including the reserved rows. It ends a range that covers a whole partition.
-const END: [u8; 9] = [0xff; 9];
 /// A batch ends at either size. With the default number of partitions, a batch then needs only a few rounds of steps.
 const BATCH_WRITES: usize = 16 << 10;
 const BATCH_BYTES: usize = 8 << 20;
-
-/// A partition that a [`Loader`] fills.
-pub(crate) struct Target {
-    /// The number by which [`Io`] knows the partition's store.
-    pub store: usize,
-    /// The store's name, for errors.
-    pub store_name: StoreName,
-    pub layout: Layout,
-    /// The header of the draft. The loader counts its steps there.
-    pub header: Header,
-}
 
 /// The feed that the filled partitions will follow. It decides which commit numbers the garbage records carry.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -139,22 +119,18 @@ struct Changes<'a> {
     puts: Vec<Put<'a>>,
     overwrites: Vec<Put<'a>>,
     records: Vec<Encoded>,
-    removals: Vec<Removal<'a>>,
 }
 
 /// One attempt to fill some or all partitions of a database. The rows of other partitions are passed over.
 pub(crate) struct Loader {
     pub manifest: Manifest,
-    targets: BTreeMap<Partition, Target>,
+    pub draft: Draft,
+    /// The draft's partitions, each with the layout of its store.
+    layouts: BTreeMap<Partition, Layout>,
     follows: Follows,
     /// The tables by their prefixes.
     tables: BTreeMap<Vec<u8>, KnownTable>,
     newest: WritePointer,
-}
-
-/// The removal of all versions of a row.
-fn removal_of(found: &Row) -> Option<Removal<'_>> {
-    Some(Removal { row: &found.row, version: found.versions.newest.first()?.pointer, reach: Reach::UpTo })
 }
 
 /// The partitions to which a row is written. A reserved row, such as the record of a table's kind, goes to all
@@ -188,71 +164,15 @@ fn keep_last_overwrites(writes: Vec<Pending<'_>>) -> Vec<Pending<'_>> {
 }
 
 impl Loader {
-    /// A loader for the partitions in `targets`, which must be drafts with exactly the given headers.
-    pub fn new(manifest: Manifest, targets: BTreeMap<Partition, Target>, follows: Follows) -> Loader {
-        Loader { manifest, targets, follows, tables: BTreeMap::new(), newest: WritePointer(0) }
-    }
-
-    /// The header that a partition has if it has applied all steps that this loader has sent to it.
-    pub fn header(&self, partition: Partition) -> Header {
-        self.targets[&partition].header
+    /// A loader for the partitions of `draft`. `layout_of` returns the layout of the store with a given number.
+    pub fn new(manifest: Manifest, draft: Draft, layout_of: impl Fn(usize) -> Layout, follows: Follows) -> Loader {
+        let layouts = draft.targets().iter().map(|target| (target.partition, layout_of(target.store))).collect();
+        Loader { manifest, draft, layouts, follows, tables: BTreeMap::new(), newest: WritePointer(0) }
     }
 
     /// The greatest write pointer of the rows and entries that this loader was given, for whichever partition.
     pub fn newest(&self) -> WritePointer {
         self.newest
-    }
-
-    /// Fails unless a partition was found with the expected header.
-    pub fn check(&self, partition: Partition, found: Option<Header>, expected: Header) -> Result<(), Error> {
-        if found == Some(expected) {
-            return Ok(());
-        }
-        Err(Mismatch::PartitionMissing { store: self.targets[&partition].store_name.clone(), partition }.into())
-    }
-
-    /// Removes all rows from the partitions.
-    pub async fn empty(&mut self, io: &impl Io) -> Result<(), Error> {
-        // A store of the second layout keeps the rows of all partitions in one order. Reading its tables partition by
-        // partition would pass over each row many times, so the last loop is left with only the reserved rows.
-        let mut ordered_stores = BTreeMap::<usize, Vec<Partition>>::new();
-        for (&partition, target) in self.targets.iter().filter(|(_, target)| target.layout == Layout::Two) {
-            ordered_stores.entry(target.store).or_default().push(partition);
-        }
-        for (store, partitions) in ordered_stores {
-            self.empty_tables(io, store, &partitions).await?;
-        }
-        let limits = PageLimits { versions: 1, ..PageLimits::default() };
-        for partition in Vec::from_iter(self.targets.keys().copied()) {
-            let mut next = Some(Vec::new());
-            while let Some(start) = next {
-                let query = Query::Range { start, end: END.to_vec(), at_most: WritePointer::MAX, limits, share: None };
-                let answer = io.read(self.targets[&partition].store, &[Read { partition, query }]).await?.remove(0);
-                let removals = answer.page.rows.iter().filter_map(removal_of).collect();
-                self.apply(io, BTreeMap::from([(partition, Changes { removals, ..Changes::default() })])).await?;
-                next = answer.page.next;
-            }
-        }
-        Ok(())
-    }
-
-    /// Removes the rows of tables from these partitions of a store, in one pass over the store.
-    async fn empty_tables(&mut self, io: &impl Io, store: usize, partitions: &[Partition]) -> Result<(), Error> {
-        let limits = PageLimits { rows: Settings::default().step_rows, versions: 1 };
-        let mut next = Some(Vec::new());
-        while let Some(start) = &next {
-            let at_most = WritePointer::MAX;
-            let (end, order) = (&catalog::END[..], Order::Ascending);
-            let scan = StoreScan { partitions, start, end, order, at_most, limits, bytes: PAGE_BYTES_MAX };
-            let page = io.scan(store, &scan).await?.page;
-            let mut changes = BTreeMap::<Partition, Changes<'_>>::new();
-            for removal in page.rows.iter().filter_map(removal_of) {
-                changes.entry(self.manifest.partition_of(removal.row)).or_default().removals.push(removal);
-            }
-            self.apply(io, changes).await?;
-            next = page.next;
-        }
-        Ok(())
     }
 
     /// Writes the copy of `source`, and then its entries, in batches of a limited size. Only the reserved rows and the
@@ -267,7 +187,7 @@ impl Loader {
     ) -> Result<Loaded, BoxError> {
         let mut loaded = Loaded { position: source.extent().copied_at.csn, ..Loaded::default() };
         let mut row_bytes_max = usize::MAX;
-        for target in self.targets.values() {
+        for target in self.draft.targets() {
             row_bytes_max = row_bytes_max.min(io.store(target.store).map_err(Error::from)?.row_bytes_max());
         }
         let mut oversized = OversizedKeys::new(row_bytes_max);
@@ -277,7 +197,7 @@ impl Loader {
         source.read_rows(&mut |row, version| {
             loaded.rows += 1;
             self.newest = self.newest.max(version.pointer);
-            if is_reserved(row) || (self.targets.contains_key(&self.manifest.partition_of(row)) && is_wanted(row)) {
+            if is_reserved(row) || (self.layouts.contains_key(&self.manifest.partition_of(row)) && is_wanted(row)) {
                 let value = version.value.as_deref();
                 self.learn(row, value)?;
                 let is_counter = self.table_of(row).is_some_and(|known| known.table.is_counters());
@@ -301,7 +221,7 @@ impl Loader {
             let entry = Decoded::new(&self.manifest, piece.csn, piece.tx, &piece.bytes)?;
             let is_full = batch.fills_with(entry.write_count().max(1), entry.written_bytes());
             for write in entry.writes() {
-                if write.partition.is_none_or(|number| self.targets.contains_key(&number) && is_wanted(write.row)) {
+                if write.partition.is_none_or(|number| self.layouts.contains_key(&number) && is_wanted(write.row)) {
                     oversized.note(write);
                 }
             }
@@ -335,10 +255,10 @@ impl Loader {
             let ends_generation = ended_by(row, value.is_none()).is_some();
             let needs_collection = kind == Kind::Expiring || is_deleted_counter || is_add || ends_generation;
             let write = Write { kind, row, version: version.pointer, value, partition: None };
-            for (&partition, target) in self.targets.range(partitions_for(&self.manifest, row)) {
+            for (&partition, &layout) in self.layouts.range(partitions_for(&self.manifest, row)) {
                 let form = if needs_collection {
                     Form::ListedVersion
-                } else if target.layout == Layout::Two && !is_reserved(row) {
+                } else if layout == Layout::Two && !is_reserved(row) {
                     // An overwrite spares the store the search for an earlier version.
                     Form::Overwrite
                 } else {
@@ -374,8 +294,8 @@ impl Loader {
                 };
                 let needs_tombstone = || !self.table_of(write.row).is_some_and(|known| known.is_always_plain);
                 let may_overwrite = write.is_ordinary() && (write.value.is_some() || !needs_tombstone());
-                for (&partition, target) in self.targets.range(partitions) {
-                    let overwrites = may_overwrite && target.layout == Layout::Two;
+                for (&partition, &layout) in self.layouts.range(partitions) {
+                    let overwrites = may_overwrite && layout == Layout::Two;
                     let form = if overwrites { Form::Overwrite } else { Form::ListedVersion };
                     writes.entry(partition).or_default().push(Pending { write, writer: entry.tx, csn, form });
                 }
@@ -421,48 +341,26 @@ impl Loader {
         while !unwritten.is_empty() {
             let mut round = BTreeMap::new();
             for (&partition, rest) in &mut unwritten {
-                round.insert(partition, take_step(&self.targets[&partition], rest));
+                let position = self.draft.header(partition).position;
+                round.insert(partition, take_step(self.layouts[&partition], position, rest));
             }
-            self.apply(io, round).await?;
+            let mut steps = Vec::with_capacity(round.len());
+            for (&partition, Changes { puts, overwrites, records }) in &round {
+                let puts = puts.iter().copied().chain(records.iter().map(Encoded::put)).collect();
+                steps.push(Writes { partition, puts, overwrites: overwrites.clone() });
+            }
+            self.draft.write(io, steps).await?;
             unwritten.retain(|_, rest| !rest.is_empty());
-        }
-        Ok(())
-    }
-
-    /// Makes one step in each of some partitions, with one call to each store. Fails if a partition has lost an earlier
-    /// step, or if another attempt has taken the partition over.
-    async fn apply(&mut self, io: &impl Io, changes: BTreeMap<Partition, Changes<'_>>) -> Result<(), Error> {
-        let mut by_store = BTreeMap::<usize, Vec<Step<'_>>>::new();
-        for (&partition, Changes { puts, overwrites, records, removals }) in &changes {
-            let target = self.targets.get_mut(&partition).expect("only targets are changed");
-            let Header { timeline, position: from, bound, .. } = target.header;
-            target.header.position.writes += 1;
-            by_store.entry(target.store).or_default().push(Step {
-                partition,
-                timeline,
-                from,
-                to: target.header.position,
-                puts: puts.iter().copied().chain(records.iter().map(Encoded::put)).collect(),
-                overwrites: overwrites.clone(),
-                removals: removals.clone(),
-                bound,
-            });
-        }
-        for (store, steps) in by_store {
-            let headers = io.apply(store, &steps).await?;
-            for (step, found) in steps.iter().zip(headers) {
-                self.check(step.partition, found, self.header(step.partition))?;
-            }
         }
         Ok(())
     }
 }
 
-/// Takes as many writes from the start of `rest` as fill the next step of `target`.
-fn take_step<'a>(target: &Target, rest: &mut &[Pending<'a>]) -> Changes<'a> {
+/// Takes as many writes from the start of `rest` as fill the next step of a partition that is at `position`.
+fn take_step<'a>(layout: Layout, position: Position, rest: &mut &[Pending<'a>]) -> Changes<'a> {
     let settings = Settings::default();
     let mut changes = Changes::default();
-    let mut garbage = Garbage::new(target.layout);
+    let mut garbage = Garbage::new(layout);
     let mut rows = 0;
     let mut bytes = 0;
     while rows < settings.step_rows
@@ -481,6 +379,6 @@ fn take_step<'a>(target: &Target, rest: &mut &[Pending<'a>]) -> Changes<'a> {
         }
     }
     // No step of an applier ends at the start of the feed, so these records replace none of an applier's records.
-    changes.records = garbage.encode(target.header.position, Position::default());
+    changes.records = garbage.encode(position, Position::default());
     changes
 }

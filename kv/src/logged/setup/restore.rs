@@ -15,17 +15,19 @@
 //! The feed may exist already, without entries and on a new timeline, so that its consumers learn of the restore. The
 //! partitions then start on that timeline, because they have no versions to undo.
 
-use seriatim_core::feed::{FeedError, Timeline};
+use seriatim_core::feed::FeedError;
 
-use super::loader::{Follows, Loader, Target};
+use super::loader::{Follows, Loader};
 use super::manifest::Manifest;
 use super::{create, create_store};
 use crate::error::Error;
+use crate::identity::Mismatch;
 use crate::logged::Settings;
+use crate::logged::draft::{Draft, Event, Purpose, Takeover, Target};
 use crate::logged::io::{Io, feed_info};
 use crate::store::partitions::{Confirmation, Header, Layout, Partition, Query, Read};
 
-/// An attempt to fill all partitions of a new database. Restores and conversions both use it.
+/// An attempt to fill all partitions of a new database.
 pub(crate) struct Restore {
     pub(crate) loader: Loader,
 }
@@ -41,69 +43,81 @@ pub(crate) async fn confirm_store(io: &impl Io, manifest: &Manifest, store: usiz
     Ok(found)
 }
 
+/// Makes all partitions durable on all replicas, and fails unless each partition has the header that `expected` returns
+/// for it.
+pub(super) async fn confirm_all(
+    io: &impl Io,
+    manifest: &Manifest,
+    expected: impl Fn(Partition) -> Header,
+) -> Result<(), Error> {
+    for store in 0..manifest.stores().len() {
+        let headers = confirm_store(io, manifest, store).await?.headers;
+        for (partition, found) in manifest.partitions_in(store).into_iter().zip(headers) {
+            if found != Some(expected(partition)) {
+                return Err(lost(manifest, partition));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The error for a partition that is missing or lacks the expected header, as after a failover, or after another
+/// attempt has taken the partition over.
+pub(super) fn lost(manifest: &Manifest, partition: Partition) -> Error {
+    let store = manifest.stores()[manifest.first_store_of(partition)].clone();
+    Mismatch::PartitionMissing { store, partition }.into()
+}
+
+/// Takes over the partitions of a new database, which were found with these headers.
+pub(super) async fn take_over(
+    io: &impl Io,
+    manifest: &Manifest,
+    purpose: Purpose,
+    headers: Vec<(Partition, Header)>,
+    notify: impl AsyncFnMut(Event) -> Result<(), Error>,
+) -> Result<Draft, Error> {
+    let mut targets = Vec::new();
+    for (partition, header) in headers {
+        let store = manifest.first_store_of(partition);
+        targets.push(Target { store, store_name: manifest.stores()[store].clone(), partition, header });
+    }
+    let settings = &Settings::default();
+    Draft::take_over(io, Takeover { purpose, manifest, settings, targets, is_known_empty: false }, notify).await
+}
+
 impl Restore {
     /// Begins a restore. It gives each empty store the manifest (the record of its database) and its partitions, and
     /// removes any rows that an earlier attempt has left.
     pub async fn start(io: &impl Io, manifest: Manifest) -> Result<Restore, Error> {
-        let draft = Header::draft(Timeline(io.random()));
+        let unfilled = Purpose::Recovery.new_header(io);
         for store in 0..manifest.stores().len() {
-            create_store(io, Layout::Two, &manifest, manifest.stores(), store, draft).await?;
+            create_store(io, Layout::Two, &manifest, manifest.stores(), store, unfilled).await?;
         }
-        let mut restore = Restore::over(manifest.clone(), Layout::Two, draft);
+        // An earlier attempt may have left its draft or, if it nearly finished, the header of a new partition.
+        let mut headers = Vec::new();
         for partition in 0..manifest.places.len() as Partition {
             let store = manifest.first_store_of(partition);
-            let Some(header) = io.read(store, &[Read { partition, query: Query::Header }]).await?[0].header else {
-                continue;
-            };
-            // A draft is the header of a partition that is still being filled. If the header differs from this
-            // attempt's draft, an earlier attempt has left it: either that attempt's draft or, if it nearly finished,
-            // the header of a new partition. This attempt takes the partition over.
-            if header != draft {
-                let after = io.replace_header(store, partition, header, draft).await?;
-                restore.loader.check(partition, after, draft)?;
-            }
+            let header = io.read(store, &[Read { partition, query: Query::Header }]).await?[0].header;
+            headers.push((partition, header.ok_or_else(|| lost(&manifest, partition))?));
         }
-        restore.loader.empty(io).await?;
-        Ok(restore)
-    }
-
-    /// Creates the state for filling partitions that exist already and all have this header.
-    pub(crate) fn over(manifest: Manifest, layout: Layout, header: Header) -> Restore {
-        let target = |&store: &usize| Target { store, store_name: manifest.stores()[store].clone(), layout, header };
-        let targets = (0..).zip(manifest.places.iter().map(target)).collect();
-        Restore { loader: Loader::new(manifest, targets, Follows::NewFeed) }
+        let draft = take_over(io, &manifest, Purpose::Recovery, headers, async |_| Ok(())).await?;
+        Ok(Restore { loader: Loader::new(manifest, draft, |_| Layout::Two, Follows::NewFeed) })
     }
 
     /// Makes the loaded rows durable, gives the partitions valid headers, and completes the creation of the database.
-    pub async fn finish(self, io: &impl Io) -> Result<(), Error> {
-        let loader = &self.loader;
-        let manifest = &loader.manifest;
+    pub async fn finish(mut self, io: &impl Io) -> Result<(), Error> {
+        let Loader { manifest, draft, .. } = &mut self.loader;
         // All partitions must be durable before any of them gets a header that clients accept.
-        self.confirm(io, |partition| loader.header(partition)).await?;
+        confirm_all(io, manifest, |partition| draft.header(partition)).await?;
         let mut first = manifest.first_header();
         if let Some(info) = feed_info(io, manifest.feed()).await? {
             first.timeline = info.timeline;
         }
         for partition in 0..manifest.places.len() as Partition {
-            let store = manifest.first_store_of(partition);
-            let after = io.replace_header(store, partition, loader.header(partition), first).await?;
-            loader.check(partition, after, first)?;
+            draft.publish(io, partition, first).await?;
         }
-        self.confirm(io, |_| first).await?;
+        confirm_all(io, manifest, |_| first).await?;
         create(io, Layout::Two, manifest).await?;
-        Ok(())
-    }
-
-    /// Makes all partitions durable on all replicas, and fails unless each partition has the header that `expected`
-    /// returns for it.
-    pub(crate) async fn confirm(&self, io: &impl Io, expected: impl Fn(Partition) -> Header) -> Result<(), Error> {
-        let manifest = &self.loader.manifest;
-        for store in 0..manifest.stores().len() {
-            let headers = confirm_store(io, manifest, store).await?.headers;
-            for (partition, found) in manifest.partitions_in(store).into_iter().zip(headers) {
-                self.loader.check(partition, found, expected(partition))?;
-            }
-        }
         Ok(())
     }
 }

@@ -2,15 +2,16 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 
 use seriatim_core::{BeginOptions, ChangeSet, WritePointer};
 use seriatim_kit::wait_until;
 use seriatim_kv::backup::{self, LoggedRestore};
 use seriatim_kv::store::fjall::OpenError;
-use seriatim_kv::store::partitions::{Header, Layout, Partitions, Position, Query, Read};
-use seriatim_kv::{Db, Error, MemoryStore, Mismatch, Store, Table, Version};
+use seriatim_kv::store::partitions::{Header, Layout, Partitions, Position, Query, Read, Removal, Step};
+use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall, StoreCall};
+use seriatim_kv::{Db, Error, MemoryStore, Mismatch, Store, StoreError, Table, Version};
 use seriatim_net::{Embedded, Options, SavedState};
 use seriatim_wal::{DiskOptions, DiskStorage};
 use tempfile::TempDir;
@@ -131,6 +132,69 @@ fn restore_notices_a_failover_to_a_replica_without_any_row() {
         restore.load(&rows).and_then(|()| restore.finish()).and_then(|()| db.catch_up()).unwrap();
         assert_eq!(sum(&db).unwrap(), 60);
     }
+}
+
+/// Keeps a copy of each step with removals, as a network that delivers the step again later.
+#[derive(Clone, Default)]
+struct LateRemovals(Arc<Mutex<Vec<Step<'static>>>>);
+
+impl Interceptor for LateRemovals {
+    fn intercept<T>(&self, _: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
+        forward()
+    }
+
+    fn intercept_partitions<T>(
+        &self,
+        call: PartitionCall<'_>,
+        forward: impl FnOnce() -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let PartitionCall::Apply(steps) = call else { return forward() };
+        for step in steps.iter().filter(|step| !step.removals.is_empty()) {
+            let Step { partition, timeline, from, to, bound, .. } = *step;
+            let mut removals = Vec::new();
+            for &Removal { row, version, reach } in &step.removals {
+                removals.push(Removal { row: row.to_vec().leak(), version, reach });
+            }
+            let copy = Step { partition, timeline, from, to, puts: vec![], overwrites: vec![], removals, bound };
+            self.0.lock().unwrap().push(copy);
+        }
+        forward()
+    }
+}
+
+#[test]
+fn repeated_restore_keeps_its_rows_after_a_late_removal() {
+    let (bank, rows) = bank_and_rows();
+    let node = Node::default();
+    let late = LateRemovals::default();
+    let db = Db::new(Intercepted::<_, LateRemovals>::new(node.clone(), late.clone()), bank.sequencer.clone());
+    let identity = backup::new_identity(&db, bank.open().verify().unwrap().sequencer.unwrap());
+    let mut killed = LoggedRestore::start(&db, identity.clone(), 4).unwrap();
+    killed.load(&rows).unwrap();
+
+    let mut repeated = LoggedRestore::start(&db, identity, 4).unwrap();
+    repeated.load(&rows).unwrap();
+    let removals = late.0.lock().unwrap().clone();
+    assert!(!removals.is_empty(), "the second restore has removed nothing");
+    node.apply(&removals).unwrap();
+    assert_mismatch!(killed.finish(), Mismatch::PartitionMissing { .. });
+    repeated.finish().unwrap();
+    assert_eq!(sum(&Db::new(node, bank.sequencer.clone())).unwrap(), 60);
+}
+
+#[test]
+fn restore_cannot_go_on_after_a_failed_step() {
+    let (bank, rows) = bank_and_rows();
+    let node = Node::default();
+    let db = Db::new(node.clone(), bank.sequencer.clone());
+    let identity = backup::new_identity(&db, bank.open().verify().unwrap().sequencer.unwrap());
+    let mut restore = LoggedRestore::start(&db, identity, 1).unwrap();
+    let (first_half, second_half) = rows.split_at(rows.len() / 2);
+    node.set_down(true);
+    restore.load(first_half).unwrap_err();
+    node.set_down(false);
+    assert_mismatch!(restore.load(second_half), Mismatch::PartitionMissing { .. });
+    assert_mismatch!(restore.finish(), Mismatch::PartitionMissing { .. });
 }
 
 /// The same stores, with a sequencer that is restored from an image into the returned directory.

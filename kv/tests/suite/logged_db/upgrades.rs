@@ -290,7 +290,7 @@ fn original_stays_if_a_failover_loses_its_waiting_copy() {
     let same_site = site.clone();
     let mut first_draft = None;
     let mut has_failed_over = false;
-    // When the copy of partition 2 is complete, partition 0 goes back to being a draft.
+    // When the copy of partition 2 begins, partition 0 goes back to being a draft.
     let failing_over = Faults::new(move |call| {
         let new = same_site.side(Layout::Two);
         match call {
