@@ -105,6 +105,7 @@ impl Sketch {
         let counted = &mut self.counted[place];
         counted.at_least += 1;
         counted.at_most += 1;
+        debug_assert!(counted.at_least <= counted.at_most, "a count is too low");
         counted.winner = winner;
     }
 }

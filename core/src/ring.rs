@@ -225,6 +225,7 @@ impl Reserved<'_> {
 
     #[inline(always)]
     pub(crate) fn fill_with(self, decided: Decided) -> Ticket {
+        debug_assert_eq!(self.csn.is_some(), decided.commits() > 0, "only commits take commit numbers");
         let ticket = self.ticket();
         self.ring.write(self.ticket, Some(decided));
         std::mem::forget(self);

@@ -585,6 +585,7 @@ impl<'h> Dispatcher<'h> {
 
     /// Appends a request to the work queue that `job.work.lane` names.
     fn push(&mut self, job: Box<Job<'h>>) {
+        debug_assert!(job.work.reply.is_empty(), "an answered request is queued again");
         let hot_key = match &job.work.run {
             Some(run) if job.work.lane == Lane::Queue => run.attempts.queue(),
             _ => None,

@@ -145,6 +145,7 @@ impl<'h> SpareJobs<'h> {
 
     /// Takes a job whose reply has been sent, and whose transaction has been taken out.
     pub fn keep(&mut self, mut job: Box<Job<'h>>) {
+        debug_assert!(job.work.held.is_none(), "a spare job keeps a transaction open");
         if self.jobs.len() >= Self::JOBS_MAX {
             return;
         }

@@ -161,6 +161,7 @@ impl<J> Lanes<J> {
     /// Appends a job to the work queue `lane`. A job in [`Lane::Queue`] names the hot key that it waits for; others
     /// pass `None`.
     pub fn push(&mut self, lane: Lane, hot_key: Option<ChangeId>, job: J) {
+        debug_assert!(hot_key.is_none() || lane == Lane::Queue, "a job in {lane:?} waits for a hot key");
         self.queue_of(lane).waiting.push_back(Waiting { hot_key, job });
     }
 

@@ -72,7 +72,10 @@ impl<'h> Stepper<'_, 'h> {
                 work.lane = lane;
                 Progress::Queued
             }
-            Ok(Outcome::MayCommit) => Progress::MayCommit,
+            Ok(Outcome::MayCommit) => {
+                debug_assert!(self.lane.is_some(), "the server's loop would wait for the sequencer");
+                Progress::MayCommit
+            }
             Err(error) => {
                 fail(self.host, self.request, work, &error, self.out);
                 Progress::Answered

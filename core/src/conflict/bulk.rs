@@ -32,6 +32,7 @@ pub(crate) struct BulkClaims<'i> {
 impl<'i> BulkClaims<'i> {
     #[inline]
     pub(crate) fn new(index: &'i ConflictIndex, scratch: &'i mut Scratch) -> BulkClaims<'i> {
+        debug_assert!(scratch.claims.is_empty(), "an earlier bulk has kept its buckets");
         // Nothing is allocated under a claim.
         scratch.claims.reserve(BULK_IDS_MAX);
         BulkClaims { index, claims: &mut scratch.claims }
@@ -41,6 +42,7 @@ impl<'i> BulkClaims<'i> {
     /// [`BulkClaims::release_from`] must follow.
     #[inline(always)]
     pub(crate) fn add(&mut self, commit: usize, snapshot: CommitNumber, ids: &[ChangeId], marks: Range<usize>) -> bool {
+        debug_assert!(self.claims.last().is_none_or(|last| (last.commit as usize) < commit), "claims are out of order");
         let (commit, writes) = (commit as u32, &ids[..marks.start]);
         self.index.floor <= snapshot
             && self.add_list::<true>(commit, snapshot.0, writes, |at| &writes[..at])
@@ -52,6 +54,7 @@ impl<'i> BulkClaims<'i> {
     /// As [`BulkClaims::add`], for the only commit.
     #[inline(always)]
     pub(crate) fn add_set(&mut self, snapshot: CommitNumber, ChangeSet { writes, reads, marks }: &ChangeSet) -> bool {
+        debug_assert!(self.claims.is_empty(), "the commit is not the only one");
         let writes = &writes[..];
         self.index.floor <= snapshot
             && self.add_list::<true>(0, snapshot.0, writes, |at| &writes[..at])

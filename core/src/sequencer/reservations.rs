@@ -171,6 +171,7 @@ impl Reservation {
 
     /// Lets this transaction change the IDs. The reservation must be ready.
     pub fn grant(&self, holder: WritePointer) {
+        debug_assert!(self.is_in_force && self.last_commit.is_some(), "the reservation is not ready");
         self.sequencer.reservations.lock().in_force.insert(self.rank, Some(holder));
     }
 

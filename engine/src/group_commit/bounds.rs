@@ -169,6 +169,7 @@ impl Bounds {
     }
 
     fn note(&mut self, sample: Sample) {
+        debug_assert!(self.samples.back().is_none_or(|last| last.at <= sample.at), "samples are out of order");
         self.started.get_or_insert(sample.at);
         self.samples.push_back(sample);
         while self.samples.get(1).is_some_and(|second| second.at + self.age <= sample.at) {

@@ -10,6 +10,7 @@ use crate::failure::{Failure, ReplayError};
 impl<S: Storage> GroupCommit<S> {
     /// Replaces appending, submitting and publishing, which may then never be used in this run. Only the owner may tick.
     pub(crate) fn publish_unlogged(&mut self, now: Now) -> Result<(), Failure> {
+        debug_assert!(self.run.writer.in_flight().is_none(), "a run without a log has submitted a group");
         self.published.set_time(now.sequencer);
         self.published.set_commit_time(now.wall_ms);
         self.advance_by(|this| this.apply_all(now.wall_ms).map_err(Failure::Replay))?;

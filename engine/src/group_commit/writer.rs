@@ -176,6 +176,7 @@ impl Writer {
     /// Releases the tickets of the submitted groups, which must be published.
     #[inline]
     pub fn release(&mut self, now: Now) {
+        debug_assert!(self.in_flight.is_none(), "tickets are released while their group is in flight");
         self.released_to = self.submitted_to;
         self.durable_at = now.monotonic;
         self.gathering.note_published(now.monotonic);
@@ -184,6 +185,7 @@ impl Writer {
     /// Releases tickets that have no event. No group may be open or in flight.
     #[inline]
     pub fn skip_to(&mut self, ticket: u64) {
+        debug_assert!(ticket >= self.released_to, "released tickets are taken back");
         (self.submitted_to, self.released_to) = (ticket, ticket);
     }
 }

@@ -305,6 +305,7 @@ fn take_commits(
             }
             let is_refused = request.audience.check_cleared(&commit);
             if taken.commits.len() >= batch || (is_refused.is_err() && !taken.commits.is_empty()) {
+                debug_assert!(before.csn >= record.position.csn, "the consumer's record goes back");
                 record.position = before;
                 return Ok(taken);
             }

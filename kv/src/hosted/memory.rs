@@ -324,6 +324,11 @@ impl<'h> Memory<'h> {
         context: &mut ReadContext,
         result: &mut impl PageSink,
     ) -> Recalled {
+        debug_assert!(
+            known.is_stored && !known.table.is_counters() && !known.table.expires(),
+            "the table is not plain"
+        );
+        debug_assert!(tx.writes().range(rows.start, rows.end).next().is_none(), "the scan would miss own writes");
         let mirror = match self.lock_mirror(context) {
             Ok(mirror) => mirror,
             Err(outcome) => return outcome,

@@ -274,6 +274,7 @@ type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 /// The part of `bounds` that a scan in this direction reaches after the key `after`. The end of `bounds` is never
 /// included.
 fn narrow<'a>((start, end): Bounds<'a>, after: Option<&'a [u8]>, is_reverse: bool) -> Bounds<'a> {
+    debug_assert!(!matches!(end, Bound::Included(_)), "the end of a range is included");
     let Some(after) = after else { return (start, end) };
     if is_reverse {
         let is_below_end = !matches!(end, Bound::Excluded(end) if end <= after);

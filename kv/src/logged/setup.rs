@@ -164,6 +164,7 @@ fn check_store(
     at: usize,
     stored: Option<&StoredManifest>,
 ) -> Result<(), Error> {
+    debug_assert_eq!(listed.len(), manifest.stores().len(), "the stores are not those of the manifest");
     Expected { manifest, members: manifest.stores(), listed }.check(&listed[at], &manifest.stores()[at], stored)
 }
 

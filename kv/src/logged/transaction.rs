@@ -75,6 +75,7 @@ impl<'a, I: Io> Transaction<'a, I> {
     /// Makes the commit empty or drop a table, and returns true. Returns false if there is no such table. The
     /// transaction must do nothing else.
     pub async fn clear(&mut self, table: &Table, clearing: Clearing) -> Result<bool, Error> {
+        debug_assert!(self.touched.writes.is_empty(), "the clearing of a table would drop other writes");
         let source = self.db.view(self.io, self.snapshot).held_by(Some(self.tx)).opening_envelopes();
         let reader = Reader { source, snapshot: self.snapshot };
         let planned = self.db.plan_clearing(self.io, reader, &table.without_kind(), clearing).await?;

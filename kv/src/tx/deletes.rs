@@ -50,6 +50,7 @@ impl Tx<'_> {
     /// Repeats the deletes in the table `old` with `new`, which differs only in its kind. The transaction must have no
     /// other writes there.
     pub(crate) fn repeat_deletes(&mut self, old: &Table, new: &Table) -> Result<(), Error> {
+        debug_assert!(!matches!(self.has_only_deletes(old), Ok(false)), "a table with values changes its kind");
         self.tables.retain(|written| written.identity() != old.identity());
         for row in only_deletes(&self.writes, old)?.unwrap_or_default() {
             self.delete(new, &old.key(&row)?)?;

@@ -77,6 +77,7 @@ impl<'a> Tx<'a> {
     /// Makes the commit create a table, and returns true. Returns false if the table exists with that kind. The
     /// transaction must do nothing else.
     pub(crate) fn create_table(&mut self, wanted: &Table) -> Result<bool, Error> {
+        debug_assert!(!self.has_writes(), "the transaction does more than create a table");
         let driver = self.driver(CREATE)?;
         let named = self.resolve(&manageable(wanted.name())?)?.into_owned();
         let has_adds = wanted.has_adds()?;
@@ -103,6 +104,7 @@ impl<'a> Tx<'a> {
     /// Makes the commit empty or drop a table, and returns true. Returns false if there is no such table. The
     /// transaction must do nothing else.
     pub(crate) fn clear_table(&mut self, name: &str, clearing: Clearing) -> Result<bool, Error> {
+        debug_assert!(!self.has_writes(), "the clearing of a table would drop other writes");
         let driver = self.driver(clearing.action())?;
         let old = self.resolve(&manageable(name)?)?.into_owned();
         let Some(commit) = driver.plan_clearing(self.catalog_reader(driver), &old, clearing)? else { return Ok(false) };

@@ -130,7 +130,9 @@ impl Add for Amount {
 
 /// Measures the rows that start with `prefix`. Never fails with [`Halt::LimitReached`].
 pub(super) fn measure(prefix: &[u8], read: &mut ReadPage<'_>) -> Result<TableSize, Halt> {
-    measure_within(prefix, read, COUNTING, SAMPLING)
+    let measured = measure_within(prefix, read, COUNTING, SAMPLING);
+    debug_assert!(!matches!(measured, Err(Halt::LimitReached)), "a limit has ended the measurement");
+    measured
 }
 
 fn measure_within(

@@ -273,6 +273,8 @@ impl<'e> Builder<'e> {
         }
         self.last_entry = entry.csn;
         if is_overwriting && terms.allow(write) {
+            debug_assert_eq!(terms.layout, Layout::Two, "only the second layout takes overwrites");
+            debug_assert!(write.is_ordinary(), "only ordinary puts and deletes commit in the order of their versions");
             self.add_overwrite(Written { entry, write });
         } else {
             self.size.add(write);
@@ -322,6 +324,12 @@ impl<'e> Builder<'e> {
         let Builder { mut step, garbage, overwrites, .. } = self;
         step.overwrites.reserve_exact(overwrites.len());
         step.overwrites.extend(overwrites.into_iter().flatten().map(|written| written.write.to_put()));
+        debug_assert!(step.from <= step.to, "a step takes its partition back");
+        // A store writes the rows of a step that applies no entry whenever the step arrives, however late.
+        debug_assert!(
+            step.from < step.to || (step.puts.is_empty() && step.overwrites.is_empty()),
+            "a step writes rows without advancing"
+        );
         let garbage = garbage.encode(step.from, step.to);
         NextStep { step, garbage }
     }
@@ -337,6 +345,8 @@ pub(crate) fn next_steps<'e>(
     headers: &[Header],
     entries: &'e [Decoded],
 ) -> Vec<NextStep<'e>> {
+    debug_assert_eq!(partitions.len(), headers.len(), "each partition needs its header");
+    debug_assert!(entries.is_sorted_by_key(|entry| entry.csn), "entries are not in commit order");
     let last = entries.last().map_or(CommitNumber(0), |entry| entry.csn);
     let mut index_of = vec![None; db.manifest.places.len()];
     let mut builders = Vec::with_capacity(partitions.len());

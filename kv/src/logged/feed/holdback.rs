@@ -112,6 +112,7 @@ impl Holdback {
             }
             self.let_go(entry);
         }
+        debug_assert!(self.bytes == 0 || recent.after(self.due).next().is_some(), "an entry waits outside the mirror");
         self.due
     }
 }

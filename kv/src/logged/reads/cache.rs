@@ -120,6 +120,10 @@ impl Cache {
         found: &'e [Row],
         later: impl Iterator<Item = &'e Decoded>,
     ) {
+        debug_assert!(
+            found.iter().all(|row| row.versions.newest.len() <= 1),
+            "a row has more than its visible version"
+        );
         let items = found.iter().filter_map(|Row { row, versions }| {
             let version = versions.newest.first().map(VersionRef::of).filter(|version| version.value.is_some())?;
             Some(Item { row, since: CommitNumber(0), version })

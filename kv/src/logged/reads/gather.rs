@@ -36,6 +36,7 @@ pub enum Gathered {
 impl Logged {
     /// Reads rows with one call to each of their stores, and caches them. The results are in the order of `wanted`.
     pub async fn gather(&self, io: &impl Io, wanted: &[Wanted<'_>]) -> Result<Vec<Gathered>, Error> {
+        debug_assert!(wanted.iter().all(|one| !one.table.is_counters()), "a counter is read without its adds");
         let reads: Vec<_> = wanted.iter().map(|one| self.view(io, one.snapshot).read_of(one.row)).collect();
         for _ in 0..ATTEMPTS_MAX {
             let forged_start = self.hooks().start_at_request(|| self.mirror().start);

@@ -335,6 +335,10 @@ impl<I: Io> Merged<'_, I> {
     /// Does the work of [`Merged::fetch`]. If there is a `scan`, the stores get that scan in place of the reads, which
     /// must then name each partition in turn.
     async fn fetch_by(&self, reads: &[Read], scan: Option<StoreScan<'_>>) -> Result<Vec<Page>, Error> {
+        debug_assert!(
+            scan.is_none_or(|scan| reads.iter().map(|read| &read.partition).eq(scan.partitions)),
+            "the reads do not name the partitions of the scan"
+        );
         let Merged { logged, io, snapshot, .. } = *self;
         // When an attempt has only fetched older entries of the feed into memory, the next attempt uses the same
         // answers from the stores.
@@ -476,6 +480,10 @@ impl<I: Io> Merged<'_, I> {
                 return Some(Obstacle::ExpiredLater);
             }
         }
+        debug_assert!(
+            answers.iter().filter_map(|answer| answer.header).all(|header| header.timeline == timeline),
+            "an answer from another timeline was accepted"
+        );
         if let Some(bound) = overwritten::suspect_bound(self.snapshot, answers)
             && !self.is_vouched_for
             && !self.accepts_overwrites

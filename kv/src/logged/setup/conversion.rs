@@ -156,6 +156,7 @@ impl Claim {
     /// Gives a new attempt the exclusive right to write to all partitions, durably on all replicas, and removes the
     /// rows that earlier attempts have copied. The conversion must be at [`Stage::Copying`].
     pub async fn take(io: &impl Io, manifest: &Manifest, parts: &Parts) -> Result<Claim, Error> {
+        debug_assert_eq!(parts.stage(), Stage::Copying, "a sealed copy is claimed again");
         let headers = Vec::from_iter(parts.headers());
         // Partition 0 decides between concurrent attempts, so it has to be seized first.
         if !matches!(headers.first(), Some((0, _))) {

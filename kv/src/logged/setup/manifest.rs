@@ -17,6 +17,7 @@ use crate::error::Error;
 use crate::identity::shards::placement;
 use crate::identity::{Identity, StoreIdentity};
 use crate::store::StoreError;
+use crate::store::is_reserved;
 use crate::store::partitions::{Header, Partition, Position};
 
 /// The default number of partitions.
@@ -69,6 +70,7 @@ impl Manifest {
     /// The partition that stores `row`. The row must not be a reserved row (the database's own data), of which every
     /// partition has a copy.
     pub fn partition_of(&self, row: &[u8]) -> Partition {
+        debug_assert!(!is_reserved(row), "a reserved row belongs to every partition");
         (placement(row) % self.places.len() as u64) as Partition
     }
 
