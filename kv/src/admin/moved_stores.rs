@@ -33,9 +33,8 @@ use crate::identity::guard::Guarded;
 use crate::lock;
 use crate::logged::Manifest;
 use crate::logged::moves::change::MoveError;
-use crate::store::BoxError;
 use crate::store::calls::{Accepted, NamedAddress, Offer};
-use crate::store::{AnyStore, Durability};
+use crate::store::{AnyStore, BoxError, Durability};
 
 /// The file's name in the directory of an embedded database.
 pub const FILE: &str = "stores.toml";

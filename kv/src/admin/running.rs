@@ -19,10 +19,9 @@ use crate::logged::moves::change::{PartitionMove, StoreChange};
 use crate::logged::moves::handover::Handover;
 use crate::logged::{Logged, Settings};
 use crate::read::ready;
-use crate::store::BoxError;
 use crate::store::calls::{Accepted, NamedAddress, Offer, Operation};
 use crate::store::remote::{RemoteStore, call_server};
-use crate::store::{Durability, StoreError};
+use crate::store::{BoxError, Durability, StoreError};
 
 /// A running table server, to which an admin is connected.
 pub struct RunningServer {

@@ -6,12 +6,11 @@ use seriatim_core::feed::{FeedId, FeedPosition};
 use seriatim_core::text::quote;
 use seriatim_core::{CommitNumber, StoreName};
 
-use crate::admin::backup::BackupSource;
 use crate::error::Error;
 use crate::identity::Mismatch;
+use crate::logged::setup::source::BackupSource;
 use crate::read::row::Table;
-use crate::store::BoxError;
-use crate::store::StoreError;
+use crate::store::{BoxError, StoreError};
 
 /// What a rebuild may use and do.
 #[derive(Default)]
@@ -277,7 +276,7 @@ impl From<RebuildError> for Halt {
 }
 
 impl From<Error> for Halt {
-    /// The loader reports a draft that has lost a step, or was taken over, as a missing partition.
+    /// A draft that has lost a step, or was taken over, is reported as a missing partition.
     fn from(error: Error) -> Halt {
         match error.mismatch() {
             Some(Mismatch::PartitionMissing { .. }) => Halt::Setback,
