@@ -92,7 +92,7 @@ fn waiting_join_ends_on_sigterm() {
     let arguments = ["serve", "--listen", "127.0.0.1:0", "--join", "first.test:1", "--data"];
     let mut child = names.command().args(arguments).arg(names.0.path().join("data")).spawn().unwrap();
     names.logs("first.test:1");
-    assert!(Command::new("kill").arg(child.id().to_string()).status().unwrap().success());
+    crate::common::signal(child.id(), seriatim_kit::Signal::TERM).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(0));
 }
 

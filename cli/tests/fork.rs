@@ -6,41 +6,18 @@ mod common;
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use common::Served;
+use common::fork::fork;
 use seriatim_client::{
     Answer, Cause, Client, ClientOptions, Error, StartOptions, TransactionContext, TransactionState, Writes,
 };
 use seriatim_core::{BeginOptions, ChangeSet, Status};
-use seriatim_kit::{Redis, installed};
-use seriatim_kv::{Db, Durability, MemoryStore, RedisStore, Table};
+use seriatim_kv::{Db, MemoryStore};
 use seriatim_net::{Embedded, EmbeddedError, Failure, Options};
-
-/// Runs `work` in a child. The returned closure waits for the child, and yields the numbers that it returned.
-fn fork(work: &mut dyn FnMut() -> Vec<u64>) -> impl FnOnce() -> Vec<u64> + use<> {
-    let (mut reader, mut writer) = std::io::pipe().unwrap();
-    // SAFETY: the child calls only the allocator, which glibc keeps usable, and the code under test.
-    let child = unsafe { libc::fork() };
-    if child == 0 {
-        // SAFETY: no preconditions. A child that hangs fails the test.
-        unsafe { libc::alarm(60) };
-        let result = catch_unwind(AssertUnwindSafe(work)).map_err(|panic| panic.downcast_ref::<String>().cloned());
-        let _ = writer.write_all(serde_json::json!(result).to_string().as_bytes());
-        // SAFETY: no preconditions.
-        unsafe { libc::_exit(0) };
-    }
-    move || {
-        let mut result = String::new();
-        reader.read_to_string(&mut result).unwrap();
-        // SAFETY: a null status is allowed.
-        assert_eq!(unsafe { libc::waitpid(child, std::ptr::null_mut(), 0) }, child);
-        serde_json::from_str::<Result<Vec<u64>, Option<String>>>(&result).expect("the child has finished").unwrap()
-    }
-}
 
 /// Wins and loses conflicts; returns every number that has to be unique across processes.
 fn win_and_lose(client: &Client) -> Vec<u64> {
@@ -177,30 +154,6 @@ fn view_of_a_child_outlasts_that_of_its_parent(client: &Client) {
     assert_eq!(bound, seen);
 }
 
-/// The parent's threads are at work during the forks. Children end with and without a drop.
-fn children_share_a_logged_database(client: &Client) {
-    let Some(program) = installed(Redis::PROGRAM, Redis::PROGRAM) else { return };
-    let directory = tempfile::tempdir().unwrap();
-    let redis = Redis::start(std::process::Command::new(program), directory.path(), "").unwrap();
-    let mut db = Some(Db::new(RedisStore::connect(&redis.address(), Durability::Process).unwrap(), client.clone()));
-    db.as_ref().unwrap().init_logged().unwrap();
-    let increment = |db: &Db| {
-        let next = |count: Option<&[u8]>| Some(vec![count.map_or(1, |count| count[0] + 1)]);
-        db.run(|tx| tx.fetch_update(&db.table("t"), b"n", next)).unwrap().map_or(0, |count| u64::from(count[0]))
-    };
-    for round in 0..10 {
-        assert_eq!(increment(db.as_ref().unwrap()), 2 * round);
-        let mut view = db.as_ref().unwrap().snapshot().ok();
-        let child = fork(&mut || {
-            let before = increment(db.as_ref().unwrap());
-            let seen = view.take().unwrap().get(&Table::new("t"), b"n").unwrap().unwrap()[0];
-            db.take_if(|_| round % 2 == 0);
-            vec![before, seen.into()]
-        });
-        assert_eq!(child(), [2 * round + 1; 2]);
-    }
-}
-
 #[test]
 fn forked_process_shares_nothing_with_its_parent() {
     let served = Served::start(&[]);
@@ -211,5 +164,4 @@ fn forked_process_shares_nothing_with_its_parent() {
     bulk_connection_reconnects_unless_it_has_requests(&client);
     embedded_sequencer_refuses_the_child();
     child_needs_no_cleaner_of_the_parent(&client);
-    children_share_a_logged_database(&client);
 }

@@ -1,11 +1,8 @@
-//! The integration tests in one binary, so that their helpers are compiled and linked once.
+//! The integration tests that need no other program. They are one binary, so that their helpers are compiled and linked once.
 
 mod admin;
-mod anomalies;
 mod backup;
-mod bank;
 mod batches;
-mod benchmarks;
 mod chained;
 mod cluster;
 mod common;
@@ -14,11 +11,7 @@ mod finding;
 mod guarded;
 mod history;
 mod hostile;
-mod hot;
-mod kills;
 mod manage;
-mod mistakes;
-mod outcomes;
 mod pictures;
 mod process;
 mod records;

@@ -27,7 +27,7 @@ const CRATES: [(&str, &str); 25] = [
     ("verify/conformance/rust", "core wire client kv"),
     ("verify/history", "files"),
     ("verify/sim", "core wal quorum wire net client kv history kit"),
-    ("verify/compat", "core wal quorum wire net client kv perf history sim"),
+    ("verify/compat", "core wal quorum wire net client kv perf history"),
     ("cli/console", "core files client"),
     ("cli/discovery", "finding kit"),
     ("cli/server", "core files wal quorum wire net client console discovery kit"),
@@ -42,7 +42,7 @@ const UNSAFE: [&str; 15] = [
     // A function of glibc that no crate wraps, in the static binary only.
     "cli/src/name_service.rs",
     // A real fork.
-    "cli/tests/fork.rs",
+    "cli/tests/common/fork.rs",
     // A signal to one thread.
     "cli/tests/guarded.rs",
     // A snapshot read while it is being replaced.
@@ -368,6 +368,34 @@ fn every_test_file_is_compiled() {
         let is_listed = manifest.contains(&format!("name = \"{stem}\""))
             || read("tests/suite.rs").contains(&format!("mod {stem};"));
         assert!(is_listed || !manifest.contains("autotests = false"), "{name}: list it in tests/suite.rs");
+    }
+}
+
+/// A plain `cargo test` has to pass on a machine that has only Rust and a C compiler.
+#[test]
+fn default_test_targets_start_no_other_program() {
+    let always_installed = ["bash", "cc", "cp", "sh", "tar"];
+    let launchers = ["installed(", "Redis::start", "RedisGroup::start", "Replicated::", "postgres::start"];
+    for (name, text) in sources() {
+        let Some((_, file)) = split_at_part(&name, "tests") else { continue };
+        if file.starts_with("external/") || file.starts_with("thorough/") || file == "tidy.rs" {
+            continue;
+        }
+        let mut programs = text.split("Command::new(\"").skip(1).filter_map(|rest| rest.split('"').next());
+        let program = programs.find(|program| !always_installed.contains(program));
+        let launcher = launchers.into_iter().find(|launcher| text.contains(launcher));
+        assert_eq!(program.or(launcher), None, "{name}: move the test into tests/external");
+    }
+}
+
+/// The test runner reports a test that has returned early as passed.
+#[test]
+fn no_test_returns_for_lack_of_something() {
+    for (name, text) in sources() {
+        for test in text.split("\n#[test]\n").skip(1).filter_map(|rest| rest.split("\n}\n").next()) {
+            let skip = test.lines().find(|line| line.starts_with("    let ") && line.ends_with(" else { return };"));
+            assert_eq!(skip, None, "{name}: let the test fail, and say what is missing");
+        }
     }
 }
 

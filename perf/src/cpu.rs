@@ -131,8 +131,7 @@ mod tests {
 
     #[test]
     fn cpu_time_advances_in_a_busy_loop() {
-        // Skip on a kernel without scheduler statistics.
-        let Some(before) = of_this_thread() else { return };
+        let before = of_this_thread().expect("the kernel keeps scheduler statistics");
         while of_this_thread().expect("it was there before") == before {}
         assert!(of_process(std::process::id()).is_some());
     }

@@ -1,20 +1,11 @@
-//! `seriatim-perf peers`, where the other systems are installed and where they are not.
+//! `seriatim-perf peers`, where the other systems are missing or broken.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-fn run(peer: &str, arguments: &[&str], path: Option<&str>) -> (i32, String, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim-perf"));
-    command.args(["peers", peer]).args(arguments);
-    if let Some(path) = path {
-        command.env("PATH", path);
-    }
-    let output = command.output().unwrap();
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    (output.status.code().unwrap(), text(&output.stdout), text(&output.stderr))
-}
+use crate::common::run;
 
 #[test]
 fn missing_system_is_skipped_with_a_message() {
@@ -29,28 +20,6 @@ fn missing_system_is_skipped_with_a_message() {
         let (code, out, _) = run(peer, &["-o", "json"], Some("/nowhere"));
         let out: serde_json::Value = serde_json::from_str(&out).unwrap();
         assert_eq!((code, out["skipped"].as_str()), (0, Some(line)));
-    }
-}
-
-#[test]
-fn installed_system_is_compared() {
-    for (peer, comparisons) in [("redis", 5), ("etcd", 1)] {
-        let small = ["--rounds", "1", "--side-ms", "30", "--shapes", "2x3", "-o", "json"];
-        let (code, out, error) = run(peer, &small, None);
-        assert_eq!(code, 0, "{error}");
-        let out: serde_json::Value = serde_json::from_str(&out).unwrap();
-        if let Some(skipped) = out["skipped"].as_str() {
-            println!("skipped: {skipped}");
-            continue;
-        }
-        let rows = out["comparisons"].as_array().unwrap();
-        assert_eq!(rows.len(), comparisons, "{out}");
-        for row in rows {
-            assert_eq!((&row["shape"]["connections"], &row["shape"]["depth"]), (&2.into(), &3.into()));
-            for number in [&row["peer"]["per_s"], &row["seriatim"]["per_s"], &row["ratio"], &row["peer"]["p99_us"]] {
-                assert!(number["median"].as_f64().unwrap() > 0.0, "{row}");
-            }
-        }
     }
 }
 

@@ -34,14 +34,13 @@ fn record(number: u64) -> Vec<u8> {
     payload(number, (number * 37 % 3000) as usize)
 }
 
-/// The entry point of child processes. Does nothing in a normal test run.
-#[test]
-fn child_process() {
-    let (Ok(role), Ok(directory)) = (std::env::var(ROLE), std::env::var(DIRECTORY)) else { return };
+/// The work of a child process.
+fn write_until_killed(role: &str) -> ! {
+    let directory = std::env::var(DIRECTORY).unwrap();
     if role == "io_uring denied" {
         deny_io_uring();
     }
-    let (mut log, recovered) = Log::open(storage(&role, Path::new(&directory)), options(&role)).unwrap();
+    let (mut log, recovered) = Log::open(storage(role, Path::new(&directory)), options(role)).unwrap();
     let mut last = recovered.durable.0;
     drop(recovered);
     report(&log.write_path());
@@ -83,7 +82,7 @@ struct Running {
 impl Running {
     fn start(role: &str, directory: &Path) -> Running {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "crash::child_process", "--nocapture"])
+            .args(["--exact", "crash::durable_records_survive_kill_with_a_log_thread", "--nocapture"])
             .env(ROLE, role)
             .env(DIRECTORY, directory)
             .stdout(Stdio::piped())
@@ -149,8 +148,12 @@ fn durable_records_survive_kill_with_io_uring() {
     killed_again_and_again("uring");
 }
 
+/// This test is also the entry point of all child processes.
 #[test]
 fn durable_records_survive_kill_with_a_log_thread() {
+    if let Ok(role) = std::env::var(ROLE) {
+        write_until_killed(&role);
+    }
     killed_again_and_again("thread");
 }
 

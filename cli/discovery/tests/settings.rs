@@ -3,7 +3,7 @@
 use seriatim_discovery::{Announcer, Error, Settings};
 use seriatim_kit::{Fault, Proxy};
 
-use crate::support::SEQUENCER;
+const SEQUENCER: &str = "0123456789abcdef0123456789abcdef";
 
 /// Valid settings, with one field replaced.
 fn with(field: &str, value: &str) -> Settings {

@@ -2,10 +2,16 @@
 // Not every test binary uses every helper.
 #![allow(dead_code)]
 
+pub mod fork;
+pub mod observed;
+pub mod rows;
+pub mod shop;
+
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 
+use rustix::process::{Pid, kill_process};
 use serde_json::Value;
 use seriatim_client::{Client, ClientOptions};
 use seriatim_core::{BeginOptions, ChangeSet, WritePointer};
@@ -91,6 +97,11 @@ impl Ended {
         assert!(self.code == code && self.errors.contains(words), "{}: {}", self.code, self.errors);
         self.errors.clone()
     }
+}
+
+/// Sends a signal to a process.
+pub fn signal(pid: u32, signal: Signal) -> rustix::io::Result<()> {
+    kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), signal)
 }
 
 pub fn changes(key: impl AsRef<[u8]>) -> ChangeSet {

@@ -2,14 +2,13 @@
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
-use std::process::Command;
 
 use serde_json::Value;
 use seriatim_core::feed::{FeedReply, FeedRequest};
-use seriatim_kit::{Redis, postgres, wait_until};
+use seriatim_kit::{Redis, Signal, installed, postgres, wait_until};
 use seriatim_kv::{Db, Durability, RedisStore, Table};
 
-use crate::common::{Ended, Served, command};
+use crate::common::{Ended, Served, command, signal};
 
 const SHORT: &str = "--callers 3 --rounds 1 --round-ms 50";
 
@@ -30,11 +29,12 @@ fn is_positive(figure: &Value) -> bool {
 
 fn start_redis(settings: &str) -> (Redis, tempfile::TempDir) {
     let directory = tempfile::tempdir().unwrap();
-    (Redis::start(Command::new(Redis::program()), directory.path(), settings).unwrap(), directory)
+    (Redis::start(Redis::command(), directory.path(), settings).unwrap(), directory)
 }
 
 #[test]
 fn transfer_measures_both_sides_on_its_own_servers() {
+    installed(&Redis::program(), Redis::PROGRAM);
     let flags = [
         "--table three-redis -o json",
         "--table read-many",
@@ -120,7 +120,7 @@ fn benchmark_leaves_a_database_at_its_address_alone() {
         db.examine().is_ok_and(|it| it.is_some()) && db.tables().unwrap().len() == 1
     });
     db.run(|tx| tx.put(&mine, b"k", b"v")).unwrap();
-    assert!(Command::new("kill").args(["-INT", &bench.id().to_string()]).status().unwrap().success());
+    signal(bench.id(), Signal::INT).unwrap();
     assert!(Ended::of(bench).errors.contains("stays in Redis"));
     assert_eq!(db.verify().and_then(|_| db.snapshot()?.get(&mine, b"k")).unwrap().unwrap(), b"v");
 }
@@ -144,6 +144,7 @@ fn workloads_verify_logged_and_direct_databases() {
 /// A real run would first compile the Go clients of Redis and PostgreSQL, which takes too long for a test.
 #[test]
 fn tables_names_what_is_missing() {
+    installed("python3", "python3");
     let checkout = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
     let in_checkout = |flags: &str| Ended::after(command(&format!("bench tables {flags}")).current_dir(checkout));
     in_checkout("--source absent").fails(1, "absent is no checkout of the source");

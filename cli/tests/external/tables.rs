@@ -6,24 +6,19 @@ mod conversions;
 mod drops;
 mod elections;
 mod feeds;
-mod kept_backups;
 mod logged;
 mod members;
 mod mismatches;
 mod moments;
 mod monitoring;
 mod moves;
-mod pauses;
 mod rebuilds;
 mod restores;
 mod running;
-mod rust_client;
 mod salvages;
 mod sequencer;
 mod server;
-mod temporary;
 mod transfers;
-mod tuples;
 mod upgrades;
 
 use std::collections::BTreeMap;
@@ -33,10 +28,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
-use seriatim_kit::{Proxy, Redis, Signal, Supervised, Way, installed, postgres, until};
+use seriatim_kit::{Proxy, Redis, Signal, Supervised, Way, postgres, until};
 use seriatim_kv::{AnyStore, Db, Durability, StoreName, Table};
 
-use crate::common::{Ended, Served, command};
+use crate::common::rows::{contents, tables, write};
+use crate::common::{Ended, Served, command, signal};
 
 /// Settings under which cleaning catches up within seconds.
 const QUICK: [&str; 6] = ["--snapshot-age-secs", "1", "--write-delay-secs", "1", "--conflict-index-mb", "4"];
@@ -45,12 +41,11 @@ const QUICK: [&str; 6] = ["--snapshot-age-secs", "1", "--write-delay-secs", "1",
 const STEADY: [&str; 2] = ["--conflict-index-mb", "4"];
 const WITHOUT_HISTORY: [&str; 4] = ["--conflict-index-mb", "4", "--feed-history-mb", "0"];
 
-/// A PostgreSQL server that answers. `None` if PostgreSQL is not installed.
-fn start_postgres(settings: &str) -> Option<Supervised> {
-    postgres::programs().or_else(|| installed("postgres", "postgresql"))?;
+/// A PostgreSQL server that answers.
+fn start_postgres(settings: &str) -> Supervised {
     let server = postgres::start(settings, None).unwrap();
     until("PostgreSQL answers", || postgres::query(&server, "SELECT 1").ok());
-    Some(server)
+    server
 }
 
 /// A Redis server that syncs, and a directory for the test's files. Each of its numbered databases is a store.
@@ -63,10 +58,9 @@ struct Site {
 type List<'a> = &'a [(&'a str, u8)];
 
 impl Site {
-    /// `None` where Redis is not installed.
-    fn start() -> Option<Site> {
-        let (program, directory) = (installed(Redis::PROGRAM, Redis::PROGRAM)?, tempfile::tempdir().unwrap());
-        Some(Site { redis: Redis::start(Command::new(program), directory.path(), Redis::SYNCED).unwrap(), directory })
+    fn start() -> Site {
+        let directory = tempfile::tempdir().unwrap();
+        Site { redis: Redis::start(Redis::command(), directory.path(), Redis::SYNCED).unwrap(), directory }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -114,42 +108,6 @@ impl Site {
 }
 
 const BANK: List<'_> = &[("bern", 0), ("rome", 1)];
-
-fn tables() -> [Table; 3] {
-    let day = Duration::from_secs(86_400);
-    [Table::new("accounts"), Table::new("sessions").with_time_to_live(day), Table::new("visits").with_adds()]
-}
-
-/// Overwrites some keys, deletes some, and adds to every counter.
-fn write(db: &Db, round: u8) {
-    let [accounts, sessions, visits] = &tables();
-    db.run(|tx| {
-        (0..12).try_for_each(|key| {
-            match (key + round) % 3 {
-                0 => tx.delete(accounts, &[key])?,
-                _ => tx.put(accounts, &[key], &[round])?,
-            }
-            tx.put(sessions, &[key % 2, round], &[key])?;
-            tx.add(visits, &[key], round.into())
-        })
-    })
-    .unwrap();
-}
-
-/// Every value, by table and key.
-fn contents(db: &Db) -> BTreeMap<(String, Vec<u8>), Vec<u8>> {
-    let read = db.run(|tx| {
-        let mut all = BTreeMap::new();
-        for table in tables() {
-            for entry in tx.scan(&table, ..)? {
-                let entry = entry?;
-                all.insert((table.name().to_owned(), entry.key), entry.value);
-            }
-        }
-        Ok(all)
-    });
-    read.unwrap()
-}
 
 /// Makes a transaction invalid, which the sequencer forgets once every database has cleaned it.
 fn leave_invalid(served: &Served) {

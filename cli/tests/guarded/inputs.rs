@@ -368,21 +368,6 @@ fn server_runs_and_stops_with_unusable_stdout() {
 }
 
 #[test]
-fn new_files_belong_to_the_owner_of_their_directory() {
-    let shell = Shell::new();
-    // Only root can write into another user's directory.
-    shell.succeeds("mkdir data archive; [ $UID != 0 ] || chown 65534 data archive", "");
-    shell.serve("--data data").stop();
-    shell.succeeds("$S backup create --data data --to archive", "");
-    for directory in ["data", "archive"].map(|name| shell.path(name)) {
-        let mut owners: Vec<_> =
-            directory.read_dir().unwrap().map(|file| file.unwrap().metadata().unwrap().uid()).collect();
-        owners.dedup();
-        assert_eq!(owners, [directory.metadata().unwrap().uid()]);
-    }
-}
-
-#[test]
 fn socket_stays_in_a_data_directory_under_a_literal_tilde() {
     let shell = Shell::new();
     shell.serve("--data './~/d'").stop();

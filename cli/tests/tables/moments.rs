@@ -1,80 +1,18 @@
 //! `tables restore`, `tables export --backup` and `tables put-back`, with a backup that has many moments.
 
-use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::fs;
 use std::time::Duration;
-use std::{fs, iter};
 
 use serde_json::Value;
+use seriatim_core::WritePointer;
 use seriatim_core::feed::FeedError;
-use seriatim_core::{Published, WritePointer};
-use seriatim_kit::{installed, wait_until};
-use seriatim_kv::{Db, Error, FeedPosition, FollowOptions, RunOptions, StoreName, Table, Tx};
-use seriatim_net::{Clock, SavedState, SystemClock};
-use seriatim_wal::{DiskOptions, DiskStorage};
+use seriatim_kit::wait_until;
+use seriatim_kv::{Error, FollowOptions, StoreName, Table};
+use seriatim_net::{Clock, SystemClock};
 
-use super::backups::{RESTORED, killing_proxy, serve_restored};
-use super::{Site, contents, write};
-use crate::common::{BINARY, Ended, Served, command};
-
-/// A directory with the embedded database `shop`, whose backup `backup` begins before the first commit.
-struct Shop {
-    home: tempfile::TempDir,
-}
-
-impl Shop {
-    fn new() -> Shop {
-        Shop::dated(SystemClock::default().wall_ms())
-    }
-
-    /// A shop whose sequencer goes on from this time, if the clock is far from it.
-    fn dated(ms: u64) -> Shop {
-        let shop = Shop { home: tempfile::tempdir().unwrap() };
-        let state = Published::continuing(WritePointer::at_ms(ms), iter::empty(), 16);
-        SavedState::create(DiskStorage::new(shop.path("shop/log"), DiskOptions::default()), &state, ms).unwrap();
-        fs::create_dir(shop.path("temp")).unwrap();
-        shop.open("shop").init_logged().unwrap();
-        shop.back_up();
-        shop
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.home.path().join(name)
-    }
-
-    fn open(&self, name: &str) -> Db {
-        Db::open(self.path(name)).unwrap()
-    }
-
-    fn run(&self, line: &str) -> Ended {
-        Ended::after(command(&format!("tables {line}")).current_dir(&self.home).env("TMPDIR", self.path("temp")))
-    }
-
-    /// Runs a command whose clock is off by an `offset` such as `-1h`.
-    fn run_with_clock(&self, offset: &str, line: &str) -> Ended {
-        let mut faked = Command::new("faketime");
-        faked.args(["-m", "--exclude-monotonic", "-f", offset, BINARY, "tables"]).args(line.split(' '));
-        Ended::after(faked.current_dir(&self.home).stdout(Stdio::piped()).stderr(Stdio::piped()))
-    }
-
-    fn back_up(&self) {
-        self.run("backup --data shop --to backup -o json").ok();
-    }
-
-    fn serve(&self, name: &str) -> Served {
-        Served::tables(command(&format!("tables serve --data {name} --conflict-index-mb 4")).current_dir(&self.home))
-    }
-}
-
-/// The position after the last commit.
-fn end(db: &Db) -> FeedPosition {
-    db.follow(FollowOptions::default()).unwrap().position()
-}
-
-/// Runs a transaction, and returns its commit number.
-fn commit(db: &Db, work: impl FnMut(&mut Tx<'_>) -> Result<(), Error>) -> u64 {
-    db.run_with(RunOptions::default(), work).unwrap().csn.unwrap().0
-}
+use crate::common::Ended;
+use crate::common::rows::{contents, write};
+use crate::common::shop::{DAY_MS, HOUR_MS, Shop, assert_deadlines, commit, end};
 
 fn count(report: &Value, group: &str) -> u64 {
     report[group]["count"].as_u64().unwrap()
@@ -146,9 +84,6 @@ fn restored_pointers_pass_both_the_backup_and_the_clock() {
     }
 }
 
-const HOUR_MS: u64 = 3_600_000;
-const DAY_MS: u64 = 24 * HOUR_MS;
-
 #[test]
 fn commits_after_a_clock_that_was_ahead_cost_no_copies() {
     let shop = Shop::dated(SystemClock::default().wall_ms() + DAY_MS);
@@ -177,33 +112,6 @@ fn files_have_real_deadlines_after_a_clock_that_was_ahead() {
     }
 }
 
-#[track_caller]
-fn assert_deadlines(export: Ended, expected_ms: &[u64]) {
-    let exported = export.prints(0, "expires_ms");
-    assert_eq!(exported.lines().count(), expected_ms.len(), "{exported}");
-    for (line, expected_ms) in exported.lines().zip(expected_ms) {
-        let deadline_ms = serde_json::from_str::<Value>(line).unwrap()["expires_ms"].as_u64().unwrap();
-        assert!(deadline_ms.abs_diff(*expected_ms) < 600_000, "{line} instead of {expected_ms}");
-    }
-}
-
-#[test]
-fn backup_counts_the_time_after_the_last_commit() {
-    let Some(_) = installed("faketime", "faketime") else { return };
-    let now_ms = SystemClock::default().wall_ms();
-    let shop = Shop::dated(now_ms + DAY_MS);
-    commit(&shop.open("shop"), |tx| {
-        tx.put_expiring(&Table::new("codes"), b"short", b"v", Duration::from_secs(3_600))?;
-        tx.put_expiring(&Table::new("codes"), b"long", b"v", Duration::from_secs(3 * 3_600))
-    });
-    // Two hours of the database's time pass without a write.
-    shop.run_with_clock("+26h", "export --data shop").prints(0, "long");
-    shop.back_up();
-    assert_deadlines(shop.run("export --backup backup"), &[now_ms + 3_600_000]);
-    shop.run("restore backup --to restored -o json").ok();
-    assert_deadlines(shop.run("export --data restored"), &[now_ms + 3_600_000]);
-}
-
 #[test]
 fn salvage_reports_that_times_to_live_have_lost_time() {
     for lead_ms in [0, DAY_MS] {
@@ -216,65 +124,6 @@ fn salvage_reports_that_times_to_live_have_lost_time() {
         shop.run("restore remains --to restored -o json").ok();
         shop.serve("restored").run("tables empty codes --yes").prints(0, "emptied");
     }
-}
-
-#[test]
-fn deadlines_need_the_right_clock_if_the_clocks_disagree() {
-    let Some(_) = installed("faketime", "faketime") else { return };
-    let in_two_hours = SystemClock::default().wall_ms() + 2 * HOUR_MS;
-    for (offset, by_machine) in [("-1h", in_two_hours - HOUR_MS), ("+1h", in_two_hours + HOUR_MS)] {
-        let shop = Shop::new();
-        let served = shop.serve("shop");
-        fs::write(shop.path("rows.csv"), format!("table,key,value,expires_ms\ncodes,a,v,{in_two_hours}\n")).unwrap();
-        let an_hour_off = |line: &str| shop.run_with_clock(offset, &format!("{line} --addr {}", served.address));
-        fs::write(shop.path("plain.csv"), "table,key,value\nplain,a,v\n").unwrap();
-        an_hour_off("import plain.csv -o json").ok();
-        an_hour_off("export").prints(0, "plain");
-        an_hour_off("import rows.csv").fails(1, "--clock sequencer");
-        an_hour_off("import rows.csv --clock sequencer -o json").ok();
-        fs::write(shop.path("rows.csv"), format!("table,key,value,expires_ms\ncodes,b,v,{by_machine}\n")).unwrap();
-        an_hour_off("import rows.csv --clock machine -o json").ok();
-        an_hour_off("export").fails(1, "--clock sequencer");
-        assert_deadlines(an_hour_off("export --table codes --clock sequencer"), &[in_two_hours; 2]);
-        assert_deadlines(an_hour_off("export --table codes --clock machine"), &[by_machine; 2]);
-
-        an_hour_off("backup --to backup -o json").ok();
-        shop.run("export --backup backup").fails(1, "--clock sequencer");
-        assert_deadlines(shop.run("export --backup backup --table codes --clock sequencer"), &[in_two_hours; 2]);
-        assert_deadlines(shop.run("export --backup backup --table codes --clock machine"), &[by_machine; 2]);
-    }
-}
-
-#[test]
-fn restore_counts_idle_time_under_a_clock_that_was_ahead() {
-    let Some(_) = installed("faketime", "faketime") else { return };
-    let now_ms = SystemClock::default().wall_ms();
-    let shop = Shop::new();
-    let deadline_ms = now_ms + 27 * HOUR_MS;
-    fs::write(shop.path("rows.csv"), format!("table,key,value,expires_ms\ncodes,a,v,{deadline_ms}\n")).unwrap();
-    shop.run_with_clock("+24h", "import rows.csv --data shop -o json").ok();
-    shop.run_with_clock("+26h", "backup --data shop --to backup -o json").ok();
-    shop.run("restore backup --to restored -o json").ok();
-    assert_deadlines(shop.run("export --data restored"), &[now_ms + HOUR_MS]);
-}
-
-#[test]
-fn backup_with_a_lead_gives_other_databases_real_deadlines() {
-    let Some(_) = installed("faketime", "faketime") else { return };
-    let now_ms = SystemClock::default().wall_ms();
-    let shop = Shop::dated(now_ms + DAY_MS);
-    let three_hours = Duration::from_secs(3 * 3_600);
-    commit(&shop.open("shop"), |tx| tx.put_expiring(&Table::new("codes"), b"k", b"v", three_hours));
-    shop.back_up();
-
-    shop.run_with_clock("+2h", "restore backup --to restored -o json").ok();
-    assert_deadlines(shop.run_with_clock("+2h", "export --data restored"), &[now_ms + 3 * HOUR_MS]);
-
-    shop.open("other").init_logged().unwrap();
-    let moment = end(&shop.open("shop"));
-    shop.run(&format!("put-back --backup backup --at {moment} --table codes --data other --other-database -o json"))
-        .ok();
-    assert_deadlines(shop.run("export --data other"), &[now_ms + 3 * HOUR_MS]);
 }
 
 #[test]
@@ -294,24 +143,6 @@ fn import_takes_a_null_deadline_and_refuses_microseconds() {
     assert_eq!(shop.open("shop").run(|tx| tx.get(&Table::new("codes"), b"k")).unwrap(), Some(b"v".to_vec()));
     fs::write(shop.path("micros.csv"), "table,key,value,expires_ms\ncodes,a,v,1800000000000000\n").unwrap();
     shop.run("import micros.csv --data shop").fails(1, "write whole milliseconds");
-}
-
-#[test]
-fn killed_restore_into_other_stores_is_repeated() {
-    let Some(site) = Site::start() else { return };
-    let shop = Shop::new();
-    let db = shop.open("shop");
-    write(&db, 1);
-    let before = contents(&db);
-    drop(db);
-    shop.back_up();
-    fs::rename(shop.path("backup"), site.path("later")).unwrap();
-
-    let attempt = killing_proxy(&site);
-    let killed = (20..).step_by(40).take_while(|requests| attempt(*requests).code == -1).count();
-    assert!(killed > 0);
-    let served = serve_restored(&site);
-    assert_eq!(contents(&site.db(RESTORED, &served)), before);
 }
 
 #[test]

@@ -1,117 +1,21 @@
 //! The metrics, alarms, log lines and reports of `seriatim tables serve`, and `seriatim top` against it.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use seriatim_client::tables::{Committed, ConsumeOptions, FeedFilter, FollowOptions, RunOptions, Tables, Tx};
-use seriatim_client::{ClientOptions, Error};
-use seriatim_kit::{Ports, Process, Signal, TIMEOUT, open_log, until, wait_until};
+use seriatim_client::Error;
+use seriatim_client::tables::{Committed, ConsumeOptions, FeedFilter, FollowOptions, RunOptions, Tx};
+use seriatim_kit::{TIMEOUT, until, wait_until};
 use seriatim_kv::StoreName;
 use seriatim_net::Tokens;
 use seriatim_wire::Role;
 
-use super::{BANK, Site};
-use crate::common::{Ended, Served, command, http};
+use crate::common::http;
+use crate::common::observed::{Observed, assert_has_whole_sequencer};
 
 /// A name with markup, a terminal's escape, a line end and a bidi control.
 const EVIL: &str = "<b>\u{1b}[2J\n\u{202e}x";
-
-/// A table server whose log is in a file. It is killed when this is dropped.
-struct Observed {
-    _process: Process,
-    home: PathBuf,
-    address: String,
-    admin: String,
-}
-
-impl Observed {
-    fn start(home: &Path, flags: &str) -> Observed {
-        let small = "--conflict-index-mb 4 --open-max 64 --no-busy-poll";
-        let mut serve = command(&format!("tables serve --listen 127.0.0.1:0 --admin 127.0.0.1:0 {small} {flags}"));
-        serve.current_dir(home).stderr(open_log(&home.join("server.log")).unwrap());
-        let (process, Ports { client, admin, .. }) = seriatim_kit::serve(&mut serve, &home.join("ports")).unwrap();
-        Observed { _process: process, home: home.to_owned(), address: client, admin: admin.unwrap() }
-    }
-
-    fn open(&self, token: Option<&str>) -> Tables {
-        let options = ClientOptions { token: token.map(Into::into), ..ClientOptions::default() };
-        Tables::open(self.address.as_str(), options).unwrap()
-    }
-
-    /// The status code and the body of a reply of the admin port.
-    fn ask(&self, request: &str, token: Option<&str>) -> (u16, String) {
-        let authorization = format!("authorization: Bearer {}", token.unwrap_or_default());
-        let (head, body) = http(&self.admin, request, &["x-seriatim: 1", &authorization]);
-        (head.split(' ').nth(1).unwrap().parse().unwrap(), body)
-    }
-
-    fn json(&self, path: &str, token: Option<&str>) -> Value {
-        self.ask(&format!("GET {path}"), token).1.parse().unwrap()
-    }
-
-    fn metrics(&self) -> BTreeMap<String, f64> {
-        samples(&self.ask("GET /metrics", None).1)
-    }
-
-    fn has_alarm(&self, name: &str) -> bool {
-        self.metrics()[&format!("seriatim_alarm{{name=\"{name}\"}}")] == 1.0
-    }
-
-    fn lines_with(&self, words: &str) -> Vec<String> {
-        let log = fs::read_to_string(self.home.join("server.log")).unwrap();
-        log.lines().filter(|line| line.contains(words)).map(str::to_owned).collect()
-    }
-
-    fn run(&self, line: &str) -> Ended {
-        Ended::after(command(line).current_dir(&self.home))
-    }
-}
-
-/// The samples of a page of metrics, by their names with their labels.
-fn samples(page: &str) -> BTreeMap<String, f64> {
-    let lines = page.lines().filter(|line| !line.starts_with('#') && !line.starts_with("seriatim_server_info"));
-    let sample = |line: &str| line.rsplit_once(' ').map(|(name, value)| (name.to_owned(), value.parse().unwrap()));
-    lines.filter_map(sample).collect()
-}
-
-fn field_names(object: &Value) -> BTreeSet<String> {
-    object.as_object().unwrap().keys().cloned().collect()
-}
-
-/// Checks that a table server has all that `seriatim serve` has on its admin port, and that the figures move.
-fn assert_has_whole_sequencer(server: &Observed) {
-    let sequencer = Served::start(&["--dev", "--conflict-index-mb", "4"]);
-    let ours = server.metrics();
-    let theirs = samples(&sequencer.http("GET /metrics", &[]).1);
-    let missing = Vec::from_iter(theirs.keys().filter(|name| !ours.contains_key(*name)));
-    assert!(missing.is_empty(), "`tables serve` lacks {missing:?}");
-    let their_status: Value = sequencer.http("GET /status", &[]).1.parse().unwrap();
-    assert_eq!(field_names(&server.json("/status", None)["sequencer"]), field_names(&their_status));
-    let (_, not_found) = sequencer.http("GET /nothing", &[]);
-    let routes = not_found.trim_end().split_once("try ").unwrap().1.split(", ");
-    for route in routes.chain(["/readyz?write=1"]) {
-        assert_eq!(server.ask(&format!("GET {route}"), None).0, 200, "{route}");
-    }
-
-    server.open(None).run(|tx| tx.put("t", "k", "v")).unwrap();
-    let moving = [
-        "seriatim_leads",
-        "seriatim_begun_transactions_total",
-        "seriatim_committed_transactions_total",
-        "seriatim_begin_seconds_count",
-        "seriatim_commit_seconds_count",
-        "seriatim_group_sync_seconds_count",
-        "seriatim_group_records_count",
-        "seriatim_log_written_bytes_total",
-        "seriatim_feed_entries_total",
-    ];
-    for name in moving {
-        wait_until(name, || server.metrics()[name] > 0.0);
-    }
-}
 
 #[test]
 fn embedded_sequencer_has_all_metrics_and_routes_of_serve() {
@@ -254,40 +158,4 @@ fn waiting_or_returning_consumer_raises_no_false_alarm() {
         consume(Duration::ZERO);
         !server.has_alarm("consumer_dropped")
     });
-}
-
-#[test]
-fn lost_store_and_missing_backup_raise_alarms() {
-    let Some(mut site) = Site::start() else { return };
-    site.list("stores.toml", "redis", BANK);
-    let server = Observed::start(site.directory.path(), "--stores stores.toml --data log --backup-alarm-secs 1");
-    assert_has_whole_sequencer(&server);
-
-    wait_until("the missing backup is an alarm", || server.has_alarm("backup_old"));
-    server.run(&format!("tables backup --to backups --addr {}", server.address)).prints(0, "");
-    wait_until("the backup is known", || server.metrics()["seriatim_tables_last_backup_timestamp_seconds"] > 0.0);
-    assert!(server.json("/status", None)["database"]["last_backup_age_ms"].is_u64());
-
-    site.redis.signal(Signal::STOP).unwrap();
-    wait_until("measuring has timed out", || server.json("/details", None)["tables_problem"].is_string());
-    site.redis.signal(Signal::CONT).unwrap();
-    wait_until("measuring resumes", || {
-        let details = server.json("/details", None);
-        details["tables_problem"].is_null() && details["tables"][0]["rows"] == 1
-    });
-
-    site.redis.kill();
-    wait_until("the stores are lost", || {
-        // A server that nobody uses reads its stores only once a minute.
-        server.ask("GET /readyz", None);
-        server.metrics()["seriatim_tables_lost_stores"] == 2.0
-    });
-    wait_until("that is an alarm", || server.has_alarm("store_lost"));
-    let store = server.json("/status", None)["database"]["stores"][0].take();
-    assert_eq!(
-        json!([store["name"], store["state"], store["position"].is_u64()]),
-        json!(["bern", "unreachable", true])
-    );
-    site.redis.restart().unwrap();
-    wait_until("the alarm is cleared", || !server.has_alarm("store_lost"));
 }

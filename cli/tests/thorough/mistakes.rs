@@ -1,9 +1,7 @@
 //! `seriatim check mistakes` finds a wrong value behind each guard that an injected bug turns off. `.ci/run` runs it without one.
 
 fn is_found(mistake: &str, bug: &str) {
-    if seriatim_kit::installed("redis-server", "redis-server").is_none() {
-        return;
-    }
+    seriatim_kit::installed(&seriatim_kit::Redis::program(), "redis-server");
     let (code, report) = crate::common::report("check mistakes --rounds 5", &["--only", mistake, "--inject-bug", bug]);
     assert_eq!(code, 3, "{bug}: {report}");
     assert!(

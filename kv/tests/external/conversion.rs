@@ -1,10 +1,19 @@
 //! Conversions in Redis, PostgreSQL and fjall.
 
-use seriatim_kv::{Durability, FjallStore, RedisStore, VALUE_BYTES_MAX};
+use std::ops::ControlFlow;
+use std::sync::{Arc, Mutex};
 
-use super::*;
+use seriatim_kv::convert::{self, ConvertError, Options, Stage};
+use seriatim_kv::logged::row;
+use seriatim_kv::{Coordinator, Db, Durability, FjallStore, Mismatch, RedisStore, Store, VALUE_BYTES_MAX};
+
+use crate::shared::conversion::{
+    Call, OPTIONS, Opener, Site, Trap, contents, opener, run, shared, tables, visits, write,
+};
+use crate::support::accounts::assert_mismatch;
 use crate::support::postgres::{self, Server};
 use crate::support::redis::RedisServer;
+use crate::support::{name, once};
 
 fn redis_store(server: &RedisServer, database: u8) -> Opener {
     let address = format!("{}?db={database}", server.address());
@@ -20,7 +29,7 @@ fn readable_keys(server: &RedisServer) -> u32 {
 
 #[test]
 fn mixed_stores_survive_deaths_and_cancellations() {
-    let (Some(redis), Some(postgres)) = (RedisServer::start(), postgres::store()) else { return };
+    let (redis, postgres) = (RedisServer::start(), postgres::store());
     let directory = tempfile::tempdir().unwrap();
     let fjall = FjallStore::open(&directory, Durability::Process).unwrap();
     let site = Site::new(vec![redis_store(&redis, 0), shared(postgres), shared(fjall)]);
@@ -49,7 +58,7 @@ fn mixed_stores_survive_deaths_and_cancellations() {
 /// A failover takes both stores back to their last confirmation.
 #[test]
 fn failover_after_any_change_loses_nothing() {
-    let Some(redis) = RedisServer::start() else { return };
+    let redis = RedisServer::start();
     let script = "for db = 0, 1 do redis.call('SELECT', ARGV[2] + db) redis.call('FLUSHDB') redis.call('SELECT', ARGV[1] + db) \
         for _, key in ipairs(redis.call('KEYS', '*')) do redis.call('COPY', key, key, 'DB', ARGV[2] + db) end end";
     for nth in 1.. {
@@ -86,7 +95,7 @@ fn failover_after_any_change_loses_nothing() {
 
 #[test]
 fn full_redis_is_refused_and_can_be_cancelled() {
-    let Some(redis) = RedisServer::start() else { return };
+    let redis = RedisServer::start();
     let site = Site::new(vec![redis_store(&redis, 0)]);
     let (program, large) = (site.open(), vec![7; 100_000]);
     program.run(|tx| (10..40).try_for_each(|key| tx.put(&tables()[0], &[key], &large))).unwrap();
@@ -111,7 +120,7 @@ fn full_redis_is_refused_and_can_be_cancelled() {
 
 #[test]
 fn reader_of_an_earlier_release_is_noticed_and_then_fails() {
-    let Some(redis) = RedisServer::start() else { return };
+    let redis = RedisServer::start();
     let site = Site::new(vec![redis_store(&redis, 0)]);
     let (program, key) = (site.open(), [b"v:", &row(&tables()[0], &[0]).unwrap()[..]].concat());
     let read =
@@ -135,7 +144,7 @@ fn reader_of_an_earlier_release_is_noticed_and_then_fails() {
 
 #[test]
 fn postgres_table_keeps_its_rights_and_names_obstacles() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let (owner, reader) = (server.new_role(), server.new_role());
     let site = Site::new(vec![shared(server.store(&owner))]);
     let expected = contents(&site.open());
@@ -160,7 +169,7 @@ fn postgres_table_keeps_its_rights_and_names_obstacles() {
 
 #[test]
 fn largest_value_comes_over_in_each_store() {
-    let (Some(redis), Some(postgres)) = (RedisServer::start(), postgres::store()) else { return };
+    let (redis, postgres) = (RedisServer::start(), postgres::store());
     let (directory, value) = (tempfile::tempdir().unwrap(), vec![7; VALUE_BYTES_MAX]);
     for store in
         [redis_store(&redis, 0), shared(postgres), shared(FjallStore::open(&directory, Durability::Process).unwrap())]

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::skew;
+use super::skew;
 use crate::support::{Harness, Op, last_error, number, once};
 use seriatim_kv::core::{Status, WritePointer};
 use seriatim_kv::{Db, Error, Isolation, RunOptions, Store, Table};

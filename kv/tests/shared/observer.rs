@@ -12,7 +12,7 @@ use seriatim_kv::store::partitions::{
 };
 use seriatim_kv::{Begun, Coordinator, Db, Error, Store, StoreError, Table};
 
-use super::{Hook, Node, run_hook};
+use super::bank::{Hook, Node, run_hook};
 use crate::support::{Sequencer, name};
 
 pub const HOUR: u64 = 3_600;

@@ -1,7 +1,5 @@
 //! The partitions of every store: the rules of a step, pages, scans, creation, and concurrent appliers.
 
-#[cfg(feature = "fjall")]
-mod directory;
 mod second_layout;
 
 use std::cell::Cell;
@@ -21,7 +19,7 @@ use self::second_layout::*;
 
 crate::on_every_store!(;
     // The calls of `Partitions`, without a database, so once is enough.
-    direct:
+    bare:
     steps_follow_their_rules,
     random_steps_match_the_model,
     creation_is_once_and_ends_direct_calls,
@@ -50,7 +48,7 @@ thread_local! {
 }
 
 /// The partitions that [`create`] gives a store.
-const PARTITIONS: [Partition; 3] = [0, 1, Partition::MAX];
+pub const PARTITIONS: [Partition; 3] = [0, 1, Partition::MAX];
 
 /// Numbers from here on are not exact as floats, and soon carry into their upper half.
 const HIGH: u64 = (1 << 62) - 5;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use seriatim_kv::store::partitions::{Layout, UpgradeStage};
 use seriatim_kv::{Durability, FjallStore, Store};
 
-use super::{PARTITIONS, create, create_in, entry, header, header_of, pointers};
+use crate::shared::partitions::{PARTITIONS, create, create_in, entry, header, header_of, pointers};
 
 fn open(directory: &Path) -> FjallStore {
     FjallStore::open(directory, Durability::Sync).unwrap()

@@ -1,7 +1,6 @@
-//! One suite of cases over every store.
+//! The tests that need no other program. Their stores are memory and fjall.
 
 mod background;
-mod cleaning;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod contexts;
 #[cfg(all(feature = "client", feature = "embedded"))]
@@ -14,19 +13,18 @@ mod counters;
 mod damage;
 #[cfg(all(feature = "fjall", feature = "embedded"))]
 mod directories;
+#[cfg(feature = "fjall")]
+mod directory;
 mod endings;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod identity;
-mod isolation;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod logged_db;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod messages;
-mod model;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod nesting;
 mod pages;
-mod partitions;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod queues;
 mod ranges;
@@ -34,10 +32,44 @@ mod ranges;
 mod recorded;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod sequencers;
-#[cfg(all(feature = "postgres", feature = "redis"))]
-mod servers;
+#[path = "../shared/mod.rs"]
+mod shared;
 #[cfg_attr(not(all(feature = "client", feature = "embedded")), allow(unused))]
 mod skew;
 mod stress;
-mod support;
 mod table_lives;
+
+use shared::support;
+
+/// Runs all cases of `on_every_store!`.
+#[macro_export]
+macro_rules! tests_of_cases {
+    (direct: [$($direct:ident)*], bare: [$($bare:ident)*], logged: [$($logged:ident)*]) => {
+        $crate::on_local_stores!(is_logged: false, $($direct)* $($bare)*);
+        mod logged {
+            $(use super::$logged;)*
+            $crate::on_local_stores!(is_logged: true, $($logged)*);
+        }
+    };
+}
+
+/// Makes the tests `memory::case` and `fjall::case` of each case.
+#[macro_export]
+macro_rules! on_local_stores {
+    (is_logged: $is_logged:literal, $($case:ident)*) => {
+        mod memory {
+            $(#[test] fn $case() {
+                $crate::support::IS_LOGGED.set($is_logged);
+                super::$case(seriatim_kv::MemoryStore::new());
+            })*
+        }
+        #[cfg(feature = "fjall")]
+        mod fjall {
+            $(#[test] fn $case() {
+                $crate::support::IS_LOGGED.set($is_logged);
+                let directory = tempfile::tempdir().unwrap();
+                super::$case(seriatim_kv::FjallStore::open(&directory, seriatim_kv::Durability::Process).unwrap());
+            })*
+        }
+    };
+}

@@ -5,9 +5,13 @@ use std::thread;
 
 use seriatim_kv::{Coordinator, Db, Error, Isolation, MemoryStore, RetryPolicy, RunOptions, Table, Tx};
 
+use crate::shared::skew::{
+    ON_CALL, all_on_call, doctors, key_write_skew_commits_under_snapshot, key_write_skew_is_refused_if_serializable,
+    options, overlapping, still_on_call,
+};
 #[cfg(all(feature = "client", feature = "embedded"))]
 use crate::support::serving::{Serving, embedded};
-use crate::support::{IS_LOGGED, last_error, of_this_kind, once};
+use crate::support::{IS_LOGGED, last_error, of_this_kind};
 
 /// Runs every case over both, as `in_process::case` and `over_tcp::case`, first on a direct database and then on a logged one.
 macro_rules! on_every_sequencer {
@@ -50,54 +54,9 @@ on_every_sequencer!(
     concurrent_count_then_insert_is_serial,
 );
 
-const ON_CALL: [&[u8]; 2] = [b"ward/7/alice", b"ward/7/bob"];
-
-fn options(isolation: Isolation) -> RunOptions {
-    RunOptions { isolation, ..once() }
-}
-
 /// The prefix by which this kind of database tracks a scan.
 fn tracked(if_logged: &'static str, if_direct: &'static str) -> &'static [u8] {
     if IS_LOGGED.get() { if_logged.as_bytes() } else { if_direct.as_bytes() }
-}
-
-fn doctors() -> Table {
-    Table::new("on_call")
-}
-
-/// Runs two transactions of the same isolation, so that neither sees the other.
-fn overlapping(
-    db: &Db,
-    isolation: Isolation,
-    first: impl Fn(&mut Tx<'_>) -> Result<(), Error>,
-    second: impl Fn(&mut Tx<'_>) -> Result<(), Error>,
-) -> Result<(), Error> {
-    let done = db.run_with(options(isolation), |tx| {
-        first(tx)?;
-        db.run_with(options(isolation), &second).map(drop).expect("the first to commit commits");
-        Ok(())
-    });
-    done.map(drop).map_err(|error| match error {
-        Error::RetriesExhausted { attempts: 1, last } => *last,
-        other => panic!("{other}"),
-    })
-}
-
-fn all_on_call(db: &Db) {
-    db.run(|tx| ON_CALL.iter().try_for_each(|doctor| tx.put(&doctors(), doctor, b"yes"))).unwrap();
-}
-
-fn still_on_call(db: &Db) -> usize {
-    let view = db.snapshot().unwrap();
-    view.scan(&doctors(), ..).unwrap().filter(|entry| entry.as_ref().unwrap().value == b"yes").count()
-}
-
-/// Signs off if the other is on call.
-fn sign_off(me: usize) -> impl Fn(&mut Tx<'_>) -> Result<(), Error> {
-    move |tx| match tx.get(&doctors(), ON_CALL[1 - me])?.as_deref() {
-        Some(b"yes") => tx.put(&doctors(), ON_CALL[me], b"no"),
-        _ => Ok(()),
-    }
 }
 
 /// Signs off if at least two are on call in the ward.
@@ -109,24 +68,6 @@ fn sign_off_by_count(me: usize) -> impl Fn(&mut Tx<'_>) -> Result<(), Error> {
         }
         if on_call >= 2 { tx.put(&doctors(), ON_CALL[me], b"no") } else { Ok(()) }
     }
-}
-
-pub fn key_write_skew_commits_under_snapshot(db: &Db) {
-    all_on_call(db);
-    overlapping(db, Isolation::Snapshot, sign_off(0), sign_off(1)).unwrap();
-    assert_eq!(still_on_call(db), 0, "which no order of the two would have come to");
-}
-
-pub fn key_write_skew_is_refused_if_serializable(db: &Db) {
-    all_on_call(db);
-    let refused = overlapping(db, Isolation::Serializable, sign_off(0), sign_off(1)).unwrap_err();
-    assert!(
-        matches!(&refused, Error::Conflict { table, key, winner: Some(_), .. }
-        if table == "on_call" && key == ON_CALL[1]),
-        "the conflict is on what was read: {refused}"
-    );
-    assert_eq!(still_on_call(db), 1);
-    assert_eq!(db.snapshot().unwrap().get(&doctors(), ON_CALL[0]).unwrap().unwrap(), b"yes");
 }
 
 fn range_write_skew_commits_under_snapshot(db: &Db) {

@@ -144,12 +144,6 @@ const _: () = {
 const _: () = {
     use seriatim_perf::yardstick::table::Table;
 };
-const _: () = {
-    use seriatim_sim::{
-        CLUSTER_PLANTS, Campaign, Outcome, PLANTS, PlantName, Probe, Probes, RunOptions, Tally, Violation,
-        plants_of_cluster, run,
-    };
-};
 
 // Imported variants, exhaustive matches and tuple constructors.
 const _: () = {

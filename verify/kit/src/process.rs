@@ -75,14 +75,18 @@ impl Drop for Process {
     }
 }
 
-/// The path of a program. Without it, prints that the calling test is skipped and which Debian package it needs.
-pub fn installed(program: &str, package: &str) -> Option<PathBuf> {
+/// The path of a program that a test needs.
+///
+/// # Panics
+///
+/// If the program is missing. The message names the Debian package to install.
+#[track_caller]
+pub fn installed(program: &str, package: &str) -> PathBuf {
     let path = env::var_os("PATH").unwrap_or_default();
     let places = env::split_paths(&path).chain(["/usr/sbin".into()]);
-    let found = places.map(|place| place.join(program)).find(|file| file.exists());
-    if found.is_none() {
-        println!("skipped: {program} is not installed (Debian package {package})");
-    }
+    let Some(found) = places.map(|place| place.join(program)).find(|file| file.exists()) else {
+        panic!("this test needs {program}: install the Debian package {package}")
+    };
     found
 }
 

@@ -9,7 +9,7 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use crate::certificates::Certificates;
-use crate::process::{Process, StartError, open_log};
+use crate::process::{Process, StartError, installed, open_log};
 
 /// A Redis server without RDB snapshots, across restarts. It listens on the Unix socket `redis` in its directory.
 pub struct Redis {
@@ -34,6 +34,12 @@ impl Redis {
     /// The program in [`Redis::VARIABLE`], or else [`Redis::PROGRAM`].
     pub fn program() -> String {
         env::var(Redis::VARIABLE).ok().filter(|path| !path.is_empty()).unwrap_or_else(|| Redis::PROGRAM.into())
+    }
+
+    /// The command with which a test runs [`Redis::program`]. Panics as [`installed`] does.
+    #[track_caller]
+    pub fn command() -> Command {
+        Command::new(installed(&Redis::program(), Redis::PROGRAM))
     }
 
     /// Whether [`Redis::program`] has `WAITAOF`, which came with Redis 7.2.

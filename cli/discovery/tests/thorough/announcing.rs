@@ -9,7 +9,7 @@ use crate::support::{Chroot, ELECTION, Member, REGISTRY, SEQUENCER, SEQUENCER_AS
 
 #[test]
 fn a_leader_has_an_open_ephemeral_node_until_it_stops() {
-    let Some(zk) = Chroot::new() else { return };
+    let zk = Chroot::new();
     let leader = Member::leader(zk.settings("a.example"));
     let [node] = &zk.children(REGISTRY)[..] else { panic!("expected one node") };
     let (data, stat) = zk.read(node).unwrap();
@@ -24,7 +24,7 @@ fn a_leader_has_an_open_ephemeral_node_until_it_stops() {
 
 #[test]
 fn the_announcement_follows_leadership() {
-    let Some(zk) = Chroot::new() else { return };
+    let zk = Chroot::new();
     let member = Member::start(zk.settings("a.example"), false).unwrap();
     assert!(zk.announced().is_empty());
     for is_leader in [true, false, true] {
@@ -36,7 +36,7 @@ fn the_announcement_follows_leadership() {
 
 #[test]
 fn every_member_has_an_election_node_in_tephras_form() {
-    let Some(zk) = Chroot::new() else { return };
+    let zk = Chroot::new();
     let _members = [Member::leader(zk.settings("a.example")), Member::start(zk.settings("b.example"), false).unwrap()];
     let expected = ["0000000000", "0000000001"].map(|number| format!("{ELECTION}/{SEQUENCER_AS_UUID}-{number}"));
     wait_until("both members take part", || zk.children(ELECTION) == expected);
@@ -45,7 +45,7 @@ fn every_member_has_an_election_node_in_tephras_form() {
 
 #[test]
 fn deleted_nodes_are_created_again() {
-    let Some(zk) = Chroot::new() else { return };
+    let zk = Chroot::new();
     let _leader = Member::leader(zk.settings("a.example"));
     for directory in [REGISTRY, ELECTION] {
         zk.delete(&zk.children(directory)[0]);
@@ -56,7 +56,7 @@ fn deleted_nodes_are_created_again() {
 
 #[test]
 fn only_a_leader_deletes_the_nodes_of_predecessors() {
-    let Some(zk) = Chroot::new() else { return };
+    let zk = Chroot::new();
     for host in ["a.example", "b.example"] {
         zk.create(&format!("{REGISTRY}/{SEQUENCER}-"), record(host), CreateMode::EphemeralSequential);
         zk.create(&format!("{ELECTION}/{SEQUENCER_AS_UUID}-"), host, CreateMode::EphemeralSequential);
@@ -73,7 +73,7 @@ fn only_a_leader_deletes_the_nodes_of_predecessors() {
 
 #[test]
 fn two_leaders_converge_when_either_steps_down() {
-    let Some(zk) = Chroot::new() else { return };
+    let zk = Chroot::new();
     let hosts = ["a.example", "b.example"];
     for deposed in [0, 1] {
         let members = hosts.map(|host| Member::leader(zk.settings(host)));
@@ -90,7 +90,7 @@ fn two_leaders_converge_when_either_steps_down() {
 
 #[test]
 fn a_deposed_leader_withdraws_if_the_election_is_unreadable() {
-    let Some(zk) = Chroot::new() else { return };
+    let zk = Chroot::new();
     let leader = Member::leader(zk.settings("a.example"));
     let write_only = [Acl::new(Permission::WRITE, AuthId::anyone())];
     block_on(zk.client.set_acl(&zk.absolute(ELECTION), &write_only, None)).unwrap();

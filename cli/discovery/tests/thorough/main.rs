@@ -1,8 +1,7 @@
-//! Tests against a real ZooKeeper. They are skipped where it is not installed.
+//! Tests against a real ZooKeeper.
 
 mod announcing;
 mod outages;
 mod rivals;
-mod settings;
 mod support;
 mod zookeeper;

@@ -23,7 +23,7 @@ fn time_to_stop(member: Member) -> Duration {
 
 #[test]
 fn nodes_are_created_again_after_the_session_expires() {
-    let Some(zk) = Chroot::new() else { return };
+    let zk = Chroot::new();
     let relay = Proxy::to(zk.address).unwrap();
     let _leader = Member::leader(zk.settings_via(relay.address(), "a.example"));
     let owner = |directory| Some(zk.read(zk.children(directory).first()?)?.1.ephemeral_owner);
@@ -37,7 +37,7 @@ fn nodes_are_created_again_after_the_session_expires() {
 
 #[test]
 fn the_session_moves_on_from_a_frozen_server() {
-    let Some(zk) = Chroot::new() else { return };
+    let zk = Chroot::new();
     let relays = [Fault::None, Fault::Cut].map(|fault| faulty(zk.address, fault));
     let mut settings = zk.settings_via(relays[1].address(), "a.example");
     settings.quorum = format!("{},{}", relays[0].address(), settings.quorum);
@@ -54,7 +54,7 @@ fn the_session_moves_on_from_a_frozen_server() {
 
 #[test]
 fn the_announcement_outlasts_a_restart_of_zookeeper() {
-    let Some(mut server) = ZooKeeper::start() else { return };
+    let mut server = ZooKeeper::start();
     let mut zk = Chroot::on(&server);
     let address = Arc::new(Mutex::new(server.address));
     let current = Arc::clone(&address);
@@ -76,7 +76,7 @@ fn the_announcement_outlasts_a_restart_of_zookeeper() {
 
 #[test]
 fn a_start_without_zookeeper_checks_for_rivals_later() {
-    let Some(zk) = Chroot::new() else { return };
+    let zk = Chroot::new();
     let rival = zk.create(&format!("{REGISTRY}/other"), record("java.example"), CreateMode::Ephemeral);
     let relay = faulty(zk.address, Fault::Cut);
     let leader = Member::start(zk.settings_via(relay.address(), "a.example"), true).unwrap();
@@ -91,7 +91,7 @@ fn a_start_without_zookeeper_checks_for_rivals_later() {
 
 #[test]
 fn a_hanging_quorum_delays_start_and_stop_only_briefly() {
-    let Some(zk) = Chroot::new() else { return };
+    let zk = Chroot::new();
     let mut settings = zk.settings("a.example");
     // Trying each of these takes 10 s.
     settings.quorum = Vec::from_iter((0..10).map(|_| faulty(zk.address, Fault::Hang).address().to_string())).join(",");
@@ -104,7 +104,7 @@ fn a_hanging_quorum_delays_start_and_stop_only_briefly() {
 
 #[test]
 fn a_stop_does_not_wait_for_a_hanging_session() {
-    let Some(zk) = Chroot::new() else { return };
+    let zk = Chroot::new();
     let relay = Proxy::to(zk.address).unwrap();
     let leader = Member::leader(zk.settings_via(relay.address(), "a.example"));
     relay.fault(Fault::Hang);

@@ -21,7 +21,7 @@ fn refusal(settings: Settings) -> Rival {
 
 #[test]
 fn another_address_refuses_the_start() {
-    let Some(zk) = Chroot::new() else { return };
+    let zk = Chroot::new();
     let node = zk.absolute(&zk.create(&format!("{REGISTRY}/other"), record("java.example"), CreateMode::Ephemeral));
     let other_port = Settings { port: 15166, ..zk.settings("java.example") };
     for settings in [zk.settings("a.example"), other_port] {
@@ -35,7 +35,7 @@ fn another_address_refuses_the_start() {
 
 #[test]
 fn an_elected_tephra_server_refuses_the_start() {
-    let Some(zk) = Chroot::new() else { return };
+    let zk = Chroot::new();
     let node = add_tephra_server(&zk);
     let expected = Rival::Elected { node: zk.absolute(&node), host: "java.example".into() };
     assert_eq!(refusal(zk.settings("a.example")), expected);
@@ -45,14 +45,14 @@ fn an_elected_tephra_server_refuses_the_start() {
 
 #[test]
 fn a_follower_of_another_sequencer_refuses_the_start() {
-    let Some(zk) = Chroot::new() else { return };
+    let zk = Chroot::new();
     let _other = Member::start(Settings { sequencer: "f".repeat(32), ..zk.settings("b.example") }, false).unwrap();
     assert!(matches!(refusal(zk.settings("a.example")), Rival::Elected { host, .. } if host == "b.example"));
 }
 
 #[test]
 fn nodes_with_our_address_or_none_are_left_alone() {
-    let Some(zk) = Chroot::new() else { return };
+    let zk = Chroot::new();
     let nodes = [
         zk.create(&format!("{REGISTRY}/by-hand"), record("A.example"), CreateMode::Persistent),
         zk.create(&format!("{REGISTRY}/malformed"), "{", CreateMode::Persistent),
@@ -63,7 +63,7 @@ fn nodes_with_our_address_or_none_are_left_alone() {
 
 #[test]
 fn a_later_rival_suspends_the_announcement() {
-    let Some(zk) = Chroot::new() else { return };
+    let zk = Chroot::new();
     let leader = Member::leader(zk.settings("a.example"));
     let node = zk.create(&format!("{REGISTRY}/other"), record("java.example"), CreateMode::Ephemeral);
     leader.wait_until_announced(false);
@@ -77,7 +77,7 @@ fn a_later_rival_suspends_the_announcement() {
 
 #[test]
 fn a_waiting_tephra_server_stays_behind_across_a_restart() {
-    let Some(zk) = Chroot::new() else { return };
+    let zk = Chroot::new();
     let leader = Member::leader(zk.settings("a.example"));
     let announcement = zk.children(REGISTRY);
     let tephra = add_tephra_server(&zk);

@@ -58,9 +58,8 @@ pub struct Chroot {
 }
 
 impl Chroot {
-    /// `None` where ZooKeeper is not installed.
-    pub fn new() -> Option<Chroot> {
-        Some(Chroot::on(ZooKeeper::shared()?))
+    pub fn new() -> Chroot {
+        Chroot::on(ZooKeeper::shared())
     }
 
     pub fn on(server: &ZooKeeper) -> Chroot {

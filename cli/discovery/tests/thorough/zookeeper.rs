@@ -20,21 +20,20 @@ pub struct ZooKeeper {
 
 impl ZooKeeper {
     /// The server of all tests that do not restart it.
-    pub fn shared() -> Option<&'static ZooKeeper> {
-        static SERVER: OnceLock<Option<ZooKeeper>> = OnceLock::new();
-        SERVER.get_or_init(ZooKeeper::start).as_ref()
+    pub fn shared() -> &'static ZooKeeper {
+        static SERVER: OnceLock<ZooKeeper> = OnceLock::new();
+        SERVER.get_or_init(ZooKeeper::start)
     }
 
-    /// `None` where ZooKeeper is not installed.
-    pub fn start() -> Option<ZooKeeper> {
-        let jar = installed(JAR, "libzookeeper-java")?;
-        installed("java", "default-jre-headless")?;
+    pub fn start() -> ZooKeeper {
+        let jar = installed(JAR, "libzookeeper-java");
+        installed("java", "default-jre-headless");
         let (address, settings) = configure();
         let prepare = &format!("echo '{settings}' >zoo.cfg");
         let script = Script { prepare, serve: SERVE, stop: "KILL", arguments: &[&jar], refuses_root: false };
         let server = ZooKeeper { address, process: Supervised::start(&script, None).unwrap() };
         server.wait_for_a_session();
-        Some(server)
+        server
     }
 
     /// Kills the server, and starts it with the same data on a new port.

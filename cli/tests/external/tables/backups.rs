@@ -68,7 +68,7 @@ fn assert_refused(db: &Db) {
 
 #[test]
 fn backup_outlasts_writes_cleaning_and_the_snapshot_age() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&QUICK);
     let db = site.db(BANK, &served);
     (1..=2).for_each(|round| write(&db, round));
@@ -103,7 +103,7 @@ fn backup_outlasts_writes_cleaning_and_the_snapshot_age() {
 
 #[test]
 fn logged_backup_has_one_snapshot_and_gets_a_new_feed() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&QUICK);
     let (db, _) = logged::bank(&site, &served);
     let follow = |holder, after| FollowOptions { holder: StoreName::new(holder).ok(), after, limits: None };
@@ -146,7 +146,7 @@ fn logged_backup_has_one_snapshot_and_gets_a_new_feed() {
 
 #[test]
 fn killed_logged_restore_is_refused_and_starts_over() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&QUICK);
     let (db, _) = logged::bank(&site, &served);
     write(&db, 1);
@@ -186,7 +186,7 @@ pub fn killing_proxy(site: &Site) -> impl Fn(u32) -> Ended {
         let [pid, requests] = &*shared;
         if requests.fetch_sub(1, Ordering::SeqCst) == 1 {
             let pid = until("the restore has started", || Some(pid.load(Ordering::SeqCst)).filter(|pid| *pid != 0));
-            drop(Command::new("kill").args(["-s", "KILL", &pid.to_string()]).status());
+            let _ = signal(pid, Signal::KILL);
         }
     });
     site.list("new.toml", "proxy", RESTORED);
@@ -207,7 +207,7 @@ fn end_holder(served: &Served) {
 
 #[test]
 fn backup_fails_if_its_transaction_was_ended() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&QUICK);
     write(&site.db(BANK, &served), 1);
     let finish = slow_backup(&site, &served);
@@ -235,7 +235,7 @@ fn relay(server: &str, on_image: impl FnMut(u64) -> Option<Vec<u8>> + Send + 'st
 
 /// Checks that a backup outlasts two losses at its start, and reports the third. Each loss comes with a commit.
 fn starts_over_twice(lose: fn(&Served, u64) -> Option<Vec<u8>>, why: &str) {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Arc::new(Served::start(&["--conflict-index-mb", "4"]));
     let db = Arc::new(site.db(BANK, &served));
     write(&db, 0);
@@ -306,7 +306,7 @@ fn leave_half_applied_batch(site: &Site, client: &Client) {
 
 #[test]
 fn half_applied_batch_is_whole_after_the_restore() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&QUICK);
     let db = site.db(BANK, &served);
     write(&db, 1);
@@ -327,7 +327,7 @@ fn half_applied_batch_is_whole_after_the_restore() {
 
 #[test]
 fn restore_refuses_parts_that_do_not_belong_together() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&QUICK);
     let db = site.db(BANK, &served);
     write(&db, 1);
@@ -375,7 +375,7 @@ fn restore_refuses_parts_that_do_not_belong_together() {
 
 #[test]
 fn databases_of_one_backup_are_matched_by_name() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&QUICK);
     for (file, number) in [("bank.toml", 0), ("shop.toml", 1)] {
         site.list(file, "redis", &[("main", number)]);
@@ -397,7 +397,7 @@ fn databases_of_one_backup_are_matched_by_name() {
 
 #[test]
 fn killed_restore_leaves_refused_stores_and_is_repeated() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&QUICK);
     let db = site.db(BANK, &served);
     write(&db, 1);

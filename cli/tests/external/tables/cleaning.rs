@@ -6,13 +6,9 @@ use std::sync::mpsc::channel;
 
 use super::*;
 
-fn signal(child: &Child, name: &str) {
-    assert!(Command::new("kill").args(["-s", name, &child.id().to_string()]).status().unwrap().success());
-}
-
 #[test]
 fn single_passes_remove_versions_and_let_the_sequencer_prune() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&QUICK);
     // An unnamed store, which the file has to give a name.
     let db = Db::new(site.store(0), served.connect());
@@ -32,7 +28,7 @@ fn single_passes_remove_versions_and_let_the_sequencer_prune() {
 
 #[test]
 fn cleaner_survives_outages_and_ends_at_a_mismatch() {
-    let Some(mut site) = Site::start() else { return };
+    let mut site = Site::start();
     let socket = site.path("sequencer");
     let settings = [&QUICK[..], &["--unix", socket.to_str().unwrap()]].concat();
     let served = Served::start(&settings);
@@ -63,7 +59,7 @@ fn cleaner_survives_outages_and_ends_at_a_mismatch() {
 
     let mut second = site.spawn(&line);
     assert!(BufReader::new(second.stdout.as_mut().unwrap()).lines().next().is_some());
-    signal(&second, "TERM");
+    signal(second.id(), Signal::TERM).unwrap();
     assert_eq!(second.wait().unwrap().code(), Some(0));
 
     drop(served);
@@ -75,7 +71,7 @@ fn cleaner_survives_outages_and_ends_at_a_mismatch() {
 
 #[test]
 fn signal_ends_a_pass_without_a_report_to_the_sequencer() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&QUICK);
     let db = site.db(BANK, &served);
     db.run(|tx| (0..1_000u32).try_for_each(|key| tx.put(&tables()[0], &key.to_be_bytes(), b"1"))).unwrap();
@@ -83,7 +79,9 @@ fn signal_ends_a_pass_without_a_report_to_the_sequencer() {
     let cleaner = Mutex::new(cleaner);
     site.proxy(move || {
         let pid = cleaner.lock().unwrap().recv();
-        pid.into_iter().for_each(|pid| drop(Command::new("kill").args(["-s", "INT", &pid.to_string()]).status()));
+        if let Ok(pid) = pid {
+            let _ = signal(pid, Signal::INT);
+        }
     });
     site.list("bank.toml", "proxy", BANK);
     let cleaner = site.spawn(&format!("clean --once --stores bank.toml --addr {}", served.address));
@@ -95,7 +93,7 @@ fn signal_ends_a_pass_without_a_report_to_the_sequencer() {
 
 #[test]
 fn embedded_database_is_cleaned_and_never_created() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     site.run("clean --once --data bank").fails(1, "there is no embedded database in bank");
     assert!(!site.path("bank").exists());
     write(&Db::open(site.path("bank")).unwrap(), 1);

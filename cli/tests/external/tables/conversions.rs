@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn conversion_needs_confirmation_and_frees_pruning() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&QUICK);
     site.list("bank.toml", "redis", BANK);
     let run = |line: &str| site.run(&format!("{line} --stores bank.toml --addr {}", served.address));

@@ -47,7 +47,7 @@ fn commands_change_the_tables_of_a_running_server() {
 
 #[test]
 fn backup_has_the_moments_before_and_after_a_drop() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let open = |name: &str| Db::open(site.path(name)).unwrap();
     site.run("init --data shop").ok();
     let db = open("shop");
@@ -155,7 +155,7 @@ fn removing_a_consumer_keeps_a_follower_of_the_same_name() {
 /// Only one store has the drop. The rows of the other store must not come back, least of all as the new kind.
 #[test]
 fn salvage_leaves_out_the_rows_of_a_dropped_table() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&STEADY);
     let (db, _) = bank(&site, &served);
     write(&db, 1);
@@ -177,7 +177,7 @@ fn salvage_leaves_out_the_rows_of_a_dropped_table() {
 
 #[test]
 fn salvaged_values_of_an_emptied_table_are_deleted_on_expiry() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&STEADY);
     let (db, _) = bank(&site, &served);
     let codes = db.table("codes");
@@ -218,7 +218,7 @@ fn import_refuses_the_tables_of_the_database_itself() {
 
 #[test]
 fn put_back_names_a_way_out_for_a_key_that_no_longer_fits() {
-    let Some(server) = start_postgres("fsync=on") else { return };
+    let server = start_postgres("fsync=on");
     let home = tempfile::tempdir().unwrap();
     let address = postgres::address(&server, postgres::USER);
     std::fs::write(home.path().join("stores.toml"), format!("rome = {address:?}\n")).unwrap();

@@ -39,7 +39,7 @@ fn holder(served: &Served, name: &str) -> Value {
 
 #[test]
 fn follow_prints_whole_transactions_and_exact_bytes() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&STEADY);
     let (db, at) = bank(&site, &served);
     let at = format!("{at} --holder audit");
@@ -68,7 +68,7 @@ fn follow_prints_whole_transactions_and_exact_bytes() {
 
 #[test]
 fn closed_pipe_and_kill_lose_nothing() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&STEADY);
     let (db, at) = bank(&site, &served);
     let at = format!("{at} --holder audit");
@@ -98,7 +98,7 @@ fn closed_pipe_and_kill_lose_nothing() {
 
 #[test]
 fn consumer_resumes_at_its_position_or_is_too_late() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&WITHOUT_HISTORY);
     let (db, at) = bank(&site, &served);
     let held = format!("{at} --holder audit --manual-ack");
@@ -129,7 +129,7 @@ fn consumer_resumes_at_its_position_or_is_too_late() {
 
 #[test]
 fn holders_and_feeds_are_changed_only_with_yes() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&STEADY);
     served.run("feed ls").prints(0, "no feed");
     let (db, at) = bank(&site, &served);

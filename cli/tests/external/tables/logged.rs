@@ -32,7 +32,7 @@ pub fn copy_first_store(site: &Site, to: &str) {
 
 #[test]
 fn init_is_repeatable_and_refuses_direct_data() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&STEADY);
     let (db, at) = bank(&site, &served);
     write(&db, 1);
@@ -113,7 +113,7 @@ fn missing_log_is_named_and_not_replaced() {
 
 #[test]
 fn long_key_stops_a_restore_only_while_it_has_a_value() {
-    let Some(server) = start_postgres("fsync=on") else { return };
+    let server = start_postgres("fsync=on");
     let home = tempfile::tempdir().unwrap();
     let address = postgres::address(&server, postgres::USER);
     std::fs::write(home.path().join("bank.toml"), format!("rome = {address:?}\n")).unwrap();
@@ -139,7 +139,7 @@ fn long_key_stops_a_restore_only_while_it_has_a_value() {
 
 #[test]
 fn wiped_postgres_table_is_named_and_restored() {
-    let Some(server) = start_postgres("fsync=on") else { return };
+    let server = start_postgres("fsync=on");
     let directory = tempfile::tempdir().unwrap();
     let sql = |statement| postgres::query(&server, statement);
     let address = postgres::address(&server, postgres::USER);
@@ -178,7 +178,7 @@ fn wiped_postgres_table_is_named_and_restored() {
 
 #[test]
 fn replica_that_does_not_confirm_is_shown_with_the_remedy() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&[&STEADY[..], &["--feed-strict-replicas"]].concat());
     let (db, at) = bank(&site, &served);
     served.run("feed set-replicas rome 1 --yes").prints(0, "");
@@ -197,7 +197,7 @@ fn replica_that_does_not_confirm_is_shown_with_the_remedy() {
 
 #[test]
 fn verify_names_the_store_that_needs_an_operator() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&STEADY);
     let (db, at) = bank(&site, &served);
     write(&db, 1);
@@ -230,7 +230,7 @@ fn verify_names_the_store_that_needs_an_operator() {
 
 #[test]
 fn verify_tells_an_older_store_from_an_older_sequencer() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&STEADY);
     let (db, _) = bank(&site, &served);
     copy_first_store(&site, "4");
@@ -257,7 +257,7 @@ fn verify_tells_an_older_store_from_an_older_sequencer() {
 
 #[test]
 fn verify_finds_partitions_that_are_behind_missing_or_foreign() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&STEADY);
     let (db, at) = bank(&site, &served);
     let verify = |code, advice| {
@@ -296,7 +296,7 @@ fn verify_finds_partitions_that_are_behind_missing_or_foreign() {
 
 #[test]
 fn verify_warns_of_a_filling_tail_and_clean_releases_it() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&["--conflict-index-mb", "4", "--feed-tail-mb", "2", "--feed-strict-replicas"]);
     let (db, at) = bank(&site, &served);
     // The store has no replica, so it can release nothing.
@@ -312,7 +312,7 @@ fn verify_warns_of_a_filling_tail_and_clean_releases_it() {
 
 #[test]
 fn status_clean_and_attach_know_a_logged_database() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&STEADY);
     let (db, at) = bank(&site, &served);
     (1..4).for_each(|round| write(&db, round));

@@ -104,7 +104,7 @@ impl Member {
 
 #[test]
 fn members_create_one_cluster_and_a_wiped_one_rejoins() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let cluster = Cluster::set_up(site, 3);
     let (mut third, mut first) = (cluster.start(2), cluster.start(0));
     first.wait_for_log(&format!("{} is not running", cluster.sequencer(1)));
@@ -162,7 +162,7 @@ fn serve(site: &Site, flags: &str) -> Served {
 
 #[test]
 fn moved_database_becomes_a_cluster_and_keeps_its_consumers() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let cluster = Cluster::set_up(site, 2);
     let follow = |address: &str, options| {
         let holder = seriatim_kv::StoreName::new("mailer").ok();
@@ -200,7 +200,7 @@ fn moved_database_becomes_a_cluster_and_keeps_its_consumers() {
 
 #[test]
 fn single_process_is_backed_up_and_restored_as_a_cluster() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     site.list("single.toml", "redis", &[("old", 1)]);
     serve(&site, "--stores single.toml --data single").run("tables put accounts alice 100").prints(0, "committed");
     let without_log = "serve --listen 127.0.0.1:0 --stores single.toml --data other";
@@ -227,7 +227,7 @@ fn single_process_is_backed_up_and_restored_as_a_cluster() {
 
 #[test]
 fn repeated_setup_renews_only_the_certificate() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let cluster = Cluster::set_up(site, 1);
     let member_file = || fs::read_to_string(cluster.site.path("keys/machine/member.pem")).unwrap();
     let before = member_file();

@@ -8,7 +8,7 @@ fn registered(served: &Served) -> Vec<String> {
 
 #[test]
 fn status_shows_records_and_kinds_and_writes_nothing() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&QUICK);
     let status = |stores: List<'_>| {
         site.list("bank.toml", "redis", stores);
@@ -29,7 +29,7 @@ fn status_shows_records_and_kinds_and_writes_nothing() {
 
 #[test]
 fn empty_stores_are_neither_cleaned_nor_backed_up() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&QUICK);
     site.list("bank.toml", "redis", BANK);
     for command in ["clean --once", "backup --to copy"] {
@@ -40,7 +40,7 @@ fn empty_stores_are_neither_cleaned_nor_backed_up() {
 
 #[test]
 fn attach_overrides_a_mismatch_only_when_confirmed() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&QUICK);
     write(&site.db(BANK, &served), 1);
     let (before, original) = (contents(&site.db(BANK, &served)), registered(&served));
@@ -69,7 +69,7 @@ fn attach_overrides_a_mismatch_only_when_confirmed() {
 
 #[test]
 fn status_cuts_nothing_off_a_damaged_embedded_store() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let (mark, journal) = (site.path("bank/store/synced"), site.path("bank/store/0.jnl"));
     let db = Db::open(site.path("bank")).unwrap();
     let stale_mark = std::fs::read(&mark).unwrap();
@@ -86,7 +86,7 @@ fn status_cuts_nothing_off_a_damaged_embedded_store() {
 
 #[test]
 fn embedded_store_is_attached_to_a_new_log() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let open = || Db::open(site.path("bank"));
     write(&open().unwrap(), 1);
     let before = contents(&open().unwrap());

@@ -21,7 +21,7 @@ pub fn last(ended: Ended) -> Value {
 
 #[test]
 fn store_is_added_and_removed_while_a_program_follows() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&STEADY);
     let (lacking, at) = bank(&site, &served);
     let db = Db::from_stores_file(site.path("bank.toml"), Durability::Sync, served.connect()).unwrap();
@@ -59,7 +59,7 @@ fn store_is_added_and_removed_while_a_program_follows() {
 
 #[test]
 fn dry_run_of_a_move_finds_a_lost_partition() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&STEADY);
     let (_, at) = bank(&site, &served);
     site.list("bank.toml", "redis", ALL);
@@ -69,7 +69,7 @@ fn dry_run_of_a_move_finds_a_lost_partition() {
 
 #[test]
 fn killed_move_leaves_the_database_whole_and_goes_on() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&STEADY);
     let (_, at) = bank(&site, &served);
     let (db, model) = (site.db(ALL, &served), Db::in_memory().unwrap());

@@ -15,7 +15,7 @@ fn tables_in(home: &std::path::Path, line: &str) -> Command {
 
 #[test]
 fn server_outlasts_a_wiped_store_and_heals_a_partition() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let sequencer = Served::start(&STEADY);
     let (db, at) = logged::bank(&site, &sequencer);
     write(&db, 1);
@@ -41,7 +41,7 @@ fn server_outlasts_a_wiped_store_and_heals_a_partition() {
 
 #[test]
 fn only_store_at_a_new_address_is_no_new_database() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let serve_at = |number| {
         site.list("only.toml", "redis", &[("only", number)]);
         let line = "serve --data data --stores only.toml --conflict-index-mb 4";
@@ -60,7 +60,7 @@ fn only_store_at_a_new_address_is_no_new_database() {
 
 #[test]
 fn database_that_a_new_address_has_created_is_taken_back() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let sequencer = Served::start(&STEADY);
     let at = format!("--stores only.toml --addr {}", sequencer.address);
     site.list("only.toml", "redis", &[("only", 1)]);
@@ -89,7 +89,7 @@ fn database_that_a_new_address_has_created_is_taken_back() {
 
 #[test]
 fn first_layout_waits_for_old_readers_unless_there_are_none() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let sequencer = Served::start(&["--conflict-index-mb", "4", "--snapshot-age-secs", "86400"]);
     let at = format!("--stores bank.toml --addr {}", sequencer.address);
     site.list("bank.toml", "redis", BANK);

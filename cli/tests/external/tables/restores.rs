@@ -67,7 +67,7 @@ fn assert_goes_on(site: &Site, served: &Served, before: &BTreeMap<(String, Vec<u
 
 #[test]
 fn restored_cluster_takes_its_stores_and_consumers_back() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let leader = founder(tempfile::tempdir().unwrap());
     let (others, (db, _)) = (followers(&leader), bank(&site, &leader));
     commit_round(&site, &leader, 1);
@@ -83,7 +83,7 @@ fn restored_cluster_takes_its_stores_and_consumers_back() {
 
 #[test]
 fn second_restore_from_one_archive_goes_back_further() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let mut served = member(tempfile::tempdir().unwrap(), &[]);
     let (db, _) = bank(&site, &served);
     let mut points = Vec::new();
@@ -118,7 +118,7 @@ fn second_restore_from_one_archive_goes_back_further() {
 /// The survivor has a commit that no other member got, and they gave its number to an entry.
 #[test]
 fn forced_cluster_forks_before_its_doubtful_commits() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let leader = founder(tempfile::tempdir().unwrap());
     let (others, (db, _)) = (followers(&leader), bank(&site, &leader));
     commit_round(&site, &leader, 1);
@@ -145,7 +145,7 @@ fn forced_cluster_forks_before_its_doubtful_commits() {
 
 #[test]
 fn wiped_store_gives_errors_and_no_empty_rows() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&STEADY);
     let (db, at) = bank(&site, &served);
     commit_round(&site, &served, 1);

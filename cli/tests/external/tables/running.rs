@@ -92,7 +92,7 @@ fn direct_database_is_refused_with_the_way_that_works() {
 
 #[test]
 fn stores_change_through_a_server_that_has_their_addresses() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     site.list("bank.toml", "redis", &BANK[..1]);
     let sequencer = Served::start(&STEADY);
     let at = format!("--stores bank.toml --addr {}", sequencer.address);
@@ -111,7 +111,7 @@ fn stores_change_through_a_server_that_has_their_addresses() {
 
 #[test]
 fn database_moves_to_stores_under_a_writer_and_a_consumer() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     site.run("init --data data --partitions 4").ok();
     let served = serve(&site.directory);
     let move_with =
@@ -171,7 +171,7 @@ fn database_moves_to_stores_under_a_writer_and_a_consumer() {
 
 #[test]
 fn copy_of_a_moved_directory_leaves_the_stores_alone() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     site.run("init --data data --partitions 1").ok();
     site.list("bank.toml", "redis", &BANK[..1]);
     let served = serve(&site.directory);
@@ -206,7 +206,7 @@ fn refused_start(site: &Site, flags: &str) -> Ended {
 
 #[test]
 fn copy_of_a_built_in_sequencer_serves_only_once_declared() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     site.list("bank.toml", "redis", &BANK[..1]);
     let serve = |data| {
         let line = format!("tables serve --data {data} --stores bank.toml --conflict-index-mb 4");
@@ -224,7 +224,7 @@ fn copy_of_a_built_in_sequencer_serves_only_once_declared() {
 
 #[test]
 fn killed_move_to_stores_leaves_a_directory_that_serves() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     site.run("init --data data --partitions 2").ok();
     site.list("bank.toml", "proxy", BANK);
     // The requests that the server may still send to Redis before all of them hang.

@@ -14,7 +14,7 @@ fn restored(site: &Site) -> BTreeMap<(String, Vec<u8>), Vec<u8>> {
 
 #[test]
 fn stores_of_a_lost_sequencer_become_a_database() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&STEADY);
     let (db, _) = bank(&site, &served);
     (1..=3).for_each(|round| write(&db, round));
@@ -33,7 +33,7 @@ fn stores_of_a_lost_sequencer_become_a_database() {
 
 #[test]
 fn partial_commits_and_lost_partitions_are_named() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&STEADY);
     let (db, _) = bank(&site, &served);
     write(&db, 1);
@@ -64,7 +64,7 @@ fn partial_commits_and_lost_partitions_are_named() {
 
 #[test]
 fn embedded_store_without_its_log_becomes_a_database() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     site.run("init --data bank").ok();
     let db = Db::open(site.path("bank")).unwrap();
     (1..=3).for_each(|round| write(&db, round));
@@ -79,7 +79,7 @@ fn embedded_store_without_its_log_becomes_a_database() {
 
 #[test]
 fn database_that_has_half_moved_to_stores_is_salvaged_whole() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     site.run("init --data bank --partitions 2").ok();
     let db = Db::open(site.path("bank")).unwrap();
     write(&db, 1);
@@ -106,7 +106,7 @@ fn database_that_has_half_moved_to_stores_is_salvaged_whole() {
 
 #[test]
 fn journal_of_a_finished_restore_costs_no_later_commit() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     site.run("init --data original --partitions 1").ok();
     site.run("backup --data original --to backup --keep 1d").prints(0, "");
     site.run("restore backup --to bank").ok();

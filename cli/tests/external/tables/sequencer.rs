@@ -81,7 +81,7 @@ fn only_an_operators_transaction_survives_a_kill() {
 
 #[test]
 fn built_in_sequencer_gets_no_second_database() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     site.list("bank.toml", "redis", BANK);
     let served = Served::tables(&mut command("tables serve --dev --conflict-index-mb 4"));
     site.run(&format!("init --stores bank.toml --addr {}", served.address))
@@ -91,7 +91,7 @@ fn built_in_sequencer_gets_no_second_database() {
 
 #[test]
 fn commands_follow_the_leader_through_a_table_server() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let member = ["--admin", "off", "--conflict-index-mb", "4", "--peers", "127.0.0.1:0"];
     let first = Served::start(&[&member[..], &["--cluster-init"]].concat());
     let second = Served::start(&[&member[..], &["--join", &first.address]].concat());

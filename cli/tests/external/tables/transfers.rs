@@ -40,7 +40,7 @@ fn numbered(count: usize, value_bytes: usize) -> String {
 
 #[test]
 fn export_then_import_gives_equal_tables_for_any_bytes() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&STEADY);
     let db = site.db(BANK, &served);
     site.list("bank.toml", "redis", BANK);
@@ -174,7 +174,7 @@ fn import_reports_a_total_and_takes_the_flags_it_names() {
 
 #[test]
 fn import_resolves_nothing_silently_and_checks_first() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&STEADY);
     let import = |text: &str, flags: &str| {
         fs::write(site.path("in.csv"), format!("key,value\n{text}")).unwrap();
@@ -212,7 +212,7 @@ fn import_resolves_nothing_silently_and_checks_first() {
 
 #[test]
 fn import_waits_for_a_full_tail_and_survives_a_kill() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&["--conflict-index-mb", "4", "--feed-tail-mb", "2", "--feed-strict-replicas"]);
     let (db, at) = logged::bank(&site, &served);
     // The store has no replica, so it can release nothing.
@@ -235,7 +235,7 @@ fn import_waits_for_a_full_tail_and_survives_a_kill() {
 
 #[test]
 fn import_finds_changes_on_both_sides_afterwards() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&STEADY);
     let (db, at) = logged::bank(&site, &served);
     site.list("bank.toml", "proxy", BANK);
@@ -259,7 +259,7 @@ fn import_finds_changes_on_both_sides_afterwards() {
 
 #[test]
 fn kept_value_that_expires_excuses_no_other_difference() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&STEADY);
     let (db, at) = logged::bank(&site, &served);
     site.list("bank.toml", "proxy", BANK);
@@ -276,7 +276,7 @@ fn kept_value_that_expires_excuses_no_other_difference() {
 
 #[test]
 fn export_outlasts_cleaning_and_appears_only_when_complete() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&QUICK);
     let db = site.db(BANK, &served);
     (1..=2).for_each(|round| write(&db, round));
@@ -315,7 +315,7 @@ fn export_outlasts_cleaning_and_appears_only_when_complete() {
 
 #[test]
 fn export_keeps_no_file_if_a_second_read_differs() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&STEADY);
     let put = site.db(&BANK[..1], &served).run_with(Default::default(), |tx| tx.put(&Table::new("t"), b"k", b"right"));
     let (version, partial) = (put.unwrap().tx, site.path("out.partial"));
@@ -332,7 +332,7 @@ fn export_keeps_no_file_if_a_second_read_differs() {
 
 #[test]
 fn import_reads_the_redis_that_holds_the_store() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&STEADY);
     let (db, at) = logged::bank(&site, &served);
     let script = "local call = redis.call
@@ -354,18 +354,18 @@ fn import_reads_the_redis_that_holds_the_store() {
     assert_eq!((&report["rows"], report["skipped"].as_object().unwrap().len()), (&1505.into(), 2));
     assert!(report["skipped"]["a store's own"]["count"].as_u64() > Some(0));
     assert_eq!(rows(&db, "all")[..3], ["u1:e=other", r"u[1]:a=\xff\x00", "u[1]:b/age=7"]);
-    if site.redis.run(&["HEXPIRE", "u[1]:b", "999", "FIELDS", "1", "age"]).is_ok() {
-        import("some --match *:b").fails(1, r#"a time to live for 1 key, "u[1]:b""#);
-        import("some --match *:b --expiring-keys skip").ok();
-        assert_eq!(rows(&db, "some"), ["u[1]:b={'name':'Bo'}"]);
-    }
+    let expiring = site.redis.run(&["HEXPIRE", "u[1]:b", "999", "FIELDS", "1", "age"]);
+    expiring.expect("this test needs HEXPIRE: install Valkey 9 or Redis 7.4, and name it in SERIATIM_REDIS_SERVER");
+    import("some --match *:b").fails(1, r#"a time to live for 1 key, "u[1]:b""#);
+    import("some --match *:b --expiring-keys skip").ok();
+    assert_eq!(rows(&db, "some"), ["u[1]:b={'name':'Bo'}"]);
     site.redis.run(&["SET", "wide/7", "7"]).unwrap();
     import("x --match wide* --field-separator /").fails(1, r#"repeats 1 key, "wide/7""#);
 }
 
 #[test]
 fn key_that_expires_during_an_import_is_no_change() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&STEADY);
     let (db, at) = logged::bank(&site, &served);
     site.list("bank.toml", "proxy", BANK);
@@ -383,7 +383,7 @@ fn key_that_expires_during_an_import_is_no_change() {
 
 #[test]
 fn import_reads_a_postgres_query() {
-    let Some(server) = start_postgres("fsync=off") else { return };
+    let server = start_postgres("fsync=off");
     let directory = tempfile::tempdir().unwrap();
     let run = |line: &str, more: &[&str]| Ended::after(command(line).args(more).current_dir(&directory));
     run("tables init --data db", &[]).prints(0, "created");

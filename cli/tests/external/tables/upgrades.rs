@@ -8,7 +8,7 @@ use super::*;
 
 #[test]
 fn upgrade_needs_confirmation_and_finishes_a_fenced_store() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let served = Served::start(&STEADY);
     site.list("bank.toml", "redis", BANK);
     let run = |line: &str| site.run(&format!("{line} --stores bank.toml --addr {}", served.address));

@@ -14,7 +14,7 @@ use seriatim_kv::{Durability, RedisStore};
 
 use super::partitions::{BRIEFLY, PATIENTLY, counts, replicated_redis};
 use super::{assert_doubtful, assert_refused};
-use crate::partitions::{create, entry, header};
+use crate::shared::partitions::{create, entry, header};
 use crate::support::postgres::Server;
 use crate::support::redis::RedisServer;
 
@@ -56,17 +56,22 @@ impl Disguised {
     }
 }
 
-/// The server of a logged store, which syncs each second. `None` without `WAITAOF`.
-fn syncing_each_second() -> Option<RedisServer> {
-    let server = Redis::has_waitaof().then(|| RedisServer::with(Redis::EVERY_SECOND))??;
+/// The server of a logged store, which syncs each second.
+fn syncing_each_second() -> RedisServer {
+    assert!(
+        Redis::has_waitaof(),
+        "this test needs WAITAOF: install Valkey or Redis 7.2, and name it in {}",
+        Redis::VARIABLE
+    );
+    let server = RedisServer::with(Redis::EVERY_SECOND);
     create(&server.store());
-    Some(server)
+    server
 }
 
 /// A sync may have begun just before a write, and then the next begins a second later.
 #[test]
 fn redis_confirms_a_write_only_after_its_next_sync() {
-    let Some(server) = syncing_each_second() else { return };
+    let server = syncing_each_second();
     let store = RedisStore::connect(&server.address(), Sync).unwrap();
     store.apply(&entry(1)).unwrap();
     let written = Instant::now();
@@ -76,7 +81,7 @@ fn redis_confirms_a_write_only_after_its_next_sync() {
 
 #[test]
 fn routine_confirmation_proves_the_write_of_the_last_one() {
-    let Some(server) = syncing_each_second() else { return };
+    let server = syncing_each_second();
     let store = RedisStore::connect(&server.address(), Sync).unwrap();
     let confirm = |is_closing: bool| store.confirm_routinely(&[0], 0, &|| BRIEFLY, &|| is_closing).map(|it| it.headers);
     assert_refused(confirm(true), "closing");
@@ -93,7 +98,7 @@ fn routine_confirmation_proves_the_write_of_the_last_one() {
 
 #[test]
 fn redis_confirms_nothing_while_a_sync_fails_or_runs() {
-    let Some(server) = syncing_each_second() else { return };
+    let server = syncing_each_second();
     let disguised = Disguised::of(&server);
     let store = disguised.store(Sync);
     disguised.replace(Some(["aof_last_write_status:ok", "aof_last_write_status:er"]));
@@ -104,7 +109,7 @@ fn redis_confirms_nothing_while_a_sync_fails_or_runs() {
 
 #[test]
 fn redis_that_hides_its_replicas_is_served_if_volatile() {
-    let Some(server) = RedisServer::with(Redis::SYNCED) else { return };
+    let server = RedisServer::with(Redis::SYNCED);
     let disguised = Disguised::of(&server);
     let [strict, lenient] = [Sync, Process].map(|durability| disguised.store(durability));
     assert_eq!([strict.risk(), lenient.risk()], [None, None]);
@@ -121,7 +126,7 @@ fn redis_that_hides_its_replicas_is_served_if_volatile() {
 fn redis_without_wait_confirms_by_its_replicas_offsets() {
     let directory = tempfile::tempdir().unwrap();
     let settings = "--rename-command WAIT hidden --rename-command CONFIG hidden2";
-    let Some(nodes) = replicated_redis(&directory, settings) else { return };
+    let nodes = replicated_redis(&directory, settings);
     let store = RedisStore::connect(&nodes.address(), Process).unwrap();
     assert!(store.risk().unwrap().contains("has no append-only file"));
     assert_eq!(counts(create(&store), 0, PATIENTLY), (1, 1));
@@ -130,7 +135,6 @@ fn redis_without_wait_confirms_by_its_replicas_offsets() {
     assert!(store.why_unconfirmed().unwrap().contains("is connected, but has not received the write"));
 }
 
-#[cfg(feature = "embedded")]
 #[test]
 fn move_refused_for_a_replica_names_cause_and_way_out() {
     use std::ops::ControlFlow;
@@ -142,7 +146,7 @@ fn move_refused_for_a_replica_names_cause_and_way_out() {
     use crate::support::serving::embedded;
     use crate::support::{name, warnings_of};
 
-    let (Some(source), Some(destination)) = (RedisServer::start(), RedisServer::with(Redis::SYNCED)) else { return };
+    let (source, destination) = (RedisServer::start(), RedisServer::with(Redis::SYNCED));
     let (disguised, sequencer) = (Disguised::of(&destination), embedded());
     let first = Db::sharded([(name("a"), source.store())], sequencer.clone());
     let feed = first.init_logged_with(2).unwrap().feed.unwrap();
@@ -206,7 +210,7 @@ fn stream_log(server: &Server, name: &str, report: impl Fn(u64) -> [u64; 3] + Se
 
 #[test]
 fn postgres_waits_for_synchronous_receiver_not_archiver() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     let role = server.new_role();
     server.run(&format!("GRANT pg_read_all_stats TO {role}"));
     let store = server.store(&role);

@@ -1,22 +1,21 @@
 //! Redis as teams run it: shared under prefixes, without `CONFIG`, with TLS, in a cluster, and under Sentinels.
 
 use std::os::unix::net::UnixStream;
-use std::process::Command;
 use std::time::Duration;
 use std::{fs, thread};
 
-use seriatim_kit::{
-    Certificates, GroupPlan, Link, Port, Proxy, Redis, RedisGroup, Unit, Way, installed, until, wait_until,
-};
+use seriatim_kit::{Certificates, GroupPlan, Link, Port, Proxy, Redis, RedisGroup, Unit, Way, until, wait_until};
 use seriatim_kv::Durability::{Process, Sync};
 use seriatim_kv::core::WritePointer;
 use seriatim_kv::store::partitions::{Layout, Partitions, Query, Reach, Read};
 use seriatim_kv::{RedisStore, Store, StoreError};
 
 use super::{assert_refused, connect, put, read};
-use crate::partitions::{self, create, entry, header, header_of, pointers, removal, step};
+use crate::shared::partitions::{self, create, entry, header, header_of, pointers, removal, step};
 use crate::support::redis::RedisServer;
 use crate::support::warnings_of;
+
+crate::on_any_redis!(logged_store_without_config_is_proved_by_waitaof);
 
 const BRIEFLY: Duration = Duration::from_millis(20);
 const PATIENTLY: Duration = Duration::from_secs(30);
@@ -33,10 +32,9 @@ fn newest(store: &RedisStore) -> u64 {
 }
 
 /// Each primary has one replica, and only a test starts a failover.
-fn group(directory: &tempfile::TempDir, shards: Option<usize>, tls: Option<&Certificates>) -> Option<RedisGroup> {
-    let program = installed(&Redis::program(), Redis::PROGRAM)?;
+fn group(directory: &tempfile::TempDir, shards: Option<usize>, tls: Option<&Certificates>) -> RedisGroup {
     let plan = GroupPlan { shards, replicas: 1, settings: "--hz 100", down_after_ms: 60_000, tls };
-    Some(RedisGroup::start(|| Ok(Command::new(&program)), directory.path(), plan).unwrap())
+    RedisGroup::start(|| Ok(Redis::command()), directory.path(), plan).unwrap()
 }
 
 fn with_prefix(address: &str, prefix: &str) -> RedisStore {
@@ -45,7 +43,7 @@ fn with_prefix(address: &str, prefix: &str) -> RedisStore {
 
 #[test]
 fn prefixes_share_a_server_and_touch_no_other_key() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     put(&server.store(), 7).unwrap();
     let stores = ["a", "a:"].map(|prefix| {
         server.run(&format!("ACL SETUSER {prefix} on >secret ~{prefix}{{* +@all"));
@@ -67,7 +65,7 @@ fn prefixes_share_a_server_and_touch_no_other_key() {
 
 #[test]
 fn earlier_address_with_unknown_option_warns_and_works() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     put(&server.store(), 1).unwrap();
     let address = format!("valkey://127.0.0.1:{}?prefix=app", server.listen());
     let warnings = warnings_of(|| assert_eq!(read(&RedisStore::connect(&address, Process).unwrap()).unwrap(), [1]));
@@ -75,10 +73,9 @@ fn earlier_address_with_unknown_option_warns_and_works() {
     connect(&address, Process).unwrap();
 }
 
-#[test]
 fn logged_store_without_config_is_proved_by_waitaof() {
     let settings = format!("{} --maxmemory-policy volatile-lru --rename-command CONFIG hidden", Redis::EVERY_SECOND);
-    let Some(server) = RedisServer::with(&settings) else { return };
+    let server = RedisServer::with(&settings);
     if !Redis::has_waitaof() {
         return assert_refused(connect(&server.address(), Sync), "From Redis 7.2 on, a logged database accepts it");
     }
@@ -96,7 +93,7 @@ fn logged_store_without_config_is_proved_by_waitaof() {
 
 #[test]
 fn newest_versions_take_one_command_for_each_partition() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let (store, rows) = (server.store(), Vec::from_iter((0..100u8).map(|row| [row])));
     let puts = |version| Vec::from_iter(rows.iter().map(|row| partitions::put(row, version, Some(b"value"))));
     create(&store).apply(&[step(0, 1, &puts(1), &[])]).unwrap();
@@ -122,7 +119,7 @@ fn newest_versions_take_one_command_for_each_partition() {
 #[test]
 fn single_word_before_the_host_is_the_password() {
     let port = Port::reserve().unwrap();
-    let Some(server) = RedisServer::with(&format!("--port {}", port.address().port())) else { return };
+    let server = RedisServer::with(&format!("--port {}", port.address().port()));
     let with = |word: &str| connect(&format!("redis://{word}@{}", port.address()), Process);
     with("anybody").unwrap();
     server.run("CONFIG SET requirepass hunter2");
@@ -141,7 +138,7 @@ fn single_word_suits_redis_5_without_a_password() {
             link.send(way, bytes)
         }
     }
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let socket = server.path("redis");
     let proxy = Proxy::routing(Unit::Bytes, move || Ok((UnixStream::connect(&socket)?, answer_as_redis_5))).unwrap();
     connect(&format!("redis://anybody@{}", proxy.address()), Process).unwrap();
@@ -151,13 +148,12 @@ fn single_word_suits_redis_5_without_a_password() {
 /// OpenSSL 1.0.2 has this preference by default.
 #[test]
 fn tls_1_2_server_may_prefer_sha_512() {
-    let Some(program) = installed(&Redis::program(), Redis::PROGRAM) else { return };
     let (certificates, port) = (Certificates::new().unwrap(), Port::reserve().unwrap());
     let directory = tempfile::tempdir().unwrap();
     let config = directory.path().join("openssl.cnf");
     let sections = "openssl_conf=init\n[init]\nssl_conf=ssl\n[ssl]\nsystem_default=own\n[own]\n";
     fs::write(&config, format!("{sections}SignatureAlgorithms=ECDSA+SHA512:ECDSA+SHA384\n")).unwrap();
-    let mut command = Command::new(program);
+    let mut command = Redis::command();
     command.env("OPENSSL_CONF", config);
     let settings = Redis::tls_settings(&certificates, port.address().port());
     let settings = format!("{settings} --tls-protocols TLSv1.2 --tls-prefer-server-ciphers yes");
@@ -168,7 +164,7 @@ fn tls_1_2_server_may_prefer_sha_512() {
 #[test]
 fn tls_refuses_a_wrong_authority_name_or_client() {
     let (certificates, port) = (Certificates::new().unwrap(), Port::reserve().unwrap());
-    let Some(server) = RedisServer::with(&Redis::tls_settings(&certificates, port.address().port())) else { return };
+    let server = RedisServer::with(&Redis::tls_settings(&certificates, port.address().port()));
     let right = format!("rediss://{}/1?{}", port.address(), Redis::tls_options(&certificates));
     let (direct, large) = (RedisStore::connect(&right, Process).unwrap(), vec![7; 1 << 20]);
     direct.put(b"large", WritePointer(1), Some(&large)).unwrap();
@@ -199,7 +195,7 @@ fn tls_refuses_a_wrong_authority_name_or_client() {
 #[test]
 fn cluster_keeps_partitions_through_moves_and_failovers() {
     let (directory, certificates) = (tempfile::tempdir().unwrap(), Certificates::new().unwrap());
-    let Some(mut cluster) = group(&directory, Some(3), Some(&certificates)) else { return };
+    let mut cluster = group(&directory, Some(3), Some(&certificates));
     partitions_spread_over_all_primaries(&cluster);
     migration_is_followed_and_not_confirmed(&cluster);
     super::redis_chunks::rows_are_read_while_their_chunks_move(&cluster);
@@ -342,7 +338,7 @@ fn each_shard_needs_its_own_replicas(cluster: &mut RedisGroup) {
 #[test]
 fn sentinels_lead_to_the_primary_of_the_moment() {
     let (directory, certificates) = (tempfile::tempdir().unwrap(), Certificates::new().unwrap());
-    let Some(mut group) = group(&directory, None, Some(&certificates)) else { return };
+    let mut group = group(&directory, None, Some(&certificates));
     let address = group.address();
     assert_refused(connect(&address.replace("/main", "/other"), Process), "knows no primary named \"other\"");
     assert_refused(connect(&address.replace("sentinel_password", "client_name"), Process), "sentinel_password");
@@ -377,7 +373,7 @@ fn sentinels_lead_to_the_primary_of_the_moment() {
 fn lone_sentinel(primary: &RedisServer, directory: &tempfile::TempDir, port: &Port) -> Redis {
     let config = directory.path().join("sentinel.conf");
     fs::write(&config, "").unwrap();
-    let mut command = Command::new(installed(&Redis::program(), Redis::PROGRAM).unwrap());
+    let mut command = Redis::command();
     command.arg(config).arg("--sentinel");
     let sentinel = Redis::start(command, directory.path(), &format!("--port {}", port.address().port())).unwrap();
     sentinel.ask(&["SENTINEL", "MONITOR", "main", "127.0.0.1", &primary.listen().to_string(), "2"]).unwrap();
@@ -387,7 +383,7 @@ fn lone_sentinel(primary: &RedisServer, directory: &tempfile::TempDir, port: &Po
 /// The first Sentinel is cut off together with the deposed primary. With a history, a release asks for no replica.
 #[test]
 fn primary_without_a_replica_leads_to_the_next_sentinel() {
-    let (Some(deposed), Some(promoted)) = (RedisServer::start(), RedisServer::start()) else { return };
+    let (deposed, promoted) = (RedisServer::start(), RedisServer::start());
     create(&deposed.store()).apply(&[entry(1), entry(2)].concat()).unwrap();
     create(&promoted.store()).apply(&entry(1)).unwrap();
     let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());

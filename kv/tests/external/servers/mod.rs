@@ -1,52 +1,20 @@
 //! Stores on real servers that fill up, fail over, restart, hang, or are badly configured.
 
 mod confirmations;
-mod conformance;
 mod deployments;
 mod partitions;
 mod postgres;
 mod postgres_access;
 mod postgres_layout;
 mod postgres_tls;
-#[cfg(all(feature = "client", feature = "embedded"))]
 mod rebuilds;
 mod reconnects;
 mod redis;
 mod redis_chunks;
 mod traffic;
 
-use std::fmt::Debug;
-
-use seriatim_kv::core::WritePointer;
-use seriatim_kv::{AnyStore, Durability, PostgresStore, RedisStore, Store, StoreError};
-
-fn put(store: &impl Store, version: u64) -> Result<(), StoreError> {
-    store.put(b"row", WritePointer(version), Some(b"value"))
-}
-
-fn remove(store: &impl Store, version: u64) -> Result<(), StoreError> {
-    store.remove(b"row", WritePointer(version))
-}
-
-fn read(store: &impl Store) -> Result<Vec<u64>, StoreError> {
-    Ok(store.versions(b"row", WritePointer::MAX, 100)?.newest.iter().map(|version| version.pointer.0).collect())
-}
-
-fn connect(address: &str, durability: Durability) -> Result<(), StoreError> {
-    AnyStore::connect(address, durability).map(drop)
-}
-
-#[track_caller]
-fn assert_refused(result: Result<impl Debug, StoreError>, why: &str) {
-    let is_right = matches!(&result, Err(StoreError::Refused { source, .. }) if source.to_string().contains(why));
-    assert!(is_right, "not refused with {why:?}: {result:?}");
-}
-
-#[track_caller]
-fn assert_doubtful(result: Result<impl Debug, StoreError>, why: &str) {
-    let is_right = matches!(&result, Err(StoreError::Doubtful { source, .. }) if source.to_string().contains(why));
-    assert!(is_right, "not doubtful with {why:?}: {result:?}");
-}
+use crate::support::calls::{assert_doubtful, assert_refused, connect, put, read, remove};
+use seriatim_kv::{Durability, PostgresStore, RedisStore};
 
 #[test]
 fn errors_do_not_quote_passwords() {

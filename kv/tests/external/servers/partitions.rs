@@ -1,19 +1,25 @@
 //! Logged stores on real servers: lost keys, full memory, missing rights, replicas and failovers.
 
-use std::process::Command;
 use std::time::Duration;
 
-use seriatim_kit::{Redis, Replicated, installed, wait_until};
+use seriatim_kit::{Redis, Replicated, wait_until};
 use seriatim_kv::Durability::{Process, Sync};
 use seriatim_kv::core::WritePointer;
 use seriatim_kv::store::partitions::{Header, Layout, Partitions, Query, Reach, Read, Step};
 use seriatim_kv::{PostgresStore, RedisStore, Store};
 
 use super::{assert_doubtful, assert_refused, connect};
-use crate::partitions::{self, create, create_in, entry, header, header_of, pointers, put, removal, step};
+use crate::shared::partitions::{self, create, create_in, entry, header, header_of, pointers, put, removal, step};
 use crate::support::documented;
 use crate::support::postgres::Server;
 use crate::support::redis::{RedisServer, command};
+
+crate::on_any_redis!(
+    redis_confirms_only_what_a_failover_keeps,
+    redis_replica_that_may_not_sync_confirms_nothing,
+    syncing_each_second_needs_waitaof_and_a_logged_store,
+    documented_rights_suffice_and_fewer_tear_no_step
+);
 
 pub(super) const BRIEFLY: Duration = Duration::from_millis(20);
 pub(super) const PATIENTLY: Duration = Duration::from_secs(30);
@@ -46,25 +52,19 @@ fn fail_over<S: Store>(mut nodes: Replicated, connect: impl Fn(&str) -> S) {
     assert_eq!((counts(promoted, 1, BRIEFLY), pointers(promoted)), ((0, 0), vec![3, 2, 1]));
 }
 
-pub(super) fn replicated_redis(directory: &tempfile::TempDir, settings: &str) -> Option<Replicated> {
-    installed(&Redis::program(), Redis::PROGRAM)?;
-    Some(Replicated::redis(|| Ok(Command::new(Redis::program())), directory.path(), 1, settings).unwrap())
+pub(super) fn replicated_redis(directory: &tempfile::TempDir, settings: &str) -> Replicated {
+    Replicated::redis(|| Ok(Redis::command()), directory.path(), 1, settings).unwrap()
 }
 
-#[test]
 fn redis_confirms_only_what_a_failover_keeps() {
     let (directory, has_waitaof) = (tempfile::tempdir().unwrap(), Redis::has_waitaof());
-    let Some(nodes) = replicated_redis(&directory, if has_waitaof { Redis::EVERY_SECOND } else { Redis::SYNCED })
-    else {
-        return;
-    };
+    let nodes = replicated_redis(&directory, if has_waitaof { Redis::EVERY_SECOND } else { Redis::SYNCED });
     let option = if has_waitaof { "" } else { "?replica-appendfsync=always" };
     fail_over(nodes, |address| RedisStore::connect(&format!("{address}{option}"), Sync).unwrap());
 }
 
 #[test]
 fn postgres_confirms_only_what_a_failover_keeps() {
-    let Some(_) = Server::shared() else { return };
     let nodes = Replicated::postgres(1, "fsync=off", None).unwrap();
     fail_over(nodes, |address| PostgresStore::connect(address, Process).unwrap());
 }
@@ -80,24 +80,21 @@ fn confirm_with_twins(nodes: &Replicated, store: &impl Store) {
 
 #[test]
 fn redis_replicas_of_one_address_count_only_if_all_confirm() {
-    let (directory, program) = (tempfile::tempdir().unwrap(), Redis::program());
-    let Some(_) = installed(&program, Redis::PROGRAM) else { return };
-    let nodes = Replicated::redis(|| Ok(Command::new(&program)), directory.path(), 2, "--replica-announce-port 6379");
+    let directory = tempfile::tempdir().unwrap();
+    let nodes = Replicated::redis(|| Ok(Redis::command()), directory.path(), 2, "--replica-announce-port 6379");
     let nodes = nodes.unwrap();
     confirm_with_twins(&nodes, &RedisStore::connect(&nodes.address(), Process).unwrap());
 }
 
 #[test]
 fn standbys_of_one_name_count_only_if_all_confirm() {
-    let Some(_) = Server::shared() else { return };
     let nodes = Replicated::postgres(2, "fsync=off", None).unwrap();
     confirm_with_twins(&nodes, &PostgresStore::connect(&nodes.address(), Process).unwrap());
 }
 
 #[test]
 fn redis_confirms_nothing_across_a_change_of_its_history() {
-    // The setting is new in Redis 7.
-    let Ok(Some(server)) = RedisServer::try_with("--enable-debug-command yes") else { return };
+    let server = RedisServer::with("--enable-debug-command yes");
     let store = server.store();
     create(&store);
     std::thread::scope(|scope| {
@@ -109,10 +106,9 @@ fn redis_confirms_nothing_across_a_change_of_its_history() {
 
 #[test]
 fn redis_reader_needs_no_right_to_write() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     create(&server.store()).apply(&entry(1)).unwrap();
-    // Redis 6 has no rights to only read a key.
-    let Ok(()) = server.query("ACL SETUSER reader on >secret %R~rows %R~seriatim:* +@all -@write") else { return };
+    server.run("ACL SETUSER reader on >secret %R~rows %R~seriatim:* +@all -@write");
     let store = RedisStore::connect(&format!("{}?user=reader&pass=secret", server.address()), Process).unwrap();
     for _ in 0..2 {
         assert_eq!((store.manifest().unwrap().unwrap(), pointers(&store)), (b"manifest".to_vec(), vec![1]));
@@ -121,10 +117,9 @@ fn redis_reader_needs_no_right_to_write() {
     assert_refused(store.apply(&entry(2)), "perm");
 }
 
-#[test]
 fn redis_replica_that_may_not_sync_confirms_nothing() {
     let directory = tempfile::tempdir().unwrap();
-    let Some(nodes) = replicated_redis(&directory, Redis::SYNCED) else { return };
+    let nodes = replicated_redis(&directory, Redis::SYNCED);
     nodes.ask(1, "CONFIG SET appendonly no").unwrap();
     let [strict, lenient] =
         [Sync, Process].map(|durability| RedisStore::connect(&nodes.address(), durability).unwrap());
@@ -144,9 +139,8 @@ fn redis_replica_that_may_not_sync_confirms_nothing() {
     assert_eq!((counts(&mended, 0, PATIENTLY), mended.why_unconfirmed()), ((1, 1), None));
 }
 
-#[test]
 fn syncing_each_second_needs_waitaof_and_a_logged_store() {
-    let Some(server) = RedisServer::with(Redis::EVERY_SECOND) else { return };
+    let server = RedisServer::with(Redis::EVERY_SECOND);
     let in_database = |number: u8| format!("{}?db={number}", server.address());
     super::put(&RedisStore::connect(&in_database(1), Process).unwrap(), 1).unwrap();
     assert_refused(connect(&in_database(1), Sync), "seriatim tables convert");
@@ -168,7 +162,7 @@ fn syncing_each_second_needs_waitaof_and_a_logged_store() {
 
 #[test]
 fn redis_partition_without_one_of_its_keys_is_missing() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let store = server.store();
     create(&store).apply(&entry(1)).unwrap();
     for name in ["newest", "older", "index"] {
@@ -189,7 +183,7 @@ fn redis_partition_without_one_of_its_keys_is_missing() {
 
 #[test]
 fn full_redis_refuses_puts_and_runs_everything_else() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let store = server.store();
     create(&store).apply(&[entry(1), entry(2), entry(3)].concat()).unwrap();
     server.run("CONFIG SET maxmemory 1");
@@ -209,9 +203,8 @@ fn full_redis_refuses_puts_and_runs_everything_else() {
     assert_eq!(store.apply(&[step(5, 6, &[put(b"row", 2, None)], &[])]).unwrap(), [Some(undoing(6))]);
 }
 
-#[test]
 fn documented_rights_suffice_and_fewer_tear_no_step() {
-    let Some(server) = RedisServer::with(Redis::SYNCED) else { return };
+    let server = RedisServer::with(Redis::SYNCED);
     let right = |word: &str| match word {
         "WAITAOF" if !Redis::has_waitaof() => None,
         _ if word.starts_with(char::is_uppercase) => Some(format!("+{}", word.replace(' ', "|"))),
@@ -238,7 +231,7 @@ fn documented_rights_suffice_and_fewer_tear_no_step() {
 
 #[test]
 fn demoted_redis_serves_no_partition() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let stores = [(); 3].map(|()| server.store());
     create(&stores[0]);
     let _primary = super::redis::demote(&server);
@@ -252,7 +245,7 @@ fn demoted_redis_serves_no_partition() {
 #[test]
 fn redis_row_takes_at_most_twice_a_plain_key() {
     const ROWS: usize = 20_000;
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let (store, value) = (server.store(), [b'v'; 100]);
     let keys: Vec<_> = (0..ROWS).map(|number| format!("account:{number:08}")).collect();
     let bytes_of = |write: &dyn Fn(usize, &[String])| {
@@ -278,13 +271,12 @@ fn redis_row_takes_at_most_twice_a_plain_key() {
 /// The commands and statements are those of the release fbb9ef8.
 #[test]
 fn earlier_releases_fail_on_a_logged_server() {
-    if let Some(server) = RedisServer::start() {
-        create(&server.store());
-        for line in ["ZADD rows 0 row", "ZREM rows row", "ZRANGEBYLEX rows [a (z LIMIT 0 257"] {
-            assert_eq!(server.query::<()>(line).unwrap_err().code(), Some("WRONGTYPE"));
-        }
+    let server = RedisServer::start();
+    create(&server.store());
+    for line in ["ZADD rows 0 row", "ZREM rows row", "ZRANGEBYLEX rows [a (z LIMIT 0 257"] {
+        assert_eq!(server.query::<()>(line).unwrap_err().code(), Some("WRONGTYPE"));
     }
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let role = server.new_role();
     create(&server.store(&role));
     for statement in
@@ -297,7 +289,7 @@ fn earlier_releases_fail_on_a_logged_server() {
 
 #[test]
 fn wiped_postgres_has_no_partitions() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let role = server.new_role();
     let store = server.store(&role);
     for (layout, wipe) in [(Layout::Two, "TRUNCATE"), (Layout::One, "TRUNCATE"), (Layout::Two, "DROP TABLE")] {
@@ -309,14 +301,13 @@ fn wiped_postgres_has_no_partitions() {
 }
 
 /// The table is empty, but still refuses direct calls.
-#[cfg(feature = "embedded")]
 #[test]
 fn truncated_postgres_becomes_no_new_database() {
     use std::sync::Arc;
 
     use seriatim_engine::{Embedded, Options};
     use seriatim_kv::{Db, Mismatch};
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let (role, sequencer) = (server.new_role(), Arc::new(Embedded::in_memory(&Options::default()).unwrap()));
     let open = || Db::new(server.store(&role), Arc::clone(&sequencer));
     let running = open();
@@ -335,7 +326,7 @@ fn truncated_postgres_becomes_no_new_database() {
 /// A request that outlasts its time limit would do so at every attempt, and no later entry would be applied.
 #[test]
 fn postgres_gets_large_steps_in_requests_of_their_own() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let (role, value) = (server.new_role(), vec![0; 600 << 10]);
     let store = server.store(&role);
     let steps = [0, 1].map(|partition| Step { partition, ..step(0, 1, &[put(b"row", 1, Some(&value))], &[]) });
@@ -353,7 +344,7 @@ fn plans_from_a_small_table_do_not_scan_it_later() {
 }
 
 fn use_table_that_grows(layout: Layout) {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let role = server.new_role();
     let store = server.store(&role);
     create_in(&store, layout);
@@ -378,11 +369,11 @@ fn use_table_that_grows(layout: Layout) {
 
 #[test]
 fn partitions_work_behind_a_pooler() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     for case in [partitions::random_steps_match_the_model, partitions::concurrent_appliers_keep_reads_atomic] {
         for layout in [Layout::One, Layout::Two] {
             let role = server.new_role();
-            let Some(pooler) = server.pooler(&role) else { return };
+            let pooler = server.pooler(&role);
             partitions::LAYOUT.set(layout);
             case(pooler.store(&role));
         }
@@ -391,7 +382,7 @@ fn partitions_work_behind_a_pooler() {
 
 #[test]
 fn postgres_confirms_with_the_right_and_only_if_writable() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     let role = server.new_role();
     let store = server.store(&role);
     create(&store).apply(&entry(1)).unwrap();
@@ -419,7 +410,7 @@ fn postgres_confirms_with_the_right_and_only_if_writable() {
 /// The role's own function imitates a pooler that switches to another server after each transaction.
 #[test]
 fn postgres_confirms_nothing_across_a_change_of_server() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let role = server.new_role();
     let answer_with = |time: &str| {
         let function = format!("FUNCTION {role}.pg_postmaster_start_time() RETURNS timestamptz");
@@ -434,7 +425,6 @@ fn postgres_confirms_nothing_across_a_change_of_server() {
 }
 
 /// The creation must fail with this text, and leave both stores empty.
-#[cfg(feature = "embedded")]
 fn assert_not_created<S: Store>(stores: [S; 2], why: &str) {
     let sequencer = seriatim_engine::Embedded::in_memory(&Default::default()).unwrap();
     let db = seriatim_kv::Db::sharded(["a", "b"].map(crate::support::name).into_iter().zip(stores), sequencer);
@@ -443,10 +433,9 @@ fn assert_not_created<S: Store>(stores: [S; 2], why: &str) {
     assert!(refusal.contains(why), "{refusal}");
 }
 
-#[cfg(feature = "embedded")]
 #[test]
 fn redis_under_two_addresses_stays_empty() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let port = server.listen();
     let by_port = |db: u8| RedisStore::connect(&format!("redis://127.0.0.1:{port}/{db}"), Process).unwrap();
     assert_not_created([server.store(), by_port(0)], "the same store");
@@ -455,15 +444,14 @@ fn redis_under_two_addresses_stays_empty() {
     seriatim_kv::Db::sharded(stores, sequencer).init_logged().unwrap();
 }
 
-#[cfg(feature = "embedded")]
 #[test]
 fn postgres_listed_twice_or_not_owned_stays_empty() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let [role, other] = [(); 2].map(|()| server.new_role());
     drop(server.store(&other));
     let table = format!("{other}.seriatim_versions");
     server.run(&format!("ALTER TABLE {table} OWNER TO tester; GRANT ALL ON {table} TO {other}"));
     assert_not_created([server.store(&role), server.store(&other)], "store \"b\" refused");
-    let Some(pooler) = server.pooler(&role) else { return };
+    let pooler = server.pooler(&role);
     assert_not_created([server.store(&role), pooler.store(&role)], "the same store");
 }

@@ -23,7 +23,7 @@ fn stall_commit(server: &Server, role: &str) {
 
 #[test]
 fn standby_is_refused_until_it_is_promoted() {
-    let Some(old) = Server::start() else { return };
+    let old = Server::start();
     let single = old.store("tester");
     put(&single, 1).unwrap();
     let new = old.standby();
@@ -58,7 +58,7 @@ fn standby_is_refused_until_it_is_promoted() {
 
 #[test]
 fn read_only_role_keeps_its_connection() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let role = server.new_role();
     put(&server.store(&role), 1).unwrap();
     server.run(&format!("ALTER ROLE {role} SET default_transaction_read_only = on"));
@@ -71,13 +71,13 @@ fn read_only_role_keeps_its_connection() {
 
 #[test]
 fn schema_behind_a_pooler_is_chosen_as_documented() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let statement = documented("so choose the schema with").next().unwrap();
     for mode in ["transaction", "session"] {
         let (role, schema) = (server.new_role(), server.new_role());
         server.run(&format!("GRANT ALL ON SCHEMA {schema} TO {role}"));
         server.run(&format!("{} = {schema}", statement.replace('…', &role)));
-        let Some(pooler) = server.pooler_with(&role, &format!("pool_mode={mode}")) else { return };
+        let pooler = server.pooler_with(&role, &format!("pool_mode={mode}"));
         let store = pooler.store(&role);
         put(&store, 1).and(put(&store, 2)).and(remove(&store, 1)).unwrap();
         assert_eq!(read(&store).unwrap(), [2]);
@@ -87,9 +87,9 @@ fn schema_behind_a_pooler_is_chosen_as_documented() {
 
 #[test]
 fn session_pooling_works_and_statement_pooling_is_refused() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let role = server.new_role();
-    let Some(pooler) = server.pooler_with(&role, "pool_mode=session") else { return };
+    let pooler = server.pooler_with(&role, "pool_mode=session");
     let store = pooler.store(&role);
     server.run(&format!(
         "ALTER TABLE {role}.seriatim_versions ADD CHECK (version <> 3 AND current_setting('synchronous_commit') = 'on')"
@@ -98,13 +98,13 @@ fn session_pooling_works_and_statement_pooling_is_refused() {
     assert_refused(put(&store, 3), "check constraint");
     put(&store, 2).and(remove(&store, 1)).unwrap();
     assert_eq!(read(&store).unwrap(), [2]);
-    let pooler = server.pooler_with(&role, "pool_mode=statement").unwrap();
+    let pooler = server.pooler_with(&role, "pool_mode=statement");
     assert_refused(connect(&pooler.address(&role), Process), "statement pooling");
 }
 
 #[test]
 fn sync_refuses_fsync_off_and_unlogged_tables() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     let (address, observer) = (server.address("tester"), server.store("tester"));
     assert_refused(connect(&address, Sync), "fsync is off");
     assert_refused(connect(&address, Sync), "--accept-volatile");
@@ -123,7 +123,7 @@ fn sync_refuses_fsync_off_and_unlogged_tables() {
 
 #[test]
 fn failed_statement_is_refused_and_lost_commit_doubtful() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let role = server.new_role();
     let (direct, pooler) = (server.store(&role), server.pooler(&role));
     stall_commit(server, &role);
@@ -131,7 +131,7 @@ fn failed_statement_is_refused_and_lost_commit_doubtful() {
     let kill = format!(
         "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{role}' AND wait_event = 'PgSleep'"
     );
-    for store in pooler.iter().map(|pooler| pooler.store(&role)).chain([direct]) {
+    for store in [pooler.store(&role), direct] {
         assert_refused(put(&store, 2), "check constraint");
         thread::scope(|scope| {
             scope.spawn(|| assert_doubtful(put(&store, 1), "terminating connection"));
@@ -144,7 +144,7 @@ fn failed_statement_is_refused_and_lost_commit_doubtful() {
 
 #[test]
 fn write_that_no_standby_confirmed_is_doubtful() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     let pooler = server.pooler("tester");
     // This hides the server's warning from sessions that do not ask for it.
     server.set("client_min_messages", "error");
@@ -160,7 +160,7 @@ fn write_that_no_standby_confirmed_is_doubtful() {
     };
     // Sessions wait only once the checkpointer has loaded the setting.
     wait_until("writes wait for the standby", || interrupted("pg_terminate_backend", &|| put(&direct, 2)).is_err());
-    for store in pooler.iter().map(|pooler| pooler.store("tester")).chain([direct]) {
+    for store in [pooler.store("tester"), direct] {
         // The second write of each kind finds its work done.
         for write in [put, put, remove, remove] {
             assert_doubtful(interrupted("pg_cancel_backend", &|| write(&store, 1)), "no synchronous standby");
@@ -175,7 +175,7 @@ fn write_that_no_standby_confirmed_is_doubtful() {
 
 #[test]
 fn full_page_writes_off_is_warned_about() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     assert_eq!(warnings_of(|| server.store("tester")), "");
     server.set("full_page_writes", "off");
     assert!(warnings_of(|| server.store("tester")).contains("full_page_writes is off"));
@@ -183,10 +183,10 @@ fn full_page_writes_off_is_warned_about() {
 
 #[test]
 fn store_without_the_required_version_is_left_unchanged() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let role = server.new_role();
     let pooler = server.pooler(&role);
-    for store in [server.store(&role)].into_iter().chain(pooler.as_ref().map(|pooler| pooler.store(&role))) {
+    for store in [server.store(&role), pooler.store(&role)] {
         server.run(&format!("TRUNCATE {role}.seriatim_versions"));
         store.put(b"stamp", WritePointer(5), None).unwrap();
         assert!(store.require_version(b"stamp", WritePointer(6)));
@@ -205,7 +205,7 @@ fn store_without_the_required_version_is_left_unchanged() {
 
 #[test]
 fn direct_connection_prepares_its_statements() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let role = server.new_role();
     let store = server.store(&role);
     server.run(&format!(
@@ -216,7 +216,7 @@ fn direct_connection_prepares_its_statements() {
 }
 
 pub fn hang() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let role = server.new_role();
     let store = server.store(&role);
     stall_commit(server, &role);

@@ -11,19 +11,19 @@ use seriatim_kv::store::postgres::query_rows;
 use seriatim_kv::{AnyStore, PostgresStore, Store, StoreError};
 
 use super::{assert_refused, put, read};
-use crate::partitions::{create, entry, pointers, step};
+use crate::shared::partitions::{create, entry, pointers, step};
 use crate::support::postgres::Server;
 
 #[test]
 fn databases_share_a_server_by_schema() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let role = server.new_role();
     server.run(&format!("GRANT CREATE ON DATABASE postgres TO {role}"));
     let pooler = server.pooler(&role);
     let store = |server: &Server, options: &str| {
         PostgresStore::connect(&format!("{}?{options}", server.address(&role)), Process).unwrap()
     };
-    let (odd, behind) = (format!("schema={role}%20%22'A"), pooler.as_ref().unwrap_or(server));
+    let (odd, behind) = (format!("schema={role}%20%22'A"), &pooler);
     let (one, other, logged) =
         (store(behind, &odd), store(behind, ""), store(behind, &format!("currentSchema={role}_B")));
     put(&one, 1).and(put(&other, 2)).unwrap();
@@ -38,10 +38,9 @@ fn databases_share_a_server_by_schema() {
 }
 
 /// The administrator is no superuser, as on a managed server.
-#[cfg(feature = "embedded")]
 #[test]
 fn statements_in_a_refusal_give_the_missing_rights() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     server.run("CREATE ROLE admin CREATEROLE; ALTER DATABASE postgres OWNER TO admin");
     let administer = |sql: &str| server.run(&format!("SET ROLE admin; {sql}"));
     let follow = |result: Result<(), StoreError>, why: &str| {
@@ -90,14 +89,14 @@ fn backends_of_many_callers(server: &Server, role: &str, options: &str) -> BTree
 
 #[test]
 fn many_callers_share_a_bounded_number_of_connections() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     assert!(backends_of_many_callers(server, &server.new_role(), "").len() <= 16);
     assert!(backends_of_many_callers(server, &server.new_role(), "connection_limit=2").len() <= 2);
 }
 
 #[test]
 fn callers_make_do_with_what_a_full_server_leaves() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let role = server.new_role();
     server.run(&format!("ALTER ROLE {role} CONNECTION LIMIT 3"));
     assert!(backends_of_many_callers(server, &role, "").len() <= 3);
@@ -107,7 +106,7 @@ fn callers_make_do_with_what_a_full_server_leaves() {
 
 #[test]
 fn query_gives_text_and_bytes_and_changes_nothing() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let (role, schema) = (server.new_role(), server.new_role());
     server.run(&format!(
         "CREATE TABLE {schema}.t AS SELECT 1 AS id, '\\x00ff'::bytea AS raw, NULL::text AS nothing, date '2020-02-03' AS day; \
@@ -115,7 +114,7 @@ fn query_gives_text_and_bytes_and_changes_nothing() {
          ALTER ROLE {role} SET bytea_output = escape; ALTER ROLE {role} SET statement_timeout = '1min'"
     ));
     let pooler = server.pooler(&role);
-    for through in pooler.iter().chain([server]) {
+    for through in [&pooler, server] {
         let address = format!("{}?schema={schema}", through.address(&role));
         let all = |query: &str| query_rows(&address, query)?.collect::<Result<Vec<_>, _>>();
         let rows =
@@ -133,7 +132,7 @@ fn query_gives_text_and_bytes_and_changes_nothing() {
 
 #[test]
 fn query_waits_for_its_reader_and_reports_a_lost_server() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let role = server.new_role();
     let mut rows =
         query_rows(&server.address(&role), "SELECT generate_series(1, 1e15::bigint), repeat('x', 1000)").unwrap();
@@ -147,11 +146,11 @@ fn query_waits_for_its_reader_and_reports_a_lost_server() {
 
 #[test]
 fn rows_of_partitions_are_read_with_one_statement() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     server.set("log_statement", "all");
     let (store, large) = (server.store("tester"), vec![7; 300_000]);
     let puts = [(b"a", 1, Some(&large[..])), (b"a", 2, None), (b"a", 3, Some(&large)), (b"b", 1, Some(b"small"))];
-    let puts = puts.map(|(row, version, value)| crate::partitions::put(row, version, value));
+    let puts = puts.map(|(row, version, value)| crate::shared::partitions::put(row, version, value));
     create(&store).apply(&[step(0, 1, &puts, &[])]).unwrap();
     let read =
         |row: &[u8]| Read { partition: 0, query: Query::Row { row: row.into(), at_most: WritePointer::MAX, limit: 4 } };

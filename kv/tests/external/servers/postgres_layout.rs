@@ -8,7 +8,7 @@ use seriatim_kv::store::partitions::{
 use seriatim_kv::{PageLimits, PostgresStore, StoreError};
 
 use super::assert_refused;
-use crate::partitions::{create_in, entry, header, header_of, pointers, put, step};
+use crate::shared::partitions::{create_in, entry, header, header_of, pointers, put, step};
 use crate::support::postgres::Server;
 
 const PARTITIONS: [Partition; 3] = [0, 1, Partition::MAX];
@@ -47,7 +47,7 @@ fn finish_upgrade(store: &PostgresStore) {
 
 #[test]
 fn newest_versions_are_read_with_one_statement() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     server.set("log_statement", "all");
     let store = server.store("tester");
     let partitions = create_in(&store, Layout::Two);
@@ -69,7 +69,7 @@ fn newest_versions_are_read_with_one_statement() {
 
 #[test]
 fn scans_together_answer_as_each_would_alone() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let store = server.store(&server.new_role());
     let partitions = create_in(&store, Layout::Two);
     let rows = Vec::from_iter((0..100_u8).map(|number| [number]));
@@ -95,7 +95,7 @@ fn scans_together_answer_as_each_would_alone() {
 
 #[test]
 fn overwrite_spares_the_index_and_delete_leaves_no_line() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let role = server.new_role();
     let store = server.store(&role);
     let partitions = create_in(&store, Layout::Two);
@@ -118,7 +118,7 @@ fn overwrite_spares_the_index_and_delete_leaves_no_line() {
 
 #[test]
 fn version_with_an_unknown_flag_is_corrupt() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let role = server.new_role();
     let store = server.store(&role);
     let partitions = create_in(&store, Layout::Two);
@@ -134,7 +134,7 @@ fn version_with_an_unknown_flag_is_corrupt() {
 
 #[test]
 fn running_store_follows_an_upgrade_by_another_role() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let (owner, user) = (server.new_role(), server.new_role());
     let running = [(); 3].map(|()| server.store(&owner));
     create_in(&running[0], Layout::One).apply(&entry(1)).unwrap();
@@ -156,7 +156,7 @@ fn running_store_follows_an_upgrade_by_another_role() {
 /// A release that knows only the first layout writes only where it finds a header that it can decode, or none at all.
 #[test]
 fn upgrade_leaves_earlier_releases_no_header_to_use() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let role = server.new_role();
     let store = server.store(&role);
     create_in(&store, Layout::One).apply(&entry(1)).unwrap();

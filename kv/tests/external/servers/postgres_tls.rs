@@ -11,7 +11,7 @@ use seriatim_kv::store::postgres::query_rows;
 use seriatim_kv::{PostgresStore, StoreError};
 
 use super::{assert_refused, connect, put, read};
-use crate::partitions::{create, entry, pointers};
+use crate::shared::partitions::{create, entry, pointers};
 use crate::support::postgres::Server;
 use crate::support::warnings_of;
 
@@ -27,20 +27,21 @@ struct Harness {
 }
 
 impl Harness {
-    fn start() -> Option<Harness> {
+    fn start() -> Harness {
         Harness::with("")
     }
 
     /// Also makes a further set of the script's files.
-    fn with(set: &str) -> Option<Harness> {
+    fn with(set: &str) -> Harness {
         let (port, files) = (Port::reserve().unwrap(), Certificates::new().unwrap());
+        seriatim_kit::installed("openssl", "openssl");
         let made =
             Command::new("sh").args(["-c", FURTHER_FILES, "sh", set]).current_dir(files.directory()).output().unwrap();
         assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-        let server = Server::with_tls(port.address().port(), &files, RULES)?;
+        let server = Server::with_tls(port.address().port(), &files, RULES);
         let roles = ["either", "secure", "plain", "scram"];
         server.run(&roles.map(|role| format!("CREATE ROLE {role} SUPERUSER LOGIN PASSWORD 'hunter2';")).concat());
-        Some(Harness { server, port, files })
+        Harness { server, port, files }
     }
 
     /// In `options`, a `~` stands for the directory of the certificates.
@@ -82,7 +83,7 @@ impl Harness {
 
 #[test]
 fn each_sslmode_means_what_it_does_in_libpq() {
-    let Some(it) = Harness::start() else { return };
+    let it = Harness::start();
     for (role, options, has_tls) in [
         ("either", "sslmode=disable", false),
         ("either", "sslmode=allow", false),
@@ -117,7 +118,7 @@ fn each_sslmode_means_what_it_does_in_libpq() {
 
 #[test]
 fn wrong_certificate_or_host_name_is_refused() {
-    let Some(it) = Harness::start() else { return };
+    let it = Harness::start();
     for mode in ["require", "verify-ca", "verify-full"] {
         it.refuses("either", &format!("sslmode={mode}&sslrootcert=~/other-ca.pem"), "unknown issuer");
     }
@@ -142,7 +143,7 @@ fn wrong_certificate_or_host_name_is_refused() {
 
 #[test]
 fn certificates_that_libpq_accepts_are_accepted() {
-    let Some(it) = Harness::start() else { return };
+    let it = Harness::start();
     let connect_to = |host: &str, ca: &str| {
         let options = format!("sslmode=verify-full&sslrootcert=~/{ca}.pem&channel_binding=require");
         connect(&it.address("scram", &options).replace("localhost", host), Process)
@@ -176,7 +177,7 @@ fn certificates_that_libpq_accepts_are_accepted() {
 
 #[test]
 fn old_style_certificate_needs_a_sound_chain() {
-    let Some(it) = Harness::start() else { return };
+    let it = Harness::start();
     for (name, why) in [
         ("old-self-signed", "unknown issuer"),
         ("old-below-namesake", "unknown issuer"),
@@ -192,7 +193,7 @@ fn old_style_certificate_needs_a_sound_chain() {
 
 #[test]
 fn common_name_does_not_escape_name_constraints() {
-    let Some(it) = Harness::with("constraints") else { return };
+    let it = Harness::with("constraints");
     for ca in ["ca", "constrained", "constrained-and-ca"] {
         it.verify("constrained-named", ca, "elsewhere.test").unwrap();
         it.verify("constrained-common", ca, "one.elsewhere.test").unwrap();
@@ -205,7 +206,7 @@ fn common_name_does_not_escape_name_constraints() {
 
 #[test]
 fn trusted_certificate_issues_only_what_it_may() {
-    let Some(it) = Harness::with("issuers") else { return };
+    let it = Harness::with("issuers");
     it.verify("new-self-signed", "new-self-signed", "localhost").unwrap();
     for age in ["old", "new"] {
         for ca in ["short", "old-root", "usage-root"] {
@@ -219,7 +220,7 @@ fn trusted_certificate_issues_only_what_it_may() {
 
 #[test]
 fn key_that_only_signs_certificates_is_refused() {
-    let Some(it) = Harness::with("usages") else { return };
+    let it = Harness::with("usages");
     it.verify("signer-and-server", "ca", "localhost").unwrap();
     assert_refused(it.verify("signer", "ca", "localhost"), "not for servers");
     assert_refused(it.verify("signer-self-signed", "signer-self-signed", "localhost"), "not for servers");
@@ -227,14 +228,14 @@ fn key_that_only_signs_certificates_is_refused() {
 
 #[test]
 fn each_curve_may_sign_with_sha_512() {
-    let Some(it) = Harness::with("sha512") else { return };
+    let it = Harness::with("sha512");
     it.verify("sha512-by-p256", "ca", "localhost").unwrap();
     it.verify("sha512-by-p384", "p384", "localhost").unwrap();
 }
 
 #[test]
 fn revocation_list_counts_only_within_its_scope() {
-    let Some(it) = Harness::with("scopes") else { return };
+    let it = Harness::with("scopes");
     let with = |list: &str| format!("sslmode=require&sslrootcert=~/ca.pem&sslcrl=~/{list}.crl");
     it.present("in-part-1", "server.key");
     for list in ["empty", "servers", "part-1"] {
@@ -248,7 +249,7 @@ fn revocation_list_counts_only_within_its_scope() {
 
 #[test]
 fn revoked_certificate_is_refused() {
-    let Some(it) = Harness::start() else { return };
+    let it = Harness::start();
     let with = |lists: &str| format!("sslmode=require&sslrootcert=~/ca.pem&{lists}");
     assert!(it.has_tls("either", &with("sslcrl=~/empty.crl")));
     for lists in ["sslcrl=~/revoked.crl", "sslcrl=~/revoked.der", "sslcrl=~/empty.crl&sslcrldir=~"] {
@@ -267,7 +268,7 @@ fn revoked_certificate_is_refused() {
 
 #[test]
 fn stores_log_in_with_a_client_certificate() {
-    let Some(it) = Harness::start() else { return };
+    let it = Harness::start();
     let with = |certificate: &str, key: &str| {
         format!("sslmode=verify-full&sslrootcert=~/ca.pem&sslcert=~/{certificate}&sslkey=~/{key}")
     };
@@ -300,7 +301,7 @@ fn default_files_and_system_roots_are_used() {
     if let Ok(address) = env::var("TLS_TEST_ADDRESS") {
         return println!("{:?}", connect(&address, Process));
     }
-    let Some(it) = Harness::start() else { return };
+    let it = Harness::start();
     let home = tempfile::tempdir().unwrap();
     let run = |role: &str, options: &str, system: &str, expected: &str| {
         let mut test = Command::new(env::current_exe().unwrap());

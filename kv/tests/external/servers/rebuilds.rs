@@ -5,7 +5,7 @@ use seriatim_kv::store::partitions::{Layout, Partitions};
 use seriatim_kv::{Db, Durability, RedisStore, StoreName};
 use seriatim_net::Embedded;
 
-use crate::logged_db::rebuilds::{contents, run, write};
+use crate::shared::rebuilds::{contents, run, write};
 use crate::support::postgres::Server;
 use crate::support::redis::RedisServer;
 use crate::support::serving::{embedded, small};
@@ -34,7 +34,7 @@ fn survives(layout: Layout, open: impl Fn(Embedded) -> Db, losses: &[&dyn Fn() -
 
 #[test]
 fn redis_is_rebuilt_after_the_loss_of_any_key() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let server = &server;
     let loss = |command: &'static str, lost_count: usize| {
         move || {
@@ -61,7 +61,7 @@ fn redis_is_rebuilt_after_the_loss_of_any_key() {
 
 /// Fills four partitions without a history, and deletes the manifest. `repair` must then bring all rows back.
 fn survives_lost_manifest(layout: Layout, repair: impl Fn(&Db, &Embedded, u64)) {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let sequencer = embedded();
     let open = || Db::new(server.store(), sequencer.clone());
     let db = open();
@@ -102,7 +102,7 @@ fn number_of_partitions_must_fit_those_that_are_left() {
 
 #[test]
 fn postgres_is_rebuilt_after_truncate_and_drop() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let role = server.new_role();
     let loss = |command: &str| {
         server.run(&format!("{command} {role}.seriatim_versions"));

@@ -3,17 +3,16 @@
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::{fs, thread};
 
-use seriatim_kit::{Certificates, Fault, GroupPlan, Link, Port, Proxy, Redis, RedisGroup, Unit, installed, wait_until};
+use seriatim_kit::{Certificates, Fault, GroupPlan, Link, Port, Proxy, Redis, RedisGroup, Unit, wait_until};
 use seriatim_kv::Durability::Process;
 use seriatim_kv::store::partitions::{Layout, Partitions, Query, Read};
 use seriatim_kv::{Db, PostgresStore, RedisStore, Store, StoreError};
 
-use crate::partitions::header;
+use crate::shared::partitions::header;
 use crate::support::accounts::{set, sum};
 use crate::support::postgres::Server;
 use crate::support::redis::RedisServer;
@@ -61,10 +60,9 @@ impl Balancer {
     }
 }
 
-fn group(directory: &tempfile::TempDir, shards: Option<usize>) -> Option<RedisGroup> {
-    let program = installed(&Redis::program(), Redis::PROGRAM)?;
+fn group(directory: &tempfile::TempDir, shards: Option<usize>) -> RedisGroup {
     let plan = GroupPlan { shards, replicas: 0, settings: "--hz 100", down_after_ms: 2_000, tls: None };
-    Some(RedisGroup::start(|| Ok(Command::new(&program)), directory.path(), plan).unwrap())
+    RedisGroup::start(|| Ok(Redis::command()), directory.path(), plan).unwrap()
 }
 
 fn socket_of(group: &RedisGroup, node: usize) -> String {
@@ -111,18 +109,18 @@ fn reads_outlast_connections_that_are_dropped_silently() {
     }
     thread::scope(|scope| {
         scope.spawn(|| {
-            let Some(server) = RedisServer::start() else { return };
+            let server = RedisServer::start();
             let balancer = Balancer::to(server.path("redis").display());
             check(redis(&format!("redis://{}", balancer.proxy.address())), &[balancer]);
         });
         scope.spawn(|| {
-            let Some(server) = Server::shared() else { return };
+            let server = Server::shared();
             let balancer = Balancer::to(server.directory().join(".s.PGSQL.5432").display());
             let address = format!("postgres://{}@{}/postgres", server.new_role(), balancer.proxy.address());
             check(filled(PostgresStore::connect(&address, Process).unwrap()), &[balancer]);
         });
         let directory = tempfile::tempdir().unwrap();
-        let Some(cluster) = group(&directory, Some(2)) else { return };
+        let cluster = group(&directory, Some(2));
         let balancers = behind_balancers(&cluster);
         check(redis(&cluster.address()), &balancers);
     });
@@ -139,17 +137,17 @@ fn callers_wait_for_a_full_server(address: &str, run: impl Fn(&str)) {
 
 #[test]
 fn callers_wait_for_a_full_redis_also_with_tls() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     callers_wait_for_a_full_server(&format!("redis://localhost:{}", server.listen()), |line| server.run(line));
     let (certificates, port) = (Certificates::new().unwrap(), Port::reserve().unwrap());
-    let Some(server) = RedisServer::with(&Redis::tls_settings(&certificates, port.address().port())) else { return };
+    let server = RedisServer::with(&Redis::tls_settings(&certificates, port.address().port()));
     let address = format!("rediss://{}?{}", port.address(), Redis::tls_options(&certificates));
     callers_wait_for_a_full_server(&address, |line| server.run(line));
 }
 
 #[test]
 fn pool_size_limits_the_connections_to_redis() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let balancer = Balancer::to(server.path("redis").display());
     let store = redis(&format!("redis://{}?pool_size=3", balancer.proxy.address()));
     server.run("CLIENT PAUSE 100");
@@ -190,11 +188,11 @@ fn redis_password_follows(address: &str, run: impl Fn(&str)) {
 
 #[test]
 fn new_password_of_a_server_needs_no_restart() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     redis_password_follows(&format!("redis://127.0.0.1:{}", server.listen()), |line| server.run(line));
     let (port, certificates) = (Port::reserve().unwrap(), Certificates::new().unwrap());
     let rules = "host all all all scram-sha-256";
-    let Some(server) = Server::with_tls(port.address().port(), &certificates, rules) else { return };
+    let server = Server::with_tls(port.address().port(), &certificates, rules);
     let role = server.new_role();
     let cut = format!("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{role}'");
     password_follows_the_stores_file(
@@ -208,7 +206,7 @@ fn new_password_of_a_server_needs_no_restart() {
 fn groups_take_new_passwords_and_a_limit_of_clients() {
     let check = |shards: Option<usize>| {
         let directory = tempfile::tempdir().unwrap();
-        let Some(group) = group(&directory, shards) else { return };
+        let group = group(&directory, shards);
         let run = |line: &str| (0..shards.unwrap_or(1)).for_each(|node| drop(group.ask(node, line).unwrap()));
         redis_password_follows(&group.address(), run);
         callers_wait_for_a_full_server(&format!("{}key-prefix=full", group.address()), run);
@@ -236,7 +234,7 @@ fn reads_after_each_change(store: &impl Partitions, addresses: &[String]) {
 fn previous_password_is_tried_beside_a_silent_standby() {
     let (port, certificates) = (Port::reserve().unwrap(), Certificates::new().unwrap());
     let rules = "host all all all scram-sha-256";
-    let Some(server) = Server::with_tls(port.address().port(), &certificates, rules) else { return };
+    let server = Server::with_tls(port.address().port(), &certificates, rules);
     let role = server.new_role();
     server.run(&format!("ALTER ROLE {role} PASSWORD 'first'"));
     // A listener with a full backlog drops further connections, so the short `connect_timeout` applies.
@@ -252,7 +250,7 @@ fn previous_password_is_tried_beside_a_silent_standby() {
 #[test]
 fn typo_does_not_displace_a_working_password_under_sentinels() {
     let directory = tempfile::tempdir().unwrap();
-    let Some(group) = group(&directory, None) else { return };
+    let group = group(&directory, None);
     group.ask(0, "ACL SETUSER app on >first ~* +@all").unwrap();
     let address = group.address().replacen("://", "://app:first@", 1);
     for (number, password) in ["first", RedisGroup::SENTINEL_PASSWORD].into_iter().enumerate() {
@@ -263,7 +261,7 @@ fn typo_does_not_displace_a_working_password_under_sentinels() {
 
 #[test]
 fn password_may_leave_the_stores_file_first() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let address = format!("redis://:first@127.0.0.1:{}", server.listen());
     server.run("CONFIG SET requirepass first");
     reads_after_each_change(&redis(&address), &[address.replace(":first@", "")]);
@@ -272,7 +270,7 @@ fn password_may_leave_the_stores_file_first() {
 #[test]
 fn dead_node_behind_a_proxy_does_not_throttle_other_shards() {
     let directory = tempfile::tempdir().unwrap();
-    let Some(cluster) = group(&directory, Some(2)) else { return };
+    let cluster = group(&directory, Some(2));
     let [healthy, dead] = behind_balancers(&cluster);
     let store = redis(&cluster.address());
     let is_read = |partition: u16| store.read(&[Read { partition, query: Query::Header }]).is_ok();
@@ -301,7 +299,6 @@ fn cluster_is_found_again_behind_a_foreign_node() {
         let foreign = scope.spawn(|| group(&abroad, Some(1)));
         (group(&home, Some(2)), foreign.join().unwrap())
     });
-    let (Some(own), Some(foreign)) = (own, foreign) else { return };
     let (old_addresses, service) = (behind_balancers(&own), Balancer::to(socket_of(&own, 0)));
     let store = redis(&format!("redis://{}", service.proxy.address()));
     announce(&own, [0, 0]);
@@ -321,7 +318,7 @@ fn cluster_is_found_again_behind_a_foreign_node() {
 
 #[test]
 fn database_leaves_a_foreign_server_that_its_name_led_to() {
-    let (Some(own), Some(foreign)) = (RedisServer::start(), RedisServer::start()) else { return };
+    let (own, foreign) = (RedisServer::start(), RedisServer::start());
     let name = Balancer::to(own.path("redis").display());
     let db = Db::new(RedisStore::connect(&format!("redis://{}", name.proxy.address()), Process).unwrap(), embedded());
     db.init_logged().and_then(|_| set(&db, 1)).unwrap();

@@ -23,7 +23,7 @@ pub fn demote(server: &RedisServer) -> TcpListener {
 
 #[test]
 fn full_server_rolls_back_and_cleaning_frees_memory() {
-    let Some(server) = RedisServer::with("--maxmemory 6mb") else { return };
+    let server = RedisServer::with("--maxmemory 6mb");
     let (sequencer, table) = (Arc::new(Sequencer::default()), Table::new("t"));
     let db = Db::new(server.store(), sequencer.clone());
     let write = |rows: u32| db.run(|tx| (0..rows).try_for_each(|row| tx.put(&table, &row.to_be_bytes(), &[0; 7000])));
@@ -41,7 +41,7 @@ fn full_server_rolls_back_and_cleaning_frees_memory() {
 #[test]
 fn replica_serves_neither_reads_nor_writes() {
     for hidden in ["", "--rename-command ROLE a", "--rename-command ROLE a --rename-command HELLO b"] {
-        let Some(server) = RedisServer::with(hidden) else { return };
+        let server = RedisServer::with(hidden);
         let [reader, scanner, writer, remover, late] = [(); 5].map(|()| server.store());
         let _primary = demote(&server);
         assert_refused(connect(&server.address(), Process), "replica");
@@ -63,13 +63,13 @@ fn replica_serves_neither_reads_nor_writes() {
 fn cluster_without_slots_is_refused_at_connect() {
     let bus = seriatim_kit::Port::reserve().unwrap();
     let settings = format!("--cluster-enabled yes --cluster-port {}", bus.address().port());
-    let Some(server) = RedisServer::with(&settings) else { return };
+    let server = RedisServer::with(&settings);
     assert_refused(connect(&server.address(), Process), "Redis Cluster");
 }
 
 #[test]
 fn changed_durability_settings_fail_the_next_write() {
-    let Some(server) = RedisServer::as_documented() else { return };
+    let server = RedisServer::as_documented();
     let store = RedisStore::connect(&server.address(), Sync).unwrap();
     for (setting, bad, good) in [
         ("appendfsync", "everysec", "always"),
@@ -89,7 +89,7 @@ fn changed_durability_settings_fail_the_next_write() {
 
 #[test]
 fn managed_server_works_without_admin_commands() {
-    let Some(server) = RedisServer::with("--rename-command CONFIG a --rename-command HELLO b") else { return };
+    let server = RedisServer::with("--rename-command CONFIG a --rename-command HELLO b");
     server.run("ACL SETUSER app on >hunter2 ~* +@all -@dangerous");
     let address = format!("{}?user=app&pass=hunter2", server.address());
     let store = RedisStore::connect(&address, Process).unwrap();
@@ -101,7 +101,7 @@ fn managed_server_works_without_admin_commands() {
 
 #[test]
 fn documented_permissions_are_enough() {
-    let Some(server) = RedisServer::as_documented() else { return };
+    let server = RedisServer::as_documented();
     let address = format!("redis://app:p%40ss@127.0.0.1:{}/3?protocol=resp3", server.listen());
     let store = RedisStore::connect(&address, Process).unwrap();
     put(&store, 1).and(remove(&store, 1)).unwrap();
@@ -115,7 +115,7 @@ fn documented_permissions_are_enough() {
 #[test]
 fn reader_without_eval_scans_with_a_warning() {
     for arguments in ["--rename-command EVAL a", "--user default on nopass ~* +@all -eval"] {
-        let Some(server) = RedisServer::with(arguments) else { return };
+        let server = RedisServer::with(arguments);
         let store = server.store();
         put(&store, 1).and(put(&store, 2)).and(store.put(b"sow", WritePointer(1), None)).unwrap();
         let scan = || {
@@ -129,7 +129,7 @@ fn reader_without_eval_scans_with_a_warning() {
 
 #[test]
 fn user_that_may_only_read_keys_scans() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     put(&server.store(), 1).unwrap();
     server.run("ACL SETUSER reader on >secret %R~* +@all");
     let store = RedisStore::connect(&format!("{}?user=reader&pass=secret", server.address()), Process).unwrap();
@@ -138,7 +138,7 @@ fn user_that_may_only_read_keys_scans() {
 
 #[test]
 fn connection_limit_is_named_in_the_error() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let (port, mut admin) = (server.listen(), server.connection().unwrap());
     command("CONFIG SET maxclients 1").exec(&mut admin).unwrap();
     for login in ["", "default:any@"] {
@@ -148,7 +148,7 @@ fn connection_limit_is_named_in_the_error() {
 
 #[test]
 fn rejected_writes_are_refused_and_the_store_recovers() {
-    let Some(server) = RedisServer::with("--busy-reply-threshold 1 --hz 100") else { return };
+    let server = RedisServer::with("--busy-reply-threshold 1 --hz 100");
     let check = |stores: [RedisStore; 2], why: &str, repair: &str| {
         assert_refused(put(&stores[0], 2), why);
         assert_refused(remove(&stores[1], 1), why);
@@ -178,7 +178,7 @@ fn rejected_writes_are_refused_and_the_store_recovers() {
 #[test]
 fn loading_server_is_refused_until_it_has_loaded() {
     let slow = "--enable-debug-command yes --key-load-delay 10000 --loading-process-events-interval-bytes 1024";
-    let Some(server) = RedisServer::with(&format!("{slow} --rdbcompression no")) else { return };
+    let server = RedisServer::with(&format!("{slow} --rdbcompression no"));
     let (writer, reader, mut admin) = (server.store(), server.store(), server.connection().unwrap());
     put(&writer, 1).unwrap();
     server.run("DEBUG POPULATE 3000 filler 1024");
@@ -193,7 +193,7 @@ fn loading_server_is_refused_until_it_has_loaded() {
 
 #[test]
 fn error_inside_exec_is_doubtful() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let store = server.store();
     server.run("SET v:other foreign");
     assert_doubtful(store.put_all(WritePointer(1), &[(b"row", None), (b"other", None)]), "WRONGTYPE");
@@ -204,7 +204,7 @@ fn error_inside_exec_is_doubtful() {
 
 #[test]
 fn closed_connection_fails_only_a_put_in_flight() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let store = server.store();
     server.run("CLIENT KILL TYPE normal");
     assert!(read(&store).unwrap().is_empty());
@@ -221,7 +221,7 @@ fn closed_connection_fails_only_a_put_in_flight() {
 }
 
 pub fn hang() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let store = RedisStore::connect(&format!("redis://127.0.0.1:{}", server.listen()), Process).unwrap();
     server.run("CLIENT PAUSE 60000 WRITE");
     assert_doubtful(put(&store, 1), "did not answer");
@@ -233,7 +233,7 @@ pub fn hang() {
 
 #[test]
 fn hash_that_goes_while_it_is_read_never_looks_whole() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     // The number of fields in each last part. Both hashes go once any part has arrived.
     let read = |value_bytes| {
         let (fields, mut lasts) = (Vec::from_iter((0..1_000).map(|name| (name, "v".repeat(value_bytes)))), Vec::new());

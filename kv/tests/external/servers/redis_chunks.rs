@@ -11,7 +11,7 @@ use seriatim_kv::store::partitions::{
 use seriatim_kv::{PageLimits, RedisStore, StoreError};
 
 use super::assert_refused;
-use crate::partitions::{
+use crate::shared::partitions::{
     self, LAYOUT, create_in, entry, header, header_of, newest_versions, pointers, put, removal, step, whole_scan,
 };
 use crate::support::documented;
@@ -70,7 +70,7 @@ fn commands_of(server: &RedisServer, call: impl FnOnce()) -> Vec<String> {
 
 #[test]
 fn small_chunks_match_the_model() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let before = LAYOUT.replace(Layout::Two);
     partitions::random_steps_match_the_model(server.store().with_chunk_bytes(400));
     server.run("FLUSHALL");
@@ -80,7 +80,7 @@ fn small_chunks_match_the_model() {
 
 #[test]
 fn keys_stay_small_and_go_with_their_rows() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let [store, other] = [(); 2].map(|()| server.store().with_chunk_bytes(CHUNK_BYTES));
     let rows = rows(40);
     create_in(&store, Layout::Two);
@@ -110,7 +110,7 @@ fn keys_stay_small_and_go_with_their_rows() {
 
 #[test]
 fn overwrites_that_change_lengths_split_and_merge_chunks() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let (store, rows) = (server.store().with_chunk_bytes(8 * CHUNK_BYTES), rows(2));
     create_in(&store, Layout::Two);
     let chunks_after = |csn: u64, value: &[u8]| {
@@ -125,7 +125,7 @@ fn overwrites_that_change_lengths_split_and_merge_chunks() {
 
 #[test]
 fn chunk_that_is_lost_or_of_another_time_is_noticed() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let (store, rows) = (server.store().with_chunk_bytes(CHUNK_BYTES), rows(8));
     let steps = [1, 2, 3].map(|csn| step(csn - 1, csn, &puts(&rows, csn), &[]));
     create_in(&store, Layout::Two).apply(&steps).unwrap();
@@ -153,7 +153,7 @@ fn chunk_that_is_lost_or_of_another_time_is_noticed() {
 
 #[test]
 fn gets_scans_and_overwrites_take_few_commands() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let (store, rows) = (server.store(), rows(100));
     create_in(&store, Layout::Two).apply(&[overwrite(1, &puts(&rows, 1))]).unwrap();
     let overwrite_all = || drop(store.apply(&[overwrite(2, &puts(&rows, 2))]).unwrap());
@@ -168,7 +168,7 @@ fn gets_scans_and_overwrites_take_few_commands() {
 
 #[test]
 fn scans_together_answer_as_each_would_alone() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let rows = rows(40);
     for chunk_bytes in [CHUNK_BYTES, 100 * CHUNK_BYTES] {
         server.run("FLUSHALL");
@@ -202,7 +202,7 @@ fn scans_together_answer_as_each_would_alone() {
 
 #[test]
 fn version_with_an_unknown_flag_is_corrupt() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let store = server.store();
     create_in(&store, Layout::Two).apply(&entry(1)).unwrap();
     let flagged = b"\xff\xff\xff\xff\xff\xff\xff\xfe\x01\x01value";
@@ -215,7 +215,7 @@ fn version_with_an_unknown_flag_is_corrupt() {
 
 #[test]
 fn full_server_splits_chunks_to_take_removals() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let (store, rows) = (server.store().with_chunk_bytes(CHUNK_BYTES), rows(12));
     create_in(&store, Layout::Two).apply(&[overwrite(1, &puts(&rows, 1))]).unwrap();
     server.run("CONFIG SET maxmemory 1");
@@ -228,7 +228,7 @@ fn full_server_splits_chunks_to_take_removals() {
 
 #[test]
 fn chunks_need_only_the_documented_rights() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let right = |word: &str| match word {
         "WAITAOF" => None,
         _ if word.starts_with(char::is_uppercase) => Some(format!("+{}", word.replace(' ', "|"))),
@@ -265,7 +265,7 @@ fn chunks_need_only_the_documented_rights() {
 
 #[test]
 fn running_program_follows_an_upgrade_by_another() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let [upgrader, reader, writer] = [(); 3].map(|()| server.store());
     create_in(&upgrader, Layout::One);
     assert_eq!([&reader, &writer].map(|store| store.layout().unwrap()), [Some(Layout::One); 2]);
@@ -284,7 +284,7 @@ fn running_program_follows_an_upgrade_by_another() {
 /// A running program of an earlier release adds a partition to a store unless one of the partition's keys exists.
 #[test]
 fn absent_and_dropped_partitions_stay_fenced() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let store = server.store();
     create_in(&store, Layout::One).apply(&entry(1)).unwrap();
     server.run("CONFIG SET maxmemory 1");
@@ -302,7 +302,7 @@ fn absent_and_dropped_partitions_stay_fenced() {
 
 #[test]
 fn interrupted_fence_is_recorded_in_the_manifest() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let store = server.store();
     create_in(&store, Layout::One);
     // The script for this partition fails, after that for partition 0 has run.

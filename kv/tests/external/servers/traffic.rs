@@ -41,7 +41,7 @@ fn sends_one_page(store: impl Store, sent: &AtomicUsize) {
 
 #[test]
 fn postgres_sends_one_page() {
-    let (Some(server), directory) = (Server::shared(), tempfile::tempdir().unwrap()) else { return };
+    let (server, directory) = (Server::shared(), tempfile::tempdir().unwrap());
     let sent = forward(directory.path().join(".s.PGSQL.5432"), &server.directory().join(".s.PGSQL.5432"));
     let address = format!("host={} user={} dbname=postgres", directory.path().display(), server.new_role());
     sends_one_page(PostgresStore::connect(&address, Durability::Process).unwrap(), &sent);
@@ -49,7 +49,7 @@ fn postgres_sends_one_page() {
 
 #[test]
 fn redis_sends_one_page() {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let sent = forward(server.path("proxy"), &server.path("redis"));
     let address = format!("redis+unix://{}", server.path("proxy").display());
     sends_one_page(RedisStore::connect(&address, Durability::Process).unwrap(), &sent);

@@ -9,14 +9,11 @@ use seriatim_kv::store::partitions::Step;
 use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall, StoreCall};
 use seriatim_kv::{Durability, RedisStore, Store, StoreError};
 
-use super::{assert_refused, put};
+use super::calls::{assert_refused, put};
+use crate::shared::{cleaning, counters, endings, isolation, model, stress};
 use crate::support::postgres::Server;
 use crate::support::redis::{RedisServer, command};
 use crate::support::{Case, IS_LOGGED, SHORTEN_BY};
-use crate::{cleaning, counters, endings, isolation, model, stress};
-
-// A logged store needs other rights than a direct one, which the tests of partitions check.
-crate::also_logged!(full_redis, redis_failover, pgbouncer_transaction_mode, postgres_restart);
 
 /// Each case meets a fault before its store calls with these numbers.
 const FAULT_BEFORE: [usize; 8] = [1, 2, 3, 5, 8, 16, 64, 256];
@@ -108,10 +105,9 @@ fn run_with_faults<S: Store>(store: impl Fn(usize) -> S, mut fault: impl FnMut(u
     assert!(failed.is_empty(), "{failed:?}");
 }
 
-#[test]
-fn redis_as_documented() {
+pub fn redis_as_documented() {
     shorten();
-    let Some(server) = RedisServer::as_documented() else { return };
+    let server = RedisServer::as_documented();
     let address = format!("{}?db=3&user=app&pass=p%40ss", server.address());
     for (name, case) in cases() {
         println!("{name}");
@@ -121,10 +117,9 @@ fn redis_as_documented() {
 }
 
 /// The server is over `maxmemory` during every read, scan and removal. The limit is lifted only for puts.
-#[test]
-fn full_redis() {
+pub fn full_redis() {
     shorten();
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     let admin = Arc::new(Mutex::new(server.connection().unwrap()));
     for (name, case) in cases() {
         println!("{name}");
@@ -145,10 +140,9 @@ fn full_redis() {
 }
 
 /// Primary and replica swap roles, and the address moves. Pooled connections stay open to the old primary.
-#[test]
-fn redis_failover() {
+pub fn redis_failover() {
     let start = || RedisServer::with("--databases 256 --repl-diskless-sync no --hz 100");
-    let (Some(one), Some(other)) = (start(), start()) else { return };
+    let (one, other) = (start(), start());
     let (servers, link) = ([(&one, one.listen()), (&other, other.listen())], one.path("primary"));
     let lead = |number: usize| {
         let ((primary, port), (replica, _)) = (servers[number % 2], servers[(number + 1) % 2]);
@@ -172,12 +166,11 @@ fn redis_failover() {
 }
 
 /// A constraint proves that every put runs with the store's settings, which are not the server's.
-#[test]
-fn pgbouncer_transaction_mode() {
+pub fn pgbouncer_transaction_mode() {
     shorten();
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let role = server.new_role();
-    let Some(pooler) = server.pooler(&role) else { return };
+    let pooler = server.pooler(&role);
     assert_eq!(pooler.run("SET synchronous_commit = on\nSHOW synchronous_commit"), "off");
     assert!(pooler.query("PREPARE named AS SELECT 1\nEXECUTE named").is_err());
     server.run(&format!("ALTER ROLE {role} SET default_transaction_isolation = serializable"));
@@ -198,9 +191,8 @@ fn pgbouncer_transaction_mode() {
 }
 
 /// Clean shutdowns and crashes alternate.
-#[test]
-fn postgres_restart() {
-    let Some(server) = Server::start() else { return };
+pub fn postgres_restart() {
+    let server = Server::start();
     run_with_faults(|_| server.store(&server.new_role()), |round| server.restart(["INT", "QUIT"][round % 2]));
     assert_eq!(server.log().matches("automatic recovery in progress").count(), FAULT_BEFORE.len() / 2);
 }

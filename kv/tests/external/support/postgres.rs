@@ -16,31 +16,27 @@ const SETTINGS: &str = "fsync=off synchronous_commit=off max_connections=200 aut
 /// A server or a pooler.
 pub struct Server(Supervised);
 
-/// A store in a schema of its own; `None` where PostgreSQL is not installed.
-pub fn store() -> Option<PostgresStore> {
-    let server = Server::shared()?;
+/// A store in a schema of its own.
+pub fn store() -> PostgresStore {
+    let server = Server::shared();
     let address = format!("{}?options=-c%20search_path%3D{}", server.address("tester"), server.new_role());
-    Some(PostgresStore::connect(&address, Durability::Process).unwrap())
+    PostgresStore::connect(&address, Durability::Process).unwrap()
 }
 
 impl Server {
-    pub fn shared() -> Option<&'static Server> {
-        static SERVER: OnceLock<Option<Server>> = OnceLock::new();
-        let start = || {
-            let is_installed = postgres::programs().or_else(|| installed("postgres", "postgresql"));
-            is_installed.map(|_| Server::answering(postgres::start(SETTINGS, None)))
-        };
-        SERVER.get_or_init(start).as_ref()
+    pub fn shared() -> &'static Server {
+        static SERVER: OnceLock<Server> = OnceLock::new();
+        SERVER.get_or_init(|| Server::answering(postgres::start(SETTINGS, None)))
     }
 
     /// A server for one test.
-    pub fn start() -> Option<Server> {
-        Some(Server::answering(postgres::start_like(&Server::shared()?.0)))
+    pub fn start() -> Server {
+        Server::answering(postgres::start_like(&Server::shared().0))
     }
 
     /// A server for one test that also listens on a port, with TLS and these lines of `pg_hba.conf`.
-    pub fn with_tls(port: u16, certificates: &Certificates, rules: &str) -> Option<Server> {
-        Some(Server::answering(postgres::start_with_tls(&Server::shared()?.0, port, certificates, rules)))
+    pub fn with_tls(port: u16, certificates: &Certificates, rules: &str) -> Server {
+        Server::answering(postgres::start_with_tls(&Server::shared().0, port, certificates, rules))
     }
 
     /// A streaming hot standby of this server.
@@ -49,20 +45,20 @@ impl Server {
     }
 
     /// PgBouncer in transaction mode. It rejects startup options, and wipes the session after every transaction.
-    pub fn pooler(&self, role: &str) -> Option<Server> {
+    pub fn pooler(&self, role: &str) -> Server {
         self.pooler_with(role, "pool_mode=transaction default_pool_size=2 server_reset_query_always=1")
     }
 
     /// PgBouncer with these settings, separated by spaces.
-    pub fn pooler_with(&self, role: &str, settings: &str) -> Option<Server> {
-        let arguments = &[&installed("pgbouncer", "pgbouncer")?, self.directory()];
+    pub fn pooler_with(&self, role: &str, settings: &str) -> Server {
+        let arguments = &[&installed("pgbouncer", "pgbouncer"), self.directory()];
         let prepare = &format!(
             r#"printf '"%s" ""\n' tester {role} >users
             printf '%s\n' '[databases]' "postgres=host=$2" '[pgbouncer]' "unix_socket_dir=$PWD" listen_port=5432 \
                 auth_type=trust auth_file=users {settings} >ini"#,
         );
         let script = Script { prepare, serve: r#""$1" ini"#, stop: "KILL", arguments, refuses_root: true };
-        Some(Server::answering(Supervised::start(&script, None)))
+        Server::answering(Supervised::start(&script, None))
     }
 
     fn answering(started: io::Result<Supervised>) -> Server {

@@ -1,10 +1,9 @@
 //! A real Redis server of a test's own, behind a socket in a directory of its own.
 
 use std::path::PathBuf;
-use std::process::Command;
 
 use redis::{Connection, FromRedisValue, RedisResult};
-use seriatim_kit::{Port, Redis, StartError, installed};
+use seriatim_kit::{Port, Redis};
 use seriatim_kv::{Durability, RedisStore};
 
 use super::documented;
@@ -15,21 +14,22 @@ pub struct RedisServer {
 }
 
 impl RedisServer {
-    /// `None` where Redis is not installed.
-    pub fn start() -> Option<RedisServer> {
+    pub fn start() -> RedisServer {
         RedisServer::with("")
     }
 
     /// Starts a server with additional arguments, and waits until it listens.
-    pub fn with(arguments: &str) -> Option<RedisServer> {
-        RedisServer::try_with(arguments).expect("redis-server exited")
+    pub fn with(arguments: &str) -> RedisServer {
+        let directory = tempfile::tempdir().unwrap();
+        let server = Redis::start(Redis::command(), directory.path(), arguments).expect("redis-server exited");
+        RedisServer { server, directory }
     }
 
     /// A server with the settings that the handbook gives for [`Durability::Sync`], and a user `app` with the password
     /// `p@ss` and only the rights that it lists.
-    pub fn as_documented() -> Option<RedisServer> {
+    pub fn as_documented() -> RedisServer {
         let settings: Vec<_> = documented("Redis needs `appendonly").map(|each| format!("--{each}")).collect();
-        let server = RedisServer::with(&settings.join(" "))?;
+        let server = RedisServer::with(&settings.join(" "));
         let right = |word: &str| match word {
             _ if word.starts_with(char::is_uppercase) => format!("+{}", word.replace(' ', "|")),
             _ => format!("~{word}"),
@@ -37,14 +37,7 @@ impl RedisServer {
         let words = documented("The Redis user needs").chain(documented("The user also needs"));
         let rights: Vec<_> = words.map(right).collect();
         server.run(&format!("ACL SETUSER app on >p@ss {}", rights.join(" ")));
-        Some(server)
-    }
-
-    /// As `with`; an error if the server exits before it answers.
-    pub fn try_with(arguments: &str) -> Result<Option<RedisServer>, StartError> {
-        let Some(program) = installed(&Redis::program(), Redis::PROGRAM) else { return Ok(None) };
-        let directory = tempfile::tempdir()?;
-        Ok(Some(RedisServer { server: Redis::start(Command::new(program), directory.path(), arguments)?, directory }))
+        server
     }
 
     pub fn path(&self, name: &str) -> PathBuf {

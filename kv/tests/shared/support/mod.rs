@@ -3,10 +3,6 @@
 #[cfg(all(feature = "client", feature = "embedded"))]
 pub mod accounts;
 pub mod counters;
-#[cfg(feature = "postgres")]
-pub mod postgres;
-#[cfg(feature = "redis")]
-pub mod redis;
 pub mod sequencer;
 #[cfg(all(feature = "client", feature = "embedded"))]
 pub mod serving;
@@ -170,58 +166,21 @@ pub fn documented(start: &str) -> impl Iterator<Item = &'static str> {
 /// A conformance case and its name.
 pub type Case<S> = (&'static str, fn(S));
 
-/// Runs every case over every store, as `memory::case` and `logged::memory::case`, and so on. Those after `direct:` run only on direct
-/// databases.
+/// Declares cases that run on every store, in a direct and in a logged database. The cases after `direct:` concern only direct
+/// databases. The cases after `bare:` run once, because they use no database or choose its kind themselves.
+///
+/// The root of each test target defines `tests_of_cases!`, which chooses the stores and the cases of that target.
 #[macro_export]
 macro_rules! on_every_store {
-    ($($case:ident),* $(,)? $(; direct: $($direct:ident),* $(,)?)?) => {
+    ($($case:ident),* $(,)? $(; direct: $($direct:ident),* $(,)?)? $(; bare: $($bare:ident),* $(,)?)?) => {
         /// The cases for the kind of database that this thread tests.
-        #[cfg(all(feature = "postgres", feature = "redis"))]
-        #[allow(dead_code, reason = "some cases need a real sequencer, and meet no faults")]
         pub fn cases<S: seriatim_kv::Store>() -> Vec<$crate::support::Case<S>> {
-            let direct: Vec<$crate::support::Case<S>> = vec![$($((stringify!($direct), $direct)),*)?];
+            let once: Vec<$crate::support::Case<S>> =
+                vec![$($((stringify!($direct), $direct),)*)? $($((stringify!($bare), $bare),)*)?];
             let both: Vec<$crate::support::Case<S>> = vec![$((stringify!($case), $case)),*];
-            both.into_iter().chain(direct.into_iter().filter(|_| !$crate::support::IS_LOGGED.get())).collect()
+            both.into_iter().chain(once.into_iter().filter(|_| !$crate::support::IS_LOGGED.get())).collect()
         }
-        $crate::on_every_store!(@stores false, $($case)* $($($direct)*)?);
-        mod logged {
-            $(use super::$case;)*
-            $crate::on_every_store!(@stores true, $($case)*);
-        }
-    };
-    (@stores $is_logged:literal, $($case:ident)*) => {
-        mod memory {
-            $(#[test] fn $case() {
-                $crate::support::IS_LOGGED.set($is_logged);
-                super::$case(seriatim_kv::MemoryStore::new());
-            })*
-        }
-        #[cfg(feature = "fjall")]
-        mod fjall {
-            $(#[test] fn $case() {
-                $crate::support::IS_LOGGED.set($is_logged);
-                let directory = tempfile::tempdir().unwrap();
-                super::$case(seriatim_kv::FjallStore::open(&directory, seriatim_kv::Durability::Process).unwrap());
-            })*
-        }
-        #[cfg(feature = "postgres")]
-        mod postgres {
-            $(#[test] fn $case() {
-                $crate::support::IS_LOGGED.set($is_logged);
-                if let Some(store) = $crate::support::postgres::store() {
-                    super::$case(store);
-                }
-            })*
-        }
-        #[cfg(feature = "redis")]
-        mod redis {
-            $(#[test] fn $case() {
-                $crate::support::IS_LOGGED.set($is_logged);
-                if let Some(server) = $crate::support::redis::RedisServer::start() {
-                    super::$case(server.store());
-                }
-            })*
-        }
+        $crate::tests_of_cases!(direct: [$($case)* $($($direct)*)?], bare: [$($($bare)*)?], logged: [$($case)*]);
     };
 }
 

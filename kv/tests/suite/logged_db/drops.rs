@@ -12,7 +12,7 @@ use seriatim_kv::{Coordinator, Db, Error, FollowOptions, Table, logged};
 use super::failures::image_of;
 use super::restores::{bank_keeping_versions, restore};
 use super::{Bank, Node, accounts, set, sharded, sum};
-use crate::support::redis::RedisServer;
+use crate::shared::rows::{count, fill};
 use crate::support::{Sequencer, name, version_count};
 
 /// A database in one store that only the test maintains. Its garbage is due at once.
@@ -40,14 +40,6 @@ impl Site {
         let page = self.node.read(&[Read { partition: 0, query }]).unwrap().remove(0).page;
         page.rows.iter().map(|found| found.row[8]).collect()
     }
-}
-
-fn fill(db: &Db, table: &Table, count: u16, value: &[u8]) {
-    db.run(|tx| (0..count).try_for_each(|key| tx.put(table, &key.to_be_bytes(), value))).unwrap();
-}
-
-fn count(db: &Db, table: &Table) -> usize {
-    db.snapshot().unwrap().scan(table, ..).unwrap().map(Result::unwrap).count()
 }
 
 fn collect_until_empty(db: &Db, node: &Node, versions_left: usize) {
@@ -140,25 +132,6 @@ fn sweep_removes_old_rows_that_no_record_lists() {
     assert_eq!((count(&site.open(), &accounts()), version_count(&site.node)), (0, 1));
     db.clean(&name("cleaner")).unwrap();
     assert_eq!(version_count(&site.node), 0);
-}
-
-#[test]
-fn drop_makes_room_in_a_full_store() {
-    let Some(redis) = RedisServer::start() else { return };
-    let (sequencer, kept) = (Arc::new(Sequencer::default()), Table::new("kept"));
-    let db = Db::new(redis.store(), Arc::clone(&sequencer));
-    db.init_logged_with(2).unwrap();
-    fill(&db, &accounts(), 200, &[1; 10_000]);
-    db.catch_up().unwrap();
-    let used: u64 = redis.info("used_memory").parse().unwrap();
-    redis.run(&format!("CONFIG SET maxmemory {}", used - 500_000));
-    fill(&db, &kept, 10, &[2; 10_000]);
-    assert!(db.catch_up().unwrap_err().to_string().contains("maxmemory"));
-
-    assert!(db.drop_table("accounts").unwrap());
-    assert_eq!(count(&db, &accounts()), 0);
-    wait_until("the store has caught up", || db.collect_due().and(db.catch_up()).is_ok());
-    assert_eq!((count(&db, &accounts()), count(&db, &kept)), (0, 10));
 }
 
 #[test]

@@ -136,24 +136,6 @@ fn directory_is_recognised_and_unlocked_by_the_drop() {
     }
 }
 
-#[cfg(all(feature = "fjall", feature = "postgres", feature = "redis"))]
-#[test]
-fn stores_of_all_kinds_make_one_database() {
-    use seriatim_kv::{AnyStore, Durability, FjallStore, MemoryStore};
-
-    use crate::support::{postgres, redis::RedisServer};
-
-    let (Some(redis), Some(postgres)) = (RedisServer::start(), postgres::store()) else { return };
-    let (directory, server) = (tempfile::tempdir().unwrap(), Serving::start());
-    let fjall = FjallStore::open(&directory, Durability::Process).unwrap();
-    let stores: [AnyStore; 4] = [fjall.into(), MemoryStore::new().into(), postgres.into(), redis.store().into()];
-    let db = Db::sharded(["fjall", "memory", "postgres", "redis"].map(name).into_iter().zip(stores), server.client());
-    db.init_logged().unwrap();
-    set(&db, 2).and_then(|()| db.catch_up()).unwrap();
-    assert_eq!((sum(&db).unwrap(), tail_bytes(&db)), (120, 0));
-    assert!(db.feed_report().unwrap().is_sound());
-}
-
 #[test]
 fn scan_fetches_in_proportion_to_what_is_taken() {
     const LEN: usize = 40_000;

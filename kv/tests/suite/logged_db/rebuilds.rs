@@ -1,6 +1,5 @@
 //! Stores and partitions that are lost and rebuilt, with and without a loss of commits.
 
-use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,14 +8,15 @@ use seriatim_core::WritePointer;
 use seriatim_core::feed::{FeedError, FeedPiece, FeedReply, FeedRequest, Follow, Timeline};
 use seriatim_kit::wait_until;
 use seriatim_kv::backup::{self, BackupSource, EachEntry, EachRow, Extent};
-use seriatim_kv::logged::rebuild::{self, Base, Damage, Outcome, RebuildError, Rebuilt, Request, Stage};
+use seriatim_kv::logged::rebuild::{self, Base, Damage, Outcome, RebuildError, Request, Stage};
 use seriatim_kv::store::partitions::{Header, Partitions, Query, Read};
-use seriatim_kv::{BoxError, Coordinator, Db, Error, FeedPosition, FollowOptions, Mismatch, Table, Version};
+use seriatim_kv::{BoxError, Coordinator, Db, Error, FeedPosition, FollowOptions, Mismatch, Version};
 use seriatim_net::Embedded;
 use tempfile::TempDir;
 
 use super::history::with_damaged_history;
 use super::{Bank, Node, accounts, assert_mismatch, set, sharded, sum};
+use crate::shared::rebuilds::{contents, run, tables, write};
 use crate::support::name;
 use crate::support::serving::small;
 
@@ -24,51 +24,6 @@ use crate::support::serving::small;
 fn with_history() -> (Bank, TempDir) {
     let directory = tempfile::tempdir().unwrap();
     (Bank::on(Embedded::open(directory.path(), &small()).unwrap()), directory)
-}
-
-fn tables() -> [Table; 3] {
-    let day = Duration::from_secs(86_400);
-    [Table::new("plain"), Table::new("sessions").with_time_to_live(day), Table::new("visits").with_adds()]
-}
-
-/// Puts and deletes some keys of each table, and adds to each counter.
-pub(crate) fn write(db: &Db, round: u8) {
-    let [plain, sessions, visits] = &tables();
-    let written = db.run(|tx| {
-        for key in 0..40 {
-            match (key + round) % 4 {
-                0 => tx.delete(plain, &[key])?,
-                1 => tx.put(plain, &[key], &[round])?,
-                2 => tx.put(sessions, &[key], &[round])?,
-                _ => {}
-            }
-            if key == round { tx.delete(visits, &[key])? } else { tx.add(visits, &[key], round.into())? }
-        }
-        Ok(())
-    });
-    written.unwrap();
-}
-
-/// Values by table and key.
-type Contents = BTreeMap<(String, Vec<u8>), Vec<u8>>;
-
-/// Every value, as the stores have it.
-pub(crate) fn contents(db: &Db) -> Result<Contents, Error> {
-    db.set_cache_bytes(0);
-    db.run(|tx| {
-        let mut all = BTreeMap::new();
-        for table in tables() {
-            for entry in tx.scan(&table, ..)? {
-                let entry = entry?;
-                all.insert((table.name().to_owned(), entry.key), entry.value);
-            }
-        }
-        Ok(all)
-    })
-}
-
-pub(crate) fn run(db: &Db, request: Request<'_>) -> Rebuilt {
-    rebuild::run(db, request, &mut |_| ControlFlow::Continue(())).unwrap()
 }
 
 fn accepting_loss() -> Request<'static> {

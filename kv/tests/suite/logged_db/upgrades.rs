@@ -13,12 +13,11 @@ use seriatim_kv::store::partitions::{
 use seriatim_kv::testing::{Intercepted, Interceptor, PartitionCall, StoreCall};
 use seriatim_kv::upgrade::{self, Options, UpgradeStage};
 use seriatim_kv::{
-    AnyStore, Db, Error, MemoryStore, Moved, PageLimits, Row, StoreChange, StoreError, StoreName, Table, UpgradeError,
+    Db, Error, MemoryStore, Moved, PageLimits, Row, StoreChange, StoreError, StoreName, Table, UpgradeError,
 };
 use seriatim_net::Embedded;
 
 use super::{accounts, set, sum};
-use crate::support::redis::RedisServer;
 use crate::support::serving::embedded;
 use crate::support::{is_applier, last_error, name, once};
 
@@ -305,24 +304,6 @@ fn original_stays_if_a_failover_loses_its_waiting_copy() {
     });
     site.upgrade(&failing_over).unwrap();
     assert!(site.contents() == expected);
-}
-
-#[test]
-fn missing_right_stops_the_plan_and_leaves_stores_alone() {
-    let Some(redis) = RedisServer::start() else { return };
-    let first = Arc::new(MemoryStore::new());
-    let stores: [(_, AnyStore); 2] = [(name("a"), Arc::clone(&first).into()), (name("b"), redis.store().into())];
-    let db = Db::sharded(stores, embedded());
-    db.init_logged_in_first_layout(2).unwrap();
-    for denied in ["UNLINK", "ZADD", "ZREMRANGEBYLEX"] {
-        redis.run(&format!("ACL SETUSER default -{denied}"));
-        for error in [upgrade::plan(&db, &mut |_| {}).unwrap_err(), db.upgrade_stores().unwrap_err()] {
-            assert!(error.to_string().contains(&format!("may not run {denied}")), "{error}");
-        }
-        assert_eq!(first.layout().unwrap(), Some(Layout::One), "{denied}");
-        redis.run(&format!("ACL SETUSER default +{denied}"));
-    }
-    assert_eq!(db.upgrade_stores().unwrap(), ["a", "b"].map(name));
 }
 
 #[test]

@@ -19,21 +19,9 @@ use crate::peers::tasks::{self, Round};
 use crate::peers::{KEYS, Measured, Running, Shape, WRITES};
 
 /// Returns a start timestamp. `KEYS[1]` is the clock.
-const BEGIN: &str = "return redis.call('INCR', KEYS[1])";
+const BEGIN: &str = include_str!("begin.lua");
 /// Returns the commit timestamp, or 0 if a key after the clock was committed since the start timestamp `ARGV[1]`.
-const COMMIT: &str = "
-local start = tonumber(ARGV[1])
-for _, committed in ipairs(redis.call('MGET', unpack(KEYS, 2))) do
-    if committed and tonumber(committed) > start then return 0 end
-end
-local now = string.format('%d', redis.call('INCR', KEYS[1]))
-local writes = {}
-for index = 2, #KEYS do
-    writes[#writes + 1] = KEYS[index]
-    writes[#writes + 1] = now
-end
-redis.call('MSET', unpack(writes))
-return tonumber(now)";
+const COMMIT: &str = include_str!("commit.lua");
 const CLOCK: &str = "clock";
 
 /// A server that has the scripts.
@@ -177,36 +165,4 @@ impl Connection {
 
 fn unexpected(reply: &str) -> io::Error {
     io::Error::other(format!("it replied {reply}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::peers::redis;
-
-    #[test]
-    fn scripts_let_the_first_committer_win() {
-        if let Err(error) = redis::version() {
-            return println!("skipped: {error}");
-        }
-        let lua = Lua::load(redis::serve(false).unwrap()).unwrap();
-        let replies = lua.runtime.block_on(async {
-            let mut connection = Connection::open(lua.child.port, lua.scripts.clone()).await?;
-            for _ in 0..3 {
-                connection.queue_begin()?;
-            }
-            connection.queue_commit(1, &[7, 8])?;
-            connection.queue_commit(2, &[9, 8])?;
-            // The conflicting commit has not marked key 9.
-            connection.queue_commit(3, &[9])?;
-            connection.queue_begin()?;
-            connection.queue_commit(6, &[7, 8, 9])?;
-            let mut replies = [0; 8];
-            for reply in &mut replies {
-                *reply = connection.number().await?;
-            }
-            io::Result::Ok(replies)
-        });
-        assert_eq!(replies.unwrap(), [1, 2, 3, 4, 0, 5, 6, 7]);
-    }
 }

@@ -26,7 +26,7 @@ pub fn assert_found(case: &str, campaign: Campaign, symptom: &str, run: impl Fn(
 }
 
 fn known_seed(case: &str) -> Option<u64> {
-    let mut lines = include_str!("known_seeds.txt").lines().filter_map(|line| line.rsplit_once(' '));
+    let mut lines = include_str!("../known_seeds.txt").lines().filter_map(|line| line.rsplit_once(' '));
     let (_, seed) = lines.find(|(name, _)| *name == case)?;
     Some(seed.parse().expect("a line ends with a seed"))
 }

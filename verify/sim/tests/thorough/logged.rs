@@ -26,14 +26,6 @@ fn logged_database_keeps_every_invariant_in_a_cluster() {
     assert_passes(campaign(1, 2, 3).run_logged(None));
 }
 
-/// A new member loses power after it has fetched older history, and before it has synced its own first file.
-#[test]
-fn power_cut_after_a_fetch_of_history_is_no_damage() {
-    let mut one_seed = campaign(55, 1, 3);
-    one_seed.run.events = 2_000;
-    assert_passes(one_seed.run_logged(None));
-}
-
 #[test]
 fn same_seed_gives_the_same_logged_run() {
     assert_passes(Campaign { twice: true, ..campaign(1_000, 2, 0) }.run_logged(None));

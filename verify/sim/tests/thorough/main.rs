@@ -1,6 +1,7 @@
-//! All integration tests of this crate in one binary, to save build time.
+//! Campaigns over many seeds, and the searches for injected bugs.
 
 mod clusters;
+#[path = "../common/mod.rs"]
 mod common;
 mod hot_keys;
 mod known_seeds;

@@ -1,0 +1,10 @@
+//! `seriatim tables` on embedded databases. `external/tables.rs` has the tests with Redis and PostgreSQL.
+
+mod kept_backups;
+mod moments;
+mod monitoring;
+mod pauses;
+mod rust_client;
+mod server;
+mod temporary;
+mod tuples;

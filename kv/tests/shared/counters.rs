@@ -1,0 +1,160 @@
+//! Counters on every store: conflicts, folds and totals. `counter_model.rs` interleaves them at random.
+
+use seriatim_kv::{Db, Error, Isolation, RunOptions, Store, StoreName, Table, Tx};
+
+use crate::support::{Harness, IS_LOGGED, Op, once};
+
+crate::on_every_store!(
+    only_adds_pass_each_other,
+    own_adds_writes_and_savepoints_combine,
+    scan_finds_keys_with_adds_versions_or_both,
+    deleted_counter_stays_deleted_after_cleaning;
+    // They leave an invalid add in the store, or fail the flush of a fold. A logged fold is a commit.
+    direct:
+    cleaning_folds_adds_and_keeps_the_value,
+    adds_stay_until_their_fold_is_durable,
+);
+
+pub fn table() -> Table {
+    Table::new("t").with_adds()
+}
+
+pub fn add(db: &Db, key: &[u8], amount: i64) {
+    db.run(|tx| tx.add(&table(), key, amount)).unwrap();
+}
+
+pub fn put(tx: &mut Tx<'_>, value: i64) -> Result<(), Error> {
+    tx.put(&table(), b"n", &value.to_be_bytes())
+}
+
+pub fn now(db: &Db) -> i64 {
+    db.snapshot().unwrap().counter(&table(), b"n").unwrap()
+}
+
+pub fn clean(db: &Db) -> Result<seriatim_kv::Cleaned, Error> {
+    db.clean(&StoreName::new("store").unwrap())
+}
+
+fn only_adds_pass_each_other(store: impl Store) {
+    type Work = fn(&mut Tx<'_>) -> Result<(), Error>;
+    let blind: Work = |tx| tx.add(&table(), b"n", 1);
+    let read: Work = |tx| tx.counter(&table(), b"n").and_then(|_| tx.add(&table(), b"other", 1));
+    let works: [(&str, Work); 6] = [
+        ("add", blind),
+        ("put", |tx| put(tx, 5)),
+        ("delete", |tx| tx.delete(&table(), b"n")),
+        ("read, add", |tx| tx.counter(&table(), b"n").and_then(|_| tx.add(&table(), b"n", 1))),
+        ("add, read", |tx| tx.add(&table(), b"n", 1).and_then(|()| tx.counter(&table(), b"n").map(drop))),
+        ("scan, add", |tx| tx.scan(&table(), ..).map(Iterator::count).and_then(|_| tx.add(&table(), b"n", 1))),
+    ];
+    let Harness { db, .. } = Harness::new(store);
+    let loses = |isolation, mine: Work, theirs: Work| match db
+        .run_with(RunOptions { isolation, ..once() }, |tx| mine(tx).and_then(|()| db.run(theirs)))
+    {
+        Ok(_) => false,
+        Err(Error::RetriesExhausted { last, .. }) if matches!(&*last, Error::Conflict { key, .. } if key == b"n") => {
+            true
+        }
+        Err(error) => panic!("{error}"),
+    };
+    for (mine, work) in works {
+        for (theirs, winner) in works {
+            let passes = mine == "add" && theirs.contains("add");
+            assert_eq!(loses(Isolation::Snapshot, work, winner), !passes, "{mine} after {theirs}");
+        }
+    }
+    assert!(!loses(Isolation::Snapshot, read, blind) && loses(Isolation::Serializable, read, blind));
+    assert!(!loses(Isolation::Serializable, blind, blind));
+}
+
+fn own_adds_writes_and_savepoints_combine(store: impl Store) {
+    let Harness { db, .. } = Harness::new(store);
+    add(&db, b"n", 10);
+    let seen = db.run(|tx| {
+        tx.add(&table(), b"n", 1)?;
+        let savepoint = tx.checkpoint();
+        tx.add(&table(), b"n", 2)?;
+        let mut seen = vec![tx.counter(&table(), b"n")?];
+        tx.delete(&table(), b"n")?;
+        assert_eq!(tx.get(&table(), b"n")?, None);
+        tx.add(&table(), b"n", 4)?;
+        seen.push(tx.counter(&table(), b"n")?);
+        tx.roll_back_to(savepoint)?;
+        Ok(seen)
+    });
+    assert_eq!((seen.unwrap(), now(&db)), (vec![13, 4], 11));
+    db.run(|tx| tx.add(&table(), b"n", 1).and_then(|()| put(tx, i64::MAX))).unwrap();
+    assert_eq!(now(&db), i64::MAX);
+    add(&db, b"n", 1);
+    assert_eq!(now(&db), i64::MIN);
+}
+
+fn scan_finds_keys_with_adds_versions_or_both(store: impl Store) {
+    let Harness { db, .. } = Harness::new(store);
+    let key = |number: u16| number.to_be_bytes();
+    db.run(|tx| (0..600).step_by(2).try_for_each(|number| tx.put(&table(), &key(number), &2_i64.to_be_bytes())))
+        .unwrap();
+    for _ in 0..3 {
+        db.run(|tx| (0..600).step_by(3).try_for_each(|number| tx.add(&table(), &key(number), 1))).unwrap();
+    }
+    db.run(|tx| tx.add(&Table::new("u").with_adds(), b"", 1).and_then(|()| tx.delete(&table(), &key(6)))).unwrap();
+    let found = db.run(|tx| {
+        tx.add(&table(), &key(7), 9)?;
+        tx.scan(&table(), key(3).to_vec()..)?.map(|entry| entry.map(|entry| (entry.key, entry.value))).collect()
+    });
+    let value = |number: u16| match number {
+        6 => 0_i64,
+        7 => 9,
+        _ => 2 * i64::from(number.is_multiple_of(2)) + 3 * i64::from(number.is_multiple_of(3)),
+    };
+    let expected = (3..600)
+        .filter(|number| value(*number) > 0)
+        .map(|number| (key(number).to_vec(), value(number).to_be_bytes().to_vec()));
+    let found: Vec<_> = found.unwrap();
+    assert_eq!(found, expected.collect::<Vec<_>>());
+}
+
+fn cleaning_folds_adds_and_keeps_the_value(store: impl Store) {
+    let harness = Harness::new(store);
+    let db = &harness.db;
+    (0..40).for_each(|_| add(db, b"n", 1));
+    let old = db.snapshot().unwrap();
+    harness.sequencer.add_reader(old.snapshot());
+    let before = old.entry(&table(), b"n").unwrap();
+    harness.store.leave_versions_from(2);
+    assert!(db.run_with(once(), |tx| tx.add(&table(), b"n", 1_000).and_then(|()| tx.add(&table(), b"o", 1))).is_err());
+    harness.store.unhook();
+    add(db, b"n", 2);
+    let cleaned = clean(db).unwrap();
+    assert_eq!((cleaned.outdated, cleaned.invalid), (41, 1), "40 adds and their total");
+    assert_eq!((old.entry(&table(), b"n").unwrap(), now(db), harness.versions()), (before, 42, 2));
+    harness.sequencer.remove_reader(old.snapshot());
+    (0..2).for_each(|_| _ = clean(db).unwrap());
+    assert_eq!((now(db), harness.versions()), (42, 1));
+}
+
+fn adds_stay_until_their_fold_is_durable(store: impl Store) {
+    let harness = Harness::new(store);
+    (0..3).for_each(|_| add(&harness.db, b"n", 1));
+    // The second pass finds the fold of the first, which is still not durable.
+    for _ in 0..2 {
+        harness.store.fail_from(Op::Flush, 1, false);
+        assert!(clean(&harness.db).is_err());
+        assert_eq!((now(&harness.db), harness.versions()), (3, 4));
+    }
+    harness.store.unhook();
+    clean(&harness.db).unwrap();
+    assert_eq!((now(&harness.db), harness.versions()), (3, 1));
+}
+
+fn deleted_counter_stays_deleted_after_cleaning(store: impl Store) {
+    // A program of an earlier release might read a direct database, so the deletion has to stay there.
+    let is_removed = IS_LOGGED.get();
+    let harness = Harness::new(store);
+    add(&harness.db, b"n", 7);
+    harness.db.run(|tx| tx.delete(&table(), b"n")).unwrap();
+    (0..3).for_each(|_| _ = clean(&harness.db).unwrap());
+    assert_eq!((harness.now(&table(), b"n"), harness.versions()), (None, usize::from(!is_removed)));
+    add(&harness.db, b"n", 1);
+    assert_eq!(now(&harness.db), 1);
+}

@@ -1,0 +1,6 @@
+//! The tests that need Redis or io_uring.
+
+mod baselines;
+#[path = "../common/mod.rs"]
+mod common;
+mod redis;

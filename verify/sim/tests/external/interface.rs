@@ -1,0 +1,72 @@
+//! The command line and the public names.
+
+use std::fs::File;
+use std::process::{Command, Stdio};
+
+use seriatim_sim::BUGS;
+
+/// Runs the binary. Returns its exit code, standard output and standard error.
+fn binary(arguments: &[&str], stdout: impl Into<Stdio>) -> (Option<i32>, String, String) {
+    let output = Command::new(env!("CARGO_BIN_EXE_seriatim-sim"))
+        .args(arguments)
+        .stdout(stdout)
+        .output()
+        .expect("the binary starts");
+    let text = |bytes| String::from_utf8(bytes).expect("the output is UTF-8");
+    (output.status.code(), text(output.stdout), text(output.stderr))
+}
+
+#[test]
+fn binary_injects_a_bug_with_either_flag() {
+    let [new, old] = ["--inject-bug", "--plant"].map(|flag| binary(&[flag, "lost-update"], Stdio::piped()));
+    assert!(new.0 == Some(0) && new.1.contains("caught by seed"), "{new:?}");
+    assert_eq!(old, new);
+}
+
+#[test]
+fn binary_warns_if_the_bug_needs_a_cluster() {
+    let (_, _, stderr) = binary(&["--inject-bug", "lease-ignored"], Stdio::piped());
+    assert!(stderr.contains("add --nodes"), "{stderr}");
+}
+
+#[test]
+fn binary_keeps_its_exit_code_if_stdout_is_closed() {
+    for (arguments, expected) in [(["--seeds=1", "--trace"], 0), (["--seeds=0", "--inject-bug=lost-update"], 1)] {
+        let (reader, writer) = std::io::pipe().unwrap();
+        drop(reader);
+        let (code, _, stderr) = binary(&arguments, writer);
+        assert_eq!((code, stderr.as_str()), (Some(expected), ""));
+    }
+}
+
+#[test]
+fn binary_reports_an_error_if_stdout_is_full() {
+    let (code, _, stderr) = binary(&["--seeds=1", "--trace"], File::options().write(true).open("/dev/full").unwrap());
+    assert_eq!(code, Some(1));
+    assert!(stderr.contains("cannot write to standard output"), "{stderr}");
+}
+
+#[test]
+#[allow(deprecated)]
+fn former_public_names_still_work() {
+    use seriatim_sim::PlantName::LostUpdate;
+    assert_eq!((seriatim_sim::PLANTS, seriatim_sim::PLANTS[0].1), (BUGS, LostUpdate));
+    assert_eq!(seriatim_sim::CLUSTER_PLANTS, seriatim_sim::CLUSTER_BUGS);
+    assert!(seriatim_sim::plants_of_cluster().eq(seriatim_sim::bugs_of_cluster()));
+}
+
+// The names of the first release. In `verify/compat` they would make every `cargo test` compile the simulator.
+#[allow(deprecated, unused_imports)]
+const _: () = {
+    use seriatim_sim::{
+        CLUSTER_PLANTS, Campaign, Outcome, PLANTS, PlantName, Probe, Probes, RunOptions, Tally, Violation,
+        plants_of_cluster, run,
+    };
+};
+
+/// The example of the crate's documentation.
+#[test]
+fn single_run_has_no_violation() {
+    let outcome = seriatim_sim::run(7, &seriatim_sim::RunOptions { events: 300, ..Default::default() });
+    assert_eq!(outcome.violation, None);
+}
