@@ -1,0 +1,198 @@
+//! Test support: a sequencer that can lose messages, a store with a hook before every write, and both kinds of database.
+
+#[cfg(all(feature = "client", feature = "embedded"))]
+pub mod accounts;
+pub mod counters;
+pub mod sequencer;
+#[cfg(all(feature = "client", feature = "embedded"))]
+pub mod serving;
+pub mod store;
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use seriatim_kv::core::WritePointer;
+use seriatim_kv::store::partitions::{Query, Read};
+use seriatim_kv::{Db, Error, PageLimits, RetryPolicy, RunOptions, Store, StoreName, Table};
+
+pub use sequencer::{CommitFault, Sequencer};
+pub use store::{HookedStore, Op, Own, hooked};
+
+/// A database, with handles to its store and sequencer.
+pub struct Harness<S: Store> {
+    pub db: Db,
+    pub store: Arc<HookedStore<S>>,
+    pub sequencer: Arc<Sequencer>,
+}
+
+impl<S: Store> Harness<S> {
+    pub fn new(store: S) -> Harness<S> {
+        let store = Arc::new(hooked(store));
+        let sequencer = Arc::new(Sequencer::default());
+        let db = of_this_kind(Db::new(store.clone(), sequencer.clone()));
+        store.take_ops();
+        Harness { db, store, sequencer }
+    }
+
+    /// Commits one value, without any hook.
+    pub fn set(&self, table: &Table, key: &[u8], value: &[u8]) {
+        self.db.run(|tx| tx.put(table, key, value)).unwrap();
+    }
+
+    /// The value that a new snapshot holds.
+    pub fn now(&self, table: &Table, key: &[u8]) -> Option<Vec<u8>> {
+        let read = |db: &Db| db.snapshot().unwrap().get(table, key).unwrap();
+        let value = read(&self.db);
+        if IS_LOGGED.get() {
+            self.db.catch_up().unwrap();
+            assert_eq!(read(&Db::new(self.store.clone(), self.sequencer.clone())), value, "from the store alone");
+        }
+        value
+    }
+
+    /// The number of versions in the store, visible or not.
+    pub fn versions(&self) -> usize {
+        versions_after_catch_up(&self.db, &self.store)
+    }
+}
+
+/// The number of versions in a store, without those of reserved rows.
+pub fn version_count(store: &impl Store) -> usize {
+    let index = expiry_index();
+    version_count_where(store, |row| index.key_of(row).is_none())
+}
+
+/// The table in which a logged database keeps its reminders of expiries. [`version_count`] leaves it out.
+pub fn expiry_index() -> Table {
+    Table::new("seriatim.expiry")
+}
+
+/// The number of versions in those rows of tables for which `is_counted` is true.
+pub fn version_count_where(store: &impl Store, is_counted: impl Fn(&[u8]) -> bool) -> usize {
+    let (limits, at_most) = (PageLimits { rows: 1 << 30, versions: 1 << 30 }, WritePointer::MAX);
+    let pages = match store.partitions().filter(|partitions| partitions.manifest().unwrap().is_some()) {
+        Some(partitions) => {
+            let from = |partition, start| Read {
+                partition,
+                query: Query::Range { start, end: vec![0xff], at_most, limits, share: None },
+            };
+            let mut reads: Vec<_> = (0..16).map(|partition| from(partition, Vec::new())).collect();
+            let mut pages = Vec::new();
+            while !reads.is_empty() {
+                let answers = partitions.read(&reads).unwrap();
+                let unfinished = reads
+                    .iter()
+                    .zip(&answers)
+                    .filter_map(|(read, answer)| Some(from(read.partition, answer.page.next.clone()?)));
+                reads = unfinished.collect();
+                pages.extend(answers.into_iter().map(|answer| answer.page));
+            }
+            pages
+        }
+        None => vec![store.scan(b"", &[0xff; 8], at_most, limits).unwrap()],
+    };
+    let rows = pages.iter().flat_map(|page| &page.rows);
+    rows.filter(|found| is_counted(&found.row)).map(|row| row.versions.newest.len()).sum()
+}
+
+/// The same, once a logged store has all commits.
+pub fn versions_after_catch_up(db: &Db, store: &impl Store) -> usize {
+    IS_LOGGED.get().then(|| db.catch_up().unwrap());
+    version_count(store)
+}
+
+/// Makes a new database of the kind that this thread tests.
+pub fn of_this_kind(db: Db) -> Db {
+    IS_LOGGED.get().then(|| db.init_logged().unwrap());
+    db
+}
+
+/// Whether this is the background thread of a logged database, which scripted faults leave alone.
+pub fn is_applier() -> bool {
+    std::thread::current().name() == Some("seriatim-apply")
+}
+
+pub fn name(name: &str) -> StoreName {
+    StoreName::new(name).unwrap()
+}
+
+/// A value as a number; 0 if there is none.
+pub fn number(bytes: Option<Vec<u8>>) -> u64 {
+    bytes.map_or(0, |bytes| u64::from_le_bytes(bytes.try_into().unwrap()))
+}
+
+/// The error of the last attempt of a run that gave up.
+#[track_caller]
+pub fn last_error<T>(result: Result<T, Error>) -> Error {
+    match result.map(drop) {
+        Err(Error::RetriesExhausted { last, .. }) => *last,
+        other => panic!("the run did not give up: {other:?}"),
+    }
+}
+
+pub fn once() -> RunOptions {
+    RunOptions { retry: RetryPolicy::once(), ..RunOptions::default() }
+}
+
+/// The warnings and errors that `work` logs on this thread.
+pub fn warnings_of<T>(work: impl FnOnce() -> T) -> String {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let logger = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(file.reopen().unwrap());
+    tracing::subscriber::with_default(logger.finish(), work);
+    std::fs::read_to_string(file).unwrap()
+}
+
+thread_local! {
+    /// Divides the length of the long cases on this thread.
+    pub static SHORTEN_BY: Cell<u64> = const { Cell::new(1) };
+    /// Whether the cases on this thread run on logged databases.
+    pub static IS_LOGGED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// The number of steps of a long case. A logged database gets a third, because each of its scans reads 16 partitions.
+pub fn steps(full: u64) -> u64 {
+    full / SHORTEN_BY.get() / if IS_LOGGED.get() { 3 } else { 1 }
+}
+
+/// The code spans in the sentence that begins with `start`, on the handbook's page about stores or about direct databases.
+#[cfg(any(feature = "postgres", feature = "redis"))]
+pub fn documented(start: &str) -> impl Iterator<Item = &'static str> {
+    let pages = concat!(include_str!("../../../../docs/stores.md"), include_str!("../../../../docs/older.md"));
+    let rest = &pages[pages.find(start).expect(start)..];
+    let sentence = rest.split(". ").next().and_then(|text| text.split(".\n").next());
+    sentence.unwrap_or_default().split('`').skip(1).step_by(2)
+}
+
+/// A conformance case and its name.
+pub type Case<S> = (&'static str, fn(S));
+
+/// Declares cases that run on every store, in a direct and in a logged database. The cases after `direct:` concern only direct
+/// databases. The cases after `bare:` run once, because they use no database or choose its kind themselves.
+///
+/// The root of each test target defines `tests_of_cases!`, which chooses the stores and the cases of that target.
+#[macro_export]
+macro_rules! on_every_store {
+    ($($case:ident),* $(,)? $(; direct: $($direct:ident),* $(,)?)? $(; bare: $($bare:ident),* $(,)?)?) => {
+        /// The cases for the kind of database that this thread tests.
+        pub fn cases<S: seriatim_kv::Store>() -> Vec<$crate::support::Case<S>> {
+            let once: Vec<$crate::support::Case<S>> =
+                vec![$($((stringify!($direct), $direct),)*)? $($((stringify!($bare), $bare),)*)?];
+            let both: Vec<$crate::support::Case<S>> = vec![$((stringify!($case), $case)),*];
+            both.into_iter().chain(once.into_iter().filter(|_| !$crate::support::IS_LOGGED.get())).collect()
+        }
+        $crate::tests_of_cases!(direct: [$($case)* $($($direct)*)?], bare: [$($($bare)*)?], logged: [$($case)*]);
+    };
+}
+
+/// Runs tests again on logged databases, as `also_logged::test`.
+#[macro_export]
+macro_rules! also_logged {
+    ($($(#[$condition:meta])* $test:ident),* $(,)?) => {
+        mod also_logged {
+            $($(#[$condition])* #[test] fn $test() {
+                $crate::support::IS_LOGGED.set(true);
+                super::$test();
+            })*
+        }
+    };
+}
