@@ -5,6 +5,23 @@
 seriatim=$PWD/target/debug/seriatim sim=target/debug/seriatim-sim perf=target/debug/seriatim-perf
 export SERIATIM_BIN=$seriatim SERIATIM_ADAPTER=$seriatim-adapter
 
+# The second command also builds the simulator.
+build() {
+    cargo test --workspace --no-run --locked
+    cargo test --workspace --no-run --locked --test external
+}
+
+# The tests that need another program. The cases for a server without WAITAOF are repeated on Debian's Redis.
+external() {
+    SERIATIM_REDIS_SERVER=$valkey cargo test --workspace --no-fail-fast --test external
+    SERIATIM_REDIS_SERVER=redis-server cargo test --workspace --test external any_redis
+}
+
+# The tests that take long, among them the checkers against their injected bugs.
+thorough() {
+    SERIATIM_REDIS_SERVER=$valkey cargo test --workspace --no-fail-fast --test thorough
+}
+
 # The Python client against the protocol specification and this server, and the scripts of the benchmarks.
 python() {
     python3 -m unittest perf.test_scripts
@@ -82,6 +99,7 @@ new_seeds() {
 
 # Contended transactions under faults, verified by the history checker.
 anomalies() {
+    "$seriatim" check bank --clients 8 --secs 10 -o json
     "$seriatim" check anomalies --rounds 1 --secs 10 -o json
 }
 
@@ -99,7 +117,7 @@ must_fail() { # must_fail CHECK ARGUMENTS...
 }
 
 # One outcome for each commit, unique pointers, one winner for each key, and no lost update by an old transaction.
-# `cli/tests` runs these checks, `bank` and `anomalies` against their injected bugs.
+# The part `thorough` runs these checks, `bank` and `anomalies` against their injected bugs.
 outcomes() {
     "$seriatim" check once --commits 3000 --kills 4 -o json
     "$seriatim" check pointers --restarts 20 -o json
@@ -164,7 +182,7 @@ extended() {
     ((code == 0))
 }
 
-# An operator's mistakes under load. `cli/tests/mistakes.rs` runs this check against its injected bugs.
+# An operator's mistakes under load. The part `thorough` runs this check against its injected bugs.
 mistakes() {
     "$seriatim" check mistakes --rounds 1 -o json
 }
@@ -181,10 +199,19 @@ recovery() {
     ((code == 0))
 }
 
-# Counters on four stores under kills and folds, and the queue of a hot key. `cli/tests/hot.rs` runs this check against its injected bugs.
+# Counters on four stores under kills and folds, and the queue of a hot key. The part `thorough` runs this check against its injected bugs.
 hot() {
     local store
     for store in memory fjall redis postgres; do "$seriatim" check hot --store "$store" --secs 5 -o json; done
+}
+
+# One short run of each check that can use a direct database. The part `thorough` has that of `check bank`.
+direct() {
+    local store
+    wal/powerloss.sh 2 --embedded --direct -o json
+    "$seriatim" check anomalies --rounds 1 --secs 5 --clients 6 --direct -o json
+    "$seriatim" check mistakes --rounds 1 --direct -o json
+    for store in memory fjall redis postgres; do "$seriatim" check hot --store "$store" --secs 5 --direct -o json; done
 }
 
 # Abusive clients and exhausted limits. Latencies are reported but not enforced, as the machine may be busy.
@@ -269,6 +296,13 @@ features() {
     # The binary without `lab`. All other crates keep the features that they have in `cargo doc`, which then reuses this check.
     cargo check --quiet --workspace --bin seriatim --no-default-features \
         --features seriatim-core/default,seriatim-quorum/default,seriatim-kv/default,seriatim-perf/default
+}
+
+lint() {
+    local clippy=(cargo clippy --workspace --features seriatim-benches/tables --quiet)
+    "${clippy[@]}" --all-targets -- -D warnings
+    # `--all-targets` leaves out the targets that a plain `cargo test` does not run.
+    "${clippy[@]}" --test external --test thorough -- -D warnings
 }
 
 format() {

@@ -1,4 +1,4 @@
-//! `seriatim check mistakes` finds a wrong value behind each guard that an injected bug turns off. `.ci/run` runs it without one.
+//! `seriatim check mistakes` finds a wrong value behind each guard that an injected bug turns off. `.ci/run full` runs it without one.
 
 fn is_found(mistake: &str, bug: &str) {
     seriatim_kit::installed(&seriatim_kit::Redis::program(), "redis-server");
