@@ -212,8 +212,7 @@ def main() -> int:
     cases["store_not_cleaned"] = uncleaned_store
     cases["tail_half_full"] = lagging_store
     if os.geteuid() != 0:
-        print("skipped: the full disk needs root")
-        del cases["disk_full"]
+        parser.error("run this as root, because the case of a full disk mounts a file system")
     failed = 0
     with chromium() as browser:
         for alarm, start in cases.items():
