@@ -6,6 +6,7 @@
 //! finds its place among the versions. A logged database has no atomic batches, so its copy has only the values, with
 //! each counter as its sum.
 
+mod clearing;
 pub(crate) mod copier;
 mod tap;
 
@@ -21,6 +22,7 @@ use seriatim_core::feed::FeedId;
 use seriatim_core::{FeedChange, FeedRecord, Published, Snapshot, StoreName, WritePointer};
 use seriatim_wire::SequencerId;
 
+pub use self::clearing::{Spared, clear, clear_except};
 pub use self::copier::{CopiedRow, Copier, CopyEnd};
 pub use self::tap::{Tap, database_id};
 use crate::admin::selection::Selection;
@@ -35,11 +37,11 @@ use crate::logged::blocking::io::Blocking;
 pub use crate::logged::setup::loader::Loaded;
 pub use crate::logged::setup::source::{BackupSource, EachEntry, EachRow, Extent, HOLDER_PREFIX};
 use crate::logged::{Manifest, Restore, owners};
-use crate::read::catalog::{END, Found, all_tables};
+use crate::read::catalog::{Found, all_tables};
 use crate::read::source::Stores;
 use crate::read::{Entry, Lifetime, NO_WRITES, Reader, Source, ready};
 use crate::sequencer::registry::Entries;
-use crate::store::{BoxError, DynStore, PageLimits, Row, RowVersion, StoreError, Version, Write};
+use crate::store::{BoxError, PageLimits, Row, StoreError, Version, Write};
 
 const PAGE: PageLimits = PageLimits { rows: 256, versions: 2 };
 /// The number of threads that load a backup into a direct database. One write request can carry only versions with the
@@ -220,35 +222,6 @@ pub fn create_feed(state: &mut Published, restored: &Identity) {
 pub fn registry(db: &Db) -> Result<Vec<(StoreName, WritePointer)>, Error> {
     let Some(entries) = Entries::of(db.shards().sequencer()).map_err(Error::Transport)? else { return Ok(Vec::new()) };
     Ok(entries.names().filter_map(|name| Some((name.clone(), entries.get(name)?))).collect())
-}
-
-/// The first step in restoring a direct database. It gives the stores `identity` and marks them as incomplete, so that
-/// programs refuse them. Then it **removes all their rows**.
-///
-/// # Errors
-/// If a store fails.
-pub fn clear(db: &Db, identity: Identity) -> Result<(), Error> {
-    db.direct("clear the stores")?.detach(Some(identity))?;
-    for store in db.shards().all().iter().map(|shard| shard.unguarded()) {
-        remove_range(store, Vec::new(), &END)?;
-        remove_range(store, records::row(kinds::TAG, &[]), &records::row(kinds::TAG + 1, &[]))?;
-    }
-    Ok(())
-}
-
-fn remove_range(store: &dyn DynStore, start: Vec<u8>, end: &[u8]) -> Result<(), StoreError> {
-    let mut next = Some(start);
-    while let Some(start) = next {
-        let page = store.scan(&start, end, WritePointer::MAX, PAGE)?;
-        let mut versions: Vec<RowVersion<'_>> = Vec::new();
-        for found in &page.rows {
-            versions.extend(found.versions.newest.iter().map(|version| (&found.row[..], version.pointer)));
-        }
-        store.remove_all(&versions)?;
-        // A page has only the newest versions of each row. If a row has more, the same page is read again.
-        next = if page.rows.iter().any(|found| found.versions.more) { Some(start) } else { page.next };
-    }
-    store.flush()
 }
 
 /// A restore of a logged database that is in progress. Its methods `start`, `load` and `finish` do the jobs that

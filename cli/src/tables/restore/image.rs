@@ -67,6 +67,15 @@ impl Contents for ImageContents<'_> {
         Ok(())
     }
 
+    fn versions(&self, index: usize) -> Result<backup::Spared, Box<dyn Error>> {
+        let mut versions = backup::Spared::default();
+        read_rows(self.args, self.manifest, index, "listed", |part| {
+            versions.add(part);
+            Ok(())
+        })?;
+        Ok(versions)
+    }
+
     fn load(&mut self, index: usize, mut database: Loading<'_>) -> Result<(), Box<dyn Error>> {
         read_rows(self.args, self.manifest, index, "loaded", |part| match &mut database {
             Loading::Logged(logged) => Ok(logged.load(part)?),

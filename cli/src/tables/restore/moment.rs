@@ -108,6 +108,10 @@ impl Contents for SourceContents<'_> {
         Ok(())
     }
 
+    fn versions(&self, _: usize) -> Result<seriatim_kv::backup::Spared, Box<dyn Error>> {
+        unreachable!("the target has partitions")
+    }
+
     fn load(&mut self, _: usize, database: Loading<'_>) -> Result<(), Box<dyn Error>> {
         let Loading::Logged(restore) = database else { unreachable!("the target has partitions") };
         let everything = Selection::default();

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use seriatim_core::{CommitNumber, Published, WritePointer};
 use seriatim_database::directory::{check_empty_except, has_unfinished_restore, is_part, write_directory};
 use seriatim_database::stores::{Stores, is_mismatch};
-use seriatim_kv::backup::{self, LoggedRestore, RESTORE_JOURNAL};
+use seriatim_kv::backup::{self, LoggedRestore, RESTORE_JOURNAL, Spared};
 use seriatim_kv::{Db, Durability, FjallStore, Identity, Mismatch, StoreError};
 use seriatim_net::{Embedded, Options};
 use seriatim_wal::FileName;
@@ -56,6 +56,9 @@ pub trait Contents {
 
     /// Creates the sequencer's data directory, for databases with these identities.
     fn write_sequencer(&mut self, directory: &Path, identities: &[Identity]) -> Result<(), Box<dyn Error>>;
+
+    /// The versions that [`Contents::load`] gives to the direct database with this index.
+    fn versions(&self, index: usize) -> Result<Spared, Box<dyn Error>>;
 
     /// Loads the rows of the database with this index.
     fn load(&mut self, index: usize, database: Loading<'_>) -> Result<(), Box<dyn Error>>;
@@ -118,14 +121,14 @@ impl Target<'_> {
     fn load(&self, log: &Path, identities: &[Identity], contents: &mut dyn Contents) -> Result<(), Box<dyn Error>> {
         let sequencer = Arc::new(Embedded::open(log, &Options::default())?);
         let mut started = Vec::new();
-        for (database, identity) in self.databases.iter().zip(identities) {
+        for (index, (database, identity)) in self.databases.iter().zip(identities).enumerate() {
             let db = match database.stores {
                 Some(stores) => Db::sharded(stores.connect()?, Arc::clone(&sequencer)),
                 None => self.open_embedded(&sequencer)?,
             };
             let logged = match database.partitions {
                 Some(partitions) => Some(LoggedRestore::start(&db, identity.clone(), partitions)?),
-                None => backup::clear(&db, identity.clone()).map(|()| None)?,
+                None => backup::clear_except(&db, identity.clone(), || contents.versions(index)).map(|()| None)?,
             };
             started.push((db, logged));
         }

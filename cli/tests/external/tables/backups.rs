@@ -1,10 +1,11 @@
 //! `seriatim tables backup` and `restore`.
 
-use std::fs;
 use std::net::SocketAddr;
-use std::sync::Mutex;
+use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Mutex, mpsc};
 use std::time::Instant;
+use std::{fs, io};
 
 use seriatim_client::Client;
 use seriatim_core::WritePointer;
@@ -428,4 +429,40 @@ fn killed_restore_leaves_refused_stores_and_is_repeated() {
         page.rows.iter().map(|row| row.versions.newest.len() as u64).sum::<u64>()
     };
     assert_eq!(RESTORED.iter().map(versions_in).sum::<u64>() + 3, copied, "the rows and three kinds of tables");
+}
+
+/// The driver sends a removal again after a lost connection, and the first copy may still arrive afterwards.
+#[test]
+fn repeated_direct_restore_survives_late_removals() {
+    let site = Site::start();
+    let served = Served::start(&QUICK);
+    let db = site.db(BANK, &served);
+    write(&db, 1);
+    let before = contents(&db);
+    back_up(&site, &served, "backup");
+
+    // An attempt that is killed before its last step leaves full stores and its journal.
+    let first = restore(&site);
+    let (_, record) = site.db(RESTORED, &first).identities().unwrap().remove(0);
+    fs::create_dir(site.path("restored")).unwrap();
+    fs::write(site.path("restored/restoring"), format!("{:016x}", record.unwrap().identity.database)).unwrap();
+
+    let (record_removal, removals) = mpsc::channel();
+    let proxy = Proxy::unix(site.path("proxy"), &site.path("redis"), move |link, way, bytes| {
+        if String::from_utf8_lossy(bytes).contains("'ZREM'") {
+            record_removal.send(bytes.to_vec()).unwrap();
+        }
+        link.send(way, bytes)
+    });
+    proxy.unwrap();
+    let stores = format!("bern = {:?}\nrome = {:?}", site.address("proxy", 2), site.address("redis", 3));
+    fs::write(site.path("new.toml"), stores).unwrap();
+    site.run("restore backup --stores new.toml --to restored").ok();
+
+    let removals = Vec::from_iter(removals.try_iter().flatten());
+    assert!(!removals.is_empty(), "the old records of the store's identity are always removed");
+    let mut late = UnixStream::connect(site.path("redis")).unwrap();
+    io::Write::write_all(&mut late, &[b"SELECT 2\r\n", &removals[..], b"QUIT\r\n"].concat()).unwrap();
+    io::copy(&mut late, &mut io::sink()).unwrap();
+    assert_eq!(contents(&site.db(RESTORED, &serve_restored(&site))), before);
 }
