@@ -8,6 +8,7 @@
 //! | file | job |
 //! |---|---|
 //! | `admin/backup.rs` | copies one snapshot out of the stores, and loads such a copy into stores |
+//! | `admin/backup/clearing.rs` | clearing a direct database's stores for a restore |
 //! | `admin/backup/copier.rs` | reads the rows of a logged database as they are stored, for a backup |
 //! | `admin/backup/tap.rs` | a backup's calls to the sequencer: entries, its holder, and how recent it is |
 //! | `admin/convert.rs` | the plan and the steps that turn a direct database into a logged one |

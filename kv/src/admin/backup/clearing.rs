@@ -35,7 +35,7 @@ impl Spared {
     }
 }
 
-/// As [`clear_except`], but **removes all rows**.
+/// As [`clear_except`], but **removes all rows**, which is not safe in a repeated restore.
 ///
 /// # Errors
 /// If a store fails.
