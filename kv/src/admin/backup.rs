@@ -41,7 +41,7 @@ use crate::read::catalog::{Found, all_tables};
 use crate::read::source::Stores;
 use crate::read::{Entry, Lifetime, NO_WRITES, Reader, Source, ready};
 use crate::sequencer::registry::Entries;
-use crate::store::{BoxError, PageLimits, Row, StoreError, Version, Write};
+use crate::store::{BoxError, DynStore, PageLimits, Row, StoreError, Version, Write};
 
 const PAGE: PageLimits = PageLimits { rows: 256, versions: 2 };
 /// The number of threads that load a backup into a direct database. One write request can carry only versions with the
