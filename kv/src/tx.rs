@@ -69,7 +69,7 @@ use crate::tx::attempt::{Origin, Started};
 use crate::tx::expiry_marks::ExpiryMarks;
 use crate::tx::predicate::{FINE_MARKS_MAX, Predicate, Rule, mark};
 use crate::tx::scan::Scan;
-use crate::tx::touched::{Reads, TX_BYTES_MAX, Touched, WrittenTables};
+use crate::tx::touched::{NotedReads, Reads, TX_BYTES_MAX, Touched, WrittenTables};
 
 pub use seriatim_stores::VALUE_BYTES_MAX;
 
@@ -165,7 +165,7 @@ impl<'a> Tx<'a> {
 
     /// An estimate of the memory that the transaction's writes and noted reads take.
     pub(crate) fn bytes(&self) -> usize {
-        let Reads { rows, ranges, adds, counters, bytes } = &*self.reads.borrow();
+        let NotedReads { rows, ranges, adds, counters, bytes } = &**self.reads.borrow();
         let items = self.writes.len() + self.messages.len() + rows.len() + ranges.len() + adds.len() + counters.len();
         let written = self.writes_bytes.max(self.writes.bytes());
         written + bytes + Self::ITEM_BYTES * items + 2 * size_of::<ChangeId>() * self.marks.len()
@@ -505,8 +505,9 @@ impl<'a> Tx<'a> {
             // If the transaction has both read a counter and added to it, the add may depend on the value that was
             // read. Concurrent adds to that counter must then be a conflict.
             let added_to: BTreeSet<_> = self.writes.rows().filter_map(rows::key_row).collect();
-            for (start, end) in &reads.counters {
-                reads.adds.extend(added_to.range(start.clone()..end.clone()).cloned());
+            let NotedReads { counters, adds, .. } = &mut *reads;
+            for (start, end) in counters.iter() {
+                adds.extend(added_to.range(start.clone()..end.clone()).cloned());
             }
         }
         let mut marks = self.marks;

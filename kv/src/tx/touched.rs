@@ -1,7 +1,7 @@
 //! The reads and writes that a transaction has collected, and that its commit declares to the sequencer.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::ops::{Deref, DerefMut, Range};
 
 use seriatim_core::ChangeId;
 use smallvec::SmallVec;
@@ -21,8 +21,37 @@ pub(crate) type WrittenTables = SmallVec<[Table; 1]>;
 
 /// The reads that a commit has to check for conflicts. Keys and ranges are noted only by serializable transactions, and
 /// counters at every isolation level.
+///
+/// Most transactions note nothing. The sets are allocated at the first note, because even empty sets take time to move
+/// and to drop.
 #[derive(Default)]
-pub(crate) struct Reads {
+pub(crate) struct Reads(Option<Box<NotedReads>>);
+
+static NO_READS: NotedReads = NotedReads {
+    rows: BTreeSet::new(),
+    ranges: BTreeMap::new(),
+    adds: BTreeSet::new(),
+    counters: BTreeSet::new(),
+    bytes: 0,
+};
+
+impl Deref for Reads {
+    type Target = NotedReads;
+
+    fn deref(&self) -> &NotedReads {
+        self.0.as_deref().unwrap_or(&NO_READS)
+    }
+}
+
+impl DerefMut for Reads {
+    fn deref_mut(&mut self) -> &mut NotedReads {
+        self.0.get_or_insert_default()
+    }
+}
+
+/// The contents of [`Reads`].
+#[derive(Default)]
+pub(crate) struct NotedReads {
     /// The rows of the keys that a serializable transaction has read, whether they were present or not.
     pub rows: BTreeSet<Vec<u8>>,
     /// The key prefixes that cover the ranges that a serializable transaction has scanned, by their change IDs.
@@ -62,7 +91,7 @@ impl Touched {
     }
 }
 
-impl Reads {
+impl NotedReads {
     pub fn note_row(&mut self, row: &[u8]) -> Result<(), Error> {
         if !self.rows.contains(row) {
             self.reserve(row.len())?;

@@ -103,6 +103,9 @@ impl Gaps {
 
     /// Notes that `key` is about to be written. The gaps stay true even if the write then fails.
     pub fn note_put(&mut self, key: &[u8]) {
+        if self.by_start.is_empty() {
+            return;
+        }
         let Some((start, gap)) = self.take_touching(key) else { return };
         if gap.end == key {
             self.insert(start, Gap { large_bytes: None, ..gap });
