@@ -12,7 +12,7 @@ use seriatim_kv::testing::{
     CoordinatorInterceptor, HiddenFeatures, Intercepted, InterceptedCoordinator, Interceptor, PartitionCall, StoreCall,
 };
 use seriatim_kv::{
-    AnyStore, Coordinator, Db, Error, FeedFailure, MemoryStore, Mismatch, RunOptions, Stock, Store, StoreError, Table,
+    AnyStore, Db, Error, FeedFailure, MemoryStore, Mismatch, RunOptions, Stock, Store, StoreError, Table,
     TransportError,
 };
 use seriatim_net::Embedded;

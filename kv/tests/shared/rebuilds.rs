@@ -5,7 +5,6 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use seriatim_kv::logged::rebuild::{self, Rebuilt, Request};
-use seriatim_kv::store::partitions::Partitions;
 use seriatim_kv::{Db, Error, Table};
 
 pub fn tables() -> [Table; 3] {

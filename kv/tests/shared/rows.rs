@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use seriatim_kv::{Coordinator, Db, Table, View};
+use seriatim_kv::{Db, Table, View};
 
 pub fn put_all(db: &Db, table: &Table, keys: Range<u16>, value: &[u8]) {
     db.run(|tx| keys.clone().try_for_each(|key| tx.put(table, &key.to_be_bytes(), value))).unwrap();

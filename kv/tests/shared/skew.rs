@@ -1,6 +1,6 @@
 //! Write skew over keys, which runs on every store and on every sequencer.
 
-use seriatim_kv::{Coordinator, Db, Error, Isolation, RunOptions, Table, Tx};
+use seriatim_kv::{Db, Error, Isolation, RunOptions, Table, Tx};
 
 use crate::support::once;
 

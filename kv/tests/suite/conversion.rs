@@ -7,7 +7,7 @@ use std::time::Duration;
 use seriatim_core::{BeginOptions, ChangeSet, WritePointer};
 use seriatim_kv::convert::{self, ConvertError, Options, Stage};
 use seriatim_kv::logged::{add_row, row};
-use seriatim_kv::testing::{CoordinatorInterceptor, InterceptedCoordinator};
+use seriatim_kv::testing::InterceptedCoordinator;
 use seriatim_kv::{Coordinator, Db, Error, MemoryStore, Mismatch, PageLimits, RunOptions, Store, Table};
 
 use crate::shared::conversion::{

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
-use seriatim_kv::{Db, Error, MemoryStore, Stock, Store, StoreError, StoreName, Table};
+use seriatim_kv::{Db, Error, MemoryStore, Stock, StoreError, StoreName, Table};
 
 use crate::shared::counters::{add, clean, now, put, table};
 use crate::support::{Harness, Op, Sequencer, hooked, once};

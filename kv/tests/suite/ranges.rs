@@ -1,9 +1,7 @@
 //! Reverse scans, counts and deletions of ranges, where the kind of store does not matter.
 
-use std::ops::RangeBounds;
-
 use seriatim_kv::core::CHANGE_IDS_MAX;
-use seriatim_kv::{Db, Error, Isolation, MemoryStore, RunOptions, Store, TX_BYTES_MAX, Table};
+use seriatim_kv::{Db, Error, Isolation, MemoryStore, RunOptions, TX_BYTES_MAX, Table};
 
 use crate::shared::ranges::{Site, entries};
 use crate::support::{last_error, once};

@@ -1,7 +1,5 @@
 //! A database that moves between threads.
 
-use seriatim_kv::Store;
-
 use crate::support::Harness;
 
 crate::also_logged!(a_database_crosses_threads_and_spawn_blocking);

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use seriatim_kv::{Db, Error, Isolation, MemoryStore, Mismatch, RunOptions, Store, Table, Tx};
+use seriatim_kv::{Db, Error, Isolation, MemoryStore, Mismatch, RunOptions, Table, Tx};
 
 use crate::shared::table_lives::{collect, counters, expiring, keys, plain};
 use crate::support::{Harness, IS_LOGGED, last_error, name, once, version_count};

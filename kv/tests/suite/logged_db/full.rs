@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use seriatim_kv::{Coordinator, Db, Table};
+use seriatim_kv::{Db, Table};
 
 use super::Node;
 use crate::shared::rows::{contents, delete_all, put_all};

@@ -2,8 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use seriatim_kv::store::partitions::Partitions;
-use seriatim_kv::{Store, Table};
+use seriatim_kv::Table;
 
 use super::{accounts, set};
 use crate::shared::observer::{HOUR, Observer};
