@@ -56,7 +56,7 @@ const SHARED: &[(&str, &str, Readers)] = &[
     ("formats/wire/src/alarm.rs", "", SERVERS),
     ("kv/src/logged/rebuild", "", These(&["tables rebuild"])),
     // These commands only read, and so demand no durability.
-    ("kv/src/store", "", WithFlag("stores", &["tables backup", "tables salvage"])),
+    ("kv/stores/", "", WithFlag("stores", &["tables backup", "tables salvage"])),
     ("cli/console/src/target.rs", "start a server with", SERVERS),
     ("cli/console/src/target.rs", "", WithFlag("token-file", &[])),
     ("cli/server/src/serve/listeners.rs", "", SERVERS),
