@@ -13,6 +13,12 @@ pub struct Progress {
     is_drawn: bool,
 }
 
+impl Default for Progress {
+    fn default() -> Progress {
+        Progress::new()
+    }
+}
+
 impl Progress {
     pub fn new() -> Progress {
         Progress { shown_at: Instant::now(), is_drawn: false }

@@ -14,6 +14,12 @@ pub struct Progress {
     last: (Duration, u64),
 }
 
+impl Default for Progress {
+    fn default() -> Progress {
+        Progress::new()
+    }
+}
+
 impl Progress {
     pub fn new() -> Progress {
         Progress { is_shown: io::stderr().is_terminal(), run: None, last: (Duration::ZERO, 0) }

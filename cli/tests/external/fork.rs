@@ -1,7 +1,6 @@
 //! A logged database in Redis across a real `fork()`.
 
 use std::env;
-use std::io::Read;
 use std::process::Command;
 
 use seriatim_client::Client;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use seriatim_kv::convert::{self, ConvertError, Options, Stage};
 use seriatim_kv::logged::row;
-use seriatim_kv::{Coordinator, Db, Durability, FjallStore, Mismatch, RedisStore, Store, VALUE_BYTES_MAX};
+use seriatim_kv::{Db, Durability, FjallStore, Mismatch, RedisStore, VALUE_BYTES_MAX};
 
 use crate::shared::conversion::{
     Call, OPTIONS, Opener, Site, Trap, contents, opener, run, shared, tables, visits, write,

@@ -510,8 +510,8 @@ impl Connection {
         let writes = FeedWrites { feed: FEED, staged: 0, bytes: &self.writes };
         for open in self.begun.drain(..) {
             let queued = match writes.bytes.is_empty() {
-                true => self.session.commit(open.tx, self.keys.next()).map_err(FeedError::from),
-                false => self.session.commit_with_writes(open.tx, self.keys.next(), &writes),
+                true => self.session.commit(open.tx, self.keys.next_set()).map_err(FeedError::from),
+                false => self.session.commit_with_writes(open.tx, self.keys.next_set(), &writes),
             };
             match queued {
                 Ok(ticket) => {

@@ -43,7 +43,7 @@ impl Keys {
     }
 
     /// The next change set; good until the next call.
-    pub fn next(&mut self) -> &ChangeSet {
+    pub fn next_set(&mut self) -> &ChangeSet {
         let mut changes = std::mem::take(&mut self.changes);
         self.fill(&mut changes);
         self.changes = changes;
@@ -78,7 +78,7 @@ mod tests {
     fn keys_are_determined_by_the_seed() {
         let draw = |seed| {
             let mut keys = Keys::new(seed, 1 << 40, 4);
-            (0..100).map(|_| keys.next().clone()).collect::<Vec<_>>()
+            (0..100).map(|_| keys.next_set().clone()).collect::<Vec<_>>()
         };
         assert_eq!(draw(7), draw(7));
         assert_ne!(draw(7), draw(8));
@@ -89,7 +89,7 @@ mod tests {
         let all: HashSet<ChangeId> = (0..10u64).map(|key| ChangeId::of(&key.to_le_bytes())).collect();
         for zipf in [None, Some(0.99)] {
             let mut keys = Keys::of(&Load { keys: 10, writes: 3, zipf, ..Load::default() }, 1);
-            let drawn: HashSet<ChangeId> = (0..1000).flat_map(|_| keys.next().writes.clone()).collect();
+            let drawn: HashSet<ChangeId> = (0..1000).flat_map(|_| keys.next_set().writes.clone()).collect();
             assert_eq!(drawn, all, "{zipf:?}");
         }
     }
@@ -99,7 +99,7 @@ mod tests {
         let mut keys = Keys::of(&Load { keys: 1000, writes: 1, zipf: Some(1.0), ..Load::default() }, 3);
         let hottest = ChangeId::of(&0u64.to_le_bytes());
         let drawn = 20_000;
-        let hits = (0..drawn).filter(|_| keys.next().writes[0] == hottest).count();
+        let hits = (0..drawn).filter(|_| keys.next_set().writes[0] == hottest).count();
         // 1 over the thousandth harmonic number, 7.485: 13.4 in a hundred.
         let share = hits as f64 / f64::from(drawn);
         assert!((0.12..0.15).contains(&share), "{share}");
@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn read_only_share_matches_the_load() {
         let mut keys = Keys::of(&Load { read_only: 0.25, ..Load::default() }, 5);
-        let empty = (0..10_000).filter(|_| keys.next().writes.is_empty()).count();
+        let empty = (0..10_000).filter(|_| keys.next_set().writes.is_empty()).count();
         assert!((2_300..2_700).contains(&empty), "{empty}");
     }
 }

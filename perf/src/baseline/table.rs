@@ -46,7 +46,7 @@ impl Table {
         let mut keys = Keys::new(seed, u64::MAX, FILL_WRITES);
         // Insert IDs for three quarters of the slots. Full buckets evict, so fewer remain.
         for _ in 0..(buckets * SLOTS * 3 / 4).div_ceil(FILL_WRITES as usize) {
-            table.transaction(&keys.next().writes);
+            table.transaction(&keys.next_set().writes);
         }
         table.probes = 0;
         table
@@ -123,7 +123,7 @@ mod tests {
         assert!(table.fill() >= 0.5, "{}", table.fill());
         let mut keys = Keys::new(8, u64::MAX, 4);
         for _ in 0..100 {
-            let ids = keys.next().writes.clone();
+            let ids = keys.next_set().writes.clone();
             assert_eq!(table.transaction(&ids), 0, "the IDs are new");
             assert_eq!(table.transaction(&ids), 4, "the IDs were stored");
         }

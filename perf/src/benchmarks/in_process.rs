@@ -158,7 +158,7 @@ fn against_table(pass: &mut Pass<'_>, turn: impl Fn(&mut Driver<'_>) -> Result<(
         let mut keys = Keys::new(seed_of(seed, 2), KEYS, WRITES);
         let baseline = rate(side, TURN, || {
             for _ in 0..TURN {
-                table.transaction(&keys.next().writes);
+                table.transaction(&keys.next_set().writes);
             }
             Ok(())
         })?;

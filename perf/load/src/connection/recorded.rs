@@ -24,7 +24,7 @@ impl Connection {
     /// Queues a batch for each begun transaction, each in its own frame.
     pub(super) fn queue_batches(&mut self, now: Instant) {
         for open in self.begun.drain(..) {
-            let (changes, parts) = (self.keys.next().clone(), vec![(STORE, &self.writes[..])]);
+            let (changes, parts) = (self.keys.next_set().clone(), vec![(STORE, &self.writes[..])]);
             let record = RecordRequest { tx: open.tx, blind: false, checkpoints: 0, changes, parts };
             let request = self.session.batch(&BatchRequest::Record(Box::new(record))).request;
             self.records.push_back(Recording { request, open, sent_at: now });

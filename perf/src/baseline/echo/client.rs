@@ -129,7 +129,7 @@ impl Run<'_> {
         for (step, operations) in due.into_iter().enumerate() {
             if load.draw.1 > 0 && step + 1 == load.steps.len() {
                 for _ in 0..operations {
-                    black_box(self.keys.next());
+                    black_box(self.keys.next_set());
                 }
             }
             self.ask(index, step, operations, now);
