@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
+use std::time::Duration;
 
 use seriatim_kv::{Db, Error, Scan, Store, Table, Tx, View};
 
@@ -22,6 +23,7 @@ type Bounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 
 /// Several times the rows of a scan's first page.
 const KEYS: u16 = 300;
+const DAY: Duration = Duration::from_secs(86_400);
 
 /// Processes that share a store and a sequencer.
 pub struct Site<S> {
@@ -123,10 +125,12 @@ fn ranges_agree_with_a_model_in_layout_two(store: impl Store) {
 
 /// One reader keeps its cache of ranges, which scans in both directions fill, and the other has no cache.
 fn agree_with_a_model(site: &Site<impl Store>) {
+    // `Site::view` keeps the versions of each view. The age of a view would only measure the speed of the machine.
+    site.sequencer.script().snapshot_age = Some(DAY);
     let mut random = fastrand::Rng::with_seed(1);
     let [db, uncached] = [(); 2].map(|()| site.open());
     uncached.set_cache_bytes(0);
-    let expiring = Table::new("expiring").with_time_to_live(std::time::Duration::from_secs(86_400));
+    let expiring = Table::new("expiring").with_time_to_live(DAY);
     for table in [Table::new("plain"), Table::new("counters").with_adds(), expiring] {
         let mut model = Model::new();
         let mut views = Vec::new();
