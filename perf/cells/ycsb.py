@@ -55,7 +55,7 @@ def parse(words: list[str]) -> argparse.Namespace:
     parser.add_argument("--workloads", nargs="+", choices=list(WORKLOADS), default=list(WORKLOADS))
     parser.add_argument("--records", type=positive, default=100_000)
     parser.add_argument("--threads", type=positive, default=64)
-    parser.add_argument("--operations", type=positive, help="end each load after so many operations, and not after --secs")
+    parser.add_argument("--operations", type=positive, help="end each load after this many operations, and not after --secs")
     options = parser.parse_args(words)
     options.secs = math.ceil(options.secs)  # YCSB takes whole seconds.
     if options.redis:

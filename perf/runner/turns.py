@@ -182,7 +182,7 @@ class Load:
 
     side: Side
     make: Callable[[float], Figures]
-    """Makes the load for so many seconds. Returns per_second, the number of operations, and the client's CPU time as
+    """Makes the load for the given time. Returns per_second, the number of operations, and the client's CPU time as
     client_seconds. Any further figure, such as p99_us, is passed on to the results."""
     rows_written: int
     """By each operation."""
