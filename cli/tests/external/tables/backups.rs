@@ -431,6 +431,14 @@ fn killed_restore_leaves_refused_stores_and_is_repeated() {
     assert_eq!(RESTORED.iter().map(versions_in).sum::<u64>() + 3, copied, "the rows and three kinds of tables");
 }
 
+/// An attempt that is killed before its last step leaves full stores and its journal.
+fn leave_unfinished_restore(site: &Site) {
+    let first = restore(site);
+    let (_, record) = site.db(RESTORED, &first).identities().unwrap().remove(0);
+    fs::create_dir(site.path("restored")).unwrap();
+    fs::write(site.path("restored/restoring"), format!("{:016x}", record.unwrap().identity.database)).unwrap();
+}
+
 /// The driver sends a removal again after a lost connection, and the first copy may still arrive afterwards.
 #[test]
 fn repeated_direct_restore_survives_late_removals() {
@@ -440,12 +448,7 @@ fn repeated_direct_restore_survives_late_removals() {
     write(&db, 1);
     let before = contents(&db);
     back_up(&site, &served, "backup");
-
-    // An attempt that is killed before its last step leaves full stores and its journal.
-    let first = restore(&site);
-    let (_, record) = site.db(RESTORED, &first).identities().unwrap().remove(0);
-    fs::create_dir(site.path("restored")).unwrap();
-    fs::write(site.path("restored/restoring"), format!("{:016x}", record.unwrap().identity.database)).unwrap();
+    leave_unfinished_restore(&site);
 
     let (record_removal, removals) = mpsc::channel();
     let proxy = Proxy::unix(site.path("proxy"), &site.path("redis"), move |link, way, bytes| {
@@ -465,4 +468,40 @@ fn repeated_direct_restore_survives_late_removals() {
     io::Write::write_all(&mut late, &[b"SELECT 2\r\n", &removals[..], b"QUIT\r\n"].concat()).unwrap();
     io::copy(&mut late, &mut io::sink()).unwrap();
     assert_eq!(contents(&site.db(RESTORED, &serve_restored(&site))), before);
+}
+
+/// The removals of an attempt with another backup may still be on their way, and would delete rows of this backup.
+#[test]
+fn direct_restore_keeps_to_the_backup_for_which_it_has_removed_rows() {
+    let site = Site::start();
+    let served = Served::start(&QUICK);
+    let db = site.db(BANK, &served);
+    write(&db, 1);
+    back_up(&site, &served, "backup");
+    write(&db, 2);
+    back_up(&site, &served, "later");
+    leave_unfinished_restore(&site);
+    let rows_in_first_store = || {
+        let store = RedisStore::connect(&site.address("redis", 2), Durability::Sync).unwrap();
+        store.scan(&[], &[0xfe], WritePointer::MAX, PageLimits::default()).unwrap().rows
+    };
+    let loaded = rows_in_first_store();
+    let attempt = killing_proxy(&site);
+    for requests in (10..).step_by(4) {
+        assert_eq!(attempt(requests).code, -1, "no attempt was killed after it had removed rows");
+        if rows_in_first_store() != loaded {
+            break;
+        }
+    }
+
+    site.list("new.toml", "redis", RESTORED);
+    site.run("restore backup --stores new.toml --to restored").fails(1, "repeat that attempt");
+    site.list("new.toml", "redis", &[("bern", 3), ("rome", 2)]);
+    site.run("restore later --stores new.toml --to restored").fails(1, "repeat that attempt");
+
+    site.list("new.toml", "redis", &[("bern", 4), ("rome", 5)]);
+    site.run("restore backup --stores new.toml --to elsewhere").ok();
+    site.list("new.toml", "redis", RESTORED);
+    site.run("restore later --stores new.toml --to restored").ok();
+    assert_eq!(contents(&site.db(RESTORED, &serve_restored(&site))), contents(&db));
 }

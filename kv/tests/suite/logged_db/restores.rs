@@ -111,7 +111,7 @@ fn restore_notices_a_failover_to_a_replica_without_any_row() {
     };
 
     let (restore, replica) = (loaded(), MemoryStore::new());
-    let header = node.read(&[Read { partition: 0, query: Query::Header }]).unwrap()[0].header.unwrap();
+    let header = header_of(&node);
     let (manifest, first) = (node.manifest().unwrap().unwrap(), Header { position: Position::default(), ..header });
     replica.partitions().unwrap().create(Layout::Two, &manifest, &[0], first).unwrap();
     *node.0.successor.lock().unwrap() = Some(Arc::new(replica));
@@ -179,6 +179,52 @@ fn repeated_restore_keeps_its_rows_after_a_late_removal() {
     node.apply(&removals).unwrap();
     assert_mismatch!(killed.finish(), Mismatch::PartitionMissing { .. });
     repeated.finish().unwrap();
+    assert_eq!(sum(&Db::new(node, bank.sequencer.clone())).unwrap(), 60);
+}
+
+fn header_of(node: &Node) -> Header {
+    node.read(&[Read { partition: 0, query: Query::Header }]).unwrap()[0].header.unwrap()
+}
+
+/// Takes a store down as soon as its first partition has a header that clients accept.
+struct DownWhenPublished(Node);
+
+impl Interceptor for DownWhenPublished {
+    fn intercept<T>(&self, _: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
+        forward()
+    }
+
+    fn intercept_partitions<T>(
+        &self,
+        call: PartitionCall<'_>,
+        forward: impl FnOnce() -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let answer = forward();
+        if matches!(call, PartitionCall::ReplaceHeader(_)) && !header_of(&self.0).is_draft() {
+            self.0.set_down(true);
+        }
+        answer
+    }
+}
+
+#[test]
+fn repeated_restore_keeps_its_partition_after_a_late_seizure() {
+    let (bank, rows) = bank_and_rows();
+    let node = Node::default();
+    let db = Db::new(node.clone(), bank.sequencer.clone());
+    let identity = backup::new_identity(&db, bank.open().verify().unwrap().sequencer.unwrap());
+    let failing = Intercepted::<_, DownWhenPublished>::new(node.clone(), DownWhenPublished(node.clone()));
+    let mut cut_off = LoggedRestore::start(&Db::new(failing, bank.sequencer.clone()), identity.clone(), 1).unwrap();
+    cut_off.load(&rows).unwrap();
+    cut_off.finish().unwrap_err();
+    node.set_down(false);
+    let found = header_of(&node);
+
+    let mut repeated = LoggedRestore::start(&db, identity, 1).unwrap();
+    let seized = header_of(&node);
+    repeated.load(&rows).unwrap();
+    repeated.finish().unwrap();
+    node.replace_header(0, found, seized).unwrap();
     assert_eq!(sum(&Db::new(node, bank.sequencer.clone())).unwrap(), 60);
 }
 
