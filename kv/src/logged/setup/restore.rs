@@ -14,7 +14,12 @@
 //!
 //! The feed may exist already, without entries and on a new timeline, so that its consumers learn of the restore. The
 //! partitions then start on that timeline, because they have no versions to undo.
+//!
+//! An attempt may seize a partition that the attempt before it has already published, and a copy of that seizure may
+//! arrive after the restore has ended. So no two attempts publish the same header: each chooses a random bound, which is
+//! too low to refuse any snapshot.
 
+use seriatim_core::WritePointer;
 use seriatim_core::feed::FeedError;
 
 use super::loader::{Follows, Loader};
@@ -26,6 +31,9 @@ use crate::logged::Settings;
 use crate::logged::draft::{Draft, Event, Purpose, Takeover, Target};
 use crate::logged::io::{Io, feed_info};
 use crate::store::partitions::{Confirmation, Header, Layout, Partition, Query, Read};
+
+/// The greatest bound of a restored partition. Write pointers follow the clock, and this one lies in the year 1970.
+pub(super) const FIRST_BOUND_MAX: u64 = 1 << 40;
 
 /// An attempt to fill all partitions of a new database.
 pub(crate) struct Restore {
@@ -106,6 +114,7 @@ impl Restore {
 
     /// Makes the loaded rows durable, gives the partitions valid headers, and completes the creation of the database.
     pub async fn finish(mut self, io: &impl Io) -> Result<(), Error> {
+        let newest = self.loader.newest();
         let Loader { manifest, draft, .. } = &mut self.loader;
         // All partitions must be durable before any of them gets a header that clients accept.
         confirm_all(io, manifest, |partition| draft.header(partition)).await?;
@@ -113,6 +122,7 @@ impl Restore {
         if let Some(info) = feed_info(io, manifest.feed()).await? {
             first.timeline = info.timeline;
         }
+        first.bound = WritePointer(io.random() % (newest.0.min(FIRST_BOUND_MAX) + 1));
         for partition in 0..manifest.places.len() as Partition {
             draft.publish(io, partition, first).await?;
         }
