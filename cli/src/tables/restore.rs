@@ -11,6 +11,7 @@
 //! | `unpacked.rs` | some rows of a backup in a temporary database, for `tables export` and `tables put-back` |
 
 mod image;
+mod journal;
 pub mod moment;
 mod target;
 pub mod unpacked;

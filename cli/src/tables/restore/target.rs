@@ -13,10 +13,9 @@
 //! embedded database has its store and its sequencer in two folders of the directory, which a repetition removes.
 
 use std::error::Error;
-use std::fs::{self, File, TryLockError};
-use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
+use std::{fs, io};
 
 use seriatim_core::{CommitNumber, Published, WritePointer};
 use seriatim_database::directory::{check_empty_except, has_unfinished_restore, is_part, write_directory};
@@ -26,6 +25,8 @@ use seriatim_kv::{Db, Durability, FjallStore, Identity, Mismatch, StoreError};
 use seriatim_net::{Embedded, Options};
 use seriatim_wal::FileName;
 use seriatim_wire::SequencerId;
+
+use super::journal::{BackupId, Journal, Notes};
 
 /// The folders of an embedded database.
 const STORE: &str = "store";
@@ -94,31 +95,37 @@ impl Target<'_> {
     fn attempt(&self, contents: &mut dyn Contents) -> Result<(), Box<dyn Error>> {
         let directory = self.directory;
         let named = |error: io::Error| format!("write {}: {error}", directory.display());
+        let Intended { id, commits, newest } = contents.intended();
+        let backup = BackupId(id, commits);
         // Verifying the backup took time. The first check keeps the journal out of a directory that has been filled
         // meanwhile, and the second check sees what another restore has done until this one has got the lock.
         self.check_directory()?;
-        let mut journal = open_journal(directory).map_err(named)?;
+        let mut journal = Journal::open(directory, backup).map_err(named)?;
         self.check_directory()?;
         remove_unfinished(directory).map_err(named)?;
-        let Intended { id, commits, newest } = contents.intended();
+        Notes::read(directory).check_backup(backup)?;
         let identities = self.choose_identities(id)?;
-        // The line end comes first, because the line before may be torn.
-        let notes: String = identities.iter().map(|identity| format!("\n{}", note(identity))).collect();
-        journal.write_all(notes.as_bytes()).and_then(|()| journal.sync_all()).map_err(named)?;
+        journal.note_identities(&identities).map_err(named)?;
         let log = if self.is_embedded() { directory.join(LOG) } else { directory.to_owned() };
         let is_right = |replayed: &Published| {
             replayed.csn() == commits && replayed.first_free() > newest && replayed.open_len() == 0
         };
         let write = |part: &Path| {
             contents.write_sequencer(part, &identities)?;
-            self.load(part, &identities, &mut *contents)
+            self.load(part, &identities, &mut *contents, &mut journal)
         };
         write_directory(&log, write, is_right)?;
         Ok(backup::remove_restore_journal(directory).map_err(named)?)
     }
 
     /// Steps 4 and 5, with the sequencer in the directory `log`.
-    fn load(&self, log: &Path, identities: &[Identity], contents: &mut dyn Contents) -> Result<(), Box<dyn Error>> {
+    fn load(
+        &self,
+        log: &Path,
+        identities: &[Identity],
+        contents: &mut dyn Contents,
+        journal: &mut Journal,
+    ) -> Result<(), Box<dyn Error>> {
         let sequencer = Arc::new(Embedded::open(log, &Options::default())?);
         let mut started = Vec::new();
         for (index, (database, identity)) in self.databases.iter().zip(identities).enumerate() {
@@ -128,7 +135,11 @@ impl Target<'_> {
             };
             let logged = match database.partitions {
                 Some(partitions) => Some(LoggedRestore::start(&db, identity.clone(), partitions)?),
-                None => backup::clear_except(&db, identity.clone(), || contents.versions(index)).map(|()| None)?,
+                None => {
+                    let note_removal = || Ok(journal.note_removal()?);
+                    backup::clear_except(&db, identity.clone(), || contents.versions(index), note_removal)?;
+                    None
+                }
             };
             started.push((db, logged));
         }
@@ -160,8 +171,7 @@ impl Target<'_> {
 
     /// An identity for each database. Fails if a store has anything but the remains of an unfinished restore.
     fn choose_identities(&self, sequencer: SequencerId) -> Result<Vec<Identity>, Box<dyn Error>> {
-        let journal = fs::read_to_string(self.directory.join(RESTORE_JOURNAL)).unwrap_or_default();
-        let is_noted = |identity: &Identity| journal.lines().any(|line| line == note(identity));
+        let notes = Notes::read(self.directory);
         let unused = Arc::new(Embedded::in_memory(&Options::default())?);
         let mut identities = Vec::new();
         for database in &self.databases {
@@ -173,14 +183,19 @@ impl Target<'_> {
             let empty = stores.iter().map(|(_, store)| store.is_empty()).collect::<Vec<_>>();
             let db = Db::sharded(stores, Arc::clone(&unused));
             let mut identity = backup::new_identity(&db, sequencer);
-            for ((name, record), is_empty) in db.identities()?.into_iter().zip(empty) {
+            for (place, ((name, record), is_empty)) in db.identities()?.into_iter().zip(empty).enumerate() {
                 let holds = match record {
                     // A logged store keeps its identity for good.
-                    Some(record) if is_noted(&record.identity) && record.identity.feed.is_some() => {
+                    Some(record) if notes.has_identity(&record.identity) && record.identity.feed.is_some() => {
                         identity = record.identity;
                         continue;
                     }
-                    Some(record) if is_noted(&record.identity) => continue,
+                    Some(record) if notes.has_identity(&record.identity) => {
+                        if record.place != place {
+                            notes.check_no_removal()?;
+                        }
+                        continue;
+                    }
                     // A truncated PostgreSQL table keeps the layout of a logged database.
                     None if is_empty.as_ref().is_err_and(StoreError::is_logged) => match database.partitions {
                         Some(_) => continue,
@@ -207,21 +222,6 @@ fn refuse_repeated_store(db: &Db, identity: &Identity) -> Result<(), Box<dyn Err
         }
     }
     Ok(())
-}
-
-fn note(identity: &Identity) -> String {
-    format!("{:016x}", identity.database)
-}
-
-/// Opens the journal, and locks it against a second restore.
-fn open_journal(directory: &Path) -> io::Result<File> {
-    seriatim_wal::create_directory(directory)?;
-    let journal = File::options().append(true).create(true).open(directory.join(RESTORE_JOURNAL))?;
-    journal.try_lock().map_err(|error| match error {
-        TryLockError::WouldBlock => io::Error::other("another restore into it is running"),
-        TryLockError::Error(error) => error,
-    })?;
-    File::open(directory)?.sync_all().map(|()| journal)
 }
 
 /// Whether a file of the directory may be left from steps 3 to 6.

@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::identity::shards::kinds;
 use crate::identity::{Identity, records};
 use crate::read::catalog::END;
-use crate::store::{DynStore, RowVersion, StoreError, Version, is_reserved};
+use crate::store::{DynStore, RowVersion, Version, is_reserved};
 
 /// The versions that a restore is going to load, each by the hash of its row and its write pointer.
 #[derive(Default)]
@@ -40,19 +40,23 @@ impl Spared {
 /// # Errors
 /// If a store fails.
 pub fn clear(db: &Db, identity: Identity) -> Result<(), Error> {
-    clear_except(db, identity, || Ok(Spared::default()))
+    clear_except(db, identity, || Ok(Spared::default()), || Ok(()))
 }
 
 /// The first step in restoring a direct database. It gives the stores `identity` and marks them as incomplete, so that
 /// programs refuse them. Then it **removes all versions** but those that `list_spared` returns. That list takes memory
 /// for each row of the backup, so it is asked for only if a store has rows.
 ///
+/// `before_removal` is called before each request that removes versions. From its first call on, the stores must never
+/// get another backup, or change places, because a late removal could then delete restored rows.
+///
 /// # Errors
-/// If a store fails. The error of `list_spared` is returned unchanged.
+/// If a store fails. An error of the two functions is returned unchanged.
 pub fn clear_except<E: From<Error>>(
     db: &Db,
     identity: Identity,
     list_spared: impl FnOnce() -> Result<Spared, E>,
+    mut before_removal: impl FnMut() -> Result<(), E>,
 ) -> Result<(), E> {
     db.direct("clear the stores")?.detach(Some(identity))?;
     let shards = db.shards();
@@ -71,31 +75,35 @@ pub fn clear_except<E: From<Error>>(
         let belongs_here = |row: &[u8]| is_reserved(row) || shards.place(row) == place;
         let stays = |row: &[u8], pointer| spared.has(row, pointer) && belongs_here(row);
         for range in &ranges {
-            remove_range(shard.unguarded(), &range.start, &range.end, &stays).map_err(Error::from)?;
+            remove_range(shard.unguarded(), &range.start, &range.end, &stays, &mut before_removal)?;
         }
     }
     Ok(())
 }
 
-fn remove_range(
+fn remove_range<E: From<Error>>(
     store: &dyn DynStore,
     start: &[u8],
     end: &[u8],
     stays: &dyn Fn(&[u8], WritePointer) -> bool,
-) -> Result<(), StoreError> {
+    before_removal: &mut dyn FnMut() -> Result<(), E>,
+) -> Result<(), E> {
     let mut next = Some(start.to_vec());
     while let Some(start) = next {
-        let page = store.scan(&start, end, WritePointer::MAX, PAGE)?;
+        let page = store.scan(&start, end, WritePointer::MAX, PAGE).map_err(Error::from)?;
         let mut versions: Vec<RowVersion<'_>> = Vec::new();
         for found in &page.rows {
             versions.extend(found.versions.newest.iter().map(|version| (&found.row[..], version.pointer)));
         }
         versions.retain(|&(row, pointer)| !stays(row, pointer));
-        store.remove_all(&versions)?;
+        if !versions.is_empty() {
+            before_removal()?;
+            store.remove_all(&versions).map_err(Error::from)?;
+        }
         // A page has only the newest versions of each row, so the removals may have uncovered older versions. Those
         // below a version that stays are hidden by that version.
         let may_have_uncovered = !versions.is_empty() && page.rows.iter().any(|found| found.versions.more);
         next = if may_have_uncovered { Some(start) } else { page.next };
     }
-    store.flush()
+    Ok(store.flush().map_err(Error::from)?)
 }
