@@ -540,6 +540,9 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         match self.admit_frame(connection, frame) {
             Some(AnyRequest::Plain(request)) if self.injector.is_none() => self.dispatch(connection, frame, request),
             Some(AnyRequest::Plain(request)) => self.dispatch_with_bugs(connection, frame, request),
+            Some(AnyRequest::CommitWithWrites(items)) if self.injector.is_some() => {
+                self.commit_writes_with_bugs(connection, frame, items)
+            }
             Some(request) => {
                 if matches!(request, AnyRequest::Feed(FeedRequest::Create { .. } | FeedRequest::List(Some(_)))) {
                     self.check_members_for_feeds();

@@ -5,7 +5,7 @@ use seriatim_core::SequencerTime;
 use seriatim_engine::driver::{BugFlags, Injector};
 use seriatim_engine::{BatchBug, Clock, Failure};
 use seriatim_wal::Storage;
-use seriatim_wire::{FLAG_CHAINED, Frame, Hello, Op, Request};
+use seriatim_wire::{FLAG_CHAINED, Frame, Hello, Op, Request, feed};
 
 use super::Pipeline;
 use crate::transport::connection::Connection;
@@ -148,6 +148,17 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             }
             request => self.handler.decide_with_bugs(connection, frame, request, self.clock.now(), &bugs),
         }
+    }
+
+    #[cold]
+    pub(super) fn commit_writes_with_bugs(
+        &mut self,
+        connection: &mut Connection,
+        frame: &Frame<'_>,
+        items: feed::CommitItems<'_>,
+    ) {
+        let on = self.injector().bugs.on;
+        self.handler.commit_writes_with_bugs(connection, frame, items, self.clock.now(), &on);
     }
 
     #[cold]

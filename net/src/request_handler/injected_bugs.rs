@@ -2,18 +2,18 @@
 //!
 //! They rewrite a request, falsify its answers, or send a held reply early.
 
-use seriatim_core::{Admitted, CommitError, Kind, Status, WritePointer};
+use seriatim_core::{Admitted, ChangeSet, CommitError, Kind, Status, WritePointer};
 use seriatim_engine::Now;
 use seriatim_engine::driver::decide::{Answer, CommitAnswers, Due};
 use seriatim_engine::driver::{BugFlags, Bugs};
 use seriatim_wal::Storage;
 use seriatim_wire::{
     BeginRequest, Block, CommitItems, FLAG_CHAINED, FLAG_DEFER_SYNC, FLAG_QUEUED, Frame, Frames, Op, Pointers, Request,
-    StoreRequest, reply, request,
+    StoreRequest, feed, reply, request,
 };
 
 use super::commits::submission;
-use super::{Origin, PendingReply, RequestHandler, Step};
+use super::{AnyRequest, Origin, PendingReply, RequestHandler, Step};
 use crate::transport::connection::Connection;
 use crate::transport::table::ConnectionTable;
 
@@ -42,6 +42,37 @@ impl<S: Storage> RequestHandler<S> {
         let held_before = self.run.held.replies_len();
         self.answer_with_bugs(connection, &Frame { flags, ..*frame }, request, now, bugs);
         let leaves_early = |reply: &_| on.ack_before_sync || (is_unlogged && has_only_new_checkpoints(reply));
+        self.reply_early(connection, held_before, leaves_early);
+    }
+
+    /// Wraps the decision of a logged database's commits.
+    pub fn commit_writes_with_bugs(
+        &mut self,
+        connection: &mut Connection,
+        frame: &Frame<'_>,
+        items: feed::CommitItems<'_>,
+        now: Now,
+        on: &BugFlags,
+    ) {
+        let mut rewritten = Vec::new();
+        let request = if on.lost_update || on.reads_unchecked {
+            writes_without_checks(items, on, &mut rewritten)
+        } else {
+            AnyRequest::CommitWithWrites(items)
+        };
+        let flags = if on.ack_before_sync { frame.flags | FLAG_DEFER_SYNC } else { frame.flags };
+        let held_before = self.run.held.replies_len();
+        self.decide_any(connection, &Frame { flags, ..*frame }, request, now);
+        self.reply_early(connection, held_before, |_| on.ack_before_sync);
+    }
+
+    /// If a reply has been held since there were `held_before`, and `leaves_early` chooses it, sends that reply now.
+    fn reply_early(
+        &mut self,
+        connection: &mut Connection,
+        held_before: usize,
+        leaves_early: impl FnOnce(&PendingReply) -> bool,
+    ) {
         if self.run.held.replies_len() > held_before
             && let Some(reply) = self.run.held.steal_last_if(leaves_early)
         {
@@ -133,20 +164,33 @@ impl<S: Storage> RequestHandler<S> {
     }
 }
 
-/// Encodes the commits again in `frame`, without their reads, or with their writes as marks, which are not checked.
-fn without_checks<'f>(items: CommitItems<'_>, on: &BugFlags, frame: &'f mut Vec<u8>) -> Request<'f> {
-    let mut commits: Vec<_> = items.map(|item| (item, item.change_set())).collect();
-    for (_, changes) in &mut commits {
-        if on.lost_update {
-            changes.marks = std::mem::take(&mut changes.writes);
-        }
-        if on.reads_unchecked {
-            changes.reads.clear();
-        }
+/// A change set without its reads, or with its writes as marks, which are not checked.
+fn unchecked(mut changes: ChangeSet, on: &BugFlags) -> ChangeSet {
+    if on.lost_update {
+        changes.marks = std::mem::take(&mut changes.writes);
     }
+    if on.reads_unchecked {
+        changes.reads.clear();
+    }
+    changes
+}
+
+/// Encodes the commits again in `frame`, with [`unchecked`] change sets.
+fn without_checks<'f>(items: CommitItems<'_>, on: &BugFlags, frame: &'f mut Vec<u8>) -> Request<'f> {
+    let commits = Vec::from_iter(items.map(|item| (item, unchecked(item.change_set(), on))));
     request::commit(frame, 1, commits.iter().map(|(item, changes)| (item.tx, submission(item, changes))));
-    let frame = Frames::new(frame, u32::MAX).next().ok().flatten().expect("a whole frame was just encoded");
-    Request::decode(&frame).expect("a valid request was just encoded")
+    Request::decode(&only_frame(frame)).expect("a valid request was just encoded")
+}
+
+/// As [`without_checks`], for commits with writes.
+fn writes_without_checks<'f>(items: feed::CommitItems<'_>, on: &BugFlags, frame: &'f mut Vec<u8>) -> AnyRequest<'f> {
+    let commits = Vec::from_iter(items.map(|(item, writes)| (item, unchecked(item.change_set(), on), writes)));
+    feed::commit(frame, 1, commits.iter().map(|(item, changes, writes)| (item.tx, submission(item, changes), *writes)));
+    AnyRequest::decode(&only_frame(frame)).expect("a valid request was just encoded")
+}
+
+fn only_frame(bytes: &[u8]) -> Frame<'_> {
+    Frames::new(bytes, u32::MAX).next().ok().flatten().expect("a whole frame was just encoded")
 }
 
 /// Changes the answers of a reply, and lets it leave at once if none of them is left to wait for the disk.

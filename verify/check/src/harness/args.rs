@@ -78,13 +78,13 @@ impl SeedArgs {
 /// Bugs that a server, or the client of a check, can be started with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum InjectedBug {
-    /// Commits are not checked for conflicts; implies --direct
+    /// Commits are not checked for conflicts
     LostUpdate,
     /// Commits are visible before they are durable. Use with --storage lossy; implies --direct
     EarlyVisible,
     /// Open transactions are aborted as soon as their connection closes. For `check bank`; implies --direct
     AbortOnDisconnect,
-    /// The end of a transaction is acknowledged before it is durable. Use with --storage lossy; implies --direct
+    /// The end of a transaction is acknowledged before it is durable. Use with --storage lossy
     AckBeforeSync,
     /// A repeated commit is reported as aborted, whatever its outcome. For `check once`
     RepeatDenied,
@@ -166,10 +166,6 @@ impl InjectedBug {
         match self {
             // A logged database writes to no store before the commit, so an abort leaves nothing behind.
             InjectedBug::AbortOnDisconnect => true,
-            // The server injects this bug only into commits that carry no writes.
-            InjectedBug::LostUpdate => true,
-            // A run on a logged database can miss this bug.
-            InjectedBug::AckBeforeSync => true,
             // A server with this bug cannot answer the request that creates a feed.
             InjectedBug::EarlyVisible => true,
             // Of the guards that a bug can turn off, a logged database shares only this guard.
