@@ -210,6 +210,7 @@ direct() {
     local store
     wal/powerloss.sh 2 --embedded --direct -o json
     "$seriatim" check anomalies --rounds 1 --secs 5 --clients 6 --direct -o json
+    "$seriatim" check cluster --secs 5 --direct -o json
     "$seriatim" check mistakes --rounds 1 --direct -o json
     for store in memory fjall redis postgres; do "$seriatim" check hot --store "$store" --secs 5 --direct -o json; done
 }

@@ -20,11 +20,12 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum;
 use serde::Serialize;
 use seriatim_client::Client;
+use seriatim_core::feed::{FeedReply, FeedRequest};
 
 use self::faults::{Fault, HANDOVER_TIMEOUT};
 use crate::anomalies::round::{Round, RoundResult};
-use crate::error::CheckError;
-use crate::harness::args::{DatabaseKind, value_name};
+use crate::error::{CheckError, asking};
+use crate::harness::args::{KindArgs, value_name};
 use crate::harness::report::{Durations, write_counts};
 use crate::harness::server::StorageKind;
 use crate::harness::threads::alongside;
@@ -58,6 +59,8 @@ pub struct ClusterArgs {
     /// Storage for the members' logs
     #[arg(long, value_enum, default_value_t = StorageKind::Disk)]
     storage: StorageKind,
+    #[command(flatten)]
+    kind: KindArgs,
     #[command(flatten)]
     harness: HarnessArgs,
 }
@@ -113,6 +116,7 @@ fn check(args: &ClusterArgs, harness: &Harness) -> Result<Results, CheckError> {
         };
         greatest = pointers::check_blocks(&mut numbers, greatest, violations);
         once::audit(&client, &reported, violations)?;
+        remove_feeds(&client).map_err(asking("remove the feed of the round"))?;
         result.report.anomalies.iter().for_each(|anomaly| violations.add(anomaly));
         results.client_kills += result.client_kills;
         results.transactions += result.report.transactions;
@@ -132,6 +136,16 @@ fn check(args: &ClusterArgs, harness: &Harness) -> Result<Results, CheckError> {
         return Err(CheckError::Inconclusive("a workload made no progress"));
     }
     Ok(results)
+}
+
+/// Each round has a database of its own, and a sequencer has room for only a few hundred feeds.
+fn remove_feeds(client: &Client) -> Result<(), seriatim_client::Error> {
+    if let FeedReply::Feeds(feeds) = client.feed(&FeedRequest::List(None))? {
+        for info in feeds {
+            client.feed(&FeedRequest::Remove(info.feed))?;
+        }
+    }
+    Ok(())
 }
 
 /// The observations of all three workloads in one round.
@@ -166,7 +180,7 @@ fn run_round(
     let mut reported = Vec::new();
     let inject_faults = || {
         let servers = vec![harness.servers.addresses().into()];
-        let round = Round { run, kind: DatabaseKind::Direct, servers, clients: args.clients, secs };
+        let round = Round { run, kind: args.kind.choose(run.bug), servers, clients: args.clients, secs };
         round.run(&faults, random, |fault, pool, random| {
             let from = Instant::now();
             reported.extend(fault.inject(harness, client, random, &mut results.handovers)?);
