@@ -42,6 +42,10 @@ impl<S: Storage> Raft<S> {
                     return Ok(true);
                 }
             };
+            let log = &self.core.raft.raft_log;
+            debug_assert_eq!(entry.index, self.deliveries.applied().0 + 1, "an entry is delivered out of order");
+            debug_assert!(entry.index <= log.committed, "an entry is delivered before a majority has it");
+            debug_assert!(entry.index <= log.persisted, "an entry is delivered before this member has it on disk");
             self.deliveries.apply_entry(&entry, self.core.store().lsn(entry.index));
             if entry.entry_type == EntryType::EntryConfChange {
                 self.change_members(&entry);
