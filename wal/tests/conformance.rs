@@ -74,8 +74,8 @@ suite! {
     memory: Medium::Memory(MemoryStorage::new());
     disk: on_disk(|path| DiskStorage::new(path, DiskOptions::default()));
     growing_disk: on_disk(|path| DiskStorage::growing(path, DiskOptions::default()));
-    uring_direct: on_disk(|path| disk(path, Engine::Uring, SyncMode::Direct));
-    uring_buffered: on_disk(|path| disk(path, Engine::Uring, SyncMode::Buffered));
+    auto_direct: on_disk(|path| disk(path, Engine::Auto, SyncMode::Direct));
+    auto_buffered: on_disk(|path| disk(path, Engine::Auto, SyncMode::Buffered));
     thread_direct: on_disk(|path| disk(path, Engine::Thread, SyncMode::Direct));
     thread_buffered: on_disk(|path| disk(path, Engine::Thread, SyncMode::Buffered));
     lossy: on_disk(|path| DiskStorage::lossy(path, Duration::from_micros(200)));

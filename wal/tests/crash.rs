@@ -18,7 +18,7 @@ fn storage(role: &str, directory: &Path) -> DiskStorage {
     match role {
         "lossy" | "lossy and early" => DiskStorage::lossy(directory, Duration::from_millis(1)),
         "lossy and stuck" => DiskStorage::lossy(directory, Duration::from_secs(3600)),
-        "uring" => DiskStorage::new(directory, options(Engine::Uring)),
+        "auto" => DiskStorage::new(directory, options(Engine::Auto)),
         "growing" => DiskStorage::growing(directory, DiskOptions::default()),
         "thread" => DiskStorage::new(directory, options(Engine::Thread)),
         _ => DiskStorage::new(directory, DiskOptions::default()),
@@ -144,8 +144,8 @@ fn killed_again_and_again(role: &str) {
 }
 
 #[test]
-fn durable_records_survive_kill_with_io_uring() {
-    killed_again_and_again("uring");
+fn durable_records_survive_kill_with_the_default_engine() {
+    killed_again_and_again("auto");
 }
 
 /// This test is also the entry point of all child processes.
@@ -209,18 +209,18 @@ fn dropped_lossy_storage_loses_unsynced_writes() {
 #[test]
 fn locked_directory_refuses_a_second_process() {
     let directory = tempfile::tempdir().unwrap();
-    let mut running = Running::start("uring", directory.path());
+    let mut running = Running::start("auto", directory.path());
     running.line();
-    let refused = Log::open(storage("uring", directory.path()), small()).err().unwrap();
+    let refused = Log::open(storage("auto", directory.path()), small()).err().unwrap();
     let OpenError::Locked { directory: named } = &refused else { panic!("{refused}") };
     assert_eq!(*named, directory.path().display().to_string());
     let acknowledged = running.kill_after(1);
-    assert!(found("uring", directory.path()) >= acknowledged);
+    assert!(found("auto", directory.path()) >= acknowledged);
 }
 
 #[test]
 fn a_log_dropped_in_flight_writes_its_own_bytes() {
-    for engine in [Engine::Uring, Engine::Thread] {
+    for engine in [Engine::Auto, Engine::Thread] {
         for sync in [SyncMode::Direct, SyncMode::Buffered] {
             let directory = tempfile::tempdir().unwrap();
             let open = || DiskStorage::new(directory.path(), DiskOptions { engine, sync });

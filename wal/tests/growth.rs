@@ -113,7 +113,7 @@ fn crash_at_any_step_reopens_with_fixed_or_growing_segments() {
 
 #[test]
 fn deferred_probe_loses_no_record_even_if_it_fails() {
-    for (engine, fails) in [(Engine::Uring, false), (Engine::Thread, false), (Engine::Auto, true)] {
+    for (engine, fails) in [(Engine::Auto, false), (Engine::Thread, false), (Engine::Auto, true)] {
         let directory = tempfile::tempdir().unwrap();
         let probe = directory.path().join("probe.tmp");
         let open = || DiskStorage::growing(&directory, DiskOptions { engine, ..DiskOptions::default() });

@@ -1,8 +1,9 @@
-//! The tests that need Redis, PostgreSQL, Python, faketime or root.
+//! The tests that need Redis, PostgreSQL, Python, faketime, io_uring or root.
 
 mod benchmarks;
 #[path = "../common/mod.rs"]
 mod common;
 mod fork;
+mod io_uring;
 mod owners;
 mod tables;

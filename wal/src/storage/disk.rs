@@ -454,7 +454,7 @@ mod tests {
     fn methods_alternate_in_one_segment_and_lose_no_block() {
         use super::Sync::{Buffered, Direct, DirectThenFlush};
         const ORDER: [Sync; 7] = [Direct, Buffered, DirectThenFlush, Direct, DirectThenFlush, Buffered, Direct];
-        for engine in [Engine::Uring, Engine::Thread] {
+        for engine in [Engine::Auto, Engine::Thread] {
             let directory = tempfile::tempdir().unwrap();
             let (mut storage, mut buffer) = prepared(directory.path(), engine);
             let mut expected = Vec::new();
@@ -473,7 +473,7 @@ mod tests {
 
     #[test]
     fn write_refused_for_space_is_retried_by_every_engine() {
-        for engine in [Engine::Uring, Engine::Thread] {
+        for engine in [Engine::Auto, Engine::Thread] {
             let directory = tempfile::tempdir().unwrap();
             let (mut storage, mut buffer) = prepared(directory.path(), engine);
             buffer.fill(7);

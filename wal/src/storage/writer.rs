@@ -88,15 +88,16 @@ mod tests {
         writer.written(Wait::Yes).expect("a write that was started")
     }
 
-    fn all_writers(sync: Sync) -> [Writer; 3] {
-        let mut bare = Uring::new(sync, &[], Wake::new().unwrap()).unwrap();
-        bare.disable_file_slots();
-        [
+    /// The writers that this machine allows. Containers usually deny io_uring.
+    fn all_writers(sync: Sync) -> Vec<Writer> {
+        let mut writers = vec![Writer::thread(sync, Wake::new().unwrap()).unwrap()];
+        if let Ok(mut bare) = Uring::new(sync, &[], Wake::new().unwrap()) {
             // Simulates a kernel that registers neither buffers nor files.
-            Writer::Uring(Box::new(bare)),
-            Writer::uring(sync, &[], Wake::new().unwrap()).unwrap(),
-            Writer::thread(sync, Wake::new().unwrap()).unwrap(),
-        ]
+            bare.disable_file_slots();
+            writers.push(Writer::Uring(Box::new(bare)));
+            writers.push(Writer::uring(sync, &[], Wake::new().unwrap()).unwrap());
+        }
+        writers
     }
 
     #[test]
