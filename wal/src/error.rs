@@ -65,7 +65,8 @@ pub enum OpenError {
     /// Part of the log is missing.
     #[error(
         "records {} to {} are missing from {directory}, and no readable image covers them: restore the missing \
-         files from a copy",
+         files from a copy. Without those files, start a cluster member on an empty directory, or use `seriatim tables \
+         salvage` for tables",
         first.0,
         last.0
     )]

@@ -48,7 +48,7 @@ const PAGE: PageLimits = PageLimits { rows: 256, versions: 2 };
 /// same write pointer, and each request is synced. Concurrent requests share those syncs.
 const LOADERS: usize = 8;
 
-/// The file with the identity of each database that a restore has begun in a directory, one per line.
+/// The file in which an unfinished restore notes what it has begun, such as the identity of each new database.
 pub const RESTORE_JOURNAL: &str = "restoring";
 
 /// Durably removes the journal from a directory whose restore is complete, if the journal is still there.

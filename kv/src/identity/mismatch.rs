@@ -173,7 +173,8 @@ pub enum Mismatch {
     /// at that point.
     #[error(
         "store {} was cleaned up to {collected}, but the sequencer was restored to {restored}, and needs versions that \
-         are gone. Restore it to a later point, or both with `seriatim tables restore`; {ATTACH}. {SALVAGE}",
+         are gone. Restore it to a later point. {SALVAGE}. Otherwise restore both with `seriatim tables restore`; \
+         {ATTACH}",
         name(store)
     )]
     CleanedBeyondRestore {
@@ -232,8 +233,8 @@ pub enum Mismatch {
     /// The stores belong to a logged database, but the sequencer does not have the feed with that database's writes.
     #[error(
         "the stores belong to feed {feed}, which the sequencer does not have: repeat `seriatim tables init` or \
-         `convert` if it was interrupted, or else use the right sequencer. If the feed was removed, use `seriatim \
-         tables restore`. {SALVAGE}"
+         `convert` if it was interrupted, or else use the right sequencer. {SALVAGE}, also after the feed was removed. \
+         Use `seriatim tables restore` only if a backup is further"
     )]
     NoFeed {
         /// The feed.

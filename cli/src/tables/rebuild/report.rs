@@ -238,7 +238,8 @@ impl Report {
         for group in &self.lost {
             let damage = match group.damage {
                 "behind" => "older than the sequencer's history",
-                "unfinished" => "not completely rebuilt",
+                // An embedded database marks its lost partitions like this when it opens, before any rebuild.
+                "unfinished" => "lost",
                 missing => missing,
             };
             let partitions = list(group.partitions.iter().copied());
