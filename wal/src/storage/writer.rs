@@ -88,7 +88,7 @@ mod tests {
         writer.written(Wait::Yes).expect("a write that was started")
     }
 
-    /// The writers that this machine allows. Containers usually deny io_uring.
+    /// The writers that this machine allows, with the default writer last. Containers usually deny io_uring.
     fn all_writers(sync: Sync) -> Vec<Writer> {
         let mut writers = vec![Writer::thread(sync, Wake::new().unwrap()).unwrap()];
         if let Ok(mut bare) = Uring::new(sync, &[], Wake::new().unwrap()) {
@@ -127,8 +127,7 @@ mod tests {
         let path = directory.path().join("file");
         zeros(&path, 1);
         for sync in SYNCS {
-            let mut writer =
-                std::thread::spawn(move || Writer::uring(sync, &[], Wake::new()?)).join().unwrap().unwrap();
+            let mut writer = std::thread::spawn(move || all_writers(sync).pop()).join().unwrap().unwrap();
             for fill in 1..=20 {
                 let (file, mut buffer) = (open(&path, sync, true), Buffer::new(0, BLOCK_BYTES).unwrap());
                 buffer.fill(fill);
