@@ -8,6 +8,7 @@ from __future__ import annotations
 import argparse
 import re
 import sys
+import tempfile
 
 import kit
 
@@ -21,7 +22,10 @@ TABLE_WITH_A_ROW = re.compile(r"^\|---.*\n\| ", re.MULTILINE)
 
 
 def parse(words: list[str]) -> argparse.Namespace:
-    return common_flags(__doc__).parse_args(words)
+    parser = common_flags(__doc__)
+    # Under root, PostgreSQL runs as another user, who may have no access to the clone.
+    parser.set_defaults(dir=tempfile.gettempdir())
+    return parser.parse_args(words)
 
 
 def start(run: Run, name: str, number: int, flags: str) -> kit.Process:
