@@ -4,7 +4,7 @@
     alarms.py --seriatim target/debug/seriatim
 
 Starts servers with a panic, a full disk, a hung disk, a lost quorum, an expired certificate, an uncleaned store and a store that
-fills a feed, and opens each page in Chromium. The full disk needs root and a loop device; without root it is reported as skipped.
+fills a feed, and opens each page in Chromium. The full disk needs root and a loop device.
 A table server's page is opened too.
 """
 
