@@ -15,8 +15,6 @@ if [ -x "$built/$release/seriatim" ]; then exit 0; fi
 
 tree=target/compat/build/$release
 prepare_build "$release" "$tree"
-# The tests need no speed, and unoptimised code builds fastest.
-sed -i 's/^opt-level = [12]/opt-level = 0/' "$tree/Cargo.toml"
 # A copied crate is used only if it has the same features. So rustix gets the feature that it has in this tree, and the build
 # includes the workspace and one small example, which turns on the features that the tests ask for.
 sed -i '/^rustix = /s/"time"\]/"time", "use-libc-auxv"]/' "$tree/Cargo.toml"

@@ -23,7 +23,9 @@ extract() { # extract COMMIT DIRECTORY [PATHS...]
 prepare_build() { # prepare_build COMMIT DIRECTORY
     extract "$1" "$2"
     .ci/copy-dependencies target/debug "$2/target/debug"
-    export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=none CARGO_PROFILE_DEV_CODEGEN_UNITS=1
+    # The release's own crates stay unoptimised, because the tests need no speed.
+    sed -i '/^\[profile\.dev\]/,$d' "$2/Cargo.toml"
+    sed -n '/^seriatim-/d; /^\[profile\.dev\]/,$p' Cargo.toml >>"$2/Cargo.toml"
 }
 
 # Runs Python with the release's client as the module `seriatim`. `processes.py` reads the two variables.
