@@ -12,10 +12,13 @@ cached_crates() {
 
 # Gives a new clone the third-party crates that an earlier run has compiled.
 restore_crates() {
-    if [ ! -d target/debug ]; then .ci/copy-dependencies "$(cached_crates)" target/debug; fi
+    local profile
+    for profile in debug release; do
+        if [ ! -d "target/$profile" ]; then .ci/copy-dependencies "$(cached_crates)/$profile" "target/$profile"; fi
+    done
 }
 
-# Replaces the cached crates with those of this clone, both for building and for checking, unless they are of the same versions.
+# Replaces the cached crates with those of this clone, for building, checking and counting, unless they are of the same versions.
 save_crates() {
     local crates new
     crates=$(cached_crates)
@@ -23,7 +26,8 @@ save_crates() {
     rm -rf "$SERIATIM_CI_CACHE/crates"
     mkdir -p "$SERIATIM_CI_CACHE/crates"
     new=$(mktemp -d "$crates.XXXXXX")
-    .ci/copy-dependencies target/lint/debug "$new"
-    .ci/copy-dependencies target/debug "$new"
+    .ci/copy-dependencies target/lint/debug "$new/debug"
+    .ci/copy-dependencies target/debug "$new/debug"
+    .ci/copy-dependencies target/release "$new/release"
     mv -T "$new" "$crates" || rm -rf "$new"
 }

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Tests this tree's binaries (SERIATIM_BIN, or target/debug/seriatim) against the earlier releases. README.md explains the tests.
 #
-#   run.sh                                    stored data, names and old clients; builds no old binary
-#   run.sh --binaries                         also the tests that run old binaries, which it builds first
+#   run.sh                                    stored data, names and old clients, with the newest release's examples
+#   run.sh --binaries                         also all older examples, and the tests that run old binaries, which it builds first
 #   run.sh [--binaries] RELEASE [TESTS...]    one release, and only the named tests: run.sh fbb9ef8 test_stored.DirectTables
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -36,8 +36,11 @@ for release in "${releases[@]}"; do
     extract_clients "$release"
     if ((${#chosen[@]} > 0)); then
         start "$release" "${chosen[@]}"
-    else
+    elif [[ $release == "${releases[-1]}" || -n $only ]] || ((${#with_binary[@]} > 0)); then
         start "$release" test_stored test_programs
+    else
+        # Compiling the examples takes a minute for each release.
+        start "$release" test_stored test_programs.OldClients test_programs.Names
     fi
 done
 if ((${#running[@]} == 0)); then
