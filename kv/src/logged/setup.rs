@@ -268,10 +268,9 @@ pub async fn create(io: &impl Io, layout: Layout, proposal: &Manifest) -> Result
         if let Some((&partition, _)) = partitions.iter().zip(&headers).find(|(_, header)| header.is_none()) {
             return Err(Mismatch::PartitionMissing { store: listed[store].clone(), partition }.into());
         }
-        // A restore gives its partitions a bound of their own.
+        // A restore marks its partitions with a bound.
         let is_unused = |header: &Header| {
-            header.bound.0 <= restore::FIRST_BOUND_MAX
-                && *header == Header { bound: header.bound, ..manifest.first_header() }
+            header.bound.0 <= restore::MARK_MAX && *header == Header { bound: header.bound, ..manifest.first_header() }
         };
         if !has_feed && !headers.iter().flatten().all(is_unused) {
             // A partition has been used, so the feed has existed. Unless another creator has just made the feed, it was

@@ -8,7 +8,7 @@
 //! has the header of a new partition. So an interrupted restore leaves stores that clients refuse, and the next attempt
 //! starts over.
 //!
-//! Setting that header is the restore's last change to a partition. A replica that disconnected during the restore
+//! The restore sets that header after its last write to a partition. A replica that disconnected during the restore
 //! therefore still has a draft, and is refused if it is ever promoted. That is necessary because the feed does not have
 //! the rows that the replica lacks.
 //!
@@ -16,8 +16,8 @@
 //! partitions then start on that timeline, because they have no versions to undo.
 //!
 //! An attempt may seize a partition that the attempt before it has already published, and a copy of that seizure may
-//! arrive after the restore has ended. So no two attempts publish the same header: each chooses a random bound, which is
-//! too low to refuse any snapshot.
+//! arrive after the restore has ended. So no two attempts may publish the same header. A new timeline is random, and
+//! differs already. On the feed's first timeline, an attempt *marks* its headers with a random bound until it has ended.
 
 use seriatim_core::WritePointer;
 use seriatim_core::feed::FeedError;
@@ -32,8 +32,8 @@ use crate::logged::draft::{Draft, Event, Purpose, Takeover, Target};
 use crate::logged::io::{Io, feed_info};
 use crate::store::partitions::{Confirmation, Header, Layout, Partition, Query, Read};
 
-/// The greatest bound of a restored partition. Write pointers follow the clock, and this one lies in the year 1970.
-pub(super) const FIRST_BOUND_MAX: u64 = 1 << 40;
+/// The greatest bound that marks an attempt. As a write pointer it lies in the year 1970, and so refuses no snapshot.
+pub(super) const MARK_MAX: u64 = 1 << 40;
 
 /// An attempt to fill all partitions of a new database.
 pub(crate) struct Restore {
@@ -93,6 +93,14 @@ pub(super) async fn take_over(
     Draft::take_over(io, Takeover { purpose, manifest, settings, targets, is_known_empty: false }, notify).await
 }
 
+/// A marked partition seems to have removed versions, which can make it refuse a restored sequencer.
+async fn remove_marks(io: &impl Io, manifest: &Manifest, marked: Header) {
+    for partition in 0..manifest.places.len() as Partition {
+        // The database is in service. An error here would invite another attempt, which would empty the stores.
+        let _ = io.replace_header(manifest.first_store_of(partition), partition, marked, manifest.first_header()).await;
+    }
+}
+
 impl Restore {
     /// Begins a restore. It gives each empty store the manifest (the record of its database) and its partitions, and
     /// removes any rows that an earlier attempt has left.
@@ -114,7 +122,6 @@ impl Restore {
 
     /// Makes the loaded rows durable, gives the partitions valid headers, and completes the creation of the database.
     pub async fn finish(mut self, io: &impl Io) -> Result<(), Error> {
-        let newest = self.loader.newest();
         let Loader { manifest, draft, .. } = &mut self.loader;
         // All partitions must be durable before any of them gets a header that clients accept.
         confirm_all(io, manifest, |partition| draft.header(partition)).await?;
@@ -122,12 +129,18 @@ impl Restore {
         if let Some(info) = feed_info(io, manifest.feed()).await? {
             first.timeline = info.timeline;
         }
-        first.bound = WritePointer(io.random() % (newest.0.min(FIRST_BOUND_MAX) + 1));
+        let needs_mark = first == manifest.first_header();
+        if needs_mark {
+            first.bound = WritePointer(1 + io.random() % MARK_MAX);
+        }
         for partition in 0..manifest.places.len() as Partition {
             draft.publish(io, partition, first).await?;
         }
         confirm_all(io, manifest, |_| first).await?;
         create(io, Layout::Two, manifest).await?;
+        if needs_mark {
+            remove_marks(io, manifest, first).await;
+        }
         Ok(())
     }
 }

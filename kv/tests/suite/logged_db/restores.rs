@@ -224,6 +224,7 @@ fn repeated_restore_keeps_its_partition_after_a_late_seizure() {
     let seized = header_of(&node);
     repeated.load(&rows).unwrap();
     repeated.finish().unwrap();
+    assert_eq!(header_of(&node).bound, WritePointer(0));
     node.replace_header(0, found, seized).unwrap();
     assert_eq!(sum(&Db::new(node, bank.sequencer.clone())).unwrap(), 60);
 }
