@@ -3,6 +3,7 @@
 //! Each note is a line, and is synced before the change that it announces:
 //!
 //! - The ID of a new database. A later attempt may empty the stores that have this ID.
+//! - That ID with the index of its database in the backup.
 //! - [`REMOVED`] and a backup. An attempt with that backup has removed rows from a direct database. Such a removal can
 //!   reach its store at any later time, so all further attempts must load the same rows into the same stores.
 
@@ -50,7 +51,11 @@ impl Journal {
     }
 
     pub fn note_identities(&mut self, identities: &[Identity]) -> io::Result<()> {
-        self.append(&Vec::from_iter(identities.iter().map(identity_note)).join("\n"))
+        let mut lines = Vec::new();
+        for (index, identity) in identities.iter().enumerate() {
+            lines.extend([identity_note(identity), index_note(identity, index)]);
+        }
+        self.append(&lines.join("\n"))
     }
 
     pub fn note_removal(&mut self) -> io::Result<()> {
@@ -80,6 +85,11 @@ impl Notes {
         self.0.lines().any(|line| line == identity_note(identity))
     }
 
+    /// Whether this identity was chosen for the backup's database with this index.
+    pub fn has_identity_at(&self, identity: &Identity, index: usize) -> bool {
+        self.0.lines().any(|line| line == index_note(identity, index))
+    }
+
     /// Fails if an attempt with another backup has removed rows.
     pub fn check_backup(&self, backup: BackupId) -> Result<(), String> {
         if self.removed_for() == Some(&backup.describe()) { Ok(()) } else { self.check_no_removal() }
@@ -97,6 +107,10 @@ impl Notes {
     fn removed_for(&self) -> Option<&str> {
         self.0.lines().find_map(|line| line.strip_prefix(REMOVED)?.strip_suffix(END))
     }
+}
+
+fn index_note(identity: &Identity, index: usize) -> String {
+    format!("{} is database {index}", identity_note(identity))
 }
 
 fn identity_note(identity: &Identity) -> String {

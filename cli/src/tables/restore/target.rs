@@ -136,7 +136,11 @@ impl Target<'_> {
             let logged = match database.partitions {
                 Some(partitions) => Some(LoggedRestore::start(&db, identity.clone(), partitions)?),
                 None => {
-                    let note_removal = || Ok(journal.note_removal()?);
+                    let note_removal = || {
+                        // Each name of a store that is listed twice would remove the rows of the other name.
+                        refuse_repeated_store(&db, identity)?;
+                        Ok(journal.note_removal()?)
+                    };
                     backup::clear_except(&db, identity.clone(), || contents.versions(index), note_removal)?;
                     None
                 }
@@ -174,7 +178,7 @@ impl Target<'_> {
         let notes = Notes::read(self.directory);
         let unused = Arc::new(Embedded::in_memory(&Options::default())?);
         let mut identities = Vec::new();
-        for database in &self.databases {
+        for (index, database) in self.databases.iter().enumerate() {
             let Some(stores) = database.stores else {
                 identities.push(backup::new_identity(&self.open_embedded(&unused)?, sequencer));
                 continue;
@@ -191,7 +195,7 @@ impl Target<'_> {
                         continue;
                     }
                     Some(record) if notes.has_identity(&record.identity) => {
-                        if record.place != place {
+                        if record.place != place || !notes.has_identity_at(&record.identity, index) {
                             notes.check_no_removal()?;
                         }
                         continue;

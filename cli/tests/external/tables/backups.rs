@@ -505,3 +505,30 @@ fn direct_restore_keeps_to_the_backup_for_which_it_has_removed_rows() {
     site.run("restore later --stores new.toml --to restored").ok();
     assert_eq!(contents(&site.db(RESTORED, &serve_restored(&site))), contents(&db));
 }
+
+#[test]
+fn direct_databases_cannot_swap_their_stores_twice() {
+    let site = Site::start();
+    let served = Served::start(&QUICK);
+    for (file, number) in [("bank.toml", 0), ("shop.toml", 1)] {
+        site.list(file, "redis", &[("main", number)]);
+        write(&site.db(&[("main", number)], &served), number + 1);
+    }
+    site.run(&format!("backup --stores bank.toml --stores shop.toml --to backup --addr {}", served.address)).ok();
+    // A second link keeps the journal, as if each attempt were killed before its last step.
+    fs::write(site.path("journal"), "").unwrap();
+    let attempt = |bank, shop| {
+        fs::create_dir(site.path("restored")).unwrap();
+        fs::hard_link(site.path("journal"), site.path("restored/restoring")).unwrap();
+        site.list("bank.toml", "redis", &[("main", bank)]);
+        site.list("shop.toml", "redis", &[("main", shop)]);
+        let ended = site.run("restore backup --stores bank.toml --stores shop.toml --to restored");
+        fs::remove_dir_all(site.path("restored")).unwrap();
+        ended
+    };
+    attempt(2, 3).ok();
+    attempt(2, 3).ok();
+    attempt(3, 2).ok();
+    attempt(2, 3).fails(1, "repeat that attempt");
+    attempt(3, 2).ok();
+}
