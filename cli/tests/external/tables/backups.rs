@@ -472,7 +472,7 @@ fn repeated_direct_restore_survives_late_removals() {
 
 /// The removals of an attempt with another backup may still be on their way, and would delete rows of this backup.
 #[test]
-fn direct_restore_keeps_to_the_backup_for_which_it_has_removed_rows() {
+fn direct_restore_cannot_change_its_backup_twice() {
     let site = Site::start();
     let served = Served::start(&QUICK);
     let db = site.db(BANK, &served);
