@@ -37,6 +37,7 @@ impl Count {
 
     /// Moves the value of a counter that no other thread writes.
     #[doc(hidden)]
+    #[inline]
     pub fn move_to(&self, total: &Count) {
         if let more @ 1.. = self.get() {
             total.add(more);
@@ -92,6 +93,7 @@ impl Histogram {
         self.note_all(value, 1);
     }
 
+    #[inline]
     fn move_to(&self, total: &Histogram) {
         zip(&self.buckets, &total.buckets).for_each(|(bucket, total)| bucket.move_to(total));
         self.sum.move_to(&total.sum);
@@ -242,6 +244,7 @@ impl Counts {
 
     /// Moves a worker's counts of requests to the server's.
     #[doc(hidden)]
+    #[inline]
     pub fn move_to(&self, total: &Counts) {
         fn counters(counts: &Counts) -> impl Iterator<Item = &Count> {
             [&counts.begun, &counts.begins_refused, &counts.timestamps, &counts.aborted]
