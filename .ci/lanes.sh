@@ -3,7 +3,7 @@
 # only the parts that need it, so one run reports every failure.
 #
 # Lanes share their state through the scratch directory: `results/PART` appears when a part has ended, and contains `passed`,
-# `FAILED`, `blocked` (a part that it needs has failed) or `unwanted` (other parts were named, or only the full run has the part).
+# `FAILED`, `blocked` (a part that it needs has failed) or `unwanted` (other parts were named, or the part belongs to the other run).
 
 started=$SECONDS
 scratch=$(mktemp -d)
@@ -68,7 +68,7 @@ end_part() { # end_part NAME RESULT [SECONDS PROCESSOR_SECONDS]
     echo "$2" >"$scratch/results/$1"
 }
 
-part() { # part NAME [COMMAND...]; the default command is NAME
+run_part() { # run_part NAME [COMMAND...]; the default command is NAME
     local name=$1 command=("${@:2}") from=$SECONDS shell=$BASHPID before result=passed
     local output=$scratch/output/$name
     if ! is_wanted "$name"; then end_part "$name" unwanted && return; fi
@@ -89,9 +89,14 @@ part() { # part NAME [COMMAND...]; the default command is NAME
     end_part "$name" "$result" $((SECONDS - from)) $(($(processor_seconds "$shell") - before))
 }
 
+# A part of the ordinary run. The full run has made that run before its own lanes start.
+part() { # part NAME [COMMAND...]
+    if ! $is_full || ((${#wanted[@]} > 0)); then run_part "$@"; else end_part "$1" unwanted; fi
+}
+
 # A part that runs only in `.ci/run full`, or if it is named.
 full_part() { # full_part NAME [COMMAND...]
-    if $is_full || ((${#wanted[@]} > 0)); then part "$@"; else end_part "$1" unwanted; fi
+    if $is_full || ((${#wanted[@]} > 0)); then run_part "$@"; else end_part "$1" unwanted; fi
 }
 
 # Waits for all lanes, and prints the end of each failed part's output and the table of minutes. Fails if a part or a lane has failed.
