@@ -19,9 +19,8 @@ fn with_bug(secs: u32, bug: &[&str], found: fn(&serde_json::Value) -> bool) -> (
 fn check_passes_under_faults() {
     let (code, report) = anomalies(&["--secs", "4", "--seed", "1"]);
     assert_eq!((code, &report["failed"], &report["counts"]), (0, &false.into(), &serde_json::json!({})));
-    // The seed determines the order of the faults, and the machine's speed their number.
-    let faults = ["restarts", "stops", "client_kills", "cuts"].map(|fault| report[fault].as_u64().unwrap());
-    assert!(report["committed"].as_u64() > Some(0) && faults.iter().sum::<u64>() > 1, "{faults:?}");
+    let faults = ["restarts", "stops", "client_kills"].map(|fault| report[fault].as_u64().unwrap());
+    assert!(report["committed"].as_u64() > Some(0) && faults.iter().all(|count| *count > 0), "{faults:?}");
 }
 
 #[test]

@@ -47,7 +47,7 @@ pub struct AnomaliesArgs {
     /// Number of rounds; each has an empty store and its own history
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     rounds: u32,
-    /// Length of a round in seconds
+    /// Length of a round in seconds. A round goes on until it has had every kind of fault
     #[arg(long, value_name = "SECS", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     secs: u64,
     /// Number of concurrent client processes
@@ -98,7 +98,14 @@ fn run_round(
     let mut servers = vec![server.address().to_string(); PROXIED_ONE_IN];
     servers[0] = proxy.address().to_string();
     let faults = [Fault::KillServer, Fault::StopServer, Fault::KillClient, Fault::KillClient, Fault::Cut];
-    let round = Round { run, kind: args.kind.choose(run.bug), servers, clients: args.clients, secs: args.secs };
+    let round = Round {
+        run,
+        kind: args.kind.choose(run.bug),
+        servers,
+        clients: args.clients,
+        secs: args.secs,
+        faults_min: faults.len(),
+    };
     let result = round.run(&faults, &mut random, |fault, pool, random| {
         match fault {
             Fault::KillServer => {

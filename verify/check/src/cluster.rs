@@ -180,7 +180,7 @@ fn run_round(
     let mut reported = Vec::new();
     let inject_faults = || {
         let servers = vec![harness.servers.addresses().into()];
-        let round = Round { run, kind: args.kind.choose(run.bug), servers, clients: args.clients, secs };
+        let round = Round { run, kind: args.kind.choose(run.bug), servers, clients: args.clients, secs, faults_min: 1 };
         round.run(&faults, random, |fault, pool, random| {
             let from = Instant::now();
             reported.extend(fault.inject(harness, client, random, &mut results.handovers)?);

@@ -27,6 +27,8 @@ pub struct Round<'a> {
     /// Client processes.
     pub clients: u32,
     pub secs: u64,
+    /// The round goes on after its time until it has had this many faults. On a busy machine, one fault can take seconds.
+    pub faults_min: usize,
 }
 
 pub struct RoundResult {
@@ -61,7 +63,8 @@ impl Round<'_> {
         let (mut pool, mut next) = (ClientPool::start(setup, self.clients)?, Vec::new());
         let end = Instant::now() + Duration::from_secs(self.secs);
         let mut next_fault = Instant::now() + Duration::from_millis(random.u64(FAULT_EVERY_MS));
-        while Instant::now() < end {
+        let mut injected = 0;
+        while Instant::now() < end || injected < self.faults_min {
             pool.poll()?;
             if Instant::now() >= next_fault {
                 if next.is_empty() {
@@ -69,6 +72,7 @@ impl Round<'_> {
                     random.shuffle(&mut next);
                 }
                 inject(next.pop().expect("refilled above"), &mut pool, random)?;
+                injected += 1;
                 next_fault = Instant::now() + Duration::from_millis(random.u64(FAULT_EVERY_MS));
             }
         }

@@ -18,6 +18,8 @@ const CLIENT_KILL_EVERY: Duration = Duration::from_secs(1);
 /// How long a requested server kill waits for an auditor to see a fresh commit. After that the schedule kills the
 /// server itself.
 const KILL_TIMEOUT: Duration = Duration::from_millis(500);
+/// The longest time for which a run goes on after its end, until a client was killed half-way through a transaction.
+const OVERTIME_MAX: Duration = Duration::from_secs(30);
 /// Maximum age of a fresh commit. It is less than a sync of lossy storage takes, so such a commit survives a kill only
 /// if it was durable before it became visible.
 const FRESH: Duration = Duration::from_millis(1);
@@ -64,7 +66,9 @@ impl<'a> FaultSchedule<'a> {
         loop {
             pool.poll()?;
             let now = Instant::now();
-            if kill_requested_at.is_none() && now >= end {
+            // On a busy machine, the time can be over before any client has reached the point at which it halts.
+            let awaits_half_way_kill = pool.half_way_kills == 0 && now < end + OVERTIME_MAX;
+            if kill_requested_at.is_none() && now >= end && !awaits_half_way_kill {
                 break;
             }
             // A second request would outlive the restart, and its kill would look like a crash.
