@@ -22,7 +22,7 @@ use seriatim_core::feed::FeedId;
 use seriatim_core::{FeedChange, FeedRecord, Published, Snapshot, StoreName, WritePointer};
 use seriatim_wire::SequencerId;
 
-pub use self::clearing::{Spared, clear, clear_except};
+pub use self::clearing::{clear, mark_incomplete};
 pub use self::copier::{CopiedRow, Copier, CopyEnd};
 pub use self::tap::{Tap, database_id};
 use crate::admin::selection::Selection;
@@ -225,7 +225,7 @@ pub fn registry(db: &Db) -> Result<Vec<(StoreName, WritePointer)>, Error> {
 }
 
 /// A restore of a logged database that is in progress. Its methods `start`, `load` and `finish` do the jobs that
-/// [`clear_except`], [`load`] and [`Db::attach`] do for a direct database.
+/// [`mark_incomplete`], [`load`] and [`Db::attach`] do for a direct database.
 pub struct LoggedRestore {
     restore: Restore,
     io: Blocking,
@@ -278,7 +278,7 @@ impl LoggedRestore {
 }
 
 /// Durably writes a part of a backup to the stores of a direct database. `versions` are rows as [`copy`] produced them.
-/// Call it after [`clear_except`] and before [`Db::attach`].
+/// Call it after [`mark_incomplete`] and before [`Db::attach`].
 ///
 /// # Errors
 /// If a store fails.

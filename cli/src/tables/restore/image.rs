@@ -67,15 +67,6 @@ impl Contents for ImageContents<'_> {
         Ok(())
     }
 
-    fn versions(&self, index: usize) -> Result<backup::Spared, Box<dyn Error>> {
-        let mut versions = backup::Spared::default();
-        read_rows(self.args, self.manifest, index, "listed", |part| {
-            versions.add(part);
-            Ok(())
-        })?;
-        Ok(versions)
-    }
-
     fn load(&mut self, index: usize, mut database: Loading<'_>) -> Result<(), Box<dyn Error>> {
         read_rows(self.args, self.manifest, index, "loaded", |part| match &mut database {
             Loading::Logged(logged) => Ok(logged.load(part)?),
@@ -106,7 +97,8 @@ pub fn restore(args: &RestoreArgs) -> Outcome {
     for (stores, database) in stores.iter().zip(&manifest.databases) {
         databases.push(TargetDatabase { stores: Some(stores), partitions: database.partitions });
     }
-    let target = args.to.as_deref().map(|directory| Target { directory, databases });
+    let direct_backup = name_direct_backup(&manifest);
+    let target = args.to.as_deref().map(|directory| Target { directory, databases, direct_backup });
     target.iter().try_for_each(Target::check)?;
     for at in 0..manifest.databases.len() {
         read_rows(args, &manifest, at, "verified", |_| Ok(()))?;
@@ -120,6 +112,17 @@ pub fn restore(args: &RestoreArgs) -> Outcome {
     let written_to = target.map(|target| target.directory);
     let report = Report { manifest, batches: state.published.batches_len(), consumers, written: written_to.is_some() };
     args.output.finish(&report, |report, out| text(report, written_to, out))
+}
+
+/// Names a backup that has a direct database. Two backups of one commit can differ by what was cleaned between them,
+/// so the name has the checksums of the rows.
+fn name_direct_backup(manifest: &Manifest) -> Option<String> {
+    if manifest.databases.iter().all(|database| database.partitions.is_some()) {
+        return None;
+    }
+    let checksums: Vec<_> =
+        manifest.databases.iter().map(|database| format!("{:08x}", database.digest.crc32c)).collect();
+    Some(format!("the backup of {} (checksum {})", utc(manifest.as_of_ms), checksums.join(" ")))
 }
 
 fn consumers(database: &Database, state: &Published) -> Vec<StoreName> {

@@ -2,44 +2,30 @@
 //!
 //! Each note is a line, and is synced before the change that it announces:
 //!
-//! - The ID of a new database. A later attempt may empty the stores that have this ID.
+//! - The ID of a new database. A later attempt may take the stores that have this ID.
 //! - That ID with the index of its database in the backup.
-//! - [`REMOVED`] and a backup. An attempt with that backup has removed rows from a direct database. Such a removal can
-//!   reach its store at any later time, so all further attempts must load the same rows into the same stores.
+//! - [`LOADING`] and a backup. An attempt has sent rows of that backup to a direct database. Such a row can reach its
+//!   store at any later time, so all further attempts must load the same rows into the same stores.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::path::Path;
 
-use seriatim_core::CommitNumber;
 use seriatim_kv::Identity;
 use seriatim_kv::backup::RESTORE_JOURNAL;
-use seriatim_wire::SequencerId;
 
-const REMOVED: &str = "removed rows for ";
-/// Ends a note of a removal, so that a torn note is not taken for that of another backup.
-const END: char = '.';
-
-/// What decides the rows of a backup: its sequencer, and its last commit.
-#[derive(Clone, Copy)]
-pub struct BackupId(pub SequencerId, pub CommitNumber);
-
-impl BackupId {
-    fn describe(self) -> String {
-        let BackupId(sequencer, commit) = self;
-        format!("the backup of sequencer {:016x} at commit {}", sequencer.0, commit.0)
-    }
-}
+const LOADING: &str = "loading ";
+/// Ends a note of loading, so that a torn note is not taken for that of another backup.
+const END: char = ';';
+const OTHER_STORES: &str = "restore into other empty stores with another --to";
 
 /// The journal, locked against a second restore.
 pub struct Journal {
     file: File,
-    backup: BackupId,
-    has_noted_removal: bool,
 }
 
 impl Journal {
-    pub fn open(directory: &Path, backup: BackupId) -> io::Result<Journal> {
+    pub fn open(directory: &Path) -> io::Result<Journal> {
         seriatim_wal::create_directory(directory)?;
         let file = File::options().append(true).create(true).open(directory.join(RESTORE_JOURNAL))?;
         file.try_lock().map_err(|error| match error {
@@ -47,7 +33,7 @@ impl Journal {
             TryLockError::Error(error) => error,
         })?;
         File::open(directory)?.sync_all()?;
-        Ok(Journal { file, backup, has_noted_removal: false })
+        Ok(Journal { file })
     }
 
     pub fn note_identities(&mut self, identities: &[Identity]) -> io::Result<()> {
@@ -58,12 +44,8 @@ impl Journal {
         self.append(&lines.join("\n"))
     }
 
-    pub fn note_removal(&mut self) -> io::Result<()> {
-        if !self.has_noted_removal {
-            self.append(&format!("{REMOVED}{}{END}", self.backup.describe()))?;
-            self.has_noted_removal = true;
-        }
-        Ok(())
+    pub fn note_loading(&mut self, backup: &str) -> io::Result<()> {
+        self.append(&format!("{LOADING}{backup}{END}"))
     }
 
     fn append(&mut self, lines: &str) -> io::Result<()> {
@@ -90,22 +72,31 @@ impl Notes {
         self.0.lines().any(|line| line == index_note(identity, index))
     }
 
-    /// Fails if an attempt with another backup has removed rows.
-    pub fn check_backup(&self, backup: BackupId) -> Result<(), String> {
-        if self.removed_for() == Some(&backup.describe()) { Ok(()) } else { self.check_no_removal() }
+    /// Fails if an attempt has loaded a direct database from another backup.
+    pub fn check_backup(&self, direct_backup: Option<&str>) -> Result<(), String> {
+        if self.loaded_backup() == direct_backup { Ok(()) } else { self.check_nothing_loaded() }
     }
 
-    pub fn check_no_removal(&self) -> Result<(), String> {
-        let Some(backup) = self.removed_for() else { return Ok(()) };
+    pub fn check_nothing_loaded(&self) -> Result<(), String> {
+        let Some(backup) = self.loaded_backup() else { return Ok(()) };
         Err(format!(
-            "an unfinished attempt to restore {backup} has sent removals to the stores, and a late removal could \
-             delete rows of this restore: repeat that attempt with its backup and its stores file, or restore into \
-             other empty stores with another --to"
+            "an unfinished attempt to restore {backup} has sent rows to the stores, and a late one could get among the \
+             rows of this restore: repeat that attempt with its backup and its stores file, or {OTHER_STORES}"
         ))
     }
 
-    fn removed_for(&self) -> Option<&str> {
-        self.0.lines().find_map(|line| line.strip_prefix(REMOVED)?.strip_suffix(END))
+    /// For a direct database whose stores have rows. Earlier releases did not note where their rows came from.
+    pub fn check_rows_are_known(&self) -> Result<(), String> {
+        match self.loaded_backup() {
+            Some(_) => Ok(()),
+            None => {
+                Err(format!("the stores have rows from an unfinished restore of an unknown backup: {OTHER_STORES}"))
+            }
+        }
+    }
+
+    fn loaded_backup(&self) -> Option<&str> {
+        self.0.lines().find_map(|line| line.strip_prefix(LOADING)?.strip_suffix(END))
     }
 }
 

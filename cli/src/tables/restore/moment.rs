@@ -65,7 +65,7 @@ pub enum Purpose<'a> {
 
 /// The directory and the stores for a database with these partitions. Without stores, it is an embedded database.
 pub fn target_for<'a>(partitions: usize, directory: &'a Path, stores: Option<&'a Stores>) -> Target<'a> {
-    Target { directory, databases: vec![TargetDatabase { stores, partitions: Some(partitions) }] }
+    Target { directory, databases: vec![TargetDatabase { stores, partitions: Some(partitions) }], direct_backup: None }
 }
 
 /// Creates a database with the rows of `source`, in a target from [`target_for`].
@@ -106,10 +106,6 @@ impl Contents for SourceContents<'_> {
         let id = identity.sequencer;
         SavedState::create_with_id(storage_in(directory), &state, id, SystemClock::default().wall_ms())?;
         Ok(())
-    }
-
-    fn versions(&self, _: usize) -> Result<seriatim_kv::backup::Spared, Box<dyn Error>> {
-        unreachable!("the target has partitions")
     }
 
     fn load(&mut self, _: usize, database: Loading<'_>) -> Result<(), Box<dyn Error>> {

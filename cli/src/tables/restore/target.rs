@@ -5,11 +5,11 @@
 //! | 1. Check the stores and the directory. | nothing |
 //! | 2. Choose the databases' new identities, and note them in the directory's journal. | a journal |
 //! | 3. Write the sequencer into a temporary directory. | no directory that a server would take for it |
-//! | 4. Mark the stores as incomplete, empty them, and load them. | stores that every client refuses |
+//! | 4. Mark the stores as incomplete, empty the logged ones, and load all. | stores that every client refuses |
 //! | 5. Attach them to that sequencer, or register a logged database there. | stores that other sequencers refuse |
 //! | 6. Move the sequencer into place, and remove the journal. | with the identity file, a complete restore |
 //!
-//! A repetition starts over. It empties only stores that are incomplete, or whose identity is in the journal. An
+//! A repetition starts over. It takes only stores that are incomplete, or whose identity is in the journal. An
 //! embedded database has its store and its sequencer in two folders of the directory, which a repetition removes.
 
 use std::error::Error;
@@ -20,13 +20,13 @@ use std::{fs, io};
 use seriatim_core::{CommitNumber, Published, WritePointer};
 use seriatim_database::directory::{check_empty_except, has_unfinished_restore, is_part, write_directory};
 use seriatim_database::stores::{Stores, is_mismatch};
-use seriatim_kv::backup::{self, LoggedRestore, RESTORE_JOURNAL, Spared};
+use seriatim_kv::backup::{self, LoggedRestore, RESTORE_JOURNAL};
 use seriatim_kv::{Db, Durability, FjallStore, Identity, Mismatch, StoreError};
 use seriatim_net::{Embedded, Options};
 use seriatim_wal::FileName;
 use seriatim_wire::SequencerId;
 
-use super::journal::{BackupId, Journal, Notes};
+use super::journal::{Journal, Notes};
 
 /// The folders of an embedded database.
 const STORE: &str = "store";
@@ -36,6 +36,8 @@ const LOG: &str = "log";
 pub struct Target<'a> {
     pub directory: &'a Path,
     pub databases: Vec<TargetDatabase<'a>>,
+    /// Tells the backup from all others, if it has a direct database.
+    pub direct_backup: Option<String>,
 }
 
 pub struct TargetDatabase<'a> {
@@ -57,9 +59,6 @@ pub trait Contents {
 
     /// Creates the sequencer's data directory, for databases with these identities.
     fn write_sequencer(&mut self, directory: &Path, identities: &[Identity]) -> Result<(), Box<dyn Error>>;
-
-    /// The versions that [`Contents::load`] gives to the direct database with this index.
-    fn versions(&self, index: usize) -> Result<Spared, Box<dyn Error>>;
 
     /// Loads the rows of the database with this index.
     fn load(&mut self, index: usize, database: Loading<'_>) -> Result<(), Box<dyn Error>>;
@@ -96,14 +95,12 @@ impl Target<'_> {
         let directory = self.directory;
         let named = |error: io::Error| format!("write {}: {error}", directory.display());
         let Intended { id, commits, newest } = contents.intended();
-        let backup = BackupId(id, commits);
         // Verifying the backup took time. The first check keeps the journal out of a directory that has been filled
         // meanwhile, and the second check sees what another restore has done until this one has got the lock.
         self.check_directory()?;
-        let mut journal = Journal::open(directory, backup).map_err(named)?;
+        let mut journal = Journal::open(directory).map_err(named)?;
         self.check_directory()?;
         remove_unfinished(directory).map_err(named)?;
-        Notes::read(directory).check_backup(backup)?;
         let identities = self.choose_identities(id)?;
         journal.note_identities(&identities).map_err(named)?;
         let log = if self.is_embedded() { directory.join(LOG) } else { directory.to_owned() };
@@ -136,19 +133,22 @@ impl Target<'_> {
             let logged = match database.partitions {
                 Some(partitions) => Some(LoggedRestore::start(&db, identity.clone(), partitions)?),
                 None => {
-                    let note_removal = || {
-                        // Each name of a store that is listed twice would remove the rows of the other name.
-                        refuse_repeated_store(&db, identity)?;
-                        Ok(journal.note_removal()?)
-                    };
-                    backup::clear_except(&db, identity.clone(), || contents.versions(index), note_removal)?;
+                    let has_rows = backup::mark_incomplete(&db, identity.clone())?;
+                    if has_rows {
+                        Notes::read(self.directory).check_rows_are_known()?;
+                    }
                     None
                 }
             };
             started.push((db, logged));
         }
+        for ((db, _), identity) in started.iter().zip(identities) {
+            refuse_repeated_store(db, identity)?;
+        }
+        if let Some(backup) = &self.direct_backup {
+            journal.note_loading(backup)?;
+        }
         for (index, (db, logged)) in started.iter_mut().enumerate() {
-            refuse_repeated_store(db, &identities[index])?;
             contents.load(index, logged.as_mut().map_or(Loading::Direct(db), Loading::Logged))?;
         }
         for (db, logged) in started {
@@ -176,6 +176,7 @@ impl Target<'_> {
     /// An identity for each database. Fails if a store has anything but the remains of an unfinished restore.
     fn choose_identities(&self, sequencer: SequencerId) -> Result<Vec<Identity>, Box<dyn Error>> {
         let notes = Notes::read(self.directory);
+        notes.check_backup(self.direct_backup.as_deref())?;
         let unused = Arc::new(Embedded::in_memory(&Options::default())?);
         let mut identities = Vec::new();
         for (index, database) in self.databases.iter().enumerate() {
@@ -196,7 +197,7 @@ impl Target<'_> {
                     }
                     Some(record) if notes.has_identity(&record.identity) => {
                         if record.place != place || !notes.has_identity_at(&record.identity, index) {
-                            notes.check_no_removal()?;
+                            notes.check_nothing_loaded()?;
                         }
                         continue;
                     }

@@ -404,10 +404,10 @@ fn killed_restore_leaves_refused_stores_and_is_repeated() {
     write(&db, 1);
     let before = contents(&db);
     back_up(&site, &served, "backup");
-    write(&db, 2);
-    back_up(&site, &served, "later");
+    std::os::unix::fs::symlink(site.path("backup"), site.path("later")).unwrap();
+    link_journal(&site);
     let attempt = killing_proxy(&site);
-    // Each attempt gets further, until one has attached the stores. Their rows are not those of the last attempt.
+    // Each attempt gets further, until one has attached the stores.
     for requests in (1..).step_by(7) {
         // The number of requests varies, so an attempt may end before the request at which it is to be killed.
         match attempt(requests).code {
@@ -438,16 +438,22 @@ fn killed_restore_leaves_refused_stores_and_is_repeated() {
 /// An attempt that is killed before its last step leaves full stores and its journal.
 fn leave_unfinished_restore(site: &Site) {
     site.list("new.toml", "redis", RESTORED);
+    link_journal(site);
     site.run("restore backup --stores new.toml --to restored").ok();
     take_back_last_step(site);
 }
 
-/// Replaces the sequencer of a complete restore by that restore's journal.
-fn take_back_last_step(site: &Site) {
-    let first = serve_restored(site);
-    let (_, record) = site.db(RESTORED, &first).identities().unwrap().remove(0);
+/// Gives the journal in `restored` a second link, which outlasts a complete restore.
+fn link_journal(site: &Site) {
+    fs::File::options().append(true).create(true).open(site.path("journal")).unwrap();
     fs::create_dir(site.path("restored")).unwrap();
-    fs::write(site.path("restored/restoring"), format!("{:016x}", record.unwrap().identity.database)).unwrap();
+    fs::hard_link(site.path("journal"), site.path("restored/restoring")).unwrap();
+}
+
+/// Replaces the sequencer of a complete restore by the journal that [`link_journal`] has kept.
+fn take_back_last_step(site: &Site) {
+    fs::remove_dir_all(site.path("restored")).unwrap();
+    link_journal(site);
 }
 
 /// The driver sends a removal again after a lost connection, and the first copy may still arrive afterwards.
@@ -481,44 +487,47 @@ fn repeated_direct_restore_survives_late_removals() {
     assert_eq!(contents(&site.db(RESTORED, &serve_restored(&site))), before);
 }
 
-/// The removals of an attempt with another backup may still be on their way, and would delete rows of this backup.
+/// Rows of the first attempt may still be on their way, and would bring back what was deleted before the later backup.
 #[test]
-fn direct_restore_cannot_change_its_backup_twice() {
+fn direct_restore_cannot_change_its_backup() {
     let site = Site::start();
     let served = Served::start(&QUICK);
     let db = site.db(BANK, &served);
     write(&db, 1);
+    let before = contents(&db);
     back_up(&site, &served, "backup");
     write(&db, 2);
     back_up(&site, &served, "later");
     leave_unfinished_restore(&site);
-    let rows_in_first_store = || {
-        let store = RedisStore::connect(&site.address("redis", 2), Durability::Sync).unwrap();
-        store.scan(&[], &[0xfe], WritePointer::MAX, PageLimits::default()).unwrap().rows
-    };
-    let loaded = rows_in_first_store();
-    let attempt = killing_proxy(&site);
-    for requests in (10..).step_by(4) {
-        assert_eq!(attempt(requests).code, -1, "no attempt was killed after it had removed rows");
-        if rows_in_first_store() != loaded {
-            break;
-        }
-    }
 
-    site.list("new.toml", "redis", RESTORED);
-    site.run("restore backup --stores new.toml --to restored").fails(1, "repeat that attempt");
-    site.list("new.toml", "redis", &[("bern", 3), ("rome", 2)]);
     site.run("restore later --stores new.toml --to restored").fails(1, "repeat that attempt");
+    site.run("restore later --stores new.toml --to restored --dry-run").fails(1, "repeat that attempt");
+    site.list("new.toml", "redis", &[("bern", 3), ("rome", 2)]);
+    site.run("restore backup --stores new.toml --to restored").fails(1, "repeat that attempt");
 
     site.list("new.toml", "redis", &[("bern", 4), ("rome", 5)]);
-    site.run("restore backup --stores new.toml --to elsewhere").ok();
-    site.list("new.toml", "redis", RESTORED);
-    site.run("restore later --stores new.toml --to restored").ok();
-    assert_eq!(contents(&site.db(RESTORED, &serve_restored(&site))), contents(&db));
+    site.run("restore later --stores new.toml --to elsewhere").ok();
+    assert_eq!(contents(&site.db(RESTORED, &restore(&site))), before);
 }
 
 #[test]
-fn direct_databases_cannot_swap_their_stores_twice() {
+fn direct_restore_refuses_rows_of_an_unknown_backup() {
+    let site = Site::start();
+    let served = Served::start(&QUICK);
+    write(&site.db(BANK, &served), 1);
+    back_up(&site, &served, "backup");
+    leave_unfinished_restore(&site);
+    // The journal of an earlier release has only the database's ID.
+    let journal = fs::read_to_string(site.path("journal")).unwrap();
+    fs::write(site.path("journal"), journal.trim().lines().next().unwrap()).unwrap();
+
+    site.run("restore backup --stores new.toml --to restored").fails(1, "other empty stores");
+    site.list("new.toml", "redis", &[("bern", 4), ("rome", 5)]);
+    site.run("restore backup --stores new.toml --to elsewhere").ok();
+}
+
+#[test]
+fn direct_databases_cannot_swap_their_stores() {
     let site = Site::start();
     let served = Served::start(&QUICK);
     for (file, number) in [("bank.toml", 0), ("shop.toml", 1)] {
@@ -526,20 +535,15 @@ fn direct_databases_cannot_swap_their_stores_twice() {
         write(&site.db(&[("main", number)], &served), number + 1);
     }
     site.run(&format!("backup --stores bank.toml --stores shop.toml --to backup --addr {}", served.address)).ok();
-    // A second link keeps the journal, as if each attempt were killed before its last step.
-    fs::write(site.path("journal"), "").unwrap();
+    link_journal(&site);
     let attempt = |bank, shop| {
-        fs::create_dir(site.path("restored")).unwrap();
-        fs::hard_link(site.path("journal"), site.path("restored/restoring")).unwrap();
         site.list("bank.toml", "redis", &[("main", bank)]);
         site.list("shop.toml", "redis", &[("main", shop)]);
         let ended = site.run("restore backup --stores bank.toml --stores shop.toml --to restored");
-        fs::remove_dir_all(site.path("restored")).unwrap();
+        take_back_last_step(&site);
         ended
     };
     attempt(2, 3).ok();
+    attempt(3, 2).fails(1, "repeat that attempt");
     attempt(2, 3).ok();
-    attempt(3, 2).ok();
-    attempt(2, 3).fails(1, "repeat that attempt");
-    attempt(3, 2).ok();
 }
