@@ -13,22 +13,37 @@ hold() { # hold NAME INSTRUCTIONS LIMIT
     echo "$1: $2 instructions, $verdict the limit of $3"
 }
 
-# One build, so that both programs share the crates of the sequencer.
-cargo build --quiet --release -p seriatim-benches --features tables --bins
-if [ "${1:-}" = --build-only ]; then exit; fi
+count_sequencer() {
+    local baseline=3900 transactions=20000 total
+    valgrind --quiet --tool=callgrind --toggle-collect='one_at_a_time::counted' --callgrind-out-file="$scratch/one-at-a-time" \
+        "$programs/one-at-a-time" "$transactions"
+    total=$(sed -n 's/^totals: //p' "$scratch/one-at-a-time")
+    hold "P19, an embedded begin and commit" $((total / transactions)) $((baseline * 11 / 10))
+}
 
-baseline=3900 transactions=20000
-valgrind --quiet --tool=callgrind --toggle-collect='one_at_a_time::counted' --callgrind-out-file="$scratch/one-at-a-time" \
-    "$programs/one-at-a-time" "$transactions"
-total=$(sed -n 's/^totals: //p' "$scratch/one-at-a-time")
-hold "P19, an embedded begin and commit" $((total / transactions)) $((baseline * 11 / 10))
+count_tables() {
+    local attempt counts
+    # Exit code 75 says that the machine has stalled the server until a transaction timed out.
+    for attempt in 1 2 3; do
+        mkdir "$scratch/tables-$attempt"
+        counts=$("$programs/table-instructions" "$scratch/tables-$attempt") && break
+        (($? == 75 && attempt < 3)) || exit 1
+    done
+    hold "a transfer in the table server, with its applying" "$(sed -n 's/^transfer //p' <<<"$counts")" 35000
+    hold "a cached get in the table server" "$(sed -n 's/^get //p' <<<"$counts")" 3000
+}
 
-# Exit code 75 says that the machine has stalled the server until a transaction timed out.
-for attempt in 1 2 3; do
-    mkdir "$scratch/tables-$attempt"
-    counts=$("$programs/table-instructions" "$scratch/tables-$attempt") && break
-    (($? == 75 && attempt < 3)) || exit 1
-done
-hold "a transfer in the table server, with its applying" "$(sed -n 's/^transfer //p' <<<"$counts")" 35000
-hold "a cached get in the table server" "$(sed -n 's/^get //p' <<<"$counts")" 3000
+build=(cargo build --quiet --release -p seriatim-benches --bins)
+case ${1:-} in
+--sequencer)
+    "${build[@]}"
+    count_sequencer
+    ;;
+--build-only) "${build[@]}" --features tables ;;
+*)
+    "${build[@]}" --features tables
+    count_sequencer
+    count_tables
+    ;;
+esac
 exit "$code"
