@@ -10,6 +10,10 @@ use seriatim_wal::{DiskOptions, DiskStorage};
 use crate::confirm::ConfirmArgs;
 use seriatim_console::output::{Outcome, OutputArgs};
 
+/// The stores and the backup may be further than the survivor, and a table server takes the stores back to its sequencer.
+const COMPARE_STORES: &str = "if you have tables, run `seriatim tables salvage --stores FILE --dry-run` and \
+                              `seriatim tables backups DIR`, and continue from whichever has more commits than this member";
+
 #[derive(Args)]
 pub struct RecoverArgs {
     /// Data directory of the surviving member; its server must be stopped
@@ -44,8 +48,8 @@ pub fn run(args: &RecoverArgs) -> Outcome {
     let Some(RecoveredMember { member, members, commits, doubtful }) = recovered else {
         let commits = found.map_or(0, |survivor| survivor.commits);
         let what = format!(
-            "this member would form a new cluster with its {commits} commits; commits that only other members have would be \
-             lost, and those members must never be restarted on their old data"
+            "this member would form a new cluster with its {commits} commits; all later commits would be lost, also in the \
+             stores, and the other members must never be restarted on their old data. First, {COMPARE_STORES}"
         );
         return args.confirm.unless_confirmed(&what, args.output).expect("with --yes the recovery has run");
     };
@@ -62,6 +66,7 @@ pub fn run(args: &RecoverArgs) -> Outcome {
                 "{doubtful_commits} commits were not known to have reached a majority; they now count as committed"
             )?;
         }
+        writeln!(out, "first: {COMPARE_STORES}")?;
         match log == args.data {
             true => writeln!(out, "next:  seriatim serve --data {}", args.data.display())?,
             false => writeln!(out, "next:  start the table server again, with its usual settings")?,

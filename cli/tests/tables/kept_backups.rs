@@ -113,3 +113,19 @@ fn server_keeps_its_backup_through_restores() {
     served.stop();
     assert_has(home, "end", "third");
 }
+
+#[test]
+fn backup_of_a_lost_database_names_the_restore() {
+    let home = tempfile::tempdir().unwrap();
+    let home = home.path();
+    let served = serve(home, "--data data");
+    put(&served, "kept");
+    served.stop();
+    run(home, "backup --data data --to backup").prints(0, "");
+    fs::remove_dir_all(home.join("data")).unwrap();
+    serve(home, "--data data").stop();
+
+    run(home, "backup --data data --to backup").fails(1, "`seriatim tables restore backup --to DIR`");
+    run(home, "restore backup --to restored").prints(0, "");
+    run(home, "export --data restored").prints(0, "kept");
+}

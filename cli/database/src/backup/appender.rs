@@ -77,8 +77,9 @@ pub fn identify(db: &Db, directory: &Path) -> Result<u64, Box<dyn Error>> {
 
 pub fn another_database(directory: &Path, backed_up: u64) -> Box<dyn Error> {
     format!(
-        "{} has the backup of another database, {backed_up:016x}, and a restored database counts as another one too: \
-         move that directory away, or choose a new one",
+        "{0} has the backup of another database, {backed_up:016x}. If that database's data directory is lost, stop the \
+         server, and get the rows back with `seriatim tables restore {0} --to DIR`. If this database is meant to be a \
+         new or a restored one, keep the old backup: move that directory away, or choose a new one",
         directory.display()
     )
     .into()

@@ -139,7 +139,9 @@ fn forced_cluster_forks_before_its_doubtful_commits() {
     let (survivor, others) = (leader.kill(), restarters.map(|restart| restart()));
     commit_round(&site, &others[0], 2);
     drop(others);
-    run(&format!("cluster recover --data {}/data --force-new --yes -o json", survivor.path().display())).ok();
+    let recover = format!("cluster recover --data {}/data --force-new", survivor.path().display());
+    run(&recover).fails(1, "seriatim tables salvage");
+    run(&format!("{recover} --yes -o json")).ok();
     assert_goes_on(&site, &founder(survivor), &before);
 }
 
