@@ -15,7 +15,7 @@ BEST_REMEDIES = {
     "wrong delete": "`tables put-back`",
     "a store": "`tables rebuild`",
     "one member": "empty directory",
-    "majority": "`cluster recover`",
+    "majority": "compare survivor, stores and backup",
     "sequencer's log": "`wal verify`",
     "stores are intact": "`tables salvage`",
     "everything": "`tables restore`",
