@@ -125,7 +125,7 @@ impl Target<'_> {
     ) -> Result<(), Box<dyn Error>> {
         let sequencer = Arc::new(Embedded::open(log, &Options::default())?);
         let mut started = Vec::new();
-        for (index, (database, identity)) in self.databases.iter().zip(identities).enumerate() {
+        for (database, identity) in self.databases.iter().zip(identities) {
             let db = match database.stores {
                 Some(stores) => Db::sharded(stores.connect()?, Arc::clone(&sequencer)),
                 None => self.open_embedded(&sequencer)?,
