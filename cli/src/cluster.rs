@@ -39,7 +39,9 @@ pub enum ClusterCommand {
     #[command(after_help = "Example: seriatim cluster transfer 3 --addr a:7600")]
     Transfer(MemberArgs),
     /// Make a stopped member a one-member cluster, after the others are lost permanently
-    #[command(after_help = "Example: seriatim cluster recover --data n1 --force-new --yes")]
+    ///
+    /// Commits that the member lacks are undone, also in the stores. The dry run says how to look for such commits first.
+    #[command(after_help = "Example: seriatim cluster recover --data n1 --force-new --dry-run")]
     Recover(recover::RecoverArgs),
 }
 
