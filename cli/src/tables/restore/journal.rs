@@ -7,6 +7,7 @@
 //! - [`LOADING`] and a backup. An attempt has sent rows of that backup to a direct database. Such a row can reach its
 //!   store at any later time, so all further attempts must load the same rows into the same stores.
 
+use std::fmt::Display;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::path::Path;
@@ -85,14 +86,12 @@ impl Notes {
         ))
     }
 
-    /// For a direct database whose stores have rows. Earlier releases did not note where their rows came from.
-    pub fn check_rows_are_known(&self) -> Result<(), String> {
-        match self.loaded_backup() {
-            Some(_) => Ok(()),
-            None => {
-                Err(format!("the stores have rows from an unfinished restore of an unknown backup: {OTHER_STORES}"))
-            }
+    /// Fails for a direct database of an earlier release's attempt, which noted neither an index nor its backup.
+    pub fn check_backup_is_known(&self, identity: &Identity) -> Result<(), String> {
+        if self.0.contains(&index_note(identity, "")) {
+            return Ok(());
         }
+        Err(format!("an earlier release has begun to restore an unknown backup into these stores: {OTHER_STORES}"))
     }
 
     fn loaded_backup(&self) -> Option<&str> {
@@ -100,7 +99,7 @@ impl Notes {
     }
 }
 
-fn index_note(identity: &Identity, index: usize) -> String {
+fn index_note(identity: &Identity, index: impl Display) -> String {
     format!("{} is database {index}", identity_note(identity))
 }
 

@@ -133,10 +133,7 @@ impl Target<'_> {
             let logged = match database.partitions {
                 Some(partitions) => Some(LoggedRestore::start(&db, identity.clone(), partitions)?),
                 None => {
-                    let has_rows = backup::mark_incomplete(&db, identity.clone())?;
-                    if has_rows {
-                        Notes::read(self.directory).check_rows_are_known()?;
-                    }
+                    backup::mark_incomplete(&db, identity.clone())?;
                     None
                 }
             };
@@ -196,6 +193,7 @@ impl Target<'_> {
                         continue;
                     }
                     Some(record) if notes.has_identity(&record.identity) => {
+                        notes.check_backup_is_known(&record.identity)?;
                         if record.place != place || !notes.has_identity_at(&record.identity, index) {
                             notes.check_nothing_loaded()?;
                         }

@@ -521,7 +521,8 @@ fn direct_restore_refuses_rows_of_an_unknown_backup() {
     let journal = fs::read_to_string(site.path("journal")).unwrap();
     fs::write(site.path("journal"), journal.trim().lines().next().unwrap()).unwrap();
 
-    site.run("restore backup --stores new.toml --to restored").fails(1, "other empty stores");
+    site.run("restore backup --stores new.toml --to restored").fails(1, "unknown backup");
+    site.run("restore backup --stores new.toml --to restored --dry-run").fails(1, "unknown backup");
     site.list("new.toml", "redis", &[("bern", 4), ("rome", 5)]);
     site.run("restore backup --stores new.toml --to elsewhere").ok();
 }

@@ -17,21 +17,13 @@ use crate::read::catalog::END;
 use crate::store::{DynStore, RowVersion, StoreError};
 
 /// The first step in restoring a direct database. It gives the stores `identity` and marks them as incomplete, so that
-/// programs refuse them. Returns whether a store has rows already.
+/// programs refuse them.
 ///
 /// # Errors
 /// If a store fails.
-pub fn mark_incomplete(db: &Db, identity: Identity) -> Result<bool, Error> {
+pub fn mark_incomplete(db: &Db, identity: Identity) -> Result<(), Error> {
     db.direct("clear the stores")?.detach(Some(identity))?;
-    for shard in db.shards().all() {
-        for range in restored_ranges() {
-            let page = shard.unguarded().scan(&range.start, &range.end, WritePointer::MAX, PAGE)?;
-            if !page.rows.is_empty() || page.next.is_some() {
-                return Ok(true);
-            }
-        }
-    }
-    Ok(false)
+    Ok(())
 }
 
 /// As [`mark_incomplete`], and then **removes all rows** of the stores. To repeat a restore, call [`mark_incomplete`]
