@@ -33,17 +33,10 @@ count_tables() {
     hold "a cached get in the table server" "$(sed -n 's/^get //p' <<<"$counts")" 3000
 }
 
-build=(cargo build --quiet --release -p seriatim-benches --bins)
-case ${1:-} in
---sequencer)
-    "${build[@]}"
-    count_sequencer
-    ;;
---build-only) "${build[@]}" --features tables ;;
-*)
-    "${build[@]}" --features tables
-    count_sequencer
-    count_tables
-    ;;
-esac
+features=tables
+if [ "${1:-}" = --sequencer ]; then features= && shift; fi
+cargo build --quiet --release -p seriatim-benches --features "$features" --bins
+if [ "${1:-}" = --build-only ]; then exit; fi
+count_sequencer
+if [ "$features" = tables ]; then count_tables; fi
 exit "$code"
