@@ -99,6 +99,14 @@ full_part() { # full_part NAME [COMMAND...]
     if $is_full || ((${#wanted[@]} > 0)); then run_part "$@"; else end_part "$1" unwanted; fi
 }
 
+# The end of a failed part's output. Cargo goes on after a failed test, so the reports of such tests are picked out of the whole output.
+print_failure() { # print_failure PART
+    local output=$scratch/output/$1 reports
+    if [ ! -e "$output" ]; then return; fi
+    reports=$(sed -n '/^failures:$/,/^test result: /p' "$output" | grep -vE '^ +([0-9]+:|at) ' || true)
+    if [ -n "$reports" ]; then tail -n 100 <<<"$reports"; else tail -n 100 "$output"; fi
+}
+
 # Waits for all lanes, and prints the end of each failed part's output and the table of minutes. Fails if a part or a lane has failed.
 finish_lanes() {
     local process name table code=0
@@ -112,7 +120,7 @@ finish_lanes() {
     done
     for name in $(cd "$scratch/results" && grep -l FAILED -- *); do
         printf '\n== %s FAILED\n' "$name"
-        tail -n 100 "$scratch/output/$name" 2>/dev/null || true
+        print_failure "$name"
         code=1
     done
     for table in $(compgen -G "$scratch/table-*"); do
