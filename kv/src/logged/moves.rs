@@ -18,6 +18,7 @@
 //! | `moves/mover.rs` | the state of a mover, and its request that the sequencer keep entries for the new copy |
 //! | `moves/transfer.rs` | the stages of one partition's move: announce, switch and drop |
 //! | `moves/copy.rs` | reads the rows and entries with which a new copy is filled |
+//! | `moves/source.rs` | notices a failover of the source after which the copied pages do not fit together |
 //! | `moves/handover.rs` | lets several stores join at once, to replace one store |
 //! | `moves/compare.rs` | compares the new copy with the original |
 //!
@@ -62,6 +63,7 @@ pub(crate) mod handover;
 pub(crate) mod map;
 pub(crate) mod mover;
 pub(crate) mod routes;
+mod source;
 pub(crate) mod transfer;
 
 use std::ops::ControlFlow;

@@ -48,6 +48,8 @@ pub struct NodeState {
     pub searches: AtomicUsize,
     /// A scan that does not start at a row gets an empty page, which ends at the store's next row.
     pub scans_haltingly: AtomicBool,
+    /// An ascending read of a range gets one row at a time.
+    pub has_short_pages: AtomicBool,
     pub removals: AtomicUsize,
     pub syncs_slowly: AtomicBool,
     /// A replica that takes over just before the next confirmation.
@@ -61,7 +63,7 @@ pub struct NodeState {
     pub rival: Mutex<Option<Arc<MemoryStore>>>,
     /// What happens while the next new header is on its way.
     pub before_header: Hook,
-    /// The same for the next read, and for the next step with entries from a background thread.
+    /// The same for the next read outside the background threads, and for the next step with entries from such a thread.
     pub before_read: Hook,
     pub before_background_step: Hook,
 }
@@ -91,6 +93,13 @@ impl Node {
     pub fn write<T>(&self, call: impl FnOnce(&dyn Partitions) -> Result<T, StoreError>) -> Result<T, StoreError> {
         let rival = self.0.rival.lock().unwrap().clone();
         call(rival.unwrap_or(self.rows()?).partitions().unwrap())
+    }
+
+    /// A background thread reads at times of its own, even while the store refuses it, and would take the hook from the test.
+    fn run_read_hook(&self) {
+        if !is_applier() {
+            run_hook(&self.0.before_read);
+        }
     }
 
     /// Counts one call that has returned these pages.
@@ -125,7 +134,7 @@ impl Node {
         let query =
             Query::Range { start: Vec::new(), end: vec![0xff; 16], at_most: WritePointer::MAX, limits, share: None };
         let reads: Vec<_> = (0..16).map(|partition| Read { partition, query: query.clone() }).collect();
-        let answers = (0..).zip(self.read(&reads).unwrap());
+        let answers = (0..).zip(self.call(|rows| rows.read(&reads)).unwrap());
         let held: Vec<_> = answers.filter_map(|(number, answer)| Some((number, answer.header?, answer.page))).collect();
         let (replica, numbers) = (MemoryStore::new(), held.iter().map(|(number, ..)| *number).collect::<Vec<_>>());
         let empty = Header { position: Position::default(), bound: WritePointer(0), ..held[0].1 };
@@ -216,8 +225,13 @@ impl Partitions for Node {
     }
 
     fn read(&self, reads: &[Read]) -> Result<Vec<Answer>, StoreError> {
-        run_hook(&self.0.before_read);
-        let answers = self.call(|rows| rows.read(reads))?;
+        self.run_read_hook();
+        let mut answers = self.call(|rows| rows.read(reads))?;
+        for Answer { page, .. } in &mut answers {
+            if self.0.has_short_pages.load(Ordering::SeqCst) && page.rows.len() > 1 {
+                page.next = page.rows.drain(1..).next().map(|second| second.row);
+            }
+        }
         let is_search = |read: &&Read| match &read.query {
             Query::Range { start, end, .. } => start.is_empty() && end[..] == [0xff; 9],
             _ => false,
@@ -230,7 +244,7 @@ impl Partitions for Node {
     }
 
     fn scan_partitions(&self, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
-        run_hook(&self.0.before_read);
+        self.run_read_hook();
         let mut scanned = self.call(|rows| rows.scan_partitions(scan))?;
         if self.0.scans_haltingly.load(Ordering::SeqCst)
             && let Some(first) = scanned.page.rows.first()

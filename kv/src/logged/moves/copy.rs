@@ -5,7 +5,7 @@
 //! position that all pages have reached up to a position that no page has passed. So the draft has each version, unless
 //! the source has removed that version. In that case the draft has the version that made it obsolete, and its header
 //! gets the source's `bound`, the write pointer up to which old versions may be gone. Garbage records are copied before
-//! the rows that they list, so that no record is missed.
+//! the rows that they list, so that no record is missed. `source.rs` keeps that true through a failover of the source.
 //!
 //! To a draft, an overwrite in the source is a put and a removal like any other: the draft gets the new version from
 //! the feed, and the source's bound covers the version that is gone. The draft itself takes no overwrites, because a
@@ -15,6 +15,7 @@ use seriatim_core::WritePointer;
 use seriatim_core::feed::{FeedPosition, Timeline};
 
 use super::mover::{Halt, Mover};
+use super::source::CopySource;
 use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::logged::applier::release::Releaser;
@@ -42,8 +43,8 @@ async fn read(io: &impl Io, copy: PartitionCopy, query: Query) -> Result<Answer,
 /// is given the entries of the feed that the read needs.
 pub(crate) struct WholeCopy<'a, I> {
     db: &'a Logged,
-    io: &'a I,
-    copy: PartitionCopy,
+    pub io: &'a I,
+    pub copy: PartitionCopy,
 }
 
 impl<I: Io> WholeCopy<'_, I> {
@@ -200,6 +201,7 @@ impl<'a, I: Io> Mover<'a, I> {
         // A full source may stop before `held`. The entries in between are still there for the new copy, because the
         // sequencer keeps them for the source's store until that store has them durably.
         let first = source.reach(held).await?;
+        let mut source = CopySource::begin(&source, self.db.hooks().copied(first)).await?;
         let position = Position { csn: first.csn, writes: 0 };
         let mut whole = Header { timeline: first.timeline, position, bound: WritePointer(0), undoing: None };
         let limits = PageLimits { rows: self.db.settings.step_rows, versions: VERSIONS_FIRST };
@@ -207,7 +209,7 @@ impl<'a, I: Io> Mover<'a, I> {
         // first.
         let mut queries = vec![range(&[], &RESERVED, limits), range(&RESERVED, &END, limits)];
         while let Some(query) = queries.pop() {
-            let (header, page) = source.read_reached(self.db.hooks().copied(first), &query).await?;
+            let (header, page) = source.read(&query).await?;
             whole.bound = whole.bound.max(header.bound);
             if let Query::Range { end, .. } = &query
                 && let Some(next) = &page.next

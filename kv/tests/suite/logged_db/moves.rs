@@ -10,11 +10,12 @@ use seriatim_kit::wait_until;
 use seriatim_kv::backup::Copier;
 use seriatim_kv::store::partitions::{Header, Partitions, Put, Query, Read, Step};
 use seriatim_kv::{AnyStore, Db, Durability, Error, FjallStore, MemoryStore, Mismatch, MoveError, Moved, StoreChange};
-use seriatim_net::Embedded;
+use seriatim_net::{Embedded, Options};
 use seriatim_wal::{DiskOptions, DiskStorage};
 
 use super::failures::image_of;
 use super::programs::forgetful;
+use super::restores::{forget_invalid, restore};
 use super::{Bank, Node, accounts, assert_mismatch, set, sum, tail_bytes};
 use crate::shared::bank::shares;
 use crate::support::accounts::sharded;
@@ -300,6 +301,102 @@ fn moved_partitions_lose_their_garbage_by_themselves() {
         db.run(|tx| tx.emit("the bound moves", b"")).unwrap();
         [&bank.a, &bank.b, &c].map(versions_in).iter().sum::<usize>() == 60
     });
+}
+
+/// A bank with one coin in each account, whose stores keep all versions and get entries only on request.
+fn bank_of_two_partitions() -> Bank {
+    let sequencer = Embedded::in_memory(&Options { snapshot_age_ms: 120_000, ..small() }).unwrap();
+    let bank = Bank { sequencer, a: Node::default(), b: Node::default() };
+    bank.stop_appliers();
+    let db = bank.open();
+    db.init_logged_with(2).and_then(|_| set(&db, 1)).and_then(|()| db.catch_up()).unwrap();
+    bank
+}
+
+/// Removes `b`, whose pages have one row each, and calls `act` with the number of versions that are copied so far.
+fn remove_b_row_by_row(db: &Db, b: &Node, mut act: impl FnMut(u64)) {
+    b.0.has_short_pages.store(true, Ordering::SeqCst);
+    let mut progress = |moved: &Moved| {
+        act(moved.copied);
+        ControlFlow::Continue(())
+    };
+    assert!(db.change_stores(&StoreChange::Remove(name("b")), &mut progress).unwrap().is_done);
+}
+
+/// The old primary lists two commits in one garbage record. The new primary lists the first of them in a row that the copy has passed.
+#[test]
+fn restore_undoes_commits_that_moved_during_a_failover() {
+    let (bank, successor) = (bank_of_two_partitions(), Node::default());
+    let image = image_of(&bank.sequencer);
+    successor.replace(bank.b.replica());
+    successor.stop_appliers();
+    successor.set_unconfirmed(true);
+    let through_successor = sharded(&bank.sequencer, &[("a", &bank.a), ("b", &successor)]);
+    for coins in [2, 3] {
+        set(&through_successor, coins).unwrap();
+        assert!(matches!(through_successor.catch_up(), Err(Error::Feed(FeedError::ReplicasAbsent { .. }))));
+    }
+    drop(through_successor);
+    let db = bank.open();
+    db.catch_up().unwrap();
+    assert_eq!(versions_in(&successor), versions_in(&bank.b));
+
+    remove_b_row_by_row(&db, &bank.b, |copied| {
+        if copied == 1 {
+            bank.b.replace(successor.rows().unwrap());
+        }
+    });
+    drop(db);
+    let (bank, _directory) = restore(bank, &image);
+    let db = bank.open();
+    db.remove_store(&name("b")).unwrap();
+    forget_invalid(&bank);
+    assert_eq!(sum(&db).unwrap(), 60);
+}
+
+#[test]
+fn garbage_that_a_failover_brings_back_into_a_move_goes() {
+    let (a, b, sequencer) = (Node::default(), Node::default(), Arc::new(Sequencer::default()));
+    a.stop_appliers();
+    b.stop_appliers();
+    let db = Db::sharded([(name("a"), a.clone()), (name("b"), b.clone())], sequencer);
+    db.init_logged_with(2).unwrap();
+    for coins in 1..=3 {
+        set(&db, coins).and_then(|()| db.catch_up()).unwrap();
+    }
+    assert_eq!(versions_in(&a) + versions_in(&b), 3 * 60);
+
+    let mut replica = None;
+    let mut has_failed_over = false;
+    remove_b_row_by_row(&db, &b, |copied| match copied {
+        1 if !has_failed_over => {
+            replica = Some(b.replica());
+            wait_until("the garbage is collected", || {
+                db.collect_due().unwrap();
+                versions_in(&a) + versions_in(&b) == 60
+            });
+        }
+        2.. if !has_failed_over => {
+            b.replace(replica.take().unwrap());
+            has_failed_over = true;
+        }
+        _ => {}
+    });
+    assert!(has_failed_over);
+    wait_until("one version of each row", || {
+        db.collect_due().unwrap();
+        versions_in(&a) == 60
+    });
+}
+
+#[test]
+fn move_leaves_a_source_that_refuses_every_write() {
+    let bank = bank_of_two_partitions();
+    let db = bank.open();
+    bank.b.0.refuses_steps.store(true, Ordering::SeqCst);
+    // The old rows cannot be dropped, but their copy is in service by then.
+    assert!(matches!(db.remove_store(&name("b")), Err(Error::Store(_))));
+    assert_eq!((sum(&db).unwrap(), shares(&db)[0].1), (60, 2));
 }
 
 /// In fjall and PostgreSQL, a search for the rows of one partition passes over the whole store.

@@ -262,7 +262,7 @@ fn commit_nothing(bank: &Bank) -> WritePointer {
 }
 
 /// Makes snapshots include every pointer that a restore has excluded.
-fn forget_invalid(bank: &Bank) {
+pub(super) fn forget_invalid(bank: &Bank) {
     bank.sequencer.truncate_before(commit_nothing(bank)).unwrap();
     assert!(bank.sequencer.snapshot().invalid.is_empty());
 }

@@ -1,0 +1,117 @@
+//! Reads the pages of a partition that is being copied, and notices a failover after which they do not fit together.
+//!
+//! A garbage record lists the versions of one step, and its row is named after that step. After a failover, the new
+//! primary gets the lost entries again in other steps, and so lists the same versions in other rows. A copy that takes
+//! its first pages from the old primary and the rest from the new primary may then have neither record of a version.
+//! Nothing would remove what that version hides, and a restore of the sequencer would not undo the version.
+//!
+//! So the mover first puts a *witness* into the source, a version with a random number, and reads the witness again with
+//! each page. A failover loses only the last writes of a store. So all nodes that have the witness have the same steps
+//! before the witness, and the copy takes all later entries from the feed.
+//!
+//! A node with the witness may still lack a later collection of garbage. That node has old versions whose records the
+//! first pages no longer had. Its header then has a lower bound than those pages had.
+//!
+//! In both cases the move copies the partition again. Witnesses are not copied, and go when the source is dropped.
+//!
+//! ```text
+//! FF×8 'w'   an empty value, whose version is the random number
+//! ```
+
+use std::sync::LazyLock;
+
+use seriatim_core::WritePointer;
+use seriatim_core::feed::FeedPosition;
+
+use super::copy::WholeCopy;
+use super::mover::Halt;
+use crate::identity::records;
+use crate::logged::applier::PartitionCopy;
+use crate::logged::draft::{END, Purpose};
+use crate::logged::io::Io;
+use crate::store::partitions::{Answer, Header, Position, Put, Query, Read, Step};
+use crate::store::{Page, StoreError};
+
+static WITNESS_ROW: LazyLock<Vec<u8>> = LazyLock::new(|| records::row(b'w', &[]));
+
+/// The sign by which a mover recognises the nodes that have the steps which the source had at the start of the copy.
+#[derive(Clone, Copy)]
+enum Witness {
+    /// The version that the mover has put into [`WITNESS_ROW`].
+    Version(WritePointer),
+    /// The position of a source that refuses every write. Such a source takes no entries either, so its position stays.
+    Position(Position),
+}
+
+/// The partition from which one attempt of a move copies its pages.
+pub(super) struct CopySource<'a, I> {
+    io: &'a I,
+    copy: PartitionCopy,
+    /// The position that every page includes.
+    reached: FeedPosition,
+    witness: Witness,
+    /// The highest bound in the headers of the pages of reserved rows, which include the garbage records.
+    bound_of_records: WritePointer,
+}
+
+impl<'a, I: Io> CopySource<'a, I> {
+    /// Brings `source` up to the position `reached`, and puts a witness there.
+    pub async fn begin(source: &WholeCopy<'a, I>, reached: FeedPosition) -> Result<CopySource<'a, I>, Halt> {
+        let WholeCopy { io, copy, .. } = *source;
+        let (header, _) = source.read_reached(reached, &Query::Header).await?;
+        // A call whose outcome is in doubt may have reached another node, so each call has a number of its own.
+        let witness = match Purpose::Move.call(async || put_witness(io, copy, &header).await).await {
+            Ok(version) => Witness::Version(version),
+            Err(StoreError::Refused { .. }) => Witness::Position(header.position),
+            Err(error) => return Err(error.into()),
+        };
+        Ok(CopySource { io, copy, reached, witness, bound_of_records: WritePointer(0) })
+    }
+
+    /// Reads a page. Fails with [`Halt::Setback`] if the page may not fit the earlier pages.
+    pub async fn read(&mut self, query: &Query) -> Result<(Header, Page), Halt> {
+        let PartitionCopy { store, partition } = self.copy;
+        let mut reads = vec![Read { partition, query: query.clone() }];
+        if let Witness::Version(at_most) = self.witness {
+            reads.push(Read { partition, query: Query::Row { row: WITNESS_ROW.clone(), at_most, limit: 1 } });
+        }
+        let mut answers = Purpose::Move.call(async || self.io.read(store, &reads).await).await?.into_iter();
+        let Answer { header, mut page } = answers.next().expect("an answer for each read");
+        let header = header.ok_or(Halt::Setback)?;
+        let has_witness = match self.witness {
+            Witness::Version(version) => answers.any(|answer| newest_version_in(&answer.page) == Some(version)),
+            Witness::Position(position) => header.position == position,
+        };
+        let has_reached = header.timeline == self.reached.timeline && header.position.csn >= self.reached.csn;
+        if !has_witness || !has_reached || header.bound < self.bound_of_records {
+            return Err(Halt::Setback);
+        }
+        if matches!(query, Query::Range { end, .. } if *end == END) {
+            self.bound_of_records = header.bound;
+            page.rows.retain(|found| found.row != *WITNESS_ROW);
+        }
+        Ok((header, page))
+    }
+}
+
+/// Puts a new witness into a copy that has reached `header`, and returns the witness's version. The step leaves the
+/// position as it is, so that a full store accepts the step too.
+async fn put_witness(io: &impl Io, copy: PartitionCopy, header: &Header) -> Result<WritePointer, StoreError> {
+    let version = WritePointer(io.random() % WritePointer::MAX.0);
+    let step = Step {
+        partition: copy.partition,
+        timeline: header.timeline,
+        from: header.position,
+        to: header.position,
+        puts: vec![Put { row: &WITNESS_ROW, version, value: Some(&[]) }],
+        overwrites: Vec::new(),
+        removals: Vec::new(),
+        bound: WritePointer(0),
+    };
+    io.apply(copy.store, &[step]).await?;
+    Ok(version)
+}
+
+fn newest_version_in(page: &Page) -> Option<WritePointer> {
+    Some(page.rows.first()?.versions.newest.first()?.pointer)
+}
