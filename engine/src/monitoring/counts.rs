@@ -57,11 +57,18 @@ impl Count {
 pub struct Histogram {
     buckets: [Count; Histogram::BUCKETS],
     sum: Count,
+    /// 1 if a sample was recorded since the last move. A worker moves its counts twice in every turn, and most turns of
+    /// a light load have no sample.
+    has_new_samples: Count,
 }
 
 impl Default for Histogram {
     fn default() -> Histogram {
-        Histogram { buckets: std::array::from_fn(|_| Count::default()), sum: Count::default() }
+        Histogram {
+            buckets: std::array::from_fn(|_| Count::default()),
+            sum: Count::default(),
+            has_new_samples: Count::default(),
+        }
     }
 }
 
@@ -93,9 +100,15 @@ impl Histogram {
         self.note_all(value, 1);
     }
 
-    #[inline]
+    /// Moves the samples of a histogram that no other thread writes.
     fn move_to(&self, total: &Histogram) {
-        zip(&self.buckets, &total.buckets).for_each(|(bucket, total)| bucket.move_to(total));
+        if self.has_new_samples.get() == 0 {
+            return;
+        }
+        self.has_new_samples.set(0);
+        for (bucket, total) in zip(&self.buckets, &total.buckets) {
+            bucket.move_to(total);
+        }
         self.sum.move_to(&total.sum);
     }
 
@@ -104,6 +117,7 @@ impl Histogram {
     pub fn note_all(&self, value: u64, count: u64) {
         self.buckets[bucket_of(value).min(Histogram::BUCKETS - 1)].add(count);
         self.sum.add(value.wrapping_mul(count));
+        self.has_new_samples.set(1);
     }
 }
 
@@ -305,6 +319,17 @@ mod tests {
             assert!(value <= end_of(bucket), "{value} is above the end of bucket {bucket}");
             assert!(bucket == 0 || value > end_of(bucket - 1), "{value} belongs in an earlier one than {bucket}");
         }
+    }
+
+    #[test]
+    fn each_sample_is_moved_once_even_if_it_is_zero() {
+        let (own, total) = (Histogram::default(), Histogram::default());
+        for value in [0, 3] {
+            own.note(value);
+            own.move_to(&total);
+            own.move_to(&total);
+        }
+        assert_eq!(format!("{own:?} {total:?}"), "{} {Some(1): 1, Some(3): 1}");
     }
 
     #[test]
