@@ -97,8 +97,12 @@ new_seeds() {
     "$sim" --frames 100000
 }
 
+# A server touches its whole conflict index when it starts, which is most of the work of a check that restarts servers.
+use_small_index() { export SERIATIM_CONFLICT_INDEX_MB=16; }
+
 # Contended transactions under faults, verified by the history checker.
 anomalies() {
+    use_small_index
     "$seriatim" check bank --clients 8 --secs 10 -o json
     "$seriatim" check anomalies --rounds 1 --secs 10 -o json
 }
@@ -119,14 +123,16 @@ must_fail() { # must_fail CHECK ARGUMENTS...
 # One outcome for each commit, unique pointers, one winner for each key, and no lost update by an old transaction.
 # The part `thorough` runs these checks, `bank` and `anomalies` against their injected bugs.
 outcomes() {
+    "$seriatim" check held --thousands 200 -o json
+    use_small_index
     "$seriatim" check once --commits 3000 --kills 4 -o json
     "$seriatim" check pointers --restarts 20 -o json
     "$seriatim" check storm --rounds 5000 -o json
-    "$seriatim" check held --thousands 200 -o json
 }
 
 # Repeated kills: on a real disk, on storage that drops unsynced writes, with power loss, and on a full disk.
 kills() {
+    use_small_index
     "$seriatim" check kills --cycles 12 -o json
     "$seriatim" check kills --cycles 12 --storage lossy -o json
     wal/powerloss.sh 3 -o json
@@ -223,6 +229,7 @@ hostile() {
 # Members are killed, paused and partitioned. Failover times are reported but not enforced. Injected cluster bugs depend on
 # timing, so they are left to the simulation.
 cluster() {
+    use_small_index
     "$seriatim" check cluster --secs 10 -o json
     "$seriatim" check failover --rounds 1 --away-secs 1 --untimed -o json
 }

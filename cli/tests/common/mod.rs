@@ -157,6 +157,8 @@ impl Served {
     /// Like [`Served::start_in`], with the environment and the stderr of `command`.
     pub fn start_by(mut command: Command, directory: tempfile::TempDir, arguments: &[&str]) -> Served {
         command.args(["serve", "-o", "json", "--data"]).arg(directory.path().join("data")).stdout(Stdio::null());
+        // A server touches its whole index when it starts. A flag of the test overrules the variable.
+        command.env("SERIATIM_CONFLICT_INDEX_MB", "16");
         let listen = if arguments.contains(&"--listen") { [].as_slice() } else { &["--listen", ANY_PORT] };
         // Reserved ports let it restart at its addresses. Without `--admin`, it would also take the port after its own.
         for &argument in listen.iter().chain(arguments) {
