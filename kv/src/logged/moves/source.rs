@@ -7,7 +7,8 @@
 //!
 //! So the mover first puts a *witness* into the source, a version with a random number, and reads the witness again with
 //! each page. A failover loses only the last writes of a store. So all nodes that have the witness have the same steps
-//! before the witness, and the copy takes all later entries from the feed.
+//! before the witness, and the copy takes all later entries from the feed. Page and witness are read with one call, which
+//! a driver sends to one node.
 //!
 //! A node with the witness may still lack a later collection of garbage. That node has old versions whose records the
 //! first pages no longer had. Its header then has a lower bound than those pages had.
@@ -30,16 +31,18 @@ use crate::logged::applier::PartitionCopy;
 use crate::logged::draft::{END, Purpose};
 use crate::logged::io::Io;
 use crate::store::partitions::{Answer, Header, Position, Put, Query, Read, Step};
-use crate::store::{Page, StoreError};
+use crate::store::{Page, PageLimits, StoreError};
 
-static WITNESS_ROW: LazyLock<Vec<u8>> = LazyLock::new(|| records::row(b'w', &[]));
+const TAG: u8 = b'w';
+static WITNESS_ROW: LazyLock<Vec<u8>> = LazyLock::new(|| records::row(TAG, &[]));
 
 /// The sign by which a mover recognises the nodes that have the steps which the source had at the start of the copy.
 #[derive(Clone, Copy)]
 enum Witness {
     /// The version that the mover has put into [`WITNESS_ROW`].
     Version(WritePointer),
-    /// The position of a source that refuses every write. Such a source takes no entries either, so its position stays.
+    /// The position of a source that has not taken the witness, as with a full disk. A node that takes no writes gets no
+    /// entries in other steps either. So this sign holds while the position stays and the source still takes no witness.
     Position(Position),
 }
 
@@ -62,8 +65,7 @@ impl<'a, I: Io> CopySource<'a, I> {
         // A call whose outcome is in doubt may have reached another node, so each call has a number of its own.
         let witness = match Purpose::Move.call(async || put_witness(io, copy, &header).await).await {
             Ok(version) => Witness::Version(version),
-            Err(StoreError::Refused { .. }) => Witness::Position(header.position),
-            Err(error) => return Err(error.into()),
+            Err(_) => Witness::Position(header.position),
         };
         Ok(CopySource { io, copy, reached, witness, bound_of_records: WritePointer(0) })
     }
@@ -72,21 +74,24 @@ impl<'a, I: Io> CopySource<'a, I> {
     pub async fn read(&mut self, query: &Query) -> Result<(Header, Page), Halt> {
         let PartitionCopy { store, partition } = self.copy;
         let mut reads = vec![Read { partition, query: query.clone() }];
-        if let Witness::Version(at_most) = self.witness {
-            reads.push(Read { partition, query: Query::Row { row: WITNESS_ROW.clone(), at_most, limit: 1 } });
+        if let Witness::Version(version) = self.witness {
+            reads.push(Read { partition, query: witness_query(version) });
         }
         let mut answers = Purpose::Move.call(async || self.io.read(store, &reads).await).await?.into_iter();
         let Answer { header, mut page } = answers.next().expect("an answer for each read");
         let header = header.ok_or(Halt::Setback)?;
+        let has_records = matches!(query, Query::Range { end, .. } if *end == END);
         let has_witness = match self.witness {
             Witness::Version(version) => answers.any(|answer| newest_version_in(&answer.page) == Some(version)),
-            Witness::Position(position) => header.position == position,
+            Witness::Position(position) => {
+                header.position == position && (!has_records || put_witness(self.io, self.copy, &header).await.is_err())
+            }
         };
         let has_reached = header.timeline == self.reached.timeline && header.position.csn >= self.reached.csn;
         if !has_witness || !has_reached || header.bound < self.bound_of_records {
             return Err(Halt::Setback);
         }
-        if matches!(query, Query::Range { end, .. } if *end == END) {
+        if has_records {
             self.bound_of_records = header.bound;
             page.rows.retain(|found| found.row != *WITNESS_ROW);
         }
@@ -110,6 +115,13 @@ async fn put_witness(io: &impl Io, copy: PartitionCopy, header: &Header) -> Resu
     };
     io.apply(copy.store, &[step]).await?;
     Ok(version)
+}
+
+/// Asks for a range although there is only one row. Redis answers a query for one row in a round trip of its own, which
+/// may reach another node than the query for the page.
+fn witness_query(at_most: WritePointer) -> Query {
+    let limits = PageLimits { rows: 1, versions: 1 };
+    Query::Range { start: WITNESS_ROW.clone(), end: records::row(TAG + 1, &[]), at_most, limits, share: None }
 }
 
 fn newest_version_in(page: &Page) -> Option<WritePointer> {

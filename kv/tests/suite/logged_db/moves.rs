@@ -323,9 +323,16 @@ fn remove_b_row_by_row(db: &Db, b: &Node, mut act: impl FnMut(u64)) {
     assert!(db.change_stores(&StoreChange::Remove(name("b")), &mut progress).unwrap().is_done);
 }
 
-/// The old primary lists two commits in one garbage record. The new primary lists the first of them in a row that the copy has passed.
 #[test]
 fn restore_undoes_commits_that_moved_during_a_failover() {
+    for refuses_writes in [false, true] {
+        assert_eq!(sum_after_failover_in_move_and_restore(refuses_writes), 60, "{refuses_writes}");
+    }
+}
+
+/// The old primary lists two commits in one garbage record, and then `refuses_writes`. The new primary lists the first commit in a row that
+/// the copy has passed.
+fn sum_after_failover_in_move_and_restore(refuses_writes: bool) -> u32 {
     let (bank, successor) = (bank_of_two_partitions(), Node::default());
     let image = image_of(&bank.sequencer);
     successor.replace(bank.b.replica());
@@ -341,8 +348,10 @@ fn restore_undoes_commits_that_moved_during_a_failover() {
     db.catch_up().unwrap();
     assert_eq!(versions_in(&successor), versions_in(&bank.b));
 
+    bank.b.0.refuses_steps.store(refuses_writes, Ordering::SeqCst);
     remove_b_row_by_row(&db, &bank.b, |copied| {
         if copied == 1 {
+            bank.b.0.refuses_steps.store(false, Ordering::SeqCst);
             bank.b.replace(successor.rows().unwrap());
         }
     });
@@ -351,7 +360,7 @@ fn restore_undoes_commits_that_moved_during_a_failover() {
     let db = bank.open();
     db.remove_store(&name("b")).unwrap();
     forget_invalid(&bank);
-    assert_eq!(sum(&db).unwrap(), 60);
+    sum(&db).unwrap()
 }
 
 #[test]
