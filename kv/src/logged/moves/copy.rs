@@ -43,8 +43,8 @@ async fn read(io: &impl Io, copy: PartitionCopy, query: Query) -> Result<Answer,
 /// is given the entries of the feed that the read needs.
 pub(crate) struct WholeCopy<'a, I> {
     db: &'a Logged,
-    pub io: &'a I,
-    pub copy: PartitionCopy,
+    io: &'a I,
+    copy: PartitionCopy,
 }
 
 impl<I: Io> WholeCopy<'_, I> {
@@ -201,7 +201,9 @@ impl<'a, I: Io> Mover<'a, I> {
         // A full source may stop before `held`. The entries in between are still there for the new copy, because the
         // sequencer keeps them for the source's store until that store has them durably.
         let first = source.reach(held).await?;
-        let mut source = CopySource::begin(&source, self.db.hooks().copied(first)).await?;
+        let reached = self.db.hooks().copied(first);
+        let (header, _) = source.read_reached(reached, &Query::Header).await?;
+        let mut source = CopySource::begin(self.io, source.copy, reached, header).await;
         let position = Position { csn: first.csn, writes: 0 };
         let mut whole = Header { timeline: first.timeline, position, bound: WritePointer(0), undoing: None };
         let limits = PageLimits { rows: self.db.settings.step_rows, versions: VERSIONS_FIRST };

@@ -24,7 +24,6 @@ use std::sync::LazyLock;
 use seriatim_core::WritePointer;
 use seriatim_core::feed::FeedPosition;
 
-use super::copy::WholeCopy;
 use super::mover::Halt;
 use crate::identity::records;
 use crate::logged::applier::PartitionCopy;
@@ -58,16 +57,14 @@ pub(super) struct CopySource<'a, I> {
 }
 
 impl<'a, I: Io> CopySource<'a, I> {
-    /// Brings `source` up to the position `reached`, and puts a witness there.
-    pub async fn begin(source: &WholeCopy<'a, I>, reached: FeedPosition) -> Result<CopySource<'a, I>, Halt> {
-        let WholeCopy { io, copy, .. } = *source;
-        let (header, _) = source.read_reached(reached, &Query::Header).await?;
+    /// Puts a witness into `copy`, whose `header` shows that it includes the position `reached`.
+    pub async fn begin(io: &'a I, copy: PartitionCopy, reached: FeedPosition, header: Header) -> CopySource<'a, I> {
         // A call whose outcome is in doubt may have reached another node, so each call has a number of its own.
         let witness = match Purpose::Move.call(async || put_witness(io, copy, &header).await).await {
             Ok(version) => Witness::Version(version),
             Err(_) => Witness::Position(header.position),
         };
-        Ok(CopySource { io, copy, reached, witness, bound_of_records: WritePointer(0) })
+        CopySource { io, copy, reached, witness, bound_of_records: WritePointer(0) }
     }
 
     /// Reads a page. Fails with [`Halt::Setback`] if the page may not fit the earlier pages.
