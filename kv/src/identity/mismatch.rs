@@ -180,7 +180,7 @@ pub enum Mismatch {
     CleanedBeyondRestore {
         /// The name of the store that was refused.
         store: StoreName,
-        /// The pointer up to which old versions were removed.
+        /// The pointer up to which old versions, or the records that list them, are gone.
         collected: WritePointer,
         /// The write pointer up to which all transactions had ended at the point to which the sequencer was restored.
         restored: WritePointer,

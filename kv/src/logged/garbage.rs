@@ -185,6 +185,11 @@ pub(crate) fn range(table: Option<&[u8]>, below: WritePointer) -> Range<Vec<u8>>
     start..end
 }
 
+/// Whether `row` is the row of a garbage record of either kind.
+pub(crate) fn is_record(row: &[u8]) -> bool {
+    [WRITTEN, EXPIRING].into_iter().any(|tag| row.starts_with(&records::row(tag, &[])))
+}
+
 /// Builds the garbage records for one atomic write to a partition, while the versions of that write are gathered.
 #[derive(Default)]
 pub(crate) struct Garbage<'a> {

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::text::with_causes;
 
+use super::partitions::Step;
 use super::pool::Pool;
 use super::socket::TIMEOUT;
 use super::{Budget, PartlyDone, ROWS_PER_DEADLINE_CHECK, RequiredVersionMissing, RowVersion, StoreError, Write};
@@ -49,6 +50,13 @@ pub(super) enum Request {
     /// A write that must not be sent again once it may have reached the server. The time is when the store was called,
     /// from which [`SEND_WITHIN`] counts.
     Put(Instant),
+}
+
+impl Request {
+    /// The class of the request that applies these steps.
+    pub fn applying(steps: &[Step<'_>]) -> Request {
+        if steps.iter().any(Step::is_mark) { Request::Put(Instant::now()) } else { Request::Remove }
+    }
 }
 
 /// The effect of a failed request.

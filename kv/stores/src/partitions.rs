@@ -213,6 +213,16 @@ impl Query {
         }
     }
 
+    /// If a row has older versions than a read has returned, the query for the next `limit` of these older versions.
+    pub fn older_versions(found: &Row, limit: usize) -> Option<Query> {
+        if !found.versions.more {
+            return None;
+        }
+        let oldest = found.versions.newest.last()?.pointer;
+        let at_most = WritePointer(oldest.0.checked_sub(1)?);
+        Some(Query::Row { row: found.row.clone(), at_most, limit })
+    }
+
     /// The order of the rows in the answer.
     pub fn order(&self) -> Order {
         if matches!(self, Query::ReverseRange { .. }) { Order::Descending } else { Order::Ascending }
@@ -320,6 +330,13 @@ pub struct Step<'a> {
     pub bound: WritePointer,
 }
 
+impl Step<'_> {
+    /// Whether the step is a *mark*, which puts versions, but neither applies an entry of the feed nor removes anything.
+    pub fn is_mark(&self) -> bool {
+        self.from == self.to && !self.puts.is_empty() && self.removals.is_empty()
+    }
+}
+
 /// The result of [`Partitions::confirm`]: headers that are durable on the store's primary, and the number of replicas
 /// that have them too.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -422,6 +439,9 @@ pub trait Partitions: Send + Sync {
 
     /// Applies steps, each of which is an atomic change of one partition. Returns the partition's header after each
     /// step, or `None` if the partition is missing. The call as a whole is not atomic.
+    ///
+    /// A request with a [mark](Step::is_mark) is not sent again once it may have taken effect, so even during a failover
+    /// the mark reaches at most one primary.
     ///
     /// # Errors
     /// If the store cannot answer.

@@ -26,6 +26,7 @@ use seriatim_core::feed::{FeedError, FeedPosition, Follow, Timeline};
 use seriatim_core::{CommitNumber, StoreName, WritePointer};
 
 use super::PartitionCopy;
+use super::unrecorded::{self, Search};
 use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::logged::garbage::dependency;
@@ -58,9 +59,10 @@ struct Fork {
 }
 
 impl Fork {
-    /// The error for a partition that has already removed old versions which the restored sequencer's snapshots need.
-    fn refusal(&self, store: StoreName, stored: &Header) -> Error {
-        Mismatch::CleanedBeyondRestore { store, collected: stored.bound, restored: self.settled }.into()
+    /// The error for a partition that cannot be taken back to this point, because it has lost old versions or garbage
+    /// records up to the pointer `collected`.
+    fn refusal(&self, store: StoreName, collected: WritePointer) -> Error {
+        Mismatch::CleanedBeyondRestore { store, collected, restored: self.settled }.into()
     }
 }
 
@@ -143,7 +145,7 @@ impl<'a, I: Io> Examiner<'a, I> {
 
     /// One attempt at [`Examiner::check`]: fails if the partition is missing, before the feed's start or beyond its
     /// end, or has removed versions that a restored sequencer needs. Returns `None` if the sequencer was restored
-    /// during the attempt.
+    /// during the attempt, or if the partition has changed during a search.
     async fn check_once(&self) -> Result<Option<Standing>, Error> {
         let partition = self.copy.partition;
         let store = self.db.name_of(self.copy.store);
@@ -161,8 +163,14 @@ impl<'a, I: Io> Examiner<'a, I> {
             self.check_dependency(&stored, dependency).await?;
             let csn = match self.fork_before(&stored, stored.position.csn).await? {
                 None => stored.position.csn,
-                Some(fork) if self.db.hooks().bound(&stored) <= fork.settled => fork.last,
-                Some(fork) => return Err(fork.refusal(store, &stored)),
+                Some(fork) if self.db.hooks().bound(&stored) > fork.settled => {
+                    return Err(fork.refusal(store, stored.bound));
+                }
+                Some(fork) => match self.search_if_moved(stored, &fork).await? {
+                    Search::AllRecorded => fork.last,
+                    Search::Unrecorded(version) => return Err(fork.refusal(store, version)),
+                    Search::Disturbed => return Ok(None),
+                },
             };
             let position = Position { csn, writes: 0 };
             current = Header { timeline: feed_before.timeline, position, undoing: None, ..stored };
@@ -179,6 +187,16 @@ impl<'a, I: Io> Examiner<'a, I> {
         } else {
             Ok(Some(Standing { stored, current }))
         }
+    }
+
+    /// Searches for versions that no garbage record lists, if the restored map has the partition in another store.
+    async fn search_if_moved(&self, stored: Header, fork: &Fork) -> Result<Search, Error> {
+        let (_, map) = self.db.learn_map(self.io).await?;
+        if map.places[usize::from(self.copy.partition)] == self.db.name_of(self.copy.store) {
+            return Ok(Search::AllRecorded);
+        }
+        // The box keeps this large and rare future out of the futures of all callers.
+        Box::pin(unrecorded::search(self.io, self.copy, stored, fork.settled)).await
     }
 
     /// Asks the sequencer whether a restore has undone `entry`, a commit number on the timeline of the header `stored`.
@@ -208,7 +226,7 @@ impl<'a, I: Io> Examiner<'a, I> {
     async fn check_dependency(&self, stored: &Header, dependency: Option<CommitNumber>) -> Result<(), Error> {
         let Some(entry) = dependency else { return Ok(()) };
         match self.fork_before(stored, entry).await? {
-            Some(fork) => Err(fork.refusal(self.db.name_of(self.copy.store), stored)),
+            Some(fork) => Err(fork.refusal(self.db.name_of(self.copy.store), stored.bound)),
             None => Ok(()),
         }
     }

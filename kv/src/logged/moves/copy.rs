@@ -26,7 +26,7 @@ use crate::logged::garbage::Encoded;
 use crate::logged::io::Io;
 use crate::logged::{ATTEMPTS_MAX, Logged, unsteady};
 use crate::store::partitions::{Answer, Header, Partition, Position, Put, Query, Read};
-use crate::store::{Page, PageLimits, Row, StoreError};
+use crate::store::{Page, PageLimits, StoreError};
 
 /// A bound for ranges of rows. It sorts after all rows of tables, and before the rows that this crate reserves for
 /// itself, such as garbage records.
@@ -226,7 +226,7 @@ impl<'a, I: Io> Mover<'a, I> {
                     version: version.pointer,
                     value: version.value.as_deref(),
                 }));
-                queries.extend(older_versions(found, limits.rows));
+                queries.extend(Query::older_versions(found, limits.rows));
             }
             self.moved.copied += puts.len() as u64;
             draft.put(self.io, destination.partition, puts).await?;
@@ -266,14 +266,4 @@ impl<'a, I: Io> Mover<'a, I> {
         }
         self.advance_hold(end).await
     }
-}
-
-/// If a row has older versions than a read has returned, the query for the next `limit` of these older versions.
-fn older_versions(found: &Row, limit: usize) -> Option<Query> {
-    if !found.versions.more {
-        return None;
-    }
-    let oldest = found.versions.newest.last()?.pointer;
-    let at_most = WritePointer(oldest.0.checked_sub(1)?);
-    Some(Query::Row { row: found.row.clone(), at_most, limit })
 }

@@ -6,9 +6,9 @@
 //! Nothing would remove what that version hides, and a restore of the sequencer would not undo the version.
 //!
 //! So the mover first puts a *witness* into the source, a version with a random number, and reads the witness again with
-//! each page. A failover loses only the last writes of a store. So all nodes that have the witness have the same steps
-//! before the witness, and the copy takes all later entries from the feed. Page and witness are read with one call, which
-//! a driver sends to one node.
+//! each page. A driver sends that put to only one primary, and a failover loses only the last writes of a store. So all
+//! nodes that have the witness have the same steps before the witness, and the copy takes all later entries from the
+//! feed. Page and witness are read with one call, which a driver sends to one node.
 //!
 //! A node with the witness may still lack a later collection of garbage. That node has old versions whose records the
 //! first pages no longer had. Its header then has a lower bound than those pages had.

@@ -72,7 +72,7 @@ impl RedisStore {
             return chunks::apply(self, steps);
         }
         let calls: Vec<_> = steps.iter().map(|step| self.step(step)).collect();
-        headers(&self.servers.run(APPLY, Request::Remove, &calls)?)
+        headers(&self.servers.run(APPLY, Request::applying(steps), &calls)?)
     }
 
     pub(super) fn replace_header_in(

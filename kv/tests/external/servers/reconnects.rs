@@ -12,7 +12,7 @@ use seriatim_kv::Durability::Process;
 use seriatim_kv::store::partitions::{Layout, Partitions, Query, Read};
 use seriatim_kv::{Db, PostgresStore, RedisStore, Store, StoreError};
 
-use crate::shared::partitions::header;
+use crate::shared::partitions::{create_in, header, pointers, put, step};
 use crate::support::accounts::{set, sum};
 use crate::support::postgres::Server;
 use crate::support::redis::RedisServer;
@@ -26,25 +26,34 @@ struct Balancer {
     target: Arc<Mutex<String>>,
     /// It passes nothing on the connections that were opened under a lower number.
     epoch: Arc<AtomicUsize>,
+    /// It cuts the connection that next carries these bytes.
+    trigger: Arc<Mutex<Option<&'static [u8]>>>,
 }
 
 impl Balancer {
     fn to(target: impl ToString) -> Balancer {
         let (target, epoch) = (Arc::new(Mutex::new(target.to_string())), Arc::<AtomicUsize>::default());
-        let (current, now) = (Arc::clone(&target), Arc::clone(&epoch));
+        let trigger = Arc::new(Mutex::new(None::<&[u8]>));
+        let (current, now, armed) = (Arc::clone(&target), Arc::clone(&epoch), Arc::clone(&trigger));
         let route = move || {
             let (target, opened_in, now) = (current.lock().unwrap().clone(), now.load(SeqCst), Arc::clone(&now));
             let server: OwnedFd = match target.starts_with('/') {
                 true => UnixStream::connect(target)?.into(),
                 false => TcpStream::connect(target)?.into(),
             };
-            let pass = move |link: &Link, way, bytes: &[u8]| match now.load(SeqCst) == opened_in {
-                true => link.send(way, bytes),
-                false => Ok(()),
+            let armed = Arc::clone(&armed);
+            let pass = move |link: &Link, way, bytes: &[u8]| {
+                let is_in_bytes = |trigger: &mut &[u8]| bytes.windows(trigger.len()).any(|part| part == *trigger);
+                if armed.lock().unwrap().take_if(is_in_bytes).is_some() {
+                    link.cut();
+                } else if now.load(SeqCst) == opened_in {
+                    link.send(way, bytes)?;
+                }
+                Ok(())
             };
             Ok((server, pass))
         };
-        Balancer { proxy: Proxy::routing(Unit::Bytes, route).unwrap(), target, epoch }
+        Balancer { proxy: Proxy::routing(Unit::Bytes, route).unwrap(), target, epoch, trigger }
     }
 
     fn forget_connections(&self) {
@@ -124,6 +133,36 @@ fn reads_outlast_connections_that_are_dropped_silently() {
         let balancers = behind_balancers(&cluster);
         check(redis(&cluster.address()), &balancers);
     });
+}
+
+/// A repetition could reach another primary. A mover would then take two nodes with different steps for the same node.
+#[test]
+fn mark_is_not_sent_again_after_its_connection_is_lost() {
+    fn check(store: impl Store, layout: Layout, balancers: &[Balancer]) {
+        let partitions = create_in(&store, layout);
+        let apply_with_cut = |to| {
+            balancers.iter().for_each(|balancer| *balancer.trigger.lock().unwrap() = Some(b"witness"));
+            partitions.apply(&[step(0, to, &[put(b"witness", 7, Some(b""))], &[])])
+        };
+        assert!(matches!(apply_with_cut(0), Err(StoreError::Doubtful { .. })), "{layout:?}");
+        assert!(pointers(partitions).is_empty());
+        assert_eq!((apply_with_cut(1).unwrap(), pointers(partitions)), (vec![Some(header(1))], vec![7]));
+    }
+    for layout in [Layout::One, Layout::Two] {
+        let server = RedisServer::start();
+        let balancer = Balancer::to(server.path("redis").display());
+        let address = format!("redis://{}", balancer.proxy.address());
+        check(RedisStore::connect(&address, Process).unwrap(), layout, &[balancer]);
+
+        let server = Server::shared();
+        let balancer = Balancer::to(server.directory().join(".s.PGSQL.5432").display());
+        let address = format!("postgres://{}@{}/postgres", server.new_role(), balancer.proxy.address());
+        check(PostgresStore::connect(&address, Process).unwrap(), layout, &[balancer]);
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = group(&directory, Some(2));
+    let balancers = behind_balancers(&cluster);
+    check(RedisStore::connect(&cluster.address(), Process).unwrap(), Layout::Two, &balancers);
 }
 
 /// Forty callers read at once from servers that allow twelve clients. `run` sends a command to each of these servers.

@@ -8,7 +8,8 @@ use seriatim_core::WritePointer;
 use seriatim_core::feed::FeedError;
 use seriatim_kit::wait_until;
 use seriatim_kv::backup::Copier;
-use seriatim_kv::store::partitions::{Header, Partitions, Put, Query, Read, Step};
+use seriatim_kv::store::PageLimits;
+use seriatim_kv::store::partitions::{Header, Partitions, Put, Query, Reach, Read, Removal, Step};
 use seriatim_kv::{AnyStore, Db, Durability, Error, FjallStore, MemoryStore, Mismatch, MoveError, Moved, StoreChange};
 use seriatim_net::{Embedded, Options};
 use seriatim_wal::{DiskOptions, DiskStorage};
@@ -361,6 +362,50 @@ fn sum_after_failover_in_move_and_restore(refuses_writes: bool) -> u32 {
     db.remove_store(&name("b")).unwrap();
     forget_invalid(&bank);
     sum(&db).unwrap()
+}
+
+/// Removes the newest garbage record but one from a partition, as a move by an earlier release could during a failover.
+fn lose_a_garbage_record(store: &Node, partition: u16) {
+    let [start, end] = [b'g', b'h'].map(|tag| [&[0xff; 8][..], &[tag]].concat());
+    let query = Query::Range { start, end, at_most: WritePointer::MAX, limits: PageLimits::default(), share: None };
+    let answer = store.read(&[Read { partition, query }]).unwrap().remove(0);
+    let Header { timeline, position, bound, .. } = answer.header.unwrap();
+    let record = answer.page.rows.iter().nth_back(1).unwrap();
+    let removals = vec![Removal { row: &record.row, version: WritePointer::MAX, reach: Reach::UpTo }];
+    let (puts, overwrites) = (Vec::new(), Vec::new());
+    store
+        .apply(&[Step { partition, timeline, from: position, to: position, puts, overwrites, removals, bound }])
+        .unwrap();
+}
+
+#[test]
+fn restore_refuses_a_moved_copy_that_lacks_a_record() {
+    let bank = bank_of_two_partitions();
+    let (db, early_image) = (bank.open(), image_of(&bank.sequencer));
+    set(&db, 2).and_then(|()| db.catch_up()).unwrap();
+    let later_image = image_of(&bank.sequencer);
+    set(&db, 3).and_then(|()| db.catch_up()).unwrap();
+    let moved = db.remove_store(&name("b")).unwrap().plan[0].partition;
+    drop(db);
+    lose_a_garbage_record(&bank.a, moved);
+
+    let sum_after_restore = |image| {
+        let (sequencer, a, b) = (bank.sequencer.clone(), Node::default(), Node::default());
+        for (copy, store) in [(&a, &bank.a), (&b, &bank.b)] {
+            copy.replace(store.replica());
+        }
+        let (restored, _directory) = restore(Bank { sequencer, a, b }, image);
+        let db = restored.open();
+        db.remove_store(&name("b"))?;
+        forget_invalid(&restored);
+        sum(&db)
+    };
+    let refused = sum_after_restore(&early_image);
+    assert!(
+        matches!(refused.as_ref().map_err(Error::mismatch), Err(Some(Mismatch::CleanedBeyondRestore { .. }))),
+        "{refused:?}"
+    );
+    assert_eq!(sum_after_restore(&later_image).unwrap(), 120);
 }
 
 #[test]

@@ -428,8 +428,9 @@ impl Side<'_> {
             headers_at.push(statements.len() - 1);
         }
         let statements: Vec<_> = statements.iter().map(|(text, with)| (*text, &with[..])).collect();
-        let results =
-            self.store.ask_logged(APPLY, Request::Remove, |session| session.query_all(Request::Remove, &statements))?;
+        let results = self
+            .store
+            .ask_logged(APPLY, Request::applying(steps), |session| session.query_all(Request::Remove, &statements))?;
         let Some(results) = results else { return Ok(vec![None; steps.len()]) };
         let after = rounds.iter().zip(headers_at).map(|(round, at)| self.headers(APPLY, &round.heads, &results[at]));
         Ok(after.collect::<Result<Vec<_>, _>>()?.concat())

@@ -57,7 +57,7 @@ fn round(
     let sent: Vec<usize> = left.iter().copied().filter(|at| seen.insert(steps[*at].partition)).collect();
     let partitions: Vec<_> = sent.iter().map(|at| steps[*at].partition).collect();
     let calls: Vec<_> = sent.iter().map(|at| call(store, &steps[*at])).collect();
-    let replies = run_scripts(store, APPLY, Request::Remove, &partitions, &calls)?;
+    let replies = run_scripts(store, APPLY, Request::applying(steps), &partitions, &calls)?;
     for (at, reply) in sent.iter().zip(&replies) {
         if let Reply::Done { header, .. } = reply {
             headers[*at] = Some(*header);
