@@ -128,10 +128,14 @@ fn cycles(args: &KillsArgs, run: &Run, data: PathBuf) -> Result<Report, CheckErr
         restrictions: Restrictions { deny: args.deny, ..Restrictions::default() },
         ..ServerSetup::within(&run.directory)
     })?;
-    for _ in 0..args.cycles {
+    for cycle in 0..args.cycles {
         run.check_interrupted()?;
         let uptime = Duration::from_millis(random.u64(args.load_ms / 10..=args.load_ms));
         let seen = load::run(server.address(), args.threads, |progress| {
+            if cycle == 0 {
+                // On a busy machine, all loads may be shorter than a first commit. The end of the check reports a timeout.
+                let _ = run.wait_until("no commit was acknowledged", || progress.acknowledged() > 0);
+            }
             thread::sleep(uptime);
             if let Some(disk) = &mut full_disk {
                 resumes.push(run_full(run, disk, &server, progress)?);

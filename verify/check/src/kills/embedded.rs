@@ -234,6 +234,8 @@ pub fn cycles(args: &KillsArgs, run: &Run, data: PathBuf) -> Result<Report, Chec
             thread::sleep(observer.recoveries.last().unwrap_or(&Duration::from_millis(100)).mul_f64(random.f64()));
             observer.report.interrupted_starts += 1;
         } else {
+            // On a busy machine, all loads may be shorter than a first commit.
+            observer.run_until(&program, "no commit was acknowledged", |observer| observer.report.acknowledged > 0)?;
             observer.run(&program, Duration::from_millis(random.u64(args.load_ms / 10..=args.load_ms)))?;
         }
         power(args, strike)?;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::Ordering::SeqCst;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use seriatim_core::WritePointer;
 use seriatim_kit::Redis;
@@ -29,6 +29,8 @@ const EMPTY_SPARE: &str = "redis.call('SELECT', 1) redis.call('FLUSHDB')";
 const STAMPS_KNOWN_AFTER: Duration = Duration::from_secs(1);
 /// Attempts of a new client, which a busy machine can make fail for other reasons.
 const ATTEMPTS: usize = 5;
+/// On a busy machine, audit after audit may outlast its snapshot of one second. For this long, those count as no attempt.
+const SLOW_AUDITS_FOR: Duration = Duration::from_secs(120);
 /// The partitions of a new logged database.
 const PARTITIONS: u16 = 16;
 
@@ -236,7 +238,8 @@ fn try_new_client(
     trials: &mut Trials,
 ) {
     let (client, mut unclear) = (format!("after {}, a new client", value_name(mistake)), String::new());
-    for _ in 0..ATTEMPTS {
+    let (began, mut attempts) = (Instant::now(), 0);
+    while attempts < ATTEMPTS {
         let is_right = opener.open(site).and_then(|db| {
             bank.audit(&db, transfers, &client).or_else(|refusal| match refusal.mismatch() {
                 Some(mismatch) if opener.may_write_despite(mismatch) => Err(refusal),
@@ -250,7 +253,8 @@ fn try_new_client(
         match is_right {
             Ok(is_right) => return trials.right += u64::from(is_right),
             Err(error) if error.mismatch().is_some() => return trials.refused += 1,
-            Err(error) => unclear = chain(&error),
+            Err(Error::SnapshotTooOld { .. }) if began.elapsed() < SLOW_AUDITS_FOR => {}
+            Err(error) => (unclear, attempts) = (chain(&error), attempts + 1),
         }
     }
     bank.violations.add(format!("{client} failed without a clear refusal: {unclear}"));
