@@ -22,7 +22,7 @@
 //! | `applier/steps.rs` | builds steps, and decides which writes become versions and which overwrite |
 //! | `applier/release.rs` | makes a store's progress durable, waits for its replicas, and releases entries |
 //! | `applier/standing.rs` | examines partitions that look wrong, and removes the writes that a restore has undone |
-//! | `applier/unrecorded.rs` | searches a moved partition for versions that a restore could not undo |
+//! | `applier/unrecorded.rs` | searches a partition for versions that a restore could not undo |
 //! | `applier/repair.rs` | notices that a store has lost released entries, and reports the progress of its repair |
 //!
 //! **Concurrency.** A step names the position that it follows and the position that it reaches, and the store checks

@@ -166,7 +166,8 @@ impl<'a, I: Io> Examiner<'a, I> {
                 Some(fork) if self.db.hooks().bound(&stored) > fork.settled => {
                     return Err(fork.refusal(store, stored.bound));
                 }
-                Some(fork) => match self.search_if_moved(stored, &fork).await? {
+                // The box keeps this large and rare future out of the futures of all callers.
+                Some(fork) => match Box::pin(unrecorded::search(self.io, self.copy, stored, fork.settled)).await? {
                     Search::AllRecorded => fork.last,
                     Search::Unrecorded(version) => return Err(fork.refusal(store, version)),
                     Search::Disturbed => return Ok(None),
@@ -187,16 +188,6 @@ impl<'a, I: Io> Examiner<'a, I> {
         } else {
             Ok(Some(Standing { stored, current }))
         }
-    }
-
-    /// Searches for versions that no garbage record lists, if the restored map has the partition in another store.
-    async fn search_if_moved(&self, stored: Header, fork: &Fork) -> Result<Search, Error> {
-        let (_, map) = self.db.learn_map(self.io).await?;
-        if map.places[usize::from(self.copy.partition)] == self.db.name_of(self.copy.store) {
-            return Ok(Search::AllRecorded);
-        }
-        // The box keeps this large and rare future out of the futures of all callers.
-        Box::pin(unrecorded::search(self.io, self.copy, stored, fork.settled)).await
     }
 
     /// Asks the sequencer whether a restore has undone `entry`, a commit number on the timeline of the header `stored`.

@@ -2,8 +2,8 @@
 //!
 //! A restore undoes the versions that garbage records list (`standing.rs`). A mover of release `d59a2388` or `d8ee047b`
 //! could miss a record if its source failed over (`moves/source.rs`). The record matters only to a restore to a point
-//! before that move, and such a restore takes the map back too. So a copy is searched before it is taken into service
-//! in another store than the restored map names. The search reads the whole copy, as the move has done.
+//! before that move. A partition that has moved away and back again shows no trace of its moves, and the restored map
+//! names the store where it is. So every copy that holds undone commits is searched, which reads the whole copy.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};

@@ -380,14 +380,27 @@ fn lose_a_garbage_record(store: &Node, partition: u16) {
 
 #[test]
 fn restore_refuses_a_moved_copy_that_lacks_a_record() {
+    restore_copy_that_lacks_a_record(false);
+}
+
+#[test]
+fn restore_refuses_a_copy_that_moved_back_without_a_record() {
+    restore_copy_that_lacks_a_record(true);
+}
+
+fn restore_copy_that_lacks_a_record(moves_back: bool) {
     let bank = bank_of_two_partitions();
     let (db, early_image) = (bank.open(), image_of(&bank.sequencer));
     set(&db, 2).and_then(|()| db.catch_up()).unwrap();
     let later_image = image_of(&bank.sequencer);
     set(&db, 3).and_then(|()| db.catch_up()).unwrap();
     let moved = db.remove_store(&name("b")).unwrap().plan[0].partition;
-    drop(db);
     lose_a_garbage_record(&bank.a, moved);
+    if moves_back {
+        let back = db.change_stores(&StoreChange::Add(name("b")), &mut |_| ControlFlow::Continue(())).unwrap();
+        assert_eq!((back.is_done, back.plan[0].partition), (true, moved));
+    }
+    drop(db);
 
     let sum_after_restore = |image| {
         let (sequencer, a, b) = (bank.sequencer.clone(), Node::default(), Node::default());
@@ -396,7 +409,11 @@ fn restore_refuses_a_moved_copy_that_lacks_a_record() {
         }
         let (restored, _directory) = restore(Bank { sequencer, a, b }, image);
         let db = restored.open();
-        db.remove_store(&name("b"))?;
+        if moves_back {
+            db.catch_up()?;
+        } else {
+            db.remove_store(&name("b"))?;
+        }
         forget_invalid(&restored);
         sum(&db)
     };
