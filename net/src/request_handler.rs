@@ -257,8 +257,9 @@ impl<S: Storage> RequestHandler<S> {
             }
             Request::Commit(items) => return self.commit(origin, items, now),
             Request::Snapshot { base } => {
-                let base = base.and_then(|base| self.group_commit.recent(base));
-                return reply::snapshot(output, id, self.group_commit.snapshot(), base.map(AsRef::as_ref));
+                let (last, newest) = (&mut origin.connection.last_snapshot, self.group_commit.snapshot());
+                let encode = |base: Option<&_>| reply::snapshot(output, id, newest, base);
+                return self.group_commit.send_snapshot(last, base, newest, encode);
             }
             Request::Timestamps { count } => return self.timestamps(output, id, count),
             Request::List(list) => return self.list(output, id, &list, now),

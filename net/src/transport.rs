@@ -2,6 +2,7 @@
 //! their rights.
 
 pub(crate) mod connection;
+pub(crate) mod last_snapshot;
 pub(crate) mod network;
 pub(crate) mod rights;
 pub(crate) mod sockets;

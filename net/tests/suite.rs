@@ -9,6 +9,7 @@ mod common;
 mod conformance;
 mod conformance_manager;
 mod conformance_stores;
+mod deltas;
 mod embedded;
 mod feeds;
 #[cfg(feature = "cluster")]

@@ -63,6 +63,9 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.update_cluster_metrics();
         if self.maintenance.start(now.monotonic) {
             self.buffers.check_connections(&mut self.connections, &mut self.admission.rejections, now.monotonic);
+            for connection in self.connections.values_mut() {
+                connection.last_snapshot.release_if_outdated(self.handler.group_commit.snapshot());
+            }
         }
     }
 }

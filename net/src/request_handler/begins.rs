@@ -108,8 +108,10 @@ impl<L: LogView> Handler<L> {
         self.begins += 1;
         connection.has_begun = true;
         let snapshot = &admitted.begun.snapshot;
-        let write = |output| {
-            self.group_commit.with_base(base, snapshot, |base| reply::begin(output, id, block, snapshot, base))
+        let last = &mut connection.last_snapshot;
+        let mut write = |output| {
+            self.group_commit
+                .send_snapshot(last, base, snapshot, |base| reply::begin(output, id, block, snapshot, base))
         };
         if admitted.awaited.is_none() {
             return write(&mut connection.output);

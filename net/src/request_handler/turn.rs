@@ -218,7 +218,8 @@ impl<L: LogView> Handler<L> {
             Request::Snapshot { base } => {
                 let log = &self.group_commit;
                 let newest = log.core().snapshot();
-                log.with_base(base, &newest, |base| reply::snapshot(output, id, &newest, base));
+                let last = &mut origin.connection.last_snapshot;
+                log.send_snapshot(last, base, &newest, |base| reply::snapshot(output, id, &newest, base));
             }
             Request::Ping(bytes) => reply::ping(output, id, bytes),
             _ => return Taken::No,

@@ -6,6 +6,7 @@ use rustc_hash::FxHashMap;
 use seriatim_core::{LabelId, Ticket};
 use seriatim_wire::{FrameBuffer, HELLO_BYTES_MAX};
 
+use crate::transport::last_snapshot::LastSnapshot;
 use crate::transport::network::{ConnectionId, Network, ReadOutcome};
 use crate::transport::tokens::Credentials;
 
@@ -67,6 +68,7 @@ pub(crate) struct Connection {
     /// The round of leadership confirmation that must complete before its requests are answered.
     pub round: Option<u64>,
     pub history: History,
+    pub last_snapshot: LastSnapshot,
     /// It has begun transactions.
     pub has_begun: bool,
     /// The client has closed its side.
@@ -226,6 +228,7 @@ impl Connection {
             awaited: None,
             round: None,
             history: History { opened_at, large_at: None, plain_frames: 0 },
+            last_snapshot: LastSnapshot::default(),
             has_begun: false,
             has_ended: false,
             must_return: false,
