@@ -4,6 +4,10 @@
 //! followed by a pause of twice its duration. Other large requests, such as batches, are decided whole, one at a time;
 //! their pause is twice the time from decision to durability. Small requests therefore get at least two thirds of the
 //! server, however many clients send large ones. Without small requests there is no pause.
+//!
+//! A slice delays a small request by only half a millisecond. So slices pause only for a moment after each small request,
+//! in case its client sends the next one. Longer pauses would let a client that asks a few times a second take two thirds
+//! of the server from a backlog.
 
 use std::time::Duration;
 
@@ -14,9 +18,11 @@ use crate::transport::network::ConnectionId;
 
 /// A frame beyond this is a large request: 512 KiB, some ten thousand small commits or a set of 65 000 IDs.
 pub(super) const LARGE_BYTES: usize = 512 << 10;
-/// How long a small request keeps the pauses in force. Its client may be between requests, or waiting behind a large
-/// one.
+/// How long a small request keeps the pauses between whole large requests in force. Its client may be between requests,
+/// or waiting behind a large one.
 const SMALL_FOR: Duration = Duration::from_secs(1);
+/// How long a small request keeps the pauses between slices in force.
+const SLICES_PAUSE_FOR: Duration = Duration::from_millis(5);
 
 /// Length of a pause, as a multiple of the work before it.
 const PAUSE_FACTOR: u32 = 2;
@@ -76,9 +82,9 @@ impl LargeRequests {
         self.small_at.is_none_or(|at| now.saturating_sub(at) > SMALL_FOR)
     }
 
-    /// How long until more of a large request may be read or decided.
+    /// How long until the next slice of a large request may be read or decided.
     pub(super) fn pause_left(&self, now: Duration) -> Duration {
-        if self.is_alone(now) { Duration::ZERO } else { self.paused_until.saturating_sub(now) }
+        self.small_at.map_or(Duration::ZERO, |at| self.paused_until.min(at + SLICES_PAUSE_FOR).saturating_sub(now))
     }
 
     /// Accounts for time spent on a large request.
@@ -124,15 +130,13 @@ impl LargeRequests {
 
     /// Time until a large request may next be decided or read, if one waits.
     pub(super) fn due_in(&self, now: Duration, is_coming: bool) -> Option<Duration> {
-        if is_coming && self.is_alone(now) {
-            return Some(Duration::ZERO);
-        }
-        if self.under_way.is_some() && !self.waiting.is_empty() {
+        let read_in = is_coming.then(|| self.pause_left(now));
+        let decided_in = (!self.waiting.is_empty()).then(|| match self.under_way {
             // Storage in memory completes within the turn and signals no event.
-            return Some(TICKET_POLL_EVERY);
-        }
-        let is_timed = is_coming || !self.waiting.is_empty();
-        is_timed.then(|| self.paused_until.saturating_sub(now))
+            Some(_) => TICKET_POLL_EVERY,
+            None => self.paused_until.saturating_sub(now),
+        });
+        read_in.into_iter().chain(decided_in).min()
     }
 }
 
@@ -173,5 +177,29 @@ mod tests {
         large.note_small(&small, MS(2_200));
         assert!(!large.may_start(&mut bulk, MS(2_399)));
         assert!(large.may_start(&mut bulk, MS(2_400)), "pauses must not accumulate");
+    }
+
+    /// The milliseconds of ten seconds in which slices run, beside a client that sends a request every `period` ms.
+    fn ms_of_slices_beside(period: u64) -> usize {
+        let mut large = LargeRequests::default();
+        let small = Connection::new(ConnectionId(1), MS(0));
+        let has_slice = |now: &u64| {
+            if now.is_multiple_of(period) {
+                large.note_small(&small, MS(*now));
+            }
+            let is_due = large.pause_left(MS(*now)).is_zero();
+            assert_eq!(large.due_in(MS(*now), true) == Some(Duration::ZERO), is_due);
+            if is_due {
+                large.worked(MS(*now), MS(now + 1));
+            }
+            is_due
+        };
+        (0..10_000).filter(has_slice).count()
+    }
+
+    #[test]
+    fn slices_yield_to_a_busy_client_but_not_to_a_light_one() {
+        assert_eq!(ms_of_slices_beside(1), 3_334);
+        assert!(ms_of_slices_beside(200) >= 9_800, "{}", ms_of_slices_beside(200));
     }
 }
