@@ -47,6 +47,9 @@ pub const STORES_WITHOUT_LOG: &str = "the stores hold a database, but the log of
     directory with that log, and check that its disk is mounted; if the log is lost for good, get the rows out with \
     `seriatim tables salvage`, or use `seriatim tables restore` if your backup is further than the stores";
 
+const HAS_BEGUN_TO_JOIN: &str = "has begun to join a cluster: if that cluster is gone, stop that server, empty its data \
+    directory, and start it again";
+
 /// What another server has answered.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Answer {
@@ -103,35 +106,11 @@ impl Candidate<'_> {
     /// The next step, or the reason for waiting.
     fn ask_all(&self) -> Result<Step, String> {
         let others = self.members.all().iter().filter(|member| *member != self.own);
-        let answers = others.map(|member| (member.sequencer_address(), self.ask(member)));
+        let answer_of =
+            |member: &ListedMember| ask(&member.sequencer_address(), &member.peer_address(), &self.client_options);
+        let answers = others.map(|member| (member.sequencer_address(), answer_of(member)));
         let first = &self.members.all()[0];
         choose(self.log.content, (first != self.own).then_some(first.host.as_str()), answers)
-    }
-
-    fn ask(&self, member: &ListedMember) -> Answer {
-        let connect = |address: String| Client::connect(address.as_str(), self.client_options.clone());
-        let answer = match connect(member.sequencer_address()) {
-            Ok(sequencer) => sequencer.members().map(|members| {
-                match members.me {
-                0 => Answer::Unclear("runs a sequencer outside any cluster: start it with --members".to_owned()),
-                _ if members.lines.is_empty() => Answer::Unclear(
-                    "has begun to join a cluster: if that cluster is gone, stop that server, empty its data directory, \
-                     and start it again"
-                        .to_owned(),
-                ),
-                _ => Answer::InCluster,
-            }
-            }),
-            Err(error) if is_closed_port(&error) => {
-                connect(member.peer_address()).map(|room| match room.hello().store.0 {
-                    EMPTY_ROOM => Answer::Empty,
-                    ROOM_WITH_DATA => Answer::HasData,
-                    _ => Answer::Unclear("has another server on its port for members: stop that server".to_owned()),
-                })
-            }
-            Err(error) => Err(error),
-        };
-        answer.unwrap_or_else(|error| Answer::Unclear(explain(&error)))
     }
 
     /// Fails while the stores cannot be asked, or forbid a cluster that starts empty.
@@ -142,6 +121,27 @@ impl Candidate<'_> {
             false => Ok(()),
         }
     }
+}
+
+/// Asks another server for its state: at the address of its `sequencer`, and at that of its `room` if no sequencer runs.
+fn ask(sequencer: &str, room: &str, options: &ClientOptions) -> Answer {
+    let answer = match Client::connect(sequencer, options.clone()) {
+        Ok(sequencer) => sequencer.members().map(|members| match members.me {
+            0 => Answer::Unclear("runs a sequencer outside any cluster: start it with --members".to_owned()),
+            _ if members.lines.is_empty() => Answer::Unclear(HAS_BEGUN_TO_JOIN.to_owned()),
+            _ => Answer::InCluster,
+        }),
+        // Only a room gives the answers below, so a running member that hangs up is not taken for an empty server.
+        Err(error) if is_closed_port(&error) || has_hung_up(&error) => {
+            Client::connect(room, options.clone()).map(|room| match room.hello().store.0 {
+                EMPTY_ROOM => Answer::Empty,
+                ROOM_WITH_DATA => Answer::HasData,
+                _ => Answer::Unclear("has another server on its port for members: stop that server".to_owned()),
+            })
+        }
+        Err(error) => Err(error),
+    };
+    answer.unwrap_or_else(|error| Answer::Unclear(explain(&error)))
 }
 
 /// The rule of this file's header. `first` is the first host of the list, unless that is this server. Returns as soon
@@ -177,10 +177,24 @@ fn is_closed_port(error: &seriatim_client::Error) -> bool {
     )
 }
 
+/// Whether the connection was accepted, and then closed without an answer. A proxy does so for a closed port behind it.
+fn has_hung_up(error: &seriatim_client::Error) -> bool {
+    use ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
+    match error {
+        seriatim_client::Error::Connect { cause: Cause::Io(io), .. } => {
+            matches!(io.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof)
+        }
+        error => matches!(error, seriatim_client::Error::Connect { cause: Cause::Closed, .. }),
+    }
+}
+
 /// Why a server has not answered, as the rest of a sentence about that server.
 fn explain(error: &seriatim_client::Error) -> String {
     match error {
         error if is_closed_port(error) => "is not running: start it".to_owned(),
+        error if has_hung_up(error) => {
+            format!("is not running behind its proxy, or cannot be reached ({})", describe(error))
+        }
         seriatim_client::Error::Connect { cause: Cause::Server(reply), .. }
             if reply.code == ErrorCode::Unauthorized =>
         {
@@ -267,8 +281,22 @@ impl Drop for WaitingRoom {
 
 #[cfg(test)]
 mod tests {
+    use seriatim_kit::{Port, Proxy};
+
     use super::Answer::{Empty, HasData, InCluster, Unclear};
     use super::*;
+
+    #[test]
+    fn waiting_server_is_found_behind_a_proxy() {
+        let ports = [(); 2].map(|()| Port::reserve().unwrap());
+        let [sequencer, room] = ports.each_ref().map(|port| Proxy::to(port.address()).unwrap().address().to_string());
+        let options = ClientOptions::default();
+        assert!(matches!(ask(&sequencer, &room, &options), Unclear(why) if why.starts_with("is not running")));
+        let mut member = ServerOptions::new(StorageKind::Memory);
+        member.peers.listen = ports[1].address();
+        let _room = WaitingRoom::open(&member, Content::Nothing).unwrap();
+        assert_eq!(ask(&sequencer, &room, &options), Empty);
+    }
 
     #[test]
     fn cluster_is_created_only_if_all_others_say_they_are_empty() {
