@@ -41,7 +41,7 @@ const CRATES: [(&str, &str); 30] = [
 ];
 
 /// The only files with unsafe code. Each entry says why safe code is not enough.
-const UNSAFE: [&str; 15] = [
+const UNSAFE: [&str; 16] = [
     // An option of the allocator has to be set before `main`.
     "cli/database/src/allocator.rs",
     // A function of glibc that no crate wraps, in the static binary only.
@@ -58,6 +58,8 @@ const UNSAFE: [&str; 15] = [
     "core/src/ring.rs",
     // An allocator that counts.
     "core/tests/allocations.rs",
+    // A signal that stops one thread outside the allocator.
+    "core/tests/stopped_thread.rs",
     // Requests to the kernel name memory by its address.
     "perf/src/baseline/sync_write/ring.rs",
     // An allocator that counts.
