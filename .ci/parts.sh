@@ -309,8 +309,8 @@ features() {
 lint() {
     local clippy=(cargo clippy --workspace --features seriatim-benches/tables --quiet)
     "${clippy[@]}" --all-targets -- -D warnings
-    # `--all-targets` leaves out the targets that a plain `cargo test` does not run.
-    "${clippy[@]}" --test external --test thorough -- -D warnings
+    # `--all-targets` leaves out the targets that a plain `cargo test` or `cargo bench` does not run.
+    "${clippy[@]}" --test external --test thorough --bench instructions -- -D warnings
 }
 
 format() {

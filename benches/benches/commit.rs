@@ -1,10 +1,10 @@
-//! Cost of deciding a commit, by the number of change IDs.
+//! Cost of deciding a commit, singly and in bulk, by the number of change IDs.
 
 use std::hint::black_box;
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use seriatim_benches::{Harness, TURN, change_sets, in_turns};
-use seriatim_core::Decision;
+use seriatim_core::{Decision, WritePointer};
 
 fn commit(c: &mut Criterion) {
     let mut group = c.benchmark_group("commit");
@@ -35,5 +35,31 @@ fn commit(c: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, commit);
+/// A server decides the commits of a turn together.
+fn commit_in_bulk(c: &mut Criterion) {
+    let mut group = c.benchmark_group("commit");
+    for ids in [1, 4, 16] {
+        let mut harness = Harness::small();
+        let sets = change_sets(2, 1 << 12, ids);
+        let mut turns = sets.chunks(TURN).cycle();
+        group.throughput(Throughput::Elements(ids as u64));
+        group.bench_function(BenchmarkId::new("in bulk, by ids", ids), |b| {
+            b.iter_custom(|operations| {
+                let begin = |harness: &mut Harness| {
+                    Vec::from_iter((harness.begin_block(TURN as u32).0..).take(TURN).map(WritePointer))
+                };
+                let commit = |harness: &mut Harness, open: Vec<WritePointer>| {
+                    harness.commit_all(&open, turns.next().expect("a cycle has no end"))
+                };
+                in_turns(operations, &mut harness, begin, commit, |harness, committed| {
+                    assert_eq!(committed, TURN);
+                    harness.publish();
+                })
+            })
+        });
+    }
+    group.finish();
+}
+
+criterion_group!(benches, commit, commit_in_bulk);
 criterion_main!(benches);

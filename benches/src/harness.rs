@@ -31,59 +31,21 @@ pub fn options() -> BeginOptions {
     BeginOptions { timeout_ms: Some(3_600_000), ..BeginOptions::default() }
 }
 
-/// A sequencer with its published state, driven by one thread.
-pub struct Harness {
-    /// The decided state.
-    pub sequencer: Arc<Sequencer>,
-    inner: core_harness::Harness,
+/// One thread's access to a sequencer, for beginning and committing.
+pub struct Decider {
+    sequencer: Arc<Sequencer>,
     scratch: Scratch,
 }
 
-impl Harness {
-    /// A sequencer whose conflict index has `index_bytes` bytes and is prefilled with `ids` random IDs.
-    pub fn new(index_bytes: usize, ids: u64) -> Harness {
-        let limits = Limits { conflict_index_bytes: index_bytes, ..Limits::default() };
-        let published = core_harness::started(OUTCOMES_MAX_DEFAULT, NOW, FIRST.0, WINDOW_END.0);
-        let (sequencer, inner) = core_harness::Harness::resume(limits, published, FIRST);
-        let mut harness = Harness { sequencer, inner, scratch: Scratch::new() };
-        for turn in 0..ids / (TURN * FILL_IDS) as u64 {
-            for changes in change_sets(turn, TURN, FILL_IDS) {
-                let tx = harness.begin();
-                let _ = harness.commit(tx, &changes);
-            }
-            harness.publish();
-        }
-        harness
-    }
-
-    /// With an index that fits the processor's caches, half full.
-    pub fn small() -> Harness {
-        Harness::new(1 << 20, 32 << 10)
-    }
-
-    /// Begins one transaction.
-    pub fn begin(&self) -> WritePointer {
-        self.begin_block(1)
+impl Decider {
+    /// Access for the calling thread.
+    pub fn new(sequencer: Arc<Sequencer>) -> Decider {
+        Decider { sequencer, scratch: Scratch::new() }
     }
 
     /// Begins a block of `count` transactions and returns the first pointer.
     pub fn begin_block(&self, count: u32) -> WritePointer {
         self.sequencer.begin(NOW, &options(), count, 0).expect("no limit is reached").first
-    }
-
-    /// Begins `count` transactions singly. They must fit the event ring.
-    pub fn begin_all(&self, count: usize) -> Vec<WritePointer> {
-        (0..count).map(|_| self.begin()).collect()
-    }
-
-    /// Begins any number of transactions and publishes the begins.
-    pub fn hold(&mut self, count: usize) -> Vec<WritePointer> {
-        let mut held = Vec::with_capacity(count);
-        while held.len() < count {
-            held.extend(self.begin_all((count - held.len()).min(1024)));
-            self.publish();
-        }
-        held
     }
 
     /// Commits a transaction.
@@ -106,10 +68,80 @@ impl Harness {
         self.scratch.commits = list;
         committed
     }
+}
+
+/// A sequencer with its published state, driven by one thread.
+pub struct Harness {
+    /// The decided state.
+    pub sequencer: Arc<Sequencer>,
+    inner: core_harness::Harness,
+    decider: Decider,
+}
+
+impl Harness {
+    /// A sequencer whose conflict index has `index_bytes` bytes and is prefilled with `ids` random IDs.
+    pub fn new(index_bytes: usize, ids: u64) -> Harness {
+        Harness::with_limits(Limits { conflict_index_bytes: index_bytes, ..Limits::default() }, ids)
+    }
+
+    /// A sequencer with these limits, whose conflict index is prefilled with `ids` random IDs.
+    pub fn with_limits(limits: Limits, ids: u64) -> Harness {
+        let published = core_harness::started(OUTCOMES_MAX_DEFAULT, NOW, FIRST.0, WINDOW_END.0);
+        let (sequencer, inner) = core_harness::Harness::resume(limits, published, FIRST);
+        let mut harness = Harness { decider: Decider::new(sequencer.clone()), sequencer, inner };
+        for turn in 0..ids / (TURN * FILL_IDS) as u64 {
+            for changes in change_sets(turn, TURN, FILL_IDS) {
+                let tx = harness.begin();
+                let _ = harness.commit(tx, &changes);
+            }
+            harness.publish();
+        }
+        harness
+    }
+
+    /// With an index that fits the processor's caches, half full.
+    pub fn small() -> Harness {
+        Harness::new(1 << 20, 32 << 10)
+    }
+
+    /// Begins one transaction.
+    pub fn begin(&self) -> WritePointer {
+        self.begin_block(1)
+    }
+
+    /// Begins a block of `count` transactions and returns the first pointer.
+    pub fn begin_block(&self, count: u32) -> WritePointer {
+        self.decider.begin_block(count)
+    }
+
+    /// Begins `count` transactions singly. They must fit the event ring.
+    pub fn begin_all(&self, count: usize) -> Vec<WritePointer> {
+        (0..count).map(|_| self.begin()).collect()
+    }
+
+    /// Begins any number of transactions and publishes the begins.
+    pub fn hold(&mut self, count: usize) -> Vec<WritePointer> {
+        let mut held = Vec::with_capacity(count);
+        while held.len() < count {
+            held.extend(self.begin_all((count - held.len()).min(1024)));
+            self.publish();
+        }
+        held
+    }
+
+    /// Commits a transaction.
+    pub fn commit(&mut self, tx: WritePointer, changes: &ChangeSet) -> Decision {
+        self.decider.commit(tx, changes)
+    }
+
+    /// See [`Decider::commit_all`].
+    pub fn commit_all(&mut self, open: &[WritePointer], sets: &[ChangeSet]) -> usize {
+        self.decider.commit_all(open, sets)
+    }
 
     /// Checks whether a transaction could commit.
     pub fn check(&mut self, tx: WritePointer, changes: &ChangeSet) -> Advice {
-        self.sequencer.can_commit(NOW, tx, changes, &mut self.scratch)
+        self.sequencer.can_commit(NOW, tx, changes, &mut self.decider.scratch)
     }
 
     /// Aborts the transactions and publishes the aborts.

@@ -8,7 +8,7 @@ mod core_harness;
 mod harness;
 
 pub use core_harness::NOW;
-pub use harness::{Harness, TURN, change_sets, in_turns, options};
+pub use harness::{Decider, Harness, TURN, change_sets, in_turns, options};
 
 /// Former name of [`Harness`].
 #[deprecated(note = "renamed to `Harness`")]
