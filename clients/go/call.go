@@ -38,7 +38,7 @@ func (c *Client) ask(ctx context.Context, op opcode, body []byte) (decoder, erro
 
 func (c *call) ask(op opcode, body []byte) (decoder, error) {
 	for {
-		req, err := c.attempt(question{op: op, body: body})
+		req, err := c.attempt(&question{op: op, body: body})
 		if err == nil {
 			return decoder{rest: req.reply}, nil
 		}
@@ -49,8 +49,7 @@ func (c *call) ask(op opcode, body []byte) (decoder, error) {
 }
 
 // withSnapshot returns a begin or a snapshot request that has succeeded.
-func (c *call) withSnapshot(op opcode, options beginOptions) (*request, error) {
-	q := question{op: op, options: options}
+func (c *call) withSnapshot(q *question) (ticket, error) {
 	for {
 		req, err := c.attempt(q)
 		if err == nil {
@@ -59,18 +58,18 @@ func (c *call) withSnapshot(op opcode, options beginOptions) (*request, error) {
 		q.alone = true // A limit that refuses several may still admit one.
 		if err != errMismatch {
 			if err = c.retry(err); err != nil {
-				return nil, err
+				return ticket{}, err
 			}
 			continue
 		}
 		// A later snapshot would not be this transaction's.
-		if op == opBegin {
-			if _, err = c.end(opAbort, req.pointer, newLifetime(req)); err != nil {
-				return nil, err
+		if q.op == opBegin {
+			if _, err = c.end(opAbort, req.pointer(), req.origin.life); err != nil {
+				return ticket{}, err
 			}
 		}
 		if q.noBase {
-			return nil, errorf(ErrProtocol, "a full snapshot does not match its digest")
+			return ticket{}, errorf(ErrProtocol, "a full snapshot does not match its digest")
 		}
 		q.noBase = true
 	}
@@ -85,29 +84,34 @@ func (c *call) end(op opcode, pointer uint64, life lifetime) (decoder, error) {
 	return d, err
 }
 
-// attempt sends a request once, and waits for it. The request is nil if it reached no connection.
-func (c *call) attempt(q question) (*request, error) {
+// attempt sends a request once, and waits for it. The ticket is zero if the request reached no connection, or was withdrawn.
+func (c *call) attempt(q *question) (ticket, error) {
 	c.advice = advice{}
 	if c.ctx.Err() != nil || time.Until(c.deadline) <= 0 {
-		return nil, c.stopped()
+		return ticket{}, c.stopped()
 	}
 	conn, search := c.client.connection()
 	if search != nil {
 		if err := c.await(search); err != nil {
-			return nil, err
+			return ticket{}, err
 		}
 		conn = search.conn
 	}
 	c.conn = conn
-	req := &request{question: q, deadline: c.deadline, awaited: true, done: make(chan struct{})}
-	if err := conn.submit(req); err != nil {
-		return nil, err
+	t, err := conn.submitCall(q, c.deadline)
+	if err != nil {
+		return ticket{}, err
 	}
-	if !c.client.wait(c.ctx, req.done, c.deadline) && req.abandon() {
-		return req, c.stopped()
+	if !t.await(c.ctx, c.deadline) {
+		switch t.giveUp() {
+		case seatWithdrawn:
+			return ticket{}, c.stopped()
+		case seatAbandoned:
+			return t, c.stopped()
+		}
 	}
 	conn.waking.Add(-1)
-	return req, req.err
+	return t, t.err
 }
 
 func (c *call) await(s *search) error {

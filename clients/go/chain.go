@@ -24,8 +24,8 @@ type Chain struct {
 
 	mu     sync.Mutex
 	closed bool
-	spare  *request // the begin that was sent with the last commit
-	after  uint64   // the number of the chain's latest commit
+	spare  ticket // the begin that was sent with the last commit
+	after  uint64 // the number of the chain's latest commit
 }
 
 // NewChain returns a chain whose transactions have these options. [Long], [Detached] and [Queue] are not allowed.
@@ -42,23 +42,23 @@ func (c *Client) NewChain(options ...TxOption) (*Chain, error) {
 
 // Begin is [Client.Begin] for the chain's next transaction.
 func (ch *Chain) Begin(ctx context.Context) (*Tx, error) {
-	return ch.begin(ctx, ch.options.beginOptions)
+	return ch.begin(ctx, &ch.options.beginOptions)
 }
 
 // Run is [Client.Run] for the chain's next transaction.
 func (ch *Chain) Run(ctx context.Context, fn func(tx *Tx) error) error {
-	return ch.client.run(ctx, ch.begin, fn, ch.options)
+	return ch.client.run(ctx, ch, fn, &ch.options)
 }
 
 // Close aborts the transaction that the last commit began. If the context ends first, the client does so in the background.
 func (ch *Chain) Close(ctx context.Context) {
 	if spare, _, _ := ch.take(true); arrived(ctx, spare) {
 		call := ch.client.newCall(ctx)
-		call.end(opAbort, spare.pointer, newLifetime(spare)) // An error would look like that of the last commit.
+		call.end(opAbort, spare.pointer(), spare.origin.life) // An error would look like that of the last commit.
 	}
 }
 
-func (ch *Chain) begin(ctx context.Context, options beginOptions) (tx *Tx, err error) {
+func (ch *Chain) begin(ctx context.Context, options *beginOptions) (tx *Tx, err error) {
 	spare, after, closed := ch.take(false)
 	if closed {
 		return nil, errorf(ErrClosed, "the chain takes no more transactions")
@@ -85,34 +85,27 @@ func (ch *Chain) begin(ctx context.Context, options beginOptions) (tx *Tx, err e
 	return tx, nil
 }
 
-func (ch *Chain) take(closing bool) (spare *request, after uint64, closed bool) {
+func (ch *Chain) take(closing bool) (spare ticket, after uint64, closed bool) {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
-	spare, ch.spare, ch.closed = ch.spare, nil, ch.closed || closing
+	spare, ch.spare, ch.closed = ch.spare, ticket{}, ch.closed || closing
 	return spare, ch.after, ch.closed
 }
 
-// newSpare returns the begin to send with a commit, or nil.
-func (ch *Chain) newSpare() *request {
+func (ch *Chain) isOpen() bool {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
-	if ch.closed {
-		return nil
-	}
-	return &request{question: question{op: opBegin, options: ch.options.beginOptions}, done: make(chan struct{})}
+	return !ch.closed
 }
 
 // offer keeps the spare of a commit that succeeded, and discards any other.
-func (ch *Chain) offer(spare *request, committed bool) {
-	if !spare.wasSent() {
-		return
-	}
+func (ch *Chain) offer(spare ticket, committed bool) {
 	ch.mu.Lock()
 	if committed && !ch.closed {
 		spare, ch.spare = ch.spare, spare
 	}
 	ch.mu.Unlock()
-	if spare != nil && !spare.abandon() {
+	if spare.wasSent() && spare.giveUp() == seatTaken {
 		spare.abortUnused()
 	}
 }
@@ -125,11 +118,12 @@ func (ch *Chain) sawCommit(csn uint64) {
 }
 
 // arrived reports whether the spare has begun. If not, it is given up.
-func arrived(ctx context.Context, spare *request) bool {
-	if spare == nil {
+func arrived(ctx context.Context, spare ticket) bool {
+	if !spare.wasSent() {
 		return false
 	}
-	if spare.stage.Load() != stageFinished && !spare.conn.client.wait(ctx, spare.done, time.Now().Add(spareWait)) && spare.abandon() {
+	isFinished := spare.isFinished.Load() || spare.conn.client.wait(ctx, spare.wakeUp, time.Now().Add(spareWait))
+	if !isFinished && spare.giveUp() != seatTaken {
 		return false
 	}
 	if spare.err != nil {

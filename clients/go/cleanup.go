@@ -84,6 +84,6 @@ func (c *Client) flushCleanups() {
 
 // ping reports whether a ping has ended in time. After its reply, the server has read all earlier requests.
 func (c *conn) ping(until time.Time) bool {
-	ping := &request{question: question{op: opPing}, done: make(chan struct{})}
-	return c.submit(ping) == nil && c.client.wait(c.client.life, ping.done, until)
+	ping := &request{question: question{op: opPing}, wakeUp: make(chan struct{})}
+	return c.submit(ping) == nil && c.client.wait(c.client.life, ping.wakeUp, until)
 }

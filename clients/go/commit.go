@@ -34,11 +34,11 @@ func (tx *Tx) commit(ctx context.Context, parts []Part) error {
 	if tx.recording {
 		q.op, q.body = opRecord, appendParts(q.body, parts)
 	} else if tx.chain != nil && !tx.options.hasQueue { // After a queued transaction, the next probably queues too.
-		q.chained = tx.chain.newSpare()
+		q.chains, q.options = tx.chain.isOpen(), tx.chain.options.beginOptions
 	}
-	err := decision.decide(q)
-	if q.chained != nil {
-		tx.chain.offer(q.chained, err == nil)
+	err := decision.decide(&q)
+	if decision.spare.wasSent() {
+		tx.chain.offer(decision.spare, err == nil)
 	}
 	switch {
 	case err == nil:
@@ -135,14 +135,18 @@ type decision struct {
 	pointer uint64
 	inDoubt bool // an earlier attempt may have been executed
 	csn     uint64
+	spare   ticket // the begin that was sent with the first attempt, if any
 }
 
-func (d *decision) decide(q question) error {
+func (d *decision) decide(q *question) error {
 	for {
 		req, err := d.attempt(q)
-		q.chained = nil // Only the first attempt begins a transaction.
+		if q.chains { // Only the first attempt begins a transaction.
+			d.spare, q.chains = req.spare(), false
+		}
+		q.alone = true // A server that denies several commits may still take one.
 		if err == nil {
-			if err = d.read(q.op, req.reply); !isTransient(err) {
+			if err = d.read(req); !isTransient(err) {
 				return d.conclude(q.op, err)
 			}
 		} else if refusal, ok := err.(*ServerError); !ok {
@@ -161,18 +165,21 @@ func (d *decision) decide(q question) error {
 	}
 }
 
-func (d *decision) read(op opcode, reply []byte) error {
-	body := decoder{rest: reply}
+// read returns the server's answer to an attempt.
+func (d *decision) read(t ticket) error {
+	if t.op == opCommit {
+		outcome := t.outcome()
+		d.csn = outcome.csn
+		return outcome.err
+	}
+	body := decoder{rest: t.reply}
 	err := body.outcome(d.pointer)
-	switch {
-	case op == opCommit && err == nil:
-		d.csn = body.zigzag()
-	case op == opRecord && err == nil:
+	if err == nil {
 		if version := body.u64(); version != d.pointer {
 			body.fail("batch %d has the version %d", d.pointer, version)
 		}
 		body.varint() // The recording client may go on after its lease.
-	case op == opRecord:
+	} else {
 		body.u8()
 	}
 	return body.endWith(err)

@@ -31,9 +31,10 @@ type conn struct {
 	mu       sync.Mutex
 	work     sync.Cond // wakes the writer
 	failure  error
-	queue    []*request
+	queue    sendQueue
 	pending  map[uint64]*request // sent and unanswered, also if abandoned
 	lastID   uint64
+	alarm    alarm
 	watchdog *time.Timer
 	watching bool
 	pingedAt time.Time
@@ -45,41 +46,60 @@ func newConn(client *Client, address string, socket, stream net.Conn) *conn {
 	c.spares.conn = c
 	c.watchdog = time.AfterFunc(time.Hour, c.watch)
 	c.watchdog.Stop()
+	c.alarm.timer = time.AfterFunc(time.Hour, c.ringAlarm)
+	c.alarm.timer.Stop()
 	return c
 }
 
-// submit queues a request. After an error it was not sent.
-func (c *conn) submit(req *request) error {
-	if limit := c.server.bodyBytesMax; uint64(len(req.body)) > uint64(limit) {
-		kind := ErrInvalidArgument
-		if req.op == opCommit || req.op == opRecord {
-			kind = ErrCommitRefused
-		}
-		return errorf(kind, "the request has %d bytes; the limit is %d", len(req.body), limit)
+// submitCall gives a caller a seat in a queued request. After an error nothing was sent.
+func (c *conn) submitCall(q *question, deadline time.Time) (ticket, error) {
+	if err := c.checkSize(q); err != nil {
+		return ticket{}, err
 	}
-	req.conn = c
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.failure != nil {
-		return c.failure
+		return ticket{}, c.failure
 	}
-	c.queue = append(c.queue, req)
-	c.work.Signal()
-	return nil
+	t := c.queue.seat(q, &c.server)
+	if t.seat == 0 {
+		t.conn = c
+		c.work.Signal()
+	}
+	c.alarm.watch(t.request, deadline)
+	return t, nil
 }
 
-// withdraw removes a request that has not been sent, so that a server that does not read cannot make the queue grow.
-func (c *conn) withdraw(req *request) bool {
+// submit queues a request of the client's own, which has no seats and no deadline. After an error it was not sent.
+func (c *conn) submit(req *request) error {
+	if err := c.checkSize(&req.question); err != nil {
+		return err
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	i := slices.Index(c.queue, req)
-	if i >= 0 {
-		c.queue = slices.Delete(c.queue, i, i+1)
-	} else if req.stage.Load() == stageWaiting {
-		// The connection has failed, and is about to finish the request.
-		return req.stage.CompareAndSwap(stageWaiting, stageAbandoned)
+	if c.failure == nil {
+		c.enqueue(req)
 	}
-	return i >= 0
+	return c.failure
+}
+
+// enqueue is for a caller that holds mu.
+func (c *conn) enqueue(req *request) {
+	req.conn = c
+	c.queue.requests = append(c.queue.requests, req)
+	c.work.Signal()
+}
+
+func (c *conn) checkSize(q *question) error {
+	limit := c.server.bodyBytesMax
+	if uint64(len(q.body)) <= uint64(limit) {
+		return nil
+	}
+	kind := ErrInvalidArgument
+	if q.op == opCommit || q.op == opRecord {
+		kind = ErrCommitRefused
+	}
+	return errorf(kind, "the request has %d bytes; the limit is %d", len(q.body), limit)
 }
 
 // fail closes the connection, and ends all its requests.
@@ -96,13 +116,12 @@ func (c *conn) fail(why error) {
 	c.failure, c.why = lost, why
 	c.broken.Store(true)
 	close(c.failed)
-	requests := c.queue
+	requests := c.queue.requests
 	for _, req := range c.pending {
-		for ; req != nil; req = req.shared {
-			requests = append(requests, req)
-		}
+		requests = append(requests, req)
 	}
-	c.queue, c.pending = nil, nil
+	c.queue, c.pending = sendQueue{}, nil
+	c.alarm.timer.Stop()
 	c.watchdog.Stop()
 	c.work.Signal()
 	c.mu.Unlock()
@@ -133,7 +152,7 @@ func (c *conn) readReplies() {
 	}
 }
 
-// deliver finishes the requests that a reply answers. An error ends the connection.
+// deliver finishes the request that a reply answers. An error ends the connection.
 func (c *conn) deliver(reply frame) error {
 	if reply.op == opError {
 		return c.deliverError(reply)
@@ -146,9 +165,15 @@ func (c *conn) deliver(reply frame) error {
 	switch {
 	case req == nil: // late or repeated
 	case reply.op != req.op+opReply:
-		finishAll(req, errorf(ErrProtocol, "op %#x answers a request with op %#x", reply.op, req.op))
+		req.finish(errorf(ErrProtocol, "op %#x answers a request with op %#x", reply.op, req.op))
 	case req.op == opBegin:
-		c.deliverBegin(req, &d)
+		var err error
+		req.firstPointer, req.view, err = c.client.session.readBegin(&d, uint64(req.count), req.before)
+		req.origin = &txOrigin{client: c.client, options: req.options, view: req.view, life: newLifetime(req)}
+		req.finish(err)
+	case req.op == opCommit:
+		req.outcomes = d.commitOutcomes(req)
+		req.finish(nil)
 	case req.op == opSnapshot:
 		var err error
 		req.view, err = c.client.session.readView(&d, req.before)
@@ -158,19 +183,6 @@ func (c *conn) deliver(reply frame) error {
 		req.finish(nil)
 	}
 	return nil
-}
-
-func (c *conn) deliverBegin(head *request, d *decoder) {
-	var count uint64
-	for req := head; req != nil; req = req.shared {
-		count++
-	}
-	pointer, v, err := c.client.session.readBegin(d, count, head.before)
-	for req := head; req != nil; req = req.shared {
-		req.pointer, req.view = pointer, v
-		pointer++
-	}
-	finishAll(head, err)
 }
 
 func (c *conn) deliverError(reply frame) error {
@@ -183,14 +195,10 @@ func (c *conn) deliverError(reply frame) error {
 		c.fail(refusal) // first, so that the caller's next attempt does not find this connection
 		err = refusal
 	}
-	finishAll(req, refusal)
-	return err
-}
-
-func finishAll(req *request, err error) {
-	for ; req != nil; req = req.shared {
-		req.finish(err)
+	if req != nil {
+		req.finish(refusal)
 	}
+	return err
 }
 
 func (c *conn) take(id uint64) *request {
@@ -206,13 +214,11 @@ func (c *conn) hasLooseEnds() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, req := range c.pending {
-		for ; req != nil; req = req.shared {
-			if req.cleanup != nil || req.op == opBegin && req.stage.Load() == stageAbandoned {
-				return true
-			}
+		if req.cleanup != nil || req.op == opBegin && req.callers < int(req.count) {
+			return true
 		}
 	}
-	return slices.ContainsFunc(c.queue, func(req *request) bool { return req.cleanup != nil })
+	return slices.ContainsFunc(c.queue.requests, func(req *request) bool { return req.cleanup != nil })
 }
 
 // watch runs on the watchdog's timer, which is set only while requests are pending.
@@ -253,8 +259,8 @@ func (c *conn) checkTimeouts(now time.Time) error {
 			if pinged {
 				return silence("the server stopped responding")
 			}
-			c.queue, c.pingedAt, silent = append(c.queue, &request{question: question{op: opPing}}), now, 0
-			c.work.Signal()
+			c.pingedAt, silent = now, 0
+			c.enqueue(&request{question: question{op: opPing}})
 		}
 		next = min(next, limit-silent)
 	}

@@ -8,17 +8,22 @@ import (
 	"time"
 )
 
+// lengths returns the number of callers in the queue, and that of the pending requests.
 func (c *conn) lengths() (queue, pending int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return len(c.queue), len(c.pending)
+	for _, req := range c.queue.requests {
+		queue += req.callers
+	}
+	return queue, len(c.pending)
 }
 
 // blockWriter makes the server stop reading, and sends more than the sockets hold. It returns the way back.
 func blockWriter(t *testing.T, f *fake, client *Client) (unblock func()) {
+	_, before := client.conn.Load().lengths()
 	f.deaf.Lock()
 	large := inBackground(func() error { return errOf(client.ask(ctx, opStatus, make([]byte, bodyBytesMax))) })
-	eventually(t, "the large request", func() bool { _, pending := client.conn.Load().lengths(); return pending == 1 })
+	eventually(t, "the large request", func() bool { _, pending := client.conn.Load().lengths(); return pending == before+1 })
 	return func() {
 		f.deaf.Unlock()
 		f.next(opStatus).reply()

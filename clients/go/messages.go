@@ -168,6 +168,27 @@ func (d *decoder) outcome(pointer uint64) error {
 	return d.err
 }
 
+// commitOutcomes reads the reply to a commit. A reply that is malformed anywhere is trusted for none of its items.
+func (d *decoder) commitOutcomes(req *request) []commitOutcome {
+	outcomes := make([]commitOutcome, req.count)
+	var csn uint64
+	for i := range req.seats {
+		if seat := &req.seats[i]; seat.place != notSent {
+			outcome := &outcomes[seat.place]
+			if outcome.err = d.outcome(le.Uint64(req.item(i))); outcome.err == nil {
+				csn += d.zigzag()
+				outcome.csn = csn
+			}
+		}
+	}
+	if err := d.end(); err != nil {
+		for i := range outcomes {
+			outcomes[i] = commitOutcome{err: err}
+		}
+	}
+	return outcomes
+}
+
 // storeResult reads the result of a store request. After nil, the payload of success follows.
 func (d *decoder) storeResult() error {
 	switch tag := d.u8(); tag {

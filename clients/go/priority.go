@@ -40,17 +40,14 @@ type contender struct {
 	lost     []uint64 // the IDs of all its conflicts, which are reserved first in case the change set is too large
 }
 
-// begin asks again for as long as the server says that the attempt is still queued.
-func (c *contender) begin(ctx context.Context, begin func(context.Context, beginOptions) (*Tx, error), o beginOptions) (*Tx, error) {
-	if !o.hasQueue {
-		return begin(ctx, o)
-	}
+// begin starts a queued attempt, and asks again for as long as the server says that it is still queued.
+func (c *contender) begin(ctx context.Context, client *Client, chain *Chain, o beginOptions) (*Tx, error) {
 	if c.next == nil {
 		c.next = &priority{since: time.Now()}
 	}
 	var toldAt time.Time
 	for o.priority = c.next; ; toldAt = time.Now() {
-		tx, err := begin(ctx, o)
+		tx, err := client.beginIn(ctx, chain, &o)
 		if refusal, ok := err.(*ServerError); ok && refusal.Code == codeStillQueued {
 			continue
 		}

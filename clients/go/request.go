@@ -1,88 +1,171 @@
 package seriatim
 
 import (
+	"math"
 	"sync/atomic"
 	"time"
 )
 
-// The stages of a request. Its caller and its connection race for the step after sent, and the loser cleans up.
-const (
-	stageWaiting   = iota // in the queue of a connection
-	stageSent             // from here on, the server may execute it
-	stageFinished         // its results are set
-	stageAbandoned        // its caller has left
-)
-
-// A request is one attempt on one connection.
+// A request is one frame on one connection. Begins or commits that wait for the writer at the same time share a request, and with
+// it the buffer, the entry among the pending requests and the wake-up. Each caller has a seat in it.
+//
+// Who writes what:
+//   - Callers add seats and items under conn.mu, until the writer takes the request or the alarm rings for it.
+//   - The writer numbers the seats and sets sentAt and before, under conn.mu.
+//   - One goroutine takes the request out of the connection's queue or pending map, and is then the only one that writes the
+//     results. It sets isFinished under conn.mu.
+//   - A caller gives up its seat under conn.mu, and only before isFinished. So exactly one side cleans up after a seat: the
+//     caller if it has stayed, and otherwise finish.
+//
+// Once isFinished is set, nothing changes, and callers read without a lock.
 type request struct {
-	question
+	question // The body holds the items of all seats, in order.
 	conn     *conn
-	deadline time.Time
-	awaited  bool // by a call
-	stage    atomic.Int32
-	done     chan struct{} // closed when it is finished; nil if nobody waits
-	finished func()        // called before that, if it is not nil
+	seats    []seat   // none if no caller waits for it
+	callers  int      // the seats that have not been given up
+	spares   *request // the chained begin that follows these commits; its seats correspond to theirs
+
+	deadline   time.Time     // the earliest of its callers, or zero if the alarm does not watch it
+	wakeUp     chan struct{} // closed when it is finished, or earlier by the alarm; nil if nobody waits
+	lateWakeUp chan struct{} // made before the alarm closes wakeUp, and then closed when it is finished
+	onFinish   func()        // called before the wake-up, if it is not nil
+	isFinished atomic.Bool
 
 	// Set by the writer.
+	count  uint32 // of the seats that were sent
 	sentAt time.Time
 	before knowledge
-	shared *request // the next begin of the same frame
 
 	// The results.
-	err     error
-	reply   []byte
-	pointer uint64 // of a begin
-	view    *view  // of a begin or a snapshot
+	err          error
+	reply        []byte
+	firstPointer uint64          // of a begin
+	origin       *txOrigin       // of a begin
+	view         *view           // of a begin or a snapshot
+	outcomes     []commitOutcome // of a commit, by place
 
-	short [16]byte // holds a short reply
+	firstSeat [1]seat  // saves a lone caller one allocation
+	short     [16]byte // holds a short reply
 }
 
 // A question is the part of a request that a call repeats.
 type question struct {
 	op      opcode
-	body    []byte       // of all but begins and snapshots, which the writer encodes with the newest base
-	options beginOptions // of a begin
-	alone   bool         // a begin that shares no frame
+	alone   bool // a begin or a commit that shares no frame
 	noBase  bool
-	begins  bool     // a transaction at a table server
-	chained *request // a begin to send right after this commit
-	cleanup *cleanup // the job that it does, if nobody waits for it
+	begins  bool         // a transaction at a table server
+	chains  bool         // a commit with a begin right after it
+	body    []byte       // of all but begins and snapshots, which the writer encodes with the newest base
+	options beginOptions // of a begin, or of the one that a commit chains
+	cleanup *cleanup     // the job that it does, if nobody waits for it
 }
 
-// wasSent reports whether the server may have executed a request that is finished or abandoned.
-func (r *request) wasSent() bool { return r != nil && !r.sentAt.IsZero() }
+// A seat is one caller's part of a request.
+type seat struct {
+	itemEnd uint32    // in the request's body; the item starts where that of the previous seat ends
+	place   uint32    // among the seats that were sent, and so in the reply; or notSent
+	state   seatState // the only field that changes after the request was sent, so the reader does not look at it
+}
 
-// finish publishes the results.
+const notSent = math.MaxUint32
+
+type seatState uint8
+
+const (
+	seatTaken     seatState = iota
+	seatWithdrawn           // given up before the request was sent, so the frame omits it
+	seatAbandoned           // given up after that, so the server may execute it
+)
+
+// A commitOutcome is the server's answer to one item of a commit.
+type commitOutcome struct {
+	csn uint64
+	err error
+}
+
+// item returns the part of the body that belongs to a seat.
+func (r *request) item(seat int) []byte {
+	var start uint32
+	if seat > 0 {
+		start = r.seats[seat-1].itemEnd
+	}
+	return r.body[start:r.seats[seat].itemEnd]
+}
+
+// finish publishes the results, and aborts the transactions that were begun for callers who have left.
 func (r *request) finish(err error) {
 	r.err = err
 	if r.cleanup != nil && mayPass(err) && !r.cleanup.life.expired() {
 		r.conn.client.postpone(*r.cleanup)
 	}
-	if r.stage.Swap(stageFinished) == stageAbandoned {
-		r.abortUnused()
-		return
+	r.conn.mu.Lock()
+	r.isFinished.Store(true)
+	r.conn.mu.Unlock()
+	for i := range r.seats {
+		if r.seats[i].state == seatAbandoned {
+			ticket{r, i}.abortUnused()
+		}
 	}
-	if r.finished != nil {
-		r.finished()
+	if r.onFinish != nil {
+		r.onFinish()
 	}
-	if r.awaited {
-		r.conn.waking.Add(1)
+	if !r.deadline.IsZero() { // Its callers are in call.attempt.
+		r.conn.waking.Add(int64(r.callers))
 	}
-	if r.done != nil {
-		close(r.done)
+	if r.lateWakeUp != nil {
+		close(r.lateWakeUp)
+	} else if r.wakeUp != nil {
+		close(r.wakeUp)
 	}
+}
+
+// A ticket names one seat of a request. The zero ticket stands for an attempt that was not sent.
+type ticket struct {
+	*request
+	seat int
+}
+
+// wasSent reports whether the server may have executed the attempt. The ticket is one that call.attempt has returned.
+func (t ticket) wasSent() bool { return t.request != nil && !t.sentAt.IsZero() }
+
+// pointer returns the caller's transaction, after a begin has finished.
+func (t ticket) pointer() uint64 { return t.firstPointer + uint64(t.seats[t.seat].place) }
+
+// outcome returns the caller's answer, after a commit has finished without an error.
+func (t ticket) outcome() commitOutcome { return t.outcomes[t.seats[t.seat].place] }
+
+// spare returns the caller's seat in the begin that was sent with its commit, or the zero ticket.
+func (t ticket) spare() ticket {
+	if !t.wasSent() || t.spares == nil {
+		return ticket{}
+	}
+	return ticket{t.spares, t.seat}
 }
 
 // abortUnused aborts the transaction of a finished begin, which would otherwise expire and stay invalid.
-func (r *request) abortUnused() {
-	if r.op == opBegin && (r.err == nil || r.err == errMismatch) {
-		r.conn.client.cleanUp(cleanup{ending{opAbort, r.pointer}, newLifetime(r)})
-	} else if r.begins && r.err == nil {
-		r.conn.abortTableTx(begunBy(r))
+func (t ticket) abortUnused() {
+	if t.op == opBegin && (t.err == nil || t.err == errMismatch) {
+		t.conn.client.cleanUp(cleanup{ending{opAbort, t.pointer()}, t.origin.life})
+	} else if t.begins && t.err == nil {
+		t.conn.abortTableTx(begunBy(t.request))
 	}
 }
 
-// abandon gives the request up. It returns false if it has finished, and then the results are the caller's.
-func (r *request) abandon() bool {
-	return r.conn.withdraw(r) || r.stage.CompareAndSwap(stageSent, stageAbandoned)
+// giveUp leaves the request to its other callers, and returns the new state of the seat. That is still seatTaken if the request
+// has finished, and then the results are the caller's.
+func (t ticket) giveUp() seatState {
+	t.conn.mu.Lock()
+	defer t.conn.mu.Unlock()
+	if t.isFinished.Load() {
+		return seatTaken
+	}
+	t.callers--
+	if !t.sentAt.IsZero() {
+		t.seats[t.seat].state = seatAbandoned
+		return seatAbandoned
+	}
+	if t.seats[t.seat].state = seatWithdrawn; t.callers == 0 {
+		t.conn.queue.remove(t.request) // A server that does not read must not make the queue grow.
+	}
+	return seatWithdrawn
 }

@@ -23,10 +23,11 @@ func (c *Client) Run(ctx context.Context, fn func(tx *Tx) error, options ...TxOp
 	if err != nil {
 		return err
 	}
-	return c.run(ctx, c.begin, fn, o)
+	return c.run(ctx, nil, fn, &o)
 }
 
-func (c *Client) run(ctx context.Context, begin func(context.Context, beginOptions) (*Tx, error), fn func(*Tx) error, o txOptions) error {
+// run takes its transactions from the chain, unless that is nil.
+func (c *Client) run(ctx context.Context, chain *Chain, fn func(*Tx) error, o *txOptions) error {
 	if fn == nil {
 		return errorf(ErrInvalidArgument, "the function is nil")
 	}
@@ -39,7 +40,13 @@ func (c *Client) run(ctx context.Context, begin func(context.Context, beginOptio
 	var pauses backoff
 	var place contender
 	for attempt := 0; ; attempt++ {
-		tx, err := place.begin(ctx, begin, next)
+		var tx *Tx
+		var err error
+		if next.hasQueue {
+			tx, err = place.begin(ctx, c, chain, next)
+		} else {
+			tx, err = c.beginIn(ctx, chain, &next)
+		}
 		if err == nil {
 			err = tx.runOnce(ctx, fn)
 		}
@@ -66,6 +73,13 @@ func (c *Client) run(ctx context.Context, begin func(context.Context, beginOptio
 			next.hasQueue, next.queue = hasLost, lost
 		}
 	}
+}
+
+func (c *Client) beginIn(ctx context.Context, chain *Chain, options *beginOptions) (*Tx, error) {
+	if chain != nil {
+		return chain.begin(ctx, options)
+	}
+	return c.begin(ctx, options)
 }
 
 // lostKey returns the change ID of the conflict that ended tx, if there was one and the server has queues.

@@ -17,7 +17,7 @@ type Snapshot struct {
 // Snapshot returns a current snapshot, for reads outside a transaction. It expires after 60 s with the server's default settings.
 func (c *Client) Snapshot(ctx context.Context) (*Snapshot, error) {
 	call, start := c.newCall(ctx), time.Now()
-	req, err := call.withSnapshot(opSnapshot, beginOptions{})
+	req, err := call.withSnapshot(&question{op: opSnapshot})
 	if err != nil {
 		return nil, err
 	}

@@ -247,7 +247,7 @@ func (f *Follower) ask(call *call, at *place, action byte, fields func() []byte,
 	}
 	for {
 		body := append(append(appendText(appendText([]byte{action}, f.holder), at.cursor), f.filter...), fields()...)
-		req, err := call.attempt(question{op: op, body: body, begins: action == followFirstCopy || action == followConsume})
+		req, err := call.attempt(&question{op: op, body: body, begins: action == followFirstCopy || action == followConsume})
 		if err == nil {
 			d, next := decoder{rest: req.reply}, *at
 			if cursor := d.text(); cursor != "" {

@@ -67,8 +67,8 @@ func (p *sparePool) take(options tableBegin) (pointer uint64, wantsNext bool) {
 // begin asks for a spare, without waiting. The request is never repeated.
 func (p *sparePool) begin(options tableBegin) {
 	body := append(options.append(appendU64(make([]byte, 0, 16+len(options.label)), 0)), actionWrite)
-	req := &request{question: question{op: opTransaction, body: body}, done: make(chan struct{})}
-	req.finished = func() { p.arrived(req, options) }
+	req := &request{question: question{op: opTransaction, body: body}, wakeUp: make(chan struct{})}
+	req.onFinish = func() { p.arrived(req, options) }
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.closed && len(p.ready)+len(p.begins) < sparesMax && p.conn.submit(req) == nil {
@@ -141,7 +141,7 @@ func (p *sparePool) close() {
 	}
 	client, until := p.conn.client, time.Now().Add(closeWait)
 	for _, req := range begins {
-		client.wait(client.life, req.done, until)
+		client.wait(client.life, req.wakeUp, until)
 	}
 	p.expire()
 	p.conn.ping(until)

@@ -152,7 +152,7 @@ func (c *call) tableResult(d *decoder, pointer uint64) (err error) {
 // askTables repeats a request until it has a result or has failed. inDoubt says whether one that failed may have had its effect.
 func (c *call) askTables(q question, pointer uint64) (d decoder, inDoubt bool, err error) {
 	for {
-		req, err := c.attempt(q)
+		req, err := c.attempt(&q)
 		if refusal, ok := err.(*ServerError); req.wasSent() && !(ok && refusal.hadNoEffect()) {
 			inDoubt = true
 		}

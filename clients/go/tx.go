@@ -33,12 +33,11 @@ var (
 //
 // Several goroutines may declare keys and check versions at once. Of the methods that take a context, call one at a time.
 type Tx struct {
-	client  *Client
+	// With many goroutines, most of the garbage collector's work follows from the size of this struct. So the transactions of
+	// one frame share their origin, and the small fields stand together.
+	*txOrigin
 	chain   *Chain
-	options beginOptions
 	pointer uint64
-	view    *view
-	life    lifetime
 	run     context.Context // of the Run that will end it, or nil
 
 	busy             sync.Mutex // held by the methods that take a context
@@ -46,20 +45,20 @@ type Tx struct {
 
 	mu           sync.Mutex // never held while waiting, or while a participant runs
 	phase        phase
+	pointerRead  bool
+	writing      bool  // the pointer was read, and no commit has declared the writes complete
+	inFlight     bool  // a write may still arrive, whatever the rollbacks report
+	shared       bool  // several goroutines have enlisted or read the pointer since the last attempt to commit
+	counted      bool  // in the client's openTxs
+	hidden       bool  // a caller got neverVisible, and so has removed no write under it
+	handedOut    bool  // a caller got the pointer to write under
+	flushing     bool  // a participant is in its Flush
+	lapsed       bool  // it failed because its pointer had to be withheld
+	recording    bool  // its last attempt to commit was a record; written under busy too
 	why          error // in doubt or failed: the error to repeat
 	csn          uint64
-	pointerRead  bool
-	writing      bool     // the pointer was read, and no commit has declared the writes complete
-	inFlight     bool     // a write may still arrive, whatever the rollbacks report
-	shared       bool     // several goroutines have enlisted or read the pointer since the last attempt to commit
-	caller       uint64   // the last of them
-	counted      bool     // in the client's openTxs
-	hidden       bool     // a caller got neverVisible, and so has removed no write under it
-	handedOut    bool     // a caller got the pointer to write under
-	flushing     bool     // a participant is in its Flush
-	lapsed       bool     // it failed because its pointer had to be withheld
+	caller       uint64   // the last goroutine that has enlisted or read the pointer
 	teller       uint64   // the goroutine that is telling its participants the outcome, or 0
-	recording    bool     // its last attempt to commit was a record; written under busy too
 	stale        error    // see checkReads
 	recordErr    error    // of the last Record
 	checkpoints  []uint64 // ascending
@@ -68,26 +67,34 @@ type Tx struct {
 	participants []Participant
 }
 
+// A txOrigin is what the transactions of one begin have in common. It never changes.
+type txOrigin struct {
+	client  *Client
+	options beginOptions
+	view    *view
+	life    lifetime
+}
+
 // Begin starts a transaction. The context governs only this call.
 func (c *Client) Begin(ctx context.Context, options ...TxOption) (*Tx, error) {
 	o, err := newTxOptions(options)
 	if err != nil {
 		return nil, err
 	}
-	return c.begin(ctx, o.beginOptions)
+	return c.begin(ctx, &o.beginOptions)
 }
 
-func (c *Client) begin(ctx context.Context, options beginOptions) (*Tx, error) {
+func (c *Client) begin(ctx context.Context, options *beginOptions) (*Tx, error) {
 	call := c.newCall(ctx)
-	req, err := call.withSnapshot(opBegin, options)
+	req, err := call.withSnapshot(&question{op: opBegin, options: *options})
 	if err != nil {
 		return nil, err
 	}
 	return c.newTx(req), nil
 }
 
-func (c *Client) newTx(begun *request) *Tx {
-	tx := &Tx{client: c, options: begun.options, pointer: begun.pointer, view: begun.view, life: newLifetime(begun)}
+func (c *Client) newTx(begun ticket) *Tx {
+	tx := &Tx{txOrigin: begun.origin, pointer: begun.pointer()}
 	tx.changes.all = tx.firstChange[:0]
 	if tx.counted = !tx.options.detached && !tx.options.long; tx.counted {
 		c.openTxs.add(&tx.life)
@@ -348,7 +355,7 @@ func (tx *Tx) checkpoint(ctx context.Context) error {
 		before.pointer = tx.latestPointer() // The pointer may date from the earlier call.
 	}
 	for {
-		req, err := call.attempt(q)
+		req, err := call.attempt(&q)
 		if err != nil {
 			tx.checkpointUnsure = tx.checkpointUnsure || req.wasSent()
 		} else if err = tx.readCheckpoint(decoder{rest: req.reply}, before); err == nil {

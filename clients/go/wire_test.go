@@ -83,10 +83,8 @@ func TestRepliesMatchTheProtocol(t *testing.T) {
 	equal(t, []uint64{v.number, v.csn, v.readPointer}, []uint64{42, 1, base.readPointer})
 	equal(t, v.inProgress, pointerSet{v.inProgress.root, mix(base.readPointer - 4*256 + 0xa1)})
 
-	commit := decision{pointer: examplePointer}
-	check(t, commit.read(opCommit, exampleReply("commit reply, committed").rest))
-	equal(t, commit.csn, 1234568)
-	equal[error](t, commit.read(opCommit, exampleReply("commit reply, conflict").rest), &ConflictError{ChangeID: ChangeID("a"), CSN: 9})
+	equal(t, exampleOutcome(exampleReply("commit reply, committed").rest), commitOutcome{csn: 1234568})
+	equal[error](t, exampleOutcome(exampleReply("commit reply, conflict").rest).err, &ConflictError{ChangeID: ChangeID("a"), CSN: 9})
 	equal(t, must(decodeServerError(exampleReply("error").rest)), &ServerError{Code: 2, Asked: 14, Message: "op 14 is not known"})
 }
 
@@ -146,11 +144,17 @@ func TestAClaimedLengthAllocatesLittle(t *testing.T) {
 	equal(t, cap(frames.body) <= bufferBytes, true)
 }
 
+// exampleOutcome reads the reply to a commit of the examples' transaction.
+func exampleOutcome(reply []byte) commitOutcome {
+	commit := &request{question: question{body: appendU64(nil, examplePointer)}, seats: []seat{{itemEnd: 8}}, count: 1}
+	return (&decoder{rest: reply}).commitOutcomes(commit)[0]
+}
+
 func TestTruncatedRepliesAreMalformed(t *testing.T) {
 	for name, read := range map[string]func([]byte) error{
 		"hello reply":            func(b []byte) error { return errOf(decodeWelcome(b)) },
 		"error":                  func(b []byte) error { return errOf(decodeServerError(b)) },
-		"commit reply, conflict": func(b []byte) error { return (&decision{pointer: examplePointer}).read(opCommit, b) },
+		"commit reply, conflict": func(b []byte) error { return exampleOutcome(b).err },
 		"begin reply, difference": func(b []byte) error {
 			_, _, err := new(session).readBegin(&decoder{rest: b}, 1, knowledge{base: &view{number: 41, readPointer: 1 << 40}})
 			return err
@@ -175,11 +179,10 @@ func FuzzReplies(f *testing.F) {
 		_, _, begin := new(session).readBegin(&decoder{rest: body}, 1, knowledge{base: &view{number: 41}})
 		batch := decoder{rest: body}
 		batch.batch(Batch{}.Deadline)
-		commit := decision{pointer: examplePointer}
 		feed := decoder{rest: body}
 		feed.commits(len(body)%2 == 0)
 		tables := new(call).tableResult(&decoder{rest: body}, 1)
-		for _, err := range []error{begin, feed.err, tables, batch.err, commit.read(opCommit, body), (&decoder{rest: body}).storeResult()} {
+		for _, err := range []error{begin, feed.err, tables, batch.err, exampleOutcome(body).err, (&decoder{rest: body}).storeResult()} {
 			var typed verdict
 			if err != nil && err != errMismatch && !isTransient(err) && !errors.As(err, &typed) {
 				t.Fatalf("untyped error %v", err)

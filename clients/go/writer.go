@@ -35,7 +35,7 @@ func (c *conn) writeRequests() {
 func (w *writer) fill() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for len(w.queue) == 0 && w.failure == nil {
+	for len(w.queue.requests) == 0 && w.failure == nil {
 		w.work.Wait()
 	}
 	for yields := 0; yields < yieldsMax && w.waking.Load() > 0; yields++ {
@@ -49,21 +49,15 @@ func (w *writer) fill() bool {
 	}
 	w.now = time.Now()
 	taken := 0
-	for taken < len(w.queue) && len(w.out) < bufferBytes {
-		req := w.queue[taken]
-		taken++
-		if req.op == opBegin {
-			taken += w.share(req, w.queue[taken:])
-		}
+	for ; taken < len(w.queue.requests) && len(w.out) < bufferBytes; taken++ {
+		req := w.queue.requests[taken]
 		w.encode(req, 0)
-		if next := req.chained; next != nil && w.server.features&featureChained != 0 {
-			next.conn = w.conn
-			w.encode(next, flagChained)
+		if req.chains && w.server.features&featureChained != 0 {
+			req.spares = sparesFor(req)
+			w.encode(req.spares, flagChained)
 		}
 	}
-	left := copy(w.queue, w.queue[taken:])
-	clear(w.queue[left:])
-	w.queue = w.queue[:left]
+	w.queue.removeFirst(taken)
 	if !w.watching {
 		w.watching = true
 		w.watchdog.Reset(min(w.client.settings.replyTimeout, w.client.settings.silenceTimeout))
@@ -71,57 +65,65 @@ func (w *writer) fill() bool {
 	return true
 }
 
-// share attaches the later begins that equal head to its frame, and moves them to the front of later. It returns their number.
-func (w *writer) share(head *request, later []*request) int {
-	if head.alone || head.options.hasQueue {
-		return 0
-	}
-	last, count, kept := head, 1, len(later)
-	// From the back, so that the other requests stay in order.
-	for i := len(later) - 1; i >= 0; i-- {
-		req := later[i]
-		if req.op == opBegin && !req.alone && req.options == head.options && uint32(count) < w.server.beginsMax {
-			last.shared, last = req, req
-			count++
-		} else {
-			kept--
-			later[kept] = req
-		}
-	}
-	return kept
+// sparesFor returns the begin that gives each caller of these commits its next transaction.
+func sparesFor(commits *request) *request {
+	begin := &request{question: question{op: opBegin, options: commits.options}, conn: commits.conn, wakeUp: make(chan struct{})}
+	begin.seats, begin.callers = append(begin.firstSeat[:0], commits.seats...), commits.callers
+	return begin
 }
 
-func (w *writer) encode(head *request, flags byte) {
-	count := 0
-	for req := head; req != nil; req = req.shared {
-		req.sentAt = w.now
-		req.stage.Store(stageSent)
-		count++
-	}
-	body := head.body
-	if head.op == opBegin || head.op == opSnapshot {
-		if head.before = w.client.session.known(); head.noBase {
-			head.before.base = nil
-		}
-		base := head.before.base
-		body = w.body[:0]
-		if head.options.hasQueue && w.server.features&featureQueued != 0 {
-			flags = flagQueued
-			body = appendVarint(appendU64(body, head.options.queue), uint64(w.queueWait(head).Milliseconds()))
-			if p := head.options.priority; p != nil && w.server.features&featurePriority != 0 {
-				flags, body = flagQueued|flagPriority, p.append(body, w.now)
-			}
-		}
-		if head.op == opBegin {
-			body = appendBegin(body, &head.options, count, base)
+func (w *writer) encode(req *request, flags byte) {
+	req.sentAt = w.now
+	for i := range req.seats {
+		if seat := &req.seats[i]; seat.state != seatWithdrawn {
+			seat.place = req.count
+			req.count++
 		} else {
-			body = appendBase(append(body, bit(base != nil, 1)), base)
+			seat.place = notSent
 		}
-		w.body = body
+	}
+	body := req.body
+	if req.op == opBegin || req.op == opSnapshot {
+		flags |= w.encodeWithBase(req)
+		body = w.body
+	} else if int(req.count) < len(req.seats) {
+		w.encodeRemainingItems(req)
+		body = w.body
 	}
 	w.lastID++
-	w.pending[w.lastID] = head
-	w.out = appendFrame(w.out, head.op, flags, w.lastID, body)
+	w.pending[w.lastID] = req
+	w.out = appendFrame(w.out, req.op, flags, w.lastID, body)
+}
+
+// encodeWithBase puts a begin or a snapshot request into w.body, and returns the flags that its frame needs.
+func (w *writer) encodeWithBase(req *request) (flags byte) {
+	if req.before = w.client.session.known(); req.noBase {
+		req.before.base = nil
+	}
+	base, body := req.before.base, w.body[:0]
+	if req.options.hasQueue && w.server.features&featureQueued != 0 {
+		flags = flagQueued
+		body = appendVarint(appendU64(body, req.options.queue), uint64(w.queueWait(req).Milliseconds()))
+		if p := req.options.priority; p != nil && w.server.features&featurePriority != 0 {
+			flags, body = flagQueued|flagPriority, p.append(body, w.now)
+		}
+	}
+	if req.op == opBegin {
+		w.body = appendBegin(body, &req.options, int(req.count), base)
+	} else {
+		w.body = appendBase(append(body, bit(base != nil, 1)), base)
+	}
+	return flags
+}
+
+// encodeRemainingItems puts the commits that were not withdrawn into w.body.
+func (w *writer) encodeRemainingItems(req *request) {
+	w.body = w.body[:0]
+	for i, seat := range req.seats {
+		if seat.state != seatWithdrawn {
+			w.body = append(w.body, req.item(i)...)
+		}
+	}
 }
 
 // queueWait ends well before the request or the transaction would time out.

@@ -1,0 +1,70 @@
+package seriatim
+
+import (
+	"context"
+	"time"
+)
+
+// alarmLead is how long before its deadline the alarm may ring for a request. It spaces out the alarm's searches.
+const alarmLead = 20 * time.Millisecond
+
+// An alarm is the one timer for the deadlines of a connection's callers. Nearly all replies come long before the deadline, and
+// deadlines mostly rise, so a call seldom touches the timer. When a deadline of a request is near, the alarm wakes all its callers,
+// and each waits on with a timer of its own.
+//
+// The alarm is guarded by conn.mu. It rings only for requests in the queue or the pending map, so never for one that is being
+// finished. That one wakes its callers without waiting for the server.
+type alarm struct {
+	timer *time.Timer
+	at    time.Time // no watched request has an earlier deadline; zero if the timer is not set
+}
+
+// watch makes the alarm ring for a request by this deadline.
+func (a *alarm) watch(req *request, deadline time.Time) {
+	if req.deadline.IsZero() || deadline.Before(req.deadline) {
+		req.deadline = deadline
+	}
+	if a.at.IsZero() || deadline.Before(a.at) {
+		a.at = deadline
+		a.timer.Reset(time.Until(deadline))
+	}
+}
+
+// ringAlarm runs on the alarm's timer.
+func (c *conn) ringAlarm() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.alarm.at = time.Time{}
+	soon := time.Now().Add(alarmLead)
+	check := func(req *request) {
+		switch {
+		case req.deadline.IsZero() || req.lateWakeUp != nil:
+		case req.deadline.After(soon):
+			c.alarm.watch(req, req.deadline)
+		default:
+			c.queue.close(req)
+			req.lateWakeUp = make(chan struct{})
+			close(req.wakeUp)
+		}
+	}
+	for _, req := range c.queue.requests {
+		check(req)
+	}
+	for _, req := range c.pending {
+		check(req)
+	}
+}
+
+// await reports whether a request that the alarm watches has finished before the caller's deadline and the end of its context.
+func (r *request) await(ctx context.Context, deadline time.Time) bool {
+	if ended := ctx.Done(); ended == nil {
+		<-r.wakeUp // This costs much less than a select.
+	} else {
+		select {
+		case <-r.wakeUp:
+		case <-ended:
+			return false
+		}
+	}
+	return r.isFinished.Load() || r.conn.client.wait(ctx, r.lateWakeUp, deadline)
+}
