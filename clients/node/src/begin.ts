@@ -4,7 +4,7 @@ import * as check from "./arguments.js";
 import { Call } from "./call.js";
 import type { Connection, Request } from "./connection.js";
 import type { Dispatcher } from "./dispatcher.js";
-import { ProtocolError, type SeriatimError } from "./errors.js";
+import { OverloadedError, ProtocolError, type SeriatimError } from "./errors.js";
 import { deadlineOf } from "./lifetime.js";
 import { type Refusal, readBeginRefusal } from "./replies.js";
 import type { Known } from "./session.js";
@@ -154,7 +154,8 @@ class BeginRequest implements Request {
       if (calls.length === 1) throw refusal;
       for (const call of calls) {
         call.alone = true;
-        dispatcher.enqueue(call);
+        if (refusal instanceof OverloadedError) call.retry(refusal);
+        else dispatcher.enqueue(call);
       }
       return;
     }

@@ -26,8 +26,9 @@ test("begins with equal options share a frame up to the server's limit, and a ca
   assert.equal((await server.next(Op.abort)).body.readBigUInt64LE(), 11n);
 });
 
-test("after a shared begin is refused, each caller asks alone", async () => {
+test("after a shared begin is refused, each caller asks alone", async (t) => {
   await using server = await Scripted.start();
+  t.mock.method(Math, "random", () => 0); // Equal pauses keep the callers in order.
   const [first, second] = [server.client.begin(), server.client.begin()];
   (await server.next(Op.begin)).reply((out) => out.u8(4).u8(2));
   (await server.next(Op.begin)).begun(5n);
