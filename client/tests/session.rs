@@ -125,6 +125,20 @@ fn full_frame_is_closed_and_another_opened() {
 }
 
 #[test]
+fn joined_commits_stay_below_64_kib_and_a_larger_goes_alone() {
+    let mut session = session(HelloLimits { change_ids: u32::MAX, body_bytes: u32::MAX, ..HelloLimits::default() });
+    let writes = |count| ChangeSet { writes: (0..count).map(ChangeId).collect(), ..ChangeSet::default() };
+    let mut commit = |ids| session.commit(pointer(1), &writes(ids)).unwrap();
+    let backlog = Vec::from_iter((0..10_000).map(|_| commit(1)));
+    let (large, after) = (commit(20_000), commit(1));
+    assert_eq!((large.index, after.index), (0, 0));
+    assert_eq!(backlog.iter().filter(|place| place.index == 0).count(), 3);
+    for (id, _, body) in sent(&mut session) {
+        assert_eq!(HEADER_BYTES + body.len() < 64 << 10, id != large.request);
+    }
+}
+
+#[test]
 fn a_change_set_over_the_limit_is_refused_without_a_frame() {
     let mut session = session(HelloLimits { change_ids: 3, ..HelloLimits::default() });
     let changes = |n: u64| ChangeSet { writes: (0..n).map(ChangeId).collect(), ..ChangeSet::default() };

@@ -15,6 +15,10 @@ use seriatim_wire::{
 /// The maximum number of timestamps in a request that merges several calls.
 const TIMESTAMPS_JOINED_MAX: u64 = 1 << 16;
 
+/// The maximum body of a frame that joins several commits; with its header it stays below 64 KiB. The server decides
+/// a frame of over 128 KiB in slices with pauses between them, which would throttle a backlog.
+const COMMITS_JOINED_BYTES_MAX: usize = 63 << 10;
+
 /// The maximum capacity of a buffer that is kept for reuse.
 const KEEP_BYTES: usize = 64 << 10;
 
@@ -60,6 +64,20 @@ pub(crate) struct Pending {
 struct FrameKind {
     op: AnyOp,
     defers_sync: bool,
+}
+
+impl FrameKind {
+    /// The body size up to which items join a frame. A larger item has a frame of its own.
+    fn joined_bytes_max(self, limits: &HelloLimits) -> usize {
+        let body_bytes = limits.body_bytes.min(BODY_BYTES_MAX) as usize;
+        match self.op {
+            AnyOp::Plain(Op::Commit | Op::CanCommit) | AnyOp::Feed(FeedOp::Commit) => {
+                body_bytes.min(COMMITS_JOINED_BYTES_MAX)
+            }
+            // A caller that names many pointers gets one reply for them all.
+            _ => body_bytes,
+        }
+    }
 }
 
 impl<O: Into<AnyOp>> From<O> for FrameKind {
@@ -235,9 +253,8 @@ impl Requests {
         put: impl FnOnce(&mut Vec<u8>),
     ) -> AnswerPlace {
         let kind = kind.into();
-        let body_bytes = limits.body_bytes.min(BODY_BYTES_MAX) as usize;
         let at = match self.items.iter().position(|(open, _)| *open == kind) {
-            Some(at) if self.items[at].1.body.len() + bytes > body_bytes => {
+            Some(at) if self.items[at].1.body.len() + bytes > kind.joined_bytes_max(limits) => {
                 let (kind, open) = self.items.swap_remove(at);
                 self.close(kind, open);
                 None
