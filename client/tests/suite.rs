@@ -15,6 +15,7 @@ mod lost;
 mod manager;
 mod messages;
 mod outcomes;
+mod overload;
 mod runs;
 mod session;
 mod support;

@@ -169,7 +169,8 @@ impl AsyncClient {
     }
 
     /// Runs a closure in a transaction and commits the change set that it returns with its value. Conflicts and
-    /// transient errors are retried at most 20 times, with pauses of 5 to 500 ms. See [`AsyncClient::run_with`].
+    /// transient errors are retried at most 20 times, with pauses of 5 to 500 ms. A begin that is refused for an
+    /// overload is retried beyond that, for as long as the request timeout. See [`AsyncClient::run_with`].
     ///
     /// # Errors
     /// As [`AsyncClient::run_with`].
@@ -179,7 +180,7 @@ impl AsyncClient {
         Fut: Future<Output = Result<(T, ChangeSet), E>>,
         E: From<Error>,
     {
-        self.run_with(BeginOptions::default(), Run::default_retries(), closure).await
+        self.run_attempts(BeginOptions::default(), None, closure).await
     }
 
     /// As [`AsyncClient::run`], with begin options and a retry policy. `Ok` means that the commit is durable.
@@ -196,7 +197,21 @@ impl AsyncClient {
     /// The closure's error, without a retry; [`Error::SnapshotTooOld`] replaces it if it may rest on a wrong read. An
     /// error of begin or commit that is permanent or outlasts the retries. If
     /// [`Error::outcome`] is unknown, the transaction is not retried.
-    pub async fn run_with<T, E, F, Fut>(&self, options: BeginOptions, retries: Retries, mut closure: F) -> Result<T, E>
+    pub async fn run_with<T, E, F, Fut>(&self, options: BeginOptions, retries: Retries, closure: F) -> Result<T, E>
+    where
+        F: FnMut(AsyncTx) -> Fut,
+        Fut: Future<Output = Result<(T, ChangeSet), E>>,
+        E: From<Error>,
+    {
+        self.run_attempts(options, Some(retries), closure).await
+    }
+
+    async fn run_attempts<T, E, F, Fut>(
+        &self,
+        options: BeginOptions,
+        retries: Option<Retries>,
+        mut closure: F,
+    ) -> Result<T, E>
     where
         F: FnMut(AsyncTx) -> Fut,
         Fut: Future<Output = Result<(T, ChangeSet), E>>,
