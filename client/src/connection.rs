@@ -5,7 +5,8 @@
 //! [`waiters`] returns each reply to its caller. [`table_calls`] has the requests to a table server, [`spares`] the
 //! transactions that are begun there in advance, and [`spare_calls`] the requests for those. A table server passes
 //! requests on to its sequencer over a [`relay`] connection. [`store_calls`] has an admin's calls to the
-//! stores of a table server, and [`overview`] an admin's request for its reports.
+//! stores of a table server, and [`overview`] an admin's request for its reports. Async callers add the [`io_threads`],
+//! the [`task_state`] and the [`wake_queues`].
 
 pub(crate) mod background;
 pub(crate) mod bulk_connection;
@@ -29,8 +30,10 @@ pub(crate) mod spares;
 pub(crate) mod store_calls;
 pub(crate) mod stream;
 pub(crate) mod table_calls;
+pub(crate) mod task_state;
 pub(crate) mod timestamp_cache;
 #[cfg(feature = "tls")]
 pub(crate) mod tls_stream;
 pub(crate) mod waiters;
+pub(crate) mod wake_queues;
 pub(crate) mod write_buffer;

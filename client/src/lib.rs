@@ -137,7 +137,8 @@
 //! Waiting callers do the socket I/O for each other. A single caller pays two system calls and no thread switch, and
 //! calls that arrive during a write share the next frame. In return, a caller may have to dispatch other replies from
 //! the read that brought its own. A client has two background threads: one connects, and one ends dropped
-//! transactions. An async client adds two I/O threads.
+//! transactions. An async client adds two I/O threads, a timer thread, and a task on each runtime that has several calls
+//! in flight.
 //!
 //! There is no connection pool. Only an executor and [`Client::run`] retry whole transactions, because that needs
 //! the caller's code.

@@ -7,4 +7,5 @@ pub(crate) mod mutex;
 pub(crate) mod panic;
 pub(crate) mod random;
 pub(crate) mod registrations;
+pub(crate) mod slots;
 pub(crate) mod withheld;

@@ -17,6 +17,7 @@ mod messages;
 mod outcomes;
 mod overload;
 mod runs;
+mod runtimes;
 mod session;
 mod support;
 mod tables;

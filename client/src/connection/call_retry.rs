@@ -113,6 +113,12 @@ pub(crate) async fn ask(
     result
 }
 
+/// True if [`ask`] would return this reply, and do nothing else.
+#[cfg(feature = "tokio")]
+pub(crate) fn is_final(done: &Done) -> bool {
+    !matches!(done, Done::Server(_) | Done::Mismatch(_)) && done.overload().is_none()
+}
+
 pub(crate) fn may_succeed_later(result: &Result<Done, Error>) -> bool {
     match result {
         Ok(done) => matches!(done, Done::Server(error) if error.code.is_retryable()),

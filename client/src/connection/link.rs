@@ -20,11 +20,9 @@
 use std::mem::take;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::task::Waker;
 use std::thread::Thread;
 use std::time::{Duration, Instant};
 
-use rustc_hash::FxHashMap;
 use seriatim_types::WritePointer;
 use seriatim_wire::{ErrorCode, Features, HelloReply, Op};
 
@@ -37,6 +35,7 @@ use crate::connection::route::{Patience, Route};
 use crate::connection::signal::Yields;
 use crate::connection::silence::{Probe, Silence};
 use crate::connection::stream::{READ_BYTES, Stream, is_timeout};
+use crate::connection::task_state::{TaskState, wake_all};
 use crate::connection::waiters::{Sleep, Waiters};
 use crate::connection::write_buffer::WriteBuffer;
 use crate::error::{Cause, Error};
@@ -46,7 +45,6 @@ use crate::protocol::session::{Answer, Session};
 use crate::util::clock::{Deadline, finite};
 use crate::util::fork::Creator;
 use crate::util::mutex::lock;
-use crate::util::panic::caught;
 
 /// A connection that many callers share. Its [`Keeper`] replaces it when it is lost.
 #[derive(Debug)]
@@ -89,7 +87,7 @@ pub(crate) struct State {
     pub connect_failure: Option<Cause>,
     pub waiters: Waiters,
     yields: Yields,
-    pub io_threads: IoThreads,
+    pub tasks: TaskState,
     /// Selects the server for the next connect.
     pub route: Route,
     pub silence: Silence,
@@ -97,17 +95,6 @@ pub(crate) struct State {
     /// The socket's read timeout. `Duration::MAX` makes the next reader set it.
     read_timeout: Duration,
     read_buffer: Vec<u8>,
-}
-
-/// State of the I/O threads, guarded by the link's lock.
-#[derive(Debug, Default)]
-pub(crate) struct IoThreads {
-    pub started: bool,
-    pub writer_sleeps: bool,
-    pub reader_sleeps: bool,
-    /// Tasks that wait for a connection, by an ID taken from `next`.
-    pub unconnected: FxHashMap<u64, Waker>,
-    pub next: u64,
 }
 
 /// State of the [`super::keeper`] thread, guarded by the link's lock.
@@ -183,7 +170,7 @@ impl Link {
             connect_failure: None,
             waiters: Waiters::default(),
             yields: Yields::default(),
-            io_threads: IoThreads::default(),
+            tasks: TaskState::default(),
             route,
             silence: Silence::new(Instant::now()),
             read_timeout: Duration::MAX,
@@ -288,6 +275,7 @@ impl Link {
         state.lose(Cause::ClientClosed);
         state.keeper.socket.iter().for_each(Stream::shutdown);
         state.keeper.wake();
+        state.tasks.wake_timer();
         state.wake_unconnected();
         [&self.connected, &self.writer_wake, &self.reader_wake].iter().for_each(|wake| wake.notify_all());
         drop(self.notify(state));
@@ -295,15 +283,15 @@ impl Link {
 
     /// Wakes the writer thread. Returns false if there are no I/O threads.
     pub fn wake_writer(&self, state: &mut State) -> bool {
-        if take(&mut state.io_threads.writer_sleeps) {
+        if take(&mut state.tasks.writer_sleeps) {
             self.writer_wake.notify_one();
         }
-        state.io_threads.started
+        state.tasks.threads > 0
     }
 
     /// Wakes the reader thread.
     fn wake_reader(&self, state: &mut State) {
-        if take(&mut state.io_threads.reader_sleeps) {
+        if take(&mut state.tasks.reader_sleeps) {
             self.reader_wake.notify_one();
         }
     }
@@ -428,7 +416,7 @@ impl Link {
     /// Lets the other callers run without going to sleep, if that pays.
     fn yield_to_callers<'l>(&'l self, mut state: Guard<'l>, me: u64, now: Instant) -> Guard<'l> {
         let State { yields, waiters, .. } = &mut *state;
-        if yields.try_start(waiters.resting, now)
+        if yields.try_start(waiters.resting.len(), now)
             && let Some(signal) = waiters.rest(me, Sleep::Yielding)
         {
             drop(state);
@@ -454,6 +442,8 @@ impl Link {
         if (state.route.has_others() || self.reply_timeout().is_some()) && !state.waiters.expect_answers() {
             state.silence.restart(Instant::now());
         }
+        // The caller will see to a write of all calls, unless it is a task that holds them again.
+        state.tasks.is_output_held = false;
         call.put(&mut state.session).map_err(Failure::Refused)
     }
 
@@ -587,12 +577,13 @@ impl Link {
         {
             return state;
         }
-        let (woken, orphans) = (take(&mut state.waiters.woken), take(&mut state.waiters.orphans));
-        let threads = take(&mut state.waiters.woken_threads);
+        let State { tasks, waiters, .. } = &mut *state;
+        let woken = tasks.queues.distribute(&mut waiters.woken);
+        tasks.set_timer();
+        let (threads, orphans) = (take(&mut waiters.woken_threads), take(&mut waiters.orphans));
         drop(state);
         threads.iter().for_each(|thread| thread.asleep.notify_one());
-        // A waker is foreign code: its panic must not end the thread that reads for all other tasks.
-        woken.into_iter().for_each(|task| drop(caught(|| task.wake())));
+        wake_all(woken);
         // No caller has seen an orphan's pointer, so nothing was written under it.
         orphans.into_iter().for_each(|tx| self.background.push(tx, Ending::Abort));
         self.lock()
@@ -628,7 +619,7 @@ impl Link {
     /// sleeps, but a reader could wait for the reply to an unsent request. So the leaving caller sends such requests
     /// itself, and leaves to the keeper only what a full socket does not take.
     pub(crate) fn leave<'l>(&'l self, mut state: Guard<'l>) {
-        if state.is_write_due() && !state.write_buffer.has_rest() && !state.io_threads.started {
+        if state.is_write_due() && !state.write_buffer.has_rest() && state.tasks.threads == 0 {
             state = self.write(state);
         }
         while state.is_write_due() {
@@ -655,7 +646,8 @@ impl Link {
 
 impl State {
     pub(crate) fn needs_writer(&self) -> bool {
-        self.stream.is_some() && !self.writing && (self.write_buffer.has_rest() || self.session.has_output())
+        let has_output = self.session.has_output() && !self.tasks.is_output_held;
+        self.stream.is_some() && !self.writing && (self.write_buffer.has_rest() || has_output)
     }
 
     fn is_write_due(&self) -> bool {
@@ -663,12 +655,12 @@ impl State {
     }
 
     pub(crate) fn has_unconnected_callers(&self) -> bool {
-        self.keeper.callers > 0 || !self.io_threads.unconnected.is_empty()
+        self.keeper.callers > 0 || !self.tasks.unconnected.is_empty()
     }
 
     /// Queues the tasks that wait for a connection, to be woken.
     fn wake_unconnected(&mut self) {
-        self.waiters.woken.extend(self.io_threads.unconnected.drain().map(|(_, task)| task));
+        self.waiters.woken.extend(self.tasks.unconnected.drain().map(|(_, task)| task));
     }
 
     /// A caller has left a call that it made at this time, before the client's request timeout.

@@ -97,6 +97,11 @@ impl SharedConnection {
     }
 
     pub fn link(&self) -> &Link {
+        self.shared_link()
+    }
+
+    /// The link, for a holder that must not keep the connection open.
+    pub fn shared_link(&self) -> &Arc<Link> {
         &self.local().link
     }
 

@@ -1,10 +1,9 @@
 //! Tracks the callers that wait on a link, and dispatches replies to them.
 
-use std::collections::hash_map::Entry;
 use std::iter::once;
 use std::mem::replace;
 use std::sync::Arc;
-use std::task::Waker;
+use std::time::Instant;
 
 use rustc_hash::FxHashMap;
 use seriatim_types::WritePointer;
@@ -15,10 +14,12 @@ use crate::connection::call::{Call, Done, Failure, Page};
 use crate::connection::open_transactions::{Effect, OpenTransactions};
 use crate::connection::signal::Signal;
 use crate::connection::spares::Spares;
+use crate::connection::wake_queues::Task;
 use crate::error::Cause;
 use crate::protocol::requests::AnswerPlace;
 use crate::protocol::session::feeds::AnyAnswer;
 use crate::protocol::session::{Answer, Begun, Mismatch, ProtocolError};
+use crate::util::slots::Slots;
 
 /// Waiting for up to this many woken threads costs more than the system calls that it saves.
 const WAKING_FEW: usize = 2;
@@ -40,25 +41,24 @@ struct Waiter {
     done: Option<Result<Done, Failure>>,
     sleep: Sleep,
     wake: Arc<Signal>,
-    /// The waker of an async caller.
-    task: Option<Waker>,
+    /// An async caller that has not been woken.
+    task: Option<Task>,
 }
 
 /// The callers of one client; guarded by its lock.
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
-    waiters: FxHashMap<u64, Waiter>,
+    waiters: Slots<Waiter>,
     /// For each request ID: item indices and their waiter IDs, ascending.
     by_request: FxHashMap<u64, SmallVec<[(u32, u64); 4]>>,
-    next: u64,
     /// The number of waiters that are [`Sleep::Waking`].
     waking: usize,
-    /// The number of those that are not [`Sleep::Awake`].
-    pub resting: usize,
+    /// The IDs of those that are not [`Sleep::Awake`].
+    pub resting: Vec<u64>,
     /// For reuse.
     unused_signals: Vec<Arc<Signal>>,
     /// Tasks to be woken when the lock is free.
-    pub woken: Vec<Waker>,
+    pub woken: Vec<Task>,
     /// The same for threads, which would otherwise wake only to wait for the lock.
     pub woken_threads: Vec<Arc<Signal>>,
     /// Transactions that began after their caller left. They must be aborted.
@@ -80,11 +80,9 @@ impl Waiters {
     /// Adds a waiter and returns its ID. IDs are never reused, so a late reply cannot reach another caller.
     pub fn add(&mut self, place: AnswerPlace, call: Call<'_>) -> u64 {
         let effect = self.open.asked(call);
-        let me = self.next;
-        self.next += 1;
         let wake = self.unused_signals.pop().unwrap_or_default();
         let waiter = Waiter { request: place.request, effect, done: None, sleep: Sleep::Awake, wake, task: None };
-        self.waiters.insert(me, waiter);
+        let me = self.waiters.insert(waiter);
         self.by_request.entry(place.request).or_default().push((place.index, me));
         me
     }
@@ -96,19 +94,14 @@ impl Waiters {
 
     /// Removes the waiter and returns its result, if it has one.
     pub fn take_done(&mut self, me: u64) -> Option<Result<Done, Failure>> {
-        match self.waiters.entry(me) {
-            Entry::Occupied(mut waiter) => {
-                let done = waiter.get_mut().done.take()?;
-                self.unused_signals.push(waiter.remove().wake);
-                Some(done)
-            }
-            Entry::Vacant(_) => None,
-        }
+        let done = self.waiters.get_mut(me)?.done.take()?;
+        self.unused_signals.extend(self.waiters.remove(me).map(|waiter| waiter.wake));
+        Some(done)
     }
 
     /// Removes a waiter that no longer wants its reply. Returns its request ID.
     pub fn leave(&mut self, me: u64) -> Option<u64> {
-        let waiter = self.waiters.remove(&me)?;
+        let waiter = self.waiters.remove(me)?;
         self.unused_signals.push(waiter.wake);
         if let Some(Ok(done)) = waiter.done {
             self.orphans.extend(done.orphan());
@@ -116,32 +109,44 @@ impl Waiters {
         Some(waiter.request)
     }
 
-    /// True if the waiter has a result. Otherwise registers the task's waker.
-    pub fn is_done(&mut self, me: u64, task: &Waker) -> bool {
-        match self.waiters.get_mut(&me) {
-            Some(Waiter { done: None, task: waiting, .. }) => {
-                match waiting {
-                    Some(waiting) => waiting.clone_from(task),
-                    None => *waiting = Some(task.clone()),
-                }
-                false
-            }
-            _ => true,
+    /// True if the waiter has a result.
+    #[cfg(feature = "tokio")]
+    pub fn is_done(&mut self, me: u64) -> bool {
+        self.waiters.get_mut(me).is_none_or(|waiter| waiter.done.is_some())
+    }
+
+    /// Sets the task to be woken for the waiter's result.
+    #[cfg(feature = "tokio")]
+    pub fn set_task(&mut self, me: u64, task: Task) {
+        if let Some(waiter) = self.waiters.get_mut(me) {
+            waiter.task = Some(task);
         }
+    }
+
+    /// Queues the tasks whose deadlines have passed, to be woken. Returns the earliest deadline of the others.
+    pub fn wake_timed_out(&mut self, now: Instant) -> Option<Instant> {
+        let tasks = self.waiters.values_mut().map(|waiter| &mut waiter.task);
+        let remaining_deadline = |task: &mut Option<Task>| {
+            self.woken.extend(task.take_if(|task| task.deadline <= now));
+            task.as_ref().map(|task| task.deadline)
+        };
+        tasks.filter_map(remaining_deadline).min()
     }
 
     /// Marks the waiter as yielding or asleep, until [`Waiters::wake_up`].
     pub fn rest(&mut self, me: u64, how: Sleep) -> Option<Arc<Signal>> {
-        let waiter = self.waiters.get_mut(&me)?;
+        let waiter = self.waiters.get_mut(me)?;
         waiter.sleep = how;
         waiter.wake.set(false);
-        self.resting += 1;
+        self.resting.push(me);
         Some(Arc::clone(&waiter.wake))
     }
 
     pub fn wake_up(&mut self, me: u64) {
-        self.resting -= 1;
-        if let Some(waiter) = self.waiters.get_mut(&me) {
+        if let Some(at) = self.resting.iter().position(|resting| *resting == me) {
+            self.resting.swap_remove(at);
+        }
+        if let Some(waiter) = self.waiters.get_mut(me) {
             self.waking -= usize::from(replace(&mut waiter.sleep, Sleep::Awake) == Sleep::Waking);
         }
     }
@@ -153,9 +158,13 @@ impl Waiters {
 
     /// Wakes one unanswered caller to do socket I/O. Returns false if none sleeps.
     pub fn wake_one(&mut self) -> bool {
-        let Some(waiter) = self.waiters.values_mut().find(|waiter| waiter.needs_waking()) else { return false };
-        self.waking += waiter.wake_thread(|signal| signal.asleep.notify_one());
-        true
+        for resting in &self.resting {
+            if let Some(waiter) = self.waiters.get_mut(*resting).filter(|waiter| waiter.needs_waking()) {
+                self.waking += waiter.wake_thread(|signal| signal.asleep.notify_one());
+                return true;
+            }
+        }
+        false
     }
 
     /// Fails every call after a lost connection. `is_unsent` identifies requests that were never sent.
@@ -256,7 +265,7 @@ impl Waiters {
     }
 
     fn finish(&mut self, waiter: u64, done: Done) {
-        match (self.waiters.get_mut(&waiter), done) {
+        match (self.waiters.get_mut(waiter), done) {
             (Some(waiter), done) => {
                 self.open.answered(waiter.effect, &done);
                 waiter.done = Some(Ok(done));
@@ -270,7 +279,7 @@ impl Waiters {
 
 impl Waiter {
     /// Queues its task or sleeping thread, to be woken when the lock is free. Returns the number of threads.
-    fn wake(&mut self, tasks: &mut Vec<Waker>, threads: &mut Vec<Arc<Signal>>) -> usize {
+    fn wake(&mut self, tasks: &mut Vec<Task>, threads: &mut Vec<Arc<Signal>>) -> usize {
         tasks.extend(self.task.take());
         self.wake_thread(|signal| threads.push(Arc::clone(signal)))
     }

@@ -1,28 +1,46 @@
-//! Async calls on a link, with tokio timers for their deadlines.
+//! Async calls on a link.
 
-use std::time::Duration;
+use std::slice::from_ref;
+use std::time::{Duration, Instant};
 
 use seriatim_types::{CommitNumber, Submission, WritePointer};
 
 use crate::connection::call::{Call, Done};
 use crate::connection::call_retry::{self, Answer, Caller};
 use crate::connection::handle::Handle;
-use crate::connection::io_threads::PendingCalls;
 use crate::connection::link::Link;
 use crate::error::Error;
+use crate::tasks::pending_calls::{Answers, PendingCalls};
 use crate::util::clock::Deadline;
 
 /// An async caller: it awaits the reply while the I/O threads use the socket.
 pub(crate) struct AsyncCaller<'l>(pub &'l Handle);
 
+/// These make the first attempt themselves, and box the retries. That keeps their futures small, which matters
+/// because a thousand tasks spend most of their time on cache misses.
 impl AsyncCaller<'_> {
     pub async fn ask(self, call: Call<'_>) -> Result<Done, Error> {
-        call_retry::ask(&self, call, self.0.deadline(), None).await
+        let deadline = self.0.deadline();
+        let retries =
+            match only(PendingCalls::new(self.0.shared_link(), from_ref(&call), deadline.started(), deadline).await) {
+                Ok(done) if call_retry::is_final(&done) => return Ok(done),
+                first => Box::pin(call_retry::ask(&self, call, deadline, Some(first))),
+            };
+        retries.await
     }
 
     pub async fn commit(self, tx: WritePointer, submission: Submission<'_>) -> Result<CommitNumber, Error> {
-        call_retry::commit(&self, tx, submission, None, None, self.0.deadline(), None).await
+        let (calls, deadline) = ([Call::Commit(tx, submission)], self.0.deadline());
+        let retries = match only(PendingCalls::new(self.0.shared_link(), &calls, deadline.started(), deadline).await) {
+            Ok(Done::Outcome(Ok(csn))) => return Ok(csn),
+            first => Box::pin(call_retry::commit(&self, tx, submission, None, None, deadline, Some(first))),
+        };
+        retries.await
     }
+}
+
+fn only(mut answers: Answers) -> Answer {
+    answers.pop().expect("one call has one answer")
 }
 
 impl Caller for AsyncCaller<'_> {
@@ -31,7 +49,7 @@ impl Caller for AsyncCaller<'_> {
     }
 
     async fn call(&self, call: Call<'_>, deadline: Deadline) -> Answer {
-        self.call_all(&[call], deadline).await.pop().expect("one call has one answer")
+        only(PendingCalls::new(self.0.shared_link(), &[call], Instant::now(), deadline).await)
     }
 
     async fn sleep(&self, time: Duration) {
@@ -39,10 +57,6 @@ impl Caller for AsyncCaller<'_> {
     }
 
     async fn call_all(&self, calls: &[Call<'_>], deadline: Deadline) -> Vec<Answer> {
-        let mut pending = PendingCalls::new(self.link(), calls);
-        match tokio::time::timeout_at(deadline.at.into(), &mut pending).await {
-            Ok(answers) => answers,
-            Err(_) => pending.give_up(deadline),
-        }
+        PendingCalls::new(self.0.shared_link(), calls, Instant::now(), deadline).await.into_vec()
     }
 }

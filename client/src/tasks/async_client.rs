@@ -88,7 +88,7 @@ impl AsyncClient {
     /// doubles the latency of a single caller.
     ///
     /// # Errors
-    /// [`Error::Connect`] if the two I/O threads cannot be started.
+    /// [`Error::Connect`] if the I/O threads cannot be started.
     pub fn sharing(client: Client) -> Result<AsyncClient, Error> {
         let started = client.connection().serve_tasks();
         started.map_err(|error| Error::Connect { addresses: client.link().addresses(), cause: error.into() })?;
@@ -368,8 +368,8 @@ impl AsyncClient {
         self.ask(Call::Name(op, &tx)).await
     }
 
-    async fn ask(&self, call: Call<'_>) -> Result<Done, Error> {
-        self.caller().ask(call).await
+    fn ask(&self, call: Call<'_>) -> impl Future<Output = Result<Done, Error>> {
+        self.caller().ask(call)
     }
 
     fn caller(&self) -> AsyncCaller<'_> {

@@ -121,7 +121,7 @@ impl AsyncTx {
         let asked = self.tx.checkpoint_asked.load(Ordering::Relaxed) as usize;
         if asked > 0 && asked > self.tx.checkpoints().len() {
             // The commit reports what is wrong.
-            let _ = self.checkpoint().await;
+            let _ = Box::pin(self.checkpoint()).await;
         }
     }
 

@@ -41,6 +41,12 @@ impl Deadline {
         let timeout = finite(timeout);
         Deadline { at: Instant::now() + timeout, timeout }
     }
+
+    /// When the call started, without reading the clock again.
+    #[cfg(feature = "tokio")]
+    pub fn started(self) -> Instant {
+        self.at - self.timeout
+    }
 }
 
 /// The deadline of a transaction whose begin was sent after `asked`, so the client stops no later than the sequencer.
