@@ -95,6 +95,8 @@ pub struct GroupCommit<S: Storage> {
     slicing: Slicing,
     /// Every member can read a commit that is logged in slices.
     may_slice: bool,
+    /// The owner never blocks, and wakes for timers: groups may overlap, and wait for more commits.
+    is_paced: bool,
     /// Every member can replay the records of feeds.
     may_create_feeds: bool,
     /// Every member can replay the records about their histories.
@@ -220,6 +222,7 @@ impl<S: Storage> GroupCommit<S> {
             settings,
             slicing: Slicing::DEFAULT,
             may_slice: true,
+            is_paced: false,
             demand: Demand::default(),
             holds: Holds::default(),
             pacer: Pacer::new(options.replay_bytes_s),
@@ -248,6 +251,22 @@ impl<S: Storage> GroupCommit<S> {
     /// Whether a group was handed to the quorum and is not published yet.
     pub fn is_in_flight(&self) -> bool {
         self.run.writer.in_flight().is_some()
+    }
+
+    /// The number of such groups.
+    pub(crate) fn groups_in_flight(&self) -> usize {
+        self.run.writer.in_flight_len()
+    }
+
+    /// Whether the open group could be written beside the groups in flight.
+    pub fn may_overlap(&self) -> bool {
+        self.is_paced && self.log.may_overlap()
+    }
+
+    /// Lets groups overlap, or wait for more commits, where that pays. The owner must submit again after
+    /// [`Self::next_write_due_in`], and publish until no further group is durable.
+    pub fn pace_groups(&mut self) {
+        self.is_paced = true;
     }
 
     /// Whether this is a member that does not decide.
@@ -514,9 +533,15 @@ impl<S: Storage> GroupCommit<S> {
         self.run.appender.slices().forget(tx);
     }
 
-    /// Starts writing the open group if no group is in flight and it is due. Returns true if a write started.
+    /// Starts writing the open group if it is due. Returns true if a write started.
     pub fn submit(&mut self, now: Now) -> Result<bool, Failure> {
-        self.run.writer.submit(&mut self.log, &mut self.run.appender, self.run.publisher.sequencer(), now)
+        self.run.writer.submit(
+            &mut self.log,
+            &mut self.run.appender,
+            self.run.publisher.sequencer(),
+            self.is_paced,
+            now,
+        )
     }
 
     /// Whether a reply waits for an event that is not submitted yet.
@@ -536,7 +561,7 @@ impl<S: Storage> GroupCommit<S> {
 
     /// Time until a delayed group is due: the open group, or an empty closing group.
     pub fn next_write_due_in(&self, now: Now) -> Option<Duration> {
-        self.run.writer.due_in(&self.log, now)
+        self.run.writer.due_in(&self.log, self.is_paced, now)
     }
 
     /// True while the open group has records.
@@ -552,7 +577,7 @@ impl<S: Storage> GroupCommit<S> {
             || self.run.publisher.next_ticket().0 > self.released_to()
     }
 
-    /// Publishes the group in flight if it has become durable: advances the published state, swaps in the next snapshot
+    /// Publishes the oldest group in flight if it has become durable: advances the published state, swaps in the next snapshot
     /// and releases the tickets. Never blocks.
     pub fn publish(&mut self, now: Now) -> Result<bool, Failure> {
         // Until a member leads, `follow` applies every group, including its own start mark, whose window must not reach
@@ -582,6 +607,9 @@ impl<S: Storage> GroupCommit<S> {
         self.apply_durable()?;
         self.run.snapshots.advance(&mut self.published, &mut self.run.publisher);
         self.run.writer.release(now);
+        if self.is_paced {
+            self.run.writer.gather(&self.log, &self.run.appender, now);
+        }
         self.save_image();
         Ok(true)
     }
@@ -598,7 +626,7 @@ impl<S: Storage> GroupCommit<S> {
         apply(self)?;
         self.history.take_from(&mut self.published);
         self.run.feeds.deliver_answers(&mut self.published, &self.settings.feeds);
-        self.run.publisher.free_feed_space(&self.published, Ticket(self.run.writer.submitted_to()));
+        self.run.publisher.free_feed_space(&self.published, Ticket(self.run.writer.committed_to()));
         Ok(())
     }
 

@@ -189,6 +189,10 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         if !self.handler.group_commit.is_awaited() {
             self.reply();
         }
+        // A group that overlaps a finished write would leave that write in doubt for nothing.
+        if self.handler.group_commit.may_overlap() {
+            self.publish()?;
+        }
         self.step(Self::submit, Self::around_submit)?;
         // Storage in memory completes at once.
         if self.handler.group_commit.is_in_flight() && self.publish()? {
@@ -586,8 +590,14 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         Ok(())
     }
 
-    /// Publishes the group in flight if it has become durable.
+    /// Publishes the groups in flight that have become durable. Returns true if there were any.
     fn publish(&mut self) -> Result<bool, Failure> {
+        let is_published = self.publish_oldest()?;
+        while is_published && self.handler.group_commit.is_in_flight() && self.publish_oldest()? {}
+        Ok(is_published)
+    }
+
+    fn publish_oldest(&mut self) -> Result<bool, Failure> {
         let is_published =
             self.step(|this| this.handler.group_commit.publish(this.clock.now()), Self::around_publish)?;
         if is_published {

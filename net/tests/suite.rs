@@ -27,6 +27,7 @@ mod queues;
 mod replays;
 mod restarts;
 mod slices;
+mod slow_volume;
 mod stalls;
 mod tephra;
 mod terms;

@@ -11,7 +11,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use crate::chain::{first_group_end, take_superseded, take_unfinished_copies};
+use crate::chain::{first_write_end, take_superseded, take_unfinished_copies};
 use crate::error::{ForeignReason, OpenError, Successor};
 use crate::field::BLOCK_BYTES;
 use crate::file_name::FileName;
@@ -21,11 +21,11 @@ use crate::image::ImageFile;
 use crate::inspection::ReadOnly;
 use crate::lsn::Lsn;
 use crate::ownership::{io_error, list, lock_error, newer, other_sequencer, read_identity};
-use crate::recovery::verify_groups;
 use crate::segment::{FirstBlock, SegmentHeader};
 use crate::storage::directory::Directory;
 use crate::storage::reading::read_front;
 use crate::storage::{Files, Listing};
+use crate::verification::verify_groups;
 
 /// Maximum passes over the directory. After that, a persistent fault is reported as damage, anything else as `Outrun`.
 const PASSES_MAX: usize = 8;
@@ -245,10 +245,10 @@ impl Archiver {
             .collect())
     }
 
-    /// An incomplete copy is damaged if a group follows it. It may also have been completed since it was read.
+    /// An incomplete copy is damaged if it has a successor. It may also have been completed since it was read.
     fn check_unfinished(&mut self, copy: &SegmentHeader, listing: &Listing) -> Result<(), Stop> {
         let (_, end) = self.read_growing(copy, listing.bytes_of(FileName::Segment(copy.origin.segment)))?;
-        if end > BLOCK_BYTES { Err(Stop::Again(None)) } else { Ok(()) }
+        if copy.flags.has_first_write(end) { Err(Stop::Again(None)) } else { Ok(()) }
     }
 
     /// Copies the complete groups of a segment, unless the archive already has them. The header `next` gives the
@@ -271,8 +271,8 @@ impl Archiver {
             Some(next) => self.read_sealed(header, next)?,
             None => self.read_growing(header, bytes)?,
         };
-        // A segment with an incomplete first group is not in use yet.
-        if end as u64 <= there || (next.is_none() && end <= BLOCK_BYTES) {
+        // A segment with an incomplete first write is not in use yet.
+        if end as u64 <= there || (next.is_none() && !header.flags.has_first_write(end)) {
             return Ok(());
         }
         self.target.0.create(name, &content[..end]).map_err(io_error(&self.target, "write", name))?;
@@ -290,7 +290,7 @@ impl Archiver {
             FirstBlock::Used(there) if there == *header => Ok(*bytes),
             // A first write that was copied before it was durable and then lost: the server has begun the segment anew.
             FirstBlock::Used(there)
-                if first_group_end(&mut self.target, &there).is_ok_and(|end| end == Some(*bytes as usize)) =>
+                if first_write_end(&mut self.target, &there).is_ok_and(|end| end == Some(*bytes as usize)) =>
             {
                 Ok(0)
             }
@@ -332,7 +332,7 @@ impl Archiver {
             let is_group = |at: &usize| GroupHeader::is_successor(&content, *at, header.origin, end);
             let behind = (end..content.len()).step_by(BLOCK_BYTES).find(is_group);
             let Some(behind) = behind else { return Ok((content, end)) };
-            // A group follows an incomplete one. The latter was either being written and is complete by now, or is
+            // An incomplete group has a successor. So that group was either being written and is complete by now, or is
             // damaged.
             match before.replace(end) {
                 None => {}

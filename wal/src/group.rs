@@ -88,10 +88,16 @@ impl GroupHeader {
         padded_group_bytes(self.payload_bytes as usize)
     }
 
-    /// Writes the header in front of `payload`, computing its digest.
+    /// Writes the header in front of `payload`, computing its digest. All earlier groups must be durable.
     pub(crate) fn seal(&mut self, origin: Origin, out: &mut [u8], payload: &[u8]) {
+        self.seal_overlapping(origin, out, payload, 0);
+    }
+
+    /// As [`GroupHeader::seal`], for a group that is written while the `overlap` blocks before it are not durable yet.
+    pub(crate) fn seal_overlapping(&mut self, origin: Origin, out: &mut [u8], payload: &[u8], overlap: u32) {
         let out = &mut out[..GROUP_HEADER_BYTES];
         self.put_fields(origin, out);
+        put_u32(out, 104, overlap);
         self.digest = digest(out, payload);
         put_u128(out, 128, self.digest.0);
         seal(out);
@@ -163,13 +169,16 @@ impl GroupHeader {
         GroupHeader::read(bytes, offset, Origin { store, segment, salt }).ok()
     }
 
-    /// Whether `offset` holds a valid header of this file generation that was written for a block after `end`. Even if
-    /// misplaced, such a header proves that the group at `end` was durable.
+    /// The block before which the segment was durable when the valid header at `offset` was written.
+    pub(crate) fn proven_block(segment: &[u8], offset: usize) -> u32 {
+        u32_at(segment, offset + 12).saturating_sub(u32_at(segment, offset + 104))
+    }
+
+    /// Whether `offset` holds a valid header of this file generation which proves that the group at `end` was durable.
+    /// A misplaced header proves that too.
     pub(crate) fn is_successor(segment: &[u8], offset: usize, origin: Origin, end: usize) -> bool {
-        match GroupHeader::read(segment, offset, origin) {
-            Ok(GroupHeader { block, .. }) | Err(Fault::Misplaced { block }) => block as usize > end / BLOCK_BYTES,
-            Err(_) => false,
-        }
+        let is_valid = matches!(GroupHeader::read(segment, offset, origin), Ok(_) | Err(Fault::Misplaced { .. }));
+        is_valid && GroupHeader::proven_block(segment, offset) as usize > end / BLOCK_BYTES
     }
 
     /// The salt in the header at `offset`, valid or not.

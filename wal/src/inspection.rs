@@ -19,10 +19,11 @@ use crate::lsn::Lsn;
 use crate::options::Options;
 use crate::ownership::{io_error, list, lock_error, read_identity};
 use crate::recovered::Recovered;
-use crate::recovery::{check_all, recover, verify_groups};
+use crate::recovery::{check_all, recover};
 use crate::segment::{FirstBlock, SegmentHeader};
 use crate::storage::directory::Directory;
 use crate::storage::{FileBytes, Files, Listing};
+use crate::verification::verify_groups;
 
 /// A data directory opened for inspection.
 pub struct Inspection {
@@ -167,9 +168,14 @@ impl Inspection {
     fn replaced_from(&mut self, segment: u64) -> Result<Option<usize>, OpenError> {
         if self.replaced.is_none() {
             let mut used = self.used()?;
-            take_unfinished_copies(&mut self.files, &mut used)
+            let unfinished = take_unfinished_copies(&mut self.files, &mut used)
                 .map_err(|(name, error)| io_error(&self.files, "read", name)(error))?;
-            let whole = take_superseded(&mut used).into_iter().map(|header| (header.origin.segment, BLOCK_BYTES));
+            // An unfinished copy of one group has none to list, and shows its fault.
+            let partial = unfinished.into_iter().filter(|copy| copy.flags.copy_end > 0);
+            let whole = take_superseded(&mut used)
+                .into_iter()
+                .chain(partial)
+                .map(|header| (header.origin.segment, BLOCK_BYTES));
             let copies = used.iter().filter(|header| header.flags.is_copy());
             self.replaced = Some(copies.map(|copy| (copy.previous, copy.previous_end as usize)).chain(whole).collect());
         }
@@ -216,7 +222,7 @@ impl Inspection {
     /// The errors that recovery would report at startup.
     pub fn recover(&mut self) -> Result<Recovered, OpenError> {
         let (found, tail_checks) =
-            recover(&mut self.files, self.store, &self.listing, &Options::default(), None, Arc::new(()))?;
+            recover(&mut self.files, self.store, &self.listing, &Options::default(), None, None, Arc::new(()))?;
         tail_checks.run()?;
         Ok(found.recovered)
     }

@@ -34,11 +34,11 @@
 //!
 //! # Trade-offs
 //!
-//! Only one group is in flight at a time. A second would raise throughput on some devices, but a crash could then leave
-//! an invalid group with a valid successor. That pattern is how recovery tells damage from a torn write.
+//! Several groups are in flight only on a slow volume, and only for a caller that asks ([`Log::submit_overlapping`]). Until
+//! a later group follows them, recovery cannot tell damage to any of these groups from a torn write.
 //!
 //! Every start begins a new segment, so the remains of a torn write can never become part of the log. The previous
-//! segment is truncated. The new segment starts with a copy of the last recovered group, which after a failed sync may
+//! segment is truncated. The new segment starts with a copy of the last recovered groups, which after a failed sync may
 //! exist only in the page cache.
 //!
 //! # Limits
@@ -80,6 +80,7 @@ mod segment_sizes;
 mod segments;
 mod storage;
 mod tail_check;
+mod verification;
 
 pub use archive::{ArchiveError, Archived, archive};
 #[doc(hidden)]
@@ -99,6 +100,8 @@ pub use lsn::Lsn;
 pub use options::{BadOption, Options, RECORD_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 pub use record::{Record, RecordBuffer, Records};
 pub use recovered::{BadImage, Cut, Image, Recovered};
+#[doc(hidden)]
+pub use storage::OverlapBug;
 pub use storage::directory::create_directory;
 pub use storage::disk::{DiskOptions, DiskStorage, Engine, SyncMode};
 pub use storage::file_system::NETWORK_MARKER;
@@ -109,5 +112,5 @@ pub use storage::permissions::create_private_file;
 #[doc(hidden)]
 pub use storage::stallable::{Stall, Stallable};
 pub use storage::{
-    Buffer, Content, FileBytes, Files, Finished, Job, Listing, LockError, SegmentWrite, Source, Storage, Wait,
+    Buffer, Content, FileBytes, Files, Finished, Job, Listing, LockError, Pace, SegmentWrite, Source, Storage, Wait,
 };

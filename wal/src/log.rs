@@ -1,15 +1,18 @@
-//! The write path: collects records into groups and writes one group at a time.
+//! The write path: collects records into groups, and writes the groups.
 //!
 //! ```text
 //!  append ──▶ open group ──submit──▶ in flight ──poll──▶ durable group ──▶ the caller publishes and replies
-//!             (a buffer)             (the other one, owned by the storage)
+//!             (a buffer)             (buffers that the storage owns)
 //! ```
 //! One group is in flight while the next fills, so groups grow with the load and no timer is needed: submit at
-//! the end of every turn, and again after every durable group.
+//! the end of every turn, and again after every durable group. On a slow volume, [`Log::submit_overlapping`] starts further
+//! groups meanwhile. They become durable in order all the same.
 
+mod buffers;
 mod images;
 mod opening;
 
+use std::collections::VecDeque;
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
@@ -21,12 +24,13 @@ use crate::group::{Digest, Group, GroupHeader, Stamp, padded_group_bytes};
 use crate::identity::{Origin, SequencerId};
 use crate::image::ImageHeader;
 use crate::lsn::Lsn;
-use crate::open_group::{OpenGroup, payload_in};
+use crate::open_group::OpenGroup;
 use crate::options::Options;
 use crate::record::RecordBuffer;
 use crate::segment::SegmentFlags;
 use crate::segments::{Place, Segments};
-use crate::storage::{Buffer, Content, Finished, Job, SegmentWrite, Storage, Wait, is_out_of_space};
+use crate::storage::{Buffer, Content, Finished, Job, OverlapBug, Pace, SegmentWrite, Storage, Wait, is_out_of_space};
+use buffers::Buffers;
 use images::Images;
 
 /// Writes an image file with this content.
@@ -35,9 +39,13 @@ type ImageWriter = Box<dyn FnOnce(&mut dyn io::Write, &[u8]) -> io::Result<()> +
 /// Attempts of one [`Log::wait`] to write a group for which the disk has no space: about 3 s.
 const FULL_DISK_ATTEMPTS: u32 = 30;
 
+/// The most bytes of groups that are in flight together. Larger writes are limited by the volume's bandwidth, and a start has to
+/// copy all these groups.
+const OVERLAP_BYTES_MAX: usize = 256 << 10;
+
 /// A log in one data directory.
 ///
-/// Only opening and the `wait` methods block. Dropping the log waits for the write in flight; records in the open group
+/// Only opening and the `wait` methods block. Dropping the log waits for the writes in flight; records in the open group
 /// are lost, as in a crash.
 pub struct Log<S: Storage> {
     storage: S,
@@ -45,7 +53,9 @@ pub struct Log<S: Storage> {
     store: SequencerId,
     segments: Segments,
     open: OpenGroup,
-    other: SecondBuffer,
+    /// The groups in flight, the oldest first. All are in one segment.
+    flights: VecDeque<GroupHeader>,
+    buffers: Buffers,
     durable: Lsn,
     /// The records of [`Log::note_unlogged`].
     unlogged: u64,
@@ -61,21 +71,11 @@ pub struct Log<S: Storage> {
     wants_closing: bool,
     images: Images,
     poisoned: Option<Poisoned>,
-    /// The disk had no space for the group in flight, which the storage is writing again.
+    /// The disk had no space for the oldest group in flight, which the storage is writing again.
     refused: Option<Arc<io::Error>>,
     /// The shortage that is reported while [`Storage::lacks_reserve`].
     no_reserve: io::Error,
     stats: Stats,
-}
-
-/// The state of the buffer that the open group does not use.
-enum SecondBuffer {
-    /// Holds the last durable group, if any.
-    Durable(Buffer, Option<GroupHeader>),
-    /// Owned by the storage during a write.
-    InFlight(GroupHeader),
-    /// The write failed.
-    Lost,
 }
 
 /// A group whose write has begun.
@@ -167,7 +167,34 @@ impl<S: Storage> Log<S> {
     /// If the stamp's term is older than the log's, or the log is poisoned.
     pub fn submit(&mut self, stamp: &Stamp) -> Result<Option<Submitted>, SubmitError> {
         self.check_poison()?;
-        if self.open.records() == 0 { Ok(None) } else { self.start_group(stamp) }
+        if self.open.records() == 0 { Ok(None) } else { self.start_group(stamp, false) }
+    }
+
+    /// As [`Log::submit`], but also while groups are in flight, as far as [`Log::may_overlap`] allows.
+    ///
+    /// # Errors
+    /// As [`Log::submit`].
+    pub fn submit_overlapping(&mut self, stamp: &Stamp) -> Result<Option<Submitted>, SubmitError> {
+        self.check_poison()?;
+        let overlaps = self.may_overlap(self.open.payload_bytes());
+        if self.open.records() == 0 { Ok(None) } else { self.start_group(stamp, overlaps) }
+    }
+
+    /// Whether groups are in flight, and a group with `payload_bytes` of records could be written beside them.
+    pub fn may_overlap(&self, payload_bytes: usize) -> bool {
+        let Some(oldest) = self.flights.front() else { return false };
+        if self.flights.len() >= self.storage.pace().writes_max || self.refused.is_some() {
+            return false;
+        }
+        let padded = padded_group_bytes(payload_bytes);
+        let in_flight: usize = self.flights.iter().map(GroupHeader::padded_bytes).sum();
+        // A segment's first write has the volume to itself, because recovery relies on its first block.
+        oldest.block > 1 && self.segments.fits_active(padded as u64) && in_flight + padded <= OVERLAP_BYTES_MAX
+    }
+
+    /// How the volume is best written to now.
+    pub fn pace(&self) -> Pace {
+        self.storage.pace()
     }
 
     /// Starts writing an empty group, so that the last durable group has a successor and recovery can detect damage to
@@ -178,11 +205,12 @@ impl<S: Storage> Log<S> {
     /// As [`Log::submit`].
     pub fn close_group(&mut self, stamp: &Stamp) -> Result<Option<Submitted>, SubmitError> {
         self.check_poison()?;
-        if self.open.records() == 0 && self.wants_closing { self.start_group(stamp) } else { Ok(None) }
+        if self.open.records() == 0 && self.wants_closing { self.start_group(stamp, false) } else { Ok(None) }
     }
 
-    /// Returns each group once, when it has become durable: publish its records, then reply. The group stays readable
-    /// until the next submit. Never blocks.
+    /// Returns each group once, when it and all earlier groups have become durable: publish its records, then reply. The
+    /// group stays readable until the next submit. Never blocks. [`Log::wake_fd`] may not signal again for a further group that
+    /// is durable already.
     ///
     /// # Errors
     /// If a write or sync has ever failed. Lack of space, which a copy-on-write file system can report even for a
@@ -191,7 +219,7 @@ impl<S: Storage> Log<S> {
         self.step(Wait::No, true)
     }
 
-    /// Like [`Log::poll`], but waits for the group in flight. If the open group lacks a segment, waits for a background
+    /// Like [`Log::poll`], but waits for the oldest group in flight. If the open group lacks a segment, waits for a background
     /// job to finish and returns `None`: submit again.
     ///
     /// # Errors
@@ -337,7 +365,7 @@ impl<S: Storage> Log<S> {
 
     /// Digest of the last group that was written, durable or not.
     pub fn written_digest(&self) -> Digest {
-        if matches!(self.other, SecondBuffer::Durable(..)) { self.durable_digest } else { self.chain_digest }
+        if self.flights.is_empty() && self.poisoned.is_none() { self.durable_digest } else { self.chain_digest }
     }
 
     /// The sequencer ID of the directory.
@@ -367,7 +395,7 @@ impl<S: Storage> Log<S> {
 
     /// Whether a group is in flight.
     pub fn is_in_flight(&self) -> bool {
-        matches!(self.other, SecondBuffer::InFlight(_))
+        !self.flights.is_empty()
     }
 
     /// Whether a closing group is due if no record arrives. False while no segment can take it, so that the caller does
@@ -417,11 +445,11 @@ impl<S: Storage> Log<S> {
         self.poisoned.clone().map_or(Ok(()), Err)
     }
 
-    fn start_group(&mut self, stamp: &Stamp) -> Result<Option<Submitted>, SubmitError> {
+    fn start_group(&mut self, stamp: &Stamp, overlaps: bool) -> Result<Option<Submitted>, SubmitError> {
         if let Some(newest) = self.stamp.map(|stamp| stamp.token).filter(|newest| *newest > stamp.token) {
             return Err(SubmitError::OldToken { token: stamp.token, newest });
         }
-        if self.is_in_flight() {
+        if self.is_in_flight() && !(overlaps && self.buffers.ensure_free()) {
             return Ok(None);
         }
         self.maintain(Wait::No);
@@ -431,23 +459,22 @@ impl<S: Storage> Log<S> {
         };
         self.latest_time_ms = self.latest_time_ms.max(stamp.commit_time_ms);
         self.images.note_group(padded as u64);
-        Ok(Some(self.write_open(&place, &Stamp { commit_time_ms: self.latest_time_ms, ..*stamp }, None)))
+        Ok(Some(self.write_open(&place, &Stamp { commit_time_ms: self.latest_time_ms, ..*stamp })))
     }
 
-    /// Closes the open group, hands it to the storage, and opens the other buffer.
-    fn write_open(&mut self, place: &Place, stamp: &Stamp, copy_of: Option<Digest>) -> Submitted {
-        let SecondBuffer::Durable(next_buffer, before) = std::mem::replace(&mut self.other, SecondBuffer::Lost) else {
-            unreachable!("the caller checked that the log is neither writing nor poisoned");
-        };
+    /// Closes the open group, hands it to the storage, and opens a free buffer.
+    fn write_open(&mut self, place: &Place, stamp: &Stamp) -> Submitted {
+        let (next_buffer, before) = self.buffers.take();
         let origin = Origin { store: self.store, segment: place.segment, salt: place.salt };
-        let copies_records = copy_of.is_some() && self.open.records() > 0;
-        let flags = SegmentFlags { is_confirmed: self.storage.has_page_cache(), copy_of, copies_records };
-        let (header, range) = self.open.seal(origin, place, stamp, self.chain_digest, flags);
+        let flags = SegmentFlags { is_confirmed: self.storage.has_page_cache(), ..SegmentFlags::default() };
+        let oldest = self.flights.front().filter(|_| self.storage.pace().bug != Some(OverlapBug::Unmarked));
+        let overlap = oldest.map_or(0, |oldest| (place.offset / BLOCK_BYTES as u64) as u32 - oldest.block);
+        let (header, range) = self.open.seal(origin, place, stamp, self.chain_digest, flags, overlap);
         let offset = if range.start == 0 { 0 } else { place.offset };
         let buffer = self.open.hand_over(next_buffer, before);
         let bytes = range.len() as u64;
         self.storage.write(SegmentWrite { segment: place.segment, offset, buffer, range });
-        self.other = SecondBuffer::InFlight(header);
+        self.flights.push_back(header);
         self.chain_digest = header.digest;
         self.stamp = Some(*stamp);
         self.stats.written_bytes += bytes;
@@ -465,12 +492,10 @@ impl<S: Storage> Log<S> {
             written => written,
         };
         self.refused = None;
-        let SecondBuffer::InFlight(header) = std::mem::replace(&mut self.other, SecondBuffer::Lost) else {
-            unreachable!("a write ended that was not in flight");
-        };
+        let header = self.flights.pop_front().expect("a write ended that was not in flight");
         match written {
             Ok(buffer) => {
-                self.other = SecondBuffer::Durable(buffer, Some(header));
+                self.buffers.put_durable(buffer, header);
                 self.on_durable(&header);
                 Ok(self.durable_group())
             }
@@ -478,6 +503,8 @@ impl<S: Storage> Log<S> {
                 let offset = u64::from(header.block) * BLOCK_BYTES as u64;
                 let poisoned = Poisoned { segment: header.segment, offset, error: Arc::new(error) };
                 self.poisoned = Some(poisoned.clone());
+                // No later group counts, even if it reaches the disk.
+                self.flights.clear();
                 Err(poisoned)
             }
         }
@@ -527,8 +554,7 @@ impl<S: Storage> Log<S> {
 
     /// The last durable group of this process, until the next submit.
     pub fn durable_group(&self) -> Option<Group<'_>> {
-        let SecondBuffer::Durable(buffer, Some(header)) = &self.other else { return None };
-        Some(Group::new(*header, payload_in(buffer, header), Lsn::ZERO))
+        self.buffers.durable_group()
     }
 
     /// Collects finished background jobs and starts those that are due. Returns whether any had finished.

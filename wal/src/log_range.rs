@@ -15,9 +15,9 @@ use crate::inspection::Inspection;
 use crate::lsn::Lsn;
 use crate::ownership::io_error;
 use crate::recovered::{Extent, Image, Recovered};
-use crate::recovery::verify_groups;
 use crate::segment::{FirstBlock, SegmentHeader};
 use crate::storage::Files;
+use crate::verification::verify_groups;
 
 /// A gapless run of segments, and the images from which it can be replayed.
 #[derive(Clone, Debug)]

@@ -71,14 +71,8 @@ impl OpenGroup {
         self.records += records.count();
     }
 
-    /// Turns this empty group into a copy of another one.
-    pub(crate) fn fill_from(&mut self, header: &GroupHeader, payload: &[u8]) {
-        assert_eq!(self.records, 0, "an empty group");
-        self.buffer[PAYLOAD_AT..][..payload.len()].copy_from_slice(payload);
-        (self.first, self.records, self.payload_bytes) = (header.first, header.records, payload.len());
-    }
-
-    /// Fills in the headers and the padding. Returns the group header and the buffer range to write.
+    /// Fills in the headers and the padding. Returns the group header and the buffer range to write. `overlap` is the
+    /// number of blocks before the group that are not durable yet.
     pub(crate) fn seal(
         &mut self,
         origin: Origin,
@@ -86,6 +80,7 @@ impl OpenGroup {
         stamp: &Stamp,
         previous: Digest,
         flags: SegmentFlags,
+        overlap: u32,
     ) -> (GroupHeader, Range<usize>) {
         let mut header = GroupHeader {
             segment: place.segment,
@@ -100,19 +95,11 @@ impl OpenGroup {
         let padded = header.padded_bytes();
         let (front, rest) = self.buffer.split_at_mut(PAYLOAD_AT);
         let (payload, after) = rest.split_at_mut(self.payload_bytes);
-        header.seal(origin, &mut front[BLOCK_BYTES..], payload);
+        header.seal_overlapping(origin, &mut front[BLOCK_BYTES..], payload, overlap);
         after[..self.old_bytes.saturating_sub(self.payload_bytes)].fill(0);
         let end = BLOCK_BYTES + padded;
-        let Some((previous_segment, previous_end)) = place.continues else { return (header, BLOCK_BYTES..end) };
-        let first_block = SegmentHeader {
-            origin,
-            token: stamp.token,
-            first: self.first,
-            created_ms: stamp.commit_time_ms,
-            previous: previous_segment,
-            previous_end,
-            digest: previous,
-            flags,
+        let Some(first_block) = SegmentHeader::before(&header, origin, place, flags) else {
+            return (header, BLOCK_BYTES..end);
         };
         first_block.encode(front);
         (header, 0..end)

@@ -28,11 +28,22 @@ pub struct Recovered {
     pub last_stamp: Option<Stamp>,
     pub(crate) latest_time_ms: u64,
     pub(crate) extents: Vec<Extent>,
-    /// The last group and its records, if `extents` ends before it. It may exist in the page cache alone, and a mapping of it
+    /// The last groups, if `extents` ends before them. They may exist in the page cache alone, and a mapping of them
     /// would change when the kernel evicts those pages.
-    pub(crate) last_group: Option<(GroupHeader, Vec<u8>)>,
+    pub(crate) last_groups: Vec<OwnedGroup>,
     /// Prevents segment recycling while this value lives.
     pub(crate) _pin: Arc<()>,
+}
+
+/// A group and its records.
+pub(crate) type OwnedGroup = (GroupHeader, Vec<u8>);
+
+/// The bytes of a segment's first write that copies these groups; 0 if there are none.
+pub(crate) fn copy_bytes(groups: &[OwnedGroup]) -> usize {
+    match groups.iter().map(|(header, _)| header.padded_bytes()).sum() {
+        0 => 0,
+        group_bytes => BLOCK_BYTES + group_bytes,
+    }
 }
 
 /// A saved state.
@@ -86,8 +97,8 @@ pub(crate) struct Extent {
 impl Recovered {
     /// Only these groups: no image, stamp or torn write, and no hold on any segment.
     pub(crate) fn new(store: SequencerId, extents: Vec<Extent>, durable: Lsn) -> Recovered {
-        let (image, bad_images, cut, last_stamp, last_group, _pin) = Default::default();
-        Recovered { store, image, bad_images, cut, durable, last_stamp, latest_time_ms: 0, extents, last_group, _pin }
+        let (image, bad_images, cut, last_stamp, last_groups, _pin) = Default::default();
+        Recovered { store, image, bad_images, cut, durable, last_stamp, latest_time_ms: 0, extents, last_groups, _pin }
     }
 
     /// The greatest commit time found, in ms since the Unix epoch; 0 if there is none. It is that of
@@ -100,7 +111,7 @@ impl Recovered {
     /// carry a stamp.
     pub fn groups(&self) -> impl Iterator<Item = Group<'_>> {
         let covers = self.image.as_ref().map_or(Lsn::ZERO, |image| image.covers);
-        let last = self.last_group.iter().map(|(header, payload)| (*header, &payload[..]));
+        let last = self.last_groups.iter().map(|(header, payload)| (*header, &payload[..]));
         self.extents.iter().flat_map(Extent::groups).chain(last).filter_map(move |(header, payload)| {
             let is_new = header.first > covers || header.next() > covers.plus(1);
             is_new.then(|| Group::new(header, payload, covers))

@@ -3,15 +3,14 @@
 //! The last valid group is followed by one of three things:
 //!
 //! - Nothing of this file generation: the log ends there.
-//! - An incomplete group without a successor: a torn write. It was never acknowledged and is discarded.
-//! - An incomplete group with a successor: damage, because a group is written only after the previous one is durable.
-//!   The directory is refused.
+//! - An incomplete group without a successor: a torn write. It was never acknowledged, and is discarded together with the
+//!   groups that were written while it was in flight.
+//! - An incomplete group with a *successor*, whose header says that the group was durable: damage. The directory is refused.
 //!
 //! Recovery overwrites and erases nothing. The next group goes to a new segment, whose header records where this one
-//! ended. That end is final, whatever bytes follow it. The exception is an unfinished copy of the last group: see
+//! ended. That end is final, whatever bytes follow it. The exception is an unfinished copy of the last groups: see
 //! [`crate::chain`].
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 
@@ -26,11 +25,12 @@ use crate::image::{ImageHeader, image_created_ms};
 use crate::lsn::Lsn;
 use crate::options::Options;
 use crate::ownership::{io_error, newer, other_sequencer};
-use crate::recovered::{BadImage, Cut, Extent, Image, Recovered};
+use crate::recovered::{BadImage, Cut, Extent, Image, OwnedGroup, Recovered, copy_bytes};
 use crate::segment::{FirstBlock, SegmentHeader};
 use crate::segment_sizes::SegmentSizes;
-use crate::storage::{FETCH_BYTES, FileBytes, Files, Listing};
+use crate::storage::{FETCH_BYTES, FileBytes, Files, Listing, OverlapBug};
 use crate::tail_check::{Proof, TailCheck, TailChecks};
+use crate::verification::{fetch_group, verify_fetching};
 
 /// Where the log ends.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -69,12 +69,12 @@ pub(crate) struct Findings {
     pub backlog: Backlog,
     /// Segments that may be removed once a group of this run is durable. Until then the segment that supersedes them may be lost.
     pub superseded: Vec<u64>,
-    /// The segment and offset up to which the log is known to be on the medium: before the last group, and before the first block
-    /// that was written with it or after it.
+    /// The segment and offset up to which the log is known to be on the medium: before the groups in doubt, and before
+    /// the first block that was written with them or after them.
     pub proven: (u64, u32),
     /// The segments that were read include one whose writer may have built on a group that the medium lacks.
     pub has_unconfirmed: bool,
-    /// Segment lengths. The maximum is the configured one, or more if the last group needs more.
+    /// Segment lengths. The maximum is the configured one, or more if the groups in doubt need more.
     pub sizes: SegmentSizes,
 }
 
@@ -86,6 +86,7 @@ pub(crate) fn recover(
     listing: &Listing,
     options: &Options,
     initial_segment_bytes: Option<u64>,
+    bug: Option<OverlapBug>,
     pin: Arc<()>,
 ) -> Result<(Findings, TailChecks), OpenError> {
     let mut images: Vec<Lsn> = listing.images().map(|(covers, _)| covers).collect();
@@ -95,7 +96,10 @@ pub(crate) fn recover(
     let mut walk = Walk::over(files, &segments, store);
     walk.cuts_damage = options.cuts_damage;
     walk.run(covers)?;
-    let (proven, last_group) = (walk.proven(), walk.detach_last_group()?);
+    if bug == Some(OverlapBug::OnlyLastCopied) {
+        walk.in_doubt.drain(..walk.in_doubt.len().saturating_sub(1));
+    }
+    let (proven, last_groups) = (walk.proven(), walk.detach_in_doubt()?);
     let Walk { extents, tail, cut, begun, tail_checks, latest_time_ms, new_bytes, .. } = walk;
     let image_ms = image.as_ref().and_then(|image| image_created_ms(&image.file));
     let latest_time_ms = latest_time_ms.max(image_ms.unwrap_or(0));
@@ -104,7 +108,7 @@ pub(crate) fn recover(
         tail_checks.run()?;
         return Err(missing(files, durable.plus(1), covers));
     }
-    let copy_bytes = last_group.as_ref().map_or(0, |(header, _)| BLOCK_BYTES + header.padded_bytes());
+    let copy_bytes = copy_bytes(&last_groups);
     let segment_bytes = options.segment_bytes.max(copy_bytes as u64);
     let sizes = SegmentSizes::new(initial_segment_bytes, segment_bytes);
     let has_unconfirmed = segments.used.iter().rev().take(extents.len()).any(|header| !header.flags.is_confirmed);
@@ -115,7 +119,7 @@ pub(crate) fn recover(
     let is_ready = |&&(id, bytes): &&(u64, u64)| id > last_begun && sizes.contains(bytes) && bytes >= copy_bytes as u64;
     let (ready, useless): (Vec<(u64, u64)>, Vec<_>) = segments.unused.iter().partition(is_ready);
     waste.extend(useless.iter().map(|(id, _)| FileName::Segment(*id)));
-    let last_filled = last_group.as_ref().map(|(header, _)| header.segment);
+    let last_filled = last_groups.last().map(|(header, _)| header.segment);
     let empty_tail = extents.iter().rev().take_while(|extent| Some(extent.origin.segment) != last_filled).count();
     let short = extents.iter().filter(|extent| (extent.end as u64) < segment_bytes / 2).count();
     let backlog = Backlog { bytes: new_bytes, is_overdue: short >= SHORT_SEGMENTS_MAX, has_failed: false };
@@ -129,7 +133,7 @@ pub(crate) fn recover(
             last_stamp: tail.stamp,
             latest_time_ms,
             extents,
-            last_group,
+            last_groups,
             _pin: pin,
         },
         tail,
@@ -274,7 +278,8 @@ struct Walk<'a> {
     extents: Vec<Extent>,
     store: SequencerId,
     tail: Tail,
-    last_group: Option<GroupHeader>,
+    /// The last group, and those that were in flight when it was written, in order. No later group proves them durable.
+    in_doubt: Vec<GroupHeader>,
     /// The fault after the last complete group.
     tail_fault: Option<Fault>,
     cut: Option<Cut>,
@@ -297,7 +302,7 @@ impl<'a> Walk<'a> {
             extents: Vec::new(),
             store,
             tail: Tail::default(),
-            last_group: None,
+            in_doubt: Vec::new(),
             tail_fault: None,
             cut: None,
             begun: None,
@@ -395,7 +400,7 @@ impl<'a> Walk<'a> {
         let bytes = Arc::new(self.load_lazily(id, u64::MAX)?);
         let (reached, fault) = self.groups(header, &bytes, bytes.len())?;
         let end = reached as usize;
-        if header.flags.is_copy() && end == BLOCK_BYTES {
+        if header.flags.is_copy() && !header.flags.has_first_write(end) {
             return Err(self.changed(id, end));
         }
         self.tail_fault = fault;
@@ -437,10 +442,13 @@ impl<'a> Walk<'a> {
             }
             Ok(())
         };
-        let verified = verify_fetching(header.origin, bytes, end, (tail.next, tail.digest), fetch_to, |_, group| {
+        let verified = verify_fetching(header.origin, bytes, end, (tail.next, tail.digest), fetch_to, |at, group| {
             (tail.next, tail.digest, tail.stamp) = (group.next(), group.digest, Some(group.stamp));
-            tail.original_digest = header.flags.copy_of.filter(|_| group.block == 1).unwrap_or(group.digest);
-            self.last_group = Some(*group);
+            tail.original_digest =
+                header.flags.copy_of.filter(|_| header.flags.ends_first_write(group)).unwrap_or(group.digest);
+            let proven_block = GroupHeader::proven_block(bytes, at);
+            self.in_doubt.retain(|earlier| earlier.segment == group.segment && earlier.block >= proven_block);
+            self.in_doubt.push(*group);
             self.latest_time_ms = self.latest_time_ms.max(group.stamp.commit_time_ms);
             if group.last() > self.covers {
                 self.new_bytes += group.padded_bytes() as u64;
@@ -467,8 +475,8 @@ impl<'a> Walk<'a> {
         files.into_iter().try_for_each(|id| self.check_headerless(id))
     }
 
-    /// A segment outside the log may hold one durable group and one torn write. If it holds more, skipping it would
-    /// lose acknowledged records.
+    /// A segment outside the log may hold its first write, and torn writes after it. If it holds more, skipping it
+    /// would lose acknowledged records.
     fn check_skipped(&mut self, header: &SegmentHeader) -> Result<(), OpenError> {
         let SegmentHeader { origin, first, digest, previous, previous_end, .. } = *header;
         let name = FileName::Segment(origin.segment);
@@ -476,15 +484,18 @@ impl<'a> Walk<'a> {
         // The tail check fetches the rest.
         let fetch_to = |needed| bytes.fetch(0..needed);
         fetch_group(&bytes, BLOCK_BYTES, origin, fetch_to).map_err(io_error(self.files, "read", name))?;
-        let group = GroupHeader::check(&bytes, BLOCK_BYTES, bytes.len(), origin, first, digest);
-        let (end, fault) = (BLOCK_BYTES + group.map_or(0, |group| group.padded_bytes()), group.err());
+        let group_bytes =
+            GroupHeader::read(&bytes, BLOCK_BYTES, origin).map_or(BLOCK_BYTES, |group| group.padded_bytes());
+        let first_write_end = (BLOCK_BYTES + group_bytes).max(header.flags.copy_end as usize);
+        let verified = verify_fetching(origin, &bytes, first_write_end, (first, digest), fetch_to, |_, _| {});
+        let (end, fault) = verified.map_err(io_error(self.files, "read", name))?;
         // The original is gone too, so the loss is reported.
         if let Some(fault) = fault.filter(|_| header.flags.is_copy() && digest == self.tail.digest) {
             // The original was in the directly preceding segment, which is truncated only after the copy is durable.
             let is_cut = |last: &Extent| (last.origin.segment, last.bytes.len()) == (previous, previous_end as usize);
             if origin.segment == previous + 1 && self.extents.last().is_some_and(is_cut) && header.flags.copies_records
             {
-                return Err(self.corrupt(origin.segment, BLOCK_BYTES as u64, fault, None));
+                return Err(self.corrupt(origin.segment, end as u64, fault, None));
             }
             let records = GroupHeader::read(&bytes, BLOCK_BYTES, origin).map_or(0, |group| group.records);
             self.cut = Some(Cut { file: self.files.display(name), offset: BLOCK_BYTES as u64, records, fault });
@@ -495,8 +506,8 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Checks a segment without a valid header. Its first write holds the header and one group, and started only after
-    /// all earlier groups were durable. So that group must continue the log or copy its end, and a second group proves
+    /// Checks a segment without a valid header. Its first write holds the header, and started only after all earlier
+    /// groups were durable. So its first group must continue the log or copy its end, and a successor of that group proves
     /// that the header was once valid.
     fn check_headerless(&mut self, id: u64) -> Result<(), OpenError> {
         let name = FileName::Segment(id);
@@ -507,7 +518,7 @@ impl<'a> Walk<'a> {
         let (proof, place) = (Proof::AnyGeneration(self.store, id), (self.files.display(name), 0));
         self.tail_checks.push(TailCheck::new(proof, bytes, BLOCK_BYTES, place, Fault::SegmentHeader));
         let is_copy = |group: GroupHeader| {
-            group.first < self.tail.next || self.last_group.is_some_and(|last| last.previous == group.previous)
+            group.first < self.tail.next || self.in_doubt.last().is_some_and(|last| last.previous == group.previous)
         };
         if first.is_some_and(is_copy) {
             self.begun = self.begun.max(Some(id));
@@ -527,7 +538,7 @@ impl<'a> Walk<'a> {
 
     /// See [`Findings::proven`].
     fn proven(&self) -> (u64, u32) {
-        let in_doubt = match self.last_group {
+        let in_doubt = match self.in_doubt.first() {
             Some(group) if group.block > 1 => return (group.segment, group.block * BLOCK_BYTES as u32),
             Some(group) => Some(group.segment),
             None => self.extents.first().map(|extent| extent.origin.segment),
@@ -536,18 +547,22 @@ impl<'a> Walk<'a> {
         header.map_or((0, 0), |header| (header.previous, header.previous_end))
     }
 
-    /// Moves the last group from its extent to the heap, and verifies the copy.
-    fn detach_last_group(&mut self) -> Result<Option<(GroupHeader, Vec<u8>)>, OpenError> {
-        let Some(header) = self.last_group else { return Ok(None) };
-        let extent = self.extents.iter_mut().rfind(|extent| extent.origin.segment == header.segment);
+    /// Moves the groups in doubt from their extent to the heap, and verifies the copies.
+    fn detach_in_doubt(&mut self) -> Result<Vec<OwnedGroup>, OpenError> {
+        let Some(first) = self.in_doubt.first() else { return Ok(Vec::new()) };
+        let extent = self.extents.iter_mut().rfind(|extent| extent.origin.segment == first.segment);
         let extent = extent.expect("the extent of a group that was read");
-        let offset = header.block as usize * BLOCK_BYTES;
-        extent.end = offset;
-        let payload = extent.bytes[offset + GROUP_HEADER_BYTES..][..header.payload_bytes as usize].to_vec();
-        if digest(&extent.bytes[offset..], &payload) != header.digest {
-            return Err(self.changed(header.segment, offset));
-        }
-        Ok(Some((header, payload)))
+        extent.end = first.block as usize * BLOCK_BYTES;
+        let bytes = Arc::clone(&extent.bytes);
+        let detach = |header: &GroupHeader| {
+            let offset = header.block as usize * BLOCK_BYTES;
+            let payload = bytes[offset + GROUP_HEADER_BYTES..][..header.payload_bytes as usize].to_vec();
+            if digest(&bytes[offset..], &payload) != header.digest {
+                return Err(self.changed(header.segment, offset));
+            }
+            Ok((*header, payload))
+        };
+        self.in_doubt.iter().map(detach).collect()
     }
 
     /// A group that existed in the page cache alone was evicted between two readings. The next start reads the medium.
@@ -571,54 +586,6 @@ impl<'a> Walk<'a> {
     fn corrupt(&self, segment: u64, offset: u64, fault: Fault, successor: Option<Successor>) -> OpenError {
         OpenError::Corrupt { file: self.files.display(FileName::Segment(segment)), offset, fault, successor }
     }
-}
-
-/// Verifies a segment's groups up to `end`, starting from LSN `next` and digest `previous`, and calls `each` for every
-/// valid one. Returns the offset reached, and the fault there if it is before `end`.
-pub(crate) fn verify_groups(
-    origin: Origin,
-    bytes: &[u8],
-    end: usize,
-    start: (Lsn, Digest),
-    each: impl FnMut(usize, &GroupHeader),
-) -> (usize, Option<Fault>) {
-    let Ok(verified) = verify_fetching::<Infallible>(origin, bytes, end, start, |_| Ok(()), each);
-    verified
-}
-
-/// As [`verify_groups`], and reads no byte before `fetch_to` has succeeded for an offset after it.
-fn verify_fetching<E>(
-    origin: Origin,
-    bytes: &[u8],
-    end: usize,
-    (mut next, mut previous): (Lsn, Digest),
-    mut fetch_to: impl FnMut(usize) -> Result<(), E>,
-    mut each: impl FnMut(usize, &GroupHeader),
-) -> Result<(usize, Option<Fault>), E> {
-    let mut offset = BLOCK_BYTES;
-    while offset < end {
-        fetch_group(bytes, offset, origin, &mut fetch_to)?;
-        match GroupHeader::check(bytes, offset, end, origin, next, previous) {
-            Ok(group) => {
-                each(offset, &group);
-                offset += group.padded_bytes();
-                (next, previous) = (group.next(), group.digest);
-            }
-            Err(fault) => return Ok((offset, Some(fault))),
-        }
-    }
-    Ok((offset, None))
-}
-
-/// Fetches the block at `offset`, and the whole group if the block has a valid header.
-fn fetch_group<E>(
-    bytes: &[u8],
-    offset: usize,
-    origin: Origin,
-    mut fetch_to: impl FnMut(usize) -> Result<(), E>,
-) -> Result<(), E> {
-    fetch_to(offset + BLOCK_BYTES)?;
-    GroupHeader::read(bytes, offset, origin).map_or(Ok(()), |group| fetch_to(offset + group.padded_bytes()))
 }
 
 /// Whether `bytes` starts with part of a write of this file generation.
@@ -694,7 +661,7 @@ mod tests {
             drop(log);
             let mut files = BadSector { files: disk(), file: FileName::Segment(segment), from };
             let listing = files.list().unwrap();
-            let error = recover(&mut files, store, &listing, &options, None, Arc::new(())).err().unwrap();
+            let error = recover(&mut files, store, &listing, &options, None, None, Arc::new(())).err().unwrap();
             let OpenError::Io { file, source, .. } = &error else { panic!("{error}") };
             assert_eq!(*file, files.display(files.file));
             assert!(source.to_string().starts_with(&format!("unreadable at byte {from}: ")), "{source}");

@@ -1,9 +1,10 @@
 //! The segment header (first block): the segment's position in the log and its predecessor.
 
 use crate::field::{BLOCK_BYTES, put_u16, put_u32, put_u64, put_u128, seal, u16_at, u32_at, u64_at, u128_at};
-use crate::group::Digest;
+use crate::group::{Digest, GroupHeader};
 use crate::identity::{FORMAT_VERSION, Origin, SequencerId, Unreadable, check_header};
 use crate::lsn::Lsn;
+use crate::segments::Place;
 
 const MAGIC: [u8; 8] = *b"SERIASEG";
 
@@ -15,6 +16,8 @@ const FLAG_COPY: u16 = 2;
 /// Version of a first block whose copy holds records. A reader of version 1 alone would believe the block of an unfinished copy and
 /// drop the original, so it has to refuse the directory.
 const VERSION_COPIES_RECORDS: u16 = 2;
+/// Version of a first block whose copy has several groups. A reader of version 2 would believe it after the first of them.
+const VERSION_COPIES_GROUPS: u16 = 3;
 
 /// The first block of a segment that is in use. It is written together with the segment's first group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,15 +42,28 @@ pub(crate) struct SegmentHeader {
 pub(crate) struct SegmentFlags {
     /// The writer did not build on any group that may have existed only in the page cache.
     pub is_confirmed: bool,
-    /// Its first group is a copy of the last group of an earlier run, which had this digest where it was first written.
+    /// It begins with a copy of the last groups of an earlier run. The very last had this digest where it was first written.
     pub copy_of: Option<Digest>,
-    /// The copied group is not a closing group.
+    /// The copy is more than a closing group.
     pub copies_records: bool,
+    /// The end offset of a copy of several groups; otherwise 0.
+    pub copy_end: u32,
 }
 
 impl SegmentFlags {
     pub(crate) fn is_copy(&self) -> bool {
         self.copy_of.is_some()
+    }
+
+    /// Whether the segment's first write is complete, if its complete groups reach the offset `end`.
+    pub(crate) fn has_first_write(&self, end: usize) -> bool {
+        end > BLOCK_BYTES && end >= self.copy_end as usize
+    }
+
+    /// Whether this group is the last of the segment's first write.
+    pub(crate) fn ends_first_write(&self, group: &GroupHeader) -> bool {
+        let offset = group.block as usize * BLOCK_BYTES;
+        !self.has_first_write(offset) && self.has_first_write(offset + group.padded_bytes())
     }
 }
 
@@ -63,12 +79,32 @@ pub(crate) enum FirstBlock {
 }
 
 impl SegmentHeader {
+    /// The first block for a group at this place; `None` unless the group begins its segment.
+    pub(crate) fn before(group: &GroupHeader, origin: Origin, place: &Place, flags: SegmentFlags) -> Option<Self> {
+        let (previous, previous_end) = place.continues?;
+        Some(SegmentHeader {
+            origin,
+            token: group.stamp.token,
+            first: group.first,
+            created_ms: group.stamp.commit_time_ms,
+            previous,
+            previous_end,
+            digest: group.previous,
+            flags,
+        })
+    }
+
     pub(crate) fn encode(&self, block: &mut [u8]) {
         let block = &mut block[..BLOCK_BYTES];
         block.fill(0);
         block[..8].copy_from_slice(&MAGIC);
-        let SegmentFlags { is_confirmed, copy_of, copies_records } = self.flags;
-        put_u16(block, 8, if copies_records { VERSION_COPIES_RECORDS } else { FORMAT_VERSION });
+        let SegmentFlags { is_confirmed, copy_of, copies_records, copy_end } = self.flags;
+        let version = match (copy_end, copies_records) {
+            (0, false) => FORMAT_VERSION,
+            (0, true) => VERSION_COPIES_RECORDS,
+            _ => VERSION_COPIES_GROUPS,
+        };
+        put_u16(block, 8, version);
         put_u16(block, 10, u16::from(is_confirmed) * FLAG_CONFIRMED + u16::from(copy_of.is_some()) * FLAG_COPY);
         put_u32(block, 12, self.previous_end);
         put_u128(block, 16, self.origin.store.0);
@@ -80,6 +116,7 @@ impl SegmentHeader {
         put_u64(block, 72, self.previous);
         put_u128(block, 80, self.digest.0);
         put_u128(block, 96, copy_of.unwrap_or_default().0);
+        put_u32(block, 112, copy_end);
         seal(&mut block[..HEADER_BYTES]);
     }
 
@@ -105,9 +142,10 @@ impl SegmentHeader {
 
     fn decode(header: &[u8]) -> Result<SegmentHeader, Unreadable> {
         let is_copy = u16_at(header, 10) & FLAG_COPY != 0;
-        let copies_records = match check_header(header, MAGIC) {
-            Err(Unreadable::Version(VERSION_COPIES_RECORDS)) if is_copy => true,
-            checked => checked.map(|()| false)?,
+        let (copies_records, copy_end) = match check_header(header, MAGIC) {
+            Err(Unreadable::Version(VERSION_COPIES_RECORDS)) if is_copy => (true, 0),
+            Err(Unreadable::Version(VERSION_COPIES_GROUPS)) if is_copy => (true, u32_at(header, 112)),
+            checked => checked.map(|()| (false, 0))?,
         };
         // Records count from 1.
         if !(1..Lsn::MAX.0).contains(&u64_at(header, 56)) {
@@ -129,6 +167,7 @@ impl SegmentHeader {
                 is_confirmed: u16_at(header, 10) & FLAG_CONFIRMED != 0,
                 copy_of: is_copy.then(|| Digest(u128_at(header, 96))),
                 copies_records,
+                copy_end,
             },
         })
     }
@@ -147,7 +186,12 @@ mod tests {
             previous: 3,
             previous_end: 8192,
             digest: Digest(2),
-            flags: SegmentFlags { is_confirmed: true, copy_of: Some(Digest(1)), copies_records: true },
+            flags: SegmentFlags {
+                is_confirmed: true,
+                copy_of: Some(Digest(1)),
+                copies_records: true,
+                copy_end: 12_288,
+            },
         }
     }
 

@@ -165,7 +165,8 @@ impl Segments {
         self.ready.front().is_some_and(|(_, bytes)| BLOCK_BYTES as u64 + padded <= *bytes)
     }
 
-    fn fits_active(&self, padded: u64) -> bool {
+    /// Whether a group of `padded` bytes would be placed in the segment of the last group.
+    pub(crate) fn fits_active(&self, padded: u64) -> bool {
         self.active.as_ref().is_some_and(|active| active.end + padded <= active.bytes)
     }
 

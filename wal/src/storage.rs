@@ -1,7 +1,7 @@
 //! The storage interface of the log.
 //!
 //! The log reaches files only through [`Storage`]; readers need only [`Files`]. Slow operations are asynchronous, so
-//! the log's caller never blocks: one segment write at a time ([`Storage::write`], [`Storage::written`]), and
+//! the log's caller never blocks: writes to segments ([`Storage::write`], [`Storage::written`]), and
 //! background jobs ([`Storage::start`], [`Storage::finished`]). Operations that run only at startup block.
 //!
 //! | storage | data is in | a process crash loses | use |
@@ -20,6 +20,8 @@ pub(crate) mod file_system;
 mod log_thread;
 pub(crate) mod memory;
 pub(crate) mod origin;
+mod overlap;
+mod pace;
 pub(crate) mod permissions;
 mod probe;
 mod read_ahead;
@@ -42,6 +44,7 @@ use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
 pub use buffer::Buffer;
+pub use pace::{OverlapBug, Pace};
 
 use crate::file_name::FileName;
 use crate::history::HistoryFiles;
@@ -117,8 +120,8 @@ pub trait Storage: Files + Send {
     /// An unpredictable number that differs from those of other runs.
     fn random(&mut self) -> u64;
 
-    /// Opens the writer and allocates the only buffers that it will be given: `count` of `bytes` each, aligned to 4
-    /// KiB. Called once.
+    /// Opens the writer and allocates its buffers: `count` of `bytes` each, aligned to 4 KiB. Called once. Only a storage
+    /// whose [`Storage::pace`] allows several writes is given further buffers.
     ///
     /// # Errors
     /// If memory is short, or the requested engine or sync method is unavailable.
@@ -160,11 +163,16 @@ pub trait Storage: Files + Send {
     /// Describes the I/O engine and sync method in use, for the operator.
     fn write_path(&self) -> String;
 
-    /// Starts a write to a segment from [`Job::Prepare`]. At most one write is in flight. The storage owns the buffer
+    /// How the volume is best written to now. Default: one write at a time, and at once.
+    fn pace(&self) -> Pace {
+        Pace::default()
+    }
+
+    /// Starts a write to a segment from [`Job::Prepare`], as far as [`Storage::pace`] allows. The storage owns the buffer
     /// until it returns it, so the buffer cannot be freed or changed while a device may read it.
     fn write(&mut self, write: SegmentWrite);
 
-    /// The result of the write in flight; `None` if there is none or, with [`Wait::No`], it has not finished. Success
+    /// The result of the oldest write in flight; `None` if there is none or, with [`Wait::No`], it has not finished. Success
     /// means durable, and returns the buffer. An error does not return it: a device may still use it, and no further
     /// group is written.
     fn written(&mut self, wait: Wait) -> Option<io::Result<Buffer>>;
@@ -281,6 +289,10 @@ impl<S: Storage + ?Sized> Storage for Box<S> {
 
     fn write_path(&self) -> String {
         (**self).write_path()
+    }
+
+    fn pace(&self) -> Pace {
+        (**self).pace()
     }
 
     fn write(&mut self, write: SegmentWrite) {

@@ -1,6 +1,6 @@
 //! Distinguishes a damaged log from a torn last write by scanning for groups after the apparent end.
 //!
-//! A group is written only after the previous one is durable. So a valid group header after the end proves that the log
+//! Each header says how far the segment was durable when its write began. If that is beyond the apparent end, the log
 //! once continued and is now damaged. Ruling that out takes a scan of all remaining blocks, which is slower than
 //! reading a short log. The scan can only make opening fail, so it runs in parallel with replay.
 
@@ -33,7 +33,7 @@ pub(crate) enum Proof {
 }
 
 impl TailCheck {
-    /// Scans for a header that is such a `proof` and was written for a block after `from`.
+    /// Scans for a header that is such a `proof` and was written after the group at `from` was durable.
     pub(crate) fn new(proof: Proof, bytes: Arc<FileBytes>, from: usize, place: (String, u64), fault: Fault) -> Self {
         TailCheck { bytes, from, proof, file: place.0, offset: place.1, fault }
     }

@@ -25,18 +25,18 @@ fn written((groups, is_closed): (u64, bool)) -> (MemoryStorage, Records, (u64, u
     (storage, writer.taken, (last.segment, if last.block == 1 { 0 } else { last.block as usize * BLOCK_BYTES }))
 }
 
-fn reopen(storage: &MemoryStorage, taken: &[(u8, Vec<u8>)]) -> Writer {
+pub fn reopen(storage: &MemoryStorage, taken: &[(u8, Vec<u8>)]) -> Writer {
     Writer::reopen(storage.clone(), small(), taken)
 }
 
 /// A run that adds one record.
-fn go_on(storage: &MemoryStorage, taken: &[(u8, Vec<u8>)]) -> Records {
+pub fn go_on(storage: &MemoryStorage, taken: &[(u8, Vec<u8>)]) -> Records {
     let mut writer = reopen(storage, taken);
     writer.commit(2, b"next run");
     writer.taken
 }
 
-fn edit(storage: &MemoryStorage, segment: u64, change: impl FnOnce(&mut [u8])) {
+pub fn edit(storage: &MemoryStorage, segment: u64, change: impl FnOnce(&mut [u8])) {
     if let Some(mut file) = storage.file(FileName::Segment(segment)) {
         change(&mut file);
         storage.set_file(FileName::Segment(segment), Some(file));
@@ -56,7 +56,7 @@ fn fail_to_start(storage: &MemoryStorage, landed: u8) -> u64 {
     segment
 }
 
-fn on_disk(storage: &MemoryStorage) -> tempfile::TempDir {
+pub fn on_disk(storage: &MemoryStorage) -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     for (name, _) in storage.clone().list().unwrap().files {
         std::fs::write(directory.path().join(name.to_string()), storage.file(name).unwrap()).unwrap();
@@ -65,7 +65,7 @@ fn on_disk(storage: &MemoryStorage) -> tempfile::TempDir {
 }
 
 /// Checks that inspection and a further backup to `to` show every record exactly once.
-fn assert_tools_see(storage: &MemoryStorage, to: &Path, taken: &Records) {
+pub fn assert_tools_see(storage: &MemoryStorage, to: &Path, taken: &Records) {
     let data = on_disk(storage);
     let mut inspection = Inspection::open(data.path()).unwrap();
     assert!(records(&inspection.recover().unwrap()) == *taken && records(&inspection.check_all().unwrap()) == *taken);

@@ -9,6 +9,7 @@ mod directory;
 mod faults;
 mod growth;
 mod long_log;
+mod overlap;
 mod page_cache;
 mod restarts;
 mod torn;

@@ -88,6 +88,21 @@ impl<S: Storage> Quorum<S> {
         }
     }
 
+    /// Whether groups are prepared, and the open group could be prepared beside them. That takes a slow volume which
+    /// writes several groups at a time.
+    pub fn may_overlap(&self) -> bool {
+        each!(self, member => member.may_overlap())
+    }
+
+    /// As [`QuorumCommit::prepare_2phase`], but also while groups are prepared, as far as [`Quorum::may_overlap`] allows. The
+    /// groups must be committed in the order in which they were prepared.
+    ///
+    /// # Errors
+    /// As [`QuorumCommit::prepare_2phase`].
+    pub fn prepare_overlapping(&mut self, stamp: &Stamp) -> Result<Option<Prepared>, SubmitError> {
+        each!(self, member => member.prepare_overlapping(stamp))
+    }
+
     /// Whether the log needs an empty closing group if it stays idle. A cluster member writes that group itself.
     pub fn wants_closing(&self) -> bool {
         match self {

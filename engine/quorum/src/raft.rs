@@ -17,7 +17,7 @@
 //! - Entries are delivered to the caller once each, in order, when a majority *and* this member have them on disk. A received
 //!   image replaces those that still wait.
 //! - A leader serves only after an entry of its own term is committed. By then it has published every earlier commit.
-//! - One group is in flight at a time, while the next one fills.
+//! - One group is in flight while the next one fills, or a few groups if the leader's volume is slow and takes several writes.
 
 mod bootstrap;
 mod catch_up;
@@ -40,6 +40,7 @@ mod peers;
 mod persistent_state;
 mod receive;
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -62,7 +63,7 @@ pub use persistent_state::{
     Forgetful, KIND_ENTRY, KIND_VOTE, Malformed, MemberRecord, Memory, Reach, Standpoint, state_of,
 };
 
-use crate::two_phase::{Prepared, Term};
+use crate::two_phase::Term;
 use catch_up::CatchUp;
 use clocks::Clocks;
 use deliveries::{Deliveries, Delivery};
@@ -121,8 +122,8 @@ pub struct Raft<S: Storage> {
     /// Term of the last entry that was committed while this member was the leader.
     served_term: u64,
     open: DetachedGroup,
-    /// The group in flight, with its entry index.
-    prepared: Option<(u64, Prepared)>,
+    /// The groups in flight, the oldest first.
+    prepared: VecDeque<commit::Proposal>,
     /// Vote requests are ignored until this time.
     promised_until: Duration,
     disk: Disk<S>,
@@ -177,7 +178,7 @@ impl<S: Storage> Raft<S> {
             seen: (0, StateRole::Follower),
             served_term: 0,
             open: DetachedGroup::default(),
-            prepared: None,
+            prepared: VecDeque::new(),
             encoding: None,
             // Promises are not persisted: assume that one was made just before the restart.
             promised_until: now + PROMISE,
@@ -326,8 +327,8 @@ impl<S: Storage> Raft<S> {
         let seen = (core.term, core.state);
         if seen != self.seen {
             self.election.restart(seen.0, seen.1, self.now);
-            // The next leader decides the fate of the group in flight. The open group was never sent, and is dropped.
-            (self.prepared, self.open) = (None, DetachedGroup::default());
+            // The next leader decides the fate of the groups in flight. The open group was never sent, and is dropped.
+            (self.prepared, self.open) = Default::default();
             (self.handover, self.catch_up) = Default::default();
             if seen.1 == StateRole::Leader {
                 self.lease.begin();

@@ -1,5 +1,7 @@
 //! The quorum of a standalone server: a group is committed once it is durable in the local log.
 
+use std::collections::VecDeque;
+
 use seriatim_wal::{
     AppendError, Group, ImageFailed, Log, Lsn, Poisoned, RecordBuffer, SaveError, Stamp, Storage, SubmitError,
     Submitted,
@@ -10,14 +12,14 @@ use crate::two_phase::{AbortEffect, CommitError, Outcome, Prepared, QuorumCommit
 /// A quorum of one.
 pub struct Solo<S: Storage> {
     log: Log<S>,
-    /// The group in flight.
-    prepared: Option<Prepared>,
+    /// The groups in flight, the oldest first.
+    prepared: VecDeque<Prepared>,
 }
 
 impl<S: Storage> Solo<S> {
     /// Wraps an open log.
     pub fn new(log: Log<S>) -> Solo<S> {
-        Solo { log, prepared: None }
+        Solo { log, prepared: VecDeque::new() }
     }
 
     /// Its log.
@@ -35,13 +37,13 @@ impl<S: Storage> Solo<S> {
         self.log
     }
 
-    /// Waits for the group in flight, if there is one and the disk is not full. Returns whether a group was committed.
+    /// Waits for the oldest group in flight, if there is one and the disk is not full. Returns whether a group was committed.
     ///
     /// # Errors
     /// If the log is poisoned.
     pub fn wait(&mut self) -> Result<bool, Poisoned> {
         let is_durable = self.log.wait_unless_full()?.is_some();
-        self.prepared.take_if(|_| is_durable);
+        self.prepared.pop_front_if(|_| is_durable);
         Ok(is_durable)
     }
 
@@ -51,15 +53,27 @@ impl<S: Storage> Solo<S> {
     /// If the log is poisoned.
     pub fn poll(&mut self) -> Result<bool, Poisoned> {
         let is_durable = self.log.poll()?.is_some();
-        self.prepared.take_if(|_| is_durable);
+        self.prepared.pop_front_if(|_| is_durable);
         Ok(is_durable)
     }
 
     fn note(&mut self, submitted: Option<Submitted>, stamp: &Stamp) -> Option<Prepared> {
         submitted?;
         let (token, commit_time_ms) = (Term(stamp.token), self.log.latest_time_ms());
-        self.prepared = Some(Prepared { token, commit_time_ms, digest: self.log.written_digest() });
-        self.prepared
+        let prepared = Prepared { token, commit_time_ms, digest: self.log.written_digest() };
+        self.prepared.push_back(prepared);
+        Some(prepared)
+    }
+
+    /// See [`crate::Quorum::prepare_overlapping`].
+    pub(crate) fn prepare_overlapping(&mut self, stamp: &Stamp) -> Result<Option<Prepared>, SubmitError> {
+        let submitted = self.log.submit_overlapping(stamp)?;
+        Ok(self.note(submitted, stamp))
+    }
+
+    /// See [`crate::Quorum::may_overlap`].
+    pub(crate) fn may_overlap(&self) -> bool {
+        self.log.may_overlap(self.log.open_bytes())
     }
 
     /// Writes an empty closing group: see [`Log::close_group`].
@@ -121,7 +135,7 @@ impl<S: Storage> QuorumCommit for Solo<S> {
     }
 
     fn commit_2phase(&mut self, asked: &Prepared) -> Result<Outcome, CommitError> {
-        let prepared = self.prepared.ok_or(CommitError::NotPrepared)?;
+        let prepared = *self.prepared.front().ok_or(CommitError::NotPrepared)?;
         if prepared != *asked {
             return Err(CommitError::Differs { asked: *asked, prepared });
         }

@@ -1,63 +1,83 @@
-//! Lets a busy leader wait a moment for a larger group.
+//! Lets the open group wait a moment for the clients of the last group, which often commit again at once. That pays in two cases.
 //!
-//! Each group costs a cluster a sync and two messages for each member. Under heavy load the clients of the last group commit
-//! again within a millisecond, and one group can serve them too. A wait that does not fill its group was pure delay, so
-//! the waits then pause, for twice as long each time.
+//! - **A slow volume that takes one write at a time.** Callers would fall into two halves, each of which waits for the other's
+//!   write and then for its own. So the group waits for as many commits as were just answered, but at most a third of a write.
+//! - **A busy leader.** Each group costs a cluster a sync and two messages for each member. After a group of 128 commits or
+//!   more, the leader waits until the next group has 768, or for 1 ms. A standalone server's groups are cheap, and some
+//!   loads would get slower.
 //!
-//! After a group of 128 commits or more, the leader waits until the next group has 768, or for 1 to 2 ms. A pause lasts
-//! up to 2 s. A standalone server never waits, because its groups are cheap and some loads would get slower.
+//! A wait that does not fill its group was pure delay, so the waits then pause, for twice as long each time, up to 2 s.
 
 use std::time::Duration;
 
-/// A leader waits only after a group with at least this many commits.
+use seriatim_wal::Pace;
+
+/// A leader on a fast volume waits only after a group with at least this many commits.
 const BUSY_COMMITS: u64 = 128;
-/// The commits that end a wait.
+/// The commits that end such a wait.
 const FULL_COMMITS: u64 = 768;
-/// The end of a wait, from the publication of the last group. A sleeping loop notices it up to a millisecond later: epoll rounds up.
+/// The end of such a wait, from the publication of the last group.
 const WAIT_MAX: Duration = Duration::from_millis(1);
-/// The longest pause, which keeps the commits that wait in vain under a thousandth.
+/// The shortest pause, and the longest, which keeps the commits that wait in vain under a thousandth.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// The commits of the group that was just published, and those that the open group has.
+#[derive(Clone, Copy)]
+pub(super) struct Commits {
+    pub answered: u64,
+    pub open: u64,
+}
+
+/// A wait ends with this many commits in the open group, or at this time.
+#[derive(Clone, Copy)]
+struct Wait {
+    commits: u64,
+    until: Duration,
+}
 
 /// Whether the open group waits for more commits.
 #[derive(Default)]
 pub(super) struct Gathering {
-    /// The commits of the group in flight.
-    submitted: u64,
-    /// The end of the current wait.
-    until: Option<Duration>,
+    wait: Option<Wait>,
     pause: Duration,
     resumes_at: Duration,
 }
 
 impl Gathering {
-    pub fn note_submitted(&mut self, commits: u64) {
-        (self.submitted, self.until) = (commits, None);
+    pub fn note_submitted(&mut self) {
+        self.wait = None;
     }
 
-    #[inline]
-    pub fn note_published(&mut self, now: Duration) {
-        if std::mem::take(&mut self.submitted) >= BUSY_COMMITS && now >= self.resumes_at {
-            self.until = Some(now + WAIT_MAX);
-        }
+    /// Starts a wait if it may pay. No group is in flight.
+    pub fn note_published(&mut self, commits: Commits, pace: Pace, is_leader: bool, now: Duration) {
+        self.wait = match pace.slow_write {
+            _ if now < self.resumes_at || pace.writes_max > 1 => None,
+            Some(write) => Some(Wait { commits: commits.open + commits.answered, until: now + write / 3 }),
+            None if is_leader && commits.answered >= BUSY_COMMITS => {
+                Some(Wait { commits: FULL_COMMITS, until: now + WAIT_MAX })
+            }
+            None => None,
+        };
     }
 
-    /// Whether a group that is due, and has this many commits, goes on waiting. One that `is_urgent` ends the wait.
+    /// Whether a group that is due, and has this many commits, goes on waiting. A group that `is_urgent` ends the wait.
     pub fn waits(&mut self, commits: u64, is_urgent: bool, now: Duration) -> bool {
-        let Some(until) = self.until.take().filter(|_| !is_urgent) else { return false };
-        if commits >= FULL_COMMITS {
+        let Some(wait) = self.wait.take().filter(|_| !is_urgent) else { return false };
+        if commits >= wait.commits {
             self.pause = Duration::ZERO;
-        } else if now < until {
-            self.until = Some(until);
+        } else if now < wait.until {
+            self.wait = Some(wait);
         } else {
-            self.pause = (2 * self.pause).clamp(WAIT_MAX, PAUSE_MAX);
+            self.pause = (2 * self.pause).clamp(PAUSE_MIN, PAUSE_MAX);
             self.resumes_at = now + self.pause;
         }
-        self.until.is_some()
+        self.wait.is_some()
     }
 
     /// The rest of the current wait.
     pub fn due_in(&self, now: Duration) -> Option<Duration> {
-        self.until.map(|until| until.saturating_sub(now))
+        self.wait.map(|wait| wait.until.saturating_sub(now))
     }
 }
 
@@ -69,9 +89,25 @@ mod tests {
 
     fn after_group_of(commits: u64) -> Gathering {
         let mut gathering = Gathering::default();
-        gathering.note_submitted(commits);
-        gathering.note_published(US(0));
+        publish_on_leader(&mut gathering, commits, US(0));
         gathering
+    }
+
+    fn publish_on_leader(gathering: &mut Gathering, answered: u64, now: Duration) {
+        gathering.note_published(Commits { answered, open: 0 }, Pace::default(), true, now);
+    }
+
+    #[test]
+    fn slow_volume_waits_for_the_callers_that_it_has_answered() {
+        let after_group = |writes_max| {
+            let (mut gathering, pace) = (Gathering::default(), Pace::of_slow_volume(US(2_100), writes_max));
+            gathering.note_published(Commits { answered: 9, open: 7 }, pace, false, US(0));
+            gathering
+        };
+        assert!(after_group(1).waits(15, false, US(699)));
+        assert!(!after_group(1).waits(16, false, US(100)));
+        assert!(!after_group(1).waits(15, false, US(700)));
+        assert!(!after_group(2).waits(7, false, US(0)), "the callers can have a write of their own");
     }
 
     #[test]
@@ -97,9 +133,8 @@ mod tests {
         let (mut gathering, mut now) = (Gathering::default(), US(0));
         let mut count_waits = |groups, gathered| {
             let waits = (0..groups).filter(|_| {
-                gathering.note_submitted(BUSY_COMMITS);
                 now += US(500);
-                gathering.note_published(now);
+                publish_on_leader(&mut gathering, BUSY_COMMITS, now);
                 let waits = gathering.waits(1, false, now);
                 now += WAIT_MAX * u32::from(waits);
                 assert!(!gathering.waits(gathered, false, now));

@@ -12,7 +12,11 @@
 //! Begins request no immediate write. They go out with the next commit or abort, or become due at 64 KiB or after
 //! 10 ms. So a lone commit waits for one write instead of two. In return, a crash invalidates the transactions whose
 //! begins it loses.
+//!
+//! On a slow volume that takes several writes at a time, a group need not wait for those in flight. The groups that clients
+//! wait for are then spread evenly over the time of a write: otherwise the first few commits would each use up a write.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use seriatim_core::{CommitNumber, Sequencer, Ticket};
@@ -20,7 +24,7 @@ use seriatim_quorum::{Outcome, Prepared, Quorum, QuorumCommit, ReplicatedLog};
 use seriatim_wal::{Storage, SubmitError};
 
 use super::append::Appender;
-use super::gathering::Gathering;
+use super::gathering::{Commits, Gathering};
 use crate::clock::Now;
 use crate::failure::Failure;
 use crate::run::stamp;
@@ -31,13 +35,26 @@ const UNAWAITED_WRITE_DELAY: Duration = Duration::from_millis(10);
 /// Size at which the open group is written even if no client waits for it: 64 KiB.
 const UNAWAITED_BYTES_MAX: usize = 64 << 10;
 
-/// The group in flight, and the timers of the next one.
+/// A group that was handed to the quorum and is not published yet.
+struct Flight {
+    prepared: Prepared,
+    /// The group releases the tickets below this one.
+    ends_at: u64,
+    commits: u64,
+}
+
+/// The groups in flight, and the timers of the next one.
 #[derive(Default)]
 pub(super) struct Writer {
-    /// The group that was handed to the quorum and is not published yet.
-    in_flight: Option<Prepared>,
+    /// The oldest first.
+    flights: VecDeque<Flight>,
     submitted_to: u64,
     submitted_csn: CommitNumber,
+    /// Tickets below this one are in committed groups, and the commits of the last such group.
+    committed_to: u64,
+    last_commits: u64,
+    /// When a group that a client waits for was last submitted.
+    awaited_at: Duration,
     /// Tickets below this one are published, which releases their replies.
     released_to: u64,
     /// A client waits for the tickets below this one. Begins never raise it. Nor do expiries and ends with a deferred
@@ -58,14 +75,20 @@ impl Writer {
         Writer { submitted_csn: csn, ..Writer::default() }
     }
 
+    /// The oldest group in flight.
     #[inline]
     pub fn in_flight(&self) -> Option<&Prepared> {
-        self.in_flight.as_ref()
+        self.flights.front().map(|flight| &flight.prepared)
     }
 
-    /// Replaces the group in flight with one that releases no ticket.
+    pub fn in_flight_len(&self) -> usize {
+        self.flights.len()
+    }
+
+    /// Replaces the groups in flight with a group that releases no ticket.
     pub fn set_in_flight(&mut self, prepared: Option<Prepared>) {
-        self.in_flight = prepared;
+        self.flights.clear();
+        self.flights.extend(prepared.map(|prepared| Flight { prepared, ends_at: self.committed_to, commits: 0 }));
     }
 
     #[inline]
@@ -74,8 +97,8 @@ impl Writer {
     }
 
     #[inline]
-    pub fn submitted_to(&self) -> u64 {
-        self.submitted_to
+    pub fn committed_to(&self) -> u64 {
+        self.committed_to
     }
 
     /// The last commit that was submitted.
@@ -103,11 +126,13 @@ impl Writer {
     /// Begins trigger no write: a commit right after its begin would find the begin's group in flight and wait for two
     /// syncs. They go out with the next awaited event, or after [`UNAWAITED_WRITE_DELAY`]. When the log has been quiet for that
     /// long, an empty group follows the last one. Nothing is delayed while the transaction table is half full.
+    /// `may_overlap`: the caller can have several groups in flight.
     pub fn submit<S: Storage>(
         &mut self,
         log: &mut Quorum<S>,
         appender: &mut Appender,
         core: &Sequencer,
+        may_overlap: bool,
         now: Now,
     ) -> Result<bool, Failure> {
         let commits = appender.appended_csn().0 - self.submitted_csn.0;
@@ -125,8 +150,11 @@ impl Writer {
                 return Ok(false);
             }
             // Phase one starts the write, here and on the other members.
-            log.prepare_2phase(&stamp)
-        } else if self.due_in(log, now) == Some(Duration::ZERO) {
+            match may_overlap && self.overlap_due_in(log, now) == Some(Duration::ZERO) {
+                true => log.prepare_overlapping(&stamp),
+                false => log.prepare_2phase(&stamp),
+            }
+        } else if self.due_in(log, false, now) == Some(Duration::ZERO) {
             // If there is no disk space for it, the next attempt comes after the same delay.
             self.durable_at = now.monotonic;
             log.close_group(&stamp)
@@ -134,22 +162,27 @@ impl Writer {
             return Ok(false);
         };
         let submitted = submitted.map_err(submit_failure)?;
-        if submitted.is_some() {
-            self.in_flight = submitted;
+        if let Some(prepared) = submitted {
+            if self.is_awaited() {
+                self.awaited_at = now.monotonic;
+            }
+            self.flights.push_back(Flight { prepared, ends_at: appender.appended_to(), commits });
             self.submitted_to = appender.appended_to();
             self.submitted_csn = appender.appended_csn();
             self.waited = self.opened_at.take().map(|at| now.monotonic.saturating_sub(at));
             appender.note_submitted();
-            if !matches!(log, Quorum::Solo(_)) {
-                self.gathering.note_submitted(commits);
-            }
+            self.gathering.note_submitted();
         }
         Ok(submitted.is_some())
     }
 
     /// Time until [`Self::submit`] writes a group that it has delayed.
-    pub fn due_in<S: Storage>(&self, log: &Quorum<S>, now: Now) -> Option<Duration> {
-        if log.open_len() > 0 && !log.is_prepared() {
+    pub fn due_in<S: Storage>(&self, log: &Quorum<S>, may_overlap: bool, now: Now) -> Option<Duration> {
+        if log.is_prepared() {
+            let is_waiting = may_overlap && self.is_awaited() && log.open_len() > 0;
+            return if is_waiting { self.overlap_due_in(log, now) } else { None };
+        }
+        if log.open_len() > 0 {
             if let Some(left) = self.gathering.due_in(now.monotonic).filter(|_| self.is_awaited()) {
                 return Some(left);
             }
@@ -163,34 +196,52 @@ impl Writer {
             );
         }
         let quiet = now.monotonic.saturating_sub(self.durable_at);
-        (log.wants_closing() && !log.is_prepared()).then(|| UNAWAITED_WRITE_DELAY.saturating_sub(quiet))
+        log.wants_closing().then(|| UNAWAITED_WRITE_DELAY.saturating_sub(quiet))
     }
 
-    /// Takes the quorum's outcome for the group in flight. Returns true if the group is committed.
+    /// Time until the open group may join the groups in flight; `None` if it has to wait for one of them.
+    fn overlap_due_in<S: Storage>(&self, log: &Quorum<S>, now: Now) -> Option<Duration> {
+        let pace = log.may_overlap().then(|| log.log().pace())?;
+        let spacing = pace.slow_write? / pace.writes_max as u32;
+        Some((self.awaited_at + spacing).saturating_sub(now.monotonic))
+    }
+
+    /// Takes the quorum's outcome for the oldest group in flight. Returns true if the group is committed.
     #[inline]
     pub fn finish_group(&mut self, outcome: Outcome) -> bool {
-        if outcome == Outcome::Pending {
-            return false;
+        match outcome {
+            Outcome::Pending => {}
+            // Another member leads, and the clients that wait for these groups are redirected to it.
+            Outcome::Unknown => self.flights.clear(),
+            Outcome::Committed => {
+                let flight = self.flights.pop_front().expect("a committed group was in flight");
+                (self.committed_to, self.last_commits) = (flight.ends_at, flight.commits);
+            }
         }
-        self.in_flight = None;
-        // Unknown: another member leads, and the clients that wait for this group are redirected to it.
-        outcome != Outcome::Unknown
+        outcome == Outcome::Committed
     }
 
-    /// Releases the tickets of the submitted groups, which must be published.
+    /// Releases the tickets of the committed groups, which must be published.
     #[inline]
     pub fn release(&mut self, now: Now) {
-        debug_assert!(self.in_flight.is_none(), "tickets are released while their group is in flight");
-        self.released_to = self.submitted_to;
+        self.released_to = self.committed_to;
         self.durable_at = now.monotonic;
-        self.gathering.note_published(now.monotonic);
+    }
+
+    /// Has the open group wait for the clients that were just answered, if that is likely to pay. Call it after a release.
+    pub fn gather<S: Storage>(&mut self, log: &Quorum<S>, appender: &Appender, now: Now) {
+        let commits = Commits { answered: self.last_commits, open: appender.appended_csn().0 - self.submitted_csn.0 };
+        if self.flights.is_empty() && commits.answered > 0 {
+            let is_leader = !matches!(log, Quorum::Solo(_));
+            self.gathering.note_published(commits, log.log().pace(), is_leader, now.monotonic);
+        }
     }
 
     /// Releases tickets that have no event. No group may be open or in flight.
     #[inline]
     pub fn skip_to(&mut self, ticket: u64) {
         debug_assert!(ticket >= self.released_to, "released tickets are taken back");
-        (self.submitted_to, self.released_to) = (ticket, ticket);
+        (self.submitted_to, self.committed_to, self.released_to) = (ticket, ticket, ticket);
     }
 }
 

@@ -1,5 +1,6 @@
 //! Metrics, warnings and the alarm about the writes of the log.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use seriatim_quorum::Activity;
@@ -40,7 +41,8 @@ impl SlowCommits {
 
 /// Times the groups of a log.
 pub struct SyncMonitor {
-    submitted_at: Duration,
+    /// When each group in flight was handed to the disk, the oldest first. While there is none, when the last one was.
+    submitted_at: VecDeque<Duration>,
     slow: LogLimiter,
     stall: StallAlarm,
 }
@@ -48,17 +50,18 @@ pub struct SyncMonitor {
 impl SyncMonitor {
     /// For a log that has no group in flight at `now`.
     pub fn new(now: Duration) -> SyncMonitor {
-        SyncMonitor { submitted_at: now, slow: LogLimiter::default(), stall: StallAlarm::of_disk() }
+        SyncMonitor { submitted_at: [now].into(), slow: LogLimiter::default(), stall: StallAlarm::of_disk() }
     }
 
-    /// When the group in flight was handed to the disk.
+    /// When the oldest group in flight was handed to the disk.
     pub fn submitted_at(&self) -> Duration {
-        self.submitted_at
+        self.submitted_at[0]
     }
 
     /// Records that a group was handed to the disk at `now`.
     pub fn submitted<S: Storage>(&mut self, group_commit: &GroupCommit<S>, counts: &Counts, now: Duration) {
-        self.submitted_at = now;
+        self.submitted_at.push_back(now);
+        self.forget_ended(group_commit);
         if let Some(waited) = group_commit.last_group_waited() {
             counts.group_wait.note(waited.as_micros() as u64);
         }
@@ -72,6 +75,7 @@ impl SyncMonitor {
         took: Duration,
         now: Duration,
     ) -> bool {
+        self.forget_ended(group_commit);
         let Some((records, bytes)) = group_commit.note_synced(took) else { return false };
         counts.group_records.note(records);
         counts.group_bytes.note(bytes);
@@ -82,6 +86,12 @@ impl SyncMonitor {
             warn!(ms = took.as_millis() as u64, others, "slow log sync: the disk took long to sync a group");
         }
         true
+    }
+
+    fn forget_ended<S: Storage>(&mut self, group_commit: &GroupCommit<S>) {
+        while self.submitted_at.len() > group_commit.groups_in_flight().max(1) {
+            self.submitted_at.pop_front();
+        }
     }
 
     /// Raises or clears the alarm about a stalled disk.

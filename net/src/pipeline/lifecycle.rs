@@ -60,6 +60,10 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         if let Some(injector) = &injector {
             group_commit.inject_at_start(&injector.bugs.on, injector.bugs.batch);
         }
+        // The injected bugs that make commits visible at the wrong time know of only one group in flight.
+        if injector.as_ref().is_none_or(|injector| !injector.bugs.on.early_visible && !injector.bugs.on.late_visible) {
+            group_commit.pace_groups();
+        }
         let handler = RequestHandler::new(group_commit, Arc::new(options.new_counts()), limits.waiting_bytes_max);
         let core = Current::new(handler.group_commit.core());
         let pipeline = Pipeline {

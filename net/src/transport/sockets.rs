@@ -13,6 +13,7 @@ use mio::event::Source;
 use mio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token, Waker};
+use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::net::sockopt;
 use seriatim_engine::StartError;
 
@@ -457,6 +458,9 @@ impl Network for Sockets {
     }
 }
 
+/// A shorter timeout is kept exactly, for a second system call. Groups on a slow volume are timed in fractions of a millisecond.
+const EXACT_TIMEOUT_MAX: Duration = Duration::from_millis(2);
+
 /// Waits for events, busy-polling for `spin` first.
 fn await_events(poll: &mut Poll, events: &mut Events, timeout: Option<Duration>, spin: Duration) -> io::Result<()> {
     if !spin.is_zero() && timeout != Some(Duration::ZERO) {
@@ -468,7 +472,13 @@ fn await_events(poll: &mut Poll, events: &mut Events, timeout: Option<Duration>,
             }
         }
     }
-    poll.poll(events, timeout)
+    let Some(short) = timeout.filter(|timeout| !timeout.is_zero() && *timeout < EXACT_TIMEOUT_MAX) else {
+        return poll.poll(events, timeout);
+    };
+    // The timeout of epoll is rounded up to milliseconds, but that of ppoll is exact.
+    let short = Timespec { tv_sec: 0, tv_nsec: short.subsec_nanos().into() };
+    rustix::event::poll(&mut [PollFd::new(poll.registry(), PollFlags::IN)], Some(&short))?;
+    poll.poll(events, Some(Duration::ZERO))
 }
 
 impl Drop for Sockets {

@@ -146,7 +146,8 @@ impl Workers {
     /// How long the event loop may sleep as far as the workers are concerned. They wake it only if it could start a write.
     pub fn due_in<S: Storage>(&self, handler: &RequestHandler<S>) -> Option<Duration> {
         let may_sleep = || match handler.group_commit.is_in_flight() {
-            true => !self.is_write_unannounced,
+            true if self.is_write_unannounced => false,
+            true => !handler.group_commit.may_overlap() || self.shared.bell.may_sleep(),
             false => self.shared.bell.may_sleep(),
         };
         (self.lent > 0).then(|| if may_sleep() { TURN_MAX_LENDING } else { Duration::ZERO })

@@ -3,8 +3,8 @@
 //! `files` holds the bytes that a process reads. After a failed sync they differ from the medium: see [`cache`]. Some
 //! disks are copy-on-write, so overwriting needs space too.
 //!
-//! A write in flight reaches its file when it completes; a crash persists any subset of its sectors. The write of a
-//! killed process still completes, at its scheduled time or when the file is synced. Background jobs run in order and
+//! A write in flight reaches its file when it completes; a crash persists any subset of its sectors. Some disks take
+//! several writes at a time, and complete them in any order. The write of a killed process still completes, at its scheduled time or when the file is synced. Background jobs run in order and
 //! are atomic, with one exception: the start of a recycled segment is zeroed before the rename.
 
 mod cache;
@@ -38,6 +38,8 @@ pub(crate) struct DiskBehavior {
     pub fails_next: bool,
     /// Limit for the total size of all files.
     pub capacity_bytes: u64,
+    /// The writes that may be in flight together; 0 for a disk that does not tell its pace.
+    pub writes_max: usize,
     /// Injected bug: every server run draws the same boot token.
     pub same_boot: bool,
 }
@@ -53,15 +55,16 @@ pub(crate) struct Disk {
     /// The folder of the feed's history, in the runs that have one. It has its own space and failures.
     pub history: Option<MemoryHistory>,
     is_locked: bool,
-    writing: Option<PendingWrite>,
+    /// The writes whose results the process has not taken, the oldest first.
+    writing: VecDeque<PendingWrite>,
     jobs: VecDeque<(u64, Job)>,
     finished: VecDeque<Finished>,
-    /// Completed writes that the checker has not taken yet, in order.
+    /// Writes that have completed, as have all before them, and that the checker has not taken yet.
     persisted: Vec<DiskWrite>,
-    /// The last write, if it was not acknowledged. Any part of it may be on the medium.
-    in_doubt: Option<DiskWrite>,
-    /// The pending write of a killed process, with its completion time.
-    orphan: Option<(u64, DiskWrite)>,
+    /// The writes after those, in order. Any part of each may be on the medium.
+    in_doubt: VecDeque<DiskWrite>,
+    /// The pending writes of a killed process, with their completion times.
+    orphans: Vec<(u64, DiskWrite)>,
     /// A write error was returned to the process.
     pub has_failed: bool,
     /// Count of random numbers that the current process has drawn. The first is its boot token.
@@ -72,7 +75,7 @@ pub(crate) struct Disk {
     copies_on_write: bool,
     /// The remainder of the process's space reserve, once released.
     released_bytes: Option<usize>,
-    /// The last write, if it found no space and is not being tried again.
+    /// The oldest write, if it found no space and is not being tried again.
     refused: Option<SegmentWrite>,
     pub seen: DiskCounts,
 }
@@ -85,6 +88,7 @@ pub(crate) struct DiskCounts {
     pub writes_refused: u64,
     pub reserve_used: u64,
     pub recycled: u64,
+    pub overtaken: u64,
 }
 
 struct PendingWrite {
@@ -93,9 +97,10 @@ struct PendingWrite {
     fails: bool,
     /// It fails for lack of space.
     lacks_space: bool,
-    is_retry: bool,
     /// The write has completed or failed.
     is_done: bool,
+    /// The write has left `in_doubt`.
+    is_persisted: bool,
 }
 
 impl PendingWrite {
@@ -113,7 +118,7 @@ pub(crate) struct DiskWrite {
     pub bytes: Vec<u8>,
 }
 
-/// The effect of a crash on the write in flight.
+/// The effect of a crash on the oldest write in flight.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Torn {
     /// No write was in flight.
@@ -137,12 +142,12 @@ impl Disk {
             files: BTreeMap::new(),
             history: None,
             is_locked: false,
-            writing: None,
+            writing: VecDeque::new(),
             jobs: VecDeque::new(),
             finished: VecDeque::new(),
             persisted: Vec::new(),
-            in_doubt: None,
-            orphan: None,
+            in_doubt: VecDeque::new(),
+            orphans: Vec::new(),
             has_failed: false,
             drawn: 0,
             stale: Vec::new(),
@@ -163,12 +168,12 @@ impl Disk {
 
     /// True if a write is in flight.
     pub fn is_writing(&self) -> bool {
-        self.writing.as_ref().is_some_and(|writing| !writing.is_done)
+        self.writing.iter().any(|writing| !writing.is_done)
     }
 
     /// True if a write has completed and the process has not collected the result.
     pub fn is_written(&self) -> bool {
-        self.writing.as_ref().is_some_and(|writing| writing.is_done)
+        self.writing.front().is_some_and(|writing| writing.is_done)
     }
 
     /// The last write found no space, and its process gave up.
@@ -196,32 +201,25 @@ impl Disk {
 
     /// Completion time of the next write or job, if any.
     pub fn next_us(&self) -> Option<u64> {
-        let write = self.writing.as_ref().filter(|writing| !writing.is_done).map(|writing| writing.done_us);
+        let writes = self.writing.iter().filter(|writing| !writing.is_done).map(|writing| writing.done_us);
         let job = self.jobs.front().map(|(done_us, _)| *done_us);
-        write.into_iter().chain(job).min()
+        writes.chain(job).min()
     }
 
     /// Completes the writes and jobs that are due.
     pub fn complete_due(&mut self) {
         let now = self.clock.now_us();
-        if self.orphan.as_ref().is_some_and(|(done_us, _)| *done_us <= now) {
-            self.complete_orphan(None);
+        self.complete_orphans(|done_us, _| done_us <= now);
+        for place in 0..self.writing.len() {
+            if !self.writing[place].is_done && self.writing[place].done_us <= now {
+                self.finish_write(place);
+            }
         }
-        if let Some(writing) = self.writing.as_mut().filter(|writing| !writing.is_done && writing.done_us <= now) {
-            writing.is_done = true;
-            let persisted = writing.persisted();
-            if writing.fails {
-                self.fail_sync(&persisted);
-                self.in_doubt = Some(persisted);
-            } else {
-                if writing.is_retry {
-                    self.in_doubt = None;
-                }
-                if !is_injected(Bug::RetrySyncsOnly) {
-                    self.forget_stale(persisted.segment, persisted.offset);
-                }
-                self.complete_write(&mut || true);
-                self.persisted.push(persisted);
+        if !self.has_failed {
+            let succeeded = self.writing.iter_mut().take_while(|writing| writing.is_done && !writing.fails);
+            for writing in succeeded.filter(|writing| !writing.is_persisted) {
+                writing.is_persisted = true;
+                self.persisted.extend(self.in_doubt.pop_front());
             }
         }
         while self.jobs.front().is_some_and(|(done_us, _)| *done_us <= now) {
@@ -231,38 +229,59 @@ impl Disk {
         }
     }
 
+    /// Completes or fails the write at this place among those in flight.
+    fn finish_write(&mut self, place: usize) {
+        self.seen.overtaken += u64::from(self.writing.range(..place).any(|earlier| !earlier.is_done));
+        let writing = &mut self.writing[place];
+        writing.is_done = true;
+        if writing.fails {
+            return self.fail_sync(place);
+        }
+        let (segment, offset) = (writing.write.segment, writing.write.offset);
+        // A write at the start begins the segment anew. Any other write may have been overtaken by one that has failed.
+        let end = if offset == 0 { u64::MAX } else { offset + 1 };
+        if !is_injected(Bug::RetrySyncsOnly) {
+            self.forget_stale(segment, offset..end);
+        }
+        self.complete_write(place, &mut || true);
+    }
+
     /// Writes that reached the medium since the last call.
     pub fn take_persisted(&mut self) -> Vec<DiskWrite> {
         std::mem::take(&mut self.persisted)
     }
 
-    /// Clears the failure after the process has exited. Returns the last write if it is in doubt.
-    pub fn forget_failure(&mut self) -> Option<DiskWrite> {
+    /// Clears the failure after the process has exited. Returns the writes that are in doubt.
+    pub fn forget_failure(&mut self) -> VecDeque<DiskWrite> {
         self.has_failed = false;
         self.behavior.fails_next = false;
-        self.in_doubt.take()
+        std::mem::take(&mut self.in_doubt)
     }
 
     /// Simulates a killed process. Returns true if a write is in flight; it will complete even after a restart.
     pub fn kill(&mut self) -> bool {
         self.complete_due();
-        self.complete_orphan(None);
-        if let Some(writing) = self.writing.take_if(|writing| !writing.is_done) {
-            self.orphan = Some((writing.done_us, writing.persisted()));
-            self.in_doubt = Some(writing.persisted());
-        }
+        self.complete_orphans(|_, _| true);
+        let pending = self.writing.drain(..).filter(|writing| !writing.is_done);
+        self.orphans.extend(pending.map(|writing| (writing.done_us, writing.persisted())));
         self.drop_jobs();
-        self.orphan.is_some()
+        !self.orphans.is_empty()
     }
 
-    /// Completes a killed process's write, if it targets `segment` or `segment` is `None`.
-    fn complete_orphan(&mut self, segment: Option<u64>) {
-        let is_meant = |(_, orphan): &mut (u64, DiskWrite)| segment.is_none_or(|segment| segment == orphan.segment);
-        let Some((done_us, DiskWrite { segment, offset, bytes })) = self.orphan.take_if(is_meant) else { return };
-        self.clock.advance_to(done_us);
-        let file = self.files.get_mut(&FileName::Segment(segment));
-        if let Some(region) = file.and_then(|file| file.get_mut(offset as usize..)?.get_mut(..bytes.len())) {
-            region.copy_from_slice(&bytes);
+    /// Completes a killed process's writes to `segment`.
+    fn complete_orphans_of(&mut self, segment: u64) {
+        self.complete_orphans(|_, orphan| orphan.segment == segment);
+    }
+
+    /// Completes those of a killed process's writes for whose completion time and contents `is_meant` holds.
+    fn complete_orphans(&mut self, is_meant: impl Fn(u64, &DiskWrite) -> bool) {
+        let meant = self.orphans.extract_if(.., |(done_us, orphan)| is_meant(*done_us, orphan));
+        for (done_us, DiskWrite { segment, offset, bytes }) in meant {
+            self.clock.advance_to(done_us);
+            let file = self.files.get_mut(&FileName::Segment(segment));
+            if let Some(region) = file.and_then(|file| file.get_mut(offset as usize..)?.get_mut(..bytes.len())) {
+                region.copy_from_slice(&bytes);
+            }
         }
     }
 
@@ -276,59 +295,57 @@ impl Disk {
         self.has_failed = false;
     }
 
-    /// Simulates a power loss: any part of the write in flight and a prefix of the pending jobs survive.
+    /// Simulates a power loss: any part of each write in flight and a prefix of the pending jobs survive.
     pub fn crash(&mut self) -> Torn {
         self.complete_due();
-        // A prefix of a killed process's write survives.
-        if let Some((_, orphan)) = &mut self.orphan {
+        // A prefix of each write of a killed process survives.
+        for (_, orphan) in &mut self.orphans {
             let sectors = orphan.bytes.len() / SECTOR_BYTES;
             orphan.bytes.truncate(self.rng.usize(..=sectors) * SECTOR_BYTES);
-            self.complete_orphan(None);
         }
+        self.complete_orphans(|_, _| true);
         self.lose_cache();
-        let torn = self.tear();
+        let torn: Vec<Torn> = (0..self.writing.len()).filter_map(|place| self.tear(place)).collect();
+        self.writing.clear();
         self.drop_jobs();
         self.history = self.history.take().map(|history| history.after_power_cut(|most| self.rng.usize(..=most)));
-        torn
+        torn.first().copied().unwrap_or(Torn::Idle)
     }
 
-    fn tear(&mut self) -> Torn {
-        if self.writing.as_ref().is_none_or(|writing| writing.is_done) {
-            self.writing = None;
-            return Torn::Idle;
+    /// Persists all, some or nothing of the write at this place among those in flight. `None` if it has ended already.
+    fn tear(&mut self, place: usize) -> Option<Torn> {
+        if self.writing[place].is_done {
+            return None;
         }
-        self.in_doubt = self.writing.as_ref().map(PendingWrite::persisted);
-        let torn = match self.rng.u8(..4) {
+        Some(match self.rng.u8(..4) {
             0 => Torn::Nothing,
             1 => {
-                self.complete_write(&mut || true);
+                self.complete_write(place, &mut || true);
                 Torn::Whole
             }
             _ => {
-                self.persist_part();
+                self.persist_part(place);
                 Torn::Part
             }
-        };
-        self.writing = None;
-        torn
+        })
     }
 
-    /// Persists a prefix or a random subset of the sectors of the write in flight.
-    fn persist_part(&mut self) {
+    /// Persists a prefix or a random subset of the sectors of a write in flight.
+    fn persist_part(&mut self, place: usize) {
         let mut rng = self.rng.fork();
         if rng.bool() {
-            let sectors = self.writing.as_ref().map_or(1, |writing| writing.write.range.len() / SECTOR_BYTES);
+            let sectors = self.writing[place].write.range.len() / SECTOR_BYTES;
             let mut front = 0..rng.usize(..=sectors);
-            self.complete_write(&mut || front.next().is_some());
+            self.complete_write(place, &mut || front.next().is_some());
         } else {
             let share = rng.u8(..);
-            self.complete_write(&mut || rng.u8(..) <= share);
+            self.complete_write(place, &mut || rng.u8(..) <= share);
         }
     }
 
-    /// Persists those sectors of the write in flight for which `keep` returns true.
-    fn complete_write(&mut self, keep: &mut dyn FnMut() -> bool) {
-        let Some(PendingWrite { write, .. }) = &self.writing else { return };
+    /// Persists those sectors of a write in flight for which `keep` returns true.
+    fn complete_write(&mut self, place: usize, keep: &mut dyn FnMut() -> bool) {
+        let write = &self.writing[place].write;
         let bytes = &write.buffer[write.range.clone()];
         let Some(file) = self.files.get_mut(&FileName::Segment(write.segment)) else { return };
         let region = &mut file[write.offset as usize..][..bytes.len()];
@@ -377,10 +394,10 @@ impl Disk {
             }
             Job::Seal { segment, bytes } => {
                 // A file system waits for direct writes before it shortens a file.
-                self.complete_orphan(Some(segment));
+                self.complete_orphans_of(segment);
                 if let (Some(bytes), Some(file)) = (bytes, self.files.get_mut(&FileName::Segment(segment))) {
                     file.truncate(bytes as usize);
-                    self.forget_stale(segment, bytes);
+                    self.forget_stale(segment, bytes..u64::MAX);
                 }
                 None
             }
@@ -403,12 +420,12 @@ impl Disk {
         let target = FileName::Segment(segment);
         match source {
             Source::New => {
-                self.forget_stale(segment, 0);
+                self.forget_stale(segment, 0..u64::MAX);
                 self.put(target, vec![0; bytes])
             }
             Source::Recycle(old) => {
-                self.complete_orphan(Some(old));
-                self.forget_stale(segment, 0);
+                self.complete_orphans_of(old);
+                self.forget_stale(segment, 0..u64::MAX);
                 self.seen.recycled += 1;
                 let mut content = self.files.remove(&FileName::Segment(old)).ok_or(io::ErrorKind::NotFound)?;
                 content.resize(bytes, 0);
@@ -416,7 +433,7 @@ impl Disk {
                 self.put(target, content)
             }
             Source::Existing => {
-                self.complete_orphan(Some(segment));
+                self.complete_orphans_of(segment);
                 let found = self.files.get(&target).ok_or(io::ErrorKind::NotFound)?;
                 let is_unused = found.len() == bytes && found[..BLOCK_BYTES].iter().all(|byte| *byte == 0);
                 if is_unused { Ok(()) } else { Err(io::ErrorKind::InvalidData.into()) }

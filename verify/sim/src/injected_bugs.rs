@@ -124,6 +124,12 @@ bugs! {
             "recovery truncates the log at a damaged group although valid groups follow",
         CacheBelieved, "cache-believed":
             "recovery trusts a last group that is only in the page cache",
+        AnyWriteCounts, "any-write-counts":
+            "a group counts as durable as soon as a later group is",
+        OverlapUnmarked, "overlap-unmarked":
+            "a group's header does not say that earlier groups were in flight",
+        OnlyLastCopied, "only-last-copied":
+            "recovery trusts the groups that were in flight beside the last group",
         FullDiskPoisons, "full-disk-poisons":
             "a write that finds a copy-on-write disk full ends the server",
         RetrySyncsOnly, "retry-syncs-only":

@@ -210,6 +210,12 @@ impl Knobs {
         let mut knobs = Knobs::of_server(rng);
         // A third of the runs have none, as with clients that never chain.
         knobs.work.chain_one_in = [Some(2), None, Some(6)][(seed % 3) as usize];
+        // Without an injected bug, four runs in eleven have a disk that takes several writes, and one has a slow disk that does not.
+        knobs.behavior.writes_max = match run.plant {
+            Some(Bug::AnyWriteCounts | Bug::OverlapUnmarked | Bug::OnlyLastCopied) => 4,
+            Some(_) => 0,
+            None => [0, 4, 0, 2, 0, 1, 0, 4, 0, 3, 0][(seed % 11) as usize],
+        };
         knobs.behavior.same_boot = run.plant == Some(Bug::SameBoot);
         knobs.options.batch_plant = run.plant.and_then(Bug::in_batches);
         knobs.options.log.cuts_damage = run.plant == Some(Bug::CutMiddle);

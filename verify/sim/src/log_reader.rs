@@ -25,6 +25,8 @@ pub(crate) struct WrittenGroup<'a> {
     pub commit_time_ms: u64,
     /// The segment header marks the group as a copy of an earlier run's last group.
     pub is_copy: bool,
+    /// The blocks before the group that were not durable when it was written.
+    pub overlap: u32,
     /// Sequencer time.
     pub sequencer_ms: u64,
     /// Number of records.
@@ -59,6 +61,7 @@ impl<'a> WrittenGroup<'a> {
             commits: u64_at(72),
             commit_time_ms: u64_at(80),
             is_copy,
+            overlap: u32_at(104),
             sequencer_ms: u64_at(88),
             records: u32_at(100),
             header_at,
@@ -77,6 +80,11 @@ impl<'a> WrittenGroup<'a> {
     /// Offset of the end of the records in the write.
     pub fn end(&self) -> usize {
         self.header_at + HEADER_BYTES + self.payload.len()
+    }
+
+    /// Offset of the end of its last block in the write.
+    pub fn padded_end(&self) -> usize {
+        self.end().next_multiple_of(BLOCK_BYTES)
     }
 
     /// The records, in order. An invalid record yields `None` and ends the iteration.

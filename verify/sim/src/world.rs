@@ -91,6 +91,7 @@ pub fn run(seed: u64, options: &RunOptions) -> Outcome {
         let seen = lock(&node.disk).seen;
         world.probes.add(Probe::CachedOnly, seen.cached_only);
         world.probes.add(Probe::CacheLost, seen.cache_lost);
+        world.probes.add(Probe::WriteOvertaken, seen.overtaken);
         world.probes.add(Probe::OverwriteRefused, seen.writes_refused);
         world.probes.add(Probe::ReserveUsed, seen.reserve_used);
     }

@@ -1,34 +1,39 @@
-//! Opening a log: recovery, then a durable copy of the last group.
+//! Opening a log: recovery, then a durable copy of the last groups.
 //!
 //! After a failed sync Linux marks the pages clean. They still read as written, and a later sync succeeds without writing them.
-//! A group is written only when the one before is durable, so only the last group is in doubt, and only writing it again ends the
-//! doubt: a direct read may be served from the drive's volatile cache, and writing in place could tear an acknowledged group.
+//! The last group's header says which groups were in flight when it was written. Those and the last group itself are in doubt, and
+//! only writing them again ends the doubt: a direct read may be served from the drive's volatile cache, and writing in place could
+//! tear an acknowledged group.
 //!
 //! | the process or the machine stops | the next start finds |
 //! |---|---|
-//! | before the copy is whole | the original, if the medium or the cache still has it; see [`crate::chain`] |
-//! | with the copy whole, durable or not | the copy as the last group, and copies that |
+//! | before the copy is whole | the originals, if the medium or the cache still has them; see [`crate::chain`] |
+//! | with the copy whole, durable or not | the copied groups in doubt, and copies those |
 //!
-//! No file that holds the original is truncated or removed before the copy is durable.
+//! No file that holds the originals is truncated or removed before the copy is durable.
 
+use std::collections::VecDeque;
 use std::io;
 use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::thread;
 
+use super::buffers::Buffers;
 use super::images::Images;
-use super::{Log, SecondBuffer, Stats};
+use super::{Log, Stats};
 use crate::error::OpenError;
 use crate::field::BLOCK_BYTES;
 use crate::file_name::FileName;
-use crate::group::GroupHeader;
+use crate::group::{GROUP_HEADER_BYTES, GroupHeader};
+use crate::identity::Origin;
 use crate::open_group::OpenGroup;
 use crate::options::Options;
 use crate::ownership::{identify, io_error};
-use crate::recovered::Recovered;
+use crate::recovered::{OwnedGroup, Recovered, copy_bytes};
 use crate::recovery::{Findings, recover};
-use crate::segments::{Handover, Segments};
-use crate::storage::{Buffer, Job, Storage, Wait, is_out_of_space};
+use crate::segment::{SegmentFlags, SegmentHeader};
+use crate::segments::{Handover, Place, Segments};
+use crate::storage::{Buffer, Job, SegmentWrite, Storage, Wait, is_out_of_space};
 
 /// Space after the copy in the short segment with which a log starts on a full disk. Every start uses up a segment, and
 /// on a copy-on-write file system truncating the previous one may free nothing.
@@ -73,9 +78,9 @@ impl<S: Storage> Log<S> {
         options.check().map_err(OpenError::from)?;
         let (store, listing) = identify(&mut storage, options.store, options.created_ms)?;
         let pin = Arc::new(());
-        let initial_bytes = storage.initial_segment_bytes();
+        let (initial_bytes, bug) = (storage.initial_segment_bytes(), storage.pace().bug);
         let (mut findings, tail_checks) =
-            recover(&mut storage, store, &listing, &options, initial_bytes, Arc::clone(&pin))?;
+            recover(&mut storage, store, &listing, &options, initial_bytes, bug, Arc::clone(&pin))?;
         let replayed = thread::scope(|scope| {
             let checking = scope.spawn(|| tail_checks.run());
             let replayed = replay(&findings.recovered);
@@ -90,8 +95,8 @@ impl<S: Storage> Log<S> {
         for (segment, end) in findings.overlong {
             storage.start(Job::Seal { segment, bytes: Some(end) });
         }
-        let in_doubt = recovered.last_group.as_ref().filter(|_| has_page_cache);
-        let copy_bytes = in_doubt.map_or(0, |(header, _)| BLOCK_BYTES + header.padded_bytes());
+        let in_doubt = Some(&recovered.last_groups[..]).filter(|groups| has_page_cache && !groups.is_empty());
+        let copy_bytes = in_doubt.map_or(0, copy_bytes);
         let buffers = storage.open_writer(2, options.buffer_bytes().max(copy_bytes));
         let [open, other]: [Buffer; 2] = buffers
             .and_then(|buffers| buffers.try_into().map_err(|_| io::ErrorKind::OutOfMemory.into()))
@@ -106,7 +111,8 @@ impl<S: Storage> Log<S> {
             options,
             store,
             open: OpenGroup::new(open, None, durable.plus(1)),
-            other: SecondBuffer::Durable(other, None),
+            flights: VecDeque::new(),
+            buffers: Buffers::new(other),
             durable,
             unlogged: 0,
             chain_digest: tail.digest,
@@ -129,8 +135,8 @@ impl<S: Storage> Log<S> {
             let source = log.segments.shortage().map_or_else(|| io::ErrorKind::WouldBlock.into(), unshared);
             return Err(OpenError::Io { action: "make a segment in", file: log.storage.directory(), source }.into());
         }
-        if let Some((header, payload)) = in_doubt {
-            log.copy_last_group(header, payload)?;
+        if let Some(groups) = in_doubt {
+            log.copy_last_groups(groups)?;
         }
         Ok((log, recovered, replayed))
     }
@@ -156,28 +162,58 @@ impl<S: Storage> Log<S> {
         }
     }
 
-    /// Writes the last group again, with its records, numbers and stamp, as the first group of a fresh segment.
-    fn copy_last_group(&mut self, header: &GroupHeader, payload: &[u8]) -> Result<(), OpenError> {
-        let place = self.segments.place(header.padded_bytes() as u64, header.first, &mut self.storage);
+    /// Writes the last groups again, with their records, numbers and stamps, as the first write of a fresh segment.
+    fn copy_last_groups(&mut self, groups: &[OwnedGroup]) -> Result<(), OpenError> {
+        let bytes = copy_bytes(groups);
+        let place = self.segments.place((bytes - BLOCK_BYTES) as u64, groups[0].0.first, &mut self.storage);
         let place = place.expect("a segment that is ready");
-        self.open.fill_from(header, payload);
-        self.chain_digest = header.previous;
         let original = self.durable_digest;
-        self.write_open(&place, &header.stamp, Some(original));
+        let flags = SegmentFlags {
+            is_confirmed: true,
+            copy_of: Some(original),
+            copies_records: groups.iter().any(|(header, _)| header.records > 0),
+            copy_end: if groups.len() > 1 { u32::try_from(bytes).expect("a segment within its limit") } else { 0 },
+        };
+        let origin = Origin { store: self.store, segment: place.segment, salt: place.salt };
+        let (mut buffer, _) = self.buffers.take();
+        let last = encode_copy(&mut buffer, groups, origin, &place, flags);
+        self.storage.write(SegmentWrite { segment: place.segment, offset: 0, buffer, range: 0..bytes });
+        self.flights.push_back(last);
+        self.chain_digest = last.digest;
         while self.is_in_flight() {
             let failed = io_error(&self.storage, "write the last group again to", FileName::Segment(place.segment));
             self.wait().map_err(|poisoned| failed(unshared(&poisoned.error)))?;
         }
-        // The caller gets this group from recovery, not as a group of its own run.
-        if let SecondBuffer::Durable(buffer, copy) = &mut self.other {
-            buffer[..BLOCK_BYTES + header.padded_bytes()].fill(0);
-            *copy = None;
-        }
+        // The caller gets these groups from recovery, not as groups of its own run.
+        self.buffers.clear_durable(bytes);
         self.durable_digest = original;
         self.wants_closing = false;
         self.stats = Stats { untidy_files: self.stats.untidy_files, ..Stats::default() };
         Ok(())
     }
+}
+
+/// Fills a zeroed buffer with a segment's first block and the copies of `groups`. Returns the header of the last copy.
+fn encode_copy(
+    buffer: &mut [u8],
+    groups: &[OwnedGroup],
+    origin: Origin,
+    place: &Place,
+    flags: SegmentFlags,
+) -> GroupHeader {
+    let (first, _) = groups[0];
+    SegmentHeader::before(&first, origin, place, flags).expect("a copy begins a segment").encode(buffer);
+    let (mut copy, mut offset, mut previous) = (first, BLOCK_BYTES, first.previous);
+    for (original, payload) in groups {
+        let block = (offset / BLOCK_BYTES) as u32;
+        copy = GroupHeader { segment: place.segment, block, previous, ..*original };
+        // The copies are one write, so none proves that an earlier one is durable.
+        copy.seal_overlapping(origin, &mut buffer[offset..], payload, block - 1);
+        buffer[offset + GROUP_HEADER_BYTES..][..payload.len()].copy_from_slice(payload);
+        offset += copy.padded_bytes();
+        previous = copy.digest;
+    }
+    copy
 }
 
 fn unshared(error: &Arc<io::Error>) -> io::Error {

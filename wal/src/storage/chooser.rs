@@ -71,6 +71,11 @@ impl Chooser {
         self.chosen
     }
 
+    /// Whether the next write tries another method.
+    pub fn is_on_trial(&self) -> bool {
+        self.trial.is_some()
+    }
+
     /// Notes a write that ended `now`, and returns the method for the next one.
     pub fn on_write(&mut self, took: Duration, now: Duration) -> Sync {
         self.trial = match self.trial.take() {

@@ -1,6 +1,6 @@
 //! The on-disk storage: selects the I/O engine and sync method, and owns the writer and background threads.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::fs::File;
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -18,13 +18,14 @@ use crate::storage::directory::Directory;
 use crate::storage::file_lock::FileLock;
 use crate::storage::file_system::FileSystem;
 use crate::storage::log_thread::LogThread;
+use crate::storage::overlap::{Overlap, SLOW_WRITE};
 use crate::storage::probe::{DeferredProbe, OpenWriter, Probed, faster_sync};
 use crate::storage::read_ahead::ReadAhead;
 use crate::storage::reserve::Reserve;
 use crate::storage::sync::Sync;
 use crate::storage::wake::Wake;
 use crate::storage::writer::Writer;
-use crate::storage::{Buffer, FileBytes, Files, Finished, Job, Listing, LockError, SegmentWrite, Storage, Wait};
+use crate::storage::{Buffer, FileBytes, Files, Finished, Job, Listing, LockError, Pace, SegmentWrite, Storage, Wait};
 
 /// See [`DiskStorage::growing`].
 const INITIAL_SEGMENT_BYTES: u64 = 256 << 10;
@@ -68,14 +69,17 @@ pub struct DiskOptions {
 
 /// A directory on disk. A completed write survives a power cut, provided that the device honours syncs.
 pub struct DiskStorage {
-    // Drop order matters: first the write in flight, then the threads, and the directory lock last.
+    // Drop order matters: first the writes in flight, then the threads, and the directory lock last.
     writer: Option<Writer>,
     /// Takes the place of `writer` while a write is tried again.
     retrying: Option<Writer>,
     probe: Option<DeferredProbe>,
     /// With the time of its start. `None` unless a probe has found that several methods work.
     chooser: Option<(Chooser, Instant)>,
-    written_from: Instant,
+    overlap: Overlap,
+    created: Instant,
+    /// The start of each write in flight, and whether another write was in flight then.
+    writes: VecDeque<(Instant, bool)>,
     reserve: Option<Reserve>,
     reserve_bytes_max: u64,
     background: Option<BackgroundThread>,
@@ -129,7 +133,9 @@ impl DiskStorage {
             retrying: None,
             probe: None,
             chooser: None,
-            written_from: Instant::now(),
+            overlap: Overlap::default(),
+            created: Instant::now(),
+            writes: VecDeque::new(),
             reserve: None,
             reserve_bytes_max: 0,
             background: None,
@@ -205,11 +211,30 @@ impl DiskStorage {
         }
     }
 
-    /// Times a write that has succeeded, and switches to the method for the next one.
-    fn advance_chooser(&mut self) {
-        let Some((chooser, started)) = &mut self.chooser else { return };
+    /// Whether the engine can have several writes in flight. An embedded log's callers wait for their writes one at a time.
+    fn has_queue(&self) -> bool {
+        matches!(self.writer, Some(Writer::Uring(_))) && !self.is_growing
+    }
+
+    /// Learns from the time of a write that has succeeded at its first attempt.
+    fn time_write(&mut self, started: Instant, was_overlapping: bool) {
         let now = Instant::now();
-        let next = chooser.on_write(now - self.written_from, now - *started);
+        if was_overlapping {
+            return self.overlap.note_overlapping(now - started, now - self.created);
+        }
+        self.overlap.note_lone(now - started, now - self.created);
+        if self.writes.is_empty() {
+            self.advance_chooser(now - started, now);
+        }
+    }
+
+    /// Passes a write's time to the chooser, and switches to the method for the next one. No write may be in flight.
+    fn advance_chooser(&mut self, took: Duration, now: Instant) {
+        // Buffered writes cannot overlap, which makes a commit on a slow volume wait a third longer.
+        let lacks_overlap = self.has_queue() && !self.sync.is_direct() && took >= SLOW_WRITE;
+        let cost = if lacks_overlap { took + took / 3 } else { took };
+        let Some((chooser, started)) = &mut self.chooser else { return };
+        let next = chooser.on_write(cost, now - *started);
         if let Some((loser, median)) = chooser.replaced.take() {
             self.sync_reason = format!("chosen in use, when {} took {median:.0?}", loser.name());
         }
@@ -346,9 +371,15 @@ impl Storage for DiskStorage {
         }
     }
 
+    fn pace(&self) -> Pace {
+        // The kernel reports a failed write from the page cache to one sync only, which may be that of another group.
+        let is_on_trial = self.chooser.as_ref().is_some_and(|(chooser, _)| chooser.is_on_trial());
+        self.overlap.pace(self.has_queue() && self.sync.is_direct() && !is_on_trial)
+    }
+
     fn write(&mut self, write: SegmentWrite) {
         self.advance_probe();
-        self.written_from = Instant::now();
+        self.writes.push_back((Instant::now(), !self.writes.is_empty()));
         let file = self.open.get(&write.segment).expect("a segment that was made ready");
         self.writer.as_mut().expect(TOO_EARLY).write(Arc::clone(file), write);
     }
@@ -357,8 +388,11 @@ impl Storage for DiskStorage {
         let written = self.retrying.as_mut().or(self.writer.as_mut()).expect(TOO_EARLY).written(wait)?;
         // An embedded log looks for the writes that nobody waits for only now and then.
         let is_prompt = wait == Wait::Yes || !self.is_growing;
-        if written.is_ok() && self.retrying.take().is_none() && is_prompt {
-            self.advance_chooser();
+        if written.is_ok() {
+            let (started, was_overlapping) = self.writes.pop_front().expect("a write was in flight");
+            if self.retrying.take().is_none() && is_prompt {
+                self.time_write(started, was_overlapping);
+            }
         }
         Some(written)
     }

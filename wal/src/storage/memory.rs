@@ -10,7 +10,7 @@ use crate::file_name::FileName;
 use crate::history::{HistoryFiles, MemoryHistory};
 use crate::storage::sparse::SparseFile;
 use crate::storage::{
-    Buffer, FileBytes, Files, Finished, Job, Listing, LockError, SegmentWrite, Source, Storage, Wait,
+    Buffer, FileBytes, Files, Finished, Job, Listing, LockError, Pace, SegmentWrite, Source, Storage, Wait,
 };
 
 /// Files in memory, shared by all clones. To simulate a restart after a crash, drop the log and open a clone.
@@ -23,7 +23,7 @@ use crate::storage::{
 pub struct MemoryStorage {
     directory: Arc<Mutex<Directory>>,
     holds_lock: bool,
-    writing: Option<SegmentWrite>,
+    writing: VecDeque<SegmentWrite>,
     finished: VecDeque<Finished>,
 }
 
@@ -34,6 +34,7 @@ struct Directory {
     locked: bool,
     prepare_error: Option<i32>,
     has_page_cache: bool,
+    pace: Pace,
     initial_segment_bytes: Option<u64>,
     random: u64,
     history: Option<MemoryHistory>,
@@ -64,7 +65,7 @@ impl MemoryStorage {
     }
 
     fn of(directory: Arc<Mutex<Directory>>) -> MemoryStorage {
-        MemoryStorage { directory, holds_lock: false, writing: None, finished: VecDeque::new() }
+        MemoryStorage { directory, holds_lock: false, writing: VecDeque::new(), finished: VecDeque::new() }
     }
 
     /// Limits the total size of all files from now on.
@@ -75,6 +76,11 @@ impl MemoryStorage {
     /// From now on a log that is opened here writes its last group again, as on a disk: see [`Storage::has_page_cache`].
     pub fn assume_page_cache(&self) {
         self.shared().has_page_cache = true;
+    }
+
+    /// From now on this is the storage's [`Storage::pace`]. Its writes still take no time.
+    pub fn set_pace(&self, pace: Pace) {
+        self.shared().pace = pace;
     }
 
     /// From now on a log that is opened here grows: see [`Storage::initial_segment_bytes`].
@@ -256,13 +262,18 @@ impl Storage for MemoryStorage {
         "memory".into()
     }
 
+    fn pace(&self) -> Pace {
+        self.shared().pace
+    }
+
     fn write(&mut self, write: SegmentWrite) {
-        assert!(self.writing.is_none(), "a second write to segment {} at {}", write.segment, write.offset);
-        self.writing = Some(write);
+        let has_room = self.writing.is_empty() || self.writing.len() < self.pace().writes_max;
+        assert!(has_room, "one write too many, to segment {} at {}", write.segment, write.offset);
+        self.writing.push_back(write);
     }
 
     fn written(&mut self, _wait: Wait) -> Option<io::Result<Buffer>> {
-        let write = self.writing.take()?;
+        let write = self.writing.pop_front()?;
         let result = self.shared().write(&write);
         Some(result.map(|()| write.buffer))
     }

@@ -7,6 +7,7 @@ use std::os::fd::AsRawFd;
 
 use io_uring::{IoUring, opcode, squeue, types};
 
+use crate::storage::overlap::WRITES_MAX;
 use crate::storage::wake::Wake;
 use crate::storage::{Buffer, SegmentWrite};
 
@@ -17,16 +18,19 @@ const REGISTERED_BYTES_MAX: usize = 1 << 20;
 /// Slots for registered files. Segments use them round-robin.
 const FILE_SLOTS: usize = 4;
 
+/// Entries of the submission queue: a write and a sync for each group.
+const QUEUE_ENTRIES: u32 = 2 * WRITES_MAX as u32;
+
 /// The operation of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u64)]
 pub(crate) enum Request {
-    Write = 1,
-    Sync = 2,
+    Write = 0,
+    Sync = 1,
 }
 
-/// A completed request and its result. A negative result is an error code.
-pub(crate) type Completion = (Request, i32);
+/// A completed request, the index of its write's buffer, and its result. A negative result is an error code.
+pub(crate) type Completion = (Request, usize, i32);
 
 /// Submission and completion queues, real or simulated.
 pub(crate) trait Ring {
@@ -55,6 +59,8 @@ pub(crate) struct KernelRing {
     ring: IoUring,
     /// Registered bytes per buffer; 0 if registration failed.
     registered_bytes: usize,
+    /// The buffers with a lower index are registered.
+    registered_buffers: usize,
     /// The segment in each registered-file slot; `None` if registration failed.
     slots: Option<[Option<u64>; FILE_SLOTS]>,
     /// The ring signals it, and must not outlive it.
@@ -79,6 +85,7 @@ impl KernelRing {
         Ok(KernelRing {
             ring,
             registered_bytes: if takes_buffers { registered_bytes } else { 0 },
+            registered_buffers: buffers.len(),
             slots: takes_files.then_some([None; FILE_SLOTS]),
             _wake: wake,
         })
@@ -115,7 +122,7 @@ impl Ring for KernelRing {
         let index = write.buffer.index() as u16;
         let slot = types::Fixed((write.segment as usize % FILE_SLOTS) as u32);
         let fd = types::Fd(file.as_raw_fd());
-        let is_registered = rest.end <= self.registered_bytes;
+        let is_registered = write.buffer.index() < self.registered_buffers && rest.end <= self.registered_bytes;
         let has_slot = self.slots.is_some();
         let written = match (is_registered, has_slot) {
             (true, true) => opcode::WriteFixed::new(slot, from, length, index).offset(offset).rw_flags(flags).build(),
@@ -123,14 +130,15 @@ impl Ring for KernelRing {
             (false, true) => opcode::Write::new(slot, from, length).offset(offset).rw_flags(flags).build(),
             (false, false) => opcode::Write::new(fd, from, length).offset(offset).rw_flags(flags).build(),
         };
-        let written = written.user_data(Request::Write as u64);
+        let tag = |request: Request| u64::from(index) << 1 | request as u64;
+        let written = written.user_data(tag(Request::Write));
         let datasync = types::FsyncFlags::DATASYNC;
         let synced = if has_slot {
             opcode::Fsync::new(slot).flags(datasync).build()
         } else {
             opcode::Fsync::new(fd).flags(datasync).build()
         };
-        let linked = [written.clone().flags(squeue::Flags::IO_LINK), synced.user_data(Request::Sync as u64)];
+        let linked = [written.clone().flags(squeue::Flags::IO_LINK), synced.user_data(tag(Request::Sync))];
         let requests = if dsync { std::slice::from_ref(&written) } else { &linked[..] };
         // SAFETY: the caller keeps the memory and the file.
         let queued = unsafe { self.ring.submission().push_multiple(requests) };
@@ -151,18 +159,15 @@ impl Ring for KernelRing {
 
     fn completion(&mut self) -> Option<Completion> {
         let completion = self.ring.completion().next()?;
-        let request = match completion.user_data() {
-            1 => Request::Write,
-            2 => Request::Sync,
-            other => unreachable!("completion of unknown request {other}"),
-        };
-        Some((request, completion.result()))
+        let tag = completion.user_data();
+        let request = if tag & 1 == Request::Sync as u64 { Request::Sync } else { Request::Write };
+        Some((request, (tag >> 1) as usize, completion.result()))
     }
 }
 
 fn new_ring() -> io::Result<IoUring> {
     // Completions wait for this thread to enter the kernel, which it does every turn, instead of interrupting it.
-    let cooperative = IoUring::builder().setup_coop_taskrun().setup_taskrun_flag().build(8);
+    let cooperative = IoUring::builder().setup_coop_taskrun().setup_taskrun_flag().build(QUEUE_ENTRIES);
     // Kernels before 5.19 lack these flags.
-    cooperative.or_else(|_| IoUring::builder().build(8))
+    cooperative.or_else(|_| IoUring::builder().build(QUEUE_ENTRIES))
 }

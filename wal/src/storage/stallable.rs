@@ -1,12 +1,13 @@
 //! Fault injection: a storage that hangs on demand. For tests, the simulation and `seriatim check`.
 
+use std::collections::VecDeque;
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
 use crate::file_name::FileName;
 use crate::history::HistoryFiles;
-use crate::storage::{Buffer, FileBytes, Files, Finished, Job, Listing, LockError, SegmentWrite, Storage, Wait};
+use crate::storage::{Buffer, FileBytes, Files, Finished, Job, Listing, LockError, Pace, SegmentWrite, Storage, Wait};
 
 /// The part of a storage that hangs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -25,7 +26,9 @@ pub struct Stallable<S> {
     inner: S,
     hangs: Box<dyn FnMut(Stall, Wait) -> bool + Send>,
     on_poll: OnPoll,
-    held: Option<SegmentWrite>,
+    /// The writes that hang, in order, and the number of earlier writes that are in flight in the inner storage.
+    held: VecDeque<SegmentWrite>,
+    passed: usize,
     is_blocking: bool,
 }
 
@@ -33,7 +36,14 @@ impl<S> Stallable<S> {
     /// `hangs` returns whether a part hangs now. For a blocking call ([`Wait::Yes`]) it is called until it returns false,
     /// so it should pause before it returns true.
     pub fn new(inner: S, hangs: impl FnMut(Stall, Wait) -> bool + Send + 'static) -> Stallable<S> {
-        Stallable { inner, hangs: Box::new(hangs), on_poll: Box::new(|poll| poll()), held: None, is_blocking: false }
+        Stallable {
+            inner,
+            hangs: Box::new(hangs),
+            on_poll: Box::new(|poll| poll()),
+            held: VecDeque::new(),
+            passed: 0,
+            is_blocking: false,
+        }
     }
 
     /// If true, the first poll of a write that does not hang waits for it. The caller sees what a process sees that is
@@ -54,6 +64,16 @@ impl<S> Stallable<S> {
             }
         }
         true
+    }
+}
+
+impl<S: Storage> Stallable<S> {
+    /// Passes the held writes on, unless writes hang.
+    fn pass_writes(&mut self, wait: Wait) {
+        if self.passes(Stall::Writes, wait) {
+            self.passed += self.held.len();
+            self.held.drain(..).for_each(|write| self.inner.write(write));
+        }
     }
 }
 
@@ -147,21 +167,26 @@ impl<S: Storage> Storage for Stallable<S> {
         self.inner.write_path()
     }
 
+    fn pace(&self) -> Pace {
+        self.inner.pace()
+    }
+
     fn write(&mut self, write: SegmentWrite) {
-        match self.passes(Stall::Writes, Wait::No) {
-            true => self.inner.write(write),
-            false => self.held = Some(write),
-        }
+        self.held.push_back(write);
+        self.pass_writes(Wait::No);
     }
 
     fn written(&mut self, wait: Wait) -> Option<io::Result<Buffer>> {
-        if self.held.is_some() && !self.passes(Stall::Writes, wait) {
-            return None;
+        if !self.held.is_empty() {
+            self.pass_writes(if self.passed == 0 { wait } else { Wait::No });
+            if self.passed == 0 {
+                return None;
+            }
         }
-        if let Some(write) = self.held.take() {
-            self.inner.write(write);
-        }
-        (self.on_poll)(&mut || self.inner.written(if self.is_blocking { Wait::Yes } else { wait }))
+        let written = (self.on_poll)(&mut || self.inner.written(if self.is_blocking { Wait::Yes } else { wait }))?;
+        // A failed write stays in flight if it is tried again.
+        self.passed = self.passed.saturating_sub(usize::from(written.is_ok()));
+        Some(written)
     }
 
     fn start(&mut self, job: Job) {

@@ -4,10 +4,14 @@
 //! buffer from submission to the last completion. If that completion never arrives, the buffer is leaked: freeing it
 //! while the device reads it would put unrelated bytes into the log.
 //!
+//! Several writes may be in flight, and the kernel completes them in any order. They are reported in the order in which they
+//! were started, and only the oldest is continued after a short write.
+//!
 //! The kernel ties a request to the thread that submitted it, and fails what has not started when that thread ends. The
 //! thread that finds such a failure starts the write again.
 #![allow(unsafe_code)] // a request's memory must stay valid until completion
 
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
 use std::mem::ManuallyDrop;
@@ -20,11 +24,12 @@ use crate::storage::transfer::{Next, Transfer};
 use crate::storage::wake::Wake;
 use crate::storage::{Buffer, SegmentWrite, Wait};
 
-/// A ring and its write in flight.
+/// A ring and its writes in flight.
 pub(crate) struct Uring<R: Ring = KernelRing> {
     ring: R,
     sync: Sync,
-    flight: Option<Flight>,
+    /// The oldest first.
+    flights: VecDeque<Flight>,
     /// The last failed write, if the kernel no longer uses its buffer.
     pub(crate) failed: Option<SegmentWrite>,
 }
@@ -59,17 +64,18 @@ impl Uring {
 
 impl<R: Ring> Uring<R> {
     fn over(ring: R, sync: Sync) -> Uring<R> {
-        Uring { ring, sync, flight: None, failed: None }
+        Uring { ring, sync, flights: VecDeque::new(), failed: None }
     }
 
     pub(crate) fn set_sync(&mut self, sync: Sync) {
-        assert!(self.flight.is_none(), "the sync method changes only between writes");
+        assert!(self.flights.is_empty(), "the sync method changes only between writes");
         self.sync = sync;
     }
 
     pub(crate) fn write(&mut self, file: Arc<File>, write: SegmentWrite) {
-        assert!(self.flight.is_none(), "a second write to segment {} at {}", write.segment, write.offset);
-        self.flight = Some(Flight {
+        let may_start = self.flights.is_empty() || self.sync.is_direct();
+        assert!(may_start, "a second buffered write to segment {} at {}", write.segment, write.offset);
+        self.flights.push_back(Flight {
             file,
             transfer: Transfer::new(write.range.len(), self.sync.is_direct()),
             write: ManuallyDrop::new(write),
@@ -79,27 +85,27 @@ impl<R: Ring> Uring<R> {
             written: None,
             synced: None,
         });
-        self.queue();
+        self.queue(self.flights.len() - 1);
         // `written` retries the submission and reports a lasting error.
         let _ = self.submit(0);
     }
 
     pub(crate) fn written(&mut self, wait: Wait) -> Option<io::Result<Buffer>> {
         loop {
-            self.flight.as_ref()?;
+            self.flights.front()?;
             self.reap();
             match self.next_step() {
                 Some(Next::Done) => {
-                    let flight = self.flight.take().expect("a write is in flight");
+                    let flight = self.flights.pop_front().expect("a write is in flight");
                     return Some(Ok(ManuallyDrop::into_inner(flight.write).buffer));
                 }
                 Some(Next::Failed(error)) => {
                     // All requests have completed, so the kernel no longer uses the buffer.
-                    let flight = self.flight.take().expect("a write is in flight");
+                    let flight = self.flights.pop_front().expect("a write is in flight");
                     self.failed = Some(ManuallyDrop::into_inner(flight.write));
                     return Some(Err(error));
                 }
-                Some(Next::Write) => self.queue(),
+                Some(Next::Write) => self.queue(0),
                 None => {}
             }
             let want = if wait == Wait::Yes { 1 } else { 0 };
@@ -107,17 +113,17 @@ impl<R: Ring> Uring<R> {
                 Ok(true) => {}
                 Ok(false) => return None,
                 Err(error) => {
-                    // The kernel may have consumed some of the requests, so the buffer is leaked.
-                    self.flight = None;
+                    // The kernel may have consumed some of the requests, so the buffers are leaked.
+                    self.flights.clear();
                     return Some(Err(error));
                 }
             }
         }
     }
 
-    /// Puts the rest of the write into the queue.
-    fn queue(&mut self) {
-        let flight = self.flight.as_mut().expect("a write to queue");
+    /// Puts the rest of the write at this place among the flights into the queue.
+    fn queue(&mut self, place: usize) {
+        let flight = &mut self.flights[place];
         let dsync = self.sync == Sync::Direct;
         // SAFETY: the flight owns buffer and file until all requests complete (`due` is 0), and the buffer is leaked
         // otherwise: it is in a `ManuallyDrop`, which only `written` and `drop` unwrap, and only then. No other
@@ -131,17 +137,17 @@ impl<R: Ring> Uring<R> {
 
     /// Submits queued requests and waits for `want` completions. Returns whether completions may be available.
     fn submit(&mut self, want: usize) -> io::Result<bool> {
-        let Some(flight) = &mut self.flight else { return Ok(false) };
         let is_held_back = self.ring.defers_completions();
-        if want == 0 && !flight.is_queued && !is_held_back {
+        if want == 0 && !self.flights.iter().any(|flight| flight.is_queued) && !is_held_back {
             return Ok(false);
         }
-        if flight.is_queued {
+        for flight in self.flights.iter_mut().filter(|flight| flight.is_queued) {
             flight.submitter = Some(thread::current().id());
         }
         match self.ring.submit_and_wait(want) {
             Ok(()) => {
-                flight.is_queued = self.ring.has_queued();
+                let has_queued = self.ring.has_queued();
+                self.flights.iter_mut().for_each(|flight| flight.is_queued &= has_queued);
                 Ok(want > 0 || is_held_back)
             }
             Err(error) => match error.raw_os_error() {
@@ -154,8 +160,10 @@ impl<R: Ring> Uring<R> {
     }
 
     fn reap(&mut self) {
-        let Some(flight) = &mut self.flight else { return };
-        while let Some((request, result)) = self.ring.completion() {
+        while let Some((request, buffer, result)) = self.ring.completion() {
+            let flight = self.flights.iter_mut().find(|flight| flight.write.buffer.index() == buffer);
+            // The write of a leaked buffer has no flight.
+            let Some(flight) = flight else { continue };
             let result = match result {
                 code if code < 0 => Err(io::Error::from_raw_os_error(-code)),
                 bytes => Ok(bytes as usize),
@@ -168,9 +176,9 @@ impl<R: Ring> Uring<R> {
         }
     }
 
-    /// The next step, once all requests have completed.
+    /// The next step of the oldest write, once all its requests have completed.
     fn next_step(&mut self) -> Option<Next> {
-        let flight = self.flight.as_mut().filter(|flight| flight.due == 0)?;
+        let flight = self.flights.front_mut().filter(|flight| flight.due == 0)?;
         let written = flight.written.take()?;
         let next = match self.sync {
             Sync::Direct => flight.transfer.on_write(written),
@@ -193,20 +201,20 @@ impl<R: Ring> Uring<R> {
 
 impl<R: Ring> Drop for Uring<R> {
     fn drop(&mut self) {
-        // The buffer must outlive the write, so wait for it. If the kernel does not report its completion, the buffer
+        // A buffer must outlive its write, so wait for each. If the kernel does not report a completion, the buffer
         // is leaked.
-        let _ = self.written(Wait::Yes);
+        while self.written(Wait::Yes).is_some() {}
     }
 }
 
 /// Tests with a fault-injecting ring over a real file.
 #[cfg(test)]
 mod tests {
-    use std::collections::VecDeque;
     use std::os::unix::fs::FileExt;
 
     use super::*;
     use crate::field::BLOCK_BYTES;
+    use crate::storage::ring::Completion;
 
     const BLOCKS: usize = 4;
     const BYTES: usize = BLOCKS * BLOCK_BYTES;
@@ -229,6 +237,7 @@ mod tests {
         length: usize,
         offset: u64,
         dsync: bool,
+        buffer: usize,
     }
 
     struct FakeRing {
@@ -236,7 +245,7 @@ mod tests {
         fault: Fault,
         times: u32,
         queue: VecDeque<Queued>,
-        completions: VecDeque<(Request, i32)>,
+        completions: VecDeque<Completion>,
         /// Bytes written since the last sync, which a power cut could lose.
         dirty: Arc<std::sync::atomic::AtomicUsize>,
     }
@@ -260,7 +269,7 @@ mod tests {
                     self.dirty.fetch_add(result as usize, Relaxed);
                 }
             }
-            self.completions.push_back((Request::Write, result));
+            self.completions.push_back((Request::Write, queued.buffer, result));
             if queued.dsync {
                 return;
             }
@@ -273,7 +282,7 @@ mod tests {
                     0
                 }
             };
-            self.completions.push_back((Request::Sync, result));
+            self.completions.push_back((Request::Sync, queued.buffer, result));
         }
     }
 
@@ -282,7 +291,13 @@ mod tests {
         unsafe fn push(&mut self, _file: &File, write: &SegmentWrite, done: usize, dsync: bool) {
             let bytes = &write.buffer[write.range.start + done..write.range.end];
             let offset = write.offset + done as u64;
-            self.queue.push_back(Queued { bytes: bytes.as_ptr(), length: bytes.len(), offset, dsync });
+            self.queue.push_back(Queued {
+                bytes: bytes.as_ptr(),
+                length: bytes.len(),
+                offset,
+                dsync,
+                buffer: write.buffer.index(),
+            });
         }
 
         fn submit_and_wait(&mut self, _want: usize) -> io::Result<()> {
@@ -290,7 +305,8 @@ mod tests {
                 return Err(io::Error::from_raw_os_error(code));
             }
             if self.fails(|fault| (fault == Fault::Late).then_some(0)).is_none() {
-                while let Some(queued) = self.queue.pop_front() {
+                // The last write completes first.
+                while let Some(queued) = self.queue.pop_back() {
                     self.perform(&queued);
                 }
             }
@@ -305,7 +321,7 @@ mod tests {
             true
         }
 
-        fn completion(&mut self) -> Option<(Request, i32)> {
+        fn completion(&mut self) -> Option<Completion> {
             self.completions.pop_front()
         }
     }
@@ -349,6 +365,25 @@ mod tests {
                 Ok(())
             }
             Err(error) => Err(error.raw_os_error().unwrap_or(-1)),
+        }
+    }
+
+    #[test]
+    fn writes_are_reported_in_order_with_their_own_results() {
+        let cases = [(Sync::Direct, Fault::Write(-libc::EIO)), (Sync::DirectThenFlush, Fault::Sync(-libc::EIO))];
+        for (sync, fault) in cases {
+            let file = Arc::new(tempfile::tempfile().unwrap());
+            let (queue, completions, dirty) = Default::default();
+            let ring = FakeRing { file: Arc::clone(&file), fault: Fault::Late, times: 3, queue, completions, dirty };
+            let mut uring = Uring::over(ring, sync);
+            for index in 0..3 {
+                let (offset, buffer) = ((index * BYTES) as u64, Buffer::new(index, BYTES).unwrap());
+                uring.write(Arc::clone(&file), SegmentWrite { segment: 1, offset, buffer, range: 0..BYTES });
+            }
+            (uring.ring.fault, uring.ring.times) = (fault, 1);
+            let results = std::iter::from_fn(|| uring.written(Wait::Yes));
+            let buffers: Vec<_> = results.map(|result| result.ok().map(|buffer| buffer.index())).collect();
+            assert_eq!(buffers, [Some(0), Some(1), None], "{sync:?}");
         }
     }
 

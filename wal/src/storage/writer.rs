@@ -10,7 +10,7 @@ use crate::storage::uring::Uring;
 use crate::storage::wake::Wake;
 use crate::storage::{Buffer, SegmentWrite, Wait};
 
-/// An I/O engine. At most one write is in flight.
+/// An I/O engine. Only io_uring takes a write while another is in flight.
 pub(crate) enum Writer {
     /// Asynchronous I/O without a thread handover.
     Uring(Box<Uring>),

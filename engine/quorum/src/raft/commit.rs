@@ -10,13 +10,67 @@ use super::deliveries::{Delivery, SharedGroup};
 use super::persistent_state::ENTRY_OVERHEAD;
 use super::{Raft, Standing, is_group};
 use crate::two_phase::{
-    AbortEffect, CommitError, Divergence, Outcome, Prepared, QuorumCommit, QuorumMember, ReplicatedLog, Term,
+    AbortEffect, CommitError, Divergence, Outcome, Prepared, QuorumCommit, QuorumMember, ReplicatedLog, Tail, Term,
 };
 
 /// Maximum size of a record's kind and length fields.
 const RECORD_OVERHEAD: usize = 6;
 
+/// The groups that a leader may have in flight for each write that its volume takes. A group is still in flight after its
+/// write, until the acknowledgement of another member arrives.
+const PROPOSALS_PER_WRITE: usize = 2;
+
+/// A group in flight.
+#[derive(Clone, Copy)]
+pub(super) struct Proposal {
+    /// The index of its entry.
+    index: u64,
+    prepared: Prepared,
+    /// Where the replicated log ends after it.
+    tail: Tail,
+}
+
 impl<S: Storage> Raft<S> {
+    /// See [`crate::Quorum::may_overlap`].
+    pub(crate) fn may_overlap(&self) -> bool {
+        if self.prepared.is_empty() || self.core.raft.lead_transferee.is_some() {
+            return false;
+        }
+        let writes_max = self.log().pace().writes_max;
+        let has_room = writes_max > 1 && self.prepared.len() < PROPOSALS_PER_WRITE * writes_max;
+        // A group that would only wait for the disk had better go on filling.
+        has_room && self.disk.could_write(self.open.payload_bytes())
+    }
+
+    /// See [`crate::Quorum::prepare_overlapping`].
+    pub(crate) fn prepare_overlapping(&mut self, stamp: &Stamp) -> Result<Option<Prepared>, SubmitError> {
+        if self.may_overlap() { self.propose(stamp) } else { self.prepare_2phase(stamp) }
+    }
+
+    /// Seals the open group, and proposes it after the groups in flight.
+    fn propose(&mut self, stamp: &Stamp) -> Result<Option<Prepared>, SubmitError> {
+        let Some(term) = self.leader_term() else { return Ok(None) };
+        // The core accepts no proposals during a leadership transfer.
+        if self.open.records() == 0 || self.core.raft.lead_transferee.is_some() {
+            return Ok(None);
+        }
+        let tail = self.prepared.back().map_or(self.deliveries.tail(), |last| last.tail);
+        let commit_time_ms = stamp.commit_time_ms.max(tail.commit_time_ms);
+        let stamp = Stamp { token: term.0, commit_time_ms, ..*stamp };
+        let (header, bytes) = std::mem::take(&mut self.open).seal(self.store, &stamp, tail.next, tail.digest);
+        if let Err(error) = self.core.propose(Vec::new(), bytes) {
+            // Stepping down discards the decided state, which includes the dropped group.
+            tracing::error!("the leader's proposal was dropped; stepping down: {error}");
+            self.step_down();
+            return Ok(None);
+        }
+        let prepared = Prepared { token: term, commit_time_ms, digest: header.digest };
+        let index = self.core.raft.raft_log.last_index();
+        self.prepared.push_back(Proposal { index, prepared, tail: Tail::after(&header) });
+        self.work()?;
+        Ok(Some(prepared))
+    }
+
     /// Whether a group that is not delivered yet has a record of a wanted kind. Reads all of them.
     pub fn has_undelivered(&self, is_wanted: impl Fn(u8) -> bool) -> bool {
         let entries = self.core.store();
@@ -125,36 +179,18 @@ impl<S: Storage> QuorumCommit for Raft<S> {
     }
 
     fn prepare_2phase(&mut self, stamp: &Stamp) -> Result<Option<Prepared>, SubmitError> {
-        let Some(term) = self.leader_term() else { return Ok(None) };
-        // The core accepts no proposals during a leadership transfer.
-        if self.prepared.is_some() || self.open.records() == 0 || self.core.raft.lead_transferee.is_some() {
-            return Ok(None);
-        }
-        let tail = self.deliveries.tail();
-        let commit_time_ms = stamp.commit_time_ms.max(tail.commit_time_ms);
-        let stamp = Stamp { token: term.0, commit_time_ms, ..*stamp };
-        let (header, bytes) = std::mem::take(&mut self.open).seal(self.store, &stamp, tail.next, tail.digest);
-        if let Err(error) = self.core.propose(Vec::new(), bytes) {
-            // Stepping down discards the decided state, which includes the dropped group.
-            tracing::error!("the leader's proposal was dropped; stepping down: {error}");
-            self.step_down();
-            return Ok(None);
-        }
-        let prepared = Prepared { token: term, commit_time_ms, digest: header.digest };
-        self.prepared = Some((self.core.raft.raft_log.last_index(), prepared));
-        self.work()?;
-        Ok(Some(prepared))
+        if self.is_prepared() { Ok(None) } else { self.propose(stamp) }
     }
 
     fn is_prepared(&self) -> bool {
-        self.prepared.is_some()
+        !self.prepared.is_empty()
     }
 
     fn commit_2phase(&mut self, asked: &Prepared) -> Result<Outcome, CommitError> {
         if self.leader_term() != Some(asked.token) {
             return Ok(Outcome::Unknown);
         }
-        let (index, prepared) = self.prepared.ok_or(CommitError::NotPrepared)?;
+        let Proposal { index, prepared, .. } = *self.prepared.front().ok_or(CommitError::NotPrepared)?;
         if prepared != *asked {
             return Err(CommitError::Differs { asked: *asked, prepared });
         }
@@ -166,7 +202,7 @@ impl<S: Storage> QuorumCommit for Raft<S> {
         if self.deliveries.applied().0 != index || found != prepared {
             return Err(CommitError::Differs { asked: *asked, prepared: found });
         }
-        self.prepared = None;
+        self.prepared.pop_front();
         Ok(Outcome::Committed)
     }
 
@@ -174,7 +210,7 @@ impl<S: Storage> QuorumCommit for Raft<S> {
         if self.leader_term() != Some(term) {
             return AbortEffect::IgnoredStale;
         }
-        if self.prepared.is_some() {
+        if self.is_prepared() {
             return AbortEffect::TooLate;
         }
         match std::mem::take(&mut self.open).records() {

@@ -218,8 +218,8 @@ impl<S: Storage> Disk<S> {
     /// the last group into that of the next.
     pub fn submit(&mut self, now: Duration, stamp: impl FnOnce(Stamp) -> Stamp) -> Result<bool, Poisoned> {
         let stamp = |log: &Log<S>| stamp(log.last_stamp().unwrap_or_default());
-        if self.log.open_len() > 0 && !self.log.is_in_flight() {
-            return any_poison(self.log.submit(&stamp(&self.log))).map(|submitted| submitted.is_some());
+        if self.log.open_len() > 0 && self.log_takes(self.log.open_bytes()) {
+            return any_poison(self.log.submit_overlapping(&stamp(&self.log))).map(|submitted| submitted.is_some());
         }
         if self.closing_at().is_some_and(|at| now >= at) {
             // Delays the next attempt if the disk is full.
@@ -227,6 +227,15 @@ impl<S: Storage> Disk<S> {
             any_poison(self.log.close_group(&stamp(&self.log)))?;
         }
         Ok(false)
+    }
+
+    /// Whether the write of a further entry of about `bytes` would start at once.
+    pub fn could_write(&self, bytes: usize) -> bool {
+        self.writes.is_empty() && self.log.open_len() == 0 && self.log_takes(bytes)
+    }
+
+    fn log_takes(&self, bytes: usize) -> bool {
+        !self.log.is_in_flight() || self.log.may_overlap(bytes)
     }
 
     /// When a closing group is due, if the log needs one.

@@ -1,14 +1,17 @@
 //! The page cache after a failed sync: the pages read as written and count as clean, so no later sync writes them. They are lost
 //! at a power cut or when the kernel evicts them.
 
+use std::ops::Range;
+
 use seriatim_wal::FileName;
 
 use super::{Disk, DiskWrite};
 
 impl Disk {
-    /// Fails the write in flight. Part of it reaches the medium; usually all of it stays in the cache.
-    pub(super) fn fail_sync(&mut self, write: &DiskWrite) {
-        self.persist_part();
+    /// Fails a write in flight. Part of it reaches the medium; usually all of it stays in the cache.
+    pub(super) fn fail_sync(&mut self, place: usize) {
+        self.persist_part(place);
+        let write = &self.writing[place].persisted();
         let is_known = self.stale.iter().any(|stale| (stale.segment, stale.offset) == (write.segment, write.offset));
         if is_known || self.rng.u8(..3) == 0 {
             return;
@@ -30,9 +33,9 @@ impl Disk {
         }
     }
 
-    /// A segment was written again or cut from `offset` on.
-    pub(super) fn forget_stale(&mut self, segment: u64, offset: u64) {
-        self.stale.retain(|stale| stale.segment != segment || stale.offset < offset);
+    /// These offsets of a segment were written again or cut off.
+    pub(super) fn forget_stale(&mut self, segment: u64, offsets: Range<u64>) {
+        self.stale.retain(|stale| stale.segment != segment || !offsets.contains(&stale.offset));
     }
 
     fn region_of(&mut self, write: &DiskWrite) -> Option<&mut [u8]> {

@@ -3,10 +3,11 @@
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use seriatim_wal::{
-    BLOCK_BYTES, Buffer, FileBytes, FileName, Files, Finished, HistoryFiles, Job, Listing, LockError, SegmentWrite,
-    Storage, Wait,
+    BLOCK_BYTES, Buffer, FileBytes, FileName, Files, Finished, HistoryFiles, Job, Listing, LockError, OverlapBug, Pace,
+    SegmentWrite, Storage, Wait,
 };
 
 use super::history::NeverSynced;
@@ -36,6 +37,17 @@ impl SimStorage {
     }
 }
 
+impl Disk {
+    /// Decides when a write that starts now ends, and how.
+    fn schedule(&mut self, write: SegmentWrite) -> PendingWrite {
+        let DiskBehavior { write_us, stalled_to_us, .. } = self.behavior;
+        let done_us = (self.clock.now_us() + self.rng.u64(write_us.0..=write_us.1)).max(stalled_to_us);
+        let fails = std::mem::take(&mut self.behavior.fails_next);
+        let lacks_space = !fails && !self.take_space(write.range.len());
+        PendingWrite { write, done_us, fails: fails || lacks_space, lacks_space, is_done: false, is_persisted: false }
+    }
+}
+
 impl Files for SimStorage {
     fn display(&self, file: FileName) -> String {
         format!("disk/{file}")
@@ -62,7 +74,7 @@ impl Files for SimStorage {
 
     fn sync(&mut self, file: FileName) -> io::Result<()> {
         if let FileName::Segment(segment) = file {
-            self.disk().complete_orphan(Some(segment));
+            self.disk().complete_orphans_of(segment);
         }
         Ok(())
     }
@@ -120,21 +132,24 @@ impl Storage for SimStorage {
         "simulated".into()
     }
 
+    fn pace(&self) -> Pace {
+        let DiskBehavior { write_us, writes_max, .. } = self.disk().behavior;
+        if writes_max == 0 {
+            return Pace::default();
+        }
+        let mut pace = Pace::of_slow_volume(Duration::from_micros(write_us.0.midpoint(write_us.1)), writes_max);
+        let bugs = [(Bug::OverlapUnmarked, OverlapBug::Unmarked), (Bug::OnlyLastCopied, OverlapBug::OnlyLastCopied)];
+        pace.bug = bugs.into_iter().find_map(|(bug, in_log)| is_injected(bug).then_some(in_log));
+        pace
+    }
+
     fn write(&mut self, write: SegmentWrite) {
         let mut disk = self.disk();
-        assert!(disk.writing.is_none(), "a second write to segment {} at {}", write.segment, write.offset);
-        let DiskBehavior { write_us, stalled_to_us, .. } = disk.behavior;
-        let done_us = (disk.clock.now_us() + disk.rng.u64(write_us.0..=write_us.1)).max(stalled_to_us);
-        let fails = std::mem::take(&mut disk.behavior.fails_next);
-        let lacks_space = !fails && !disk.take_space(write.range.len());
-        disk.writing = Some(PendingWrite {
-            write,
-            done_us,
-            fails: fails || lacks_space,
-            lacks_space,
-            is_retry: false,
-            is_done: false,
-        });
+        let has_room = disk.writing.len() < disk.behavior.writes_max.max(1);
+        assert!(has_room, "one write too many, to segment {} at {}", write.segment, write.offset);
+        let writing = disk.schedule(write);
+        disk.in_doubt.push_back(writing.persisted());
+        disk.writing.push_back(writing);
     }
 
     fn retry_write(&mut self) -> bool {
@@ -144,12 +159,9 @@ impl Storage for SimStorage {
         // Other programs may be quicker to take the space.
         let reserve = [0, 2, 16][disk.rng.usize(..3)] * BLOCK_BYTES;
         disk.released_bytes.get_or_insert(reserve);
-        drop(disk);
-        self.write(write);
-        if let Some(writing) = &mut self.disk().writing {
-            writing.done_us = writing.done_us.saturating_add(RETRY_US);
-            writing.is_retry = true;
-        }
+        let mut writing = disk.schedule(write);
+        writing.done_us = writing.done_us.saturating_add(RETRY_US);
+        disk.writing.push_front(writing);
         true
     }
 
@@ -160,12 +172,13 @@ impl Storage for SimStorage {
 
     fn written(&mut self, wait: Wait) -> Option<io::Result<Buffer>> {
         let mut disk = self.disk();
-        let done_us = disk.writing.as_ref()?.done_us;
+        let done_us = disk.writing.front()?.done_us;
         if wait == Wait::Yes {
             disk.clock.advance_to(done_us);
         }
         disk.complete_due();
-        let writing = disk.writing.take_if(|writing| writing.is_done)?;
+        let is_overtaken = is_injected(Bug::AnyWriteCounts) && disk.writing.iter().any(|writing| writing.is_done);
+        let writing = disk.writing.pop_front_if(|writing| writing.is_done || is_overtaken)?;
         if writing.fails {
             disk.has_failed = true;
             if writing.lacks_space {
@@ -209,7 +222,7 @@ impl Drop for SimStorage {
         if self.holds_lock {
             let mut disk = self.disk();
             disk.is_locked = false;
-            disk.writing = None;
+            disk.writing.clear();
             (disk.refused, disk.released_bytes) = (None, None);
             disk.jobs.clear();
             disk.finished.clear();

@@ -1,14 +1,16 @@
 //! What only a standalone server has: its own disk decides what is durable, and it must notice damage to that disk.
 
+use std::collections::VecDeque;
+
 use seriatim_net::StartError;
-use seriatim_wal::{FileName, OpenError};
+use seriatim_wal::{BLOCK_BYTES, FileName, OpenError};
 
 use crate::disk::DiskWrite;
 use crate::invariants;
 use crate::log_reader::WrittenGroup;
 use crate::mutex::lock;
 use crate::probes::Probe;
-use crate::violation::{CheckResult, ensure, violation};
+use crate::violation::{CheckResult, Violation, ensure, violation};
 use crate::world::{Phase, World};
 
 /// The log of a standalone server, as the simulation has seen it written.
@@ -16,8 +18,8 @@ use crate::world::{Phase, World};
 pub(crate) struct LocalLog {
     /// The durable groups, among which corruption picks its target.
     groups: Vec<DiskWrite>,
-    /// A write that may or may not have survived. The log of the next server run decides.
-    in_doubt: Option<DiskWrite>,
+    /// Writes that may or may not have survived, in order. The log of the next server run decides.
+    in_doubt: VecDeque<DiskWrite>,
     was_in_doubt: bool,
     /// The current corruption on the disk.
     damaged: Option<Damage>,
@@ -40,6 +42,28 @@ impl LocalLog {
     }
 }
 
+/// Splits a write into its groups. The first keeps the segment's first block.
+fn split_into_groups(mut write: DiskWrite) -> Vec<DiskWrite> {
+    let mut groups = Vec::new();
+    while let Some(end) = WrittenGroup::read(&write.bytes).map(|group| group.padded_end()) {
+        let rest = DiskWrite { offset: write.offset + end as u64, bytes: write.bytes.split_off(end), ..write };
+        groups.push(std::mem::replace(&mut write, rest));
+    }
+    groups
+}
+
+fn is_same_group(one: &DiskWrite, other: &DiskWrite) -> bool {
+    let groups = WrittenGroup::read(&one.bytes).zip(WrittenGroup::read(&other.bytes));
+    groups.is_some_and(|(one, other)| one.is_same_as(&other))
+}
+
+/// Whether the header of the group `last` says that `group` was durable before it.
+fn proves(last: &DiskWrite, group: &DiskWrite) -> bool {
+    let overlap = WrittenGroup::read(&last.bytes).map_or(0, |last| u64::from(last.overlap) * BLOCK_BYTES as u64);
+    let group_end = group.offset + group.bytes.len() as u64;
+    group.segment != last.segment || group_end + overlap <= last.offset
+}
+
 impl World {
     /// Follows a write that has reached the disk.
     pub fn persisted(&mut self, write: DiskWrite) -> CheckResult {
@@ -47,25 +71,26 @@ impl World {
         if is_copy { self.check_copy(write) } else { self.check_durable(write) }
     }
 
-    /// The group that recovery writes again must be the in-doubt write or the last durable group.
-    fn check_copy(&mut self, copy: DiskWrite) -> CheckResult {
-        let is_original = |other: DiskWrite| {
-            let groups = WrittenGroup::read(&copy.bytes).zip(WrittenGroup::read(&other.bytes));
-            groups.is_some_and(|(copy, other)| copy.is_same_as(&other))
-        };
+    /// The groups that recovery writes again must be the last durable groups, followed by the first of those in doubt.
+    fn check_copy(&mut self, write: DiskWrite) -> CheckResult {
         self.probes.hit(Probe::LastGroupCopied);
+        self.note("copied", &[("segment", write.segment)]);
+        let copies = split_into_groups(write);
+        self.probes.hit_if(copies.len() > 1, Probe::SeveralGroupsCopied);
         let was_in_doubt = std::mem::take(&mut self.local_log.was_in_doubt);
-        if self.local_log.in_doubt.take().is_some_and(is_original) {
-            self.probes.hit(Probe::UntoldTailKept);
-            return self.check_durable(copy);
-        }
-        self.probes.hit_if(was_in_doubt, Probe::TornTailCut);
-        ensure(self.local_log.groups.pop().is_some_and(is_original), invariants::DURABLE, || {
-            "recovery did not resume from the last durable group".to_owned()
-        })?;
-        self.note("copied", &[("segment", copy.segment)]);
-        self.local_log.groups.push(copy);
-        Ok(())
+        let in_doubt = std::mem::take(&mut self.local_log.in_doubt);
+        let last = copies.last().expect("a copy has a group");
+        let kept = in_doubt.iter().position(|other| is_same_group(last, other)).map_or(0, |place| place + 1);
+        self.probes.hit_if(kept > 0, Probe::UntoldTailKept);
+        self.probes.hit_if(was_in_doubt && kept == 0, Probe::TornTailCut);
+        in_doubt.into_iter().take(kept).try_for_each(|write| self.take_group(write))?;
+        let groups = &mut self.local_log.groups;
+        let originals = groups.split_off(groups.len().saturating_sub(copies.len()));
+        let is_whole = originals.len() == copies.len();
+        let is_faithful =
+            is_whole && copies.iter().zip(&originals).all(|(copy, original)| is_same_group(copy, original));
+        groups.extend(copies);
+        ensure(is_faithful, invariants::DURABLE, || "recovery did not resume from the last durable group".to_owned())
     }
 
     /// Checks a group that has become durable.
@@ -73,13 +98,10 @@ impl World {
         let Some(group) = WrittenGroup::read(&persisted.bytes) else {
             return violation(invariants::DURABLE, "a log write is not a valid group");
         };
-        let first = group.first_lsn;
         let is_first_block = persisted.bytes.starts_with(b"SERIASEG");
-        if let Some(in_doubt) = self.local_log.in_doubt.take()
-            && first != self.reference.next_lsn()
-        {
+        self.probes.hit_if(group.overlap > 0, Probe::SeveralGroupsInFlight);
+        if self.keep_in_doubt_before(group.first_lsn)? {
             self.probes.hit(Probe::UntoldTailKept);
-            self.take_group(in_doubt)?;
         } else if is_first_block {
             self.probes.hit_if(self.local_log.was_in_doubt, Probe::TornTailCut);
         }
@@ -88,36 +110,39 @@ impl World {
         self.take_group(persisted)
     }
 
+    /// A later write begins with record `first_lsn`, so the writes in doubt before it have survived. Returns whether there were any.
+    fn keep_in_doubt_before(&mut self, first_lsn: u64) -> Result<bool, Violation> {
+        let mut has_kept = false;
+        for write in std::mem::take(&mut self.local_log.in_doubt) {
+            if first_lsn != self.reference.next_lsn() {
+                self.take_group(write)?;
+                has_kept = true;
+            }
+        }
+        Ok(has_kept)
+    }
+
     fn take_group(&mut self, write: DiskWrite) -> CheckResult {
         self.check_group(&write.bytes)?;
         self.local_log.groups.push(write);
         Ok(())
     }
 
-    /// Notes the write that a process left in doubt. A disk that has failed often fails the next start as well.
+    /// Notes the writes that a process left in doubt. A disk that has failed often fails the next start as well.
     pub fn record_last_write(&mut self) -> CheckResult {
         let one_in = if lock(&self.nodes[0].disk).has_failed { 3 } else { 12 };
         let in_doubt = lock(&self.nodes[0].disk).forget_failure();
         lock(&self.nodes[0].disk).behavior.fails_next = self.phase == Phase::Safety && self.once_in(one_in);
-        // A copy is not a second in-doubt write: only its original matters.
-        self.record_in_doubt(
-            in_doubt.filter(|write| !WrittenGroup::read(&write.bytes).is_some_and(|group| group.is_copy)),
-        )
-    }
-
-    /// Records an interrupted or failed write. The log of the next server run shows whether it survived.
-    fn record_in_doubt(&mut self, in_doubt: Option<DiskWrite>) -> CheckResult {
-        let Some(in_doubt) = in_doubt else { return Ok(()) };
-        let Some(group) = WrittenGroup::read(&in_doubt.bytes) else {
+        let Some(first) = in_doubt.front() else { return Ok(()) };
+        let Some(group) = WrittenGroup::read(&first.bytes) else {
             return violation(invariants::DURABLE, "a log write is not a valid group");
         };
-        if let Some(before) = self.local_log.in_doubt.take()
-            && group.first_lsn != self.reference.next_lsn()
-        {
-            self.take_group(before)?;
+        // A copy adds no doubt: only its originals matter.
+        if !group.is_copy {
+            self.keep_in_doubt_before(group.first_lsn)?;
+            self.local_log.was_in_doubt = true;
+            self.local_log.in_doubt = in_doubt;
         }
-        self.local_log.was_in_doubt = true;
-        self.local_log.in_doubt = Some(in_doubt);
         Ok(())
     }
 
@@ -156,7 +181,7 @@ impl World {
         true
     }
 
-    /// Crashes the server and flips a bit in a durable group other than the last.
+    /// Crashes the server and flips a bit in a durable group that a later group proves durable.
     pub fn damage(&mut self) -> CheckResult {
         self.crash(0)?;
         if self.local_log.damaged.is_some() {
@@ -164,8 +189,9 @@ impl World {
         }
         let count = self.local_log.groups.len();
         let victim = self.rng.usize(..count.max(1));
-        // Damage to the last group is indistinguishable from a torn write.
-        let Some(persisted) = self.local_log.groups.get(victim).filter(|_| victim + 1 < count) else { return Ok(()) };
+        // Damage to any other group is indistinguishable from a torn write.
+        let is_proven = |group: &&DiskWrite| self.local_log.groups.last().is_some_and(|last| proves(last, group));
+        let Some(persisted) = self.local_log.groups.get(victim).filter(is_proven) else { return Ok(()) };
         let mut disk = lock(&self.nodes[0].disk);
         let Some(group) = WrittenGroup::read(&persisted.bytes).filter(|_| disk.holds(persisted)) else { return Ok(()) };
         let at = self.rng.usize(group.header_at..group.end());
