@@ -10,6 +10,10 @@ use crate::rng::{Rng, seed_of};
 /// Keeps the random stream of arrivals distinct from every connection's keys.
 const SEED_INDEX: u64 = u64::MAX;
 
+/// Arrivals within this many nanoseconds count as one, at the time of the first. Above a million a second, handling each on its own
+/// would take the generator more time than their transactions.
+const TOGETHER_NS: f64 = 4_000.0;
+
 /// A generator of arrivals.
 #[derive(Clone, Debug)]
 pub struct Arrivals {
@@ -22,6 +26,8 @@ pub struct Arrivals {
     next_ns: f64,
     /// Transactions that arrive together.
     burst: u32,
+    /// Arrivals that count as one.
+    together: u32,
     connections: u32,
     index: u64,
 }
@@ -38,10 +44,12 @@ impl Arrivals {
     /// The arrivals of a load; `None` if it is a closed loop.
     pub fn of(load: &Load, start: Instant) -> Option<Arrivals> {
         let rate = load.rate?;
+        let interval_ns = 1e9 * f64::from(load.burst) / rate;
         Some(Arrivals {
             rng: Rng(fastrand::Rng::with_seed(seed_of(load.seed, SEED_INDEX))),
             process: load.arrival,
-            interval_ns: 1e9 * f64::from(load.burst) / rate,
+            interval_ns,
+            together: ((TOGETHER_NS / interval_ns) as u32).max(1),
             start,
             next_ns: 0.0,
             burst: load.burst,
@@ -64,13 +72,13 @@ impl Arrivals {
         let connection = (self.index % u64::from(self.connections)) as usize;
         self.index += 1;
         self.next_ns += match self.process {
-            Arrival::Constant => self.interval_ns,
+            Arrival::Constant => self.interval_ns * f64::from(self.together),
             Arrival::Poisson => {
-                let wait: f64 = Exp1.sample(&mut self.rng);
+                let wait: f64 = (0..self.together).map(|_| -> f64 { Exp1.sample(&mut self.rng) }).sum();
                 self.interval_ns * wait
             }
         };
-        Some(Due { at, count: self.burst, connection })
+        Some(Due { at, count: self.burst * self.together, connection })
     }
 }
 
@@ -93,6 +101,12 @@ mod tests {
         let bursts = all(&Load { burst: 2, ..load }, Duration::from_millis(3));
         assert_eq!(bursts, [(0, 2, 0), (2000, 2, 1)]);
         assert!(Arrivals::of(&Load::default(), Instant::now()).is_none());
+    }
+
+    #[test]
+    fn very_close_arrivals_count_as_one() {
+        let load = Load { rate: Some(1e6), connections: 2, ..Load::default() };
+        assert_eq!(all(&load, Duration::from_micros(8)), [(0, 4, 0), (4, 4, 1), (8, 4, 0)]);
     }
 
     #[test]

@@ -27,6 +27,12 @@ use recorded::Recording;
 
 /// Backoff after the server refuses a request.
 const PAUSE: Duration = Duration::from_millis(1);
+/// The most transactions that an open loop begins at a time, unless its bursts are larger. After a stall it would otherwise ask
+/// for its whole depth, and then send commits that wait for each other.
+const CATCH_UP_MAX: u32 = 1_024;
+/// The most requests for begins that an open loop of transactions has unanswered on a connection. Further arrivals join the next
+/// request, since each reply costs both sides a snapshot. Their latency still counts from when they were due.
+const BEGIN_FRAMES_MAX: usize = 8;
 /// Seed index for random choices other than keys.
 const SEED_INDEX: u64 = 1 << 32;
 
@@ -110,6 +116,8 @@ struct Settings {
     block: u32,
     think: Duration,
     is_open_loop: bool,
+    /// The most transactions that begin at a time, and the most unanswered requests for them.
+    begins_max: (u32, usize),
     /// Each commit is sent with the begin of the next transaction.
     chains: bool,
     /// Transactions end as atomic batches.
@@ -147,7 +155,9 @@ pub(crate) struct Connection {
     /// Buffers for reuse.
     spare: Vec<Vec<Open>>,
     spare_runs: Vec<Vec<Run>>,
+    /// The end of the backoff after a refusal: of all requests, and of begins. Commits are what ends an overload.
     paused_until: Option<Instant>,
+    begins_paused_until: Option<Instant>,
 }
 
 impl Connection {
@@ -173,6 +183,10 @@ impl Connection {
             block: load.block,
             think: load.think,
             is_open_loop: load.rate.is_some(),
+            begins_max: match load.rate.is_some() && load.kind == Kind::Tx {
+                true => (CATCH_UP_MAX.max(load.burst), BEGIN_FRAMES_MAX),
+                false => (u32::MAX, usize::MAX),
+            },
             chains: chains && load.rate.is_none(),
             records: load.recorded > 0,
         };
@@ -197,6 +211,7 @@ impl Connection {
             spare: Vec::new(),
             spare_runs: Vec::new(),
             paused_until: None,
+            begins_paused_until: None,
         })
     }
 
@@ -209,7 +224,7 @@ impl Connection {
         match self.paused_until {
             // Nothing is sent during a backoff.
             Some(until) => Some(until),
-            None => self.thinking.front().map(|(until, _)| *until),
+            None => self.thinking.front().map(|(until, _)| *until).into_iter().chain(self.begins_paused_until).min(),
         }
     }
 
@@ -316,7 +331,7 @@ impl Connection {
                     remove(&mut self.begins, |frame| frame.request == request).expect("the request is in flight");
                 tally.errors(error_kind::of_begin(&error), u64::from(frame.count));
                 self.vacant += frame.count;
-                self.paused_until = Some(now + PAUSE);
+                self.begins_paused_until = Some(now + PAUSE);
                 self.recycle(frame.runs);
             }
             Answer::Committed(outcomes) => {
@@ -439,7 +454,10 @@ impl Connection {
             false => self.queue_commits(now, shared.tally),
             true => self.queue_batches(now),
         }
-        self.queue_begins(now, is_chained, shared);
+        self.begins_paused_until.take_if(|until| now >= *until);
+        if self.begins_paused_until.is_none() {
+            self.queue_begins(now, is_chained, shared);
+        }
     }
 
     /// Queues the begins that are due, up to the pipeline depth.
@@ -449,10 +467,15 @@ impl Connection {
             // The session counts the timestamps.
             Kind::Tso => 1,
         };
+        let (mut left, frames_max) = self.settings.begins_max;
+        if self.begins.len() >= frames_max {
+            return;
+        }
         loop {
             let (mut runs, mut count) = (self.spare_runs.pop().unwrap_or_default(), 0);
-            while count < block_max
-                && let Some(run) = self.take_due(now, block_max - count, shared.schedule)
+            let count_max = block_max.min(left);
+            while count < count_max
+                && let Some(run) = self.take_due(now, count_max - count, shared.schedule)
             {
                 count += run.1;
                 runs.push(run);
@@ -461,6 +484,7 @@ impl Connection {
                 self.spare_runs.push(runs);
                 return;
             }
+            left -= count;
             shared.tally.begun += u64::from(count);
             let request = match self.settings.kind {
                 Kind::Tx if is_chained => {

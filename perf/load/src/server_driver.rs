@@ -267,8 +267,10 @@ impl Run {
         let mut shared = Shared { schedule: &mut self.schedule, tally: &mut self.tally };
         for index in senders {
             let connection = &mut self.connections[index];
+            let before = connection.wakes_at();
             connection.send(now, &mut shared)?;
-            self.wakes.extend(connection.wakes_at().map(|at| Reverse((at, index))));
+            let after = connection.wakes_at();
+            self.wakes.extend(after.filter(|_| after != before).map(|at| Reverse((at, index))));
         }
         Ok(())
     }
