@@ -271,6 +271,12 @@ impl<'a> Commits<'a> {
         Commits { list, now, answered: 0, rest: None }
     }
 
+    /// The index of the next commit.
+    #[inline]
+    pub fn position(&self) -> usize {
+        self.answered
+    }
+
     /// Decides the commits of the next request, which ends before the index `end`, and passes their answers to `push`.
     /// `singly` decides the commit at an index.
     #[inline]

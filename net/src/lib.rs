@@ -15,6 +15,7 @@
 //! | modules | job |
 //! |---|---|
 //! | `server`, `loop_clock` | the entry point and its settings; the event loop's time |
+//! | `fair_queue` | the order in which connections are read, and in which their begins get credit |
 //! | `worker` | threads that decide beside the event loop |
 //! | `cluster` | leadership, membership changes and the connections between members |
 //! | `port` | the same connections, admission and backpressure for the table server, and the sequencer's protocol on its port |
@@ -28,6 +29,7 @@
 mod admin;
 mod cluster;
 mod deprecated;
+mod fair_queue;
 mod loop_clock;
 mod monitoring;
 mod mutex;

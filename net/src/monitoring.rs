@@ -3,3 +3,4 @@
 pub(crate) mod catch_up;
 pub(crate) mod process;
 pub(crate) mod rejections;
+pub(crate) mod saturation;

@@ -29,6 +29,7 @@ mod leadership;
 mod leadership;
 mod lifecycle;
 mod maintenance;
+mod reading;
 mod sessions;
 pub(crate) mod sliced;
 pub(crate) mod waiting;
@@ -162,7 +163,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     }
 
     fn run_turn(&mut self) -> Result<(), Failure> {
-        self.wait()?;
+        let idle = self.wait()?;
         self.step_cluster()?;
         // Publish first, so that this turn's begins see the group that became durable during the wait. Its clients
         // then work while this turn decides.
@@ -170,7 +171,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             self.reply();
         }
         let is_slice_due = self.is_slice_due();
-        self.read();
+        self.read(idle);
         self.step(Self::decide, Self::around_decide);
         self.step(Self::maintain, Self::around_maintain);
         self.flush()?;
@@ -207,8 +208,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         Ok(())
     }
 
-    /// Waits for a network event, a disk completion or the next timer.
-    fn wait(&mut self) -> Result<(), Failure> {
+    /// Waits for a network event, a disk completion or the next timer. Returns how long the loop has waited, if that was measured.
+    fn wait(&mut self) -> Result<Duration, Failure> {
         let due = [
             self.handler.group_commit.next_write_due_in(self.clock.now()),
             self.large.due_in(self.clock.now().monotonic, self.buffers.has_large()),
@@ -217,6 +218,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             self.admission.due_in(self.clock.now().monotonic),
             self.workers.as_ref().and_then(|workers| workers.due_in(&self.handler)),
             self.handler.images_due_in(),
+            self.handler.begin_queue().due_in(),
             self.handler.follows_due_in(self.clock.now().monotonic),
             self.handler.queues().due_in(self.clock.now().monotonic),
             (self.handler.group_commit.has_backlog() || self.sessions.has_more()).then_some(Duration::ZERO),
@@ -224,7 +226,15 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         let due = due.into_iter().flatten().fold(TURN_MAX, Duration::min);
         let is_idle = self.connections.ready().is_empty() && !self.buffers.has_backlog();
         let is_writing = self.handler.group_commit.log().is_in_flight();
-        let timeout = if is_idle && !due.is_zero() { self.prepare_sleep(due, is_writing) } else { Duration::ZERO };
+        let may_wait = is_idle && !due.is_zero();
+        let (turn_began, had_requests) = (self.clock.now().monotonic, self.waiting.had_requests);
+        let is_timed = self.waiting.may_nap || self.handler.begin_queue().is_rationed();
+        let idle_from = (may_wait && is_timed).then(|| self.clock.monotonic());
+        let timeout = match idle_from {
+            Some(now) if self.waiting.may_nap => self.prepare_sleep(now, due, is_writing),
+            _ if may_wait => due,
+            _ => Duration::ZERO,
+        };
         self.events.clear();
         self.network.poll(Some(timeout), &mut self.events).map_err(|error| Failure::Poll(error.to_string()))?;
         self.clock.advance();
@@ -236,16 +246,18 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             }
         }
         self.waiting.woke(self.clock.now().monotonic, !self.events.is_empty() || !is_idle || due.is_zero(), is_writing);
-        self.hear_workers()
+        let turn_ended = idle_from.unwrap_or(self.clock.now().monotonic);
+        if had_requests && is_timed {
+            self.handler.saturation.turn_time.note(turn_ended.saturating_sub(turn_began).as_micros() as u64);
+        }
+        let idle = self.clock.now().monotonic.saturating_sub(turn_ended);
+        self.hear_workers().map(|()| idle)
     }
 
     /// Polls or naps if that pays, and returns how long the loop may then sleep.
-    fn prepare_sleep(&mut self, due: Duration, is_writing: bool) -> Duration {
-        if !self.waiting.may_nap {
-            return due;
-        }
+    fn prepare_sleep(&mut self, now: Duration, due: Duration, is_writing: bool) -> Duration {
         self.waiting.awaits_members = self.awaits_members();
-        match self.waiting.choose(self.clock.monotonic(), is_writing.then_some(self.syncs.submitted_at())) {
+        match self.waiting.choose(now, is_writing.then_some(self.syncs.submitted_at())) {
             Wait::Sleep => return due,
             // The kernel's thread that completes the sync may be waiting for this processor.
             Wait::Poll => std::thread::yield_now(),
@@ -278,49 +290,6 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 Phase::Open if connection.reservation.bytes() > LARGE_BYTES => self.buffers.queue_read(connection),
                 Phase::Open | Phase::Ending => self.connections.schedule([id]),
             }
-        }
-    }
-
-    /// Reads from every ready connection, from a few that exceeded their share of an earlier turn, and from one that is
-    /// sending a large frame.
-    fn read(&mut self) {
-        self.connections.schedule(self.buffers.take_backlog());
-        let group_commit = &self.handler.group_commit;
-        let resumed = self.large.resume(self.clock.now().monotonic, |ticket| group_commit.is_released(ticket));
-        let is_large_decided = !resumed.is_empty();
-        self.connections.schedule(resumed);
-        for place in 0..self.connections.ready().len() {
-            self.read_from(self.connections.ready()[place]);
-        }
-        if let Some(mut share) = self.admission.share_of_turn(self.clock.now().monotonic) {
-            while let Some(id) = self.admission.next_readable(&mut share, &self.connections, self.clock.monotonic()) {
-                self.read_from(id);
-                self.connections.schedule([id]);
-            }
-        }
-        // A complete large frame goes before incomplete ones, because reading those takes time too.
-        if !is_large_decided
-            && self.large.pause_left(self.clock.now().monotonic).is_zero()
-            && let Some(id) = self.buffers.next_large()
-        {
-            let from = self.clock.monotonic();
-            self.read_from(id);
-            self.large.worked(from, self.clock.monotonic());
-            self.connections.schedule([id]);
-        }
-    }
-
-    fn read_from(&mut self, id: ConnectionId) {
-        let Some(connection) = self.connections.get_mut(id) else { return };
-        if connection.reading.is_paused() || !connection.may_read() {
-            return;
-        }
-        connection.reading.note_activity();
-        let competes = connection.phase == Phase::New && !self.large.is_alone(self.clock.now().monotonic);
-        let from = competes.then(|| self.clock.monotonic());
-        connection.read(&mut self.network, BufferLimits::turn_bytes(connection));
-        if let Some(from) = from {
-            self.admission.worked(connection, self.clock.monotonic() - from);
         }
     }
 

@@ -168,9 +168,8 @@ impl Port {
                 NetworkEvent::Writable(id) => self.connections.touch(id),
             }
         }
-        self.connections.schedule(self.buffers.take_backlog());
-        self.connections.schedule(self.buffers.next_large());
-        for id in self.connections.take_ready() {
+        self.read_within_budget(service, now);
+        if let Some(id) = self.buffers.next_large() {
             self.read_from(id, service, now);
         }
         if let Some(mut share) = self.admission.share_of_turn(now) {
@@ -256,6 +255,19 @@ impl Port {
         }
     }
 
+    /// Queues the ready connections, and reads as many of the queued ones as a turn's budget allows.
+    fn read_within_budget(&mut self, service: &mut dyn Service, now: Duration) {
+        self.buffers.backlog.start_turn();
+        for id in self.connections.take_ready() {
+            if let Some(connection) = self.connections.get_mut(id) {
+                self.buffers.backlog.push_new(connection, now);
+            }
+        }
+        while let Some(id) = self.buffers.backlog.next(self.connections.all_mut(), now).map(|next| next.id) {
+            self.read_from(id, service, now);
+        }
+    }
+
     fn read_from(&mut self, id: ConnectionId, service: &mut dyn Service, now: Duration) {
         let Some(mut connection) = self.connections.remove(id) else { return };
         if connection.may_read() {
@@ -267,7 +279,8 @@ impl Port {
     fn read(&mut self, connection: &mut Connection, service: &mut dyn Service, now: Duration) {
         let handshake = (connection.phase == Phase::New).then(Instant::now);
         connection.reading.note_activity();
-        connection.read(&mut self.sockets, BufferLimits::turn_bytes(connection));
+        let bytes = connection.read(&mut self.sockets, BufferLimits::turn_bytes(connection));
+        self.buffers.backlog.charge(connection, bytes);
         handshake.inspect(|began| self.admission.worked(connection, began.elapsed()));
         let mut input = std::mem::replace(&mut connection.input, FrameBuffer::new(0));
         // A service gives long replies at once only while the output is short, so all frames that were read can be taken.

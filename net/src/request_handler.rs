@@ -21,6 +21,7 @@ mod listing;
 mod log_view;
 mod origin;
 mod orphans;
+mod overload;
 mod pending;
 mod sliced;
 mod turn;
@@ -33,6 +34,7 @@ pub(crate) use pending::PendingReply;
 pub(crate) use sliced::Step;
 pub(crate) use turn::{Senders, Taken, Turn};
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,11 +48,13 @@ use seriatim_wire::{
     Pointers, Queue, Request, State, reply,
 };
 
+use crate::monitoring::saturation::SaturationCounts;
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
 use commits::Decider;
 use held::{Held, HeldReply};
 use listing::UnpublishedBegins;
+use overload::{BeginQueue, Uncredited};
 
 /// The event loop's handler.
 pub(crate) type RequestHandler<S> = Handler<GroupCommit<S>>;
@@ -69,6 +73,7 @@ pub(crate) struct Handler<L> {
     commits: CommitList,
     pub lease_max: Duration,
     pub queue_counts: Arc<QueueCounts>,
+    pub saturation: Arc<SaturationCounts>,
     slow_commits: SlowCommits,
     pub monitor: Monitor,
     /// Outlives a run, so that a reader can tell a new image from the one that it was reading.
@@ -79,6 +84,7 @@ pub(crate) struct Handler<L> {
 #[derive(Default)]
 struct Run {
     held: Held,
+    begin_queue: BeginQueue,
     queues: Queues<WaitingBegin>,
     fences: Vec<admin::FenceWaiter>,
     follows: feeds::Follows,
@@ -102,6 +108,7 @@ pub(crate) struct WaitingBegin {
 /// What a handler owes to connections that move to another thread.
 pub(crate) struct Replies {
     held: Held,
+    uncredited: Vec<VecDeque<Uncredited>>,
     /// From a worker, all its unpublished begins: the search for orphans must find those of the connections.
     unpublished: UnpublishedBegins,
 }
@@ -118,6 +125,7 @@ impl<L> Handler<L> {
             commits: CommitList::default(),
             lease_max: LEASE_MAX,
             queue_counts: Arc::default(),
+            saturation: Arc::default(),
             slow_commits: SlowCommits::default(),
             monitor: Monitor::default(),
             last_image: 0,
@@ -136,11 +144,17 @@ impl<L> Handler<L> {
             commits: self.commits,
             lease_max: self.lease_max,
             queue_counts: self.queue_counts,
+            saturation: self.saturation,
             slow_commits: self.slow_commits,
             monitor: self.monitor,
             last_image: self.last_image,
         };
         (handler, self.group_commit)
+    }
+
+    /// The begins that wait because the server is saturated.
+    pub fn begin_queue(&self) -> &BeginQueue {
+        &self.run.begin_queue
     }
 
     /// Whether any reply or chained begin waits for the log.
@@ -194,18 +208,23 @@ impl<L: LogView> Handler<L> {
 
     /// See [`Held::may_lend`].
     pub fn may_lend(&self, connection: &Connection) -> bool {
-        self.run.held.may_lend(connection)
+        self.run.held.may_lend(connection, self.run.begin_queue.len_of(connection.id))
     }
 
-    /// Removes the held replies and chained begins of the connections that move.
+    /// Removes the held replies and waiting begins of the connections that move.
     pub fn take_replies(&mut self, moves: impl Fn(ConnectionId) -> bool) -> Replies {
         let unpublished = if L::HAS_PUBLISHED { Default::default() } else { std::mem::take(&mut self.run.unpublished) };
-        Replies { held: self.run.held.split_off(moves), unpublished }
+        Replies {
+            held: self.run.held.split_off(&moves),
+            uncredited: self.run.begin_queue.split_off(moves),
+            unpublished,
+        }
     }
 
     /// Takes over from [`Self::take_replies`].
     pub fn put_replies(&mut self, replies: Replies) {
         self.run.unpublished.merge(replies.unpublished, self.group_commit.released_to());
+        self.run.begin_queue.merge(replies.uncredited);
         self.run.held.merge(replies.held, &mut self.group_commit);
     }
 }

@@ -11,8 +11,9 @@ use seriatim_engine::driver::{Injector, memory_check, random};
 use seriatim_engine::{Count, Counts, Failure, InjectedBug, NoBugs, Options, RecoveryReport, StartError, SystemClock};
 use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, OpenError, Storage};
 
-#[cfg(feature = "cluster")]
 use crate::cluster::peers::{MemberId, PeerOptions, PeerSockets, Peers};
+#[cfg(feature = "cluster")]
+use crate::monitoring::saturation::SaturationCounts;
 use crate::pipeline::{InternalAccess, Pipeline, ServerLimits};
 use crate::tephra::TephraOptions;
 use crate::transport::sockets::{Sockets, Stop};
@@ -397,6 +398,10 @@ impl Server {
     /// The number of requests that the further deciding threads have decided.
     pub fn worker_requests(&self) -> Arc<Count> {
         self.pipeline.worker_requests()
+    }
+
+    pub(crate) fn saturation(&self) -> Arc<SaturationCounts> {
+        self.pipeline.saturation()
     }
 
     /// Has the further deciding threads serve whatever the load: for tests.

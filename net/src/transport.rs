@@ -1,6 +1,7 @@
 //! Client connections: the [`network::Network`] trait, its implementation over sockets, buffers, tokens and
 //! their rights.
 
+pub(crate) mod backlog;
 pub(crate) mod connection;
 pub(crate) mod last_snapshot;
 pub(crate) mod network;

@@ -27,6 +27,7 @@ use seriatim_engine::{Clock, Counts, Now};
 use seriatim_wire::FrameBuffer;
 
 use crate::request_handler::{Handler, Replies, Senders, Taken, Turn};
+use crate::transport::backlog::Backlog;
 use crate::transport::connection::{Connection, Connections, SMALL_BYTES};
 use crate::transport::network::{ConnectionId, Detached, Network};
 use link::{RemoteLog, Shared, View};
@@ -54,7 +55,10 @@ struct Serving {
     handler: Handler<RemoteLog>,
     connections: Connections,
     turn: Turn,
-    /// Connections with something to read, and with something to send.
+    backlog: Backlog,
+    /// How long the thread has slept since its last turn.
+    idle: Duration,
+    /// Connections that have become readable or, during a turn, were read; and those with something to send.
     ready: Vec<ConnectionId>,
     touched: FxHashSet<ConnectionId>,
     /// When idle connections were last returned.
@@ -81,10 +85,14 @@ impl Worker {
     pub fn adopt(&mut self, handover: Handover, core: &Arc<Sequencer>, network: &mut dyn Network) {
         let serving = self.serving.get_or_insert_with(|| {
             let log = RemoteLog::new(core.clone(), self.shared.clone());
+            let mut handler = Handler::new(log, Arc::<Counts>::default(), self.shared.waiting_bytes_max);
+            handler.saturation = self.shared.saturation.clone();
             Box::new(Serving {
-                handler: Handler::new(log, Arc::<Counts>::default(), self.shared.waiting_bytes_max),
+                handler,
                 connections: Connections::default(),
                 turn: Turn::default(),
+                backlog: Backlog::default(),
+                idle: Duration::ZERO,
                 ready: Vec::new(),
                 touched: FxHashSet::default(),
                 swept_at: Duration::ZERO,
@@ -95,6 +103,7 @@ impl Worker {
             if socket.is_some_and(|socket| network.attach(socket).is_err()) {
                 connection.mark_broken();
             }
+            connection.forget_usage();
             connection.reading.mark_ready();
             connection.reading.note_activity();
             serving.ready.push(connection.id);
@@ -135,7 +144,18 @@ impl Worker {
 
     /// Whether the next turn has work without a network event.
     pub fn has_input(&self) -> bool {
-        !self.is_paused && self.serving.as_ref().is_some_and(|serving| !serving.ready.is_empty())
+        !self.is_paused
+            && self.serving.as_ref().is_some_and(|serving| !serving.ready.is_empty() || !serving.backlog.is_empty())
+    }
+
+    /// The time until a waiting begin has credit.
+    pub fn due_in(&self) -> Option<Duration> {
+        self.serving.as_ref().filter(|_| !self.is_paused)?.handler.begin_queue().due_in()
+    }
+
+    /// Notes that the thread has slept.
+    pub fn note_idle(&mut self, idle: Duration) {
+        self.serving.iter_mut().for_each(|serving| serving.idle += idle);
     }
 
     /// Whether replies wait for the event loop to publish.
@@ -151,7 +171,7 @@ impl Worker {
         let (_, now, _) = serving.look(shared, clock);
         serving.release(now);
         let mut wakes = serving.send(shared, network);
-        serving.read(network);
+        serving.read(network, now);
         // The lease must hold at a moment after the read.
         let (view, now, may_decide) = serving.look(shared, clock);
         serving.decide(now, may_decide);
@@ -196,16 +216,22 @@ impl Serving {
         handler.begin_released(turn, connections, now, |id| _ = touched.insert(id));
     }
 
-    fn read(&mut self, network: &mut dyn Network) {
-        self.ready.retain(|id| {
-            let Some(connection) = self.connections.get_mut(id) else { return false };
-            let before = connection.input.len();
-            connection.read(network, SMALL_BYTES);
-            if connection.input.len() > before {
+    fn read(&mut self, network: &mut dyn Network, now: Now) {
+        self.backlog.start_turn();
+        for id in self.ready.drain(..) {
+            if let Some(connection) = self.connections.get_mut(&id) {
+                self.backlog.push_new(connection, now.monotonic);
+            }
+        }
+        while let Some(connection) = self.backlog.next(&mut self.connections, now.monotonic) {
+            let bytes = connection.read(network, SMALL_BYTES);
+            if bytes > 0 {
                 connection.reading.note_activity();
             }
-            true
-        });
+            self.backlog.charge(connection, bytes);
+            self.ready.push(connection.id);
+        }
+        self.handler.note_load(std::mem::take(&mut self.idle), self.backlog.longest_wait(), now);
     }
 
     fn decide(&mut self, now: Now, may_decide: bool) {
@@ -277,6 +303,7 @@ impl Serving {
         let replies = self.handler.take_replies(|id| leaving.contains(&id));
         // The connections may be lent to this worker again before its next read.
         self.ready.retain(|id| !leaving.contains(id));
+        self.backlog.retain(|id| !leaving.contains(&id));
         let each = |id| (self.connections.remove(&id).expect("a connection of this worker"), network.detach(id));
         Handover { connections: leaving.into_iter().map(each).collect(), replies }
     }

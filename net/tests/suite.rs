@@ -22,6 +22,7 @@ mod interleavings_manager;
 mod interleavings_stores;
 #[cfg(feature = "cluster")]
 mod leader_changes;
+mod overload;
 mod peers;
 mod queues;
 mod replays;

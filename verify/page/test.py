@@ -33,6 +33,7 @@ def values(browser: Browser) -> dict[str, str]:
 
 def check_charts_move(browser: Browser) -> None:
     moving = ["Transactions: committed", "Commit latency: p50", "Sync to disk: p50", "Commits per sync: mean"]
+    moving.append("Saturation: turn, p99")
 
     def values_under_load() -> Optional[dict[str, str]]:
         now = values(browser)

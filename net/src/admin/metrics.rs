@@ -22,6 +22,7 @@ use seriatim_wire::{AlarmInfo, Alarms};
 
 use super::http::{Reply, text, typed};
 use crate::monitoring::rejections::REASONS;
+use crate::monitoring::saturation::SaturationCounts;
 use crate::mutex::lock;
 use crate::tephra::TephraCounts;
 
@@ -214,6 +215,7 @@ fn feeds(out: &mut DescriptorEncoder<'_>, report: &FeedReport) -> fmt::Result {
 pub(super) struct ServerMetrics {
     pub reports: SequencerReports,
     pub worker_requests: Arc<Count>,
+    pub saturation: Arc<SaturationCounts>,
     pub tephra: Option<Arc<TephraCounts>>,
 }
 
@@ -333,6 +335,10 @@ impl Collector for ServerMetrics {
 
         let begins = "Begin latency, from reading the request to sending the reply";
         histogram(&mut out, ("begin", begins), Some(Unit::Seconds), &counts.begin_time, 1e-6)?;
+        let waits = "Time that a begin has waited because the server was saturated";
+        histogram(&mut out, ("begin_wait", waits), Some(Unit::Seconds), &self.saturation.begin_wait, 1e-6)?;
+        let turns = "Time of one turn of the event loop, without its wait for requests";
+        histogram(&mut out, ("turn", turns), Some(Unit::Seconds), &self.saturation.turn_time, 1e-6)?;
         let commits = "Commit latency, from reading the request to sending the reply";
         histogram(&mut out, ("commit", commits), Some(Unit::Seconds), &counts.commit_time, 1e-6)?;
         let wait = "Time that decided records wait until their group is submitted";
@@ -415,7 +421,8 @@ mod tests {
         let counts = Arc::new(Counts::default());
         counts.token.set(7);
         let reports = seriatim_engine::driver::Monitor::default().reports(counts, Arc::default());
-        let metrics = ServerMetrics { reports, worker_requests: Arc::default(), tephra: None };
+        let metrics =
+            ServerMetrics { reports, worker_requests: Arc::default(), saturation: Arc::default(), tephra: None };
         let mut registry = Registry::with_prefix("seriatim");
         registry.register_collector(Box::new(metrics));
         let mut page = String::new();

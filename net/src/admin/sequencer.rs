@@ -22,6 +22,7 @@ use super::http::{Reply, health, text};
 use super::internal_client::{InternalClient, Refused, unavailable, unexpected};
 use super::metrics::ServerMetrics;
 use super::status::{self, About, Names};
+use crate::monitoring::saturation::SaturationCounts;
 use crate::mutex::lock;
 use crate::pipeline::InternalAccess;
 use crate::server::Server;
@@ -35,6 +36,7 @@ pub struct Sequencer {
     reports: SequencerReports,
     hot_ids: Box<dyn Fn() -> Vec<HotId> + Send + Sync>,
     worker_requests: Arc<Count>,
+    saturation: Arc<SaturationCounts>,
     pub(super) about: About,
     /// Held during a request to the sequencer.
     turn: Arc<Mutex<()>>,
@@ -61,6 +63,7 @@ impl Sequencer {
             reports: internal.reports.clone(),
             hot_ids: Box::new(server.hot_ids()),
             worker_requests: server.worker_requests(),
+            saturation: server.saturation(),
             about: About {
                 address: server.address().to_string(),
                 store: server.store().to_string(),
@@ -88,6 +91,7 @@ impl Sequencer {
             reports: embedded.reports()?,
             hot_ids: Box::new(move || for_hot_ids.hot_ids()),
             worker_requests: Arc::default(),
+            saturation: Arc::default(),
             about: About { address, store, storage, durable, asks_for_tokens },
             turn: Arc::default(),
             started: Instant::now(),
@@ -116,7 +120,8 @@ impl Sequencer {
             Source::Embedded(_) => None,
         };
         let (reports, worker_requests) = (self.reports.clone(), self.worker_requests.clone());
-        registry.register_collector(Box::new(ServerMetrics { reports, worker_requests, tephra }));
+        let saturation = self.saturation.clone();
+        registry.register_collector(Box::new(ServerMetrics { reports, worker_requests, saturation, tephra }));
     }
 
     /// The body of a sequencer's `/status`.
@@ -125,6 +130,8 @@ impl Sequencer {
         // If the pipeline does not reply, the metrics are still reported.
         let members = self.members().await.unwrap_or_default();
         let mut status = status::status(&self.about, self.counts(), up, wall_ms, members.as_ref());
+        status["histograms"]["begin_wait_us"] = status::histogram(&self.saturation.begin_wait);
+        status["histograms"]["turn_us"] = status::histogram(&self.saturation.turn_time);
         status["revision"] = revision.into();
         let cleaning = lock(&self.reports.cleaning).clone();
         status["cleaning"] = status::cleaning(&cleaning);

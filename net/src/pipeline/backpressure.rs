@@ -7,8 +7,7 @@
 //! | unsynced commits | the request handler denies further ones as `Overloaded`, small ones last |
 //!
 //! Each buffer may hold [`ServerLimits::waiting_bytes_max`](super::ServerLimits::waiting_bytes_max). Small frames need
-//! no reservation, so they are always read. Nor do they wait long: of the connections with a backlog of input, each
-//! turn reads only a few.
+//! no reservation, so they are always read, in the order that `transport/backlog.rs` gives them.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -20,12 +19,11 @@ use seriatim_wire::HEADER_BYTES;
 use super::Pipeline;
 use super::large::LARGE_BYTES;
 use crate::monitoring::rejections::{Rejection, Rejections};
+use crate::transport::backlog::Backlog;
 use crate::transport::connection::{Connection, Phase, SMALL_BYTES, TURN_BYTES};
 use crate::transport::network::{ConnectionId, Network};
 use crate::transport::table::ConnectionTable;
 
-/// Connections with a backlog of input that are read in one turn.
-const BACKLOG_READS_PER_TURN: usize = 4;
 /// Minimum receive rate of a large frame while other connections wait for buffer space: 32 KiB per half second. A
 /// slower connection is closed.
 const RECEIVED_BYTES_MIN: usize = 32 << 10;
@@ -39,9 +37,9 @@ pub(crate) struct BufferLimits {
     queue: VecDeque<ConnectionId>,
     /// Memory held by the unread replies of all connections.
     unsent: usize,
-    /// Connections with a backlog of input, in the order in which they are read.
-    backlog: VecDeque<ConnectionId>,
-    /// The same for connections that are sending a large request.
+    /// Connections that have input, and wait to be read.
+    pub backlog: Backlog,
+    /// The same for connections that are sending a large request, in the order in which they are read.
     large_backlog: VecDeque<ConnectionId>,
 }
 
@@ -60,9 +58,10 @@ impl BufferLimits {
 
     /// Queues a connection that has more input.
     pub fn queue_read(&mut self, connection: &Connection) {
-        let queue =
-            if connection.reservation.bytes() > LARGE_BYTES { &mut self.large_backlog } else { &mut self.backlog };
-        queue.push_back(connection.id);
+        match connection.reservation.bytes() > LARGE_BYTES {
+            true => self.large_backlog.push_back(connection.id),
+            false => self.backlog.push(connection),
+        }
     }
 
     /// Memory held by the unread replies of all connections.
@@ -82,12 +81,7 @@ impl BufferLimits {
 
     /// Whether this connection is queued for reading.
     pub fn has(&self, id: ConnectionId) -> bool {
-        self.backlog.contains(&id) || self.large_backlog.contains(&id)
-    }
-
-    /// This turn's share of the connections with a backlog.
-    pub fn take_backlog(&mut self) -> impl Iterator<Item = ConnectionId> {
-        self.backlog.drain(..self.backlog.len().min(BACKLOG_READS_PER_TURN))
+        self.backlog.contains(id) || self.large_backlog.contains(&id)
     }
 
     /// The connection whose large request is read in this turn.

@@ -56,7 +56,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         }
     }
 
-    /// Decides the chained begins whose commits are published. Returns true if there were any.
+    /// Decides the chained begins whose commits are published, and the begins that have got credit. Returns true if there were any.
     pub(super) fn begin_released(&mut self) -> bool {
         let now = self.clock.now();
         let mut has_answered = false;
@@ -75,6 +75,6 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 has_answered = true;
             }
         }
-        has_answered
+        self.handler.refuse_uncredited(&mut self.connections, now) || has_answered
     }
 }

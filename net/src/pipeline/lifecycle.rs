@@ -13,6 +13,7 @@ use seriatim_wire::{ErrorCode, ErrorReply, SequencerId};
 
 use super::{Current, Pipeline, Reports, Schedule, ServerLimits, Started, TURN_MAX};
 use crate::loop_clock::LoopClock;
+use crate::monitoring::saturation::SaturationCounts;
 use crate::request_handler::RequestHandler;
 use crate::tephra::{Gateway, TephraOptions};
 use crate::transport::network::{ConnectionId, Network};
@@ -139,6 +140,12 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// The metrics, which any thread may read.
     pub fn counts(&self) -> Arc<Counts> {
         self.handler.counts.clone()
+    }
+
+    /// The metrics about saturation. Not a stable API.
+    #[doc(hidden)]
+    pub fn saturation(&self) -> Arc<SaturationCounts> {
+        self.handler.saturation.clone()
     }
 
     /// See [`Server::set_reservation_max`](crate::Server::set_reservation_max).

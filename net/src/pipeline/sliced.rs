@@ -44,6 +44,7 @@ struct Queued {
     named: NamedTransactions,
     /// `served_bytes` at which it would be done if its connection were served alone.
     due: u64,
+    since: Duration,
     has_begun: bool,
     /// Its connection is paused until it is done.
     is_awaited: bool,
@@ -68,6 +69,12 @@ impl SlicedQueue {
     /// Whether a connection is paused, and will be resumed without a further event.
     pub fn holds_up(&self, id: ConnectionId) -> bool {
         self.of(id).any(|queued| queued.is_awaited)
+    }
+
+    /// How long the first request has waited, if it is about many transactions. One large commit is no sign of too many begins.
+    pub fn wait_of_list(&self, now: Duration) -> Duration {
+        let list = self.requests.front().filter(|first| first.named.0.is_none());
+        list.map_or(Duration::ZERO, |list| now.saturating_sub(list.since))
     }
 
     fn of(&self, id: ConnectionId) -> impl DoubleEndedIterator<Item = &Queued> {
@@ -115,9 +122,10 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         let (id, queue) = (connection.id, &mut self.sliced);
         let due = queue.of(id).next_back().map_or(0, |last| last.due).max(queue.served_bytes) + bytes as u64;
         let place = queue.requests.iter().rposition(|other| other.has_begun || other.due <= due).map_or(0, |at| at + 1);
+        let since = self.clock.now().monotonic;
         queue
             .requests
-            .insert(place, Queued { connection: id, buffer, named, due, has_begun: false, is_awaited: false });
+            .insert(place, Queued { connection: id, buffer, named, due, since, has_begun: false, is_awaited: false });
     }
 
     /// A connection is closed. Items of its queued frames that are not decided stay as they are, like frames that were not read.

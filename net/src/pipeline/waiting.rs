@@ -60,7 +60,7 @@ pub struct Waiting {
     /// The end of the last turn that had work; `None` during such a turn.
     idle_since: Option<Duration>,
     /// The last wait brought requests.
-    had_requests: bool,
+    pub(super) had_requests: bool,
     quick: u32,
     yielding: Yielding,
     /// When the last wait began, if it was a poll.

@@ -172,6 +172,16 @@ impl<S: Storage> RequestHandler<S> {
         self.decide_waiting(connection, begin, now);
     }
 
+    /// Answers all begins that wait for credit with the reason why the log takes no new work. True if there were any.
+    pub fn refuse_uncredited(&mut self, connections: &mut ConnectionTable, now: Now) -> bool {
+        let has_begins = self.run.begin_queue.len() > 0;
+        while let Some((begin, ..)) = self.run.begin_queue.pop(connections.all_mut(), true, now.monotonic) {
+            let connection = connections.for_reply(begin.connection).expect("the queue has found the connection");
+            self.decide_waiting(connection, begin, now);
+        }
+        has_begins
+    }
+
     /// Puts a begin into the queue of a hot change ID, or decides it now if no transaction is before it.
     pub(super) fn enqueue(
         &mut self,

@@ -39,6 +39,8 @@ pub(super) fn commit_cost(bytes: usize, now: Now) -> Cost {
 pub(crate) struct Decider {
     scratch: Scratch,
     large_sets: LargeSets,
+    /// The commits and aborts of this turn, which earn credit for begins (`overload.rs`).
+    pub(super) ended: u64,
 }
 
 impl Decider {
@@ -65,6 +67,7 @@ impl Decider {
         (commits, end): (&mut Commits<'_>, usize),
         mut singly: impl FnMut(&CommitList, usize, &mut Scratch) -> (WritePointer, usize, FeedDecision),
     ) -> Due<Vec<CommitAnswers>> {
+        self.ended += (end - commits.position()) as u64;
         let mut answers = Vec::with_capacity(1);
         let singly = |list: &CommitList, index, scratch: &mut Scratch| {
             let (tx, ids, decision) = singly(list, index, scratch);
@@ -154,6 +157,7 @@ impl<S: Storage> RequestHandler<S> {
 
     pub(super) fn abort_items(&mut self, all: Pointers<'_>) -> Result<Due<Vec<Answer<Status>>>, Full> {
         let (all, mut due) = (all.iter().collect::<Vec<_>>(), Due::now(Vec::with_capacity(all.len())));
+        self.decider.ended += all.len() as u64;
         while let rest @ [tx, ..] = &all[due.answer.len()..] {
             if let Some(bulk) = decide::abort_bulk(self.group_commit.core(), rest) {
                 let count = due.absorb(bulk);

@@ -87,10 +87,11 @@ impl Held {
         Some(begin)
     }
 
-    /// Whether a worker could send every reply that this connection waits for.
-    pub fn may_lend(&self, connection: &Connection) -> bool {
+    /// Whether a worker could send every reply that this connection waits for, of which `uncredited` are begins that wait
+    /// for credit.
+    pub fn may_lend(&self, connection: &Connection, uncredited: usize) -> bool {
         let held = self.replies.iter().filter(|held| held.connection == connection.id && !held.reply.has_lookup());
-        connection.waiting == 0 || connection.waiting == connection.chained + held.count()
+        connection.waiting == 0 || connection.waiting == connection.chained + uncredited + held.count()
     }
 
     /// Removes what belongs to the connections that move.

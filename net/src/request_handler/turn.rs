@@ -9,7 +9,7 @@
 //! connection, and before every request that is not collected. Between connections, the requests of one turn have no
 //! order, because none of them has been answered.
 
-use seriatim_core::{BeginError, ChangeId, CommitList, Kind, Owner, Status, WritePointer};
+use seriatim_core::{BeginError, ChangeId, CommitList, Full, Kind, Owner, Status, WritePointer};
 use seriatim_engine::Now;
 use seriatim_engine::driver::decide::{self, Answer, Commits, Due};
 use seriatim_wire::feed::FeedOp;
@@ -17,12 +17,15 @@ use seriatim_wire::{Block, CommitItem, FLAG_CHAINED, FLAG_QUEUED, Frame, Op, Poi
 
 use super::begins::chained_refusal;
 use super::commits::commit_cost;
+use super::overload::Verdict;
 use super::{AnyRequest, Handler, LogView, Origin, PendingReply, WaitingBegin};
 use crate::transport::connection::{Connection, Connections};
 use crate::transport::network::ConnectionId;
 
 /// Commits, or begin requests, from which the collected ones are decided.
 const TURN_MAX: usize = 64;
+/// The most begin requests that leave the queue for credit at once.
+const CREDITED_PER_TURN: usize = 4 * TURN_MAX;
 /// Excluded pointers from which a snapshot counts as large.
 const LARGE_SNAPSHOT: u64 = 1 << 14;
 
@@ -256,6 +259,7 @@ impl<L: LogView> Handler<L> {
                 return Taken::No;
             };
             self.counts.aborted.add(1);
+            self.decider.ended += 1;
             statuses.push(due.absorb(ended));
         }
         let due = due.map(|()| PendingReply::Statuses(Op::Abort, origin.id, statuses));
@@ -274,10 +278,10 @@ impl<L: LogView> Handler<L> {
                 self.admit_chained(&mut turn.due, connection, begin);
             }
         }
-        self.begin_turn(turn, senders, now);
+        self.begin_with_credit(turn, senders, now);
     }
 
-    /// Decides the chained begins whose commits are released, and passes their connections to `touch`.
+    /// Decides the chained begins whose commits are released, and the begins that have got credit. Passes their connections to `touch`.
     pub fn begin_released(
         &mut self,
         turn: &mut Turn,
@@ -293,10 +297,59 @@ impl<L: LogView> Handler<L> {
             touch(connection.id);
             self.admit_chained(&mut turn.due, connection, begin);
             if turn.has_large_snapshots || turn.due.len() == TURN_MAX {
+                self.begin_with_credit(turn, &mut Senders::of(connections), now);
+            }
+        }
+        self.begin_with_credit(turn, &mut Senders::of(connections), now);
+        if self.run.begin_queue.len() > 0 {
+            self.begin_credited(turn, connections, now, touch);
+        }
+    }
+
+    /// Decides a turn's share of the begins that have waited for credit, and passes their connections to `touch`.
+    fn begin_credited(
+        &mut self,
+        turn: &mut Turn,
+        connections: &mut Connections,
+        now: Now,
+        mut touch: impl FnMut(ConnectionId),
+    ) {
+        for _ in 0..CREDITED_PER_TURN {
+            let Some((begin, waited, verdict)) = self.run.begin_queue.pop(connections, false, now.monotonic) else {
+                break;
+            };
+            self.saturation.begin_wait.note(waited.as_micros() as u64);
+            touch(begin.connection);
+            let connection = connections.get_mut(&begin.connection).expect("the queue has found the connection");
+            match verdict {
+                Verdict::Refused => self.refuse_as_saturated(connection, &begin),
+                _ => self.admit_chained(&mut turn.due, connection, begin),
+            }
+            if turn.has_large_snapshots || turn.due.len() == TURN_MAX {
                 self.begin_turn(turn, &mut Senders::of(connections), now);
             }
         }
         self.begin_turn(turn, &mut Senders::of(connections), now);
+    }
+
+    /// Decides the due begins, except those that have to wait for credit or are refused (`overload.rs`).
+    #[inline]
+    fn begin_with_credit(&mut self, turn: &mut Turn, senders: &mut Senders<'_>, now: Now) {
+        if self.run.begin_queue.is_rationed() {
+            turn.due.retain(|begin| {
+                let connection = senders.get(begin.connection);
+                let verdict = self.run.begin_queue.offer(connection, *begin, now.monotonic);
+                if verdict == Verdict::Refused {
+                    self.refuse_as_saturated(connection, begin);
+                }
+                verdict == Verdict::Begins
+            });
+        }
+        self.begin_turn(turn, senders, now);
+    }
+
+    fn refuse_as_saturated(&mut self, connection: &mut Connection, begin: &WaitingBegin) {
+        self.answer_begin(connection, begin.id, None, Err(BeginError::Overloaded(Full::OpenTransactions)));
     }
 
     fn admit_chained(&mut self, due: &mut Vec<WaitingBegin>, connection: &mut Connection, begin: WaitingBegin) {

@@ -6,6 +6,7 @@ use rustc_hash::FxHashMap;
 use seriatim_core::{LabelId, Ticket};
 use seriatim_wire::{FrameBuffer, HELLO_BYTES_MAX};
 
+use crate::fair_queue::Usage;
 use crate::transport::last_snapshot::LastSnapshot;
 use crate::transport::network::{ConnectionId, Network, ReadOutcome};
 use crate::transport::tokens::Credentials;
@@ -69,6 +70,8 @@ pub(crate) struct Connection {
     pub round: Option<u64>,
     pub history: History,
     pub last_snapshot: LastSnapshot,
+    /// Its place among the connections whose begins wait for credit.
+    pub begun: Usage,
     /// It has begun transactions.
     pub has_begun: bool,
     /// The client has closed its side.
@@ -83,6 +86,10 @@ pub(crate) struct Reading {
     has_more: bool,
     is_paused: bool,
     is_active: bool,
+    /// Its place among the connections that wait to be read.
+    pub usage: Usage,
+    /// Since when it has waited to be read, without having been read to the end.
+    pub waits_since: Option<Duration>,
 }
 
 impl Reading {
@@ -229,6 +236,7 @@ impl Connection {
             round: None,
             history: History { opened_at, large_at: None, plain_frames: 0 },
             last_snapshot: LastSnapshot::default(),
+            begun: Usage::default(),
             has_begun: false,
             has_ended: false,
             must_return: false,
@@ -255,11 +263,14 @@ impl Connection {
         self.phase == Phase::Ending && self.waiting == 0 && self.unsent() == 0
     }
 
-    /// Appends up to about `max` arrived bytes to the input.
-    pub fn read(&mut self, network: &mut (impl Network + ?Sized), max: usize) {
+    /// Appends up to about `max` arrived bytes to the input, and returns their number.
+    pub fn read(&mut self, network: &mut (impl Network + ?Sized), max: usize) -> usize {
+        let before = self.input.len();
         let outcome = network.read(self.id, &mut self.input, max);
         self.reading.has_more &= outcome == ReadOutcome::More;
+        self.reading.waits_since.take_if(|_| outcome != ReadOutcome::More);
         self.has_ended |= outcome == ReadOutcome::Closed;
+        self.input.len() - before
     }
 
     /// Whether nothing can be sent any more, or nothing will.
@@ -275,6 +286,12 @@ impl Connection {
     /// Starts afresh on the event loop, after a loan to a worker.
     pub fn note_return(&mut self, now: Duration) {
         (self.must_return, self.history.plain_frames, self.sending.took_at) = (false, 0, now);
+        self.forget_usage();
+    }
+
+    /// Forgets its places in the queues of the thread that it has left.
+    pub fn forget_usage(&mut self) {
+        (self.reading.usage, self.reading.waits_since, self.begun) = Default::default();
     }
 
     /// Whether the client has stopped reading its replies.

@@ -25,6 +25,7 @@ use seriatim_engine::driver::decide::Progress;
 use seriatim_engine::{Count, Counts, Now};
 
 use super::{Handover, Worker};
+use crate::monitoring::saturation::SaturationCounts;
 use crate::mutex::lock;
 use crate::request_handler::LogView;
 use crate::transport::sockets::Sockets;
@@ -61,6 +62,7 @@ pub(crate) struct Shared {
     pub counts: Arc<Counts>,
     /// Requests that workers have decided.
     pub requests: Arc<Count>,
+    pub saturation: Arc<SaturationCounts>,
     /// Bytes of unsynced commits beyond which a worker leaves further ones to the event loop.
     pub waiting_bytes_max: usize,
 }
@@ -70,7 +72,7 @@ impl Shared {
         view: View,
         bases: usize,
         waker: Option<Arc<Waker>>,
-        (counts, requests): (Arc<Counts>, Arc<Count>),
+        (counts, requests, saturation): (Arc<Counts>, Arc<Count>, Arc<SaturationCounts>),
         bytes_max: usize,
     ) -> Shared {
         Shared {
@@ -84,6 +86,7 @@ impl Shared {
             waker,
             counts,
             requests,
+            saturation,
             waiting_bytes_max: bytes_max,
         }
     }

@@ -98,7 +98,13 @@ impl Workers {
         // Together the workers add a quarter to the limit.
         let (counts, bytes_max) = (lender.handler.counts.clone(), lender.waiting_bytes_max / (4 * count.max(1)));
         Box::new(Workers {
-            shared: Arc::new(Shared::new(lender.view(), bases, waker, (counts, requests), bytes_max)),
+            shared: Arc::new(Shared::new(
+                lender.view(),
+                bases,
+                waker,
+                (counts, requests, lender.handler.saturation.clone()),
+                bytes_max,
+            )),
             links: Vec::new(),
             threads: Vec::new(),
             lending,

@@ -46,7 +46,7 @@ struct Thread {
 
 impl Thread {
     fn run(&self) -> io::Result<()> {
-        let (mut events, mut meter) = (Vec::new(), LoadMeter::default());
+        let (mut events, mut meter, mut idle) = (Vec::new(), LoadMeter::default(), Duration::ZERO);
         loop {
             let mut slot = self.link.lock();
             let Slot { worker, sockets: Some(sockets), is_stopped: false } = &mut *slot else { return Ok(()) };
@@ -62,18 +62,20 @@ impl Thread {
                 self.link.load.store(load, Ordering::Relaxed);
                 worker.shed(self.lending.returns(self.shared.view().load, load, worker.len()));
             }
+            worker.note_idle(std::mem::take(&mut idle));
             worker.turn(sockets, &self.clock);
             if worker.has_input() || (worker.is_waiting() && !self.link.bell.may_sleep()) {
                 continue;
             }
-            let timeout = (worker.len() > 0).then_some(IDLE_AFTER);
+            let timeout = (worker.len() > 0).then(|| worker.due_in().map_or(IDLE_AFTER, |due| due.min(IDLE_AFTER)));
             drop(slot);
             if timeout.is_none() {
                 self.link.load.store(0, Ordering::Relaxed);
             }
             let from = self.clock.monotonic();
             self.sleep(timeout)?;
-            meter.note_idle(self.clock.monotonic().saturating_sub(from));
+            idle = self.clock.monotonic().saturating_sub(from);
+            meter.note_idle(idle);
         }
     }
 

@@ -80,6 +80,8 @@ pub struct FakeNetwork {
     pipes: BTreeMap<ConnectionId, Pipe>,
     /// The timeout of the server's last poll.
     waits: Option<Duration>,
+    /// If set, a poll without events takes its whole timeout on this clock.
+    pub sleeps_on: Option<FakeClock>,
     /// Called at each read.
     pub on_read: Option<Box<dyn FnMut(ConnectionId)>>,
 }
@@ -100,6 +102,9 @@ struct Pipe {
 impl Network for FakeNetwork {
     fn poll(&mut self, timeout: Option<Duration>, events: &mut Vec<NetworkEvent>) -> io::Result<()> {
         self.waits = timeout;
+        if let Some(clock) = self.sleeps_on.as_ref().filter(|_| self.events.is_empty()) {
+            clock.pass(timeout.unwrap_or_default());
+        }
         events.append(&mut self.events);
         Ok(())
     }

@@ -55,6 +55,7 @@ fn waiting_follows_are_limited_and_end_with_their_connection() {
     for follower in &followers {
         (0..64).for_each(|_| _ = server.send_feed(*follower, wait_after(0)));
     }
+    server.turns(followers.len());
     assert_eq!(server.feed(followers[0], wait_after(0)), over(64));
     assert_eq!(server.feed(client, wait_after(0)), over(4_096));
     assert_eq!(server.follow(followers[0], after(0)).pieces, [], "one that is due needs no place");

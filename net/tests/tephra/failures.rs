@@ -87,7 +87,7 @@ fn burst_of_large_starts_waits_for_buffer_space() {
     (machine.options.limits.open_max, machine.limits.waiting_bytes_max) = (1 << 15, 200_000);
     let (mut server, _) = gateway(&machine);
     let native = server.connect(1);
-    server.send_begin(native, Default::default(), 10_000);
+    server.begin_many(native, 10_000);
     let clients = [(); 20].map(|()| server.open_tephra());
     for client in clients {
         server.block(client, true);

@@ -1,0 +1,152 @@
+//! A server that is offered more than it can do.
+
+use std::time::Duration;
+
+use seriatim_core::{BeginError, Full, WritePointer};
+use seriatim_net::ConnectionId;
+use seriatim_wire::{Op, Reply, request};
+
+use crate::common::harness::{Harness, Machine};
+use crate::common::{SHORT, expecting};
+
+const MS: fn(u64) -> Duration = Duration::from_millis;
+/// More transactions than a saturated server has credit for.
+const BLOCK: u32 = 20_000;
+
+fn start() -> Harness {
+    let mut machine = Machine::new();
+    machine.options.limits.open_max = 1 << 18;
+    machine.start()
+}
+
+/// Sends more than one turn reads from a connection.
+fn flood(server: &mut Harness, client: ConnectionId) {
+    (0..4).for_each(|_| _ = server.send(client, |out, id| request::ping(out, id, &[0; 50_000])));
+}
+
+/// A server that has been saturated and has no credit left, the client that has used it, and that client's transactions.
+fn saturated() -> (Harness, ConnectionId, Vec<WritePointer>) {
+    let mut server = start();
+    let heavy = server.connect(1);
+    server.begin(heavy);
+    flood(&mut server, heavy);
+    while server.unread(heavy) > 0 {
+        server.clock_only(MS(3));
+    }
+    let open = server.begin_many(heavy, BLOCK);
+    (server, heavy, open)
+}
+
+fn is_refused(server: &mut Harness, client: ConnectionId, id: u64) -> bool {
+    let refusal = server.reply(client, id, expecting!(Reply::Begin(begun) => begun.err()));
+    refusal == Some(Some(BeginError::Overloaded(Full::OpenTransactions)))
+}
+
+#[test]
+fn turn_reads_a_light_client_first_and_few_heavy_ones() {
+    let mut server = start();
+    let heavy: Vec<_> = (1..=8).map(|session| server.connect(session)).collect();
+    let light = server.connect(9);
+    heavy.iter().for_each(|client| flood(&mut server, *client));
+    let unread = |server: &mut Harness| heavy.iter().map(|client| server.unread(*client)).collect::<Vec<_>>();
+    let sent = unread(&mut server)[0];
+    server.turn();
+    assert_eq!(unread(&mut server).iter().filter(|bytes| **bytes < sent).count(), 1);
+    server.turns(7);
+    assert_eq!(unread(&mut server), [sent - (64 << 10); 8]);
+    // This must be answered in one turn.
+    server.begin(light);
+}
+
+#[test]
+fn begins_wait_for_ends_and_get_a_snapshot_that_has_them() {
+    let (mut server, heavy, open) = saturated();
+    let waiting = server.send_begin(heavy, SHORT, 64);
+    server.turns(5);
+    assert!(!server.has_reply(heavy, waiting));
+    let light = server.connect(2);
+    let committed = server.begin(light).0;
+    server.send_commit(light, committed, &[]);
+    server.turn();
+
+    for ended in open.chunks(1_000) {
+        server.send(heavy, |out, id| request::pointers(out, Op::Abort, id, ended.iter().copied()));
+    }
+    server.turns(5);
+    let read = expecting!(Reply::Begin(Ok((_, snapshot))) => snapshot.decode(None).unwrap());
+    assert!(server.reply(heavy, waiting, read).unwrap().is_visible(committed));
+    assert_eq!(server.pipeline.saturation().begin_wait.buckets().map(|(_, count)| count).sum::<u64>(), 1);
+}
+
+#[test]
+fn slow_transactions_do_not_keep_others_from_beginning() {
+    let (mut server, heavy, _) = saturated();
+    let waiting = server.send_begin(heavy, SHORT, BLOCK);
+    server.turns(2);
+    let sleep = server.waits().unwrap();
+    assert!(!server.has_reply(heavy, waiting) && sleep <= MS(50), "{sleep:?}");
+    server.pipeline.network().sleeps_on = Some(server.machine.clock.clone());
+    let from = server.now();
+    while server.begun(heavy, waiting).is_none() {
+        assert!(server.now() - from < MS(150));
+        server.turn();
+    }
+
+    // A second after the last backlog, begins need no credit.
+    server.pipeline.network().sleeps_on = None;
+    server.pass(MS(1_000));
+    (0..3).for_each(|_| _ = server.begin_many(heavy, BLOCK));
+}
+
+#[test]
+fn begins_beyond_the_bound_are_refused_and_can_be_repeated() {
+    let (mut server, heavy, _) = saturated();
+    let oldest = server.send_begin(heavy, SHORT, 64);
+    server.turn();
+    let mut send_after = |wait| {
+        server.machine.clock.pass(wait);
+        let id = server.send_begin(heavy, SHORT, 64);
+        server.turn();
+        id
+    };
+    let (in_time, late) = (send_after(MS(200)), send_after(MS(1)));
+    assert!(is_refused(&mut server, heavy, late));
+    server.machine.clock.pass(MS(1_799));
+    server.pipeline.network().sleeps_on = Some(server.machine.clock.clone());
+    server.turn();
+    assert!(is_refused(&mut server, heavy, oldest));
+    assert!(server.has_reply(heavy, in_time) && !is_refused(&mut server, heavy, in_time));
+    server.settle_down();
+    server.begin_many(heavy, 64);
+}
+
+#[test]
+fn waiting_begin_of_a_client_that_leaves_opens_nothing() {
+    let (mut server, heavy, _) = saturated();
+    let other = server.connect(2);
+    let open = server.state(other).open;
+    server.send_begin(heavy, SHORT, 64);
+    server.turn();
+    server.disconnect(heavy);
+    server.pipeline.network().sleeps_on = Some(server.machine.clock.clone());
+    server.turns(5);
+    assert_eq!((server.is_closed(heavy), server.state(other).open), (true, open));
+}
+
+#[test]
+fn stop_answers_the_waiting_begins() {
+    let (mut server, heavy, _) = saturated();
+    let waiting = server.send_begin(heavy, SHORT, 64);
+    server.turn();
+    server.stop();
+    assert_eq!(server.reply(heavy, waiting, expecting!(Reply::Begin(begun) => begun.is_err())), Some(true));
+}
+
+#[test]
+fn connection_has_only_64_requests_waiting() {
+    let (mut server, heavy, _) = saturated();
+    let requests: Vec<_> = (0..66).map(|_| server.send_begin(heavy, SHORT, 1)).collect();
+    server.turn();
+    let refused: Vec<_> = (0..66).filter(|place| is_refused(&mut server, heavy, requests[*place])).collect();
+    assert_eq!(refused, [64, 65]);
+}
