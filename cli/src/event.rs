@@ -5,7 +5,7 @@ use std::fmt::{self, Write};
 use serde_json::{Map, Value, json};
 use seriatim_core::event::{Event, IdBytes, PointerContext};
 use seriatim_core::{FeedChange, FeedRecord, HolderChange, Kind, LoggedEntry, SequencerTime, SliceRecord};
-use seriatim_core::{HistoryChange, HistoryRecord};
+use seriatim_core::{HistoryChange, HistoryRecord, OwnerNote};
 use seriatim_quorum::raft::MemberRecord;
 use seriatim_wal::{Group, GroupHeader, SequencerId};
 
@@ -40,6 +40,7 @@ impl Row {
                 kind if HistoryRecord::has_kind(kind) => {
                     HistoryRecord::decode(kind, record.payload).map(describe_history)
                 }
+                kind if let Some(note) = OwnerNote::decode(kind, record.payload) => Ok(describe_owner(note)),
                 kind => Event::decode(kind, record.payload, &mut context).map(|event| describe(&event)),
             };
             let (what, fields) = match described {
@@ -146,6 +147,15 @@ fn describe_feed(record: FeedRecord<'_>) -> (&'static str, Fields) {
     };
     fields.insert(0, ("feed", feed.to_string().into()));
     (what, fields)
+}
+
+/// Leaves the session out, because whoever knows its ID can take over its transactions.
+fn describe_owner(note: OwnerNote<'_>) -> (&'static str, Fields) {
+    match note {
+        OwnerNote::Label(text) | OwnerNote::MoreLabel(text) => ("owner-label", vec![("label", text.into())]),
+        OwnerNote::Owner(block) => ("owner", vec![("first", block.first.0.into()), ("count", block.count.into())]),
+        _ => ("owner", Vec::new()),
+    }
 }
 
 fn describe_history(record: HistoryRecord) -> (&'static str, Fields) {

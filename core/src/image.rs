@@ -16,7 +16,7 @@ use crate::invalid::{InvalidTransaction, Invalids, WRITES_WITHOUT_DEADLINE_MS};
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::pointer_page::{CHUNK_POINTERS, ChunkWords};
 use crate::pointer_set::PointerSet;
-use crate::published::{Batches, FeedState, Published};
+use crate::published::{Batches, FeedState, Owners, Published};
 use crate::store::RegisteredStore;
 use crate::transaction::{Kind, OpenTransaction};
 
@@ -101,7 +101,9 @@ impl Published {
             put_varint(&mut out, pointers.len() as u64);
             pointers.iter().for_each(|pointer| put_varint(&mut out, pointer.0 - tx));
         }
-        put_varint(&mut out, (self.stores.bookmarks().len() + self.stores.len()) as u64);
+        let (owner_entries, owner_entries_len) = self.encode_owners();
+        put_varint(&mut out, (owner_entries_len + self.stores.bookmarks().len() + self.stores.len()) as u64);
+        out.extend(owner_entries);
         for (name, store) in self.stores.bookmarks().chain(self.stores.iter()) {
             put_name(&mut out, name);
             for number in [store.bound.0, store.registered_ms, store.acknowledged_ms] {
@@ -181,12 +183,17 @@ impl Published {
         state.outcomes.find_intervals();
         if version >= 2 {
             state.take_checkpoints(rest)?;
+            let mut owner_notes = Vec::new();
             for _ in 0..take_varint(rest)? {
                 let name = take_name(rest)?;
                 let (bound, registered_ms) = (take_pointer(rest)?, take_varint(rest)?);
                 let acknowledged_ms = take_varint(rest)?;
-                state.stores.insert(name, RegisteredStore { bound, registered_ms, acknowledged_ms });
+                let entry = RegisteredStore { bound, registered_ms, acknowledged_ms };
+                if !Owners::collect_entry(&name, &entry, &mut owner_notes) {
+                    state.stores.insert(name, entry);
+                }
             }
+            state.owners = Owners::of_notes(&owner_notes).ok_or(EventError::OutOfRange)?;
         }
         if version >= 3 {
             state.batches = Batches::decode(rest)?;

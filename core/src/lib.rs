@@ -29,6 +29,7 @@ mod limits;
 mod memory;
 mod open_set;
 mod outcomes;
+mod owner_note;
 mod pending;
 mod pointers;
 mod prefetched_commits;
@@ -71,6 +72,8 @@ pub use invalid::{InvalidTransaction, StillWriting, WRITES_WITHOUT_DEADLINE_MS};
 pub use label_id::{LABEL_BYTES_MAX, LABELS_MAX, LabelId, LabelRetention};
 pub use limits::{Limits, LimitsError};
 pub use outcomes::{OUTCOMES_MAX_DEFAULT, Outcomes};
+#[doc(hidden)]
+pub use owner_note::{OwnedBlock, OwnerNote};
 pub use prefetched_commits::PrefetchedCommits;
 pub use published::{
     Applied, ApplyError, Effect, FeedCounts, Published, Recorded, RecordedBatch, StartSample, Terms, Unregistered,

@@ -64,6 +64,16 @@ impl OpenSet {
         self.word_of(tx).is_some()
     }
 
+    /// The open transactions among these pointers, ascending.
+    pub fn within(&self, pointers: Range<u64>) -> impl Iterator<Item = WritePointer> {
+        let numbers = pointers.start / WORD_POINTERS..pointers.end.div_ceil(WORD_POINTERS);
+        let words = numbers.filter_map(|number| Some((number, self.words.get(&number).filter(|word| word.open != 0)?)));
+        words.flat_map(move |(number, word)| {
+            let in_word = pointers.start.max(number * WORD_POINTERS)..pointers.end.min((number + 1) * WORD_POINTERS);
+            in_word.map(WritePointer).filter(|tx| word.open & bit(*tx) != 0)
+        })
+    }
+
     /// The transaction with this pointer, if it is open.
     pub fn get(&self, tx: WritePointer) -> Option<OpenTransaction> {
         let block = self.word_of(tx)?.blocks.iter().find(|block| block.members & bit(tx) != 0)?;

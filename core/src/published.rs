@@ -11,6 +11,7 @@ mod copies;
 mod feeds;
 pub(crate) mod holds;
 mod in_progress;
+mod owners;
 mod recorder;
 mod records;
 mod start_samples;
@@ -23,6 +24,7 @@ pub use feeds::FeedCounts;
 pub(crate) use feeds::FeedState;
 pub use holds::Unregistered;
 pub(crate) use in_progress::InProgress;
+pub(crate) use owners::Owners;
 pub use recorder::Recorded;
 pub use records::Effect;
 pub use start_samples::StartSample;
@@ -66,6 +68,7 @@ pub struct Published {
     pub(crate) in_progress: InProgress,
     pub(crate) invalid: Invalids,
     pub(crate) open: OpenSet,
+    pub(crate) owners: Owners,
     /// The checkpoint pointers of open transactions, ascending.
     pub(crate) checkpoints: FxHashMap<u64, Vec<WritePointer>>,
     pub(crate) outcomes: Outcomes,
@@ -136,6 +139,7 @@ impl Published {
             in_progress: InProgress::default(),
             invalid: Invalids::default(),
             open: OpenSet::default(),
+            owners: Owners::default(),
             checkpoints: FxHashMap::default(),
             outcomes: Outcomes::new(outcomes_max),
             stores: Stores::default(),

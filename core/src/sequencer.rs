@@ -32,6 +32,7 @@ mod batches;
 mod begins;
 mod bulk;
 mod feeds;
+mod owners;
 mod publisher;
 mod recovered_conflicts;
 mod reservations;

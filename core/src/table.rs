@@ -190,6 +190,22 @@ impl Table {
         }
     }
 
+    /// The session and the label of a transaction. Only for the publisher, which alone frees entries.
+    #[inline]
+    pub(crate) fn owner(&self, tx: WritePointer) -> Option<(u64, LabelId)> {
+        let (at, _) = self.find(tx)?;
+        let label = LabelId((self.extras[at].load(Ordering::Relaxed) & LABEL_MASK) as u16);
+        Some((self.fields[at][OWNER].load(Ordering::Relaxed), label))
+    }
+
+    /// Gives a recovered transaction its session and its label, before any other thread uses the table.
+    pub(crate) fn set_owner(&self, tx: WritePointer, session: u64, label: LabelId) {
+        let Some((at, _)) = self.find(tx) else { return };
+        self.fields[at][OWNER].store(session, Ordering::Relaxed);
+        let others = self.extras[at].load(Ordering::Relaxed) & !LABEL_MASK;
+        self.extras[at].store(others | u32::from(label.0), Ordering::Relaxed);
+    }
+
     /// Visits every transaction that is in the table throughout the scan, and possibly some added or removed during it.
     pub(crate) fn for_each(&self, mut visit: impl FnMut(&OpenView)) {
         if self.len() == 0 {

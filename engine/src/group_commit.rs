@@ -29,6 +29,7 @@ mod history;
 mod holds;
 mod injected_bugs;
 mod maintenance;
+mod owners;
 mod reporter;
 mod short_holds;
 mod slices;
@@ -168,6 +169,7 @@ impl RunState {
         if run.following.is_none() {
             run.start_holds(published);
             run.publisher.resume_feeds(published);
+            run.publisher.resume_owners(published);
         }
         run
     }
@@ -267,6 +269,11 @@ impl<S: Storage> GroupCommit<S> {
     /// [`Self::next_write_due_in`], and publish until no further group is durable.
     pub fn pace_groups(&mut self) {
         self.is_paced = true;
+    }
+
+    /// From now on this run logs the sessions and labels of its transactions, which the next run gives back to them.
+    pub fn log_owners(&mut self) {
+        self.run.appender.log_owners();
     }
 
     /// Whether this is a member that does not decide.
@@ -535,13 +542,7 @@ impl<S: Storage> GroupCommit<S> {
 
     /// Starts writing the open group if it is due. Returns true if a write started.
     pub fn submit(&mut self, now: Now) -> Result<bool, Failure> {
-        self.run.writer.submit(
-            &mut self.log,
-            &mut self.run.appender,
-            self.run.publisher.sequencer(),
-            self.is_paced,
-            now,
-        )
+        self.run.writer.submit(&mut self.log, &mut self.run.appender, &self.run.publisher, self.is_paced, now)
     }
 
     /// Whether a reply waits for an event that is not submitted yet.

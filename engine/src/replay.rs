@@ -3,8 +3,8 @@
 
 use seriatim_core::event::{Event, EventError, EventKind, IdBytes, PointerContext};
 use seriatim_core::{
-    Applied, CommitNumber, Effect, FeedRecord, HistoryRecord, Kind, Published, RecoveredConflicts, SequencerTime,
-    SliceRecord, WritePointer,
+    Applied, CommitNumber, Effect, FeedRecord, HistoryRecord, Kind, OwnerNote, Published, RecoveredConflicts,
+    SequencerTime, SliceRecord, WritePointer,
 };
 use seriatim_wal::{Group, Lsn, Records};
 
@@ -121,8 +121,8 @@ impl Stored<'_> {
 fn stored_in<'g>(group: &Group<'g>) -> Result<Vec<Stored<'g>>, (Lsn, ReplayError)> {
     let (mut context, mut all) = (PointerContext::default(), Vec::with_capacity(group.header().records as usize));
     // A standalone log can hold Raft votes from an unfinished conversion to a cluster member.
-    let may_store =
-        |kind| kind != EventKind::RaftVote as u8 && !FeedRecord::has_kind(kind) && !HistoryRecord::has_kind(kind);
+    let is_skipped = |kind| kind == EventKind::RaftVote as u8 || kind == OwnerNote::KIND;
+    let may_store = |kind| !is_skipped(kind) && !FeedRecord::has_kind(kind) && !HistoryRecord::has_kind(kind);
     for record in group.records().filter(|record| may_store(record.kind)) {
         let unreadable = |error: EventError| (record.lsn, error.into());
         if SliceRecord::has_kind(record.kind) {

@@ -341,7 +341,7 @@ fn reset_keeps_commits_visible_and_pointers_increasing() {
     }
 }
 
-/// Labels are not logged. After a restart a conflict still names its winner, if known, but without a label.
+/// The labels of commits are not logged. After a restart a conflict still names its winner, if known, but without a label.
 #[test]
 fn winner_before_a_crash_conflicts_without_a_label() {
     let (mut harness, client) = Machine::new().start_connected();

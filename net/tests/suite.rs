@@ -23,6 +23,7 @@ mod interleavings_stores;
 #[cfg(feature = "cluster")]
 mod leader_changes;
 mod overload;
+mod owners;
 mod peers;
 mod queues;
 mod replays;

@@ -15,6 +15,7 @@ use crate::feed_record::FeedRecord;
 use crate::history_record::HistoryRecord;
 use crate::open_set::WORD_POINTERS;
 use crate::outcomes::ABORTED;
+use crate::owner_note::OwnerNote;
 use crate::pointer::WritePointer;
 use crate::slice_record::SliceRecord;
 
@@ -133,6 +134,10 @@ impl Published {
         }
         if HistoryRecord::has_kind(kind) {
             self.apply_history_record(&HistoryRecord::decode(kind, payload)?);
+            return Ok(Applied::Nothing);
+        }
+        if let Some(note) = OwnerNote::decode(kind, payload) {
+            self.apply_owner_note(note);
             return Ok(Applied::Nothing);
         }
         let event = match SliceRecord::has_kind(kind) {

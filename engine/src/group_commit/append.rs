@@ -9,6 +9,7 @@ use seriatim_core::{
 use seriatim_quorum::{Quorum, ReplicatedLog};
 use seriatim_wal::{AppendError, GROUP_HEADER_BYTES, RecordBuffer, Storage};
 
+use super::owners::UnloggedOwners;
 use super::reporter::Reporter;
 use super::slices::LoggedSlices;
 use crate::append_guard::AppendGuard;
@@ -23,6 +24,7 @@ pub(super) struct Appender {
     context: PointerContext,
     guard: AppendGuard,
     slices: LoggedSlices,
+    owners: UnloggedOwners,
     /// Working memory for encoding one event, and a bulk.
     payload: Vec<u8>,
     records: RecordBuffer,
@@ -40,6 +42,7 @@ impl Appender {
             context: PointerContext::default(),
             guard,
             slices: LoggedSlices::default(),
+            owners: UnloggedOwners::default(),
             payload: Vec::new(),
             records: RecordBuffer::default(),
             appended_to: 0,
@@ -117,6 +120,7 @@ impl Appender {
     ) -> Result<bool, Failure> {
         if log.open_len() == 0 {
             self.start_group();
+            self.append_owners(publisher, log)?;
         }
         // Other threads may fill the ring as fast as it is drained.
         let (end, mut is_first) = (publisher.next_ticket(), true);
@@ -192,6 +196,7 @@ impl Appender {
         self.context = context;
         tally.note(event);
         self.slices.note(event, kind);
+        self.owners.note(event);
         // The next begin may need the new window.
         self.is_sync_requested |= matches!(event, Event::Window { .. });
         Ok(true)
@@ -215,6 +220,7 @@ impl Appender {
         self.guard.replay_all(&self.records)?;
         self.context = context;
         tally.note_bulk(bulk);
+        bulk.iter().take(1).for_each(|(tx, _)| self.owners.note_end(tx));
         Ok(true)
     }
 
@@ -254,7 +260,29 @@ impl Appender {
         self.guard.replay_all(&self.records)?;
         self.context = context;
         commits.iter().for_each(|(tx, stored)| self.slices.note_commit(tx, stored.len()));
+        commits.iter().take(1).for_each(|(tx, _)| self.owners.note_end(tx));
         Ok(true)
+    }
+
+    /// From now on, logs the owners of the transactions that begin.
+    pub fn log_owners(&mut self) {
+        self.owners.are_logged = true;
+    }
+
+    /// Appends the owners of the appended begins. Those that the open group has no room for go into the next group.
+    #[inline]
+    pub fn append_owners<S: Storage>(&mut self, publisher: &Publisher, log: &mut Quorum<S>) -> Result<(), Failure> {
+        while !self.owners.is_empty() {
+            self.owners.encode(publisher, &mut self.records);
+            if log.try_append_all(&self.records) {
+                self.guard.replay_all(&self.records)?;
+            } else if log.open_len() > 0 {
+                break;
+            }
+            // On a full disk they are dropped. The next run then keeps these transactions until their deadlines.
+            self.owners.forget_encoded();
+        }
+        Ok(())
     }
 
     /// Puts the events of a bulk back one by one. They may go into two groups, so only the last one has the ticket.

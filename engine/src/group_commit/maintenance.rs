@@ -55,6 +55,7 @@ impl<S: Storage> GroupCommit<S> {
     /// process. See [`Embedded::abort_own_survivors`](crate::Embedded::abort_own_survivors).
     #[doc(hidden)]
     pub fn note_remote_begin(&mut self, now: Now) {
+        self.log_owners();
         let until = self.run.publisher.window_end();
         self.run.appender.log_ahead(self.published.remote_begins_events(until, now.wall_ms));
     }

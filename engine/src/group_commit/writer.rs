@@ -19,7 +19,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use seriatim_core::{CommitNumber, Sequencer, Ticket};
+use seriatim_core::{CommitNumber, Publisher, Ticket};
 use seriatim_quorum::{Outcome, Prepared, Quorum, QuorumCommit, ReplicatedLog};
 use seriatim_wal::{Storage, SubmitError};
 
@@ -131,7 +131,7 @@ impl Writer {
         &mut self,
         log: &mut Quorum<S>,
         appender: &mut Appender,
-        core: &Sequencer,
+        publisher: &Publisher,
         may_overlap: bool,
         now: Now,
     ) -> Result<bool, Failure> {
@@ -140,6 +140,7 @@ impl Writer {
         let submitted = if log.open_len() > 0 {
             let opened_at = *self.opened_at.get_or_insert(now.monotonic);
             // Ended transactions occupy the table until they are published.
+            let core = publisher.sequencer();
             let has_free_slots = core.open_len() < u64::from(core.limits().open_max) / 2;
             let may_wait = has_free_slots
                 && now.monotonic.saturating_sub(opened_at) < UNAWAITED_WRITE_DELAY
@@ -149,11 +150,12 @@ impl Writer {
             if (may_wait && !self.is_awaited()) || self.gathering.waits(commits, !may_wait, now.monotonic) {
                 return Ok(false);
             }
-            // Phase one starts the write, here and on the other members.
-            match may_overlap && self.overlap_due_in(log, now) == Some(Duration::ZERO) {
-                true => log.prepare_overlapping(&stamp),
-                false => log.prepare_2phase(&stamp),
+            let overlaps = may_overlap && self.overlap_due_in(log, now) == Some(Duration::ZERO);
+            if overlaps || !log.is_prepared() {
+                appender.append_owners(publisher, log)?;
             }
+            // Phase one starts the write, here and on the other members.
+            if overlaps { log.prepare_overlapping(&stamp) } else { log.prepare_2phase(&stamp) }
         } else if self.due_in(log, false, now) == Some(Duration::ZERO) {
             // If there is no disk space for it, the next attempt comes after the same delay.
             self.durable_at = now.monotonic;

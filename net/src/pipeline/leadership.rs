@@ -118,7 +118,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             }
             self.connections.put_back(connection);
         }
-        self.sessions = Default::default();
+        self.resume_sessions();
         if let Some(gateway) = &mut self.tephra {
             gateway.begin_run(&mut self.handler.group_commit, self.clock.now());
         }

@@ -11,7 +11,7 @@ use seriatim_engine::{BugHooks, Clock, Counts, Failure, FeedSettings, Options, S
 use seriatim_wal::Storage;
 use seriatim_wire::{ErrorCode, ErrorReply, SequencerId};
 
-use super::{Current, Pipeline, Reports, Schedule, ServerLimits, Started, TURN_MAX};
+use super::{Current, Pipeline, Reports, Schedule, ServerLimits, Sessions, Started, TURN_MAX};
 use crate::loop_clock::LoopClock;
 use crate::monitoring::saturation::SaturationCounts;
 use crate::request_handler::RequestHandler;
@@ -67,7 +67,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         }
         let handler = RequestHandler::new(group_commit, Arc::new(options.new_counts()), limits.waiting_bytes_max);
         let core = Current::new(handler.group_commit.core());
-        let pipeline = Pipeline {
+        let mut pipeline = Pipeline {
             workers: None,
             network,
             events: Vec::new(),
@@ -90,7 +90,17 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             injector,
             hooks: PhantomData,
         };
+        pipeline.resume_sessions();
         Ok((pipeline, report))
+    }
+
+    /// Starts a run's sessions. The clients of earlier runs get their grace period from now on.
+    pub(super) fn resume_sessions(&mut self) {
+        let log = &mut self.handler.group_commit;
+        log.log_owners();
+        let until = self.clock.now().sequencer.plus_ms(self.limits.grace_ms);
+        self.sessions =
+            if log.is_following() { Sessions::default() } else { Sessions::of_earlier_runs(log.published(), until) };
     }
 
     /// The network that the pipeline serves.

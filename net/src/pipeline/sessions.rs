@@ -1,7 +1,7 @@
 //! Sessions and their grace period. If a session does not reconnect in time, its open transactions are ended.
 
 use rustc_hash::{FxHashMap, FxHashSet};
-use seriatim_core::{SequencerTime, WritePointer};
+use seriatim_core::{Published, SequencerTime, WritePointer};
 
 use crate::request_handler::Step;
 
@@ -25,6 +25,12 @@ struct Live {
 }
 
 impl Sessions {
+    /// The sessions at the start of a run: those with open transactions, which expire at `until` unless they reconnect.
+    pub(crate) fn of_earlier_runs(published: &Published, until: SequencerTime) -> Sessions {
+        let left = published.owners().into_iter().map(|(block, _)| (block.session, until)).collect();
+        Sessions { left, ..Sessions::default() }
+    }
+
     /// Adds a connection to a session. 0 requests a new session with an unguessable ID, because any client that
     /// presents the ID owns the session's transactions.
     pub(crate) fn join(&mut self, session: u64, random: impl FnOnce() -> u64) -> u64 {

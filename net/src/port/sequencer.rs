@@ -163,7 +163,8 @@ impl SequencerPort {
     /// Serves the connections until it is stopped. Without connections the thread sleeps.
     pub fn run(mut self) -> io::Result<()> {
         let mut events = Vec::new();
-        let mut timeout = None;
+        // The first turn looks for the sessions of an earlier run.
+        let mut timeout = Some(Duration::ZERO);
         while !self.stop.is_asked() {
             self.sockets.poll(timeout, &mut events)?;
             for event in events.drain(..) {

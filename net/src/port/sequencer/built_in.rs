@@ -69,10 +69,15 @@ impl BuiltIn {
     pub fn new(embedded: Embedded, limits: ServerLimits, table_connections: Arc<Count>) -> BuiltIn {
         // The embedded sequencer counts begins and ends from its log, so the handler must not add to the same counts.
         let handler = Some(Handler::new((), Arc::default(), limits.waiting_bytes_max));
-        let (known, sessions) = Default::default();
+        let of_earlier_runs = |log: EmbeddedLog, now: Now| {
+            (Sessions::of_earlier_runs(log.published(), now.sequencer.plus_ms(limits.grace_ms)), log)
+        };
+        // If the log has failed, the first turn reports that.
+        let sessions = embedded.lend_log(of_earlier_runs).unwrap_or_default();
+        let (known, due) = (FxHashMap::default(), sessions.has_departed().then_some(SESSIONS_EVERY));
         let counts = Arc::clone(embedded.counts());
         let clients = Clients { known, sessions, limits, counts, table_connections, started: Instant::now() };
-        BuiltIn { embedded, handler, clients, due: None }
+        BuiltIn { embedded, handler, clients, due }
     }
 
     /// Whether a turn has anything to do. An idle connection must not take the log from the table server.

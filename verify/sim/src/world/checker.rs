@@ -127,6 +127,7 @@ impl World {
         };
         let Some(client) = self.clients.iter().find(|client| client.session() == known.session) else { return Ok(()) };
         let connection = self.leader().and_then(|leader| client.connection_to(leader));
+        let connection = connection.filter(|connection| !self.connections.has_lost_server(*connection));
         let since_us = connection.and_then(|connection| self.connections.works_since_us(connection));
         // Disk and server faults can delay a decision's log write until the client is back.
         let before_us = if self.knobs.is_cluster() { opened_us } else { self.now() }.saturating_sub(DURABLE_WITHIN_US);

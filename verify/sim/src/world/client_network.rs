@@ -26,6 +26,8 @@ struct Connection {
     to_client: Direction,
     /// Time at which the client first received data.
     received_us: Option<u64>,
+    /// Its server's process has ended, which the client may not have noticed.
+    has_lost_server: bool,
 }
 
 #[derive(Default)]
@@ -62,6 +64,10 @@ impl Connections {
         self.open.get(&connection).filter(|channel| channel.to_server.left.is_none())?.received_us
     }
 
+    pub fn has_lost_server(&self, connection: u64) -> bool {
+        self.open.get(&connection).is_none_or(|channel| channel.has_lost_server)
+    }
+
     /// True if the connection is unbroken and nothing is on its way to the server.
     pub fn is_drained(&self, connection: u64, now_us: u64) -> bool {
         self.works_since_us(connection).is_some() && self.open[&connection].to_server.last_us < now_us
@@ -96,7 +102,10 @@ impl World {
             return None;
         }
         let (connection, (to_server, to_client)) = (self.connections.next_id(), Default::default());
-        self.connections.open.insert(connection, Connection { client, node, to_server, to_client, received_us: None });
+        self.connections.open.insert(
+            connection,
+            Connection { client, node, to_server, to_client, received_us: None, has_lost_server: false },
+        );
         self.arrive(node, connection, Arrival::Opened(self.knobs.net.window_bytes));
         Some(connection)
     }
@@ -153,6 +162,7 @@ impl World {
     pub fn lose_connections(&mut self, node: usize) {
         for client in 0..self.clients.len() {
             let Some(connection) = self.clients[client].connection_to(node) else { continue };
+            self.connections.open.get_mut(&connection).into_iter().for_each(|channel| channel.has_lost_server = true);
             if !self.knobs.is_cluster() || !self.once_in(4) {
                 let late_us = if self.once_in(8) { 300_000 } else { 3_000 };
                 let at = self.within((0, late_us));
