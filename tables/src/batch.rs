@@ -8,7 +8,7 @@
 use std::mem;
 
 use seriatim_core::feed::FeedPosition;
-use seriatim_core::{CommitNumber, Status, WritePointer};
+use seriatim_core::{BeginError, CommitNumber, Full, Status, WritePointer};
 use seriatim_kv::hosted::{Chained, Held, Host, ReadContext, SingleRead};
 use seriatim_kv::{Error, Table};
 use seriatim_wire::tables::extended::{Answer, ExtendedCall, ExtendedReply, Extension};
@@ -100,6 +100,11 @@ fn begin<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>]) -> Option<Si
             Ok(held) => {
                 job.request.counts.begun.add(1);
                 job.work.held = Some(held);
+            }
+            // A saturated sequencer may refuse begins for long. The client repeats the request until its deadline, and
+            // uses up none of its attempts.
+            Err(error @ Error::Begin(BeginError::Overloaded(Full::OpenTransactions))) => {
+                job.request.fail(again(error), &mut job.work.reply);
             }
             Err(error) => fail(host, &job.request, &mut job.work, &error),
         }

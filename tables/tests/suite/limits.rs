@@ -5,13 +5,14 @@ use std::io::Write as _;
 use seriatim_core::Status;
 use seriatim_kit::wait_until;
 use seriatim_kv::{Db, MemoryStore};
+use seriatim_net::Embedded;
 use seriatim_wire::tables::Action::{self, Get, Scan};
 use seriatim_wire::tables::Write::{Delete, Put};
 use seriatim_wire::tables::replies::Found;
 use seriatim_wire::tables::{Begin, FailureKind, ITEMS_MAX, PAGE_BYTES, Target};
 use seriatim_wire::{ErrorCode, Hello, SequencerId};
 
-use crate::support::{Served, keys, logged, new, sequencer, values, whole};
+use crate::support::{Served, keys, logged, new, options, sequencer, values, whole};
 
 #[test]
 fn bad_frames_get_typed_errors() {
@@ -71,6 +72,20 @@ fn one_connection_leaves_transactions_and_memory_to_others() {
     other.write(&[Put("t", b"b", b"1")]).unwrap();
     assert_eq!(greedy.step(first, &[Put("t", b"c", &value)], Action::Write).unwrap_err().kind, FailureKind::Invalid);
     wait_until("the memory is free", || (served.counts.buffered_bytes.get(), served.counts.open.get()) == (0, 2));
+}
+
+#[test]
+fn begin_that_a_saturated_sequencer_refuses_is_to_be_sent_again() {
+    let mut pipeline = options().pipeline;
+    pipeline.limits.open_max = 128;
+    let served = Served::of(logged(MemoryStore::new(), Embedded::in_memory(&pipeline).unwrap()));
+    let mut peer = served.connect();
+    let first = peer.begin(&[]);
+    let refusal = (0..256).find_map(|_| peer.step(new(), &[], Action::Write).err()).unwrap();
+    assert_eq!(refusal.kind, FailureKind::Again, "{refusal}");
+    assert!(refusal.message.ends_with("too many transactions are open"), "{refusal}");
+    peer.commit(first, &[Put("t", b"a", b"1")]).unwrap();
+    wait_until("the begin is taken", || peer.step(new(), &[], Action::Write).is_ok());
 }
 
 #[test]
