@@ -1,9 +1,12 @@
 #!/usr/bin/env bash
-# Power-loss test on a real file system: wal/powerloss.sh [CYCLES [OPTION OF CHECK KILLS...]]
+# Power-loss test on a real file system: wal/powerloss.sh [CYCLES [--slow] [OPTION OF CHECK KILLS...]]
 #
 # Mounts ext4 on a block device whose write-back cache is a process. Killing that process loses unflushed writes, as a power
 # cut would; the backing file keeps the flushed ones. Each cycle puts a server under load, cuts the power, kills the server,
 # remounts the file system, and verifies every acknowledged commit.
+#
+# With --slow each write to the device takes 2 ms longer, so that the server has several groups in flight. The run is
+# inconclusive unless a start has found several groups in doubt.
 #
 # With --embedded a program with a logged database takes the server's place, and each cycle also makes the disk's writes fail
 # and restarts the program without a remount. ext4 then has its journal on a second device, so that it stays writable.
@@ -18,7 +21,8 @@ root=$(cd "$(dirname "$0")/.." && pwd)
 # Starts a device. Its writes fail while the file NAME.fails exists.
 attach() {
     local base=$POWERLOSS/$1
-    setsid nbdkit -f -U "$base.socket" --filter=error --filter=cache file "$base" cache=writeback \
+    setsid nbdkit -f -U "$base.socket" --filter=error --filter=delay --filter=cache file "$base" cache=writeback \
+        delay-write="$write_delay" \
         error-pwrite=EIO error-pwrite-rate=100% error-pwrite-file="$base.fails" </dev/null >>"$POWERLOSS/log" 2>&1 3>&- &
     echo $! >"$base.cache"
     until [ -S "$base.socket" ]; do sleep 0.01; done
@@ -38,6 +42,16 @@ power_on() {
         : >"$POWERLOSS/formatted"
     fi
     mount -t ext4 -o "noinit_itable${journal:+,journal_path=$journal}" "$(cat "$POWERLOSS/disk.loop")" "$POWERLOSS/mount"
+    note_copies_of_several_groups
+}
+
+# A start that finds several groups in doubt copies them into a segment of version 3.
+note_copies_of_several_groups() {
+    local segment
+    for segment in "$POWERLOSS"/mount/data/segment-*; do
+        [ -e "$segment" ] || continue
+        if (($(od -An -j8 -N2 -tu2 "$segment") + 0 == 3)); then echo "$segment" >>"$POWERLOSS/copies"; fi
+    done
 }
 
 # The journal goes first: without its disk it would go on confirming syncs.
@@ -96,6 +110,8 @@ answer() {
 
 cycles=${1:-20}
 shift $(($# < 1 ? 0 : 1))
+write_delay=0ms
+if [ "${1:-}" = --slow ]; then write_delay=2ms && shift; fi
 for tool in nbdkit nbdfuse fusermount3 losetup mkfs.ext4; do
     command -v "$tool" >/dev/null || { echo "$tool is missing: install nbdkit libnbd-bin fuse3 mount e2fsprogs (Debian)" >&2; exit 1; }
 done
@@ -123,3 +139,7 @@ answers=$!
 "$root/wal/powerloss.sh" on
 "$seriatim" check kills --data "$POWERLOSS/mount/data" --power "$root/wal/powerloss.sh" --cycles "$cycles" \
     "$@"
+if [ "$write_delay" != 0ms ]; then
+    [ -e "$POWERLOSS/copies" ] || { echo "the check is inconclusive: no start found several groups in doubt" >&2; exit 1; }
+    echo "$(sort -u "$POWERLOSS/copies" | wc -l) starts found several groups in doubt" >&2
+fi
