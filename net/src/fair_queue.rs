@@ -58,9 +58,9 @@ impl FairQueue {
         }));
     }
 
-    /// The expected work of the connection whose turn it is.
-    pub fn next_work(&self) -> Option<u64> {
-        self.waiting.peek().map(|Reverse(place)| place.expected_end - place.start)
+    /// The connection whose turn it is, and its expected work.
+    pub fn peek(&self) -> Option<(ConnectionId, u64)> {
+        self.waiting.peek().map(|Reverse(place)| (place.id, place.expected_end - place.start))
     }
 
     /// Removes the connection whose turn it is.

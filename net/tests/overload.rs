@@ -59,6 +59,18 @@ fn turn_reads_a_light_client_first_and_few_heavy_ones() {
 }
 
 #[test]
+fn heavy_client_is_read_although_each_turn_has_a_light_request() {
+    let mut server = start();
+    let (heavy, light) = (server.connect(1), server.connect(2));
+    flood(&mut server, heavy);
+    for _ in 0..8 {
+        server.send(light, |out, id| request::ping(out, id, &[]));
+        server.turn();
+    }
+    assert_eq!(server.unread(heavy), 0);
+}
+
+#[test]
 fn begins_wait_for_ends_and_get_a_snapshot_that_has_them() {
     let (mut server, heavy, open) = saturated();
     let waiting = server.send_begin(heavy, SHORT, 64);

@@ -10,7 +10,7 @@ use crate::fair_queue::FairQueue;
 use crate::transport::connection::{Connection, Connections};
 use crate::transport::network::ConnectionId;
 
-/// A turn reads no further connection that would probably take it beyond this. Small commits take about 0.3 ms for it.
+/// A turn defers a further connection that would probably take it beyond this. Small commits take about 0.3 ms for it.
 const TURN_BUDGET_BYTES: usize = 20 << 10;
 /// What the system calls for a connection count for in that budget.
 const CONNECTION_BYTES: usize = 256;
@@ -24,6 +24,8 @@ pub(crate) struct Backlog {
     /// What the current turn has used of its budget.
     spent_bytes: usize,
     longest_wait: Duration,
+    /// The connection that did not fit into the rest of an earlier turn's budget, and has not been read since.
+    deferred: Option<ConnectionId>,
 }
 
 impl Backlog {
@@ -55,8 +57,16 @@ impl Backlog {
 
     /// The next connection to read in this turn. Report the read to [`Backlog::charge`].
     pub fn next<'c>(&mut self, connections: &'c mut Connections, now: Duration) -> Option<&'c mut Connection> {
-        // The first connection is always read. Light ones are thus answered before a heavy one is decided.
-        if self.spent_bytes > 0 && self.spent_bytes + self.queue.next_work()? as usize > TURN_BUDGET_BYTES {
+        if self.spent_bytes >= TURN_BUDGET_BYTES {
+            return None;
+        }
+        // Light connections are answered before a heavy one is decided. The heavy one waits for only one such turn, because
+        // every turn may begin with a light one.
+        let (next, expected_bytes) = self.queue.peek()?;
+        let fits = self.spent_bytes == 0 || self.spent_bytes + expected_bytes as usize <= TURN_BUDGET_BYTES;
+        let was_deferred = self.deferred.take_if(|deferred| *deferred == next).is_some();
+        if !fits && !was_deferred {
+            self.deferred = Some(next);
             return None;
         }
         // A connection may have closed while it waited.
