@@ -11,8 +11,9 @@ use seriatim_engine::driver::{Injector, memory_check, random};
 use seriatim_engine::{Count, Counts, Failure, InjectedBug, NoBugs, Options, RecoveryReport, StartError, SystemClock};
 use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, OpenError, Storage};
 
-use crate::cluster::peers::{MemberId, PeerOptions, PeerSockets, Peers};
 #[cfg(feature = "cluster")]
+use crate::cluster::peers::{MemberId, PeerOptions, PeerSockets, Peers};
+#[cfg(feature = "admin")]
 use crate::monitoring::saturation::SaturationCounts;
 use crate::pipeline::{InternalAccess, Pipeline, ServerLimits};
 use crate::tephra::TephraOptions;
@@ -400,6 +401,7 @@ impl Server {
         self.pipeline.worker_requests()
     }
 
+    #[cfg(feature = "admin")]
     pub(crate) fn saturation(&self) -> Arc<SaturationCounts> {
         self.pipeline.saturation()
     }
