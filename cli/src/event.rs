@@ -149,7 +149,7 @@ fn describe_feed(record: FeedRecord<'_>) -> (&'static str, Fields) {
     (what, fields)
 }
 
-/// Leaves the session out, because whoever knows its ID can take over its transactions.
+/// Omits the session ID, because a client that presents this ID can take over the transactions of the session.
 fn describe_owner(note: OwnerNote<'_>) -> (&'static str, Fields) {
     match note {
         OwnerNote::Label(text) | OwnerNote::MoreLabel(text) => ("owner-label", vec![("label", text.into())]),

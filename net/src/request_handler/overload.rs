@@ -71,7 +71,7 @@ struct Load {
 /// A begin, and when it began to wait.
 pub(super) type Uncredited = (Duration, WaitingBegin);
 
-/// What becomes of a begin.
+/// Whether a begin goes on, waits for credit, or is refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Verdict {
     Begins,
