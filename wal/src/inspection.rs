@@ -170,7 +170,8 @@ impl Inspection {
             let mut used = self.used()?;
             let unfinished = take_unfinished_copies(&mut self.files, &mut used)
                 .map_err(|(name, error)| io_error(&self.files, "read", name)(error))?;
-            // An unfinished copy of one group has none to list, and shows its fault.
+            // An unfinished copy of several groups is not listed, because their originals are. An unfinished copy of one group stays,
+            // and shows its fault.
             let partial = unfinished.into_iter().filter(|copy| copy.flags.copy_end > 0);
             let whole = take_superseded(&mut used)
                 .into_iter()

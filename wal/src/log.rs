@@ -55,6 +55,11 @@ pub struct Log<S: Storage> {
     open: OpenGroup,
     /// The groups in flight, the oldest first. All are in one segment.
     flights: VecDeque<GroupHeader>,
+    /// The newest group was written beside earlier groups.
+    newest_overlaps: bool,
+    /// Some group was, and no group that was written alone has become durable since.
+    has_overlapped: bool,
+    is_stopping: bool,
     buffers: Buffers,
     durable: Lsn,
     /// The records of [`Log::note_unlogged`].
@@ -183,13 +188,20 @@ impl<S: Storage> Log<S> {
     /// Whether groups are in flight, and a group with `payload_bytes` of records could be written beside them.
     pub fn may_overlap(&self, payload_bytes: usize) -> bool {
         let Some(oldest) = self.flights.front() else { return false };
-        if self.flights.len() >= self.storage.pace().writes_max || self.refused.is_some() {
+        if self.flights.len() >= self.storage.pace().writes_max || self.refused.is_some() || self.is_stopping {
             return false;
         }
         let padded = padded_group_bytes(payload_bytes);
         let in_flight: usize = self.flights.iter().map(GroupHeader::padded_bytes).sum();
         // A segment's first write has the volume to itself, because recovery relies on its first block.
         oldest.block > 1 && self.segments.fits_active(padded as u64) && in_flight + padded <= OVERLAP_BYTES_MAX
+    }
+
+    /// Lets no further group overlap another, because the log is about to be closed. Returns true once a start would find at
+    /// most one group in doubt. Otherwise that start writes a segment of version 3, which earlier releases refuse.
+    pub fn end_overlaps(&mut self) -> bool {
+        self.is_stopping = true;
+        !self.has_overlapped
     }
 
     /// How the volume is best written to now.
@@ -475,6 +487,8 @@ impl<S: Storage> Log<S> {
         let bytes = range.len() as u64;
         self.storage.write(SegmentWrite { segment: place.segment, offset, buffer, range });
         self.flights.push_back(header);
+        self.newest_overlaps = overlap > 0;
+        self.has_overlapped |= self.newest_overlaps;
         self.chain_digest = header.digest;
         self.stamp = Some(*stamp);
         self.stats.written_bytes += bytes;
@@ -537,6 +551,7 @@ impl<S: Storage> Log<S> {
         self.durable_digest = header.digest;
         self.assert_order();
         self.wants_closing = header.records > 0;
+        self.has_overlapped &= self.newest_overlaps;
         if header.records > 0 {
             self.stats.groups += 1;
             self.stats.records += u64::from(header.records);

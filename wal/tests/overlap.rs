@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use seriatim_wal::{BLOCK_BYTES, FileName, Log, MemoryStorage, OpenError, Pace, archive};
+use seriatim_wal::{BLOCK_BYTES, FileName, Log, MemoryStorage, OpenError, Options, Pace, archive};
 
 use crate::common::{Records, Writer, payload, small};
 use crate::faults::{Faults, Faulty};
@@ -139,4 +139,32 @@ fn damage_to_any_copied_group_is_refused() {
         lose_blocks(&storage, 2, [block].into_iter());
         assert!(matches!(Log::open(storage, small()), Err(OpenError::Corrupt { .. })), "block {block}");
     }
+}
+
+#[test]
+fn stopping_log_ends_its_overlaps_with_the_next_group() {
+    let (_, mut writer) = with_three_in_doubt();
+    assert!(!writer.log.end_overlaps());
+    assert_eq!([(); 2].map(|()| start_group(&mut writer)), [true, false]);
+    assert!(!writer.log.end_overlaps(), "that group may yet be torn");
+    writer.settle();
+    assert!(writer.log.end_overlaps());
+}
+
+#[test]
+fn growing_log_copies_groups_that_exceed_its_first_segment() {
+    let (storage, options) = (slow_volume(), Options::default());
+    storage.set_initial_segment_bytes(64 << 10);
+    let mut writer = Writer::reopen(storage.clone(), options.clone(), &[]);
+    let start_large_group = |writer: &mut Writer| {
+        writer.append(1, &payload(writer.taken.len() as u64, 80 << 10)).unwrap();
+        writer.log.submit_overlapping(&writer.stamp()).unwrap().is_some()
+    };
+    // The segments grow until one has room for three such groups.
+    while !(0..3).all(|_| start_large_group(&mut writer)) {
+        writer.flush();
+    }
+    (0..3).for_each(|_| writer.settle());
+    let taken = writer.end();
+    (0..2).for_each(|_| _ = Writer::reopen(storage.clone(), options.clone(), &taken));
 }

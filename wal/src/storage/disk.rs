@@ -18,7 +18,7 @@ use crate::storage::directory::Directory;
 use crate::storage::file_lock::FileLock;
 use crate::storage::file_system::FileSystem;
 use crate::storage::log_thread::LogThread;
-use crate::storage::overlap::{Overlap, SLOW_WRITE};
+use crate::storage::overlap::Overlap;
 use crate::storage::probe::{DeferredProbe, OpenWriter, Probed, faster_sync};
 use crate::storage::read_ahead::ReadAhead;
 use crate::storage::reserve::Reserve;
@@ -90,6 +90,8 @@ pub struct DiskStorage {
     is_growing: bool,
     /// The method of the next write.
     sync: Sync,
+    /// A segment has refused to change between direct and buffered writes.
+    has_wrong_flags: bool,
     /// The engine, and how `sync` was chosen, as text for the operator.
     engine_name: String,
     sync_reason: String,
@@ -143,6 +145,7 @@ impl DiskStorage {
             wake: None,
             kind,
             is_growing: false,
+            has_wrong_flags: false,
             sync: Sync::Buffered,
             engine_name: String::new(),
             sync_reason: String::new(),
@@ -211,9 +214,9 @@ impl DiskStorage {
         }
     }
 
-    /// Whether the engine can have several writes in flight. An embedded log's callers wait for their writes one at a time.
+    /// Whether the engine can have several writes in flight.
     fn has_queue(&self) -> bool {
-        matches!(self.writer, Some(Writer::Uring(_))) && !self.is_growing
+        matches!(self.writer, Some(Writer::Uring(_)))
     }
 
     /// Learns from the time of a write that has succeeded at its first attempt.
@@ -230,9 +233,7 @@ impl DiskStorage {
 
     /// Passes a write's time to the chooser, and switches to the method for the next one. No write may be in flight.
     fn advance_chooser(&mut self, took: Duration, now: Instant) {
-        // Buffered writes cannot overlap, which makes a commit on a slow volume wait a third longer.
-        let lacks_overlap = self.has_queue() && !self.sync.is_direct() && took >= SLOW_WRITE;
-        let cost = if lacks_overlap { took + took / 3 } else { took };
+        let cost = self.sync.cost(took, self.has_queue());
         let Some((chooser, started)) = &mut self.chooser else { return };
         let next = chooser.on_write(cost, now - *started);
         if let Some((loser, median)) = chooser.replaced.take() {
@@ -248,15 +249,15 @@ impl DiskStorage {
         if sync != self.sync {
             self.writer.as_mut().expect(TOO_EARLY).set_sync(sync, self.wake.clone().expect(TOO_EARLY))?;
             self.sync = sync;
-            self.open.values().for_each(|file| self.apply_sync(file));
+            self.has_wrong_flags |= self.open.values().filter(|file| !self.apply_sync(file)).count() > 0;
         }
         Ok(())
     }
 
-    /// Sets or clears `O_DIRECT` on an open segment.
-    fn apply_sync(&self, segment: &File) {
-        // A failure only costs speed: every method makes a write durable with or without `O_DIRECT`.
-        let _ = fcntl_setfl(segment, if self.sync.is_direct() { OFlags::DIRECT } else { OFlags::empty() });
+    /// Sets or clears `O_DIRECT` on an open segment, and returns whether that has worked. Every method makes a lone write durable
+    /// with or without that flag.
+    fn apply_sync(&self, segment: &File) -> bool {
+        fcntl_setfl(segment, if self.sync.is_direct() { OFlags::DIRECT } else { OFlags::empty() }).is_ok()
     }
 
     fn reserve_bytes(&self, segment_bytes: u64) -> u64 {
@@ -374,7 +375,7 @@ impl Storage for DiskStorage {
     fn pace(&self) -> Pace {
         // The kernel reports a failed write from the page cache to one sync only, which may be that of another group.
         let is_on_trial = self.chooser.as_ref().is_some_and(|(chooser, _)| chooser.is_on_trial());
-        self.overlap.pace(self.has_queue() && self.sync.is_direct() && !is_on_trial)
+        self.overlap.pace(self.has_queue() && self.sync.is_direct() && !self.has_wrong_flags && !is_on_trial)
     }
 
     fn write(&mut self, write: SegmentWrite) {
@@ -431,7 +432,7 @@ impl Storage for DiskStorage {
             Done::Prepared(segment, result) => {
                 let result = result.map(|file| {
                     // The job may have started before the method changed.
-                    self.apply_sync(&file);
+                    self.has_wrong_flags |= !self.apply_sync(&file);
                     self.open.insert(segment, Arc::new(file));
                 });
                 Some(Finished::Prepared { segment, result })

@@ -126,9 +126,10 @@ fn race(mut candidates: [io::Result<Candidate>; 2], rounds: usize, is_cancelled:
             }
         }
     }
+    let has_queue = matches!(candidates[0], Ok(Candidate { writer: Writer::Uring(_), .. }));
     let [direct, buffered] = candidates.map(|candidate| candidate.map(Candidate::median));
     match (direct, buffered) {
-        (Ok(direct), Ok(buffered)) if direct <= buffered => Ok(Probed {
+        (Ok(direct), Ok(buffered)) if direct <= Sync::Buffered.cost(buffered, has_queue) => Ok(Probed {
             sync: Sync::Direct,
             reason: format!("probed: {direct:.0?} against {buffered:.0?} buffered"),
             both_work: true,

@@ -1,5 +1,9 @@
 //! The sync methods, which both I/O engines offer.
 
+use std::time::Duration;
+
+use crate::storage::overlap::SLOW_WRITE;
+
 /// How a write is made durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Sync {
@@ -24,6 +28,12 @@ impl Sync {
     /// Whether its files are open with `O_DIRECT`.
     pub(crate) fn is_direct(self) -> bool {
         self != Sync::Buffered
+    }
+
+    /// What a write of this time costs a commit, for comparing methods. Buffered writes cannot overlap even if the engine
+    /// `has_queue`, which makes a commit on a slow volume wait a third longer.
+    pub(crate) fn cost(self, took: Duration, has_queue: bool) -> Duration {
+        if has_queue && !self.is_direct() && took >= SLOW_WRITE { took + took / 3 } else { took }
     }
 
     /// The additional `open` flags that it needs.
