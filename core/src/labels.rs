@@ -1,7 +1,7 @@
 //! Transaction labels: human-readable names, interned as 16-bit IDs.
 //!
 //! A label's ID is stored with an open transaction and, depending on [`LabelRetention`], with its commit, so that a
-//! conflict can name the winner. Only the labels of open transactions outlast a run (`owner_note.rs`).
+//! conflict can name the winner. Only the labels of open transactions that have a session outlast a run (`owner_note.rs`).
 //!
 //! Labels are looked up for a new session, for a begin with its own label, and for display; never for an ordinary begin
 //! or commit. Finding a known label read-locks one shard. New labels are added under one mutex, which keeps IDs

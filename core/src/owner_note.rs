@@ -32,7 +32,7 @@ pub struct OwnedBlock {
     pub first: WritePointer,
     /// Their number.
     pub count: u32,
-    /// The session.
+    /// The session; 0 if the next run is not to know it.
     pub session: u64,
 }
 

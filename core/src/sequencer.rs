@@ -97,9 +97,9 @@ pub struct Sequencer {
 /// The client that a transaction belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Owner {
-    /// An opaque value, returned by [`Sequencer::for_each_open`]; 0 after a restart.
+    /// An opaque value, returned by [`Sequencer::for_each_open`]. After a restart it is 0, unless a server has logged it.
     pub session: u64,
-    /// Its label, from [`Sequencer::label_id`]; none after a restart.
+    /// Its label, from [`Sequencer::label_id`]. After a restart there is none, unless a server has logged it.
     pub label: LabelId,
 }
 

@@ -129,7 +129,7 @@ pub(crate) struct NewEntry {
 pub struct OpenView {
     /// The transaction.
     pub tx: WritePointer,
-    /// The session passed to [`crate::Sequencer::begin`]; 0 after a restart.
+    /// The session passed to [`crate::Sequencer::begin`]. After a restart it is 0, unless a server has logged it.
     pub owner: u64,
     /// Its label; [`crate::Sequencer::label`] returns the text.
     pub label: LabelId,

@@ -3,7 +3,7 @@
 //! Begins and commits are decided concurrently on the callers' threads. A caller that must wait for the disk becomes
 //! the log writer if there is none: it writes the events of all callers and wakes those in its group. The group commit
 //! thus needs no thread handoff. In between, a maintenance thread renews the pointer window, expires transactions and
-//! closes the quiet log.
+//! closes the quiet log. On a slow volume it also writes the groups (`embedded/hand_over.rs`).
 //!
 //! Durability, refusals, snapshots and crash recovery are the same as in a server.
 //!
@@ -17,8 +17,10 @@
 pub(crate) mod admin;
 mod commits;
 mod feeds;
+mod hand_over;
 pub(crate) mod lending;
 mod log_writer;
+mod maintenance;
 mod monitoring;
 mod queues;
 mod sliced;
@@ -33,7 +35,6 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError, TryLockError};
 use std::thread::{JoinHandle, yield_now};
 use std::time::{Duration, Instant};
 
-use seriatim_core::text::with_causes;
 use seriatim_core::{
     Admitted, BeginError, BeginOptions, Begun, ChangeId, ChangeSet, CommitError, CommitNumber, Full, InvalidCause,
     LabelId, Owner, PrefetchedCommits, Published, Scratch, Sequencer, SequencerTime, Snapshot, Status, Submission,
@@ -44,6 +45,7 @@ use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, Storage};
 use seriatim_wire::SequencerId;
 
 use self::feeds::SharedFeeds;
+use self::hand_over::HandOver;
 use self::log_writer::{LogWriter, LogWriterGuard, Step};
 use self::monitoring::SharedMonitoring;
 use self::queues::SharedQueues;
@@ -53,7 +55,6 @@ use crate::clock::SystemClock;
 use crate::decide::{self, Answer, Due, Progress};
 use crate::failure::{Failure, StartError};
 use crate::group_commit::GroupCommit;
-use crate::monitoring::alarms::StallAlarm;
 use crate::monitoring::large_sets::LargeSets;
 use crate::options::Options;
 use crate::recovery::{Check, RecoveryReport, recover_if};
@@ -113,6 +114,7 @@ struct Shared {
     /// Spins before a waiting thread sleeps; 0 if the log writer waits for a disk.
     spins: u32,
     wait_queue: WaitQueue,
+    hand_over: HandOver,
     queues: SharedQueues,
     feeds: SharedFeeds,
     monitoring: SharedMonitoring,
@@ -206,6 +208,7 @@ impl Embedded {
             large_commit: Mutex::default(),
             spins,
             wait_queue: WaitQueue::default(),
+            hand_over: HandOver::default(),
             queues: SharedQueues::default(),
             feeds,
             monitoring: SharedMonitoring::new(options),
@@ -567,6 +570,10 @@ impl Shared {
         self.is_writing.store(stepped.is_ok() && Activity::of_log(group_commit.log()).is_pending, Ordering::Relaxed);
         // Relaxed: a hint that may be one step late, which the log's reserve covers.
         self.is_out_of_space.store(group_commit.is_out_of_space(), Ordering::Relaxed);
+        self.hand_over.note_volume(group_commit.log().pace().slow_write.is_some());
+        if step != Step::Paced && self.hand_over.is_on() {
+            self.hand_over.ring();
+        }
         self.release(writer, stepped)
     }
 
@@ -609,8 +616,14 @@ impl Shared {
     fn wait_for_unreleased(&self, ticket: Ticket) -> Result<(), Failure> {
         let is_waiting = || !self.is_released(ticket);
         let (mut spins, mut stuck_since) = (0u32, None);
+        if self.is_writing.load(Ordering::Relaxed) {
+            self.hand_over.note_crowded();
+        }
         while is_waiting() {
-            if let Some(mut writer) = self.try_lock_writer() {
+            if self.hand_over.is_on() {
+                self.hand_over.request(ticket);
+                self.wait_queue.sleep(ticket, SLEEP_MAX, || is_waiting() && self.hand_over.is_on());
+            } else if let Some(mut writer) = self.try_lock_writer() {
                 writer.check()?;
                 if self.spins == 0 {
                     self.wait_queue.yield_to_woken();
@@ -630,7 +643,8 @@ impl Shared {
                 spins += 1;
                 if spins.is_multiple_of(YIELD_EVERY) { yield_now() } else { spin_loop() }
             } else {
-                self.wait_queue.sleep(ticket, SLEEP_MAX, || is_waiting() && self.has_writer());
+                self.wait_queue
+                    .sleep(ticket, SLEEP_MAX, || is_waiting() && !self.hand_over.is_on() && self.has_writer());
             }
         }
         Ok(())
@@ -654,48 +668,6 @@ impl Shared {
             Answer::Known(known) => known,
             Answer::Lookup(tx) => look_up(self.lock_writer()?.group_commit.published(), tx),
         })
-    }
-
-    /// The maintenance thread: advances the group commit every few milliseconds, unless there is a log writer,
-    /// and samples the metrics.
-    fn maintain(&self) {
-        let mut disk = StallAlarm::of_disk();
-        let mut sampled_at = Duration::ZERO;
-        let mut stopping = self.stopping.lock().unwrap_or_else(PoisonError::into_inner);
-        while !*stopping {
-            stopping =
-                self.stop_signal.wait_timeout(stopping, MAINTENANCE_EVERY).unwrap_or_else(PoisonError::into_inner).0;
-            drop(stopping);
-            self.check_stall(&mut disk);
-            let is_sample_due = self.is_sample_due(sampled_at);
-            let writer = if is_sample_due { self.compete_for_writer() } else { self.try_lock_writer() };
-            // An earlier failure was reported when it happened.
-            if let Some(mut writer) =
-                writer.filter(|writer| writer.check().inspect_err(|_| self.queues.clear()).is_ok())
-            {
-                // Relaxed: a thread that misses this hint takes a pointer a few milliseconds behind the clock.
-                self.is_idle.store(writer.group_commit.is_idle(), Ordering::Relaxed);
-                writer.group_commit.retire_snapshots();
-                if let Err(failure) = self.write_group_as(&mut writer, Step::Start) {
-                    error!("{}", with_causes(&failure));
-                }
-                if is_sample_due {
-                    self.sample(&mut writer);
-                    sampled_at = self.started.0.elapsed();
-                }
-            }
-            stopping = self.stopping.lock().unwrap_or_else(PoisonError::into_inner);
-        }
-        // This thread stops the log, because it may have a write in flight.
-        if self.has_log
-            && let Ok(mut writer) = self.lock_writer()
-        {
-            let LogWriter { group_commit, times, clock, .. } = &mut *writer;
-            match group_commit.stop(|| times.look(clock)) {
-                Ok(()) => group_commit.finish_image(),
-                Err(failure) => error!("stop: {}", with_causes(&failure)),
-            }
-        }
     }
 }
 

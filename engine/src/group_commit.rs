@@ -271,9 +271,24 @@ impl<S: Storage> GroupCommit<S> {
         self.is_paced = true;
     }
 
+    /// Ends [`Self::pace_groups`]. The groups in flight stay in flight.
+    pub(crate) fn stop_pacing(&mut self) {
+        self.is_paced = false;
+    }
+
     /// From now on this run logs the sessions and labels of its transactions, which the next run gives back to them.
     pub fn log_owners(&mut self) {
         self.run.appender.log_owners();
+    }
+
+    /// Whether the next run is not to know a session. The transactions of such a session then have no owner.
+    pub fn set_transient(&mut self, session: u64, is_transient: bool) {
+        self.run.appender.set_transient(session, is_transient);
+    }
+
+    /// See [`Log::end_overlaps`].
+    pub fn end_overlaps(&mut self) -> bool {
+        self.log.log_mut().end_overlaps()
     }
 
     /// Whether this is a member that does not decide.

@@ -15,7 +15,7 @@ use crate::failure::Failure;
 use crate::group_commit::GroupCommit;
 use crate::monitoring::counts::{Counts, Histogram};
 use crate::monitoring::monitor::Monitor;
-use crate::monitoring::syncs::SyncMonitor;
+use crate::monitoring::syncs::{SubmitTimes, SyncMonitor};
 
 /// Pointers follow the wall clock only to the millisecond.
 const WALL_CLOCK_EVERY: Duration = Duration::from_micros(500);
@@ -27,7 +27,7 @@ pub(super) struct LogWriter {
     pub(super) clock: SystemClock,
     pub(super) failure: Option<Failure>,
     pub(super) tracked: Vec<Tracked>,
-    submitted_at: Duration,
+    submitted_at: SubmitTimes,
     /// Without a log: the time of the last maintenance.
     maintained: Option<Now>,
     /// In microseconds.
@@ -59,13 +59,16 @@ pub(super) enum Step {
     Sync,
     /// Starts its write if that is due.
     Start,
+    /// Starts its write if that is due, also beside groups in flight. See `hand_over.rs`.
+    Paced,
     /// Leaves it to the maintenance thread, unless the log is in memory.
     Append,
 }
 
 impl LogWriter {
     pub(super) fn new(group_commit: GroupCommit<Box<dyn Storage>>, times: Times, clock: SystemClock) -> LogWriter {
-        let (group_commit, submitted_at, sync_time) = (Box::new(group_commit), Duration::ZERO, Histogram::default());
+        let (group_commit, submitted_at, sync_time) =
+            (Box::new(group_commit), SubmitTimes::new(Duration::ZERO), Histogram::default());
         LogWriter {
             group_commit,
             times,
@@ -116,25 +119,15 @@ impl LogWriter {
 
     /// Advances the group commit by one group.
     pub(super) fn step(&mut self, step: Step) -> Result<(), Failure> {
-        let reading_lasts = if self.dates_commits() { Duration::ZERO } else { WALL_CLOCK_EVERY };
-        let LogWriter { group_commit, times, clock, tracked, submitted_at, sync_time, monitors, .. } = self;
-        let block = step == Step::Sync;
-        let now = times.recent(clock, reading_lasts).unwrap_or_else(|| times.look(clock));
-        // A log in memory has no sync to time, and reading the clock would slow it measurably.
-        let is_timed = group_commit.log().is_durable();
-        let note_sync = |group_commit: &mut GroupCommit<Box<dyn Storage>>,
-                         monitors: Option<&mut Monitors>,
-                         took: Duration| {
-            match monitors {
-                Some(Monitors { syncs, counts, .. }) => _ = syncs.published(group_commit, counts, took, now.monotonic),
-                None => _ = group_commit.note_synced(took),
-            }
-            sync_time.note(took.as_micros() as u64);
-        };
+        let reading_lasts = if self.dates_commits() || step == Step::Paced { Duration::ZERO } else { WALL_CLOCK_EVERY };
+        let now = self.times.recent(&self.clock, reading_lasts).unwrap_or_else(|| self.times.look(&self.clock));
         // The log is polled below in any case. Only the append needs to know sooner that there is space again.
-        if (group_commit.is_in_flight() || group_commit.is_out_of_space()) && group_commit.publish(now)? && is_timed {
-            note_sync(group_commit, monitors.as_deref_mut(), now.monotonic.saturating_sub(*submitted_at));
+        while (self.group_commit.is_in_flight() || self.group_commit.is_out_of_space())
+            && self.group_commit.publish(now)?
+        {
+            self.note_published(now);
         }
+        let LogWriter { group_commit, tracked, submitted_at, monitors, .. } = self;
         group_commit.tick_after_use(now);
         group_commit.maintain(now);
         group_commit.append()?;
@@ -142,21 +135,39 @@ impl LogWriter {
         while tracked.iter_mut().any(|tracked| tracked.catch_up(group_commit, now) == Ok(true)) {
             group_commit.append()?;
         }
-        if block {
+        if step == Step::Sync {
             group_commit.request_sync();
         }
         let may_submit = step != Step::Append || group_commit.log().wake_fd().is_none();
         if may_submit && group_commit.submit(now)? {
-            *submitted_at = now.monotonic;
+            submitted_at.push(group_commit, now.monotonic);
             if let Some(Monitors { syncs, counts, .. }) = monitors.as_deref_mut() {
                 syncs.submitted(group_commit, counts, now.monotonic);
             }
         }
-        let published = if block { group_commit.publish_blocking(now)? } else { group_commit.publish(now)? };
-        if published && is_timed {
-            note_sync(group_commit, monitors.as_deref_mut(), times.monotonic(clock).saturating_sub(*submitted_at));
+        let is_published =
+            if step == Step::Sync { group_commit.publish_blocking(now)? } else { group_commit.publish(now)? };
+        if is_published {
+            self.note_published(now);
         }
         Ok(())
+    }
+
+    /// Times the group that was just published.
+    fn note_published(&mut self, now: Now) {
+        // A log in memory has no sync to time, and reading the clock would slow it measurably.
+        if !self.group_commit.log().is_durable() {
+            return;
+        }
+        let took = self.times.monotonic(&self.clock).saturating_sub(self.submitted_at.oldest());
+        self.submitted_at.forget_ended(&self.group_commit);
+        match self.monitors.as_deref_mut() {
+            Some(Monitors { syncs, counts, .. }) => {
+                _ = syncs.published(&mut self.group_commit, counts, took, now.monotonic)
+            }
+            None => _ = self.group_commit.note_synced(took),
+        }
+        self.sync_time.note(took.as_micros() as u64);
     }
 }
 
@@ -212,7 +223,7 @@ impl Drop for LogWriterGuard<'_> {
         // Unlock before waking, so that the woken thread can take the lock; see `wait_queue.rs`.
         self.writer = None;
         // Relaxed: a hint. The first writer to find disk space again wakes the next.
-        let has_next = !self.shared.is_out_of_space.load(Ordering::Relaxed);
+        let has_next = !self.shared.is_out_of_space.load(Ordering::Relaxed) && !self.shared.hand_over.is_on();
         self.shared.wait_queue.wake(self.shared.released_to.load(Ordering::Acquire), has_next);
     }
 }

@@ -269,6 +269,11 @@ impl Appender {
         self.owners.are_logged = true;
     }
 
+    pub fn set_transient(&mut self, session: u64, is_transient: bool) {
+        let sessions = &mut self.owners.transient_sessions;
+        _ = if is_transient { sessions.insert(session) } else { sessions.remove(&session) };
+    }
+
     /// Appends the owners of the appended begins. Those that the open group has no room for go into the next group.
     #[inline]
     pub fn append_owners<S: Storage>(&mut self, publisher: &Publisher, log: &mut Quorum<S>) -> Result<(), Failure> {

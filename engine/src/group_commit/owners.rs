@@ -5,6 +5,7 @@
 
 use std::ops::Range;
 
+use rustc_hash::FxHashSet;
 use seriatim_core::event::Event;
 use seriatim_core::{OwnerNote, Publisher, WritePointer};
 use seriatim_wal::RecordBuffer;
@@ -17,6 +18,8 @@ const BEGINS_MAX: usize = 1 << 10;
 pub(super) struct UnloggedOwners {
     /// False while no transaction can have a session, as in most embedded sequencers.
     pub are_logged: bool,
+    /// The sessions that end with this run. Their transactions are logged with their labels, and with the session 0.
+    pub transient_sessions: FxHashSet<u64>,
     begun: Vec<Range<u64>>,
 }
 
@@ -47,7 +50,14 @@ impl UnloggedOwners {
     pub fn encode(&self, publisher: &Publisher, records: &mut RecordBuffer) {
         records.clear();
         let begun = &self.begun[..self.begun.len().min(BEGINS_MAX)];
-        publisher.describe_owners(begun, |note| records.push_with(OwnerNote::KIND, |out| note.encode(out)));
+        publisher.describe_owners(begun, |mut note| {
+            if let OwnerNote::Owner(block) = &mut note
+                && self.transient_sessions.contains(&block.session)
+            {
+                block.session = 0;
+            }
+            records.push_with(OwnerNote::KIND, |out| note.encode(out));
+        });
     }
 
     /// Forgets the begins of the last [`UnloggedOwners::encode`].

@@ -39,10 +39,33 @@ impl SlowCommits {
     }
 }
 
+/// When each group in flight was handed to the disk, the oldest first. While there is none, when the last one was.
+pub(crate) struct SubmitTimes(VecDeque<Duration>);
+
+impl SubmitTimes {
+    pub fn new(now: Duration) -> SubmitTimes {
+        SubmitTimes([now].into())
+    }
+
+    pub fn oldest(&self) -> Duration {
+        self.0[0]
+    }
+
+    pub fn push<S: Storage>(&mut self, group_commit: &GroupCommit<S>, now: Duration) {
+        self.0.push_back(now);
+        self.forget_ended(group_commit);
+    }
+
+    pub fn forget_ended<S: Storage>(&mut self, group_commit: &GroupCommit<S>) {
+        while self.0.len() > group_commit.groups_in_flight().max(1) {
+            self.0.pop_front();
+        }
+    }
+}
+
 /// Times the groups of a log.
 pub struct SyncMonitor {
-    /// When each group in flight was handed to the disk, the oldest first. While there is none, when the last one was.
-    submitted_at: VecDeque<Duration>,
+    submitted_at: SubmitTimes,
     slow: LogLimiter,
     stall: StallAlarm,
 }
@@ -50,18 +73,17 @@ pub struct SyncMonitor {
 impl SyncMonitor {
     /// For a log that has no group in flight at `now`.
     pub fn new(now: Duration) -> SyncMonitor {
-        SyncMonitor { submitted_at: [now].into(), slow: LogLimiter::default(), stall: StallAlarm::of_disk() }
+        SyncMonitor { submitted_at: SubmitTimes::new(now), slow: LogLimiter::default(), stall: StallAlarm::of_disk() }
     }
 
     /// When the oldest group in flight was handed to the disk.
     pub fn submitted_at(&self) -> Duration {
-        self.submitted_at[0]
+        self.submitted_at.oldest()
     }
 
     /// Records that a group was handed to the disk at `now`.
     pub fn submitted<S: Storage>(&mut self, group_commit: &GroupCommit<S>, counts: &Counts, now: Duration) {
-        self.submitted_at.push_back(now);
-        self.forget_ended(group_commit);
+        self.submitted_at.push(group_commit, now);
         if let Some(waited) = group_commit.last_group_waited() {
             counts.group_wait.note(waited.as_micros() as u64);
         }
@@ -75,7 +97,7 @@ impl SyncMonitor {
         took: Duration,
         now: Duration,
     ) -> bool {
-        self.forget_ended(group_commit);
+        self.submitted_at.forget_ended(group_commit);
         let Some((records, bytes)) = group_commit.note_synced(took) else { return false };
         counts.group_records.note(records);
         counts.group_bytes.note(bytes);
@@ -86,12 +108,6 @@ impl SyncMonitor {
             warn!(ms = took.as_millis() as u64, others, "slow log sync: the disk took long to sync a group");
         }
         true
-    }
-
-    fn forget_ended<S: Storage>(&mut self, group_commit: &GroupCommit<S>) {
-        while self.submitted_at.len() > group_commit.groups_in_flight().max(1) {
-            self.submitted_at.pop_front();
-        }
     }
 
     /// Raises or clears the alarm about a stalled disk.
