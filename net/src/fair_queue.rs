@@ -76,6 +76,11 @@ impl FairQueue {
         if self.waiting.is_empty() {
             self.time = self.time.max(usage.end);
         }
+        self.charge_contended(usage, work);
+    }
+
+    /// Adds work that is held against the connection even if nobody waits yet.
+    pub fn charge_contended(&mut self, usage: &mut Usage, work: u64) {
         // While large work waits, smaller work moves the time past its start.
         usage.end = usage.end.max(self.time.saturating_sub(usage.recent_work)) + work;
         usage.recent_work = work.max(usage.recent_work / 2);

@@ -314,6 +314,9 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 self.buffers.reserve(&mut connection, self.limits.waiting_bytes_max);
             }
             connection.reading.set_paused(is_paused);
+            if is_paused || !connection.may_read() {
+                connection.reading.stop_waiting();
+            }
             if pause != Some(Pause::Confirmation) {
                 connection.round = None;
             }
@@ -531,7 +534,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     fn dispatch(&mut self, connection: &mut Connection, frame: &Frame<'_>, request: Request<'_>) {
         let id = frame.id;
         match request {
-            Request::Hello(hello) => self.hello(connection, id, &hello),
+            Request::Hello(hello) => self.hello(connection, frame, &hello),
             Request::Members => reply::members(&mut connection.output, id, &self.members()),
             Request::ChangeMembers(change) => self.change_members(connection, id, &change),
             Request::State => {
@@ -657,7 +660,9 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.tephra.iter_mut().for_each(|gateway| gateway.repeats.close(connection.id));
         if connection.session != 0 {
             let until = self.clock.now().sequencer.plus_ms(self.limits.grace_ms);
-            self.sessions.leave(connection.session, connection.has_begun, until);
+            if self.sessions.leave(connection.session, connection.has_begun, until) {
+                self.handler.group_commit.set_transient(connection.session, false);
+            }
         }
     }
 

@@ -162,3 +162,37 @@ fn connection_has_only_64_requests_waiting() {
     let refused: Vec<_> = (0..66).filter(|place| is_refused(&mut server, heavy, requests[*place])).collect();
     assert_eq!(refused, [64, 65]);
 }
+
+#[test]
+fn single_begins_wait_too_once_the_credit_is_used_up() {
+    let mut server = start();
+    let client = server.connect(1);
+    server.begin(client);
+    flood(&mut server, client);
+    while server.unread(client) > 0 {
+        server.clock_only(MS(3));
+    }
+    let mut is_answered_at_once = || {
+        let requests: Vec<_> = (0..32).map(|_| server.send_begin(client, SHORT, 1)).collect();
+        server.turn();
+        requests.iter().all(|id| server.has_reply(client, *id))
+    };
+    let rounds = (0..1_000).take_while(|_| is_answered_at_once()).count();
+    assert!((128..140).contains(&rounds), "{rounds} rounds have begun with credit for 128");
+}
+
+#[test]
+fn overdue_begin_is_refused_without_credit() {
+    let (mut server, heavy, _) = saturated();
+    let waiting = server.send_begin(heavy, SHORT, 64);
+    server.turn();
+    // A thread that stays busy earns no credit.
+    for _ in 0..3 {
+        assert!(!server.has_reply(heavy, waiting));
+        flood(&mut server, heavy);
+        server.turn();
+        server.machine.clock.pass(MS(700));
+        server.turn();
+    }
+    assert!(is_refused(&mut server, heavy, waiting));
+}

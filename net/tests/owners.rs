@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use seriatim_core::{BeginOptions, CommitError, InvalidCause, Status, WritePointer};
 use seriatim_net::ConnectionId;
-use seriatim_wire::{BeginRequest, Op, request};
+use seriatim_wire::{BeginRequest, Hello, Op, request};
 
 use crate::common::harness::{Harness, Machine};
 use crate::common::{BEGIN, SHORT, read_begun};
@@ -41,9 +41,9 @@ fn assert_only_orphans_have_ended(server: &Harness, open: &Open) {
     assert_eq!(statuses, [Status::Open, Status::Open, lost, Status::Aborted, Status::Open]);
 }
 
-fn assert_label_is_kept(server: &mut Harness, client: ConnectionId, open: &Open) {
-    server.commit(client, open.labelled, &["k"]).unwrap();
-    let refusal = server.commit(client, open.other, &["k"]).unwrap_err();
+fn assert_label_is_kept(server: &mut Harness, client: ConnectionId, labelled: WritePointer, other: WritePointer) {
+    server.commit(client, labelled, &["k"]).unwrap();
+    let refusal = server.commit(client, other, &["k"]).unwrap_err();
     assert!(matches!(&refusal, CommitError::Conflict { label: Some(label), .. } if **label == *LABEL), "{refusal:?}");
 }
 
@@ -74,8 +74,27 @@ fn restart_keeps_labels_and_ends_only_the_orphans() {
         let client = server.connect(1);
         server.pass(AFTER_GRACE);
         assert_only_orphans_have_ended(&server, &open);
-        assert_label_is_kept(&mut server, client, &open);
+        assert_label_is_kept(&mut server, client, open.labelled, open.other);
     }
+}
+
+/// The Go, Java and Node clients of release d8ee047b notice a failed machine only with their next request.
+#[test]
+fn client_that_asks_for_no_lasting_session_may_return_late() {
+    let machine = Machine::new();
+    let mut server = machine.start();
+    let client = server.open();
+    server.query(client, |out, id| Hello::new(1).encode(out, id), |_| ());
+    let labelled = BeginRequest { label: Some(LABEL), ..BEGIN };
+    let labelled = server.query(client, |out, id| request::begin(out, id, &labelled), read_begun).unwrap().0;
+    let other = server.begin(client).0;
+    server.settle_down();
+    drop(server);
+
+    let mut server = machine.start();
+    server.pass(2 * AFTER_GRACE);
+    let client = server.connect(1);
+    assert_label_is_kept(&mut server, client, labelled, other);
 }
 
 #[test]

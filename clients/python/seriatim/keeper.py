@@ -244,7 +244,7 @@ class Keeper:
         quiet, pointer = link.quiet_seconds(), next(iter(self.session.open.copy()), None)
         if pointer is not None and link.replied <= _OF_FOLLOWERS and not self._is_wanted():
             link.probe(Ask(Op.STATUS, u64(pointer)))
-        elif quiet >= _HEARTBEAT_SECONDS and (link.cleanups or pointer is not None and link.silence is not None):
+        elif quiet >= _HEARTBEAT_SECONDS and (link.cleanups or pointer is not None):
             self.session.requeue_cleanups(link.cleanups)
             link.probe(Ask(Op.PING, b""))
         elif quiet >= TICK_SECONDS and self.session.cleanups:

@@ -197,7 +197,7 @@ class Session:
 
     def hello(self) -> Ask:
         """The first request of every connection."""
-        wishes = messages.WISH_TOKEN_NAMES if self._tables else b""
+        wishes = messages.WISH_TOKEN_NAMES if self._tables else messages.WISH_LASTING_SESSION
         return Ask(Op.HELLO, messages.hello(self._id, self._store, self._label, self._token) + wishes)
 
     def welcome(self, reply: Reader) -> int:

@@ -55,6 +55,8 @@ const FLAG_STORE: u8 = 1;
 const WISH_SEQUENCER: u8 = 1;
 /// Another flag in that byte.
 const WISH_TOKEN_NAMES: u8 = 2;
+/// And another.
+const WISH_LASTING_SESSION: u8 = 4;
 
 impl<'a> Hello<'a> {
     /// A hello in this crate's version.
@@ -91,6 +93,18 @@ impl<'a> Hello<'a> {
     /// Whether the body of a hello comes from [`Hello::encode_for_token_names`].
     pub fn asks_for_token_names(body: &[u8]) -> bool {
         Hello::has_wish(body, WISH_TOKEN_NAMES)
+    }
+
+    /// As [`Hello::encode`], and asks a sequencer to keep the session through a restart or a change of leader. The session's
+    /// transactions then end unless the client reconnects within the grace period, so the client has to ping a silent server
+    /// while it has open transactions.
+    pub fn encode_for_lasting_session(&self, out: &mut Vec<u8>, id: u64) {
+        self.encode_before(&[WISH_LASTING_SESSION], out, id);
+    }
+
+    /// Whether the body of a hello comes from [`Hello::encode_for_lasting_session`].
+    pub fn asks_for_lasting_session(body: &[u8]) -> bool {
+        Hello::has_wish(body, WISH_LASTING_SESSION)
     }
 
     fn has_wish(body: &[u8], wish: u8) -> bool {

@@ -66,6 +66,8 @@ pub enum Metric<'a> {
     Gauge(u64),
     /// A distribution of sizes.
     Sizes(&'a Histogram),
+    /// A distribution of microseconds.
+    Time(&'a Histogram),
     /// A counter for each kind.
     Counters(Vec<(&'static str, &'a Count)>),
     /// A distribution of microseconds for each kind.
@@ -238,6 +240,7 @@ impl Reporter {
                 Metric::Counter(value) => all["counters"][name] = value.into(),
                 Metric::Gauge(value) => all["gauges"][name] = value.into(),
                 Metric::Sizes(sizes) => all["histograms"][name] = status::histogram(sizes),
+                Metric::Time(times) => all["histograms"][format!("{name}_us")] = status::histogram(times),
                 Metric::Counters(counts) => {
                     all["counters"][name] = counts.into_iter().map(|(kind, count)| (kind, count.get())).collect();
                 }
@@ -365,13 +368,14 @@ impl Collector for TableMetrics {
                 Metric::Counter(_) | Metric::Counters(..) => (None, MetricType::Counter),
                 Metric::Gauge(_) => (None, MetricType::Gauge),
                 Metric::Sizes(_) => (None, MetricType::Histogram),
-                Metric::Times(..) => (Some(&Unit::Seconds), MetricType::Histogram),
+                Metric::Time(_) | Metric::Times(..) => (Some(&Unit::Seconds), MetricType::Histogram),
             };
             let mut out = out.encode_descriptor(name, help, unit, of_type)?;
             match metric {
                 Metric::Counter(value) => ConstCounter::new(value).encode(out),
                 Metric::Gauge(value) => ConstGauge::new(value).encode(out),
                 Metric::Sizes(sizes) => metrics::buckets(out, sizes, 1.0),
+                Metric::Time(times) => metrics::buckets(out, times, 1e-6),
                 Metric::Counters(counts) => counts.into_iter().try_for_each(|(kind, count)| {
                     ConstCounter::new(count.get()).encode(out.encode_family(&[("kind", kind)])?)
                 }),

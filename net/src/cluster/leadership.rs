@@ -284,6 +284,9 @@ impl Leadership {
         at: Duration,
     ) -> Departure {
         let (step, since) = *self.leaving.get_or_insert((Leaving::Draining, at));
+        if !group_commit.end_overlaps() && at - since < LEAVE_STEP_TIMEOUT {
+            return Departure::Turn;
+        }
         if self.term().is_none() {
             return Departure::Done;
         }

@@ -317,12 +317,16 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.close_socket(connection);
     }
 
-    pub(super) fn hello(&mut self, connection: &mut Connection, id: u64, hello: &Hello<'_>) {
-        let (store, now) = (self.sequencer_id(), self.clock.now().monotonic);
+    pub(super) fn hello(&mut self, connection: &mut Connection, frame: &Frame<'_>, hello: &Hello<'_>) {
+        let (id, store, now) = (frame.id, self.sequencer_id(), self.clock.now().monotonic);
         let Some(version) = self.admission.greet(connection, (id, hello), ("sequencer", store), now) else {
             return self.end(connection);
         };
         connection.session = self.sessions.join(hello.session, || self.handler.group_commit.random());
+        // Such a client may not notice that this machine has failed. It would then miss the next run's grace period.
+        if !Hello::asks_for_lasting_session(frame.body) {
+            self.handler.group_commit.set_transient(connection.session, true);
+        }
         connection.label = self.handler.group_commit.core().label_id(hello.label);
         let answer =
             self.handler.hello_reply(version, self.limits.body_bytes_max, self.limits.grace_ms, self.clock.now());
@@ -450,8 +454,8 @@ fn role_of(request: &AnyRequest<'_>) -> Role {
     }
 }
 
-/// Whether a request would change an open transaction of another session. The owner is unknown after a restart, and
-/// once the transaction has ended.
+/// Whether a request would change an open transaction of another session. The owner is unknown once the
+/// transaction has ended, and after a restart if its session was not logged.
 fn names_others(core: &Sequencer, session: u64, request: &AnyRequest<'_>) -> bool {
     let is_others = |tx: WritePointer| core.view(tx).is_some_and(|open| ![0, session].contains(&open.owner));
     request.changes_any(is_others)

@@ -128,7 +128,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         let bugs = self.injector().bugs;
         match request {
             Request::Hello(hello) if bugs.on.return_ignored => {
-                self.hello(connection, frame.id, &Hello { session: 0, ..hello })
+                self.hello(connection, frame, &Hello { session: 0, ..hello })
             }
             Request::Hello(_) | Request::Members | Request::ChangeMembers(_) | Request::State => {
                 self.dispatch(connection, frame, request)

@@ -27,7 +27,8 @@ struct Live {
 impl Sessions {
     /// The sessions at the start of a run: those with open transactions, which expire at `until` unless they reconnect.
     pub(crate) fn of_earlier_runs(published: &Published, until: SequencerTime) -> Sessions {
-        let left = published.owners().into_iter().map(|(block, _)| (block.session, until)).collect();
+        let sessions = published.owners().into_iter().map(|(block, _)| block.session).filter(|session| *session != 0);
+        let left = sessions.map(|session| (session, until)).collect();
         Sessions { left, ..Sessions::default() }
     }
 
@@ -42,17 +43,19 @@ impl Sessions {
         session
     }
 
-    /// Removes a connection from a session. After the last one, the session expires at `until`.
-    pub(crate) fn leave(&mut self, session: u64, has_begun: bool, until: SequencerTime) {
-        let Some(live) = self.live.get_mut(&session) else { return };
+    /// Removes a connection from a session. Returns true if that was its last connection: the session then expires at `until`.
+    pub(crate) fn leave(&mut self, session: u64, has_begun: bool, until: SequencerTime) -> bool {
+        let Some(live) = self.live.get_mut(&session) else { return false };
         live.connections -= 1;
         live.has_begun |= has_begun;
-        if live.connections == 0 {
-            if live.has_begun {
-                self.left.insert(session, until);
-            }
-            self.live.remove(&session);
+        if live.connections > 0 {
+            return false;
         }
+        if live.has_begun {
+            self.left.insert(session, until);
+        }
+        self.live.remove(&session);
+        true
     }
 
     /// Starts one search for the transactions of all sessions whose grace is over, unless a search is under way.

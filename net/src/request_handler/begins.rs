@@ -147,8 +147,8 @@ impl<L: LogView> Handler<L> {
     }
 }
 
-/// Why a connection gets no transaction from a chained begin that is due.
-pub(super) fn chained_refusal(connection: &Connection) -> Option<Full> {
+/// Why a connection gets no transaction from a begin that has waited, for its commits or for credit.
+pub(super) fn refusal_after_wait(connection: &Connection) -> Option<Full> {
     // A closing connection could not end the transaction.
     if connection.has_ended || connection.phase != Phase::Open {
         return Some(Full::Window);
@@ -254,7 +254,7 @@ impl<S: Storage> RequestHandler<S> {
             return None;
         }
         // A run that has logged its stop has no pointers.
-        let begun = match self.group_commit.has_stopped().then_some(Full::Window).or(chained_refusal(connection)) {
+        let begun = match self.group_commit.has_stopped().then_some(Full::Window).or(refusal_after_wait(connection)) {
             Some(full) => Err(BeginError::Overloaded(full)),
             None => {
                 self.group_commit.tick(now);

@@ -32,7 +32,7 @@ use crate::transport::network::ConnectionId;
 
 /// A turn is late if it reads from a connection that has waited this long. Ordinary bursts stay below it.
 const LATE_AFTER: Duration = Duration::from_millis(5);
-/// The most credit that is saved up.
+/// The most credit that is saved up, and the most that light connections may owe.
 const CREDIT_MAX: f64 = 4_096.0;
 /// An end in a late turn loses the share of its credit that the wait is of this time, but at most half.
 const NO_CREDIT_AT: Duration = Duration::from_millis(32);
@@ -90,6 +90,10 @@ pub(crate) struct BeginQueue {
     waiting: FxHashMap<ConnectionId, VecDeque<Uncredited>>,
     order: FairQueue,
     len: usize,
+    /// No waiting begin has waited for [`REFUSED_AFTER`] before this time.
+    overdue_at: Duration,
+    /// A begin is overdue and there is no credit, so all waiting begins are refused.
+    refuses_all: bool,
 }
 
 impl BeginQueue {
@@ -121,7 +125,10 @@ impl BeginQueue {
     pub(super) fn merge(&mut self, moved: Vec<VecDeque<Uncredited>>) {
         for begins in moved {
             let (since, WaitingBegin { connection, .. }) = begins[0];
-            self.late_at.get_or_insert(since);
+            if !self.is_rationed() {
+                (self.late_at, self.credit) = (Some(since), CREDIT_MAX);
+            }
+            self.overdue_at = self.overdue_at.min(since + REFUSED_AFTER);
             self.len += begins.len();
             self.order.push(connection, Usage::default());
             self.waiting.insert(connection, begins);
@@ -150,8 +157,14 @@ impl BeginQueue {
     pub(super) fn offer(&mut self, connection: &mut Connection, begin: WaitingBegin, now: Duration) -> Verdict {
         let oldest = self.waiting.get(&connection.id).and_then(VecDeque::front).map(|(since, _)| *since);
         let is_light = self.order.lead(connection.begun) + u64::from(begin.count) <= LIGHT_LEAD;
-        if (self.credit > 0.0 && self.len == 0) || (oldest.is_none() && is_light) {
+        if self.credit > 0.0 && self.len == 0 {
             self.charge(connection, &begin);
+            return Verdict::Begins;
+        }
+        if oldest.is_none() && is_light {
+            // A connection that keeps beginning without credit soon stops being light.
+            self.order.charge_contended(&mut connection.begun, begin.count.into());
+            self.credit = self.credit.min((self.credit - f64::from(begin.count)).max(-CREDIT_MAX));
             return Verdict::Begins;
         }
         let is_full = self.len >= WAITING_MAX || self.len_of(connection.id) >= CONNECTION_WAITING_MAX;
@@ -174,7 +187,8 @@ impl BeginQueue {
         needs_none: bool,
         now: Duration,
     ) -> Option<(WaitingBegin, Duration, Verdict)> {
-        while self.credit > 0.0 || needs_none {
+        self.refuses_all = self.len > 0 && (self.refuses_all || (self.credit <= 0.0 && self.has_overdue(now)));
+        while self.credit > 0.0 || needs_none || self.refuses_all {
             let id = self.order.pop()?;
             let begins = self.waiting.get_mut(&id).expect("a connection in the order has begins");
             // The event loop closes a broken connection without waiting for its begins.
@@ -188,7 +202,7 @@ impl BeginQueue {
             self.len -= 1;
             connection.waiting -= 1;
             let waited = now.saturating_sub(since);
-            let verdict = if waited < REFUSED_AFTER { Verdict::Begins } else { Verdict::Refused };
+            let verdict = if waited < REFUSED_AFTER && !self.refuses_all { Verdict::Begins } else { Verdict::Refused };
             if verdict == Verdict::Begins {
                 self.charge(connection, &begin);
             }
@@ -196,9 +210,18 @@ impl BeginQueue {
                 true => self.order.push(id, connection.begun),
                 false => _ = self.waiting.remove(&id),
             }
+            self.refuses_all &= self.len > 0;
             return Some((begin, waited, verdict));
         }
         None
+    }
+
+    fn has_overdue(&mut self, now: Duration) -> bool {
+        if now >= self.overdue_at {
+            let oldest = self.waiting.values().map(|begins| begins[0].0).min();
+            self.overdue_at = oldest.unwrap_or(now) + REFUSED_AFTER;
+        }
+        now >= self.overdue_at
     }
 
     fn charge(&mut self, connection: &mut Connection, begin: &WaitingBegin) {
@@ -212,8 +235,8 @@ impl BeginQueue {
             return None;
         }
         // Credit comes faster as time passes.
-        let sleep =
-            (self.credit <= 0.0).then(|| self.idle_per_credit.mul_f64(-self.credit).clamp(SLEEP_MIN, DOUBLES_EVERY));
+        let sleep = (self.credit <= 0.0 && !self.refuses_all)
+            .then(|| self.idle_per_credit.mul_f64(-self.credit).clamp(SLEEP_MIN, DOUBLES_EVERY));
         Some(sleep.unwrap_or_default())
     }
 }

@@ -15,7 +15,7 @@ use seriatim_engine::driver::decide::{self, Answer, Commits, Due};
 use seriatim_wire::feed::FeedOp;
 use seriatim_wire::{Block, CommitItem, FLAG_CHAINED, FLAG_QUEUED, Frame, Op, Pointers, Request, Role, reply};
 
-use super::begins::chained_refusal;
+use super::begins::refusal_after_wait;
 use super::commits::commit_cost;
 use super::overload::Verdict;
 use super::{AnyRequest, Handler, LogView, Origin, PendingReply, WaitingBegin};
@@ -154,7 +154,9 @@ impl<L: LogView> Handler<L> {
         frame: &Frame<'f>,
     ) -> Option<AnyRequest<'f>> {
         let is_small = frame.body.len() <= size_of::<ChangeId>() * turn.large_ids;
-        if frame.flags & FLAG_QUEUED != 0 || !is_small || self.is_over_limit(turn.bytes) {
+        // A begin adds no waiting bytes, and must not pass the begins that wait for credit.
+        let has_room = !self.is_over_limit(turn.bytes) || frame.op == Op::Begin as u8;
+        if frame.flags & FLAG_QUEUED != 0 || !is_small || !has_room {
             return None;
         }
         AnyRequest::decode(frame).ok().filter(|request| self.is_own(connection, request))
@@ -275,7 +277,7 @@ impl<L: LogView> Handler<L> {
             if !is_chained {
                 turn.due.push(begin);
             } else if let Some(begin) = self.defer(connection, begin) {
-                self.admit_chained(&mut turn.due, connection, begin);
+                self.admit_waited(&mut turn.due, connection, begin);
             }
         }
         self.begin_with_credit(turn, senders, now);
@@ -295,7 +297,7 @@ impl<L: LogView> Handler<L> {
             connection.waiting -= 1;
             connection.chained -= 1;
             touch(connection.id);
-            self.admit_chained(&mut turn.due, connection, begin);
+            self.admit_waited(&mut turn.due, connection, begin);
             if turn.has_large_snapshots || turn.due.len() == TURN_MAX {
                 self.begin_with_credit(turn, &mut Senders::of(connections), now);
             }
@@ -323,7 +325,7 @@ impl<L: LogView> Handler<L> {
             let connection = connections.get_mut(&begin.connection).expect("the queue has found the connection");
             match verdict {
                 Verdict::Refused => self.refuse_as_saturated(connection, &begin),
-                _ => self.admit_chained(&mut turn.due, connection, begin),
+                _ => self.admit_waited(&mut turn.due, connection, begin),
             }
             if turn.has_large_snapshots || turn.due.len() == TURN_MAX {
                 self.begin_turn(turn, &mut Senders::of(connections), now);
@@ -352,8 +354,8 @@ impl<L: LogView> Handler<L> {
         self.answer_begin(connection, begin.id, None, Err(BeginError::Overloaded(Full::OpenTransactions)));
     }
 
-    fn admit_chained(&mut self, due: &mut Vec<WaitingBegin>, connection: &mut Connection, begin: WaitingBegin) {
-        match chained_refusal(connection) {
+    fn admit_waited(&mut self, due: &mut Vec<WaitingBegin>, connection: &mut Connection, begin: WaitingBegin) {
+        match refusal_after_wait(connection) {
             None => due.push(begin),
             Some(full) => self.answer_begin(connection, begin.id, None, Err(BeginError::Overloaded(full))),
         }

@@ -113,6 +113,11 @@ impl Reading {
         self.has_more |= is_paused;
     }
 
+    /// The time until the next read is not a wait for the server.
+    pub fn stop_waiting(&mut self) {
+        self.waits_since = None;
+    }
+
     pub fn note_activity(&mut self) {
         self.is_active = true;
     }

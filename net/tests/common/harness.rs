@@ -309,7 +309,7 @@ impl<P: BugHooks> Harness<P> {
     /// A connection that has said hello.
     pub fn connect(&mut self, session: u64) -> ConnectionId {
         let id = self.open();
-        self.query(id, |out, id| Hello::new(session).encode(out, id), |_| ());
+        self.query(id, |out, id| Hello::new(session).encode_for_lasting_session(out, id), |_| ());
         id
     }
 

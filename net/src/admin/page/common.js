@@ -358,3 +358,16 @@ function start(page) {
   matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => charts.forEach(({ plot }) => plot.redraw()));
   poll(page);
 }
+
+// ---- Saturation, which a sequencer and a table server show alike ----
+
+const SATURATION_CHART = {
+  title: "Saturation", format: duration, isLog: true,
+  lines: [["turn, p99", "turn99", "low"], ["wait of a begin, p99", "wait99", "high"]],
+};
+
+/** The values of that chart between two states of the server. */
+function saturation(before, now) {
+  const p99 = (name) => percentile(before.histograms[name], now.histograms[name], 0.99);
+  return { turn99: p99("turn_us"), wait99: p99("begin_wait_us") };
+}

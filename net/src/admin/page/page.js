@@ -26,8 +26,7 @@ function measure(before, now) {
     commit999: percentile(commitBefore, commit, 0.999),
     sync50: percentile(syncBefore, sync, 0.5),
     sync99: percentile(syncBefore, sync, 0.99),
-    turn99: percentile(before.histograms.turn_us, now.histograms.turn_us, 0.99),
-    wait99: percentile(before.histograms.begin_wait_us, now.histograms.begin_wait_us, 0.99),
+    ...saturation(before, now),
     grouped: groups > 0 && committed > 0 ? committed / groups : null,
   };
 }
@@ -45,10 +44,7 @@ const CHARTS = [
   { title: "Sync to disk", format: duration, isLog: true, lines: [["p50", "sync50", "low"], ["p99", "sync99", "middle"]] },
   { title: "Commits per sync", format: short, lines: [["mean", "grouped", "good"]] },
   { title: "Open and invalid transactions", format: short, lines: [["open", "open", "good"], ["invalid", "invalid", "bad"]] },
-  {
-    title: "Saturation", format: duration, isLog: true,
-    lines: [["turn, p99", "turn99", "low"], ["wait of a begin, p99", "wait99", "high"]],
-  },
+  SATURATION_CHART,
 ];
 
 // ---- Tables ----

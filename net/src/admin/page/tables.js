@@ -26,6 +26,7 @@ const CHARTS = [
     SYNC_CHART,
     { title: "Commits per round trip", format: short, lines: [["mean", "batched", "good"]] },
     { title: "In progress", format: short, lines: [["transactions", "open", "good"], ["requests", "pending", "middle"]] },
+    SATURATION_CHART,
     { title: "Buffered memory", format: orDash(bytesText), lines: [["transactions and requests", "buffered", "good"]] },
   ].map((chart) => Object.assign(chart, { place: "more-charts" })),
 ];
@@ -62,6 +63,7 @@ function measure(before, now) {
     committed: rate(({ counters }) => counters.committed_transactions),
     conflicts: rate(({ counters }) => counters.failed_requests.conflict),
     failed: rate(({ counters }) => sum(Object.values(counters.failed_requests)) - counters.failed_requests.conflict),
+    ...saturation(before, now),
     batched: batches > 0 ? rate(({ histograms }) => histograms.batch_commits.sum) / batches : null,
   };
 }
