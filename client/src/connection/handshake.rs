@@ -66,7 +66,7 @@ fn greet(
     let mut session = match kind {
         ServerKind::SequencerViaTables => Session::with_hello(|out, id| wanted.encode_for_sequencer(out, id)),
         ServerKind::Tables => Session::with_hello(|out, id| wanted.encode_for_token_names(out, id)),
-        ServerKind::Sequencer => Session::new(&wanted),
+        ServerKind::Sequencer => Session::with_hello(|out, id| wanted.encode_for_lasting_session(out, id)),
     };
     let (mut welcome, mut may_lead) = (None, !wants_leader);
     if wants_leader {

@@ -1,13 +1,15 @@
-//! The threads that serve async callers, which must not block on the shared connection.
+//! How async callers use the shared connection, on which they must not block.
 //!
-//! Two threads take the roles of [`super::link`]: one writes, the other reads. The third is the timer of all calls. A task
-//! queues its calls and its waker under the link's lock, and is woken through the [`super::wake_queues`], so these threads
-//! and a busy runtime wake each other once for many calls. Batching, decoding, reconnecting and retrying use the same
-//! code as for blocking callers.
+//! A task queues its calls and its waker under the link's lock, and is woken through the [`super::wake_queues`]. While a runtime
+//! has many answered tasks, its waking task takes the roles of [`super::link`] between two turns, without blocking. No other thread
+//! is involved then. Batching, decoding, reconnecting and retrying use the same code as for blocking callers.
 //!
-//! A tokio socket would need a second I/O path with its own TLS, and a runtime with the I/O driver. It would also stop
-//! with that runtime, and with it every caller elsewhere. The price of threads is two wake-ups for a single task: 50 µs
-//! a call, against 17 µs for a blocking caller.
+//! Three threads do the waiting: one writes, one reads, and the third is the timer of all calls. They take over whenever no runtime
+//! is in a turn, and they also read all input with TLS.
+//!
+//! A tokio socket could wait without those threads. But it would need a second I/O path with its own TLS, and a runtime with the I/O
+//! driver. It would also stop with that runtime, and with it every caller elsewhere. The price of threads is two wake-ups for a
+//! single task: 50 µs a call, against 17 µs for a blocking caller.
 //!
 //! Blocking callers may share the connection. They take a role when it is free and release it when they return. The
 //! threads start only for an async client.
@@ -18,7 +20,8 @@ use std::sync::{Arc, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::connection::link::{Link, State};
+use crate::connection::link::{Guard, Link, State};
+use crate::connection::stream::Stream;
 use crate::connection::task_state::wake_all;
 
 /// Read timeout of the reader thread. An idle server may stay silent, and each caller has its own deadline.
@@ -50,11 +53,28 @@ impl Link {
         Ok(())
     }
 
-    /// Has the held calls written, also if a call that then failed has ended the hold.
-    pub fn release_output(&self, state: &mut State) {
+    /// For a waking task at the end of its turn: writes the held calls, and reads the replies that have arrived. Never blocks.
+    pub fn exchange<'l>(&'l self, mut state: Guard<'l>) -> Guard<'l> {
+        state.tasks.is_output_held = false;
+        if state.needs_writer() {
+            state = self.write_by(state, Stream::try_write_sealed);
+        }
+        // No other thread can take the input in between, because the lock is held until this thread is the reader.
+        if !state.reading && state.stream.as_deref().is_some_and(Stream::is_readable) {
+            state = self.read(state, READ_FOR);
+        }
+        state
+    }
+
+    /// Leaves to the threads what no turn will do: the held calls, also if a call that then failed has ended the hold, and the
+    /// reading.
+    pub fn hand_over_to_threads(&self, state: &mut State) {
         state.tasks.is_output_held = false;
         if state.needs_writer() {
             self.wake_writer(state);
+        }
+        if state.needs_reader_thread() {
+            self.wake_reader(state);
         }
     }
 
@@ -73,7 +93,7 @@ impl Link {
     fn read_for_tasks(&self) {
         let mut state = self.lock();
         while !state.is_closed {
-            if state.stream.is_some() && !state.reading {
+            if state.needs_reader_thread() {
                 state = self.read(state, READ_FOR);
             } else {
                 state.tasks.reader_sleeps = true;
@@ -95,7 +115,7 @@ impl Link {
             }
             if state.tasks.queues.due_at().is_some_and(|at| at <= now) {
                 let stalled = state.tasks.queues.expire(now);
-                self.release_output(&mut state);
+                self.hand_over_to_threads(&mut state);
                 drop(state);
                 wake_all(stalled);
             } else {
@@ -115,6 +135,11 @@ impl Link {
 impl State {
     pub fn has_all_io_threads(&self) -> bool {
         self.tasks.threads == THREADS.len()
+    }
+
+    fn needs_reader_thread(&self) -> bool {
+        let is_read_by_runtime = |stream: &Stream| stream.can_peek() && self.tasks.queues.has_turn();
+        !self.reading && self.stream.as_deref().is_some_and(|stream| !is_read_by_runtime(stream))
     }
 
     /// Queues the tasks whose deadlines have passed, to be woken. Each then gives up its calls itself.

@@ -15,8 +15,9 @@
 //! | reader | reads once, dispatches replies | repeats until its own reply arrives |
 //! | answered | returns | unless many woken callers follow, writes once, and wakes a sleeper if a free role still has work |
 //!
-//! Async callers must not block, so [`super::io_threads`] take the roles for them.
+//! Async callers must not block, so their runtime or the [`super::io_threads`] take the roles for them.
 
+use std::io;
 use std::mem::take;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -290,7 +291,7 @@ impl Link {
     }
 
     /// Wakes the reader thread.
-    fn wake_reader(&self, state: &mut State) {
+    pub fn wake_reader(&self, state: &mut State) {
         if take(&mut state.tasks.reader_sleeps) {
             self.reader_wake.notify_one();
         }
@@ -329,7 +330,7 @@ impl Link {
     pub fn call(&self, call: Call<'_>, deadline: Deadline) -> Result<Done, Failure> {
         let mut state = self.ready(deadline)?;
         let asked = Instant::now();
-        let me = self.put(&mut state, call)?;
+        let me = self.put(&mut state, call, asked)?;
         let (state, done) = self.wait(state, me, asked, deadline);
         self.leave(state);
         done
@@ -369,7 +370,7 @@ impl Link {
             Err(failure) => return calls.iter().map(|_| Err(failure.clone())).collect(),
         };
         let asked = Instant::now();
-        let callers: Vec<_> = calls.iter().map(|call| self.put(&mut state, *call)).collect();
+        let callers: Vec<_> = calls.iter().map(|call| self.put(&mut state, *call, asked)).collect();
         let mut answers = Vec::with_capacity(callers.len());
         for caller in callers {
             let answer;
@@ -431,11 +432,11 @@ impl Link {
     }
 
     /// Queues a call in the session and returns its waiter ID.
-    pub(crate) fn put(&self, state: &mut State, call: Call<'_>) -> Result<u64, Failure> {
+    pub(crate) fn put(&self, state: &mut State, call: Call<'_>, asked: Instant) -> Result<u64, Failure> {
         if state.waiters.len().max(state.session.in_flight()) >= self.options.calls_max {
             return Err(Failure::QueueFull);
         }
-        self.queue(state, call).map(|place| state.waiters.add(place, call))
+        self.queue(state, call).map(|place| state.waiters.add(place, call, asked))
     }
 
     fn queue(&self, state: &mut State, call: Call<'_>) -> Result<AnswerPlace, Failure> {
@@ -506,7 +507,15 @@ impl Link {
 
     /// The writer's role: writes once. What a full socket does not take is left for the next writer, so that each caller
     /// can leave at its own deadline.
-    pub(crate) fn write<'l>(&'l self, mut state: Guard<'l>) -> Guard<'l> {
+    pub(crate) fn write<'l>(&'l self, state: Guard<'l>) -> Guard<'l> {
+        self.write_by(state, Stream::write_sealed)
+    }
+
+    pub(crate) fn write_by<'l>(
+        &'l self,
+        mut state: Guard<'l>,
+        write: fn(&Stream, &[u8]) -> io::Result<usize>,
+    ) -> Guard<'l> {
         let Some(stream) = state.stream.clone() else { return state };
         let (generation, (mut buffer, rest)) = (state.generation, state.write_buffer.lend());
         if rest == 0 {
@@ -516,14 +525,14 @@ impl Link {
         drop(state);
         let sealed = if rest == 0 { stream.seal(&mut buffer) } else { Ok(()) };
         let rest = if rest == 0 { buffer.len() } else { rest };
-        let result = sealed.and_then(|()| stream.write_sealed(&buffer[buffer.len() - rest..]));
+        let result = sealed.and_then(|()| write(&stream, &buffer[buffer.len() - rest..]));
         let mut state = self.lock();
         if state.generation == generation {
             state.writing = false;
             state.write_buffer.give_back(buffer, rest, result.as_ref().ok().copied());
             match result {
                 Ok(_) => {}
-                Err(error) if is_timeout(&error) || error.kind() == std::io::ErrorKind::Interrupted => {
+                Err(error) if is_timeout(&error) || error.kind() == io::ErrorKind::Interrupted => {
                     let limit = state.route.write_timeout(&self.options);
                     if state.write_buffer.stalled() >= limit.min(self.reply_timeout().unwrap_or(limit)) {
                         state.lose(Cause::Silent);
@@ -562,7 +571,7 @@ impl Link {
                         self.wake_writer(&mut state);
                     }
                 }
-                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => state.lose(error.into()),
             }
         }

@@ -29,8 +29,8 @@ pub(crate) struct OpenTransactions {
 }
 
 impl OpenTransactions {
-    /// Notes a call that was queued.
-    pub fn asked(&mut self, call: Call<'_>) -> Effect {
+    /// Notes a call that was made at `asked`, and is now queued.
+    pub fn asked(&mut self, call: Call<'_>, asked: Instant) -> Effect {
         if let Call::QueuedBegin(.., Some(unused)) = call {
             self.remove(unused);
         }
@@ -40,7 +40,7 @@ impl OpenTransactions {
             | Call::QueuedBegin(Declared(options, _), ..)
                 if !options.detached =>
             {
-                Effect::Begins(transaction_deadline(&options, Instant::now()))
+                Effect::Begins(transaction_deadline(&options, asked))
             }
             Call::Commit(tx, _)
             | Call::CommitWithWrites(tx, ..)

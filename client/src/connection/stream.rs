@@ -1,12 +1,13 @@
 //! Blocking TCP, TLS and Unix sockets behind one type.
 
 use std::io::{self, Read, Write};
+use std::mem::MaybeUninit;
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use socket2::{SockAddr, Socket, Type};
+use socket2::{SockAddr, SockRef, Socket, Type};
 
 use crate::config::address::{Address, Candidate, InvalidAddress};
 use crate::config::options::ClientOptions;
@@ -81,55 +82,59 @@ impl Stream {
 
     /// Writes once, and returns the number of bytes that the socket took.
     pub fn write_sealed(&self, bytes: &[u8]) -> io::Result<usize> {
-        self.with_socket(|socket| socket.write(bytes))
+        self.socket().send_with_flags(bytes, libc::MSG_NOSIGNAL)
+    }
+
+    /// As [`Stream::write_sealed`], but fails with `WouldBlock` instead of waiting for room.
+    pub fn try_write_sealed(&self, bytes: &[u8]) -> io::Result<usize> {
+        self.socket().send_with_flags(bytes, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL)
+    }
+
+    /// Whether [`Stream::is_readable`] can tell. A read with TLS may have to wait for the rest of a record.
+    pub fn can_peek(&self) -> bool {
+        matches!(self, Stream::Tcp(_) | Stream::Unix(_))
+    }
+
+    /// Whether a read would certainly return at once: with input, or with the end of the input.
+    pub fn is_readable(&self) -> bool {
+        let peek = || self.socket().recv_with_flags(&mut [MaybeUninit::uninit()], libc::MSG_DONTWAIT | libc::MSG_PEEK);
+        self.can_peek() && peek().is_ok()
+    }
+
+    fn socket(&self) -> SockRef<'_> {
+        match self {
+            Stream::Tcp(stream) => stream.into(),
+            #[cfg(feature = "tls")]
+            Stream::Tls(stream) => (&stream.socket).into(),
+            Stream::Unix(stream) => stream.into(),
+        }
     }
 
     /// Seals and writes all requests.
     pub fn write_all(&self, bytes: &mut Vec<u8>) -> io::Result<()> {
         self.seal(bytes)?;
-        self.with_socket(|socket| socket.write_all(bytes))
-    }
-
-    fn with_socket<T>(&self, write: impl FnOnce(&mut dyn Write) -> T) -> T {
         match self {
-            Stream::Tcp(stream) => write(&mut &*stream),
+            Stream::Tcp(stream) => (&*stream).write_all(bytes),
             #[cfg(feature = "tls")]
-            Stream::Tls(stream) => write(&mut &stream.socket),
-            Stream::Unix(stream) => write(&mut &*stream),
+            Stream::Tls(stream) => (&stream.socket).write_all(bytes),
+            Stream::Unix(stream) => (&*stream).write_all(bytes),
         }
     }
 
     /// A read that takes longer fails with `WouldBlock` or `TimedOut`.
     pub fn set_read_timeout(&self, timeout: Duration) -> io::Result<()> {
-        let timeout = Some(timeout.max(Duration::from_millis(1)));
-        match self {
-            Stream::Tcp(stream) => stream.set_read_timeout(timeout),
-            #[cfg(feature = "tls")]
-            Stream::Tls(stream) => stream.socket.set_read_timeout(timeout),
-            Stream::Unix(stream) => stream.set_read_timeout(timeout),
-        }
+        self.socket().set_read_timeout(Some(timeout.max(Duration::from_millis(1))))
     }
 
     /// As [`Stream::set_read_timeout`], for writes.
     pub fn set_write_timeout(&self, timeout: Duration) -> io::Result<()> {
-        let timeout = Some(timeout.max(Duration::from_millis(1)));
-        match self {
-            Stream::Tcp(stream) => stream.set_write_timeout(timeout),
-            #[cfg(feature = "tls")]
-            Stream::Tls(stream) => stream.socket.set_write_timeout(timeout),
-            Stream::Unix(stream) => stream.set_write_timeout(timeout),
-        }
+        self.socket().set_write_timeout(Some(timeout.max(Duration::from_millis(1))))
     }
 
     /// Shuts the connection down, which wakes threads that are blocked on it.
     pub fn shutdown(&self) {
         // An error means that it is closed already.
-        let _ = match self {
-            Stream::Tcp(stream) => stream.shutdown(Shutdown::Both),
-            #[cfg(feature = "tls")]
-            Stream::Tls(stream) => stream.socket.shutdown(Shutdown::Both),
-            Stream::Unix(stream) => stream.shutdown(Shutdown::Both),
-        };
+        let _ = self.socket().shutdown(Shutdown::Both);
     }
 }
 

@@ -78,8 +78,8 @@ impl Waiters {
     }
 
     /// Adds a waiter and returns its ID. IDs are never reused, so a late reply cannot reach another caller.
-    pub fn add(&mut self, place: AnswerPlace, call: Call<'_>) -> u64 {
-        let effect = self.open.asked(call);
+    pub fn add(&mut self, place: AnswerPlace, call: Call<'_>, asked: Instant) -> u64 {
+        let effect = self.open.asked(call, asked);
         let wake = self.unused_signals.pop().unwrap_or_default();
         let waiter = Waiter { request: place.request, effect, done: None, sleep: Sleep::Awake, wake, task: None };
         let me = self.waiters.insert(waiter);

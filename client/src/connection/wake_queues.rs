@@ -3,7 +3,7 @@
 //! A wake-up from outside a runtime takes the runtime's lock and a system call. One from inside is a push on a local
 //! queue. So the reader puts the tasks of a large reply into their runtime's queue, and wakes only that queue's *waking
 //! task*. The waking task works in *turns*: it wakes some tasks, and yields to them. Calls that they make during the
-//! turn are *held*, and leave in one write when it ends.
+//! turn are *held*, and leave in one write when it ends. The replies that have arrived meanwhile are read then too.
 //!
 //! A program may block its runtime, or poll its futures elsewhere. So nothing depends on a waking task. The timer thread
 //! ends a turn after [`HOLD`]. If the waking task then has not run for [`STALL`], the timer thread wakes the queue's
@@ -94,6 +94,11 @@ impl WakeQueues {
     /// True if the calls of this runtime's tasks are held.
     pub fn is_in_turn(&self, runtime: RuntimeId) -> bool {
         self.0.iter().any(|queue| queue.runtime == runtime && matches!(queue.stage, Stage::Turn(_)))
+    }
+
+    /// True if some waking task is about to read the socket, at the end of its turn.
+    pub fn has_turn(&self) -> bool {
+        self.0.iter().any(|queue| matches!(queue.stage, Stage::Turn(_)))
     }
 
     /// Queues tasks, and returns those that need a direct wake-up, waking tasks included.

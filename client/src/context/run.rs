@@ -107,7 +107,8 @@ impl<'c> Run<'c> {
             // An earlier copy of this commit may have succeeded.
             Err(error) if !matches!(error.outcome(), Outcome::Committed(_)) => Err(error),
             _ => {
-                self.hot_keys().entry(self.site).and_modify(|hot_key| hot_key.committed(changes));
+                // Unlike `entry`, this does not hash the long name while the map is empty.
+                self.hot_keys().get_mut(self.site).into_iter().for_each(|hot_key| hot_key.committed(changes));
                 Ok(())
             }
         }

@@ -222,7 +222,8 @@ impl Session {
     }
 
     /// As [`Session::new`], with a function that appends the hello for a request ID.
-    pub(crate) fn with_hello(encode: impl FnOnce(&mut Vec<u8>, u64)) -> Session {
+    #[doc(hidden)]
+    pub fn with_hello(encode: impl FnOnce(&mut Vec<u8>, u64)) -> Session {
         let mut requests = Requests::default();
         requests.alone(Op::Hello, encode);
         Session {

@@ -19,8 +19,12 @@ pub(crate) struct AsyncCaller<'l>(pub &'l Handle);
 /// These make the first attempt themselves, and box the retries. That keeps their futures small, which matters
 /// because a thousand tasks spend most of their time on cache misses.
 impl AsyncCaller<'_> {
-    pub async fn ask(self, call: Call<'_>) -> Result<Done, Error> {
+    pub fn ask(self, call: Call<'_>) -> impl Future<Output = Result<Done, Error>> {
         let deadline = self.0.deadline();
+        self.ask_until(call, deadline)
+    }
+
+    pub async fn ask_until(self, call: Call<'_>, deadline: Deadline) -> Result<Done, Error> {
         let retries =
             match only(PendingCalls::new(self.0.shared_link(), from_ref(&call), deadline.started(), deadline).await) {
                 Ok(done) if call_retry::is_final(&done) => return Ok(done),

@@ -126,9 +126,9 @@ impl AsyncClient {
     /// As [`Client::begin`].
     pub async fn begin(&self, options: BeginOptions) -> Result<AsyncTx, Error> {
         // There is no await between the reply and the guard, so cancellation cannot leak the transaction.
-        let asked = Instant::now();
-        let reply = self.ask(Call::Begin(self.client.connection().declare(options), None)).await?;
-        Tx::from_reply(reply, self.client.connection(), options, None, asked).map(AsyncTx::new)
+        let (connection, deadline) = (self.client.connection(), self.client.connection().deadline());
+        let reply = self.caller().ask_until(Call::Begin(connection.declare(options), None), deadline).await?;
+        Tx::from_reply(reply, connection, options, None, deadline.started()).map(AsyncTx::new)
     }
 
     /// As [`Client::begin_as`].
@@ -219,27 +219,27 @@ impl AsyncClient {
     {
         let mut run = Run::new::<F>(&self.client, retries);
         loop {
+            // A thousand tasks spend most of their time on cache misses. So rare futures are boxed, and large values are not moved.
             let begun = match run.attempts.contender.priority(Instant::now) {
                 None => self.begin(options).await.map(Some),
-                Some(priority) => self.begin_with_priority(options, priority).await,
+                Some(priority) => Box::pin(self.begin_with_priority(options, priority)).await,
             };
-            let (error, changes) = match begun {
+            let pause = match begun {
                 Ok(None) => continue,
                 Ok(Some(tx)) => {
                     run.attempts.contender.begun(Instant::now);
-                    let (value, changes) = match tx.run(&mut closure).await {
-                        Ok(done) => done,
-                        Err(own) => return Err(tx.check_reads_at_end().await.map_or_else(E::from, |()| own)),
-                    };
-                    match run.committed(tx.commit(&changes).await, &changes) {
-                        Ok(()) => return Ok(value),
-                        Err(error) => (error, changes),
+                    match tx.run(&mut closure).await {
+                        Ok((value, ref changes)) => match run.committed(tx.commit(changes).await, changes) {
+                            Ok(()) => return Ok(value),
+                            Err(error) => run.failed(error, changes)?,
+                        },
+                        Err(own) => return Err(Box::pin(tx.check_reads_at_end()).await.map_or_else(E::from, |()| own)),
                     }
                 }
-                Err(error) => (error, ChangeSet::default()),
+                Err(error) => run.failed(error, &ChangeSet::default())?,
             };
-            if let Some(pause) = run.failed(error, &changes)? {
-                tokio::time::sleep(pause).await;
+            if let Some(pause) = pause {
+                Box::pin(tokio::time::sleep(pause)).await;
             }
         }
     }

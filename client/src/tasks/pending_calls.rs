@@ -105,7 +105,7 @@ impl<'l, 'c> PendingCalls<'l, 'c> {
         // The calls of other callers must not wait for this runtime.
         let is_held = runtime.is_some_and(|runtime| state.tasks.queues.is_in_turn(runtime))
             && (state.tasks.is_output_held || !state.session.has_output());
-        self.callers.extend(self.calls.iter().map(|call| self.link.put(state, *call).map_err(Box::new)));
+        self.callers.extend(self.calls.iter().map(|call| self.link.put(state, *call, self.asked).map_err(Box::new)));
         state.tasks.is_output_held = is_held;
         if state.needs_writer() {
             self.link.wake_writer(state);

@@ -23,11 +23,14 @@ impl Future for WakingTask {
             return Poll::Ready(());
         }
         let mut state = self.link.lock();
+        if state.tasks.queues.is_in_turn(self.runtime) {
+            state = self.link.exchange(state);
+        }
         if state.is_closed {
             return Poll::Ready(());
         }
-        self.link.release_output(&mut state);
         let tasks = state.tasks.queues.next_turn(self.runtime, context.waker());
+        self.link.hand_over_to_threads(&mut state);
         state.tasks.set_timer();
         drop(state);
         if !tasks.is_empty() {
@@ -43,9 +46,9 @@ impl Drop for WakingTask {
     fn drop(&mut self) {
         if !self.link.is_inherited() {
             let mut state = self.link.lock();
-            self.link.release_output(&mut state);
             // Their futures may have moved to another runtime.
             let tasks = state.tasks.queues.remove(self.runtime);
+            self.link.hand_over_to_threads(&mut state);
             drop(state);
             wake_all(tasks);
         }

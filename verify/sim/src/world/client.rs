@@ -171,7 +171,7 @@ impl World {
         }
         let Some(connection) = self.open_connection(client, node) else { return self.reconnect(client, None) };
         let (now, me) = (self.clock.now_us(), &mut self.clients[client]);
-        let mut session = Session::new(&Hello::new(me.session));
+        let mut session = Session::with_hello(|out, id| Hello::new(me.session).encode_for_lasting_session(out, id));
         session.set_current_snapshot(me.kept.take());
         let is_in_grace = me.left_us > 0 && now - me.left_us < self.knobs.limits.grace_ms * 1_000;
         self.probes.hit_if(is_in_grace, Probe::BackInGrace);
