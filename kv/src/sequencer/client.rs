@@ -1,13 +1,14 @@
 //! A sequencer behind a connection: the blocking client as a [`Coordinator`].
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use seriatim_client::{Client, Error};
 use seriatim_core::feed::{FeedError, FeedId, FeedReply, FeedRequest, FeedWrites};
+use seriatim_core::retry::Backoff;
 use seriatim_core::{
-    BATCH_LEASE_MS_MAX, BatchPart, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Priority,
-    RegisteredStore, Snapshot, Status, StoreName, WritePointer,
+    BATCH_LEASE_MS_MAX, BatchPart, BeginError, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError,
+    CommitNumber, Full, Priority, RegisteredStore, Snapshot, Status, StoreName, WritePointer,
 };
 use seriatim_wire::{BatchInfo, RecordRequest, SequencerId};
 
@@ -16,13 +17,17 @@ use super::{
     BeginFailure, Begun, CommitFailure, Coordinator, FeedFailure, StoreFailure, TransportError, WritesFailure,
 };
 
+/// How long a begin is repeated while a saturated sequencer refuses it, and the longest pause in between.
+const SATURATION_MAX: Duration = Duration::from_secs(2);
+const SATURATION_PAUSE_MAX: Duration = Duration::from_millis(100);
+
 impl Coordinator for Client {
     fn begin(&self, options: BeginOptions) -> Result<Begun, BeginFailure> {
-        begun(Client::begin(&self.with_registered_stores(), options))
+        begun(despite_saturation(|| Client::begin(&self.with_registered_stores(), options)))
     }
 
     fn begin_labeled(&self, options: BeginOptions, label: &str) -> Result<Begun, BeginFailure> {
-        begun(self.with_registered_stores().begin_as(options, label))
+        begun(despite_saturation(|| self.with_registered_stores().begin_as(options, label)))
     }
 
     fn has_queues(&self) -> bool {
@@ -203,6 +208,24 @@ impl BuiltInSequencer for Client {
 }
 
 /// Converts the client's answer to a begin into the types of [`Coordinator`].
+/// Repeats a begin that a saturated sequencer refuses. A few refusals would otherwise use up the attempts of a `run`, or end a
+/// move of partitions.
+fn despite_saturation<T>(begin: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
+    let backoff = Backoff::equal_jitter(Full::OpenTransactions.retry_after(), SATURATION_PAUSE_MAX);
+    let (mut first_refusal, mut refusals) = (None, 0);
+    loop {
+        match begin() {
+            Err(Error::Begin(BeginError::Overloaded(Full::OpenTransactions)))
+                if first_refusal.get_or_insert_with(Instant::now).elapsed() < SATURATION_MAX =>
+            {
+                refusals += 1;
+                std::thread::sleep(backoff.pause(refusals, fastrand::u64(..)));
+            }
+            result => return result,
+        }
+    }
+}
+
 fn begun(result: Result<seriatim_client::Tx, Error>) -> Result<Begun, BeginFailure> {
     match result {
         Ok(tx) => {
