@@ -8,7 +8,7 @@ mod reports;
 use std::sync::Arc;
 
 use serde_json::Value;
-use seriatim_net::table_admin::Metric::{self, Counter, Counters, Gauge, Sizes, Times};
+use seriatim_net::table_admin::Metric::{self, Counter, Counters, Gauge, Sizes, Time, Times};
 use seriatim_net::table_admin::{About, Observed, Reporter, Sequencer, SequencerPlace};
 use seriatim_net::{Count, ServerOptions};
 
@@ -91,6 +91,12 @@ impl Observed for TableCounts {
             ("slow_transactions", "Transactions that stayed open for longer than the server's limit", Counter(slow)),
             ("failed_requests", "Requests that failed since the start, by kind", Counters(failures.collect())),
             ("request", "Time from a request to its reply, by kind", Times(&REQUESTS, &self.request_time)),
+            ("begin_wait", "Time that a begin has waited because the server was saturated", Time(&self.begin_wait)),
+            (
+                "turn",
+                "Time in which a busy server has read and queued a portion of its requests",
+                Time(&self.turn_time),
+            ),
             ("batch_commits", "Commits per round trip to the sequencer", Sizes(&self.commit_batch)),
             ("connections", "Open client connections", Gauge(self.connections.get())),
             ("open_transactions", "Open transactions", Gauge(self.open.get())),

@@ -38,6 +38,10 @@ pub struct TableCounts {
     pub abandoned: Count,
     /// The number of commits that were sent together in each round trip to the sequencer.
     pub commit_batch: Histogram,
+    /// The microseconds for which requests to begin have waited because the server was saturated.
+    pub begin_wait: Histogram,
+    /// The microseconds for which the loop has worked on the requests that it has read at a time.
+    pub turn_time: Histogram,
     /// Open connections.
     pub connections: Count,
     /// Open transactions.

@@ -5,6 +5,7 @@
 //! transaction aborts it, which may wait. The dispatcher therefore hands each ended transaction to a thread that drops
 //! it without the mutex.
 
+mod overload;
 mod overview;
 mod periodic;
 mod store_calls;
@@ -12,7 +13,7 @@ mod watch;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rustc_hash::FxHashMap;
 use seriatim_core::{Isolation, SHORT_TIMEOUT_MS_DEFAULT, WritePointer};
@@ -24,11 +25,12 @@ use seriatim_wire::tables::replies::{Found, Reply};
 use seriatim_wire::tables::{Action, Begin, Call, Failure, Follow, FollowAction, SpareKeys, Step, TableOp, Target};
 use seriatim_wire::{DecodeError, Frame, Hello, Role};
 
+use self::overload::WaitingBegins;
 use self::watch::Watch;
 use crate::counts::TableCounts;
 use crate::detours::Detours;
 use crate::failure::{again, invalid, lost, needs_logged_database, unavailable};
-use crate::job::{ClientRun, Job, Request, SpareJobs, Work, memory_for};
+use crate::job::{ClientRun, Job, Request, SpareJobs, Task, Work, memory_for};
 use crate::lanes::{Lane, Lanes, Running};
 use crate::monitoring::transactions::Origin;
 use crate::rights::{Limited, RightsCheck};
@@ -128,19 +130,13 @@ struct AnsweredAbort {
     requests: u64,
 }
 
-/// A piece of work that waits in a work queue until a thread takes it.
-pub(crate) enum Task<'h> {
-    Request(Box<Job<'h>>),
-    /// A transaction to abort. The thread drops it, which waits for the sequencer's answer.
-    Abort(Box<Held<'h>>),
-}
-
 pub(crate) struct Dispatcher<'h> {
     host: &'h Host,
     counts: &'h TableCounts,
     limits: TableLimits,
     clients: FxHashMap<ConnectionId, Client<'h>>,
     lanes: Lanes<Task<'h>>,
+    waiting_begins: WaitingBegins<'h>,
     /// Requests whose work is postponed because too many replies are still unread by clients. [`Dispatcher::tick`]
     /// returns them to their work queues once the clients have caught up.
     deferred: Vec<Job<'h>>,
@@ -260,6 +256,7 @@ impl<'h> Dispatcher<'h> {
             limits,
             clients: FxHashMap::default(),
             lanes: Lanes::new(host.is_embedded()),
+            waiting_begins: WaitingBegins::default(),
             deferred: Vec::new(),
             failed_runs: HashMap::new(),
             ended: Vec::new(),
@@ -335,7 +332,7 @@ impl<'h> Dispatcher<'h> {
         self.add_bytes(connection, request.bytes);
         let needed_body = if work.lane == Lane::Commit { &[] } else { body };
         let job = self.spare_jobs.job(request, needed_body, work);
-        self.push(job);
+        self.push_new(job);
     }
 
     /// Fails, and ends the request's transaction, if the request needs a right that its token lacks.
@@ -406,6 +403,9 @@ impl<'h> Dispatcher<'h> {
         }
         match call {
             Call::Transaction(Step { target: Target::New(begin), action, writes }) => {
+                if !work.is_single {
+                    self.check_waiting_begins(request)?;
+                }
                 let only_begins = matches!(action, Action::Write) && writes.0.is_empty() && !request.op.is_extended();
                 work.is_spare = only_begins && begin.run == 0 && begin.site == 0;
                 self.begin(request, begin, action, work)
@@ -632,7 +632,9 @@ impl<'h> Dispatcher<'h> {
     /// Starts the next batch, and returns it with its tasks. Requests whose connection has ended are failed here, and
     /// requests that must wait for clients to read earlier replies are postponed, so the batch may be empty.
     pub fn take(&mut self, port: &mut Port) -> Option<(Running, Vec<Task<'h>>)> {
-        let (batch, mut tasks) = self.lanes.take(Instant::now())?;
+        let now = Instant::now();
+        let (batch, mut tasks) = self.lanes.take(now)?;
+        self.release_begins(now);
         if batch.lane == Lane::Commit
             && let Some(spare) = self.take_lone_spare(&tasks)
         {
@@ -677,7 +679,7 @@ impl<'h> Dispatcher<'h> {
     /// Takes back the requests of a batch from its thread. A request whose reply is ready is answered, and any other
     /// goes on in the work queue that its `work.lane` names.
     pub fn finish(&mut self, batch: Running, jobs: impl IntoIterator<Item = Box<Job<'h>>>, port: &mut Port) {
-        self.lanes.finish(batch);
+        self.lanes.finish(batch, Instant::now());
         for job in jobs {
             if job.work.reply.is_empty() { self.push(job) } else { self.reply(job, port) }
         }
@@ -775,6 +777,10 @@ impl<'h> Dispatcher<'h> {
     pub fn is_abort_followed(&self) -> bool {
         let Some(abort) = self.last_abort.filter(|abort| abort.requests + 1 == self.requests) else { return false };
         self.clients.get(&abort.connection).is_some_and(|client| client.pending > 0)
+    }
+
+    pub fn note_turn(&self, took: Duration) {
+        self.counts.turn_time.note(took.as_micros() as u64);
     }
 
     /// Whether every request has its reply.

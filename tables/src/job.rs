@@ -17,8 +17,21 @@ use seriatim_wire::tables::{Call, Failure, SpareKeys, TableOp};
 use seriatim_wire::{Frame, Role};
 
 use crate::counts::TableCounts;
-use crate::lanes::Lane;
+use crate::lanes::{Lane, Queued};
 use crate::rights::{Limited, RightsCheck};
+
+/// A piece of work that waits in a work queue until a thread takes it.
+pub(crate) enum Task<'h> {
+    Request(Box<Job<'h>>),
+    /// A transaction to abort. The thread drops it, which waits for the sequencer's answer.
+    Abort(Box<Held<'h>>),
+}
+
+impl Queued for Task<'_> {
+    fn is_of_transaction(&self) -> bool {
+        matches!(self, Task::Request(job) if !job.work.is_single)
+    }
+}
 
 /// A client's request, and the state of the work on it. These are two structs so that a thread can change the work
 /// while it borrows the decoded request.

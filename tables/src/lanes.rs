@@ -5,7 +5,8 @@
 //! store.
 //!
 //! Batching needs no timer. While a lane has its usual number of batches under way, new jobs wait, and together they
-//! form the next batch.
+//! form the next batch. Only commits that wait for a slow volume start at once, since the sequencer can then write several groups
+//! at a time.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -17,6 +18,14 @@ const SLOW_AFTER: Duration = Duration::from_millis(20);
 /// A batch of reads from an embedded store counts as slow after this time. It is then waiting for the disk, which serves
 /// more reads if it gets several at a time.
 const DISK_READ_AFTER: Duration = Duration::from_millis(2);
+/// A batch of commits has waited for a slow volume if it took longer than this, beyond the work for each of its commits.
+const SLOW_WRITE: Duration = Duration::from_micros(500);
+const WORK_PER_COMMIT: Duration = Duration::from_micros(20);
+/// After this many such batches in a row, this many batches of commits may run at a time.
+const SLOW_WRITES_IN_A_ROW: u32 = 8;
+const COMMIT_BATCHES_ON_SLOW_VOLUME: usize = 16;
+/// A lane for a store hangs if none of its batches has started within this time.
+const HANGS_AFTER: Duration = Duration::from_millis(100);
 /// The most begins that this server lets wait at the sequencer for one hot key. Each takes a thread. With two, the
 /// second begin is already in the sequencer's queue when the first transaction ends.
 const WAITERS_PER_KEY: usize = 2;
@@ -104,6 +113,7 @@ pub(crate) struct Running {
     /// The hot key that the batch's begin waits for, in [`Lane::Queue`]. `None` in all other lanes.
     hot_key: Option<ChangeId>,
     since: Instant,
+    jobs: u32,
 }
 
 /// A queued piece of work (job) that no thread has taken yet.
@@ -113,15 +123,39 @@ struct Waiting<J> {
     job: J,
 }
 
+/// What the lanes have to know about a job.
+pub(crate) trait Queued {
+    /// Whether the job is a request of a transaction, which further requests will follow or have preceded.
+    fn is_of_transaction(&self) -> bool;
+}
+
 /// One work queue (lane): the jobs that wait for a thread, and the batches of jobs that threads are working on.
 struct Queue<J> {
     lane: Lane,
     limits: Limits,
     waiting: VecDeque<Waiting<J>>,
+    /// The number of waiting jobs that belong to transactions.
+    transactions: usize,
     running: Vec<Running>,
 }
 
-impl<J> Queue<J> {
+impl<J: Queued> Queue<J> {
+    /// Counts a job that has left `waiting`.
+    fn note_taken(&mut self, job: &J) {
+        self.transactions -= usize::from(job.is_of_transaction());
+    }
+
+    /// Whether new transactions should wait for this lane's jobs. A hot key or a store that hangs must delay nobody else.
+    fn delays_begins(&self, now: Instant) -> bool {
+        match self.lane {
+            Lane::Commit | Lane::Begin => true,
+            Lane::Fetch(_) | Lane::Alone | Lane::Store(_) => {
+                self.running.is_empty() || self.running.iter().any(|batch| now < batch.since + HANGS_AFTER)
+            }
+            _ => false,
+        }
+    }
+
     /// The index of the first waiting job that may start now. `None` if the lane is at its limit of batches, or if
     /// every waiting job is for a hot key that has enough waiters already.
     fn first_startable(&self, now: Instant) -> Option<usize> {
@@ -141,18 +175,21 @@ pub(crate) struct Lanes<J> {
     queues: Vec<Queue<J>>,
     /// Whether the store with the number 0 runs in this process.
     is_embedded: bool,
+    /// The last batches of commits that have all waited for a slow volume.
+    slow_writes: u32,
 }
 
-impl<J> Lanes<J> {
+impl<J: Queued> Lanes<J> {
     pub fn new(is_embedded: bool) -> Lanes<J> {
-        Lanes { queues: Vec::new(), is_embedded }
+        Lanes { queues: Vec::new(), is_embedded, slow_writes: 0 }
     }
 
     fn queue_of(&mut self, lane: Lane) -> &mut Queue<J> {
         let place = self.queues.iter().position(|queue| queue.lane == lane).unwrap_or_else(|| {
             let place = self.queues.partition_point(|queue| queue.lane < lane);
             let limits = lane.limits(self.is_embedded);
-            self.queues.insert(place, Queue { lane, limits, waiting: VecDeque::new(), running: Vec::new() });
+            self.queues
+                .insert(place, Queue { lane, limits, waiting: VecDeque::new(), transactions: 0, running: Vec::new() });
             place
         });
         &mut self.queues[place]
@@ -162,7 +199,9 @@ impl<J> Lanes<J> {
     /// pass `None`.
     pub fn push(&mut self, lane: Lane, hot_key: Option<ChangeId>, job: J) {
         debug_assert!(hot_key.is_none() || lane == Lane::Queue, "a job in {lane:?} waits for a hot key");
-        self.queue_of(lane).waiting.push_back(Waiting { hot_key, job });
+        let queue = self.queue_of(lane);
+        queue.transactions += usize::from(job.is_of_transaction());
+        queue.waiting.push_back(Waiting { hot_key, job });
     }
 
     /// The first work queue (lane) that may start a batch now, and the index of that batch's first job among the lane's
@@ -177,6 +216,12 @@ impl<J> Lanes<J> {
         self.queues.iter().map(|queue| queue.waiting.len()).sum()
     }
 
+    /// The number of waiting requests of transactions that new transactions would only add to.
+    pub fn backlog(&self, now: Instant) -> usize {
+        let with_jobs = self.queues.iter().filter(|queue| queue.transactions > 0);
+        with_jobs.filter(|queue| queue.delays_begins(now)).map(|queue| queue.transactions).sum()
+    }
+
     pub fn has_batch(&self, now: Instant) -> bool {
         self.next(now).is_some()
     }
@@ -184,25 +229,40 @@ impl<J> Lanes<J> {
     /// Starts the next batch, and returns it with its jobs. `None` if no work queue may start a batch now.
     pub fn take(&mut self, now: Instant) -> Option<(Running, Vec<J>)> {
         let (lane, first) = self.next(now)?;
-        let Queue { waiting, running, limits, .. } = self.queue_of(lane);
-        let batch = Running { lane, hot_key: waiting[first].hot_key, since: now };
-        running.push(batch);
-        let end = waiting.len().min(first.saturating_add(limits.jobs_per_batch));
-        let jobs = waiting.drain(first..end).map(|taken| taken.job).collect();
+        let queue = self.queue_of(lane);
+        let (hot_key, end) = (queue.waiting[first].hot_key, first.saturating_add(queue.limits.jobs_per_batch));
+        let jobs: Vec<_> = queue.waiting.drain(first..end.min(queue.waiting.len())).map(|taken| taken.job).collect();
+        jobs.iter().for_each(|job| queue.note_taken(job));
+        let batch = Running { lane, hot_key, since: now, jobs: jobs.len() as u32 };
+        queue.running.push(batch);
         Some((batch, jobs))
     }
 
     /// Removes and returns the first waiting job of the work queue `lane`, if `is_wanted` holds for that job.
     pub fn take_first_if(&mut self, lane: Lane, is_wanted: impl Fn(&J) -> bool) -> Option<J> {
-        let first = self.queue_of(lane).waiting.pop_front_if(|first| is_wanted(&first.job))?;
+        let queue = self.queue_of(lane);
+        let first = queue.waiting.pop_front_if(|first| is_wanted(&first.job))?;
+        queue.note_taken(&first.job);
         Some(first.job)
     }
 
     /// Ends a batch, so that its work queue may start another.
-    pub fn finish(&mut self, batch: Running) {
+    pub fn finish(&mut self, batch: Running, now: Instant) {
+        if batch.lane == Lane::Commit {
+            self.adapt_to_volume(now > batch.since + SLOW_WRITE + WORK_PER_COMMIT * batch.jobs);
+        }
         let running = &mut self.queue_of(batch.lane).running;
         let index = running.iter().position(|other| *other == batch).expect("it was taken");
         running.swap_remove(index);
+    }
+
+    fn adapt_to_volume(&mut self, was_write_slow: bool) {
+        self.slow_writes = if was_write_slow { self.slow_writes.saturating_add(1) } else { 0 };
+        let (usual, batches) = (Lane::Commit.limits(self.is_embedded), COMMIT_BATCHES_ON_SLOW_VOLUME);
+        self.queue_of(Lane::Commit).limits = match self.slow_writes {
+            SLOW_WRITES_IN_A_ROW.. => Limits { batches, batches_if_slow: batches, ..usual },
+            _ => usual,
+        };
     }
 
     /// Removes and returns the jobs at the front of each work queue for which `is_overdue` holds. The search of a queue
@@ -211,6 +271,7 @@ impl<J> Lanes<J> {
         let mut overdue = Vec::new();
         for queue in &mut self.queues {
             while let Some(first) = queue.waiting.pop_front_if(|first| is_overdue(&first.job)) {
+                queue.note_taken(&first.job);
                 overdue.push(first.job);
             }
         }
@@ -222,6 +283,36 @@ impl<J> Lanes<J> {
 mod tests {
     use super::*;
 
+    impl Queued for u64 {
+        fn is_of_transaction(&self) -> bool {
+            true
+        }
+    }
+
+    #[test]
+    fn commits_start_at_once_only_while_the_volume_is_slow() {
+        let (mut lanes, now) = (Lanes::new(true), Instant::now());
+        let mut batches_after = |writes, took_us| {
+            for _ in 0..writes {
+                lanes.push(Lane::Commit, None, 0);
+                let (batch, _) = lanes.take(now).unwrap();
+                lanes.finish(batch, now + Duration::from_micros(took_us));
+            }
+            lanes.queue_of(Lane::Commit).limits.batches
+        };
+        assert_eq!([batches_after(7, 2_000), batches_after(1, 2_000), batches_after(1, 200)], [1, 16, 1]);
+    }
+
+    #[test]
+    fn backlog_leaves_out_hot_keys_and_a_store_that_hangs() {
+        let (mut lanes, now) = (Lanes::new(false), Instant::now());
+        (0..200).for_each(|job| lanes.push(Lane::Fetch(1), None, job));
+        lanes.take(now).unwrap();
+        lanes.push(Lane::Queue, Some(ChangeId(1)), 0);
+        lanes.push(Lane::Commit, None, 0);
+        assert_eq!([lanes.backlog(now), lanes.backlog(now + HANGS_AFTER)], [73, 1]);
+    }
+
     #[test]
     fn jobs_gather_behind_a_batch_until_it_ends_or_is_slow() {
         let mut lanes = Lanes::new(false);
@@ -232,7 +323,7 @@ mod tests {
             lanes.push(Lane::Begin, None, job);
         }
         assert!(!lanes.has_batch(now) && lanes.has_batch(now + SLOW_AFTER));
-        lanes.finish(first);
+        lanes.finish(first, now);
         let (_, jobs) = lanes.take(now).unwrap();
         assert_eq!(jobs, [1, 2, 3]);
     }
@@ -246,7 +337,7 @@ mod tests {
         }
         let (batches, jobs): (Vec<_>, Vec<_>) = std::iter::from_fn(|| lanes.take(now)).unzip();
         assert_eq!(jobs, [[0], [1], [99]]);
-        lanes.finish(batches[0]);
+        lanes.finish(batches[0], now);
         let (_, jobs) = lanes.take(now).unwrap();
         assert_eq!(jobs, [2]);
     }

@@ -36,7 +36,8 @@ use seriatim_net::{ServerOptions, StartError, Stop};
 use seriatim_wire::SequencerId;
 
 use crate::counts::TableCounts;
-use crate::dispatcher::{Dispatcher, TableLimits, Task};
+use crate::dispatcher::{Dispatcher, TableLimits};
+use crate::job::Task;
 use crate::lanes::Lane;
 use crate::rights::RightsCheck;
 use crate::{batch, lock, sequencer};
@@ -207,8 +208,13 @@ impl State<'_> {
     fn receive(&mut self) -> io::Result<u64> {
         let before = self.dispatcher.requests();
         let was_idle = self.dispatcher.is_idle();
+        // Only a busy server times its turns, so that a lone client does not pay for it.
+        let started = (!was_idle).then(Instant::now);
         self.port.receive(&mut self.dispatcher)?;
         let arrived = self.dispatcher.requests() - before;
+        if let Some(started) = started.filter(|_| arrived > 0) {
+            self.dispatcher.note_turn(started.elapsed());
+        }
         self.has_lone_pair = was_idle && arrived == 2;
         Ok(arrived)
     }

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use seriatim_kv::hosted::Held;
 use seriatim_net::port::Port;
 
-use super::{Dispatcher, Task, must_wait};
-use crate::job::Job;
+use super::{Dispatcher, must_wait};
+use crate::job::{Job, Task};
 
 /// A request fails if it is still waiting for a thread this long after it arrived. The limit is above the 10 s that a
 /// poll of the change feed may wait on purpose.
@@ -24,6 +24,8 @@ impl<'h> Dispatcher<'h> {
         let now = Instant::now();
         self.resume_deferred(port);
         self.fail_overdue(now, port);
+        self.refuse_overdue_begins(now, port);
+        self.release_begins(now);
         if checks_expiry {
             self.watch_transactions(now);
             self.expire(now);

@@ -1,18 +1,22 @@
 //! Clients that send too much, read nothing or go away.
 
 use std::io::Write as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use seriatim_core::Status;
 use seriatim_kit::wait_until;
 use seriatim_kv::{Db, MemoryStore};
 use seriatim_net::Embedded;
+use seriatim_wal::{MemoryStorage, Stall, Stallable};
 use seriatim_wire::tables::Action::{self, Get, Scan};
 use seriatim_wire::tables::Write::{Delete, Put};
 use seriatim_wire::tables::replies::Found;
 use seriatim_wire::tables::{Begin, FailureKind, ITEMS_MAX, PAGE_BYTES, Target};
 use seriatim_wire::{ErrorCode, Hello, SequencerId};
 
-use crate::support::{Served, keys, logged, new, options, sequencer, values, whole};
+use crate::support::{Served, bare, keys, logged, new, options, sequencer, values, whole};
 
 #[test]
 fn bad_frames_get_typed_errors() {
@@ -86,6 +90,40 @@ fn begin_that_a_saturated_sequencer_refuses_is_to_be_sent_again() {
     assert!(refusal.message.ends_with("too many transactions are open"), "{refusal}");
     peer.commit(first, &[Put("t", b"a", b"1")]).unwrap();
     wait_until("the begin is taken", || peer.step(new(), &[], Action::Write).is_ok());
+}
+
+#[test]
+fn busy_connection_begins_nothing_while_commits_pile_up() {
+    // More commits than the threads of their lane take, and more begins than may wait.
+    const COMMITS: u64 = 3_000;
+    const BEGINS: usize = 4_097;
+    let hangs = Arc::new(AtomicBool::new(false));
+    let is_hanging = hangs.clone();
+    let disk = Stallable::new(MemoryStorage::new(), move |part, _| {
+        let hangs = part == Stall::Writes && is_hanging.load(Ordering::SeqCst);
+        std::thread::sleep(Duration::from_millis(hangs.into()));
+        hangs
+    });
+    let served = Served::of(logged(MemoryStore::new(), Embedded::over(Box::new(disk), &options().pipeline).unwrap().0));
+    let (mut busy, mut light) = (served.connect(), served.connect());
+    busy.write(&[Put("t", b"a", b"1")]).unwrap();
+    let open: Vec<_> = (0..COMMITS).map(|number| busy.begin(&[Put("t", &number.to_le_bytes(), b"1")])).collect();
+    let begun = served.counts.begun.get();
+    hangs.store(true, Ordering::SeqCst);
+    busy.send_together(&Vec::from_iter(open.iter().map(|tx| bare(Target::Open(*tx), Action::Commit))));
+    busy.send_together(&vec![bare(new(), Action::Write); BEGINS]);
+    let first_answer = busy.answer(Action::Write);
+    let begun_meanwhile = served.counts.begun.get() - begun;
+    light.send_step(new(), &[], Action::Write);
+    hangs.store(false, Ordering::SeqCst);
+
+    let refusal = first_answer.unwrap_err();
+    assert_eq!((refusal.kind, &*refusal.message), (FailureKind::Again, "the table server is saturated"));
+    assert_eq!(begun_meanwhile, 0);
+    light.answer(Action::Write).unwrap();
+    (1..COMMITS as usize + BEGINS).for_each(|_| _ = busy.receive().unwrap());
+    assert_eq!(served.counts.committed.get(), 1 + COMMITS);
+    busy.write(&[Put("t", b"a", b"2")]).unwrap();
 }
 
 #[test]
