@@ -18,7 +18,7 @@ from collections import defaultdict
 from datetime import date
 from html import escape
 from pathlib import Path
-from typing import Iterable, Iterator, NamedTuple, Optional
+from typing import Callable, Iterable, Iterator, NamedTuple, Optional
 
 ROOT = Path(__file__).resolve().parents[1]
 PAGE, IMAGES = ROOT / "perf/RESULTS.md", ROOT / "docs/images"
@@ -27,6 +27,8 @@ WIDTH, LEFT, RIGHT, TOP, ROW = 900, 400, 860, 64, 19
 BLUE, ORANGE, GREY = "#1f6fb5", "#c8500a", "#555"
 # In pixels, for the charts with bars: the picture's width, the space for a bar's label and for its figure, and a bar's height.
 BARS_WIDTH, LABEL, FIGURE, BAR = 760, 190, 70, 18
+# In pixels, for the chart with lines.
+PANEL_TOP, PANEL_BOTTOM = 80, 280
 
 
 class Point(NamedTuple):
@@ -93,7 +95,7 @@ def rate(cell: str) -> int:
     >>> rate("20 400"), rate("62.4")
     (20400, 62)
     """
-    return round(float(cell.replace(" ", "")))
+    return round(number(cell))
 
 
 def tables(callers: int) -> Iterator[tuple[str, list[Bar]]]:
@@ -119,6 +121,74 @@ def sequencer() -> Iterator[tuple[str, list[Bar]]]:
         rows = [row for row in table("| other system | Seriatim |") if row[0] in systems and row[2] == load]
         ours = Bar("Seriatim, synced", [min(rate(row[4]) for row in rows)])
         yield title, [ours, *(Bar(row[0], [rate(row[3])]) for row in rows)]
+
+
+class Curve(NamedTuple):
+    """A line of the chart of overload, with a value for each offered load."""
+
+    label: str
+    colour: str
+    values: list[float]
+
+
+def number(cell: str) -> float:
+    """
+    >>> number("1 200"), number("0.45")
+    (1200.0, 0.45)
+    """
+    return float(cell.replace(" ", ""))
+
+
+def overload_chart() -> str:
+    """Two panels over the same offered loads: the commits on a linear scale, and their p99 on a logarithmic scale."""
+    rows = table("| load, of the best rate |")
+    loads = [number(row[0]) for row in rows]
+
+    def curves(column: int, unit: float) -> list[Curve]:
+        releases = ("this release", BLUE, column), ("the earlier release", ORANGE, column + 2)
+        return [
+            Curve(label, colour, [number(row[at]) / unit for row in rows])
+            for label, colour, at in releases
+            if rows[0][at] != "-"
+        ]
+
+    commits = curves(2, 1e6)
+    most = max(value for curve in commits for value in curve.values)
+    ticks = [step / 2 for step in range(math.ceil(2 * most) + 1)]
+    parts = panel(0, "million commits a second", loads, commits, ticks, float)
+    parts += panel(BARS_WIDTH // 2, "p99 of a commit, ms", loads, curves(3, 1), [0.1, 1, 10, 100, 1000, 10000], math.log)
+    legend = ". ".join(f"{'Blue' if curve.colour == BLUE else 'Orange'}: {curve.label}" for curve in commits) + "."
+    return picture(BARS_WIDTH, PANEL_BOTTOM + 48, 13, "A sequencer under rising load", legend, parts)
+
+
+def panel(
+    offset: int, heading: str, loads: list[float], curves: list[Curve], ticks: list[float], scale: Callable[[float], float]
+) -> list[str]:
+    """The axes and the lines of one panel. A value beyond the ticks is drawn at the edge."""
+    left, right = offset + 56, offset + BARS_WIDTH // 2 - 20
+
+    def x(load: float) -> int:
+        return round(left + (right - left) * load / loads[-1])
+
+    def y(value: float) -> int:
+        share = (scale(min(max(value, ticks[0]), ticks[-1])) - scale(ticks[0])) / (scale(ticks[-1]) - scale(ticks[0]))
+        return round(PANEL_BOTTOM - (PANEL_BOTTOM - PANEL_TOP) * share)
+
+    parts = [f'<text x="{left}" y="{PANEL_TOP - 12}" font-weight="bold">{heading}</text>']
+    for tick in ticks:
+        parts.append(f'<path d="M{left} {y(tick)}H{right}" stroke="#ddd"/>')
+        parts.append(f'<text x="{left - 6}" y="{y(tick) + 4}" text-anchor="end">{tick:g}</text>')
+    for load in range(math.floor(loads[-1]) + 1):
+        parts.append(f'<text x="{x(load)}" y="{PANEL_BOTTOM + 18}" text-anchor="middle">{load}</text>')
+    parts.append(
+        f'<text x="{x(loads[-1] / 2)}" y="{PANEL_BOTTOM + 36}" text-anchor="middle" fill="{GREY}">offered load, times the best rate</text>'
+    )
+    for curve in curves:
+        points = [(x(load), y(value)) for load, value in zip(loads, curve.values)]
+        line = " ".join(f"{across},{down}" for across, down in points)
+        parts.append(f'<polyline points="{line}" fill="none" stroke="{curve.colour}" stroke-width="2"/>')
+        parts += [f'<circle cx="{across}" cy="{down}" r="3" fill="{curve.colour}"/>' for across, down in points]
+    return parts
 
 
 def picture(width: int, height: int, font_size: int, title: str, legend: str, parts: list[str]) -> str:
@@ -182,6 +252,7 @@ def drawn() -> Iterator[tuple[Path, str]]:
     yield IMAGES / "tables-1.svg", bar_chart("Operations a second, one caller", columns, tables(1))
     yield IMAGES / "tables-64.svg", bar_chart("Operations a second, 64 callers", columns, tables(64))
     yield IMAGES / "sequencer.svg", bar_chart("Commits a second", [""], sequencer())
+    yield IMAGES / "overload.svg", overload_chart()
     title = "Each benchmark divided by its baseline"
     legend = "Dot: median. Line: range of the rounds. Black mark: target. Blue: met. Orange: missed."
     yield IMAGES / "targets.svg", chart(title, legend, [0.1, 0.2, 0.5, 1, 2, 5], list(targets()))

@@ -139,6 +139,36 @@ def other_systems(run: Run) -> Iterator[str]:
         yield run.perf("peers", system, run.size("--rounds 11", "--rounds 1 --shapes 16x1"))
 
 
+def saturation(run: Run) -> Iterator[str]:
+    sizes = run.size("--rounds 5", "--only backlog,slow-volume,curve --rounds 1 --side-ms 100")
+    before = ("--before", run.arguments.before.resolve()) if run.arguments.before else ()
+    yield run.perf("saturation --source", ROOT, *before, sizes)
+
+
+def slow_volume(run: Run) -> Iterator[str]:
+    """Each system takes turns with Seriatim, on a new volume."""
+    os.environ["PATH"] = f"{Path(kit.recent_redis()).parent}:{os.environ['PATH']}"
+    yield header("system on the slow volume | callers | its median, ms | Seriatim's median, ms | ratio")
+    systems = [
+        ("redis", "Valkey", "INCR, synced each time"),
+        ("etcd", "etcd", "put, synced"),
+        ("postgres", "PostgreSQL", "upsert, synced"),
+    ]
+    for system, title, operation in systems:
+        sizes = f"--shapes 1x1,16x1 {run.size('--rounds 5', '--rounds 1')} -o json"
+        report = json.loads(run.output(ROOT / "perf/slow-volume.sh", run.binary("perf"), "peers", system, sizes))
+        for compared, stolen in zip(report["comparisons"], report["steal"]):
+            if (compared["theirs"], compared["ours"]) == (operation, "chained begin + durable commit"):
+                theirs, ours = (compared[side]["p50_us"]["median"] / 1e3 for side in ("peer", "seriatim"))
+                figures = rounded(theirs), rounded(ours), f"{ours / theirs:.2f}"
+                yield row(
+                    title,
+                    compared["shape"]["connections"],
+                    *figures,
+                    "{median_percent:.1f} ({disturbed_rounds} of {rounds})".format(**stolen),
+                )
+
+
 def clusters(run: Run) -> Iterator[str]:
     yield run.script("cluster.py", "--etcd", run.binary("perf"), run.size("", "--rounds 1 --secs 0.3"))
 
@@ -284,6 +314,8 @@ SECTIONS: dict[str, Callable[[Run], Iterator[str]]] = {
     "tables": tables,
     "results": results,
     "other-systems": other_systems,
+    "saturation": saturation,
+    "slow-volume": slow_volume,
     "clusters": clusters,
     "many-open": many_open,
     "clients": clients,
@@ -331,6 +363,7 @@ def main() -> None:
     parser.add_argument("sections", nargs="*", metavar="SECTION", help=f"default: {', '.join(SECTIONS)}")
     for name, (_, file) in BINARIES.items():
         parser.add_argument(f"--{name}", type=Path, metavar="FILE", help=f"use this binary instead of building {file}")
+    parser.add_argument("--before", type=Path, metavar="DIR", help="for `saturation`: the checkout of an earlier release")
     parser.add_argument("--no-client-build", action="store_true", help="use the programs that are in target/clients")
     parser.add_argument("--dir", type=Path, default=ROOT / "target", help="where the servers keep their files, on a disk")
     parser.add_argument("--trial", action="store_true", help="run a few short rounds, and leave the page unchanged")

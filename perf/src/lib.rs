@@ -11,6 +11,9 @@ mod markdown;
 pub mod page;
 #[cfg(feature = "peers")]
 pub mod peers;
+#[cfg(feature = "peers")]
+#[doc(hidden)]
+pub mod saturation;
 pub mod scenarios;
 mod spread;
 

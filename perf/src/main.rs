@@ -14,6 +14,7 @@ use seriatim_core::text::{escape, with_causes};
 use seriatim_perf::Error;
 use seriatim_perf::benchmarks::{Benchmark, Outcome, Sizes, benchmarks, measure, write_markdown, write_table};
 use seriatim_perf::peers::{self, PeerSizes, Shape, System, compare_at, scenarios, tephra, write_comparisons};
+use seriatim_perf::saturation;
 
 /// Exit code if a target is missed under `--strict`.
 const EXIT_MISSED: u8 = 3;
@@ -33,6 +34,8 @@ enum Command {
     Benchmarks(BenchmarksArgs),
     /// Compare Seriatim with another system, if it is installed
     Peers(PeersArgs),
+    /// Measure servers in overload, after a stall, on a slow volume and through clients, in turn with an earlier release
+    Saturation(SaturationArgs),
     /// Measure an embedded sequencer with idle, queued and old transactions open
     #[command(alias = "situations")]
     Scenarios(ScenariosArgs),
@@ -96,6 +99,37 @@ struct PeersArgs {
 }
 
 #[derive(clap::Args)]
+struct SaturationArgs {
+    /// The checkout to build and measure
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    source: PathBuf,
+    /// The checkout of an earlier release, which takes turns with it
+    #[arg(long, value_name = "DIR")]
+    before: Option<PathBuf>,
+    /// Use the programs that an earlier run has built
+    #[arg(long)]
+    no_build: bool,
+    /// Run only these situations
+    #[arg(long, value_name = "ID,...", value_delimiter = ',', value_parser = PossibleValuesParser::new(saturation::ids()))]
+    only: Vec<String>,
+    /// A directory on a slow volume [default: an imitation with writes of 2 ms, which needs root, nbdkit and FUSE]
+    #[arg(long, value_name = "DIR")]
+    slow_volume: Option<PathBuf>,
+    /// Exit with 3 if a target is missed
+    #[arg(long)]
+    strict: bool,
+    /// Rounds of each situation
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    rounds: u32,
+    /// Duration of each measurement, in ms. A stall takes 9 s in any case
+    #[arg(long, value_name = "MS", default_value_t = 1500, value_parser = clap::value_parser!(u64).range(100..=600_000))]
+    side_ms: u64,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t = Format::Table)]
+    output: Format,
+}
+
+#[derive(clap::Args)]
 struct ScenariosArgs {
     /// Run only these scenarios
     #[arg(long, value_name = "ID,...", value_delimiter = ',', value_parser = PossibleValuesParser::new(scenarios::ids()))]
@@ -149,6 +183,8 @@ enum PeerName {
     Etcd,
     /// Three members of etcd: puts at the leader
     EtcdCluster,
+    /// PostgreSQL: upserts of one row
+    Postgres,
     /// Apache Tephra: transactions; the first run downloads it with Maven
     Tephra,
     /// Apache Omid's TSO: transactions; the first run downloads it with Maven
@@ -179,6 +215,7 @@ fn main() -> ExitCode {
     let done = match Arguments::parse().command {
         Command::Benchmarks(args) => run_benchmarks(&args),
         Command::Peers(args) => run_peers(&args),
+        Command::Saturation(args) => run_saturation(args),
         Command::Scenarios(args) => run_scenarios(&args),
         Command::Tephra(args) => run_tephra(args),
     };
@@ -228,6 +265,7 @@ fn run_peers(args: &PeersArgs) -> io::Result<ExitCode> {
         PeerName::Redis => System::Redis,
         PeerName::Etcd => System::Etcd,
         PeerName::EtcdCluster => System::EtcdCluster,
+        PeerName::Postgres => System::Postgres,
         PeerName::Tephra => System::Tephra,
         PeerName::Omid => System::Omid,
     };
@@ -237,6 +275,16 @@ fn run_peers(args: &PeersArgs) -> io::Result<ExitCode> {
         show_progress(format_args!("{what} round {round} of {rounds}: {ratio:.3}"));
     });
     print_comparison(compared, args.common.output, |it, out| write_comparisons(&it.report, out), peers::write_markdown)
+}
+
+fn run_saturation(args: SaturationArgs) -> io::Result<ExitCode> {
+    let SaturationArgs { source, before, no_build, only, slow_volume, strict, rounds, side_ms, output } = args;
+    let side = Duration::from_millis(side_ms);
+    let options = saturation::Options { source, before, builds: !no_build, only, slow_volume, rounds, side };
+    let measured = saturation::measure(&options, &mut |step| show_progress(step));
+    let is_missed = measured.as_ref().is_ok_and(saturation::Results::is_missed);
+    let code = print_comparison(measured, output, saturation::write_table, saturation::write_markdown)?;
+    Ok(if strict && is_missed { ExitCode::from(EXIT_MISSED) } else { code })
 }
 
 fn run_tephra(args: TephraArgs) -> io::Result<ExitCode> {

@@ -1,4 +1,4 @@
-//! Comparisons with Redis, etcd, Apache Tephra and Apache Omid on the same machine.
+//! Comparisons with Redis, etcd, PostgreSQL, Apache Tephra and Apache Omid on the same machine.
 //!
 //! Each comparison names the durability of both sides, which use the same loopback interface and disk, and the same
 //! connections and pipeline depth. The exception is Tephra's blocking client, which has one connection for each
@@ -6,11 +6,12 @@
 //! (A B A B …), and the result is the median ratio. The other system runs on a free port in a temporary directory, and
 //! dies with this process.
 
-mod child;
+pub(crate) mod child;
 mod etcd;
 mod generator;
 mod java;
 mod maven;
+mod postgres;
 mod redis;
 pub mod scenarios;
 mod tasks;
@@ -54,6 +55,8 @@ pub enum System {
     Omid,
     /// Three members of `etcd`: puts at the leader.
     EtcdCluster,
+    /// PostgreSQL: upserts of one row.
+    Postgres,
 }
 
 impl From<Peer> for System {
@@ -301,6 +304,7 @@ pub fn compare_at(
         System::Redis => (redis::version()?, redis::pairs()),
         System::Etcd => (etcd::version()?, etcd::pairs()),
         System::EtcdCluster => (etcd::version()?, etcd::cluster_pairs()),
+        System::Postgres => (postgres::version()?, postgres::pairs()),
         System::Tephra => (java::TEPHRA.version()?, java::tephra_pairs()),
         System::Omid => (java::OMID.version()?, java::omid_pairs()),
     };

@@ -13,6 +13,7 @@ const SKIPPED: [&str; 13] = [
     "verify/kit/",
     "verify/sim/",
     "perf/src/peers",
+    "perf/src/saturation",
     "cli/server/src/main.rs",
     "verify/check/src/harness/child_process.rs",
     "verify/check/src/shards.rs",

@@ -4,7 +4,6 @@
 pub mod recorded;
 
 use std::collections::VecDeque;
-use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 use seriatim_client::{Answer, AnyAnswer, Session};
@@ -13,6 +12,7 @@ use seriatim_core::{BeginOptions, CommitError, CommitNumber, WritePointer};
 use seriatim_wire::{FLAG_MORE, Features, FrameBuffer, Op};
 
 use crate::blocking_connection::{BlockingConnection, server_error};
+use crate::driven::{Driven, Shared};
 use crate::error::Error;
 use crate::error_kind;
 use crate::feed::FEED;
@@ -21,7 +21,7 @@ use crate::load::{Commits, Kind, Load};
 use crate::preload::{BEGIN, begin_for};
 use crate::rng::seed_of;
 use crate::schedule::Schedule;
-use crate::socket::Socket;
+use crate::socket::{Output, Socket};
 use crate::tally::Tally;
 use recorded::Recording;
 
@@ -101,12 +101,6 @@ impl CommitFrame {
     }
 }
 
-/// State shared by the connections of one thread.
-pub(crate) struct Shared<'s> {
-    pub schedule: &'s mut Schedule,
-    pub tally: &'s mut Tally,
-}
-
 /// The parts of a [`Load`] that a connection needs.
 #[derive(Clone, Copy, Debug)]
 struct Settings {
@@ -131,9 +125,7 @@ pub(crate) struct Connection {
     session: Session,
     keys: Keys,
     settings: Settings,
-    /// Encoded requests, of which `sent` bytes are written.
-    output: Vec<u8>,
-    sent: usize,
+    output: Output,
     begins: VecDeque<BeginFrame>,
     commits: VecDeque<CommitFrame>,
     /// The writes of each atomic batch or commit; empty for plain commits.
@@ -195,8 +187,7 @@ impl Connection {
             session: connection.session,
             keys: Keys::of(load, seed),
             settings,
-            output: Vec::new(),
-            sent: 0,
+            output: Output::default(),
             begins: VecDeque::new(),
             commits: VecDeque::new(),
             writes: vec![0; load.recorded.max(feed_bytes) as usize],
@@ -213,79 +204,6 @@ impl Connection {
             paused_until: None,
             begins_paused_until: None,
         })
-    }
-
-    pub fn socket(&self) -> &Socket {
-        &self.socket
-    }
-
-    /// The next time at which the connection has requests to send, even without input.
-    pub fn wakes_at(&self) -> Option<Instant> {
-        match self.paused_until {
-            // Nothing is sent during a backoff.
-            Some(until) => Some(until),
-            None => self.thinking.front().map(|(until, _)| *until).into_iter().chain(self.begins_paused_until).min(),
-        }
-    }
-
-    /// True if no request is pending or in flight.
-    pub fn is_idle(&self) -> bool {
-        self.session.in_flight() == 0
-            && self.begun.is_empty()
-            && self.thinking.is_empty()
-            && self.refused.is_empty()
-            && self.sent == self.output.len()
-    }
-
-    /// Queues open-loop operations for the next turn.
-    pub fn found_due(&mut self, at: Instant, count: u32) {
-        self.due.push_back((at, count));
-    }
-
-    /// Counts the queued operations as not started, and schedules aborts for the rolling transactions.
-    pub fn stop_beginning(&mut self, now: Instant, tally: &mut Tally) {
-        for (due, count) in self.due.drain(..) {
-            tally.not_started(count, due, now);
-        }
-        self.refused.append(&mut self.rolling);
-    }
-
-    /// Sends pending requests without reading.
-    pub fn send(&mut self, now: Instant, shared: &mut Shared<'_>) -> Result<(), Error> {
-        self.queue_requests(now, shared);
-        self.write(shared.tally)
-    }
-
-    /// Handles all received replies, then sends all pending requests in one write.
-    pub fn turn(&mut self, shared: &mut Shared<'_>) -> Result<(), Error> {
-        self.read(shared.tally)?;
-        let now = Instant::now();
-        while let Some(()) = self.take_answer(now, shared)? {}
-        self.queue_requests(now, shared);
-        self.write(shared.tally)
-    }
-
-    /// Reads until the socket is empty.
-    fn read(&mut self, tally: &mut Tally) -> Result<(), Error> {
-        let read = |source| Error::Io { what: "read from the server", source };
-        loop {
-            let buffer = self.session.incoming().room();
-            let wanted = buffer.len();
-            match io::Read::read(&mut self.socket, buffer) {
-                Ok(0) => return self.close_error(),
-                Ok(count) => {
-                    self.session.incoming().filled(count);
-                    tally.received(count as u64);
-                    // A short read has emptied the socket: the next arrival makes an event.
-                    if count < wanted && self.socket.is_emptied_by_a_short_read() {
-                        return Ok(());
-                    }
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(read(error)),
-            }
-        }
     }
 
     /// Returns the error for a closed connection, with the server's reason if it sent one.
@@ -562,26 +480,54 @@ impl Connection {
         }
         self.commits.extend(frame);
     }
+}
 
-    /// Writes until the socket would block; the rest waits for the next writable event.
-    fn write(&mut self, tally: &mut Tally) -> Result<(), Error> {
-        if self.sent == self.output.len() {
-            self.sent = 0;
-            self.session.take_output(&mut self.output);
+impl Driven for Connection {
+    fn socket(&self) -> &Socket {
+        &self.socket
+    }
+
+    fn wakes_at(&self) -> Option<Instant> {
+        match self.paused_until {
+            // Nothing is sent during a backoff.
+            Some(until) => Some(until),
+            None => self.thinking.front().map(|(until, _)| *until).into_iter().chain(self.begins_paused_until).min(),
         }
-        while self.sent < self.output.len() {
-            match self.socket.write(&self.output[self.sent..]) {
-                Ok(0) => return Err(Error::Closed),
-                Ok(count) => {
-                    self.sent += count;
-                    tally.sent(count as u64);
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(source) => return Err(Error::Io { what: "write to the server", source }),
-            }
+    }
+
+    fn is_idle(&self) -> bool {
+        self.session.in_flight() == 0
+            && self.begun.is_empty()
+            && self.thinking.is_empty()
+            && self.refused.is_empty()
+            && self.output.is_sent()
+    }
+
+    fn found_due(&mut self, at: Instant, count: u32) {
+        self.due.push_back((at, count));
+    }
+
+    /// Also schedules aborts for the rolling transactions.
+    fn stop_beginning(&mut self, now: Instant, tally: &mut Tally) {
+        for (due, count) in self.due.drain(..) {
+            tally.not_started(count, due, now);
         }
-        Ok(())
+        self.refused.append(&mut self.rolling);
+    }
+
+    fn send(&mut self, now: Instant, shared: &mut Shared<'_>) -> Result<(), Error> {
+        self.queue_requests(now, shared);
+        self.output.write(&mut self.socket, shared.tally, |bytes| self.session.take_output(bytes))
+    }
+
+    fn turn(&mut self, shared: &mut Shared<'_>) -> Result<(), Error> {
+        match self.socket.read_all(self.session.incoming(), shared.tally) {
+            Err(Error::Closed) => return self.close_error(),
+            read => read?,
+        }
+        let now = Instant::now();
+        while let Some(()) = self.take_answer(now, shared)? {}
+        self.send(now, shared)
     }
 }
 

@@ -23,6 +23,7 @@ pub mod blocking_connection;
 pub mod connection;
 #[doc(hidden)]
 pub mod cpu;
+mod driven;
 mod embedded_driver;
 #[doc(hidden)]
 pub mod error;
@@ -45,6 +46,7 @@ mod schedule;
 pub mod server_driver;
 mod server_process;
 mod socket;
+mod table_connection;
 #[doc(hidden)]
 pub mod tally;
 mod target;

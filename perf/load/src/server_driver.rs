@@ -9,8 +9,9 @@ use seriatim_client::Address;
 
 use crate::arrivals::Arrivals;
 use crate::blocking_connection::BlockingConnection;
-use crate::connection::{Connection, Shared};
+use crate::connection::Connection;
 use crate::cpu;
+use crate::driven::{Driven, Shared};
 use crate::error::{Error, Failed};
 use crate::error_kind::UNANSWERED;
 use crate::feed;
@@ -19,6 +20,7 @@ use crate::preload::Preload;
 use crate::report::{Measured, Report, ServerInfo, Setting, Transport};
 use crate::schedule::Schedule;
 use crate::server_process;
+use crate::table_connection::TableConnection;
 use crate::tally::Tally;
 use crate::target::Target;
 use crate::timer::Timer;
@@ -96,31 +98,29 @@ fn drive_target(
         connections.push(Connection::new(BlockingConnection::connect(target)?, load, index, commits)?);
     }
     let server = ServerInfo { version: state.version, storage: state.storage, durable: state.durable };
-    let transport = match target.address {
-        Address::Tcp(_) => Transport::Tcp,
-        Address::Unix(_) => Transport::Unix,
-    };
+    let run = Run::new(load, connections, pid)?;
+    run.finish(load, target, server, watch, || preload.clear())
+}
 
-    let mut run = Run::new(load, connections, pid)?;
-    let ended = run.until_drained(watch);
-    run.stop_measuring(Instant::now());
-    run.tally.cut_second(Instant::now());
-    run.tally.errors(UNANSWERED, run.tally.in_flight());
-    let ended = ended.and_then(|()| preload.clear());
-    let setting = Setting { transport, threads: 1, complete: ended.is_ok() };
-    let report = Report::new(load, &run.tally, run.measured, server, setting);
-    match ended {
-        Ok(()) => Ok(report),
-        Err(error) => Err(Failed { error, partial: Some(Box::new(report)) }),
-    }
+/// Runs a load on a table server. Each transaction reads [`Load::writes`] rows, and then writes them.
+///
+/// # Errors
+/// As [`drive_server`].
+pub fn drive_table_server(load: &Load, target: &Target) -> Result<Report, Failed> {
+    load.check()?;
+    let connect = |index| Ok(TableConnection::new(BlockingConnection::connect(target)?, load, index));
+    let connections = (0..load.connections).map(connect).collect::<Result<Vec<_>, Error>>()?;
+    let pid = server_process::of(connections[0].socket());
+    let server = ServerInfo { durable: true, ..ServerInfo::default() };
+    Run::new(load, connections, pid)?.finish(load, target, server, &mut |_| {}, || Ok(()))
 }
 
 /// A run under way.
-struct Run {
+struct Run<C> {
     poll: Poll,
     events: Events,
     timer: Timer,
-    connections: Vec<Connection>,
+    connections: Vec<C>,
     schedule: Schedule,
     /// `None` in a closed loop.
     arrivals: Option<Arrivals>,
@@ -136,8 +136,8 @@ struct Run {
     measured: Measured,
 }
 
-impl Run {
-    fn new(load: &Load, connections: Vec<Connection>, server_pid: Option<u32>) -> Result<Run, Error> {
+impl<C: Driven> Run<C> {
+    fn new(load: &Load, connections: Vec<C>, server_pid: Option<u32>) -> Result<Run<C>, Error> {
         let io = |source| Error::Io { what: "poll the connections", source };
         let poll = Poll::new().map_err(io)?;
         for (index, connection) in connections.iter().enumerate() {
@@ -164,6 +164,32 @@ impl Run {
         })
     }
 
+    /// Runs to the end, calls `clean_up` unless the run has failed, and makes the report.
+    fn finish(
+        mut self,
+        load: &Load,
+        target: &Target,
+        server: ServerInfo,
+        watch: &mut dyn FnMut(&Moment),
+        clean_up: impl FnOnce() -> Result<(), Error>,
+    ) -> Result<Report, Failed> {
+        let ended = self.until_drained(watch);
+        self.stop_measuring(Instant::now());
+        self.tally.cut_second(Instant::now());
+        self.tally.errors(UNANSWERED, self.tally.in_flight());
+        let ended = ended.and_then(|()| clean_up());
+        let transport = match target.address {
+            Address::Tcp(_) => Transport::Tcp,
+            Address::Unix(_) => Transport::Unix,
+        };
+        let setting = Setting { transport, threads: 1, complete: ended.is_ok() };
+        let report = Report::new(load, &self.tally, self.measured, server, setting);
+        match ended {
+            Ok(()) => Ok(report),
+            Err(error) => Err(Failed { error, partial: Some(Box::new(report)) }),
+        }
+    }
+
     /// Runs until the schedule has ended and every request has its reply.
     fn until_drained(&mut self, watch: &mut dyn FnMut(&Moment)) -> Result<(), Error> {
         let mut now = self.started;
@@ -178,7 +204,7 @@ impl Run {
                 }
             }
             if self.schedule.phase() == Phase::Draining {
-                if self.connections.iter().all(Connection::is_idle) {
+                if self.connections.iter().all(C::is_idle) {
                     return Ok(());
                 }
                 if now >= *drain_until.get_or_insert(now + self.drain_timeout) {

@@ -10,7 +10,10 @@ use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
 use rustls::{ClientConnection, StreamOwned};
 use seriatim_client::Address;
+use seriatim_wire::FrameBuffer;
 
+use crate::error::Error;
+use crate::tally::Tally;
 use crate::target::Target;
 
 /// A socket that blocks until it is registered with a poll.
@@ -46,9 +49,27 @@ impl Socket {
         }
     }
 
-    /// Whether a short read means that no input is left. Not so with TLS, which returns one record at a time.
-    pub fn is_emptied_by_a_short_read(&self) -> bool {
-        !matches!(self, Socket::Tls(_))
+    /// Reads until a non-blocking socket is empty.
+    pub(crate) fn read_all(&mut self, input: &mut FrameBuffer, tally: &mut Tally) -> Result<(), Error> {
+        // TLS returns one record at a time. Otherwise a short read has emptied the socket, and the next arrival makes an event.
+        let is_emptied_by_a_short_read = !matches!(self, Socket::Tls(_));
+        loop {
+            let buffer = input.room();
+            let wanted = buffer.len();
+            match self.read(buffer) {
+                Ok(0) => return Err(Error::Closed),
+                Ok(count) => {
+                    input.filled(count);
+                    tally.received(count as u64);
+                    if count < wanted && is_emptied_by_a_short_read {
+                        return Ok(());
+                    }
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(source) => return Err(Error::Io { what: "read from the server", source }),
+            }
+        }
     }
 
     /// Makes the socket non-blocking, and registers it for edge-triggered read and write events.
@@ -60,6 +81,48 @@ impl Socket {
         };
         rustix::io::ioctl_fionbio(socket, true)?;
         registry.register(&mut SourceFd(&socket.as_raw_fd()), token, Interest::READABLE | Interest::WRITABLE)
+    }
+}
+
+/// Encoded requests on their way to a non-blocking socket.
+#[derive(Debug, Default)]
+pub(crate) struct Output {
+    bytes: Vec<u8>,
+    sent: usize,
+}
+
+impl Output {
+    pub fn is_sent(&self) -> bool {
+        self.sent == self.bytes.len()
+    }
+
+    /// Writes until the socket would block; the rest waits for the next writable event. Whenever all bytes are sent, `replace`
+    /// replaces them with the next requests.
+    pub fn write(
+        &mut self,
+        socket: &mut Socket,
+        tally: &mut Tally,
+        mut replace: impl FnMut(&mut Vec<u8>),
+    ) -> Result<(), Error> {
+        loop {
+            if self.is_sent() {
+                self.sent = 0;
+                replace(&mut self.bytes);
+            }
+            if self.bytes.is_empty() {
+                return Ok(());
+            }
+            match socket.write(&self.bytes[self.sent..]) {
+                Ok(0) => return Err(Error::Closed),
+                Ok(count) => {
+                    self.sent += count;
+                    tally.sent(count as u64);
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(source) => return Err(Error::Io { what: "write to the server", source }),
+            }
+        }
     }
 }
 

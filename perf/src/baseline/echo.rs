@@ -6,6 +6,8 @@
 
 mod client;
 
+#[cfg(feature = "peers")]
+pub(crate) use client::EchoCaller;
 pub use client::echo;
 pub(crate) use client::echo_open;
 

@@ -40,7 +40,12 @@ pub fn failed(program: &'static str, error: impl Into<Box<dyn std::error::Error 
 
 /// The first line of `program --version`; [`Error::NotInstalled`] if there is no such program.
 pub fn version(program: &'static str, package: &'static str) -> Result<String, Error> {
-    let output = match Command::new(program).arg("--version").stdin(Stdio::null()).output() {
+    version_at(Path::new(program), program, package)
+}
+
+/// As [`version`], for a program that is not on the path.
+pub fn version_at(file: &Path, program: &'static str, package: &'static str) -> Result<String, Error> {
+    let output = match Command::new(file).arg("--version").stdin(Stdio::null()).output() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(Error::NotInstalled { program, package }),
         output => output.map_err(|source| Error::Program { program, source })?,
     };

@@ -13,7 +13,8 @@ pub fn ways() -> impl Iterator<Item = (Engine, SyncPath)> {
 
 pub fn run(peer: &str, arguments: &[&str], path: Option<&str>) -> (i32, String, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim-perf"));
-    command.args(["peers", peer]).args(arguments);
+    // PostgreSQL runs as another user, who may not enter the checkout.
+    command.args(["peers", peer]).args(arguments).current_dir(std::env::temp_dir());
     if let Some(path) = path {
         command.env("PATH", path);
     }

@@ -1,6 +1,7 @@
-//! The tests that need Redis or io_uring.
+//! The tests that need Redis, PostgreSQL or io_uring.
 
 mod baselines;
 #[path = "../common/mod.rs"]
 mod common;
+mod postgres;
 mod redis;

@@ -28,12 +28,17 @@ pub fn programs() -> Option<PathBuf> {
 
 /// Starts a new database cluster, with `settings` separated by spaces. See [`Supervised::start`] for `log`.
 pub fn start(settings: &str, log: Option<&Path>) -> io::Result<Supervised> {
+    start_in(&env::temp_dir(), settings, log)
+}
+
+/// As [`start`], with the server's directory in `parent`.
+pub fn start_in(parent: &Path, settings: &str, log: Option<&Path>) -> io::Result<Supervised> {
     let prepare = format!(
         r#""$1/initdb" -D template -U {USER} -A trust -E UTF8 --no-locale --no-sync --wal-segsize=1 || exit
         printf '%s\n' "listen_addresses=''" shared_buffers=16MB {settings} >>template/postgresql.conf
         cp -R template data"#
     );
-    supervise(&prepare, Path::new(""), log)
+    supervise_in(parent, &prepare, Path::new(""), log)
 }
 
 /// Starts an empty server with the settings of one from [`start`]. This is much quicker than `initdb`.
@@ -99,8 +104,16 @@ pub fn address(server: &Supervised, role: &str) -> String {
 }
 
 fn supervise(prepare: &str, other: &Path, log: Option<&Path>) -> io::Result<Supervised> {
+    supervise_in(&env::temp_dir(), prepare, other, log)
+}
+
+fn supervise_in(parent: &Path, prepare: &str, other: &Path, log: Option<&Path>) -> io::Result<Supervised> {
     let programs = programs().ok_or_else(|| io::Error::other("cannot find initdb and postgres: install PostgreSQL"))?;
     // SIGKILL would orphan the server's own children; SIGQUIT ends them all without a checkpoint.
     let (serve, stop) = (r#""$1/postgres" -D data -k "$PWD""#, "QUIT");
-    Supervised::start(&Script { prepare, serve, stop, arguments: &[&programs, other], refuses_root: true }, log)
+    Supervised::start_in(
+        parent,
+        &Script { prepare, serve, stop, arguments: &[&programs, other], refuses_root: true },
+        log,
+    )
 }

@@ -39,13 +39,18 @@ pub struct Supervised {
 impl Supervised {
     /// Starts the script, and does not wait for the server. Its output goes to `log`, by default `log` in its directory.
     pub fn start(script: &Script<'_>, log: Option<&Path>) -> io::Result<Supervised> {
+        Supervised::start_in(&std::env::temp_dir(), script, log)
+    }
+
+    /// As [`Supervised::start`], with the server's directory in `parent`.
+    pub(crate) fn start_in(parent: &Path, script: &Script<'_>, log: Option<&Path>) -> io::Result<Supervised> {
         let Script { prepare, serve, stop, arguments, refuses_root } = *script;
         let text = format!(
             r#"{prepare}
             while {serve} & read -r signal; do kill -"$signal" $!; wait; echo >&0; done
             kill -{stop} $!; wait; exec <&-; rm -rf "$0""#
         );
-        let (directory, (orders, input)) = (tempfile::tempdir()?.keep(), UnixStream::pair()?);
+        let (directory, (orders, input)) = (tempfile::tempdir_in(parent)?.keep(), UnixStream::pair()?);
         let log = open_log(log.unwrap_or(&directory.join("log")))?;
         let mut command = Command::new("sh");
         command.args(["-c", &text]).arg(&directory).args(arguments).current_dir(&directory);

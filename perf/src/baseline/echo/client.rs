@@ -72,6 +72,27 @@ pub(crate) fn echo_open(address: SocketAddr, load: &EchoLoad, open: &Load) -> io
     Ok(run.echoed)
 }
 
+/// A blocking connection to an echo server that has a log.
+#[cfg(feature = "peers")]
+pub(crate) struct EchoCaller(std::net::TcpStream);
+
+#[cfg(feature = "peers")]
+impl EchoCaller {
+    pub fn connect(address: SocketAddr) -> io::Result<EchoCaller> {
+        let stream = std::net::TcpStream::connect(address)?;
+        stream.set_nodelay(true)?;
+        Ok(EchoCaller(stream))
+    }
+
+    /// Makes one round trip, which waits for a sync like a commit, or does not like a begin.
+    pub fn call(&mut self, syncs: bool) -> io::Result<()> {
+        let mut request = Vec::new();
+        put_frame(&mut request, FRAME_BYTES_MIN, if syncs { FRAME_BYTES_MIN } else { FRAME_BYTES_MIN | UNSYNCED });
+        io::Write::write_all(&mut self.0, &request)?;
+        io::Read::read_exact(&mut self.0, &mut [0; FRAME_BYTES_MIN as usize])
+    }
+}
+
 struct Run<'l> {
     load: &'l EchoLoad,
     poll: Poll,
