@@ -140,6 +140,17 @@ kills() {
     FILE_SYSTEMS="ext4 btrfs-snapshot" wal/diskfull.sh 1 -o json
 }
 
+# Power cuts while several groups are in flight.
+slow_power() {
+    use_small_index
+    wal/powerloss.sh 30 --slow -o json
+}
+
+# Twenty kills of the leading table server. The part `external` has one.
+leader_kills() {
+    SERIATIM_REDIS_SERVER=$valkey SERIATIM_LEADER_KILLS=20 cargo test --workspace --test external when_the_leader_is_killed
+}
+
 # Atomic batches across Redis servers while every process is killed in turn.
 shards() {
     "$seriatim" check shards --secs 15 --kill-every 2 -o json

@@ -5,9 +5,11 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::thread;
 
 use seriatim_client::tables::{FollowOptions, Tables};
-use seriatim_client::{ClientOptions, Tls};
+use seriatim_client::{Client, ClientOptions, Tls};
 use seriatim_kit::{Ports, Process, Signal, open_log, until, wait_until};
 
 use super::Site;
@@ -43,10 +45,15 @@ impl Cluster {
 
     /// Starts the member with this place in the list, on the data directory `data-PLACE`.
     fn start(&self, place: usize) -> Member {
+        self.start_with(place, 0, SMALL)
+    }
+
+    /// The same with a port for its tables, and other flags.
+    fn start_with(&self, place: usize, port: u16, flags: &str) -> Member {
         let (log, ports_file) = (self.site.path(&format!("{place}.log")), self.site.path(&format!("{place}.ports")));
         let _ = (fs::remove_file(&log), fs::remove_file(&ports_file));
-        let own = format!("--listen {}:0 --data data-{place} --ports-file {place}.ports", self.hosts[place]);
-        let mut serve = command(&format!("tables serve -c keys/machine/tables.toml {own} {SMALL}"));
+        let own = format!("--listen {}:{port} --data data-{place} --ports-file {place}.ports", self.hosts[place]);
+        let mut serve = command(&format!("tables serve -c keys/machine/tables.toml {own} {flags}"));
         serve.current_dir(&self.site.directory).stdout(Stdio::null()).stderr(open_log(&log).unwrap());
         Member { process: Process::spawn(&mut serve).unwrap(), log, ports_file }
     }
@@ -55,6 +62,25 @@ impl Cluster {
     fn run(&self, token: &str, address: &str, line: &str) -> Ended {
         let target = format!("--addr {address} --tls-ca keys/ca.pem --token-file keys/{token}.token");
         Ended::after(command(&format!("{line} {target}")).current_dir(&self.site.directory))
+    }
+
+    /// The options of a client with the token `admin` or `app`.
+    fn options(&self, token: &str) -> ClientOptions {
+        let file = |name: &str| fs::read_to_string(self.site.path(name)).unwrap();
+        let token = Some(file(&format!("keys/{token}.token")).as_str().into());
+        ClientOptions {
+            token,
+            tls: Some(Tls::trusting(file("keys/ca.pem").as_bytes()).unwrap()),
+            ..ClientOptions::default()
+        }
+    }
+
+    /// The place of the member that leads.
+    fn leader(&self) -> usize {
+        let sequencers: Vec<_> = (0..self.hosts.len()).map(|place| self.sequencer(place)).collect();
+        let client = Client::connect(sequencers.join(","), self.options("admin")).unwrap();
+        client.snapshot().unwrap();
+        sequencers.iter().position(|address| *address == client.address().to_string()).unwrap()
     }
 
     fn sequencer(&self, place: usize) -> String {
@@ -156,6 +182,56 @@ fn members_create_one_cluster_and_a_wiped_one_rejoins() {
     assert!(!cluster.site.path("data-0").exists());
 }
 
+/// The part `leader-kills` of the checks sets `SERIATIM_LEADER_KILLS`.
+#[test]
+fn no_caller_sees_an_error_when_the_leader_is_killed() {
+    const PORT: u16 = 7650;
+    let kills: u32 = std::env::var("SERIATIM_LEADER_KILLS").map_or(1, |kills| kills.parse().unwrap());
+    let cluster = Cluster::set_up(Site::start(), 3);
+    let start = |place| cluster.start_with(place, PORT, "");
+    let mut members = [0, 1, 2].map(start);
+    let mut addresses = members.each_mut().map(Member::caught_up);
+    addresses.swap(0, cluster.leader());
+    let db = Tables::open(addresses.join(","), cluster.options("app")).unwrap();
+    let (acknowledged, stops) = ([const { AtomicI64::new(0) }; 16], AtomicBool::new(false));
+    let counts = || acknowledged.each_ref().map(|count| count.load(Ordering::SeqCst));
+    let deposit = |caller: usize| {
+        db.run(|tx| {
+            let coins = tx.get_as::<i64>("accounts", caller.to_string())?.unwrap_or(0);
+            tx.put("accounts", caller.to_string(), (coins + 1).to_string())
+        })
+    };
+    thread::scope(|scope| {
+        let repeat_deposits = |caller: usize| {
+            while !stops.load(Ordering::SeqCst) {
+                deposit(caller).inspect_err(|_| stops.store(true, Ordering::SeqCst)).unwrap();
+                acknowledged[caller].fetch_add(1, Ordering::SeqCst);
+            }
+        };
+        (0..acknowledged.len()).for_each(|caller| _ = scope.spawn(move || repeat_deposits(caller)));
+        let wait_for_all_callers = || {
+            let before = counts();
+            let have_gone_on = || counts().iter().zip(before).all(|(now, before)| *now > before + 2);
+            wait_until("all callers go on", || have_gone_on() || stops.load(Ordering::SeqCst));
+        };
+        let killed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            for _ in (0..kills).take_while(|_| !stops.load(Ordering::SeqCst)) {
+                wait_for_all_callers();
+                let leader = cluster.leader();
+                members[leader].process.end();
+                wait_for_all_callers();
+                members[leader] = start(leader);
+                members[leader].caught_up();
+            }
+        }));
+        // The scope waits for the callers, also after a panic.
+        stops.store(true, Ordering::SeqCst);
+        killed.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    });
+    let stored = std::array::from_fn(|caller| db.get_as::<i64>("accounts", caller.to_string()).unwrap().unwrap());
+    assert_eq!(counts(), stored);
+}
+
 fn serve(site: &Site, flags: &str) -> Served {
     Served::tables(command(&format!("tables serve {flags} {SMALL}")).current_dir(&site.directory))
 }
@@ -191,10 +267,7 @@ fn moved_database_becomes_a_cluster_and_keeps_its_consumers() {
     let mut second = cluster.start(1);
     let [address, _] = [&mut first, &mut second].map(Member::caught_up);
     assert_eq!(cluster.run("app", &address, "tables scan orders").out(), "read\t1\nunread\t2\n");
-    let file = |name: &str| fs::read_to_string(cluster.site.path(name)).unwrap();
-    let token = Some(file("keys/app.token").as_str().into());
-    let tls = Some(Tls::trusting(file("keys/ca.pem").as_bytes()).unwrap());
-    let next = follow(&address, ClientOptions { token, tls, ..ClientOptions::default() }).commits().next();
+    let next = follow(&address, cluster.options("app")).commits().next();
     assert_eq!(next.unwrap().unwrap().changes[0].key, b"unread");
 }
 
