@@ -53,7 +53,7 @@ func (tx *Tx) Record(ctx context.Context, writes map[string][]byte) (Batch, erro
 	batch, err := tx.record(ctx, writes)
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	tx.recordErr = err
+	tx.ownExtras().recordErr = err
 	return batch, err
 }
 

@@ -20,14 +20,31 @@ type call struct {
 	last     error  // why that failed
 	advice   advice // of the table server, if it has failed that attempt
 	searched bool   // it has had to wait for a connection
+
+	hasFullTime bool // the client's timeout has just started, so the first attempt need not read the clock again
 }
 
 func (c *Client) newCall(ctx context.Context) call {
-	deadline, ok := ctx.Deadline()
-	if !ok {
-		deadline = time.Now().Add(c.settings.timeout)
+	var started call
+	started.start(ctx, c)
+	return started
+}
+
+// start is newCall without a copy, for begins and commits. The stack of a caller leaves the processor's cache while many other
+// callers run, so each further byte of it costs time after every wake-up.
+func (c *call) start(ctx context.Context, client *Client) {
+	deadline, hasDeadline := ctx.Deadline()
+	if !hasDeadline {
+		deadline = time.Now().Add(client.settings.timeout)
 	}
-	return call{client: c, ctx: ctx, deadline: deadline}
+	c.client, c.ctx, c.deadline, c.hasFullTime = client, ctx, deadline, !hasDeadline
+}
+
+// endBy makes sure that the deadline is no later than the given one.
+func (c *call) endBy(deadline time.Time) {
+	if deadline.Before(c.deadline) {
+		c.deadline, c.hasFullTime = deadline, false
+	}
 }
 
 // ask returns the reply to a request that is safe to repeat.
@@ -87,9 +104,10 @@ func (c *call) end(op opcode, pointer uint64, life lifetime) (decoder, error) {
 // attempt sends a request once, and waits for it. The ticket is zero if the request reached no connection, or was withdrawn.
 func (c *call) attempt(q *question) (ticket, error) {
 	c.advice = advice{}
-	if c.ctx.Err() != nil || time.Until(c.deadline) <= 0 {
+	if c.ctx.Err() != nil || !c.hasFullTime && time.Until(c.deadline) <= 0 {
 		return ticket{}, c.stopped()
 	}
+	c.hasFullTime = false
 	conn, search := c.client.connection()
 	if search != nil {
 		if err := c.await(search); err != nil {

@@ -11,38 +11,65 @@ import (
 // while the commit may have been sent, the error is an [UnknownOutcomeError]. After any other error, call [Tx.Rollback].
 func (tx *Tx) Commit(ctx context.Context) error { return tx.commit(ctx, nil) }
 
-// commit records a batch instead if there are parts.
+// commit records a batch instead if there are parts. Its steps are separate functions, so that their variables are not on the stack
+// while the caller waits: see call.start.
 func (tx *Tx) commit(ctx context.Context, parts []Part) error {
 	if err := tx.acquire(); err != nil {
 		return err
 	}
 	defer tx.busy.Unlock()
-	if _, err := tx.current(); err != nil {
+	if err := tx.startCommit(ctx, parts != nil); err != nil {
 		return err
 	}
+	var d decision
+	var q question
+	d.start(ctx, tx.client)
+	d.pointer = tx.pointer
+	tx.encodeCommit(&q, parts)
+	return tx.endCommit(&d, d.decide(&q))
+}
+
+// startCommit puts the transaction in doubt, unless it returns an error.
+func (tx *Tx) startCommit(ctx context.Context, isRecord bool) error {
 	tx.mu.Lock()
-	tx.recording, tx.writing, tx.shared, tx.caller = parts != nil, false, false, 0
+	if err := tx.notOpen(); err != nil {
+		tx.mu.Unlock()
+		return err
+	}
+	tx.recording, tx.writing, tx.shared = isRecord, false, false
+	tx.forgetCaller()
+	needsNoPreparing := !isRecord && len(tx.extras().participants) == 0 && !tx.checkpointUnsure
+	if needsNoPreparing {
+		tx.phase = phaseInDoubt
+	}
 	tx.mu.Unlock()
+	if needsNoPreparing {
+		return nil
+	}
 	if tx.recording && (len(tx.checkpoints) > 0 || tx.checkpointUnsure) {
 		return errorf(ErrCommitRefused, "a transaction with checkpoints cannot be recorded: its later versions would hide the batch's")
 	}
-	if err := tx.prepare(ctx); err != nil {
-		return err
-	}
-	decision := decision{call: tx.client.newCall(ctx), pointer: tx.pointer}
-	q := question{op: opCommit, body: tx.changes.commitItem(tx.pointer, len(tx.checkpoints))}
+	return tx.prepare(ctx)
+}
+
+// encodeCommit fills in an empty question.
+func (tx *Tx) encodeCommit(q *question, parts []Part) {
+	q.op, q.body = opCommit, tx.changes.commitItem(tx.pointer, len(tx.checkpoints))
 	if tx.recording {
 		q.op, q.body = opRecord, appendParts(q.body, parts)
 	} else if tx.chain != nil && !tx.options.hasQueue { // After a queued transaction, the next probably queues too.
 		q.chains, q.options = tx.chain.isOpen(), tx.chain.options.beginOptions
 	}
-	err := decision.decide(&q)
-	if decision.spare.wasSent() {
-		tx.chain.offer(decision.spare, err == nil)
+}
+
+// endCommit moves the transaction to the phase that the result of the decision implies, and returns that result.
+func (tx *Tx) endCommit(d *decision, err error) error {
+	if d.spare.wasSent() {
+		tx.chain.offer(d.spare, err == nil)
 	}
 	switch {
 	case err == nil:
-		tx.committed(ctx, decision.csn)
+		tx.committed(d.ctx, d.csn)
 	case staysOpen(err):
 		tx.enter(phaseOpen, nil)
 	default:
@@ -66,7 +93,7 @@ func (tx *Tx) prepare(ctx context.Context) (err error) {
 			}
 		}
 		tx.mu.Lock()
-		ready := tx.phase == phaseOpen && flushed == len(tx.participants) // Another goroutine may have changed either.
+		ready := tx.phase == phaseOpen && flushed == len(tx.extras().participants) // Another goroutine may have changed either.
 		if ready {
 			tx.phase, tx.writing = phaseInDoubt, false
 		}
@@ -91,9 +118,9 @@ func (tx *Tx) refuse(err error) {
 	defer tx.mu.Unlock()
 	switch OutcomeOf(err) {
 	case NotCommitted:
-		tx.phase, tx.why = phaseFailed, err
+		tx.phase, tx.ownExtras().why = phaseFailed, err
 	case Unknown:
-		tx.phase, tx.why = phaseInDoubt, err
+		tx.phase, tx.ownExtras().why = phaseInDoubt, err
 		tx.release() // Settling would end it as the grace period does.
 	case Committed: // by another holder of its pointer
 		tx.phase = phaseCommitted

@@ -67,7 +67,7 @@ func (o *openTxs) exist() bool {
 func (tx *Tx) mayWrite() error {
 	if tx.phase == phaseOpen && tx.life.expired() {
 		tx.phase, tx.lapsed = phaseFailed, true
-		tx.why = errorf(ErrExpired, "it may write no more: raise its lifetime")
+		tx.ownExtras().why = errorf(ErrExpired, "it may write no more: raise its lifetime")
 	}
 	return tx.notOpen()
 }
@@ -91,7 +91,7 @@ func (tx *Tx) checkReads(ctx context.Context) {
 	if status, err := tx.client.Status(ctx, tx.pointer); err != nil || status.State != StateOpen && status.State != StateRefused {
 		tx.mu.Lock()
 		defer tx.mu.Unlock()
-		tx.stale = errorf(ErrSnapshotTooOld, "transaction %d outlived it and did not stay open, so its reads may be wrong", tx.pointer)
+		tx.ownExtras().stale = errorf(ErrSnapshotTooOld, "transaction %d outlived it and did not stay open, so its reads may be wrong", tx.pointer)
 	}
 }
 
@@ -99,7 +99,7 @@ func (tx *Tx) checkReads(ctx context.Context) {
 func (tx *Tx) staleReads() error {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	return tx.stale
+	return tx.extras().stale
 }
 
 // Drivers have their own types for a timeout, so the message counts.
@@ -127,9 +127,9 @@ func goroutine() (id uint64) {
 // noteCaller finds out whether several goroutines write. Nothing shows when another has finished. That matters only if
 // rollbacks could lead to an abort. The caller holds mu.
 func (tx *Tx) noteCaller() {
-	if len(tx.participants) > 0 && !tx.flushing && !tx.options.deferred {
+	if len(tx.extras().participants) > 0 && !tx.flushing && !tx.options.deferred {
 		id := goroutine()
-		tx.shared, tx.caller = tx.shared || tx.caller != 0 && tx.caller != id, id
+		tx.shared, tx.ownExtras().caller = tx.shared || tx.extras().caller != 0 && tx.extras().caller != id, id
 	}
 }
 

@@ -65,8 +65,8 @@ func (tx *Tx) enlist(p Participant) error {
 	if err := tx.takesChanges(); err != nil {
 		return err
 	}
-	if !reflect.ValueOf(p).Comparable() || !slices.Contains(tx.participants, p) {
-		tx.participants = append(tx.participants, p)
+	if !reflect.ValueOf(p).Comparable() || !slices.Contains(tx.extras().participants, p) {
+		tx.ownExtras().participants = append(tx.extras().participants, p)
 	}
 	tx.noteCaller()
 	return nil
@@ -91,7 +91,7 @@ func (f undoFunc) Rollback(ctx context.Context, _ *Tx) error { return f(ctx) }
 func (tx *Tx) flush(ctx context.Context, flushed int, forRecord bool) (int, error) {
 	for ; ; flushed++ {
 		tx.mu.Lock()
-		all, err := tx.participants, tx.notOpen()
+		all, err := tx.extras().participants, tx.notOpen()
 		tx.mu.Unlock()
 		if err != nil || flushed == len(all) {
 			return flushed, err
@@ -139,7 +139,7 @@ func (tx *Tx) mayFlush(forRecord bool) error {
 	defer tx.mu.Unlock()
 	// If this process died, the server would abort, and a flushed write would be visible.
 	if tx.options.deferred && tx.handedOut && !forRecord && tx.phase == phaseOpen {
-		tx.phase, tx.why = phaseFailed, errDeferredFlush
+		tx.phase, tx.ownExtras().why = phaseFailed, errDeferredFlush
 	}
 	return tx.mayWrite()
 }
@@ -153,14 +153,14 @@ func (tx *Tx) setFlushing(flushing bool) {
 func (tx *Tx) setTeller(teller uint64) {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	tx.teller = teller
+	tx.ownExtras().teller = teller
 }
 
 func (tx *Tx) committed(ctx context.Context, csn uint64) {
 	tx.mu.Lock()
 	tx.phase, tx.csn = phaseCommitted, csn
 	tx.release()
-	all := tx.participants
+	all := tx.extras().participants
 	tx.mu.Unlock()
 	if tx.chain != nil {
 		tx.chain.sawCommit(csn)
@@ -232,9 +232,9 @@ func (tx *Tx) leave(ctx, patience context.Context, op opcode) (undoErr, endErr e
 	if tx.run != nil && tx.writing {
 		tx.noteCaller()
 	}
-	all, shared := tx.participants, tx.shared
+	all, shared := tx.extras().participants, tx.shared
 	if tx.phase = phaseEnded; len(all) > 0 {
-		tx.teller = goroutine()
+		tx.ownExtras().teller = goroutine()
 	}
 	tx.mu.Unlock()
 	if shared || op == 0 && ctx.Err() != nil {
@@ -260,13 +260,13 @@ func (tx *Tx) leave(ctx, patience context.Context, op opcode) (undoErr, endErr e
 func (tx *Tx) noWriteRemains(undone, vouched bool) bool {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	tx.teller = 0
+	tx.ownExtras().teller = 0
 	switch {
 	case tx.inFlight:
 		return false
 	case !tx.pointerRead:
 		return true
-	case len(tx.participants) > 0:
+	case len(tx.extras().participants) > 0:
 		return undone && (tx.options.deferred || !tx.hidden)
 	}
 	return tx.options.deferred || vouched && !tx.hidden

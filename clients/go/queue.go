@@ -10,6 +10,10 @@ const sharedBytesMax = 4 << 10
 type sendQueue struct {
 	requests []*request // oldest first
 	open     []*request // those that take further callers: at most one for each kind of begin or commit
+
+	// The seats of the largest begin and commit that the writer took last. A shared request starts with space for as many,
+	// because growing it step by step would leave more garbage than its final size.
+	beginSeats, commitSeats int
 }
 
 // mayShare reports whether the protocol lets the question travel with others.
@@ -26,6 +30,9 @@ func (s *sendQueue) seat(q *question, server *welcome) ticket {
 		req = s.openFor(q, bytesMax, server.beginsMax)
 	}
 	if req != nil {
+		if len(req.seats) == 1 {
+			s.reserveSeats(req)
+		}
 		req.body = append(req.body, q.body...)
 	} else {
 		req = &request{question: *q, wakeUp: make(chan struct{})}
@@ -38,6 +45,35 @@ func (s *sendQueue) seat(q *question, server *welcome) ticket {
 	req.seats = append(req.seats, seat{itemEnd: uint32(len(req.body))})
 	req.callers++
 	return ticket{req, len(req.seats) - 1}
+}
+
+// reserveSeats prepares a request with one seat for further callers.
+func (s *sendQueue) reserveSeats(req *request) {
+	seats := s.beginSeats
+	if req.op == opCommit {
+		seats = s.commitSeats
+		req.body = slices.Grow(req.body, min(seats*len(req.body), sharedBytesMax-len(req.body)))
+	}
+	req.seats = slices.Grow(req.seats, seats)
+}
+
+// noteSeats takes the requests of one write.
+func (s *sendQueue) noteSeats(written []*request) {
+	var begins, commits int
+	for _, req := range written {
+		switch req.op {
+		case opBegin:
+			begins = max(begins, len(req.seats))
+		case opCommit:
+			commits = max(commits, len(req.seats))
+		}
+	}
+	if begins > 0 {
+		s.beginSeats = begins
+	}
+	if commits > 0 {
+		s.commitSeats = commits
+	}
 }
 
 // openFor returns the request that the question can join, or nil. It closes a request that is full.
@@ -66,6 +102,7 @@ func (s *sendQueue) remove(req *request) {
 
 // removeFirst removes the requests that the writer has encoded.
 func (s *sendQueue) removeFirst(count int) {
+	s.noteSeats(s.requests[:count])
 	left := copy(s.requests, s.requests[count:])
 	clear(s.requests[left:])
 	s.requests = s.requests[:left]

@@ -89,7 +89,7 @@ func (c *Client) lostKey(tx *Tx) (uint64, bool) {
 	}
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	if conflict, ok := tx.why.(*ConflictError); ok {
+	if conflict, ok := tx.extras().why.(*ConflictError); ok {
 		return conflict.ChangeID, true
 	}
 	return 0, false
@@ -98,7 +98,11 @@ func (c *Client) lostKey(tx *Tx) (uint64, bool) {
 // runOnce returns an error whose outcome is that of the transaction.
 func (tx *Tx) runOnce(ctx context.Context, fn func(*Tx) error) (err error) {
 	tx.run = ctx
+	hasCommitted := false
 	defer func() {
+		if hasCommitted { // Nothing is left to end.
+			return
+		}
 		patience := ctx
 		if err != nil && errors.Is(err, ErrUnavailable) { // One deadline has passed already.
 			var cancel context.CancelFunc
@@ -117,13 +121,15 @@ func (tx *Tx) runOnce(ctx context.Context, fn func(*Tx) error) (err error) {
 	}()
 	if err = fn(tx); err == nil {
 		tx.mu.Lock()
-		phase, recordErr := tx.phase, tx.recordErr
+		phase, recordErr := tx.phase, tx.extras().recordErr
 		tx.mu.Unlock()
 		switch {
 		case phase == phaseCommitted:
 			return nil
 		case phase != phaseOpen || recordErr == nil:
-			return tx.Commit(ctx)
+			err = tx.Commit(ctx)
+			hasCommitted = err == nil
+			return err
 		}
 		err = recordErr // A commit would succeed without the batch's writes.
 	}

@@ -132,8 +132,8 @@ func appendKeys(b []byte, table string, keys []string) []byte {
 // newCall returns a call that ends with the deadline of the run, even if the function has passed another context.
 func (r *TableReader) newCall(ctx context.Context) call {
 	call := r.client.newCall(ctx)
-	if !r.deadline.IsZero() && r.deadline.Before(call.deadline) {
-		call.deadline = r.deadline
+	if !r.deadline.IsZero() {
+		call.endBy(r.deadline)
 	}
 	return call
 }

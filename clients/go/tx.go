@@ -34,7 +34,7 @@ var (
 // Several goroutines may declare keys and check versions at once. Of the methods that take a context, call one at a time.
 type Tx struct {
 	// With many goroutines, most of the garbage collector's work follows from the size of this struct. So the transactions of
-	// one frame share their origin, and the small fields stand together.
+	// one frame share their origin, the small fields stand together, and the extras are made only when one of them is set.
 	*txOrigin
 	chain   *Chain
 	pointer uint64
@@ -43,28 +43,59 @@ type Tx struct {
 	busy             sync.Mutex // held by the methods that take a context
 	checkpointUnsure bool       // the server may have one checkpoint more; under busy
 
-	mu           sync.Mutex // never held while waiting, or while a participant runs
-	phase        phase
-	pointerRead  bool
-	writing      bool  // the pointer was read, and no commit has declared the writes complete
-	inFlight     bool  // a write may still arrive, whatever the rollbacks report
-	shared       bool  // several goroutines have enlisted or read the pointer since the last attempt to commit
-	counted      bool  // in the client's openTxs
-	hidden       bool  // a caller got neverVisible, and so has removed no write under it
-	handedOut    bool  // a caller got the pointer to write under
-	flushing     bool  // a participant is in its Flush
-	lapsed       bool  // it failed because its pointer had to be withheld
-	recording    bool  // its last attempt to commit was a record; written under busy too
+	mu          sync.Mutex // never held while waiting, or while a participant runs
+	phase       phase
+	pointerRead bool
+	writing     bool // the pointer was read, and no commit has declared the writes complete
+	inFlight    bool // a write may still arrive, whatever the rollbacks report
+	shared      bool // several goroutines have enlisted or read the pointer since the last attempt to commit
+	counted     bool // in the client's openTxs
+	hidden      bool // a caller got neverVisible, and so has removed no write under it
+	handedOut   bool // a caller got the pointer to write under
+	flushing    bool // a participant is in its Flush
+	lapsed      bool // it failed because its pointer had to be withheld
+	recording   bool // its last attempt to commit was a record; written under busy too
+	csn         uint64
+	checkpoints []uint64 // ascending
+	changes     changeSet
+	firstChange [1]change // saves a small transaction one allocation
+	extrasOrNil *txExtras // see extras and ownExtras
+}
+
+// txExtras are the fields of a Tx that only failures and participants set.
+type txExtras struct {
 	why          error // in doubt or failed: the error to repeat
-	csn          uint64
-	caller       uint64   // the last goroutine that has enlisted or read the pointer
-	teller       uint64   // the goroutine that is telling its participants the outcome, or 0
-	stale        error    // see checkReads
-	recordErr    error    // of the last Record
-	checkpoints  []uint64 // ascending
-	changes      changeSet
-	firstChange  [1]change // saves a small transaction one allocation
+	stale        error // see checkReads
+	recordErr    error // of the last Record
 	participants []Participant
+	caller       uint64 // the last goroutine that has enlisted or read the pointer
+	teller       uint64 // the goroutine that is telling its participants the outcome, or 0
+}
+
+// noExtras stands for the extras of every transaction that has set none. It never changes.
+var noExtras txExtras
+
+// extras returns the extras for reading only. The caller holds mu.
+func (tx *Tx) extras() *txExtras {
+	if tx.extrasOrNil == nil {
+		return &noExtras
+	}
+	return tx.extrasOrNil
+}
+
+// ownExtras returns the extras for writing. The caller holds mu.
+func (tx *Tx) ownExtras() *txExtras {
+	if tx.extrasOrNil == nil {
+		tx.extrasOrNil = new(txExtras)
+	}
+	return tx.extrasOrNil
+}
+
+// forgetCaller lets another goroutine take the transaction over. The caller holds mu.
+func (tx *Tx) forgetCaller() {
+	if tx.extras().caller != 0 {
+		tx.ownExtras().caller = 0
+	}
 }
 
 // A txOrigin is what the transactions of one begin have in common. It never changes.
@@ -85,8 +116,11 @@ func (c *Client) Begin(ctx context.Context, options ...TxOption) (*Tx, error) {
 }
 
 func (c *Client) begin(ctx context.Context, options *beginOptions) (*Tx, error) {
-	call := c.newCall(ctx)
-	req, err := call.withSnapshot(&question{op: opBegin, options: *options})
+	var call call
+	var q question
+	call.start(ctx, c)
+	q.op, q.options = opBegin, *options
+	req, err := call.withSnapshot(&q)
 	if err != nil {
 		return nil, err
 	}
@@ -151,7 +185,7 @@ func (tx *Tx) ID() uint64 {
 // handOut reports whether a caller may have the write pointers. A rollback may list them in any goroutine. The caller holds mu.
 func (tx *Tx) handOut(toWrite bool) bool {
 	if tx.flushing && tx.options.deferred && tx.phase == phaseOpen {
-		tx.phase, tx.lapsed, tx.why = phaseFailed, true, errDeferredFlush
+		tx.phase, tx.lapsed, tx.ownExtras().why = phaseFailed, true, errDeferredFlush
 	}
 	switch {
 	case tx.mayWrite() == nil:
@@ -160,8 +194,8 @@ func (tx *Tx) handOut(toWrite bool) bool {
 	case tx.phase == phaseFailed && !tx.lapsed: // to remove writes
 		tx.noteCaller()
 		tx.writing = tx.writing || tx.shared && toWrite
-	case tx.teller != 0 && (!toWrite || tx.teller == goroutine()):
-	case tx.teller != 0 && tx.phase == phaseEnded: // Somebody still writes, during the rollback.
+	case tx.extras().teller != 0 && (!toWrite || tx.extras().teller == goroutine()):
+	case tx.extras().teller != 0 && tx.phase == phaseEnded: // Somebody still writes, during the rollback.
 		tx.inFlight = tx.inFlight || !tx.options.deferred
 	case tx.recording && (tx.phase == phaseCommitted || tx.phase == phaseInDoubt): // to apply the batch
 	default:
@@ -272,7 +306,7 @@ func (tx *Tx) declare(keys []string, how use) error {
 
 // takesChanges is notOpen for a declaration. One that arrives during the rollback shows that somebody still writes.
 func (tx *Tx) takesChanges() error {
-	tx.inFlight = tx.inFlight || tx.teller != 0
+	tx.inFlight = tx.inFlight || tx.extras().teller != 0
 	return tx.notOpen()
 }
 
@@ -283,10 +317,10 @@ func (tx *Tx) notOpen() error {
 		return errCommitted
 	case tx.phase == phaseEnded:
 		return errEnded
-	case tx.phase == phaseInDoubt && tx.why == nil:
+	case tx.phase == phaseInDoubt && tx.extras().why == nil:
 		return &UnknownOutcomeError{ID: tx.pointer}
 	}
-	return tx.why
+	return tx.extras().why
 }
 
 // current returns the phase, and the result of notOpen.
@@ -299,7 +333,7 @@ func (tx *Tx) current() (phase, error) {
 func (tx *Tx) enter(next phase, why error) {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	tx.phase, tx.why = next, why
+	tx.phase, tx.ownExtras().why = next, why
 }
 
 // ruleOutCommit fails the transaction if it is open, also while another goroutine flushes for a commit. It returns as current does.
@@ -307,7 +341,7 @@ func (tx *Tx) ruleOutCommit(why error) (phase, error) {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
 	if tx.phase == phaseOpen {
-		tx.phase, tx.why = phaseFailed, why
+		tx.phase, tx.ownExtras().why = phaseFailed, why
 	}
 	return tx.phase, tx.notOpen()
 }
@@ -338,7 +372,7 @@ func (tx *Tx) Checkpoint(ctx context.Context) (uint64, error) {
 		return 0, err
 	}
 	tx.mu.Lock()
-	tx.caller = 0 // These calls come one at a time, so another goroutine has taken the transaction over.
+	tx.forgetCaller() // These calls come one at a time, so another goroutine has taken the transaction over.
 	tx.mu.Unlock()
 	pointer := tx.WritePointer()
 	if _, err := tx.current(); err != nil {

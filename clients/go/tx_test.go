@@ -268,3 +268,14 @@ func TestARollbackReportsStaleReads(t *testing.T) {
 	tx.life.snapshotAge = 0
 	is(t, tx.Rollback(ctx), ErrSnapshotTooOld)
 }
+
+func TestFailuresAndParticipantsStayInTheirTransaction(t *testing.T) {
+	f, client := fakeAndClient(t)
+	failing, other := f.begin(client), f.begin(client)
+	check(t, failing.Enlist(&journal{flush: func() error { return errors.New("the store is down") }}))
+	failing.WritePointer()
+	mentions(t, failing.Commit(ctx), "the store is down")
+	is(t, errOf(f.begin(client).Record(ctx, nil)), ErrCommitRefused)
+	check(t, other.Write("a"))
+	equal(t, *other.extras(), txExtras{})
+}
