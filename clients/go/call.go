@@ -228,29 +228,3 @@ func (c *Client) wait(ctx context.Context, done <-chan struct{}, deadline time.T
 func (c *Client) stopped(ctx context.Context, last error) error {
 	return (&call{client: c, ctx: ctx, last: last}).stopped()
 }
-
-// A gate is a mutex for which a caller can stop waiting.
-type gate chan struct{}
-
-func newGate() gate { return make(gate, 1) }
-
-func (g gate) lock()   { g <- struct{}{} }
-func (g gate) unlock() { <-g }
-
-// lockWithin returns false, without the lock, if the context has ended first.
-func (g gate) lockWithin(ctx context.Context) bool {
-	if ctx.Err() != nil {
-		return false
-	}
-	select {
-	case g <- struct{}{}: // This avoids the lock of a context that many callers share.
-		return true
-	default:
-	}
-	select {
-	case g <- struct{}{}:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}

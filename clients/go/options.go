@@ -150,6 +150,7 @@ type txOptions struct {
 	idempotencyKey string
 	independent    bool
 	wantsPosition  bool
+	isLoneRead     bool // see runState
 }
 
 // beginOptions is comparable: equal begins can share a request.

@@ -59,7 +59,7 @@ func (db *DB) Snapshot(ctx context.Context, options ...TxOption) (*TableSnapshot
 }
 
 func newTableSnapshot(over *conn, pointer uint64) *TableSnapshot {
-	return &TableSnapshot{TableReader{client: over.client, turn: newGate(), conn: over, pointer: pointer}}
+	return &TableSnapshot{TableReader{client: over.client, conn: over, pointer: pointer}}
 }
 
 // Close ends the snapshot and its scans, after a read that is in progress. It always returns nil.

@@ -87,7 +87,7 @@ func (db *DB) Follow(ctx context.Context, options FollowOptions) (*Follower, err
 // FollowWith is [DB.Follow] for only some tables, prefixes or topics, or with [Drops]. A follower with a holder may get a commit without
 // changes and messages, so that it acknowledges what was left out.
 func (db *DB) FollowWith(ctx context.Context, options FollowOptions, feedOptions ...FeedOption) (_ *Follower, err error) {
-	f := &Follower{client: db.client, holder: options.Holder, turn: newGate()}
+	f := &Follower{client: db.client, holder: options.Holder}
 	var filter feedFilter
 	for _, option := range feedOptions {
 		if err := filter.apply(option); err != nil {

@@ -46,7 +46,7 @@ type runState struct {
 	nesting        *nesting
 	idempotencyKey string
 	wantsPosition  bool
-	isUnobserved   bool        // a read without a function, which the observer of attempts does not see
+	isLoneRead     bool        // a read without a function of the program, which the observer of attempts does not see
 	hasReturned    atomic.Bool // the function has
 	functionEnd    time.Time
 }
@@ -267,9 +267,11 @@ func lifetimeOrDefault(lifetime time.Duration) time.Duration {
 }
 
 func (r *TableReader) body(action byte, fields, writes []byte) []byte {
-	b := appendU64(make([]byte, 0, headBytesMax+len(fields)+len(writes)), r.pointer)
+	head := appendU64(make([]byte, 0, headBytesMax), r.pointer) // on the stack, so that the body has no unused space
 	if r.pointer == 0 {
-		b = r.beginWithinDeadline().append(b)
+		head = r.beginWithinDeadline().append(head)
 	}
-	return append(append(append(b, action), fields...), writes...)
+	head = append(head, action)
+	body := make([]byte, 0, len(head)+len(fields)+len(writes))
+	return append(append(append(body, head...), fields...), writes...)
 }

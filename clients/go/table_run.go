@@ -103,6 +103,9 @@ func (db *DB) run(ctx context.Context, site uintptr, fn func(*TableTx) error, o 
 }
 
 func (db *DB) newBegin(site uintptr, o txOptions) tableBegin {
+	if o.isLoneRead {
+		return tableBegin{once: true}
+	}
 	begin := tableBegin{serializable: o.serializable, lifetime: o.lifetime, label: o.label, site: uint64(site)}
 	if o.retries > 0 {
 		begin.run = db.runs.Add(1)
@@ -111,8 +114,8 @@ func (db *DB) newBegin(site uintptr, o txOptions) tableBegin {
 }
 
 func (db *DB) newTx(ctx context.Context, begin tableBegin, o txOptions) *TableTx {
-	tx := &TableTx{TableReader{client: db.client, turn: newGate(), begin: begin, writable: true}}
-	tx.run = runState{ctx: ctx, nesting: &db.nesting, idempotencyKey: o.idempotencyKey, wantsPosition: o.wantsPosition}
+	tx := &TableTx{TableReader{client: db.client, begin: begin, writable: true}}
+	tx.run = runState{ctx: ctx, nesting: &db.nesting, idempotencyKey: o.idempotencyKey, wantsPosition: o.wantsPosition, isLoneRead: o.isLoneRead}
 	return tx
 }
 
@@ -155,7 +158,7 @@ func WithAttemptObserver(observe func(ctx context.Context, attempt Attempt)) Opt
 
 func (db *DB) observe(tx *TableTx, tries *attempts, err error, retries bool) {
 	s := &db.client.settings
-	if s.observeAttempt == nil || tx.run.isUnobserved {
+	if s.observeAttempt == nil || tx.run.isLoneRead {
 		return
 	}
 	defer func() {

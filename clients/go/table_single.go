@@ -8,12 +8,14 @@ import (
 )
 
 // readOnce runs a read in a transaction that the server ends with its reply.
-func readOnce[T any](ctx context.Context, db *DB, read func(*TableReader) (T, error)) (T, error) {
-	return RunValue(ctx, db, func(tx *TableTx) (T, error) {
-		tx.begin, tx.run.isUnobserved = tableBegin{once: true}, true
-		return read(&tx.TableReader)
-	})
+func (db *DB) readOnce(ctx context.Context, read func(*TableTx) error) error {
+	_, err := db.run(ctx, siteOfLoneReads, read, txOptions{retries: tableRetries, isLoneRead: true})
+	return err
 }
+
+// siteOfLoneReads only has to differ from 0, because the begin of such a read has no site. Asking siteOf would move the closure of
+// each read to the heap.
+const siteOfLoneReads = 1
 
 // Get is [TableReader.Get] on a new snapshot. It takes one round trip.
 func (db *DB) Get(ctx context.Context, table, key string) ([]byte, error) {
@@ -22,7 +24,12 @@ func (db *DB) Get(ctx context.Context, table, key string) ([]byte, error) {
 
 // GetMany is [TableReader.GetMany] on a new snapshot. It takes one round trip for up to 4 096 keys and about 1 MiB.
 func (db *DB) GetMany(ctx context.Context, table string, keys ...string) ([][]byte, error) {
-	return readOnce(ctx, db, func(r *TableReader) ([][]byte, error) { return r.GetMany(ctx, table, keys...) })
+	var values [][]byte
+	err := db.readOnce(ctx, func(tx *TableTx) (err error) { values, err = tx.GetMany(ctx, table, keys...); return err })
+	if err != nil {
+		return nil, err
+	}
+	return values, nil
 }
 
 // Counter is [TableReader.Counter] on a new snapshot.
@@ -32,13 +39,17 @@ func (db *DB) Counter(ctx context.Context, table, key string) (int64, error) {
 
 // Counters is [TableReader.Counters] on a new snapshot.
 func (db *DB) Counters(ctx context.Context, table string, keys ...string) ([]int64, error) {
-	return readOnce(ctx, db, func(r *TableReader) ([]int64, error) { return r.Counters(ctx, table, keys...) })
+	var values []int64
+	err := db.readOnce(ctx, func(tx *TableTx) (err error) { values, err = tx.Counters(ctx, table, keys...); return err })
+	if err != nil {
+		return nil, err
+	}
+	return values, nil
 }
 
 // Read is [TableReader.Read] on a new snapshot.
 func (db *DB) Read(ctx context.Context, query *Query) error {
-	_, err := readOnce(ctx, db, func(r *TableReader) (struct{}, error) { return struct{}{}, r.Read(ctx, query) })
-	return err
+	return db.readOnce(ctx, func(tx *TableTx) error { return tx.Read(ctx, query) })
 }
 
 // Scan returns all entries of a range from a new snapshot. For a range that is too large for memory, scan a [DB.Snapshot].

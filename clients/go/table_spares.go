@@ -30,7 +30,8 @@ type sparePool struct {
 
 	mu        sync.Mutex
 	ready     []spare                  // oldest first
-	begins    []*request               // those without a reply
+	asked     int                      // the begins without a reply
+	answered  chan struct{}            // made by close, and closed once no begin lacks a reply
 	committed map[tableBegin]time.Time // the last commit with each set of options
 	pause     int                      // the length of the next pause follows from it
 	skips     int                      // the transactions that the current pause has left
@@ -66,21 +67,25 @@ func (p *sparePool) take(options tableBegin) (pointer uint64, wantsNext bool) {
 
 // begin asks for a spare, without waiting. The request is never repeated.
 func (p *sparePool) begin(options tableBegin) {
-	body := append(options.append(appendU64(make([]byte, 0, 16+len(options.label)), 0)), actionWrite)
-	req := &request{question: question{op: opTransaction, body: body}, wakeUp: make(chan struct{})}
-	req.onFinish = func() { p.arrived(req, options) }
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !p.closed && len(p.ready)+len(p.begins) < sparesMax && p.conn.submit(req) == nil {
-		p.begins = append(p.begins, req)
+	if p.closed || len(p.ready)+p.asked >= sparesMax {
+		return
+	}
+	body := append(options.append(appendU64(make([]byte, 0, 16+len(options.label)), 0)), actionWrite)
+	req := &request{question: question{op: opTransaction, body: body}}
+	req.onFinish = func() { p.arrived(req, options) }
+	if p.conn.submit(req) == nil {
+		p.asked++
 	}
 }
 
 func (p *sparePool) arrived(req *request, options tableBegin) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	i := slices.Index(p.begins, req)
-	p.begins = slices.Delete(p.begins, i, i+1)
+	if p.asked--; p.asked == 0 && p.answered != nil {
+		close(p.answered)
+	}
 	pointer := begunBy(req)
 	if pointer == 0 {
 		p.startPause()
@@ -134,14 +139,17 @@ func (p *sparePool) expire() {
 func (p *sparePool) close() {
 	p.mu.Lock()
 	p.closed = true
-	begins, hasAny := slices.Clone(p.begins), len(p.ready)+len(p.begins) > 0
+	if p.asked > 0 {
+		p.answered = make(chan struct{})
+	}
+	answered, hasAny := p.answered, len(p.ready)+p.asked > 0
 	p.mu.Unlock()
 	if !hasAny {
 		return
 	}
 	client, until := p.conn.client, time.Now().Add(closeWait)
-	for _, req := range begins {
-		client.wait(client.life, req.wakeUp, until)
+	if answered != nil {
+		client.wait(client.life, answered, until)
 	}
 	p.expire()
 	p.conn.ping(until)

@@ -318,3 +318,32 @@ func TestAScanAllocatesNothingForAnEntry(t *testing.T) {
 	equal(t, testing.AllocsPerRun(100, func() { scan.Next(ctx) }), 0) // Its first call, which fetches the page, does not count.
 	equal(t, scan.Entry(), Entry{Key: "key 200", Value: []byte("value")})
 }
+
+func TestClosingSparesWaitsForTheirLastBegin(t *testing.T) {
+	f, db := fakeAndDB(t)
+	pool := &db.client.conn.Load().spares
+	pool.begin(tableBegin{})
+	pool.begin(tableBegin{})
+	first, last := f.next(opTransaction), f.next(opTransaction)
+	closed := inBackground(func() error { pool.close(); return nil })
+	state := func() (asked int, answered chan struct{}) {
+		pool.mu.Lock()
+		defer pool.mu.Unlock()
+		return pool.asked, pool.answered
+	}
+	eventually(t, "the close", func() bool { _, answered := state(); return answered != nil })
+	first.reply(tableReply()...)
+	eventually(t, "the first reply", func() bool { asked, _ := state(); return asked == 1 })
+	_, answered := state()
+	select {
+	case <-answered:
+		t.Fatal("the close has stopped waiting before the last reply")
+	default:
+	}
+	last.reply(tableReply()...)
+	<-answered
+	<-closed
+	for spare := 0; spare < 2; spare++ {
+		equal(t, f.next(opTransaction).body, append(appendU64(nil, 7), actionAbort))
+	}
+}

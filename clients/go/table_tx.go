@@ -169,7 +169,12 @@ func (tx *TableTx) runOnce(fn func(*TableTx) error) (own bool, _ error) {
 			return true, err
 		}
 	}
-	err := tx.run.nesting.call(tx, fn)
+	var err error
+	if tx.run.isLoneRead { // No call can nest in it, so concurrent writes need not search their stacks.
+		err = fn(tx)
+	} else {
+		err = tx.run.nesting.call(tx, fn)
+	}
 	if tx.run.functionEnd = time.Now(); err != nil {
 		own = errors.Is(err, tx.err()) && !errors.Is(err, ErrUnknownOutcome)
 		if errors.Is(err, ErrAlreadyCommitted) && !errors.Is(tx.err(), ErrAlreadyCommitted) {

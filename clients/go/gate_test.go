@@ -1,0 +1,57 @@
+package seriatim
+
+import (
+	"context"
+	"testing"
+)
+
+// queuedAt starts a caller of a locked gate, and returns once that caller waits.
+func queuedAt(t *testing.T, ctx context.Context, g *gate) <-chan bool {
+	t.Helper()
+	waiters := func() int {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		return len(g.waiters)
+	}
+	before, hasLock := waiters(), make(chan bool, 1)
+	go func() { hasLock <- g.lockWithin(ctx) }()
+	eventually(t, "the waiter", func() bool { return waiters() == before+1 })
+	return hasLock
+}
+
+func TestAGateKeepsOrderAndSkipsCancelledWaiters(t *testing.T) {
+	var g gate
+	equal(t, g.lockWithin(cancelled), false)
+	g.lock()
+	impatient, cancel := context.WithCancel(ctx)
+	first, second, third := queuedAt(t, ctx, &g), queuedAt(t, impatient, &g), queuedAt(t, ctx, &g)
+	cancel()
+	equal(t, <-second, false)
+	g.unlock()
+	equal(t, <-first, true)
+	equal(t, len(third), 0)
+	g.unlock()
+	equal(t, <-third, true)
+	g.unlock()
+	equal(t, g.isHeld, false)
+}
+
+// An unlockingContext has ended by the time that a waiter asks for its channel, and the waiter has got the gate at the same moment.
+type unlockingContext struct {
+	context.Context
+	gate *gate
+}
+
+func (c unlockingContext) Done() <-chan struct{} {
+	c.gate.unlock()
+	return cancelled.Done()
+}
+
+func TestAWaiterCancelledAtItsTurnFreesTheGate(t *testing.T) {
+	for round := 0; round < 64; round++ { // A select chooses at random between the two events.
+		var g gate
+		g.lock()
+		hasLock := g.lockWithin(unlockingContext{ctx, &g})
+		equal(t, g.isHeld, hasLock)
+	}
+}
