@@ -43,6 +43,11 @@ abstract class Call<T> extends Calls.Node {
         return false;
     }
 
+    /** At most how many bytes it adds to a shared request. */
+    int itemBytes() {
+        return 0;
+    }
+
     /** A call to send right behind this one, or null. */
     Call<?> takeFollower(Welcome server) {
         return null;

@@ -7,6 +7,7 @@ import java.util.Objects;
 
 /**
  * A commit or a record. Its result is the commit number, or the version of the recorded batch.
+ * Commits that are sent together share one request.
  *
  * <p>A lost request is resent, which is safe because the server decides a transaction only once.
  * From the moment that a request may have been executed until the server has given the outcome,
@@ -17,6 +18,9 @@ final class Decision extends Call<Long> {
     private static final int MARKS = 2;
     private static final int CHECKPOINTS = 4;
     private static final int COUNTS_DIFFER = 9;
+
+    /** The pointer, the flags and the number of checkpoints. */
+    private static final int HEAD_BYTES_MAX = 8 + 1 + 5;
 
     private final long pointer;
     private final List<Batch.Part> parts;
@@ -100,7 +104,31 @@ final class Decision extends Call<Long> {
     }
 
     @Override
+    boolean shares(Call<?> other) {
+        return other instanceof Decision && mayShare() && ((Decision) other).mayShare();
+    }
+
+    /**
+     * A retry goes alone: a server that denies several commits may still take one. So does a commit
+     * that a chained begin follows.
+     */
+    private boolean mayShare() {
+        return !isRecord() && !wasSetBack() && follower == null;
+    }
+
+    @Override
+    int itemBytes() {
+        return HEAD_BYTES_MAX + tail.length;
+    }
+
+    @Override
     void encode(Encoder out, Exchange exchange) {
+        for (Call<?> call : exchange.calls()) {
+            ((Decision) call).encodeItem(out);
+        }
+    }
+
+    private void encodeItem(Encoder out) {
         out.u64(pointer);
         if (settling) {
             return;
@@ -173,35 +201,61 @@ final class Decision extends Call<Long> {
     void reply(Decoder in, Exchange exchange) {
         if (settling) {
             conclude(engine().session().readStatus(in));
-            return;
-        }
-        int tag = in.u8();
-        if (tag == 0) {
-            accepted(in);
-        } else if (tag == COUNTS_DIFFER) {
-            Refusals.expectPointer(in, pointer);
-            countsDiffer(in.varint(), in.varint());
+        } else if (isRecord()) {
+            replyToRecord(in);
         } else {
-            SeriatimException refusal = Refusals.ofOutcome(tag, in, pointer, this::key);
-            if (isRecord()) {
-                in.varint();
-            }
-            in.end();
-            unanswered = false;
-            rejected(refusal);
+            replyToCommits(in, exchange.calls());
         }
     }
 
-    private void accepted(Decoder in) {
-        long result = isRecord() ? in.u64() : in.zigzag();
-        if (isRecord()) {
-            in.varint(); // the lease
+    private void replyToRecord(Decoder in) {
+        int tag = in.u8();
+        long version = tag == 0 ? in.u64() : 0;
+        Runnable refusal = tag == 0 ? null : readRefusal(tag, in);
+        in.varint(); // the lease
+        in.end();
+        if (refusal == null) {
+            succeed(version);
+        } else {
+            refusal.run();
+        }
+    }
+
+    /** A reply that is malformed anywhere is trusted for none of its items. */
+    private void replyToCommits(Decoder in, List<Call<?>> calls) {
+        long[] csns = new long[calls.size()];
+        Runnable[] refusals = new Runnable[calls.size()];
+        long csn = 0;
+        for (int i = 0; i < csns.length; i++) {
+            int tag = in.u8();
+            if (tag == 0) {
+                csn += in.zigzag();
+                csns[i] = csn;
+            } else {
+                refusals[i] = ((Decision) calls.get(i)).readRefusal(tag, in);
+            }
         }
         in.end();
-        if (!isRecord()) {
-            engine().session().sawCommit(result);
+        for (int i = 0; i < csns.length; i++) {
+            if (refusals[i] == null) {
+                engine().session().sawCommit(csns[i]);
+                ((Decision) calls.get(i)).succeed(csns[i]);
+            } else {
+                refusals[i].run();
+            }
         }
-        succeed(result);
+    }
+
+    /** Returns the reaction to the refusal, which must wait until the whole reply is read. */
+    private Runnable readRefusal(int tag, Decoder in) {
+        if (tag == COUNTS_DIFFER) {
+            Refusals.expectPointer(in, pointer);
+            long server = in.varint();
+            long client = in.varint();
+            return () -> countsDiffer(server, client);
+        }
+        SeriatimException refusal = Refusals.ofOutcome(tag, in, pointer, this::key);
+        return () -> rejected(refusal);
     }
 
     /**
@@ -220,6 +274,7 @@ final class Decision extends Call<Long> {
     }
 
     private void rejected(SeriatimException refusal) {
+        unanswered = false;
         if (Refusals.isOverload(refusal)) {
             retryLater(refusal);
             return;

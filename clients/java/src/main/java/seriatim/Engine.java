@@ -23,7 +23,7 @@ import java.util.concurrent.locks.LockSupport;
  * Drives the calls of one client: connects, sends, receives, retries, and keeps the deadlines.
  *
  * <p>One lock guards all state, and nothing blocks while it is held. The I/O thread does the work.
- * Only when few requests are in flight does a caller write its own, which saves a thread switch.
+ * Only when few calls are in flight does a caller write its own, which saves a thread switch.
  * Otherwise it leaves the call in the inbox, and the I/O thread sends all that have gathered with
  * one write. A lone caller also reads its own replies, by a {@link Loan}.
  *
@@ -36,6 +36,9 @@ final class Engine {
     private static final long LINGER = 250 * Time.MILLISECOND;
     private static final int SHARERS_MAX = 256;
     private static final int LOOK_AHEAD = 64;
+
+    /** Under overload the server denies larger frames first, which would harm a small commit. */
+    private static final int SHARED_BYTES_MAX = 4 << 10;
 
     /** Bounds the harm if a caller's stack overflows just as it wakes the I/O thread. */
     private static final long SLEEP_MAX = Time.SECOND;
@@ -65,7 +68,7 @@ final class Engine {
     /** The latest one, or null. */
     private volatile Loan loan;
 
-    /** The lock is free, and few requests are in flight. */
+    /** The lock is free, and few calls are in flight. */
     private volatile boolean quiet;
 
     private volatile boolean closed;
@@ -282,7 +285,7 @@ final class Engine {
                 damage == null
                         && link != null
                         && !link.isBlocked()
-                        && link.awaited().size() < DIRECT_BELOW;
+                        && link.awaitedCalls() < DIRECT_BELOW;
     }
 
     private void wake() {
@@ -430,7 +433,7 @@ final class Engine {
         } else if (calls.hasLoneCaller() && link.awaited().isEmpty() && now >= sharedUntil) {
             loan = link.lend();
             until = Math.min(until, now + Loan.DURATION);
-        } else if (link.awaited().size() > 1) {
+        } else if (link.awaitedCalls() > 1) {
             sharedUntil = now + Loan.DURATION;
         }
         until = Math.min(until, nextTimer);
@@ -638,12 +641,14 @@ final class Engine {
         List<Call<?>> sharers = new ArrayList<>();
         sharers.add(first);
         ArrayDeque<Call<?>> others = new ArrayDeque<>();
+        long space = Math.min(SHARED_BYTES_MAX, link.server().bodyLimit()) - first.itemBytes();
         while (!waiting.isEmpty()
                 && sharers.size() < Math.min(link.server().beginLimit(), SHARERS_MAX)
                 && others.size() < LOOK_AHEAD) {
             Call<?> next = waiting.remove();
-            if (!next.isDone() && first.shares(next)) {
+            if (!next.isDone() && first.shares(next) && next.itemBytes() <= space) {
                 sharers.add(next);
+                space -= next.itemBytes();
             } else {
                 others.push(next);
             }

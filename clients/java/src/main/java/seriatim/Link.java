@@ -24,6 +24,7 @@ final class Link {
     private final Welcome server;
     private final Map<Long, Exchange> awaited = new LinkedHashMap<>();
     private Encoder out = new Encoder();
+    private int awaitedCalls;
     private int written;
     private boolean blocked;
     private SelectionKey key;
@@ -80,6 +81,11 @@ final class Link {
         return awaited.values();
     }
 
+    /** The number of calls in those requests, including the ones that have left. */
+    int awaitedCalls() {
+        return awaitedCalls;
+    }
+
     boolean hasRoom() {
         return out.size() < BACKLOG_MAX;
     }
@@ -110,6 +116,7 @@ final class Link {
             silentSince = now;
         }
         awaited.put(lastId, exchange);
+        awaitedCalls += calls.size();
         calls.forEach(Call::sent);
     }
 
@@ -165,6 +172,7 @@ final class Link {
         ServerException error = ServerException.read(reply.error());
         Exchange exchange = awaited.remove(reply.id());
         if (exchange != null) {
+            awaitedCalls -= exchange.calls().size();
             exchange.calls().forEach(call -> call.refused(error));
         }
         if (error.closes() || reply.id() == 0) {
@@ -183,6 +191,7 @@ final class Link {
             exchange.calls().forEach(call -> call.giveUp(e));
         }
         awaited.remove(reply.id());
+        awaitedCalls -= exchange.calls().size();
         return exchange.op() != Op.PING;
     }
 
