@@ -18,6 +18,8 @@ export abstract class Call<T> implements Task {
   signal: AbortSignal | undefined;
   /** The caller has its result. A request may still be in flight. */
   done = false;
+  previous: Task | undefined;
+  next: Task | undefined;
   protected readonly dispatcher: Dispatcher;
   #resolve!: (value: T | Promise<T>) => void;
   #failures = 0;

@@ -83,6 +83,8 @@ export class Connection {
   #pingedAt: number | undefined;
   /** No request in flight is older. Other replies, and those to pings, must not excuse one that stays unanswered. */
   #oldestAt = Infinity;
+  /** When the first request in `out` was encoded. The others share that reading of the clock. */
+  #writeStartedAt: number | undefined;
 
   constructor(owner: ConnectionOwner, { place, servername }: Target, context: tls.SecureContext | undefined) {
     this.#owner = owner;
@@ -138,7 +140,8 @@ export class Connection {
   /** Starts the frame of a request. The caller writes the body to the result, and ends the frame. */
   start(request: Request, flags = 0): Writer {
     const id = this.#nextId++;
-    const sentAt = performance.now();
+    this.#writeStartedAt ??= performance.now();
+    const sentAt = this.#writeStartedAt;
     if (this.#requests.size === 0) this.#oldestAt = sentAt;
     this.askedLeader ||= request.op !== Op.ping && request.op !== Op.state;
     this.#requests.set(id, { request, sentAt });
@@ -147,6 +150,7 @@ export class Connection {
 
   flush(now: number): void {
     this.shared = undefined;
+    this.#writeStartedAt = undefined;
     if (this.out.size === 0) return;
     if (now < this.#silentSince) this.#silentSince = now;
     this.#socket.write(this.out.take());

@@ -9,6 +9,7 @@ import { Connection, type ConnectionOwner, type Loss, type Request } from "./con
 import { AbortError, InvalidArgumentError, type SeriatimError, UnavailableError } from "./errors.js";
 import { Route } from "./route.js";
 import type { Session } from "./session.js";
+import { type Listed, TaskList } from "./task-list.js";
 import type { CallOptions } from "./types.js";
 import { Op } from "./wire.js";
 
@@ -34,7 +35,7 @@ export interface Settings {
 }
 
 /** What the dispatcher needs of a call. `call.ts` describes the members. */
-export interface Task {
+export interface Task extends Listed<Task> {
   startedAt: number;
   deadline: number;
   blockedMs: number;
@@ -53,7 +54,7 @@ export class Dispatcher implements ConnectionOwner {
   /** For TLS. It is set before the first call. */
   context: SecureContext | undefined;
   readonly #route: Route;
-  readonly #tasks = new Set<Task>();
+  readonly #tasks = new TaskList<Task>();
   #unsent: Task[] = [];
   readonly #cleanups = new Cleanups(() => this.#scheduleFlush());
   /** One listener for each signal: Node warns of a leak when a signal has more than ten. */
@@ -88,7 +89,7 @@ export class Dispatcher implements ConnectionOwner {
   }
 
   get turnMs(): number {
-    const delaysExit = this.#tasks.size === 0 && this.#connection?.connecting;
+    const delaysExit = this.#tasks.isEmpty && this.#connection?.connecting;
     return Math.min(this.#route.turnMs, delaysExit ? TURN_MS : Infinity);
   }
 
@@ -135,7 +136,7 @@ export class Dispatcher implements ConnectionOwner {
   }
 
   finished(task: Task): void {
-    if (this.#tasks.delete(task) && this.#tasks.size === 0) this.#timer?.unref();
+    if (this.#tasks.delete(task) && this.#tasks.isEmpty) this.#timer?.unref();
     const { signal } = task;
     if (signal === undefined) return;
     const entry = this.#signals.get(signal);
@@ -208,7 +209,7 @@ export class Dispatcher implements ConnectionOwner {
   readonly #flush = (): void => {
     this.#flushScheduled = false;
     const now = performance.now();
-    if (this.#tasks.size > 0) {
+    if (!this.#tasks.isEmpty) {
       // If that time has passed, the event loop was blocked, and the check must see it.
       if (this.#newDueAt < this.#timerAt) this.#setTimer(this.#newDueAt, now);
       this.#timer?.ref();
@@ -259,7 +260,7 @@ export class Dispatcher implements ConnectionOwner {
 
   /** A silent connection that would not be replaced is kept, as its replies may still come. */
   #watches(connection: Connection, now: number): boolean {
-    return this.#tasks.size > 0 || connection.stuck || this.#staysConnected(now);
+    return !this.#tasks.isEmpty || connection.stuck || this.#staysConnected(now);
   }
 
   #connect(now: number): Connection | undefined {
@@ -294,7 +295,7 @@ export class Dispatcher implements ConnectionOwner {
   #setTimer(dueAt: number, now: number): void {
     // The check follows the loop's next poll, and judges the time before it: replies that have arrived must not count as missing.
     const timer = setTimeout(() => setImmediate(this.#check, dueAt, performance.now()), Math.max(1, Math.ceil(dueAt - now)));
-    if (this.#tasks.size === 0) timer.unref();
+    if (this.#tasks.isEmpty) timer.unref();
     clearTimeout(this.#timer);
     this.#timer = timer;
     this.#timerAt = dueAt;
@@ -310,7 +311,7 @@ export class Dispatcher implements ConnectionOwner {
     const delayMs = now - dueAt < BLOCKED_MS_MIN ? 0 : now - dueAt;
     let offline: SeriatimError | undefined;
     let next = Infinity;
-    for (const task of this.#tasks) {
+    for (const task of this.#tasks.toArray()) {
       const blockedMs = Math.min(delayMs, now - task.startedAt);
       if (task.done) this.finished(task);
       else if (task.deadline <= polledAt) {
@@ -329,7 +330,7 @@ export class Dispatcher implements ConnectionOwner {
     const connection = this.#connection;
     connection?.excuse(delayMs, now);
     if (connection !== undefined && this.#watches(connection, now)) connection.watch(polledAt);
-    if (this.#tasks.size > 0) this.#wakeBy(Math.min(next, now + TICK_MS));
+    if (!this.#tasks.isEmpty) this.#wakeBy(Math.min(next, now + TICK_MS));
     this.#flush();
   };
 
@@ -352,7 +353,7 @@ export class Dispatcher implements ConnectionOwner {
 
   async #close(hasSpares: boolean): Promise<void> {
     const error = closedError();
-    for (const task of this.#tasks) task.fail(error);
+    for (const task of this.#tasks.toArray()) task.fail(error);
     this.#unsent = [];
     this.#route.close();
     // A table server ends the transactions of a closed connection at once.

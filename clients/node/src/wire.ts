@@ -56,6 +56,8 @@ const HEADER_BYTES = 16;
 const BODY_BYTES_MAX = 16 << 20;
 const REPLY_BYTES_MAX = 1 << 30;
 const SLAB_BYTES = 64 << 10;
+/** A loop copies a short text faster than the two native calls that measure and encode it. Its length must fit one byte of a varint. */
+const SHORT_TEXT_MAX = 32;
 const TWO_32 = 2 ** 32;
 
 function viewOf(bytes: Uint8Array): DataView {
@@ -129,6 +131,7 @@ export class Writer {
   }
 
   text(value: string): this {
+    if (value.length <= SHORT_TEXT_MAX && this.#tryAscii(value)) return this;
     const size = Buffer.byteLength(value);
     const at = this.varint(size).#reserve(size);
     this.#bytes.write(value, at);
@@ -150,6 +153,22 @@ export class Writer {
     this.#start = this.#at;
     if (this.#bytes.length > SLAB_BYTES) this.#move(SLAB_BYTES);
     return taken;
+  }
+
+  /** Writes a short text with its length. Returns false, and has written nothing, unless the text is ASCII. */
+  #tryAscii(value: string): boolean {
+    const start = this.#reserve(1 + value.length);
+    const bytes = this.#bytes;
+    bytes[start] = value.length;
+    for (let at = 0; at < value.length; at++) {
+      const code = value.charCodeAt(at);
+      if (code > 0x7f) {
+        this.#at = start;
+        return false;
+      }
+      bytes[start + 1 + at] = code;
+    }
+    return true;
   }
 
   #reserve(size: number): number {

@@ -148,3 +148,10 @@ test("damaged bodies give typed errors", () => {
   }
   assert.ok(refused > 1500);
 });
+
+test("a text is its UTF-8, whether it is short, ASCII or neither", () => {
+  for (const text of ["", "a", "\x7f", "a\x80", "é", "abc€", "a".repeat(32), "a".repeat(33), `${"a".repeat(31)}é`]) {
+    const bytes = Buffer.from(text);
+    assert.deepEqual(new Writer(4).u8(9).text(text).u8(9).take(), Buffer.from([9, bytes.length, ...bytes, 9]));
+  }
+});

@@ -156,6 +156,11 @@ export class Attempt {
     return this.quiet(this.#batch.values.then((values) => convert(values.slice(end - count, end) as V[])));
   }
 
+  /** Reads the keys as the transaction's only call, which needs no turn and has nothing to share a request with. */
+  getAlone<V>(lookup: Lookup<V>, table: string, keys: Key[]): Promise<V[]> {
+    return this.#getAll(lookup, table, keys, 0);
+  }
+
   /** Starts a read after the earlier ones. It gets the number of writes that precede it. */
   inTurn<T>(read: (written: number) => Promise<T>): Promise<T> {
     if (this.#ended) return Promise.reject(this.#abandoned ?? endedError());

@@ -325,7 +325,7 @@ export class Database {
     arg.name("table", table);
     const copies = arg.keys(keys);
     return this.#runner.read(SINGLE_READ, options, async (attempt) => {
-      const values = await attempt.get(lookup, table, copies, (all) => all);
+      const values = await attempt.getAlone(lookup, table, copies);
       attempt.close();
       return values;
     });
