@@ -221,6 +221,30 @@ func (c *conn) hasLooseEnds() bool {
 	return slices.ContainsFunc(c.queue.requests, func(req *request) bool { return req.cleanup != nil })
 }
 
+// heartbeat pings a silent server while transactions are open, and returns the time until the next check. A machine that fails
+// closes no connection, and its successor ends the transactions unless the client reconnects within the grace period. The watchdog
+// ends the connection if the ping gets no reply.
+func (c *conn) heartbeat(now time.Time) time.Duration {
+	limit, heard := c.client.settings.silenceTimeout, c.lastHeard()
+	if silent := now.Sub(heard); silent < limit {
+		return limit - silent
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.failure == nil && !c.pingedAt.After(heard) && c.client.openTxs.exist() {
+		c.probe(now)
+	}
+	return limit
+}
+
+func (c *conn) lastHeard() time.Time { return c.opened.Add(time.Duration(c.heardAt.Load())) }
+
+// probe queues a ping that the watchdog times. The caller holds mu.
+func (c *conn) probe(now time.Time) {
+	c.pingedAt = now
+	c.enqueue(&request{question: question{op: opPing}})
+}
+
 // watch runs on the watchdog's timer, which is set only while requests are pending.
 func (c *conn) watch() {
 	if err := c.checkTimeouts(time.Now()); err != nil {
@@ -248,7 +272,7 @@ func (c *conn) checkTimeouts(now time.Time) error {
 	}
 	if several := c.client.route.several.Load(); several || c.client.tables {
 		limit := min(s.silenceTimeout, s.replyTimeout)
-		heard := c.opened.Add(time.Duration(c.heardAt.Load()))
+		heard := c.lastHeard()
 		silent, pinged := min(now.Sub(heard), now.Sub(oldest)), c.pingedAt.After(heard)
 		if pinged {
 			if silent = now.Sub(c.pingedAt); !several {
@@ -259,8 +283,8 @@ func (c *conn) checkTimeouts(now time.Time) error {
 			if pinged {
 				return silence("the server stopped responding")
 			}
-			c.pingedAt, silent = now, 0
-			c.enqueue(&request{question: question{op: opPing}})
+			c.probe(now)
+			silent = 0
 		}
 		next = min(next, limit-silent)
 	}

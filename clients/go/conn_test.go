@@ -84,6 +84,18 @@ func TestAConnectionIsReplacedThoughItsCallerHasLeft(t *testing.T) {
 	check(t, client.Ping(ctx))
 }
 
+func TestAnIdleTransactionLeavesASilentServer(t *testing.T) {
+	first, second := newFake(t), newFake(t)
+	second.down.Store(true) // Otherwise a stall of the machine could make the client start there.
+	client := connect(t, first.address+","+second.address, WithSilenceTimeout(250*time.Millisecond), WithReplyTimeout(time.Minute))
+	first.begin(client)
+	second.down.Store(false)
+	first.deaf.Lock()
+	defer first.deaf.Unlock()
+	second.next(opStatus)
+	equal(t, *second.hello.Load(), append(helloBody(client.id, &SequencerID{}, client.settings.label, ""), 4))
+}
+
 func TestAQueuedBeginWaitsForHalfOfItsLifetime(t *testing.T) {
 	f, client := fakeAndClient(t)
 	result := inBackground(func() error { return errOf(client.Begin(ctx, Queue("a"), Lifetime(200*time.Millisecond))) })

@@ -67,6 +67,8 @@ func (c *Client) hello(stream io.Writer, frames *frameReader, expected *Sequence
 	body := helloBody(c.id, expected, c.settings.label, c.settings.token())
 	if c.tables {
 		body = append(body, wishTokenNames)
+	} else {
+		body = append(body, wishLastingSession)
 	}
 	if _, err := stream.Write(appendFrame(nil, opHello, 0, 1, body)); err != nil {
 		return welcome{}, err

@@ -133,6 +133,7 @@ type fake struct {
 	down     atomic.Bool // it closes each new connection
 	tables   atomic.Bool // it is a table server
 	accepted atomic.Int64
+	hello    atomic.Pointer[[]byte] // the body of the latest
 }
 
 type asked struct {
@@ -173,6 +174,7 @@ func (f *fake) serve(socket net.Conn) {
 		case err != nil:
 			return
 		case a.op == opHello:
+			f.hello.Store(&a.body)
 			b := append([]byte{1, 0}, make([]byte, 32)...)
 			for _, limit := range []uint32{bodyBytesMax, 1 << 20, 1024, 60_000, 5000} {
 				b = le.AppendUint32(b, limit)

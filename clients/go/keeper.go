@@ -108,7 +108,8 @@ func (k *keeper) take(t turn) {
 	}
 }
 
-// serve gives a connection to the callers, and returns once it has failed. Meanwhile it repeats the cleanups that were denied.
+// serve gives a connection to the callers, and returns once it has failed. Meanwhile it repeats the cleanups that were denied,
+// and runs the heartbeat.
 func (k *keeper) serve(opened *conn) {
 	k.features.Store(opened.server.features)
 	k.boot.Store(opened.server.boot)
@@ -122,8 +123,12 @@ func (k *keeper) serve(opened *conn) {
 
 	var pauses backoff
 	var resend <-chan time.Time
+	heartbeat := time.NewTimer(k.settings.silenceTimeout)
+	defer heartbeat.Stop()
 	for {
 		select {
+		case <-heartbeat.C:
+			heartbeat.Reset(opened.heartbeat(time.Now()))
 		case <-k.wakeUp:
 			if resend == nil && k.hasPostponed() {
 				resend = time.After(pauses.next())

@@ -18,8 +18,11 @@ type SequencerID [16]byte
 
 func (id SequencerID) String() string { return fmt.Sprintf("%x", id[:]) }
 
-// At the end of a hello, wishTokenNames asks a table server to tell a follower the token of each commit.
-const wishTokenNames = 2
+// The wishes at the end of a hello.
+const (
+	wishTokenNames     = 2 // asks a table server to tell a follower the token of each commit
+	wishLastingSession = 4 // asks a sequencer to keep the session through a restart or a failover; see conn.heartbeat
+)
 
 func helloBody(session uint64, expected *SequencerID, label, token string) []byte {
 	b := le.AppendUint16(le.AppendUint16([]byte("SRTM"), protocolVersion), protocolVersion)

@@ -95,8 +95,9 @@ func WithReplyTimeout(d time.Duration) Option {
 	}
 }
 
-// WithSilenceTimeout sets after how long the client pings a silent member of a cluster that owes it a reply. After as long again
-// it moves to the next member. The default is 1 s. A lower value also shortens the first attempts to connect.
+// WithSilenceTimeout sets after how long the client pings a silent member of a cluster that owes it a reply, or any silent
+// sequencer while transactions are open. After as long again it moves to the next member, if there is one. The default is 1 s. A
+// lower value also shortens the first attempts to connect. With a higher value, the client may miss the grace period after a failover.
 func WithSilenceTimeout(d time.Duration) Option {
 	return func(s *settings) error {
 		s.silenceTimeout = d
