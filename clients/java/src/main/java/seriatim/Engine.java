@@ -563,6 +563,9 @@ final class Engine {
         expireSpares(now);
         waiting.removeIf(Call::isDone);
         if (link != null) {
+            if (!options.isForTables()) {
+                dueAt(link.heartbeat(now, options.silenceTimeout(), hasOpenTransactions(now)));
+            }
             try {
                 // A table server may hold a reply for long, so only its silence counts.
                 long replyTimeout = options.isForTables() ? Time.FOREVER : options.replyTimeout();
@@ -710,6 +713,7 @@ final class Engine {
         }
         dial = null;
         route.answered();
+        dueAt(now); // Starts the heartbeat.
         // A follower answers Hello and Ping too, and only the leader keeps transactions open.
         if (hasOpenTransactions(now)
                 && waiting.stream().allMatch(call -> call.isDone() || call.op() == Op.PING)) {

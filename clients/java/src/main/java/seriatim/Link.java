@@ -112,7 +112,7 @@ final class Link {
                                             + server.bodyLimit()));
             return;
         }
-        if (awaited.isEmpty()) {
+        if (awaited.isEmpty() && !pinged) {
             silentSince = now;
         }
         awaited.put(lastId, exchange);
@@ -196,24 +196,44 @@ final class Link {
     }
 
     /**
+     * Pings a silent server while transactions are open, and returns when to check again. A machine
+     * that fails closes no connection, and its successor ends the transactions unless the client
+     * reconnects within the grace period. {@link #checkHealth} throws if the ping gets no reply.
+     */
+    long heartbeat(long now, long silenceTimeout, boolean hasOpenTransactions) {
+        if (now < silentSince + silenceTimeout) {
+            return silentSince + silenceTimeout;
+        }
+        if (hasOpenTransactions && !pinged) {
+            ping(now);
+        }
+        return now + silenceTimeout;
+    }
+
+    /**
      * Pings a silent server, and throws if the connection must be replaced. Returns when to check
      * again.
      */
     long checkHealth(long now, long replyTimeout, long silenceTimeout) throws IOException {
-        if (awaited.isEmpty()) {
+        if (awaited.isEmpty() && !pinged) {
             return Time.NEVER;
         }
-        long overdue = awaited().iterator().next().sentAt() + replyTimeout;
+        long owedSince = awaited.isEmpty() ? silentSince : awaited().iterator().next().sentAt();
+        long overdue = owedSince + replyTimeout;
         boolean silent = now >= silentSince + silenceTimeout;
         if (now >= overdue || silent && pinged) {
             throw new SocketTimeoutException("the server stopped responding");
         }
         if (silent) {
-            out.endFrame(out.startFrame(Op.PING, 0, ++lastId));
-            silentSince = now;
-            pinged = true;
+            ping(now);
         }
         return Math.min(overdue, silentSince + silenceTimeout);
+    }
+
+    private void ping(long now) {
+        out.endFrame(out.startFrame(Op.PING, 0, ++lastId));
+        silentSince = now;
+        pinged = true;
     }
 
     void close() {

@@ -7,6 +7,12 @@ final class Welcome {
     /** Asks a table server to tell a follower the token of each commit. */
     private static final int WISH_TOKEN_NAMES = 2;
 
+    /**
+     * Asks a sequencer to keep the session through a restart or a failover. That needs {@link
+     * Link#heartbeat}.
+     */
+    private static final int WISH_LASTING_SESSION = 4;
+
     static final int VERSION = 1;
 
     private final byte[] sequencerId;
@@ -50,9 +56,7 @@ final class Welcome {
             out.u8(1).bytes(sequencerId);
         }
         out.text(options.label()).text(options.token());
-        if (options.isForTables()) {
-            out.u8(WISH_TOKEN_NAMES);
-        }
+        out.u8(options.isForTables() ? WISH_TOKEN_NAMES : WISH_LASTING_SESSION);
         out.endFrame(start);
         return out.toArray();
     }

@@ -37,7 +37,8 @@ final class Peer implements AutoCloseable {
     static final ClientOptions PATIENT =
             ClientOptions.defaults()
                     .withTimeout(Duration.ofMinutes(1))
-                    .withReplyTimeout(Duration.ofMinutes(1));
+                    .withReplyTimeout(Duration.ofMinutes(1))
+                    .withSilenceTimeout(Duration.ofMinutes(1));
 
     private final ServerSocket listener =
             new ServerSocket(0, 8, InetAddress.getByName("127.0.0.1"));
@@ -51,9 +52,13 @@ final class Peer implements AutoCloseable {
         this(PATIENT);
     }
 
-    Peer(ClientOptions options) throws IOException {
-        CompletableFuture<Client> connecting =
-                Client.connectAsync("127.0.0.1:" + listener.getLocalPort(), options);
+    /** The client gets the addresses of the {@code others} after this peer's. */
+    Peer(ClientOptions options, Peer... others) throws IOException {
+        StringBuilder addresses = new StringBuilder("127.0.0.1:" + port());
+        for (Peer other : others) {
+            addresses.append(",127.0.0.1:").append(other.port());
+        }
+        CompletableFuture<Client> connecting = Client.connectAsync(addresses.toString(), options);
         accept();
         reply(expect(Op.PING), new byte[0]);
         client = connecting.join();
@@ -65,6 +70,11 @@ final class Peer implements AutoCloseable {
 
     private Peer(long features) throws IOException {
         this.features = features;
+    }
+
+    /** A sequencer for the client of another peer. */
+    static Peer withoutClient() throws IOException {
+        return new Peer(3);
     }
 
     static Peer ofTables() throws IOException {
@@ -190,10 +200,10 @@ final class Peer implements AutoCloseable {
 
     @Override
     public void close() throws IOException {
-        socket.close();
-        if (tables == null) {
+        Link.closeQuietly(socket);
+        if (client != null) {
             client.close();
-        } else {
+        } else if (tables != null) {
             tables.close();
         }
         listener.close();

@@ -243,6 +243,20 @@ public final class RacesTest {
         }
     }
 
+    /** A machine that fails closes no connection, and the program makes no call. */
+    @Test(timeout = 30_000)
+    public void idleTransactionLeavesASilentServer() throws IOException {
+        ClientOptions options = Peer.PATIENT.withSilenceTimeout(Duration.ofSeconds(1));
+        try (Peer second = Peer.withoutClient();
+                Peer first = new Peer(options, second)) {
+            first.begin();
+            first.expect(Op.PING);
+            byte[] hello = second.accept();
+            assertEquals(4, hello[hello.length - 1]);
+            second.expect(Op.STATUS);
+        }
+    }
+
     /** A refusal of the resent commit says nothing about the first. */
     @Test
     public void refusalInDoubtIsSettled() throws IOException {

@@ -71,11 +71,12 @@ public final class WireTest {
         assertNull(View.read(Checkout.decoder(bytes), null, null));
     }
 
-    /** Both directions. */
+    /** Both directions. The page's Hello ends before the wishes. */
     @Test
     public void helloIsAsOnThePage() {
+        byte[] body = new Encoder().bytes(Checkout.body("hello")).u8(4).toArray();
         assertArrayEquals(
-                Checkout.frame("hello"),
+                Peer.frame(Op.HELLO.code(), 0, 1, body),
                 Welcome.hello(
                         0x0123456789abcdefL, null, ClientOptions.defaults().withLabel("bank")));
         Welcome welcome = new Welcome(Checkout.decoder(Checkout.body("hello reply")));
