@@ -81,6 +81,8 @@ export class Connection {
   /** The start of the turn; then since when the server has owed a reply and sent nothing. It outlasts a caller that gives up. */
   #silentSince = performance.now();
   #pingedAt: number | undefined;
+  /** The first `heartbeat` since the server last sent something. This saves each reply a reading of the clock. */
+  #quietSince: number | undefined;
   /** No request in flight is older. Other replies, and those to pings, must not excuse one that stays unanswered. */
   #oldestAt = Infinity;
   /** When the first request in `out` was encoded. The others share that reading of the clock. */
@@ -174,6 +176,19 @@ export class Connection {
       this.end({ error: new UnavailableError("the server does not respond"), kind: "silent" });
       return;
     }
+    this.#ping(now);
+  }
+
+  /**
+   * Pings a silent server. It is called with each tick while transactions are open: a machine that fails closes no connection, and its
+   * successor ends the transactions unless the client reconnects within the grace period. `watch` gives up if the ping gets no reply.
+   */
+  heartbeat(now: number, silenceMs: number): void {
+    this.#quietSince ??= now;
+    if (this.server !== undefined && this.#pingedAt === undefined && now >= this.#quietSince + silenceMs) this.#ping(now);
+  }
+
+  #ping(now: number): void {
     this.#pingedAt = performance.now();
     this.out.startFrame(Op.ping, this.#nextId++).endFrame();
     this.flush(now);
@@ -208,6 +223,7 @@ export class Connection {
       this.end({ error, kind: this.server === undefined ? "refused" : undefined });
     }
     this.#pingedAt = undefined;
+    this.#quietSince = undefined;
     if (this.server !== undefined) this.#silentSince = this.#requests.size > 0 ? performance.now() : Infinity;
     this.#owner.delivered();
     return true;

@@ -154,7 +154,7 @@ export class Dispatcher implements ConnectionOwner {
   /** Stays connected for an open transaction: until `release`, or its deadline if the program abandons it. */
   hold(until: number): void {
     if (this.#held++ === 0 || until > this.#heldUntil) this.#heldUntil = until;
-    if (this.#connection === undefined) this.#scheduleFlush();
+    if (this.#connection === undefined || this.#timer === undefined) this.#scheduleFlush();
   }
 
   release(): void {
@@ -221,6 +221,7 @@ export class Dispatcher implements ConnectionOwner {
     const dueAt = Math.min(
       this.#watches(connection, now) ? connection.dueAt : Infinity,
       connection.writable ? this.#cleanups.dueAt : Infinity,
+      this.#holds(now) ? now + TICK_MS : Infinity, // For the heartbeat.
     );
     if (dueAt < Infinity) this.#wakeBy(dueAt);
   };
@@ -330,6 +331,7 @@ export class Dispatcher implements ConnectionOwner {
     const connection = this.#connection;
     connection?.excuse(delayMs, now);
     if (connection !== undefined && this.#watches(connection, now)) connection.watch(polledAt);
+    if (this.#holds(now)) this.#connection?.heartbeat(now, this.settings.silenceTimeoutMs);
     if (!this.#tasks.isEmpty) this.#wakeBy(Math.min(next, now + TICK_MS));
     this.#flush();
   };

@@ -10,6 +10,8 @@ const MAGIC_AND_VERSIONS = Buffer.from("SRTM\x01\x00\x01\x00", "latin1");
 const LOST_STATE = "the server has lost acknowledged data, so stop and have an operator check its data directory";
 /** At the end of a hello, this asks a table server to tell a follower the token of each commit. */
 const WISH_TOKEN_NAMES = 2;
+/** This wish asks a sequencer to keep the session through a restart or a failover. That needs `Connection.heartbeat`. */
+const WISH_LASTING_SESSION = 4;
 const NO_SEQUENCER = "the server is a table server: call openTables(), or give connect() a sequencer's address, by default port 7600";
 const NO_TABLES =
   "the server is a sequencer: call connect(), or give openTables() the address of `seriatim tables serve`, by default port 7650";
@@ -48,7 +50,7 @@ export class Session {
     if (this.#sequencerId === undefined) out.u8(0);
     else out.u8(1).bytes(this.#sequencerId);
     out.text(this.#label).text(this.#token);
-    if (this.tables) out.u8(WISH_TOKEN_NAMES);
+    out.u8(this.tables ? WISH_TOKEN_NAMES : WISH_LASTING_SESSION);
   }
 
   /** Pins the sequencer ID: another sequencer lacks this one's decisions. */

@@ -32,7 +32,8 @@ export interface ConnectOptions {
   replyTimeoutMs?: number | undefined;
   /**
    * With several candidates, a member that owes a reply is pinged after this long, and left after twice as long. Default: 1000.
-   * A lower value also shortens the first attempts to connect.
+   * While transactions are open, a sequencer is pinged even if it owes no reply or is the only candidate. A lower value also shortens
+   * the first attempts to connect. With a higher value, the client may miss the grace period after a failover.
    */
   silenceTimeoutMs?: number | undefined;
   /** Surrounding whitespace and a byte-order mark are removed. */

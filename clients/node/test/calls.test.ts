@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { getEventListeners } from "node:events";
 import { test } from "node:test";
 import { Cleanups } from "../src/cleanup.js";
-import { ProtocolError, UnavailableError, UnknownOutcomeError, WentBackError } from "../src/index.js";
+import { connect, ProtocolError, UnavailableError, UnknownOutcomeError, WentBackError } from "../src/index.js";
 import { Op, QUEUED } from "../src/wire.js";
 import { changeId } from "../src/xxh3.js";
 import { Scripted } from "./scripted.js";
@@ -122,6 +122,19 @@ test("a member that answers pings but not a request is left", async () => {
   assert.ok("socket" in second && second.socket !== first.socket);
   second.reply((out) => out.u8(4));
   assert.equal((await status).state, "aborted");
+});
+
+test("an idle transaction leaves a silent server", { timeout: 20_000 }, async () => {
+  await using first = await Scripted.start();
+  await using second = await Scripted.start();
+  await using client = await connect([first.address, second.address], { replyTimeoutMs: 30_000, silenceTimeoutMs: 250 });
+  const tx = client.begin();
+  const begin = await first.next(Op.begin);
+  begin.socket.pause();
+  begin.begun(5n);
+  await tx;
+  (await second.next(Op.status)).reply((out) => out.u8(4));
+  assert.equal(second.hello?.at(-1), 4);
 });
 
 test("each of very many abandoned transactions is ended", () => {

@@ -60,6 +60,8 @@ export class Scripted {
   #snapshotAgeMs = 0;
   /** The ops received, other than those that it answers itself. */
   readonly ops: number[] = [];
+  /** The body of the latest hello. */
+  hello: Buffer | undefined;
 
   /** With several `members`, the client takes it for a cluster. */
   static async start(options: ConnectOptions = {}, members = 1, snapshotAgeMs = 60_000): Promise<Scripted> {
@@ -132,8 +134,10 @@ export class Scripted {
         const end = 16 + data.readUInt32LE();
         const request = new Received(socket, data.readUInt8(4), data.readUInt8(5), data.readUInt32LE(8), data.subarray(16, end));
         data = data.subarray(end);
-        if (request.op === Op.hello) request.reply((out) => welcome(out, this.#snapshotAgeMs, this.#features));
-        else if (request.op === Op.ping) request.reply(() => {});
+        if (request.op === Op.hello) {
+          this.hello = request.body;
+          request.reply((out) => welcome(out, this.#snapshotAgeMs, this.#features));
+        } else if (request.op === Op.ping) request.reply(() => {});
         else if (request.op === Op.registerStore) request.reply((out) => out.u8(0).u8(1));
         else {
           this.ops.push(request.op);

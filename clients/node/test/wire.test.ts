@@ -44,7 +44,6 @@ test("requests are encoded as in the protocol's page", () => {
   for (const key of ["a", "", "a"]) changes.declare("writes", key);
   const session = new Session("bank", "", undefined, 0x0123456789abcdefn);
   const frames = {
-    hello: encoded(Op.hello, 1, (out) => session.writeHello(out)),
     begin: encoded(Op.begin, 2, (out) => writeBegin(out, termsOf({}), BASE)),
     "commit of a and the empty key": encoded(Op.commit, 3, (out) => changes.toChangeSet().writeItem(out, POINTER, 0)),
     abort: encoded(Op.abort, 4, (out) => out.u64(POINTER)),
@@ -53,6 +52,12 @@ test("requests are encoded as in the protocol's page", () => {
     "store cleaned": encoded(Op.storeCleaned, 11, (out) => out.text("purses").u64(POINTER)),
   };
   for (const [name, frame] of Object.entries(frames)) assert.deepEqual(frame, example(name), name);
+  // The page's hello ends before the wishes.
+  const hello = encoded(Op.hello, 1, (out) => out.bytes(example("hello").subarray(16)).u8(4));
+  assert.deepEqual(
+    encoded(Op.hello, 1, (out) => session.writeHello(out)),
+    hello,
+  );
 });
 
 test("replies are decoded as in the protocol's page", () => {
