@@ -140,7 +140,7 @@ def other_systems(run: Run) -> Iterator[str]:
 
 
 def saturation(run: Run) -> Iterator[str]:
-    sizes = run.size("--rounds 5", "--only backlog,slow-volume,curve --rounds 1 --side-ms 100")
+    sizes = run.size("", "--only backlog,slow-volume,curve --rounds 1 --side-ms 100")
     before = ("--before", run.arguments.before.resolve()) if run.arguments.before else ()
     yield run.perf("saturation --source", ROOT, *before, sizes)
 
