@@ -188,7 +188,7 @@ fn no_caller_sees_an_error_when_the_leader_is_killed() {
     const PORT: u16 = 7650;
     let kills: u32 = std::env::var("SERIATIM_LEADER_KILLS").map_or(1, |kills| kills.parse().unwrap());
     let cluster = Cluster::set_up(Site::start(), 3);
-    let start = |place| cluster.start_with(place, PORT, "");
+    let start = |place| cluster.start_with(place, PORT, "--admin 127.0.0.1:0");
     let mut members = [0, 1, 2].map(start);
     let mut addresses = members.each_mut().map(Member::caught_up);
     addresses.swap(0, cluster.leader());
