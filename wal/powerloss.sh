@@ -48,7 +48,7 @@ power_on() {
 # A start that finds several groups in doubt copies them into a segment of version 3.
 note_copies_of_several_groups() {
     local segment
-    for segment in "$POWERLOSS"/mount/data/segment-*; do
+    for segment in "$POWERLOSS"/mount/data/{,*/,*/*/}segment-*; do
         [ -e "$segment" ] || continue
         if (($(od -An -j8 -N2 -tu2 "$segment") + 0 == 3)); then echo "$segment" >>"$POWERLOSS/copies"; fi
     done
