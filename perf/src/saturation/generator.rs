@@ -16,7 +16,7 @@ use super::servers::{Processor, SERIATIM, Servers, Setup, bind};
 use crate::peers::child::failed;
 
 pub(super) const WARM_UP: Duration = Duration::from_millis(300);
-/// So many keys that no transactions conflict.
+/// A key space that is large enough for conflicts to be negligible.
 pub(super) const FRESH_KEYS: u64 = 10u64.pow(18);
 /// The transactions in flight on a connection of an open loop, at most. It is the default of `bench tx`.
 const OPEN_LOOP_DEPTH: u32 = 1 << 16;
