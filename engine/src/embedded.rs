@@ -15,6 +15,7 @@
 //! operator's last begin stay open.
 
 pub(crate) mod admin;
+mod bell;
 mod commits;
 mod feeds;
 mod hand_over;
@@ -25,6 +26,7 @@ mod monitoring;
 mod queues;
 mod sliced;
 pub(crate) mod statistics;
+mod sync;
 mod tracked;
 mod wait_queue;
 
@@ -148,7 +150,9 @@ impl Embedded {
             true => DiskStorage::lossy(directory.into(), LOSSY_SYNC),
             false => DiskStorage::growing(directory.into(), DiskOptions::default()),
         });
-        Embedded::start(Some(storage), options, check).map(|(embedded, _)| embedded)
+        let (embedded, report) = Embedded::start(Some(storage), options, check)?;
+        report.notes.iter().for_each(|note| warn!("{note}"));
+        Ok(embedded)
     }
 
     /// A sequencer without persistence, for tests and development. It writes no log.

@@ -12,17 +12,16 @@
 //!
 //! The bell and the log's completions are edge-triggered events, so a ring that comes during a step ends the next sleep. That
 //! system call also orders `awaited_to` before the maintenance thread's read. A sleeper reads `is_on` under the wait queue's lock,
-//! which the maintenance thread takes after it has turned the hand-over off.
+//! which the maintenance thread takes after it has turned the hand-over off. `engine/tests/loom.rs` models this.
 
-use std::io;
-use std::mem::MaybeUninit;
-use std::os::fd::{BorrowedFd, OwnedFd};
+use std::os::fd::BorrowedFd;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, epoll, eventfd, poll};
 use seriatim_core::Ticket;
+
+use super::bell::Bell;
+use super::sync::{AtomicBool, AtomicU64, Ordering};
 
 /// The hand-over stays on for this long after a caller has last found a write in flight.
 const STAYS_ON_FOR: Duration = Duration::from_secs(1);
@@ -37,26 +36,7 @@ pub(super) struct HandOver {
     /// A caller waits for the tickets below this one.
     awaited_to: AtomicU64,
     /// Set before the hand-over is first turned on.
-    signals: OnceLock<Signals>,
-}
-
-struct Signals {
-    bell: OwnedFd,
-    /// An epoll instance with the bell and the log's completions.
-    events: OwnedFd,
-}
-
-impl Signals {
-    fn new(completions: Option<BorrowedFd<'_>>) -> io::Result<Signals> {
-        let bell = eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?;
-        let events = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-        let watch = |source| {
-            epoll::add(&events, source, epoll::EventData::new_u64(0), epoll::EventFlags::IN | epoll::EventFlags::ET)
-        };
-        watch(std::os::fd::AsFd::as_fd(&bell))?;
-        completions.map(watch).transpose()?;
-        Ok(Signals { bell, events })
-    }
+    bell: OnceLock<Bell>,
 }
 
 impl HandOver {
@@ -86,9 +66,8 @@ impl HandOver {
     }
 
     pub(super) fn ring(&self) {
-        if let Some(signals) = self.signals.get() {
-            // Fails only after 2^64 rings.
-            let _ = rustix::io::write(&signals.bell, &1u64.to_ne_bytes());
+        if let Some(bell) = self.bell.get() {
+            bell.ring();
         }
     }
 
@@ -107,9 +86,9 @@ impl HandOver {
 
     /// Turns the hand-over on, unless the process has no descriptors left. Returns whether it is on.
     pub(super) fn turn_on(&self, completions: Option<BorrowedFd<'_>>) -> bool {
-        if self.signals.get().is_none() {
-            let Ok(signals) = Signals::new(completions) else { return false };
-            _ = self.signals.set(signals);
+        if self.bell.get().is_none() {
+            let Ok(bell) = Bell::new(completions) else { return false };
+            _ = self.bell.set(bell);
         }
         self.is_on.store(true, Ordering::SeqCst);
         true
@@ -121,9 +100,8 @@ impl HandOver {
 
     /// Sleeps until the bell rings, the log has a result, or the time is over.
     pub(super) fn sleep(&self, at_most: Duration) {
-        let Some(Signals { events, .. }) = self.signals.get() else { return };
-        // The timeout of epoll itself has whole milliseconds. The kernel interrupts the poll to finish a write.
-        let _ = poll(&mut [PollFd::new(events, PollFlags::IN)], Timespec::try_from(at_most).ok().as_ref());
-        let _ = epoll::wait(events, &mut [MaybeUninit::uninit(); 2], Some(&Timespec::default()));
+        if let Some(bell) = self.bell.get() {
+            bell.sleep(at_most);
+        }
     }
 }

@@ -16,12 +16,12 @@
 //! writer.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::PoisonError;
 use std::time::Duration;
 
-// The token of `std::thread::park` belongs to the caller, who may be waiting for it elsewhere.
-use crossbeam_utils::sync::{Parker, Unparker};
 use seriatim_core::Ticket;
+
+use super::sync::{Mutex, MutexGuard, Parker, Unparker};
 
 /// With more woken threads than this, the processors are the limit, and not the disk.
 const WAKING_FEW: usize = 4;
@@ -83,9 +83,8 @@ impl WaitQueue {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(loom)))]
 mod tests {
-    use std::sync::atomic::{AtomicU64, Ordering};
     use std::thread::{scope, yield_now};
 
     use super::*;
@@ -123,36 +122,6 @@ mod tests {
         let wait_queue = WaitQueue::default();
         wait_queue.sleep(Ticket(1), FOR_EVER, || false);
         wait_queue.sleep(Ticket(1), Duration::ZERO, || true);
-        assert!(wait_queue.list().asleep.is_empty());
-    }
-
-    /// Like `Shared::wait_for`, but without a maintenance thread or timeout, so a lost wake-up hangs the test.
-    #[test]
-    fn no_wake_up_is_lost() {
-        const THREADS: u64 = 4;
-        const ROUNDS: u64 = 20_000;
-        let (writer, wait_queue) = (Mutex::new(()), WaitQueue::default());
-        let (taken, released_to) = (AtomicU64::new(0), AtomicU64::new(0));
-        let round = || {
-            let ticket = taken.fetch_add(1, Ordering::AcqRel);
-            let is_waiting = || released_to.load(Ordering::Acquire) <= ticket;
-            while is_waiting() {
-                if let Ok(writing) = writer.try_lock() {
-                    released_to.store(taken.load(Ordering::Acquire), Ordering::Release);
-                    drop(writing);
-                    wait_queue.wake(released_to.load(Ordering::Acquire), true);
-                } else {
-                    wait_queue.sleep(Ticket(ticket), FOR_EVER, || is_waiting() && writer.try_lock().is_err());
-                }
-            }
-        };
-        scope(|scope| {
-            for _ in 0..THREADS {
-                scope.spawn(|| (0..ROUNDS).for_each(|_| round()));
-            }
-        });
-        assert_eq!(released_to.into_inner(), THREADS * ROUNDS);
-        assert_eq!(wait_queue.list().waking, 0);
         assert!(wait_queue.list().asleep.is_empty());
     }
 }
