@@ -269,11 +269,13 @@ impl<S: Storage> GroupCommit<S> {
     /// [`Self::next_write_due_in`], and publish until no further group is durable.
     pub fn pace_groups(&mut self) {
         self.is_paced = true;
+        self.log.log_mut().set_watched(true);
     }
 
     /// Ends [`Self::pace_groups`]. The groups in flight stay in flight.
     pub(crate) fn stop_pacing(&mut self) {
         self.is_paced = false;
+        self.log.log_mut().set_watched(false);
     }
 
     /// From now on this run logs the sessions and labels of its transactions, which the next run gives back to them.

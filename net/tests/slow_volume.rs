@@ -141,9 +141,10 @@ impl SlowEmbedded {
                 have_started &= poll(US(50_000), US(100), || (groups() > before).then_some(())).is_some();
                 caller
             });
-            assert!(!have_started || callers.iter().all(|caller| !caller.is_finished()), "a commit is not durable yet");
+            let has_returned_early = callers.iter().any(|caller| caller.is_finished());
             have_started.then(then);
             self.hangs.store(false, Ordering::SeqCst);
+            assert!(!(have_started && has_returned_early), "a commit is not durable yet");
             let outcomes = callers.map(|caller| caller.join().unwrap());
             have_started.then_some(outcomes)
         })

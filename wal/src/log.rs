@@ -209,6 +209,11 @@ impl<S: Storage> Log<S> {
         self.storage.pace()
     }
 
+    /// See [`Storage::set_watched`].
+    pub fn set_watched(&mut self, is_watched: bool) {
+        self.storage.set_watched(is_watched);
+    }
+
     /// Starts writing an empty group, so that the last durable group has a successor and recovery can detect damage to
     /// it. Call this when the log is idle and before closing it. Returns `None` if no closing group is needed, a group
     /// is in flight, or the open group has records.

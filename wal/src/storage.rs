@@ -168,6 +168,10 @@ pub trait Storage: Files + Send {
         Pace::default()
     }
 
+    /// Tells the storage whether its owner now asks for the result of a write as soon as [`Storage::wake_fd`] is readable. Only
+    /// then does a write that nobody blocks on show how fast the volume is.
+    fn set_watched(&mut self, _is_watched: bool) {}
+
     /// Starts a write to a segment from [`Job::Prepare`], as far as [`Storage::pace`] allows. The storage owns the buffer
     /// until it returns it, so the buffer cannot be freed or changed while a device may read it.
     fn write(&mut self, write: SegmentWrite);
@@ -293,6 +297,10 @@ impl<S: Storage + ?Sized> Storage for Box<S> {
 
     fn pace(&self) -> Pace {
         (**self).pace()
+    }
+
+    fn set_watched(&mut self, is_watched: bool) {
+        (**self).set_watched(is_watched);
     }
 
     fn write(&mut self, write: SegmentWrite) {

@@ -112,8 +112,9 @@ impl Shared {
         let due_in = writer.group_commit.next_write_due_in(now).unwrap_or(MAINTENANCE_EVERY);
         writer.group_commit.stop_pacing();
         let log = &writer.group_commit;
-        // The log may not signal again for a further group that is durable already.
-        let may_have_more = log.released_to() != released_before && log.is_in_flight();
+        // The log may not signal again for a further group that is durable already, and the group that was published last may
+        // have held the open group back.
+        let may_have_more = log.released_to() != released_before && (log.is_in_flight() || log.is_awaited());
         let is_in_ring = awaited.is_some_and(|ticket| ticket.0 >= log.drained_to());
         stepped.map(|()| if may_have_more || is_in_ring { Duration::ZERO } else { due_in })
     }

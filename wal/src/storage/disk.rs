@@ -88,6 +88,8 @@ pub struct DiskStorage {
     wake: Option<Wake>,
     kind: Kind,
     is_growing: bool,
+    /// See [`Storage::set_watched`].
+    is_watched: bool,
     /// The method of the next write.
     sync: Sync,
     /// A segment has refused to change between direct and buffered writes.
@@ -145,6 +147,7 @@ impl DiskStorage {
             wake: None,
             kind,
             is_growing: false,
+            is_watched: false,
             has_wrong_flags: false,
             sync: Sync::Buffered,
             engine_name: String::new(),
@@ -378,6 +381,10 @@ impl Storage for DiskStorage {
         self.overlap.pace(self.has_queue() && self.sync.is_direct() && !self.has_wrong_flags && !is_on_trial)
     }
 
+    fn set_watched(&mut self, is_watched: bool) {
+        self.is_watched = is_watched;
+    }
+
     fn write(&mut self, write: SegmentWrite) {
         self.advance_probe();
         self.writes.push_back((Instant::now(), !self.writes.is_empty()));
@@ -387,8 +394,8 @@ impl Storage for DiskStorage {
 
     fn written(&mut self, wait: Wait) -> Option<io::Result<Buffer>> {
         let written = self.retrying.as_mut().or(self.writer.as_mut()).expect(TOO_EARLY).written(wait)?;
-        // An embedded log looks for the writes that nobody waits for only now and then.
-        let is_prompt = wait == Wait::Yes || !self.is_growing;
+        // Otherwise an embedded log, which is the kind that grows, looks for results only now and then.
+        let is_prompt = wait == Wait::Yes || self.is_watched || !self.is_growing;
         if written.is_ok() {
             let (started, was_overlapping) = self.writes.pop_front().expect("a write was in flight");
             if self.retrying.take().is_none() && is_prompt {
@@ -477,7 +484,10 @@ mod tests {
 
     /// A storage with buffered writes whose segment 1 is ready, and its buffer of one block.
     fn prepared(directory: &Path, engine: Engine) -> (DiskStorage, Buffer) {
-        let mut storage = DiskStorage::new(directory, DiskOptions { engine, sync: SyncMode::Buffered });
+        prepare(DiskStorage::new(directory, DiskOptions { engine, sync: SyncMode::Buffered }))
+    }
+
+    fn prepare(mut storage: DiskStorage) -> (DiskStorage, Buffer) {
         storage.lock().unwrap();
         let buffer = storage.open_writer(1, 4096).unwrap().remove(0);
         storage.start(Job::Prepare { segment: 1, bytes: 1 << 16, source: Source::New, is_urgent: true, again: false });
@@ -504,6 +514,36 @@ mod tests {
                 assert!(storage.head(FileName::Segment(1), expected.len()).unwrap() == expected, "{engine:?} {block}");
             }
         }
+    }
+
+    #[test]
+    fn embedded_log_times_a_polled_write_only_while_watched() {
+        let directory = tempfile::tempdir().unwrap();
+        let slow = DiskStorage::lossy(directory.path(), Duration::from_millis(2));
+        let (mut storage, mut buffer) = prepare(DiskStorage { is_growing: true, ..slow });
+        for is_watched in [false, true] {
+            storage.set_watched(is_watched);
+            for _ in 0..16 {
+                storage.write(SegmentWrite { segment: 1, offset: 0, buffer, range: 0..4096 });
+                let mut polls = std::iter::repeat_with(|| storage.written(Wait::No));
+                buffer = polls.find_map(|written| written).unwrap().unwrap();
+            }
+            assert_eq!(storage.pace().slow_write.is_some(), is_watched);
+        }
+    }
+
+    #[test]
+    fn writes_do_not_overlap_once_a_segment_has_refused_direct_io() {
+        let directory = tempfile::tempdir().unwrap();
+        let (mut storage, _) = prepared(directory.path(), Engine::Auto);
+        (0..16).for_each(|_| storage.overlap.note_lone(Duration::from_millis(2), Duration::ZERO));
+        storage.switch_to(Sync::Direct).unwrap();
+        assert_eq!(storage.pace().writes_max > 1, storage.has_queue());
+        storage.switch_to(Sync::Buffered).unwrap();
+        // This device takes no `O_DIRECT`.
+        storage.open.insert(2, Arc::new(File::open("/dev/full").unwrap()));
+        storage.switch_to(Sync::Direct).unwrap();
+        assert_eq!(storage.pace().writes_max, 1);
     }
 
     #[test]

@@ -171,6 +171,10 @@ impl<S: Storage> Storage for Stallable<S> {
         self.inner.pace()
     }
 
+    fn set_watched(&mut self, is_watched: bool) {
+        self.inner.set_watched(is_watched);
+    }
+
     fn write(&mut self, write: SegmentWrite) {
         self.held.push_back(write);
         self.pass_writes(Wait::No);
