@@ -314,8 +314,7 @@ fn verify(args: &DirectoryArgs) -> Outcome {
     match inspection.recover() {
         Ok(recovered) => {
             verified.last_record = Some(recovered.durable.0);
-            verified.notes.extend(recovered.bad_images.iter().map(ToString::to_string));
-            verified.notes.extend(recovered.cut.iter().map(ToString::to_string));
+            verified.notes.extend(recovered.notes());
             match SavedState::replay(&recovered, |_| {}) {
                 Ok(state) => verified.state = Some(StateRow::of(&recovered, &state)),
                 Err(error) => verified.refuse(&error),

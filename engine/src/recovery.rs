@@ -246,8 +246,7 @@ pub(crate) fn replay(
     mut each: impl FnMut(u64),
 ) -> Result<Replayed, StartError> {
     let mut report = RecoveryReport { new_store: recovered.last_stamp.is_none(), ..RecoveryReport::default() };
-    report.notes.extend(recovered.bad_images.iter().map(ToString::to_string));
-    report.notes.extend(recovered.cut.iter().map(ToString::to_string));
+    report.notes.extend(recovered.notes());
 
     let mut published = from_image(recovered, options.outcomes_max)?;
     history.attach(&mut published);

@@ -22,6 +22,8 @@ pub struct Recovered {
     pub bad_images: Vec<BadImage>,
     /// The previous process's torn write, if one was detected.
     pub cut: Option<Cut>,
+    /// The last segment, if its file seems to have been cut off.
+    pub(crate) short_segment: Option<ShortSegment>,
     /// The last durable record; [`Lsn::ZERO`] in a new log.
     pub durable: Lsn,
     /// The stamp of the last durable group; `None` in a new log.
@@ -85,6 +87,17 @@ pub struct Cut {
     pub fault: Fault,
 }
 
+/// A last segment whose file ends with its groups, and is shorter than a prepared segment. No crash leaves such a file.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{file} ends after {bytes} bytes, before the end of a prepared segment: if it was truncated or copied incompletely, the \
+     newest commits are missing, so copy the directory again or restore a backup"
+)]
+pub(crate) struct ShortSegment {
+    pub file: String,
+    pub bytes: u64,
+}
+
 /// The verified groups of one segment.
 #[derive(Debug)]
 pub(crate) struct Extent {
@@ -97,8 +110,29 @@ pub(crate) struct Extent {
 impl Recovered {
     /// Only these groups: no image, stamp or torn write, and no hold on any segment.
     pub(crate) fn new(store: SequencerId, extents: Vec<Extent>, durable: Lsn) -> Recovered {
-        let (image, bad_images, cut, last_stamp, last_groups, _pin) = Default::default();
-        Recovered { store, image, bad_images, cut, durable, last_stamp, latest_time_ms: 0, extents, last_groups, _pin }
+        let (image, bad_images, cut, short_segment, last_stamp, last_groups, _pin) = Default::default();
+        let latest_time_ms = 0;
+        Recovered {
+            store,
+            image,
+            bad_images,
+            cut,
+            short_segment,
+            durable,
+            last_stamp,
+            latest_time_ms,
+            extents,
+            last_groups,
+            _pin,
+        }
+    }
+
+    /// What recovery has skipped, discarded or found suspect, for the operator.
+    pub fn notes(&self) -> Vec<String> {
+        let mut notes = Vec::from_iter(self.bad_images.iter().map(ToString::to_string));
+        notes.extend(self.cut.iter().map(ToString::to_string));
+        notes.extend(self.short_segment.iter().map(ToString::to_string));
+        notes
     }
 
     /// The greatest commit time found, in ms since the Unix epoch; 0 if there is none. It is that of

@@ -25,7 +25,7 @@ use crate::image::{ImageHeader, image_created_ms};
 use crate::lsn::Lsn;
 use crate::options::Options;
 use crate::ownership::{io_error, newer, other_sequencer};
-use crate::recovered::{BadImage, Cut, Extent, Image, OwnedGroup, Recovered, copy_bytes};
+use crate::recovered::{BadImage, Cut, Extent, Image, OwnedGroup, Recovered, ShortSegment, copy_bytes};
 use crate::segment::{FirstBlock, SegmentHeader};
 use crate::segment_sizes::SegmentSizes;
 use crate::storage::{FETCH_BYTES, FileBytes, Files, Listing, OverlapBug};
@@ -100,7 +100,7 @@ pub(crate) fn recover(
         walk.in_doubt.drain(..walk.in_doubt.len().saturating_sub(1));
     }
     let (proven, last_groups) = (walk.proven(), walk.detach_in_doubt()?);
-    let Walk { extents, tail, cut, begun, tail_checks, latest_time_ms, new_bytes, .. } = walk;
+    let Walk { extents, tail, cut, begun, tail_checks, latest_time_ms, new_bytes, tail_fault, .. } = walk;
     let image_ms = image.as_ref().and_then(|image| image_created_ms(&image.file));
     let latest_time_ms = latest_time_ms.max(image_ms.unwrap_or(0));
     let durable = Lsn(tail.next.0 - 1);
@@ -111,6 +111,11 @@ pub(crate) fn recover(
     let copy_bytes = copy_bytes(&last_groups);
     let segment_bytes = options.segment_bytes.max(copy_bytes as u64);
     let sizes = SegmentSizes::new(initial_segment_bytes, segment_bytes);
+    let ends_with_groups = matches!(tail_fault, None | Some(Fault::EndOfFile | Fault::Length { .. }));
+    let last_file = listing.files.iter().find(|(name, _)| *name == FileName::Segment(tail.segment));
+    let short_segment = last_file
+        .filter(|(_, bytes)| ends_with_groups && *bytes < sizes.max && !sizes.contains(*bytes))
+        .map(|(name, bytes)| ShortSegment { file: files.display(*name), bytes: *bytes });
     let has_unconfirmed = segments.used.iter().rev().take(extents.len()).any(|header| !header.flags.is_confirmed);
     let mut waste: Vec<FileName> = segments.damaged.iter().map(|id| FileName::Segment(*id)).collect();
     waste.extend(segments.unfinished.iter().map(|copy| FileName::Segment(copy.origin.segment)));
@@ -129,6 +134,7 @@ pub(crate) fn recover(
             image,
             bad_images,
             cut,
+            short_segment,
             durable,
             last_stamp: tail.stamp,
             latest_time_ms,

@@ -95,6 +95,19 @@ fn damage_error_names_location_cause_proof_and_next_step() {
 }
 
 #[test]
+fn truncated_last_segment_is_reported() {
+    let (storage, _) = closed_log(17);
+    let notes = |storage: MemoryStorage| Writer::open(storage, small()).1.notes();
+    assert_eq!(notes(storage.fork()), [""; 0]);
+    // At the end of a group, in a header, and in the records.
+    for bytes in [3 * BLOCK, 3 * BLOCK + 30, 4 * BLOCK] {
+        let notes = notes(change(&storage, FileName::Segment(3), |file| file.truncate(bytes)));
+        let expected = format!("{} ends after {bytes} bytes", name(3));
+        assert!(notes.last().is_some_and(|note| note.starts_with(&expected)), "{notes:?}");
+    }
+}
+
+#[test]
 fn log_with_a_gap_is_refused() {
     let (storage, _) = closed_log(17);
     let chain = Fault::SegmentChain { previous: 2, previous_end: 15 * BLOCK as u32 };
