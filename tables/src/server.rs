@@ -52,6 +52,9 @@ const BUSY_POLL: Duration = Duration::from_micros(200);
 const BUSY_POLL_PAUSE: u32 = 8;
 /// A worker that keeps answering a lone client gives up the mutex after this long, so that the other threads get it too.
 const BUSY_POLL_TURN: Duration = Duration::from_millis(5);
+/// In overload, requests gather for this long between two turns. Reading and refusing them one by one would take the
+/// processors from the transactions that have begun.
+const OVERLOAD_PAUSE: Duration = Duration::from_millis(1);
 /// The pause between two checks that the sequencer answers.
 const PROBE_EVERY: Duration = Duration::from_millis(500);
 const WATCH_STORES_EVERY: Duration = Duration::from_secs(1);
@@ -402,6 +405,12 @@ impl<'h> Shared<'h> {
                 };
                 let State { port, dispatcher, .. } = &mut *state;
                 dispatcher.finish(running, jobs, port);
+            }
+            if has_port && state.dispatcher.is_overloaded() && !state.port.has_more() {
+                // No other worker is woken for input meanwhile, and those with a batch go on to the next.
+                drop(state);
+                thread::sleep(OVERLOAD_PAUSE);
+                state = self.lock();
             }
             state.idle_workers += 1;
             if has_port {

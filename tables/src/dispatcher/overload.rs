@@ -22,8 +22,10 @@ use crate::lanes::Lane;
 
 /// Begins wait while this many requests wait for a thread: two full batches.
 const BACKLOG_MAX: usize = 512;
-/// The begins of a connection with fewer unanswered requests never wait.
+/// Whatever the backlog, a connection may have this many unanswered requests besides its waiting begins.
 const LIGHT_PENDING: usize = 16;
+/// The wait of the next begin from which the server counts as overloaded.
+const OVERLOADED_AFTER: Duration = Duration::from_millis(50);
 /// The wait of a connection's oldest begin from which its further begins are refused.
 const WAIT_MAX: Duration = Duration::from_millis(200);
 /// A begin that has waited this long is refused itself.
@@ -64,15 +66,16 @@ impl<'h> WaitingBegins<'h> {
         job
     }
 
-    fn take_overdue(&mut self, now: Instant) -> VecDeque<Box<Job<'h>>> {
-        let mut overdue = VecDeque::new();
-        self.by_connection.retain(|_, begins| {
-            overdue
-                .extend(std::iter::from_fn(|| begins.pop_front_if(|job| now >= job.request.arrived + REFUSED_AFTER)));
+    /// Removes the first `count` begins of each connection.
+    #[expect(clippy::vec_box, reason = "the jobs stay in their boxes")]
+    fn take_from_each(&mut self, count: impl Fn(ConnectionId, &VecDeque<Box<Job<'h>>>) -> usize) -> Vec<Box<Job<'h>>> {
+        let mut taken = Vec::new();
+        self.by_connection.retain(|connection, begins| {
+            taken.extend(begins.drain(..count(*connection, begins)));
             !begins.is_empty()
         });
         self.order.retain(|connection| self.by_connection.contains_key(connection));
-        overdue
+        taken
     }
 }
 
@@ -97,21 +100,36 @@ impl<'h> Dispatcher<'h> {
         if waits { self.waiting_begins.push(job) } else { self.push(job) }
     }
 
+    /// Whether more begins arrive than the server can take, and not only a burst of them.
+    #[inline]
+    pub fn is_overloaded(&self) -> bool {
+        let WaitingBegins { by_connection, order } = &self.waiting_begins;
+        order.front().is_some_and(|next| by_connection[next][0].request.arrived.elapsed() >= OVERLOADED_AFTER)
+    }
+
     /// Moves waiting begins into their lane, as far as the backlog has shrunk.
     #[inline]
     pub(super) fn release_begins(&mut self, now: Instant) {
         if self.waiting_begins.order.is_empty() {
             return;
         }
-        for _ in self.lanes.backlog(now)..BACKLOG_MAX {
-            let Some(job) = self.waiting_begins.pop() else { break };
+        // Light connections alone may keep up the backlog, and must not starve a busier connection.
+        let clients = &self.clients;
+        let mut released = self.waiting_begins.take_from_each(|connection, begins| {
+            let pending = clients.get(&connection).map_or(0, |client| client.pending.saturating_sub(begins.len()));
+            LIGHT_PENDING.saturating_sub(pending).min(begins.len())
+        });
+        let room = BACKLOG_MAX.saturating_sub(self.lanes.backlog(now) + released.len());
+        released.extend(std::iter::from_fn(|| self.waiting_begins.pop()).take(room));
+        for job in released {
             self.counts.begin_wait.note(now.saturating_duration_since(job.request.arrived).as_micros() as u64);
             self.push(job);
         }
     }
 
     pub(super) fn refuse_overdue_begins(&mut self, now: Instant, port: &mut Port) {
-        for mut job in self.waiting_begins.take_overdue(now) {
+        let is_overdue = |job: &Job<'_>| now >= job.request.arrived + REFUSED_AFTER;
+        for mut job in self.waiting_begins.take_from_each(|_, begins| begins.partition_point(|job| is_overdue(job))) {
             self.counts.begin_wait.note(REFUSED_AFTER.as_micros() as u64);
             job.request.fail(again(SATURATED), &mut job.work.reply);
             self.reply(job, port);
