@@ -413,7 +413,14 @@ impl Db {
                 // A deferred transaction promises that no write reaches a store before its commit is decided.
                 let deferred = options.recorded || mode.is_logged();
                 let begin = BeginOptions { timeout_ms: options.timeout_ms, deferred, ..BeginOptions::default() };
-                let beginning = Beginning { backend, mode, options: begin, label: self.label.as_deref(), site };
+                let beginning = Beginning {
+                    backend,
+                    mode,
+                    options: begin,
+                    timeout_ms: begin.timeout_ms,
+                    label: self.label.as_deref(),
+                    site,
+                };
                 let attempt = beginning.attempt(contender)?;
                 let mut tx = Tx::new(&backend.store, mode, Origin::Borrowed(&attempt), options.isolation);
                 let value = match nesting::inside(database, || closure(&mut tx)) {

@@ -59,8 +59,8 @@ use std::time::{Duration, Instant};
 use seriatim_core::feed::{FeedError, FeedPosition, Follow};
 use seriatim_core::retry::{Attempts, Next};
 use seriatim_core::{
-    BeginError, BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber, Full, Isolation, Status, StoreName,
-    WritePointer,
+    BeginError, BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber, Full, Isolation,
+    SHORT_TIMEOUT_MS_DEFAULT, Status, StoreName, WritePointer,
 };
 use seriatim_wire::SequencerId;
 use seriatim_wire::tables::Keys;
@@ -188,6 +188,17 @@ impl Run {
             self.changes = changes_of(&commit.touched.writes, &no_marks, &commit.touched.reads).ok().map(Box::new);
         }
         commit
+    }
+}
+
+/// The timeout that the sequencer gets for a client's short timeout. The table server ends the transaction on time, and needs a
+/// moment to abort it. A transaction that expires at the sequencer instead stays in every snapshot for minutes, as invalid.
+/// Whole seconds let the begins of callers with different deadlines share a request.
+fn with_time_to_abort(timeout_ms: u64) -> u64 {
+    const MARGIN_MS: u64 = 2_000;
+    match timeout_ms {
+        SHORT_TIMEOUT_MS_DEFAULT.. => timeout_ms,
+        _ => (timeout_ms + MARGIN_MS).next_multiple_of(1_000).min(SHORT_TIMEOUT_MS_DEFAULT),
     }
 }
 
@@ -399,12 +410,12 @@ impl Host {
 
     /// Translates a remote client's options into the form with which a local transaction begins.
     fn beginning<'h, 's>(&'h self, mode: Mode<'h>, start: &'s Start) -> Beginning<'h, 's> {
-        let options =
-            BeginOptions { timeout_ms: start.timeout_ms, deferred: mode.is_logged(), ..BeginOptions::default() };
+        let timeout_ms = if mode.is_logged() { start.timeout_ms.map(with_time_to_abort) } else { start.timeout_ms };
         Beginning {
             backend: self.db.backend(),
             mode,
-            options,
+            options: BeginOptions { timeout_ms, deferred: mode.is_logged(), ..BeginOptions::default() },
+            timeout_ms: start.timeout_ms,
             label: start.label.as_deref(),
             site: CallSite::Remote(0),
         }

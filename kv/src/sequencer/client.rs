@@ -207,7 +207,6 @@ impl BuiltInSequencer for Client {
     }
 }
 
-/// Converts the client's answer to a begin into the types of [`Coordinator`].
 /// Repeats a begin that a saturated sequencer refuses. A few refusals would otherwise use up the attempts of a `run`, or end a
 /// move of partitions.
 fn despite_saturation<T>(begin: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
@@ -226,6 +225,7 @@ fn despite_saturation<T>(begin: impl Fn() -> Result<T, Error>) -> Result<T, Erro
     }
 }
 
+/// Converts the client's answer to a begin into the types of [`Coordinator`].
 fn begun(result: Result<seriatim_client::Tx, Error>) -> Result<Begun, BeginFailure> {
     match result {
         Ok(tx) => {
@@ -271,5 +271,22 @@ impl From<Error> for TransportError {
     fn from(error: Error) -> TransportError {
         let transient = error.is_retryable();
         TransportError::new(error, transient)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+
+    #[test]
+    fn only_the_refusal_of_a_saturated_sequencer_is_repeated() {
+        let refusal = |full| Err(Error::Begin(BeginError::Overloaded(full)));
+        let answers = [refusal(Full::OpenTransactions), refusal(Full::OpenTransactions), Ok(7), refusal(Full::Window)];
+        let answers = RefCell::new(answers.into_iter());
+        let begin = || despite_saturation(|| answers.borrow_mut().next().unwrap());
+        assert_eq!(begin().unwrap(), 7);
+        assert!(matches!(begin(), Err(Error::Begin(BeginError::Overloaded(Full::Window)))));
     }
 }

@@ -94,6 +94,8 @@ pub(crate) struct Beginning<'a, 'l> {
     pub backend: &'a Backend,
     pub mode: Mode<'a>,
     pub options: BeginOptions,
+    /// The timeout that this process enforces. That of `options`, for the sequencer, may be longer.
+    pub timeout_ms: Option<u64>,
     pub label: Option<&'l str>,
     pub site: CallSite,
 }
@@ -170,7 +172,7 @@ impl<'a> Beginning<'a, '_> {
     /// and `is_queued` says whether the begin waited in the queue of a hot key.
     pub fn start(self, begun: Begun, taken: Instant, is_queued: bool) -> Result<(Started<'a>, Open<'a>), Error> {
         let coordinator = &*self.backend.coordinator;
-        let timeout = Duration::from_millis(self.options.timeout_ms.unwrap_or(SHORT_TIMEOUT_MS_DEFAULT));
+        let timeout = Duration::from_millis(self.timeout_ms.unwrap_or(SHORT_TIMEOUT_MS_DEFAULT));
         // From here on, an error or a panic drops this guard, which ends the transaction.
         let mut open = Open::new(coordinator, begun.tx, taken, timeout);
         // The abort may be delayed, except in two cases. In a queue, the next transaction waits for this abort. In a

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use seriatim_core::Status;
-use seriatim_kit::wait_until;
+use seriatim_core::{Status, WritePointer};
+use seriatim_kit::{until, wait_until};
 use seriatim_kv::{Db, MemoryStore};
 use seriatim_net::Embedded;
 use seriatim_wal::{MemoryStorage, Stall, Stallable};
@@ -16,7 +16,7 @@ use seriatim_wire::tables::replies::Found;
 use seriatim_wire::tables::{Begin, FailureKind, ITEMS_MAX, PAGE_BYTES, Target};
 use seriatim_wire::{ErrorCode, Hello, SequencerId};
 
-use crate::support::{Served, bare, keys, logged, new, options, sequencer, values, whole};
+use crate::support::{Peer, Served, bare, keys, logged, new, options, sequencer, values, whole};
 
 #[test]
 fn bad_frames_get_typed_errors() {
@@ -41,6 +41,19 @@ fn bad_frames_get_typed_errors() {
         [ErrorCode::LimitExceeded, ErrorCode::LimitExceeded, ErrorCode::Malformed]
     );
     assert_eq!(served.greet(Hello { store: Some(SequencerId(1)), ..Hello::new(1) }).err(), Some(ErrorCode::WrongStore));
+}
+
+/// Callers with short deadlines would otherwise fill every snapshot with invalid transactions.
+#[test]
+fn transaction_with_a_short_timeout_is_aborted_and_not_invalid() {
+    let sequencer = sequencer();
+    let served = Served::of(logged(MemoryStore::new(), sequencer.clone()));
+    let mut peer = served.connect();
+    let brief = Target::New(Begin { timeout_ms: 300, ..Begin::default() });
+    let tx = until("a begin is answered in time", || peer.step(brief, &[], Action::Write).ok()).0;
+    wait_until("it has ended", || sequencer.status(tx) != Status::Open);
+    assert_eq!(sequencer.status(tx), Status::Aborted);
+    assert_eq!(peer.commit(tx, &[Put("t", b"a", b"1")]).unwrap_err().kind, FailureKind::Lost);
 }
 
 #[test]
@@ -92,11 +105,11 @@ fn begin_that_a_saturated_sequencer_refuses_is_to_be_sent_again() {
     wait_until("the begin is taken", || peer.step(new(), &[], Action::Write).is_ok());
 }
 
-#[test]
-fn busy_connection_begins_nothing_while_commits_pile_up() {
-    // More commits than the threads of their lane take, and more begins than may wait.
-    const COMMITS: u64 = 3_000;
-    const BEGINS: usize = 4_097;
+/// More commits than the threads of their lane take.
+const PILED_COMMITS: u64 = 3_000;
+
+/// A server whose log hangs until the returned flag is cleared, and a connection whose commits wait for that.
+fn with_piled_commits() -> (Served, Peer, Arc<AtomicBool>) {
     let hangs = Arc::new(AtomicBool::new(false));
     let is_hanging = hangs.clone();
     let disk = Stallable::new(MemoryStorage::new(), move |part, _| {
@@ -105,12 +118,33 @@ fn busy_connection_begins_nothing_while_commits_pile_up() {
         hangs
     });
     let served = Served::of(logged(MemoryStore::new(), Embedded::over(Box::new(disk), &options().pipeline).unwrap().0));
-    let (mut busy, mut light) = (served.connect(), served.connect());
+    let mut busy = served.connect();
     busy.write(&[Put("t", b"a", b"1")]).unwrap();
-    let open: Vec<_> = (0..COMMITS).map(|number| busy.begin(&[Put("t", &number.to_le_bytes(), b"1")])).collect();
-    let begun = served.counts.begun.get();
+    let open: Vec<_> = (0..PILED_COMMITS).map(|number| busy.begin(&[Put("t", &number.to_le_bytes(), b"1")])).collect();
     hangs.store(true, Ordering::SeqCst);
     busy.send_together(&Vec::from_iter(open.iter().map(|tx| bare(Target::Open(*tx), Action::Commit))));
+    (served, busy, hangs)
+}
+
+#[test]
+fn backlog_of_others_does_not_starve_a_connection() {
+    const BEGINS: usize = 40;
+    let (served, mut busy, hangs) = with_piled_commits();
+    // Requests are read in order, so the answer to an abort shows that the commits have arrived.
+    busy.step(Target::Open(WritePointer(1)), &[], Action::Abort).unwrap();
+    let mut other = served.connect();
+    other.send_together(&vec![bare(new(), Action::Write); BEGINS]);
+    let begun = (0..BEGINS).filter(|_| other.answer(Action::Write).is_ok()).count();
+    hangs.store(false, Ordering::SeqCst);
+    assert_eq!(begun, BEGINS);
+}
+
+#[test]
+fn busy_connection_begins_nothing_while_commits_pile_up() {
+    // More than may wait.
+    const BEGINS: usize = 4_097;
+    let (served, mut busy, hangs) = with_piled_commits();
+    let (begun, mut light) = (served.counts.begun.get(), served.connect());
     busy.send_together(&vec![bare(new(), Action::Write); BEGINS]);
     let first_answer = busy.answer(Action::Write);
     let begun_meanwhile = served.counts.begun.get() - begun;
@@ -121,8 +155,8 @@ fn busy_connection_begins_nothing_while_commits_pile_up() {
     assert_eq!((refusal.kind, &*refusal.message), (FailureKind::Again, "the table server is saturated"));
     assert_eq!(begun_meanwhile, 0);
     light.answer(Action::Write).unwrap();
-    (1..COMMITS as usize + BEGINS).for_each(|_| _ = busy.receive().unwrap());
-    assert_eq!(served.counts.committed.get(), 1 + COMMITS);
+    (1..PILED_COMMITS as usize + BEGINS).for_each(|_| _ = busy.receive().unwrap());
+    assert_eq!(served.counts.committed.get(), 1 + PILED_COMMITS);
     busy.write(&[Put("t", b"a", b"2")]).unwrap();
 }
 
