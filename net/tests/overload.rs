@@ -8,15 +8,20 @@ use seriatim_wire::{Op, Reply, request};
 
 use crate::common::harness::{Harness, Machine};
 use crate::common::{SHORT, expecting};
+use crate::workers::{begin_on_worker, decide_and_reply, lent, with_worker};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 /// More transactions than a saturated server has credit for.
 const BLOCK: u32 = 20_000;
 
-fn start() -> Harness {
+fn machine() -> Machine {
     let mut machine = Machine::new();
     machine.options.limits.open_max = 1 << 18;
-    machine.start()
+    machine
+}
+
+fn start() -> Harness {
+    machine().start()
 }
 
 /// Sends more than one turn reads from a connection.
@@ -155,12 +160,12 @@ fn stop_answers_the_waiting_begins() {
 }
 
 #[test]
-fn connection_has_only_64_requests_waiting() {
+fn connection_has_only_16_requests_waiting() {
     let (mut server, heavy, _) = saturated();
-    let requests: Vec<_> = (0..66).map(|_| server.send_begin(heavy, SHORT, 1)).collect();
+    let requests: Vec<_> = (0..18).map(|_| server.send_begin(heavy, SHORT, 1)).collect();
     server.turn();
-    let refused: Vec<_> = (0..66).filter(|place| is_refused(&mut server, heavy, requests[*place])).collect();
-    assert_eq!(refused, [64, 65]);
+    let refused: Vec<_> = (0..18).filter(|place| is_refused(&mut server, heavy, requests[*place])).collect();
+    assert_eq!(refused, [16, 17]);
 }
 
 #[test]
@@ -195,4 +200,39 @@ fn overdue_begin_is_refused_without_credit() {
         server.turn();
     }
     assert!(is_refused(&mut server, heavy, waiting));
+}
+
+/// As [`saturated`], for a worker. Also returns a begin that waits for credit.
+fn saturated_worker() -> (Harness, ConnectionId, u64) {
+    let mut server = with_worker(&machine());
+    let heavy = lent(&mut server, 1);
+    begin_on_worker(&mut server, heavy);
+    (0..16).for_each(|_| _ = server.send(heavy, |out, id| request::ping(out, id, &[0; 12_000])));
+    while server.unread(heavy) > 0 {
+        server.machine.clock.pass(MS(3));
+        server.turn_worker(0);
+    }
+    let [last, waiting] = [BLOCK, 64].map(|count| server.send_begin(heavy, SHORT, count));
+    decide_and_reply(&mut server);
+    assert_eq!(server.pipeline.lent(), 1);
+    assert_eq!([last, waiting].map(|id| server.has_reply(heavy, id)), [true, false]);
+    (server, heavy, waiting)
+}
+
+#[test]
+fn worker_refuses_a_begin_that_has_waited_too_long() {
+    let (mut server, heavy, waiting) = saturated_worker();
+    server.machine.clock.pass(MS(2_000));
+    decide_and_reply(&mut server);
+    assert!(is_refused(&mut server, heavy, waiting));
+}
+
+#[test]
+fn waiting_begin_moves_to_the_event_loop_with_its_connection() {
+    let (mut server, heavy, waiting) = saturated_worker();
+    // Only the event loop answers this.
+    server.send(heavy, request::state);
+    decide_and_reply(&mut server);
+    server.turns(2);
+    assert!(server.begun(heavy, waiting).is_some());
 }

@@ -51,7 +51,7 @@ const WAIT_MAX: Duration = Duration::from_millis(200);
 const REFUSED_AFTER: Duration = Duration::from_secs(2);
 /// The most begin requests that wait, of one connection. A reply that comes late is costly for both sides, because its snapshot
 /// differs much from the base that the request has named. Thousands of such replies would prolong the overload.
-const CONNECTION_WAITING_MAX: usize = 64;
+const CONNECTION_WAITING_MAX: usize = 16;
 /// The same for all connections together.
 const WAITING_MAX: usize = 1 << 16;
 /// The shortest sleep for credit.
