@@ -6,11 +6,14 @@ import (
 )
 
 // alarmLead is how long before its deadline the alarm may ring for a request. It spaces out the alarm's searches.
-const alarmLead = 20 * time.Millisecond
+const alarmLead = 100 * time.Millisecond
+
+// alarmHorizon is the least time to a deadline that the alarm watches. Nearer deadlines would make it search again and again.
+const alarmHorizon = 2 * alarmLead
 
 // An alarm is the one timer for the deadlines of a connection's callers. Nearly all replies come long before the deadline, and
 // deadlines mostly rise, so a call seldom touches the timer. When a deadline of a request is near, the alarm wakes all its callers,
-// and each waits on with a timer of its own.
+// and each waits on with a timer of its own. A caller whose deadline is near from the start has its own timer at once.
 //
 // The alarm is guarded by conn.mu. It rings only for requests in the queue or the pending map, so never for one that is being
 // finished. That one wakes its callers without waiting for the server.
@@ -19,11 +22,8 @@ type alarm struct {
 	at    time.Time // no watched request has an earlier deadline; zero if the timer is not set
 }
 
-// watch makes the alarm ring for a request by this deadline.
-func (a *alarm) watch(req *request, deadline time.Time) {
-	if req.deadline.IsZero() || deadline.Before(req.deadline) {
-		req.deadline = deadline
-	}
+// watch makes the alarm ring by this deadline.
+func (a *alarm) watch(deadline time.Time) {
 	if a.at.IsZero() || deadline.Before(a.at) {
 		a.at = deadline
 		a.timer.Reset(time.Until(deadline))
@@ -40,7 +40,7 @@ func (c *conn) ringAlarm() {
 		switch {
 		case req.deadline.IsZero() || req.lateWakeUp != nil:
 		case req.deadline.After(soon):
-			c.alarm.watch(req, req.deadline)
+			c.alarm.watch(req.deadline)
 		default:
 			c.queue.close(req)
 			req.lateWakeUp = make(chan struct{})
@@ -55,9 +55,13 @@ func (c *conn) ringAlarm() {
 	}
 }
 
-// await reports whether a request that the alarm watches has finished before the caller's deadline and the end of its context.
-func (r *request) await(ctx context.Context, deadline time.Time) bool {
-	if ended := ctx.Done(); ended == nil {
+// await reports whether a request has finished before the caller's deadline and the end of its context.
+func (r *request) await(ctx context.Context, deadline time.Time, hasAlarm bool) bool {
+	if !hasAlarm {
+		if !r.conn.client.wait(ctx, r.wakeUp, deadline) {
+			return false
+		}
+	} else if ended := ctx.Done(); ended == nil {
 		<-r.wakeUp // This costs much less than a select.
 	} else {
 		select {

@@ -104,7 +104,11 @@ func (c *call) end(op opcode, pointer uint64, life lifetime) (decoder, error) {
 // attempt sends a request once, and waits for it. The ticket is zero if the request reached no connection, or was withdrawn.
 func (c *call) attempt(q *question) (ticket, error) {
 	c.advice = advice{}
-	if c.ctx.Err() != nil || !c.hasFullTime && time.Until(c.deadline) <= 0 {
+	timeLeft := c.client.settings.timeout
+	if !c.hasFullTime {
+		timeLeft = time.Until(c.deadline)
+	}
+	if c.ctx.Err() != nil || timeLeft <= 0 && !c.hasFullTime {
 		return ticket{}, c.stopped()
 	}
 	c.hasFullTime = false
@@ -116,11 +120,12 @@ func (c *call) attempt(q *question) (ticket, error) {
 		conn = search.conn
 	}
 	c.conn = conn
-	t, err := conn.submitCall(q, c.deadline)
+	hasAlarm := search == nil && timeLeft >= alarmHorizon // The search has taken some of the time.
+	t, err := conn.submitCall(q, c.deadline, hasAlarm)
 	if err != nil {
 		return ticket{}, err
 	}
-	if !t.await(c.ctx, c.deadline) {
+	if !t.await(c.ctx, c.deadline, hasAlarm) {
 		switch t.giveUp() {
 		case seatWithdrawn:
 			return ticket{}, c.stopped()
@@ -128,7 +133,7 @@ func (c *call) attempt(q *question) (ticket, error) {
 			return t, c.stopped()
 		}
 	}
-	conn.waking.Add(-1)
+	conn.noteAwake()
 	return t, t.err
 }
 

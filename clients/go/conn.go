@@ -52,7 +52,7 @@ func newConn(client *Client, address string, socket, stream net.Conn) *conn {
 }
 
 // submitCall gives a caller a seat in a queued request. After an error nothing was sent.
-func (c *conn) submitCall(q *question, deadline time.Time) (ticket, error) {
+func (c *conn) submitCall(q *question, deadline time.Time, hasAlarm bool) (ticket, error) {
 	if err := c.checkSize(q); err != nil {
 		return ticket{}, err
 	}
@@ -64,10 +64,34 @@ func (c *conn) submitCall(q *question, deadline time.Time) (ticket, error) {
 	t := c.queue.seat(q, &c.server)
 	if t.seat == 0 {
 		t.conn = c
+	}
+	if c.isWriteDue() {
 		c.work.Signal()
 	}
-	c.alarm.watch(t.request, deadline)
+	if t.deadline.IsZero() || deadline.Before(t.deadline) {
+		t.deadline = deadline
+	}
+	if hasAlarm {
+		c.alarm.watch(deadline)
+	}
 	return t, nil
+}
+
+// isWriteDue reports whether the writer should take the queue now. Callers that have their replies are about to ask again, and
+// their requests can share the write. The caller holds mu.
+func (c *conn) isWriteDue() bool {
+	return len(c.queue.requests) > 0 && (c.waking.Load() <= 0 || c.queue.newSeats >= writeSeats)
+}
+
+// noteAwake is for a caller whose request has finished. The last of them tells the writer, which reads waking under mu.
+func (c *conn) noteAwake() {
+	if c.waking.Add(-1) == 0 {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if c.isWriteDue() {
+			c.work.Signal()
+		}
+	}
 }
 
 // submit queues a request of the client's own, which has no seats and no deadline. After an error it was not sent.

@@ -24,6 +24,9 @@ const (
 	wishLastingSession = 4 // asks a sequencer to keep the session through a restart or a failover; see conn.heartbeat
 )
 
+// lastingSilenceMax is the time within which the client of a lasting session has to give up a silent server.
+const lastingSilenceMax = 6 * time.Second
+
 func helloBody(session uint64, expected *SequencerID, label, token string) []byte {
 	b := le.AppendUint16(le.AppendUint16([]byte("SRTM"), protocolVersion), protocolVersion)
 	b = append(appendU64(b, session), bit(expected != nil, 1))
@@ -172,23 +175,24 @@ func (d *decoder) outcome(pointer uint64) error {
 }
 
 // commitOutcomes reads the reply to a commit. A reply that is malformed anywhere is trusted for none of its items.
-func (d *decoder) commitOutcomes(req *request) []commitOutcome {
-	outcomes := make([]commitOutcome, req.count)
+func (d *decoder) commitOutcomes(req *request) commitOutcomes {
+	outcomes := commitOutcomes{csns: make([]uint64, req.count)}
 	var csn uint64
 	for i := range req.seats {
-		if seat := &req.seats[i]; seat.place != notSent {
-			outcome := &outcomes[seat.place]
-			if outcome.err = d.outcome(le.Uint64(req.item(i))); outcome.err == nil {
-				csn += d.zigzag()
-				outcome.csn = csn
-			}
+		place := req.seats[i].place
+		if place == notSent {
+			continue
+		}
+		if err := d.outcome(le.Uint64(req.item(i))); err == nil {
+			csn += d.zigzag()
+			outcomes.csns[place] = csn
+		} else if outcomes.refusals == nil {
+			outcomes.refusals = map[uint32]error{place: err}
+		} else {
+			outcomes.refusals[place] = err
 		}
 	}
-	if err := d.end(); err != nil {
-		for i := range outcomes {
-			outcomes[i] = commitOutcome{err: err}
-		}
-	}
+	outcomes.malformed = d.end()
 	return outcomes
 }
 

@@ -10,10 +10,11 @@ const sharedBytesMax = 4 << 10
 type sendQueue struct {
 	requests []*request // oldest first
 	open     []*request // those that take further callers: at most one for each kind of begin or commit
+	newSeats int        // those that were taken since the writer has last emptied the queue
 
-	// The seats of the largest begin and commit that the writer took last. A shared request starts with space for as many,
-	// because growing it step by step would leave more garbage than its final size.
-	beginSeats, commitSeats int
+	// The seats of the last write. A shared request starts with space for as many, because growing it step by step would leave
+	// more garbage than its final size.
+	writtenSeats int
 }
 
 // mayShare reports whether the protocol lets the question travel with others.
@@ -44,36 +45,15 @@ func (s *sendQueue) seat(q *question, server *welcome) ticket {
 	}
 	req.seats = append(req.seats, seat{itemEnd: uint32(len(req.body))})
 	req.callers++
+	s.newSeats++
 	return ticket{req, len(req.seats) - 1}
 }
 
 // reserveSeats prepares a request with one seat for further callers.
 func (s *sendQueue) reserveSeats(req *request) {
-	seats := s.beginSeats
-	if req.op == opCommit {
-		seats = s.commitSeats
-		req.body = slices.Grow(req.body, min(seats*len(req.body), sharedBytesMax-len(req.body)))
-	}
+	seats := min(s.writtenSeats, writeSeats)
+	req.body = slices.Grow(req.body, min(seats*len(req.body), sharedBytesMax-len(req.body)))
 	req.seats = slices.Grow(req.seats, seats)
-}
-
-// noteSeats takes the requests of one write.
-func (s *sendQueue) noteSeats(written []*request) {
-	var begins, commits int
-	for _, req := range written {
-		switch req.op {
-		case opBegin:
-			begins = max(begins, len(req.seats))
-		case opCommit:
-			commits = max(commits, len(req.seats))
-		}
-	}
-	if begins > 0 {
-		s.beginSeats = begins
-	}
-	if commits > 0 {
-		s.commitSeats = commits
-	}
 }
 
 // openFor returns the request that the question can join, or nil. It closes a request that is full.
@@ -102,7 +82,9 @@ func (s *sendQueue) remove(req *request) {
 
 // removeFirst removes the requests that the writer has encoded.
 func (s *sendQueue) removeFirst(count int) {
-	s.noteSeats(s.requests[:count])
+	if count == len(s.requests) {
+		s.writtenSeats, s.newSeats = s.newSeats, 0
+	}
 	left := copy(s.requests, s.requests[count:])
 	clear(s.requests[left:])
 	s.requests = s.requests[:left]

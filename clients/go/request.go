@@ -25,7 +25,7 @@ type request struct {
 	callers  int      // the seats that have not been given up
 	spares   *request // the chained begin that follows these commits; its seats correspond to theirs
 
-	deadline   time.Time     // the earliest of its callers, or zero if the alarm does not watch it
+	deadline   time.Time     // the earliest of its callers, or zero if it has none
 	wakeUp     chan struct{} // closed when it is finished, or earlier by the alarm; nil if nobody waits
 	lateWakeUp chan struct{} // made before the alarm closes wakeUp, and then closed when it is finished
 	onFinish   func()        // called before the wake-up, if it is not nil
@@ -39,10 +39,10 @@ type request struct {
 	// The results.
 	err          error
 	reply        []byte
-	firstPointer uint64          // of a begin
-	origin       *txOrigin       // of a begin
-	view         *view           // of a begin or a snapshot
-	outcomes     []commitOutcome // of a commit, by place
+	firstPointer uint64         // of a begin
+	origin       *txOrigin      // of a begin
+	view         *view          // of a begin or a snapshot
+	outcomes     commitOutcomes // of a commit
 
 	firstSeat [1]seat  // saves a lone caller one allocation
 	short     [16]byte // holds a short reply
@@ -81,6 +81,20 @@ const (
 type commitOutcome struct {
 	csn uint64
 	err error
+}
+
+// commitOutcomes holds the answers to the items of a commit, by place. Errors are rare, and would triple the size of an entry.
+type commitOutcomes struct {
+	csns      []uint64
+	refusals  map[uint32]error
+	malformed error // replaces all answers
+}
+
+func (o commitOutcomes) at(place uint32) commitOutcome {
+	if o.malformed != nil {
+		return commitOutcome{err: o.malformed}
+	}
+	return commitOutcome{o.csns[place], o.refusals[place]}
 }
 
 // item returns the part of the body that belongs to a seat.
@@ -132,7 +146,7 @@ func (t ticket) wasSent() bool { return t.request != nil && !t.sentAt.IsZero() }
 func (t ticket) pointer() uint64 { return t.firstPointer + uint64(t.seats[t.seat].place) }
 
 // outcome returns the caller's answer, after a commit has finished without an error.
-func (t ticket) outcome() commitOutcome { return t.outcomes[t.seats[t.seat].place] }
+func (t ticket) outcome() commitOutcome { return t.outcomes.at(t.seats[t.seat].place) }
 
 // spare returns the caller's seat in the begin that was sent with its commit, or the zero ticket.
 func (t ticket) spare() ticket {

@@ -31,7 +31,8 @@ func (c *Client) run(ctx context.Context, chain *Chain, fn func(*Tx) error, o *t
 	if fn == nil {
 		return errorf(ErrInvalidArgument, "the function is nil")
 	}
-	code := reflect.ValueOf(fn).Pointer() // which the closures of one function literal share
+	// The closures of one function literal share their code. Value.Pointer would move each closure to the heap.
+	code := uintptr(reflect.ValueOf(fn).UnsafePointer())
 	hot, isHot := c.hotKeys.get(code)
 	next := o.beginOptions
 	if !o.hasQueue && hot.commits >= hotCommitsMin {

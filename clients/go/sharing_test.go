@@ -170,8 +170,8 @@ func TestEachCallerOfAFrameHasItsOwnDeadline(t *testing.T) {
 	unblock := blockWriter(t, f, client)
 	patient := seatedCommit(t, ctx, txs[0])
 	// Another request, for which the alarm must be set again after it has rung.
-	status := inBackground(func() error { return errOf(client.Status(endsIn(3*alarmLead), 1)) })
-	brief := endsIn(alarmLead)
+	status := inBackground(func() error { return errOf(client.Status(endsIn(5*alarmLead), 1)) })
+	brief := endsIn(3 * alarmLead)
 	is(t, txs[1].Commit(brief), ErrUnavailable, context.DeadlineExceeded)
 	deadline, _ := brief.Deadline()
 	equal(t, time.Now().Before(deadline), false)
@@ -181,6 +181,21 @@ func TestEachCallerOfAFrameHasItsOwnDeadline(t *testing.T) {
 	equal(t, commit.body, itemsOf(txs[0]))
 	commit.reply(0, 2)
 	check(t, <-patient)
+}
+
+// Each ring searches all requests under the connection's lock, so many short deadlines would leave no time for calls.
+func TestANearDeadlineDoesNotSetTheAlarm(t *testing.T) {
+	f, client := fakeAndClient(t)
+	f.begin(client)
+	alarmTime := func() time.Time {
+		conn := client.conn.Load()
+		conn.mu.Lock()
+		defer conn.mu.Unlock()
+		return conn.alarm.at
+	}
+	before := alarmTime()
+	is(t, errOf(client.Status(endsIn(alarmLead/4), 1)), ErrUnavailable, context.DeadlineExceeded)
+	equal(t, alarmTime(), before)
 }
 
 func TestChainsShareTheBeginAfterTheirCommits(t *testing.T) {

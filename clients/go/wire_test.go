@@ -147,7 +147,7 @@ func TestAClaimedLengthAllocatesLittle(t *testing.T) {
 // exampleOutcome reads the reply to a commit of the examples' transaction.
 func exampleOutcome(reply []byte) commitOutcome {
 	commit := &request{question: question{body: appendU64(nil, examplePointer)}, seats: []seat{{itemEnd: 8}}, count: 1}
-	return (&decoder{rest: reply}).commitOutcomes(commit)[0]
+	return (&decoder{rest: reply}).commitOutcomes(commit).at(0)
 }
 
 func TestTruncatedRepliesAreMalformed(t *testing.T) {

@@ -1,13 +1,12 @@
 package seriatim
 
-import (
-	"runtime"
-	"time"
-)
+import "time"
 
 const (
 	queueWaitMax = 5 * time.Second
-	yieldsMax    = 8 // before one write
+	// writeSeats is the number of callers whose requests are written without waiting for others. The server then works on
+	// these requests while the other callers run.
+	writeSeats = 224
 )
 
 // A writer turns the queue of a connection into frames, many for each system call.
@@ -35,14 +34,8 @@ func (c *conn) writeRequests() {
 func (w *writer) fill() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for len(w.queue.requests) == 0 && w.failure == nil {
+	for !w.isWriteDue() && w.failure == nil {
 		w.work.Wait()
-	}
-	for yields := 0; yields < yieldsMax && w.waking.Load() > 0; yields++ {
-		// Other callers have their replies and are about to ask again. Their requests can share this write.
-		w.mu.Unlock()
-		runtime.Gosched()
-		w.mu.Lock()
 	}
 	if w.failure != nil {
 		return false
