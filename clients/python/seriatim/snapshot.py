@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import time
 from collections.abc import Iterator
 from typing import Any, Callable, NamedTuple, Optional
@@ -32,6 +33,15 @@ def _members(chunk: int, bits: int) -> Iterator[int]:
         bits ^= lowest
 
 
+@functools.lru_cache(maxsize=1024)
+def _digest_of(chunk: int, bits: int) -> int:
+    """The replies to many concurrent begins are deltas from one base, so they repeat the same changes of a chunk."""
+    digest = 0
+    for member in _members(chunk, bits):
+        digest ^= _mix(member)
+    return digest
+
+
 class PointerSet(NamedTuple):
     """A set of write pointers, as bitmaps of 256 consecutive pointers."""
 
@@ -59,14 +69,20 @@ class PointerSet(NamedTuple):
             else:
                 chunk += distance
             bits = _bits(reader, form)
-            for member in _members(chunk, bits ^ chunks.get(chunk, 0)):
-                digest ^= _mix(member)
+            digest ^= _digest_of(chunk, bits ^ chunks.get(chunk, 0))
             if bits:
                 chunks[chunk] = bits
             else:
                 chunks.pop(chunk, None)
             header = reader.varint()
         return PointerSet(chunks, digest)
+
+
+@functools.lru_cache(maxsize=1024)
+def _spread(present: int, values: bytes) -> int:
+    """A bitmap of 32 bytes, of which those that are `present` have these values. It is cached for the same reason as a digest."""
+    places = (byte for byte in range(32) if present >> byte & 1)
+    return sum(value << 8 * place for place, value in zip(places, values))
 
 
 def _bits(reader: Reader, form: int) -> int:
@@ -76,7 +92,7 @@ def _bits(reader: Reader, form: int) -> int:
         return 1 << reader.u8()
     if form == 2:
         present = reader.u32()
-        return sum(reader.u8() << 8 * byte for byte in range(32) if present >> byte & 1)
+        return _spread(present, bytes(reader.take(bin(present).count("1"))))
     return int.from_bytes(reader.take(32), "little")
 
 
