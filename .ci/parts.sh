@@ -11,9 +11,13 @@ build() {
     cargo test --workspace --no-run --locked --test external
 }
 
-# The tests that need another program. The cases for a server without WAITAOF are repeated on Debian's Redis.
+# The tests that need another program.
 external() {
     SERIATIM_REDIS_SERVER=$valkey cargo test --workspace --no-fail-fast --test external
+}
+
+# The cases for a server without WAITAOF, on Debian's Redis.
+older_redis() {
     SERIATIM_REDIS_SERVER=redis-server cargo test --workspace --test external any_redis
 }
 
@@ -72,12 +76,19 @@ kubernetes() {
     "$interpreter" packaging/kubernetes/check_tables.py
 }
 
-# 500 fixed seeds, half of them with a logged database.
+# 300 fixed seeds, some of them with a cluster or a logged database.
 simulation() {
     "$sim" --seeds 200 --quiet
-    "$sim" --nodes 3 --seeds 50 --quiet
-    "$sim" --logged --seeds 200 --quiet
-    "$sim" --logged --nodes 3 --seeds 50 --quiet
+    "$sim" --nodes 3 --seeds 20 --quiet
+    "$sim" --logged --seeds 60 --quiet
+    "$sim" --logged --nodes 3 --seeds 20 --quiet
+}
+
+# The next 200 fixed seeds, which are of the slow kinds.
+more_seeds() {
+    "$sim" --nodes 3 --first-seed 21 --seeds 30 --quiet
+    "$sim" --logged --first-seed 61 --seeds 140 --quiet
+    "$sim" --logged --nodes 3 --first-seed 21 --seeds 30 --quiet
 }
 
 # Seeds that no earlier run has tried, also with clusters of other sizes. A seed that fails here becomes a test.
