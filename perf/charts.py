@@ -141,7 +141,7 @@ def number(cell: str) -> float:
 
 def overload_chart() -> str:
     """Two panels over the same offered loads: the commits on a linear scale, and their p99 on a logarithmic scale."""
-    rows = table("| load, of the best rate |")
+    rows = table("| load, of the closed-loop rate |")
     loads = [number(row[0]) for row in rows]
 
     def curves(column: int, unit: float) -> list[Curve]:
@@ -181,7 +181,7 @@ def panel(
     for load in range(math.floor(loads[-1]) + 1):
         parts.append(f'<text x="{x(load)}" y="{PANEL_BOTTOM + 18}" text-anchor="middle">{load}</text>')
     parts.append(
-        f'<text x="{x(loads[-1] / 2)}" y="{PANEL_BOTTOM + 36}" text-anchor="middle" fill="{GREY}">offered load, times the best rate</text>'
+        f'<text x="{x(loads[-1] / 2)}" y="{PANEL_BOTTOM + 36}" text-anchor="middle" fill="{GREY}">offered load, times the closed-loop rate</text>'
     )
     for curve in curves:
         points = [(x(load), y(value)) for load, value in zip(loads, curve.values)]

@@ -112,7 +112,7 @@ struct SaturationArgs {
     /// Run only these situations
     #[arg(long, value_name = "ID,...", value_delimiter = ',', value_parser = PossibleValuesParser::new(saturation::ids()))]
     only: Vec<String>,
-    /// A directory on a slow volume [default: an imitation with writes of 2 ms, which needs root, nbdkit and FUSE]
+    /// A directory on a slow volume [default: an imitation with writes of 2 ms, which needs root, loop devices, FUSE and Python 3]
     #[arg(long, value_name = "DIR")]
     slow_volume: Option<PathBuf>,
     /// Exit with 3 if a target is missed

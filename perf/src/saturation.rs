@@ -1,7 +1,7 @@
 //! Servers away from an even load on a fast disk: in overload, after a stall, beside a busy neighbour, on a slow volume, and
 //! through the client libraries.
 //!
-//! Each figure is a ratio of two measurements of the same round, such as the rate in overload to the best rate. The programs of
+//! Each figure is a ratio of two measurements of the same round, such as the rate in overload to the closed-loop rate. The programs of
 //! an earlier release can take turns with today's.
 //!
 //! | file | job |

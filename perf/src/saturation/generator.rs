@@ -28,7 +28,7 @@ pub(super) struct Side<'r> {
 }
 
 impl Side<'_> {
-    /// The closed loop with which the servers reach their best rate.
+    /// A closed loop that keeps the servers busy. Its rate counts as their capacity.
     pub fn closed_loop(&self, measured: Duration) -> Load {
         let load = Load { warmup: WARM_UP, measured, seed: fastrand::u64(..), ..Load::default() };
         match self.servers.setup {

@@ -159,7 +159,7 @@ pub fn write_markdown(results: &Results, out: &mut dyn Write) -> io::Result<()> 
     if !results.curve.is_empty() {
         writeln!(out)?;
         let figures = "commits a second | their p99, ms | earlier release: commits | their p99, ms";
-        write_header(&format!("| load, of the best rate | offered a second | {figures} |"), out)?;
+        write_header(&format!("| load, of the closed-loop rate | offered a second | {figures} |"), out)?;
     }
     for point in &results.curve {
         writeln!(out, "| {} | {} | {} |", point.share_of_best_rate, point.cells().join(" | "), point.steal)?;

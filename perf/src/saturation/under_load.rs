@@ -14,7 +14,7 @@ use super::results::{Point, Target};
 use super::servers::{Servers, Setup};
 use crate::spread::Spread;
 
-/// The loads of the curve, as multiples of the best rate.
+/// The loads of the curve, as multiples of the closed-loop rate.
 const OFFERED: [f64; 8] = [0.1, 0.25, 0.5, 0.75, 1.0, 1.5, 2.0, 3.0];
 /// The stall's place in its load, and its length. The last three seconds of the load are judged.
 const STALL_AFTER: Duration = Duration::from_millis(2_400);
@@ -46,7 +46,7 @@ fn sides<'r>(run: &Run<'r>, setup: Setup, generator: Generator) -> Result<Vec<Si
     run.releases.iter().zip(generators).map(start).collect()
 }
 
-fn best_rate(side: &Side<'_>, length: Duration) -> Result<f64, Error> {
+fn closed_loop_rate(side: &Side<'_>, length: Duration) -> Result<f64, Error> {
     Ok(side.drive(&side.closed_loop(length))?.tx_per_s)
 }
 
@@ -60,7 +60,7 @@ fn for_each_variant(
     for (variant, setup, generator) in VARIANTS {
         let sides = sides(run, setup, generator)?;
         // The first load of a server also fills its memory and its cache.
-        sides.iter().try_for_each(|side| best_rate(side, run.options.side).map(drop))?;
+        sides.iter().try_for_each(|side| closed_loop_rate(side, run.options.side).map(drop))?;
         let rounds = run.in_turns(&sides, &ratio)?;
         run.results.add(format!("{title}{variant}"), target, &rounds, |ratio| *ratio);
     }
@@ -69,16 +69,16 @@ fn for_each_variant(
 
 pub(super) fn overload(run: &mut Run<'_>) -> Result<(), Error> {
     let length = run.options.side;
-    for_each_variant(run, "commits at three times the best rate, of that rate", Target::AtLeast(0.8), |side| {
-        let best = best_rate(side, length)?;
-        Ok(side.drive(&side.open_loop(3.0 * best, length))?.tx_per_s / best)
+    for_each_variant(run, "commits at three times the closed-loop rate, of that rate", Target::AtLeast(0.8), |side| {
+        let capacity = closed_loop_rate(side, length)?;
+        Ok(side.drive(&side.open_loop(3.0 * capacity, length))?.tx_per_s / capacity)
     })
 }
 
 pub(super) fn stall(run: &mut Run<'_>) -> Result<(), Error> {
     let (length, load_length) = (run.options.side, Duration::from_secs(STALLED_LOAD_SECS as u64));
     for_each_variant(run, "commits 4 to 6 s after a stall, of those offered", Target::AtLeast(0.95), |side| {
-        let offered = 0.6 * best_rate(side, length)?;
+        let offered = 0.6 * closed_loop_rate(side, length)?;
         let (report, ()) = side.drive_beside(&side.open_loop(offered, load_length), || {
             thread::scope(|scope| {
                 let caller = scope.spawn(|| RARE_CALLER.run(Callee::Seriatim(&side.servers), load_length));
@@ -125,14 +125,14 @@ pub(super) fn neighbour(run: &mut Run<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// All releases are offered the same loads, which follow from today's best rate.
+/// All releases are offered the same loads, which follow from today's closed-loop rate.
 pub(super) fn curve(run: &mut Run<'_>) -> Result<(), Error> {
     let (length, sides) = (run.options.side, sides(run, Setup::OneServer, Generator::Own)?);
-    let best = run.in_turns(&sides, |side| best_rate(side, length))?;
-    let best = Spread::of(best.sides[0].iter().copied()).expect("at least one round").median;
+    let capacity = run.in_turns(&sides, |side| closed_loop_rate(side, length))?;
+    let capacity = Spread::of(capacity.sides[0].iter().copied()).expect("at least one round").median;
     for share in OFFERED {
-        let rounds = run.in_turns(&sides, |side| side.drive(&side.open_loop(share * best, length)))?;
-        run.results.curve.push(Point::of(share, share * best, &rounds));
+        let rounds = run.in_turns(&sides, |side| side.drive(&side.open_loop(share * capacity, length)))?;
+        run.results.curve.push(Point::of(share, share * capacity, &rounds));
     }
     Ok(())
 }
