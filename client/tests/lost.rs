@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::support::*;
 use seriatim_client::{Cause, Client, ClientOptions, Error, Outcome, ProtocolError, Tx};
 use seriatim_core::*;
-use seriatim_kit::{ALWAYS, ScriptedServer, Verdict, wait_until};
+use seriatim_kit::{ALWAYS, ScriptedServer, Verdict, poll, wait_until};
 use seriatim_wire::*;
 
 /// A server, and a transaction whose commit will meet this verdict.
@@ -164,6 +164,16 @@ fn silent_server_times_out_and_client_reconnects() {
     assert!(matches!(error, Error::TimedOut { sent: true, .. }) && error.is_retryable(), "{error:?}");
     assert_eq!(client.status(WritePointer(1)).unwrap(), Status::Forgotten);
     assert_eq!(server.count(Op::Hello), 2);
+}
+
+/// The address may lead to a new leader by then, which waits only 6 s before its grace period.
+#[test]
+fn idle_transaction_leaves_its_only_server_if_that_is_silent() {
+    let (server, client) = connected();
+    let _open = client.begin(SHORT).unwrap();
+    server.on(Op::Ping, ALWAYS, Verdict::Done);
+    let is_back = || (server.count(Op::Hello) > 1).then_some(());
+    assert!(poll(Duration::from_secs(20), Duration::from_millis(20), is_back).is_some());
 }
 
 #[test]

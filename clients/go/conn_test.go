@@ -93,7 +93,24 @@ func TestAnIdleTransactionLeavesASilentServer(t *testing.T) {
 	first.deaf.Lock()
 	defer first.deaf.Unlock()
 	second.next(opStatus)
-	equal(t, *second.hello.Load(), append(helloBody(client.id, &SequencerID{}, client.settings.label, ""), 4))
+}
+
+func TestOnlyAClientThatSoonGivesUpAsksForALastingSession(t *testing.T) {
+	for replyTimeout, wishes := range map[time.Duration][]byte{5 * time.Second: {4}, 6 * time.Second: nil} {
+		f := newFake(t)
+		client := connect(t, f.address, WithSilenceTimeout(time.Second), WithReplyTimeout(replyTimeout))
+		equal(t, *f.hello.Load(), append(helloBody(client.id, nil, client.settings.label, ""), wishes...))
+	}
+}
+
+func TestAnIdleTransactionPingsItsOnlyServer(t *testing.T) {
+	f := newFake(t)
+	client := connect(t, f.address, WithSilenceTimeout(50*time.Millisecond), WithReplyTimeout(time.Second))
+	f.begin(client)
+	accepted := f.accepted.Load()
+	f.deaf.Lock()
+	defer f.deaf.Unlock()
+	eventually(t, "a new connection", func() bool { return f.accepted.Load() > accepted })
 }
 
 func TestAQueuedBeginWaitsForHalfOfItsLifetime(t *testing.T) {

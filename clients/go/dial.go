@@ -67,7 +67,7 @@ func (c *Client) hello(stream io.Writer, frames *frameReader, expected *Sequence
 	body := helloBody(c.id, expected, c.settings.label, c.settings.token())
 	if c.tables {
 		body = append(body, wishTokenNames)
-	} else {
+	} else if c.settings.silenceTimeout <= lastingSilenceMax-c.settings.replyTimeout {
 		body = append(body, wishLastingSession)
 	}
 	if _, err := stream.Write(appendFrame(nil, opHello, 0, 1, body)); err != nil {

@@ -97,7 +97,8 @@ func WithReplyTimeout(d time.Duration) Option {
 
 // WithSilenceTimeout sets after how long the client pings a silent member of a cluster that owes it a reply, or any silent
 // sequencer while transactions are open. After as long again it moves to the next member, if there is one. The default is 1 s. A
-// lower value also shortens the first attempts to connect. With a higher value, the client may miss the grace period after a failover.
+// lower value also shortens the first attempts to connect. If this and the reply timeout exceed 6 s together, a restart of the
+// sequencer or a failover leaves the open transactions to their lifetimes, also if this client has crashed.
 func WithSilenceTimeout(d time.Duration) Option {
 	return func(s *settings) error {
 		s.silenceTimeout = d

@@ -334,7 +334,7 @@ impl Port {
             && let Request::Hello(hello) = Request::decode(frame)?
         {
             match self.sequencer.is_some() && Hello::asks_for_sequencer(frame.body) {
-                true => self.hello_for_sequencer(connection, (frame.id, &hello), service, now),
+                true => self.hello_for_sequencer(connection, (frame, &hello), service, now),
                 false => {
                     self.hello(connection, (frame.id, &hello), Hello::asks_for_token_names(frame.body), service, now)
                 }
@@ -382,10 +382,11 @@ impl Port {
     fn hello_for_sequencer(
         &mut self,
         connection: &mut Connection,
-        (id, hello): (u64, &Hello<'_>),
+        (frame, hello): (&Frame<'_>, &Hello<'_>),
         service: &mut dyn Service,
         now: Duration,
     ) {
+        let (id, is_lasting) = (frame.id, Hello::asks_for_lasting_session(frame.body));
         let entrance = self.sequencer.as_mut().expect("the caller has checked");
         let Some(version) = self.admission.greet(connection, (id, hello), ("sequencer", entrance.id), now) else {
             return self.end(connection, service, now);
@@ -394,7 +395,8 @@ impl Port {
         connection.phase = Phase::Ending;
         let role = connection.credentials.role;
         if role >= entrance.role_needed {
-            let greeting = Greeting { request: id, version, session: hello.session, label: hello.label.to_owned() };
+            let greeting =
+                Greeting { request: id, version, session: hello.session, is_lasting, label: hello.label.to_owned() };
             entrance.greeted.insert(connection.id, greeting);
         } else {
             let reply = ErrorReply { closes: true, ..ErrorReply::new(ErrorCode::Unauthorized, ONLY_FOR_ADMINS) };

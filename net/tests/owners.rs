@@ -11,7 +11,8 @@ use crate::common::{BEGIN, SHORT, read_begun};
 
 /// The longest label, which takes two records.
 const LABEL: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
-const AFTER_GRACE: Duration = Duration::from_millis(5_200);
+/// At the start of a run, the grace period has 6 s more.
+const AFTER_GRACE: Duration = Duration::from_millis(11_200);
 
 /// The transactions of session 1, which returns, and of session 2, which does not.
 struct Open {
@@ -69,7 +70,7 @@ fn restart_keeps_labels_and_ends_only_the_orphans() {
 
         let mut server = machine.start();
         assert_eq!(server.report.image.is_some(), has_image);
-        server.pass(Duration::from_millis(4_900));
+        server.pass(Duration::from_millis(10_900));
         assert_eq!(server.pipeline.inspect_status(open.orphan).0, Status::Open);
         let client = server.connect(1);
         server.pass(AFTER_GRACE);
@@ -95,6 +96,25 @@ fn client_that_asks_for_no_lasting_session_may_return_late() {
     server.pass(2 * AFTER_GRACE);
     let client = server.connect(1);
     assert_label_is_kept(&mut server, client, labelled, other);
+}
+
+/// The owners of a group are encoded when it is written, which may be after the connection has ended.
+#[test]
+fn lost_connection_does_not_make_its_session_last() {
+    let machine = Machine::new();
+    let mut server = machine.start();
+    let client = server.open();
+    server.query(client, |out, id| Hello::new(1).encode(out, id), |_| ());
+    server.settle_down();
+    let tx = server.begin(client).0;
+    server.disconnect(client);
+    server.turn();
+    server.settle_down();
+    drop(server);
+
+    let mut server = machine.start();
+    server.pass(2 * AFTER_GRACE);
+    assert_eq!(server.pipeline.inspect_status(tx).1, Status::Open);
 }
 
 #[test]

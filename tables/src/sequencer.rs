@@ -6,7 +6,7 @@
 use std::io;
 use std::sync::Arc;
 
-use seriatim_client::{Cause, Error, RelayConnection};
+use seriatim_client::{Cause, Client, Error, RelayConnection};
 use seriatim_core::text::with_causes;
 use seriatim_kv::hosted::Host;
 use seriatim_net::port::{HostedSequencer, Upstream};
@@ -27,8 +27,9 @@ pub(crate) fn of(host: &Host, has_tokens: bool) -> Option<HostedSequencer> {
     }
     let client = host.sequencer_client()?.clone();
     let id = client.hello().store;
-    let connect = move |session: u64, label: &str| -> Result<Box<dyn Upstream>, String> {
-        match client.open_relay(session, label, has_tokens) {
+    let connect = move |session: u64, label: &str, is_lasting: bool| -> Result<Box<dyn Upstream>, String> {
+        let open = if is_lasting { Client::open_lasting_relay } else { Client::open_relay };
+        match open(&client, session, label, has_tokens) {
             Ok(connection) => Ok(Box::new(Relayed(connection))),
             Err(Error::Connect { cause: Cause::Server(reply), .. })
                 if !has_tokens && reply.code == ErrorCode::Unauthorized =>

@@ -24,7 +24,7 @@ use crate::connection::call_retry::error_of;
 use crate::connection::handle::Handle;
 use crate::connection::handshake::ServerKind;
 use crate::connection::link::Link;
-use crate::connection::relay::RelayConnection;
+use crate::connection::relay::{RelayConnection, RelayedClient};
 use crate::connection::route::Patience;
 use crate::connection::shared::SharedConnection;
 use crate::error::Error;
@@ -89,7 +89,13 @@ impl Client {
     /// client's token only if `lends_token` is true.
     #[doc(hidden)]
     pub fn open_relay(&self, session: u64, label: &str, lends_token: bool) -> Result<RelayConnection, Error> {
-        RelayConnection::open(self.link(), session, label, lends_token)
+        RelayConnection::open(self.link(), RelayedClient { session, label, is_lasting: false }, lends_token)
+    }
+
+    /// As [`Client::open_relay`], for a client that has asked for a lasting session.
+    #[doc(hidden)]
+    pub fn open_lasting_relay(&self, session: u64, label: &str, lends_token: bool) -> Result<RelayConnection, Error> {
+        RelayConnection::open(self.link(), RelayedClient { session, label, is_lasting: true }, lends_token)
     }
 
     pub(crate) fn open(addresses: Addresses, options: ClientOptions, patience: Patience<'_>) -> Result<Client, Error> {

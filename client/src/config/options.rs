@@ -22,7 +22,9 @@ pub struct ClientOptions {
     /// and with `u32::MAX`, only the timeout applies.
     pub attempts_max: u32,
     /// With several servers: the first time limit for a connect, that for silence while a reply is due, and for the ping that
-    /// follows such silence. Then the client tries the next server. Default 1 s.
+    /// follows such silence. Then the client tries the next server. While transactions are open, any sequencer is pinged after
+    /// such silence. Default 1 s. With more, a transaction that outlives its sequencer's run ends only by its timeout if this
+    /// client has crashed.
     pub silence_max: Duration,
     /// The maximum number of calls in flight; more fail with [`Error::QueueFull`](crate::Error::QueueFull). Default 65
     /// 536. It also limits the queue of dropped transactions; those over the limit expire at their deadline.
@@ -40,6 +42,10 @@ pub struct ClientOptions {
     #[cfg(feature = "tls")]
     pub tls: Option<Tls>,
 }
+
+/// A client asks for a lasting session only if it pings after this much silence at most. It then gives a silent sequencer up
+/// within the 6 s that the protocol allows.
+pub(crate) const LASTING_SILENCE_MAX: Duration = Duration::from_secs(1);
 
 impl Default for ClientOptions {
     fn default() -> ClientOptions {

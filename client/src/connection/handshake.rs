@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use seriatim_wire::{ErrorCode, ErrorReply, Features, HelloReply, SequencerId};
+use seriatim_wire::{ErrorCode, ErrorReply, Features, Hello, HelloReply, SequencerId};
 
 use crate::config::address::Candidate;
-use crate::config::options::ClientOptions;
+use crate::config::options::{ClientOptions, LASTING_SILENCE_MAX};
 use crate::config::token::Token;
 use crate::connection::stream::{READ_BYTES, Stream, is_timeout};
 use crate::error::{Cause, ServerError};
@@ -63,11 +63,14 @@ fn greet(
     let renewed = options.token.as_ref().and_then(Token::renewed);
     let mut wanted = options.hello(store);
     wanted.credentials = renewed.as_ref().map_or(wanted.credentials, Token::bytes);
-    let mut session = match kind {
-        ServerKind::SequencerViaTables => Session::with_hello(|out, id| wanted.encode_for_sequencer(out, id)),
-        ServerKind::Tables => Session::with_hello(|out, id| wanted.encode_for_token_names(out, id)),
-        ServerKind::Sequencer => Session::with_hello(|out, id| wanted.encode_for_lasting_session(out, id)),
+    let encode = match (kind, options.silence_max <= LASTING_SILENCE_MAX) {
+        (ServerKind::Sequencer, true) => Hello::encode_for_lasting_session,
+        (ServerKind::Sequencer, false) => Hello::encode,
+        (ServerKind::SequencerViaTables, true) => Hello::encode_for_sequencer_and_lasting_session,
+        (ServerKind::SequencerViaTables, false) => Hello::encode_for_sequencer,
+        (ServerKind::Tables, _) => Hello::encode_for_token_names,
     };
+    let mut session = Session::with_hello(|out, id| encode(&wanted, out, id));
     let (mut welcome, mut may_lead) = (None, !wants_leader);
     if wants_leader {
         session.members();

@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 use seriatim_wire::Op;
 
 use crate::connection::call::Call;
-use crate::connection::handshake::ServerKind;
 use crate::connection::handshake::Turn;
 use crate::connection::link::{Guard, Link};
 use crate::connection::route::Step;
@@ -115,8 +114,7 @@ impl Link {
         } else {
             // A machine that has failed closes no connection. The next leader, or the same server after a reboot, keeps the
             // transactions only if this client reconnects in time.
-            let may_lose_session = state.route.has_others() || self.kind == ServerKind::Sequencer;
-            (may_lose_session && quiet >= options.silence_max).then_some(Call::Ping)
+            (quiet >= options.silence_max).then_some(Call::Ping)
         };
         if let Some(probe) = probe.filter(|_| state.waiters.len() == 0) {
             if let Ok(me) = self.put(&mut state, probe, now) {

@@ -34,7 +34,7 @@ use crate::connection::call::{Call, Done, Failure};
 use crate::connection::handshake::{Opened, ServerKind};
 use crate::connection::route::{Patience, Route};
 use crate::connection::signal::Yields;
-use crate::connection::silence::{Probe, Silence};
+use crate::connection::silence::{LONE_SILENCE_MAX, Probe, Silence};
 use crate::connection::stream::{READ_BYTES, Stream, is_timeout};
 use crate::connection::task_state::{TaskState, wake_all};
 use crate::connection::waiters::{Sleep, Waiters};
@@ -742,7 +742,9 @@ impl State {
     fn silence_limits(&self, silence_max: Duration, reply_timeout: Option<Duration>) -> [Option<Duration>; 2] {
         let silence_max = self.route.has_others().then_some(silence_max);
         match self.route.kind {
-            ServerKind::Sequencer | ServerKind::SequencerViaTables => [silence_max, reply_timeout],
+            ServerKind::Sequencer | ServerKind::SequencerViaTables => {
+                [silence_max.or((!self.waiters.open.is_empty()).then_some(LONE_SILENCE_MAX)), reply_timeout]
+            }
             // Its replies may wait for a store or a hot key, and its transactions would end with the connection.
             ServerKind::Tables => [silence_max.into_iter().chain(reply_timeout.map(|time| time / 2)).min(), None],
         }

@@ -67,6 +67,11 @@ impl OpenTransactions {
         self.deadlines.get(&tx).copied().flatten()
     }
 
+    /// False also if all have expired, until [`Self::any`] has found that.
+    pub fn is_empty(&self) -> bool {
+        self.deadlines.is_empty()
+    }
+
     /// One that has not expired.
     pub fn any(&mut self, now: Instant) -> Option<WritePointer> {
         let is_open = |deadline: &Option<Instant>| deadline.is_none_or(|deadline| now < deadline);

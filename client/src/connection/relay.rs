@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use seriatim_wire::{Features, HelloReply};
 
-use crate::config::options::ClientOptions;
+use crate::config::options::{ClientOptions, LASTING_SILENCE_MAX};
 use crate::connection::handshake::ServerKind;
 use crate::connection::link::Link;
 use crate::connection::route::{Patience, Route};
@@ -27,12 +27,24 @@ pub struct RelayConnection {
     features: Features,
 }
 
+/// The client whose frames a relay passes on.
+pub(crate) struct RelayedClient<'a> {
+    pub session: u64,
+    pub label: &'a str,
+    pub is_lasting: bool,
+}
+
 impl RelayConnection {
     /// Connects to the sequencer of `link`, for another session.
-    pub(crate) fn open(link: &Link, session: u64, label: &str, lends_token: bool) -> Result<RelayConnection, Error> {
+    pub(crate) fn open(link: &Link, client: RelayedClient<'_>, lends_token: bool) -> Result<RelayConnection, Error> {
+        let RelayedClient { session, label, is_lasting } = client;
         let store = Some(link.hello().store);
         let token = link.options().token.clone().filter(|_| lends_token);
-        let options = ClientOptions { session, label: label.to_owned(), store, token, ..link.options().clone() };
+        let mut options = ClientOptions { session, label: label.to_owned(), store, token, ..link.options().clone() };
+        // A relay sends no pings of its own, so it notices a silent sequencer no sooner than its client.
+        if !is_lasting {
+            options.silence_max = options.silence_max.max(2 * LASTING_SILENCE_MAX);
+        }
         let open = |within, wants_leader| {
             Route::open(link.addresses(), ServerKind::Sequencer, &options, Patience::of(within), wants_leader)
         };

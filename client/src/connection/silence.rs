@@ -5,6 +5,10 @@ use std::time::{Duration, Instant};
 /// The shortest read timeout. A socket takes zero for none.
 const READ_TIME_MIN: Duration = Duration::from_millis(1);
 
+/// The silence after which a client with open transactions pings its only sequencer, and after which it gives the ping up. That
+/// address may lead to a new leader by then, whose grace period is running.
+pub(crate) const LONE_SILENCE_MAX: Duration = Duration::from_secs(2);
+
 /// The clocks of one link, guarded by its lock.
 #[derive(Debug)]
 pub(crate) struct Silence {

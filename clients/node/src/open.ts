@@ -27,6 +27,7 @@ export async function open(kind: "sequencer" | "tables", address: unknown, optio
     replyTimeoutMs: check.positiveWait("replyTimeoutMs", replyTimeoutMs),
     silenceTimeoutMs: check.positiveWait("silenceTimeoutMs", silenceTimeoutMs),
   };
+  session.givesUpWithinMs = settings.silenceTimeoutMs + settings.replyTimeoutMs;
   const dispatcher = new Dispatcher(session, places, settings);
   try {
     const startedAt = performance.now();

@@ -12,6 +12,8 @@ const LOST_STATE = "the server has lost acknowledged data, so stop and have an o
 const WISH_TOKEN_NAMES = 2;
 /** This wish asks a sequencer to keep the session through a restart or a failover. That needs `Connection.heartbeat`. */
 const WISH_LASTING_SESSION = 4;
+/** The time within which the client of a lasting session has to give up a silent server. */
+const LASTING_SILENCE_MAX_MS = 6000;
 const NO_SEQUENCER = "the server is a table server: call openTables(), or give connect() a sequencer's address, by default port 7600";
 const NO_TABLES =
   "the server is a sequencer: call connect(), or give openTables() the address of `seriatim tables serve`, by default port 7650";
@@ -29,6 +31,8 @@ export class Session {
   server: Welcome | undefined;
   /** Whether the client needs a table server, and not a sequencer. It is set before the first call. */
   tables = false;
+  /** The longest time for which the client stays with a silent server. It is set before the first call. */
+  givesUpWithinMs = 0;
   readonly #id: bigint;
   readonly #label: string;
   readonly #token: string;
@@ -50,7 +54,8 @@ export class Session {
     if (this.#sequencerId === undefined) out.u8(0);
     else out.u8(1).bytes(this.#sequencerId);
     out.text(this.#label).text(this.#token);
-    out.u8(this.tables ? WISH_TOKEN_NAMES : WISH_LASTING_SESSION);
+    if (this.tables) out.u8(WISH_TOKEN_NAMES);
+    else if (this.givesUpWithinMs <= LASTING_SILENCE_MAX_MS) out.u8(WISH_LASTING_SESSION);
   }
 
   /** Pins the sequencer ID: another sequencer lacks this one's decisions. */

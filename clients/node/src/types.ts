@@ -33,7 +33,8 @@ export interface ConnectOptions {
   /**
    * With several candidates, a member that owes a reply is pinged after this long, and left after twice as long. Default: 1000.
    * While transactions are open, a sequencer is pinged even if it owes no reply or is the only candidate. A lower value also shortens
-   * the first attempts to connect. With a higher value, the client may miss the grace period after a failover.
+   * the first attempts to connect. If this and the reply timeout exceed 6 s together, a restart of the sequencer or a failover leaves
+   * the open transactions to their timeouts, also if this client has crashed.
    */
   silenceTimeoutMs?: number | undefined;
   /** Surrounding whitespace and a byte-order mark are removed. */

@@ -134,7 +134,12 @@ test("an idle transaction leaves a silent server", { timeout: 20_000 }, async ()
   begin.begun(5n);
   await tx;
   (await second.next(Op.status)).reply((out) => out.u8(4));
-  assert.equal(second.hello?.at(-1), 4);
+});
+
+test("only a client that soon gives up asks for a lasting session", async () => {
+  await using prompt = await Scripted.start({ replyTimeoutMs: 5000, silenceTimeoutMs: 1000 });
+  await using patient = await Scripted.start({ replyTimeoutMs: 5001, silenceTimeoutMs: 1000 });
+  assert.deepEqual([prompt.hello?.at(-1), patient.hello?.at(-1)], [4, 0]);
 });
 
 test("each of very many abandoned transactions is ended", () => {

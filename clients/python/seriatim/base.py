@@ -60,7 +60,10 @@ class BaseClient(Generic[K]):
         self._closed = False
         self._hot_keys: HotKeys = {}
         self._stores = Stores()
-        session = Session(arguments.label(label), arguments.store_id(store), arguments.token(token), self._TABLES)
+        gives_up_within = self._silence_timeout + self._reply_timeout
+        session = Session(
+            arguments.label(label), arguments.store_id(store), arguments.token(token), self._TABLES, gives_up_within
+        )
         self._first_session = session
         route = Route(self._addresses, self._silence_timeout, self._reply_timeout, self._TABLES)
         # The entries of ancestors stay untouched, so that a child runs none of their finalizers.

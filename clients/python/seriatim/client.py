@@ -218,6 +218,7 @@ class Client(Driver):
 
     For a cluster, pass the members' addresses as a list or separated by commas. The client finds the leader and
     follows failovers. It pings a member that sends nothing for `silence_timeout` seconds while a reply is pending.
+    While a transaction is open, it pings any sequencer that has been silent for a second.
     """
 
     def transaction(

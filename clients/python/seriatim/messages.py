@@ -56,6 +56,8 @@ WISH_TOKEN_NAMES = b"\2"
 """At the end of a hello, this asks a table server to tell a follower the token of each commit."""
 WISH_LASTING_SESSION = b"\4"
 """In the same place, this asks a sequencer to keep the session through a restart or a change of leader."""
+LASTING_SILENCE_MAX_SECONDS = 6.0
+"""The time within which the client of a lasting session has to give up a silent server."""
 
 
 def hello(session: int, store: Optional[bytes], label: str, token: str = "") -> bytes:

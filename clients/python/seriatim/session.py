@@ -120,8 +120,12 @@ def back_off(seconds: float, why: SeriatimError, least: float = 0.0) -> Steps[No
 class Session:
     """One client in one process, over all of its connections."""
 
-    def __init__(self, label: str, store: Optional[bytes], token: str, tables: bool = False) -> None:
+    def __init__(
+        self, label: str, store: Optional[bytes], token: str, tables: bool = False, gives_up_within: float = 0
+    ) -> None:
+        """`gives_up_within` is the longest time, in seconds, for which the client stays with a silent server."""
         self._tables = tables
+        self._gives_up_within = gives_up_within
         self._id = secrets.randbits(64)
         self._label = label
         self._token = token
@@ -149,7 +153,7 @@ class Session:
 
     def for_child(self) -> Session:
         """A new session that expects the same store, and no older state than this one has seen."""
-        child = Session(self._label, self._store, self._token, self._tables)
+        child = Session(self._label, self._store, self._token, self._tables, self._gives_up_within)
         child._pointer, child._csn, child.reached_server = self._pointer, self._csn, self.reached_server
         return child
 
@@ -197,7 +201,8 @@ class Session:
 
     def hello(self) -> Ask:
         """The first request of every connection."""
-        wishes = messages.WISH_TOKEN_NAMES if self._tables else messages.WISH_LASTING_SESSION
+        may_last = self._gives_up_within <= messages.LASTING_SILENCE_MAX_SECONDS
+        wishes = messages.WISH_TOKEN_NAMES if self._tables else messages.WISH_LASTING_SESSION if may_last else b""
         return Ask(Op.HELLO, messages.hello(self._id, self._store, self._label, self._token) + wishes)
 
     def welcome(self, reply: Reader) -> int:

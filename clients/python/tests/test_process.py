@@ -166,6 +166,10 @@ class Threads(WithName):
             first.trap(REPLIES, hold, ALWAYS)
             wait_until("the client is at the second member", lambda: second.seen(Op.HELLO + REPLY), 10)
 
+    def test_only_a_client_that_soon_gives_up_asks_to_last(self) -> None:
+        hellos = [self.connect(silence_timeout=1, reply_timeout=seconds)._session.hello() for seconds in (5, 6)]
+        self.assertEqual([hello.body[-1] for hello in hellos], [4, 0])
+
     def test_unanswered_abort_is_sent_again_without_a_call(self) -> None:
         tx = self.connect().transaction().__enter__()
         self.assertRaises(seriatim.Unavailable, tx.abort, timeout=0)

@@ -96,13 +96,18 @@ impl<'a> Hello<'a> {
     }
 
     /// As [`Hello::encode`], and asks a sequencer to keep the session through a restart or a change of leader. The session's
-    /// transactions then end unless the client reconnects within the grace period, so the client has to ping a silent server
-    /// while it has open transactions.
+    /// transactions then end unless the client reconnects within the grace period, so a client with open transactions has to
+    /// give up a silent server within 6 s.
     pub fn encode_for_lasting_session(&self, out: &mut Vec<u8>, id: u64) {
         self.encode_before(&[WISH_LASTING_SESSION], out, id);
     }
 
-    /// Whether the body of a hello comes from [`Hello::encode_for_lasting_session`].
+    /// Has the wishes of both [`Hello::encode_for_sequencer`] and [`Hello::encode_for_lasting_session`].
+    pub fn encode_for_sequencer_and_lasting_session(&self, out: &mut Vec<u8>, id: u64) {
+        self.encode_before(&[WISH_SEQUENCER | WISH_LASTING_SESSION], out, id);
+    }
+
+    /// Whether the body of a hello has the wish of [`Hello::encode_for_lasting_session`].
     pub fn asks_for_lasting_session(body: &[u8]) -> bool {
         Hello::has_wish(body, WISH_LASTING_SESSION)
     }

@@ -98,9 +98,10 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     pub(super) fn resume_sessions(&mut self) {
         let log = &mut self.handler.group_commit;
         log.log_owners();
-        let until = self.clock.now().sequencer.plus_ms(self.limits.grace_ms);
-        self.sessions =
-            if log.is_following() { Sessions::default() } else { Sessions::of_earlier_runs(log.published(), until) };
+        self.sessions = match log.is_following() {
+            true => Sessions::default(),
+            false => Sessions::of_earlier_runs(log.published(), self.clock.now().sequencer, self.limits.grace_ms),
+        };
     }
 
     /// The network that the pipeline serves.

@@ -45,7 +45,9 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         if is_due {
             self.sessions.start_search(now.sequencer);
         }
-        self.sessions.search(|after, gone| self.handler.end_orphans(after, |session| gone.contains(&session)));
+        let ended =
+            self.sessions.search(|after, gone| self.handler.end_orphans(after, |session| gone.contains(&session)));
+        ended.into_iter().for_each(|session| self.handler.group_commit.set_transient(session, false));
         if !is_due {
             return;
         }

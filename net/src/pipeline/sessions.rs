@@ -5,6 +5,10 @@ use seriatim_core::{Published, SequencerTime, WritePointer};
 
 use crate::request_handler::Step;
 
+/// A machine that fails closes no connection. The client of a lasting session gives such a server up within this time, which
+/// is therefore added to the grace period at the start of a run.
+const SILENCE_MAX_MS: u64 = 6_000;
+
 #[derive(Default)]
 pub(crate) struct Sessions {
     live: FxHashMap<u64, Live>,
@@ -25,8 +29,9 @@ struct Live {
 }
 
 impl Sessions {
-    /// The sessions at the start of a run: those with open transactions, which expire at `until` unless they reconnect.
-    pub(crate) fn of_earlier_runs(published: &Published, until: SequencerTime) -> Sessions {
+    /// The sessions at the start of a run: those with open transactions, which expire unless they reconnect.
+    pub(crate) fn of_earlier_runs(published: &Published, now: SequencerTime, grace_ms: u64) -> Sessions {
+        let until = now.plus_ms(SILENCE_MAX_MS).plus_ms(grace_ms);
         let sessions = published.owners().into_iter().map(|(block, _)| block.session).filter(|session| *session != 0);
         let left = sessions.map(|session| (session, until)).collect();
         Sessions { left, ..Sessions::default() }
@@ -43,7 +48,8 @@ impl Sessions {
         session
     }
 
-    /// Removes a connection from a session. Returns true if that was its last connection: the session then expires at `until`.
+    /// Removes a connection from a session. If that was its last connection, the session expires at `until`. Returns true if the
+    /// session has ended at once, because it has never begun a transaction.
     pub(crate) fn leave(&mut self, session: u64, has_begun: bool, until: SequencerTime) -> bool {
         let Some(live) = self.live.get_mut(&session) else { return false };
         live.connections -= 1;
@@ -51,11 +57,12 @@ impl Sessions {
         if live.connections > 0 {
             return false;
         }
-        if live.has_begun {
+        let has_begun = live.has_begun;
+        if has_begun {
             self.left.insert(session, until);
         }
         self.live.remove(&session);
-        true
+        !has_begun
     }
 
     /// Starts one search for the transactions of all sessions whose grace is over, unless a search is under way.
@@ -67,12 +74,15 @@ impl Sessions {
     }
 
     /// Takes the search one page further. `end` gets the last transaction that was visited, and the sessions that are gone.
-    pub(crate) fn search(&mut self, end: impl FnOnce(&mut WritePointer, &FxHashSet<u64>) -> Step) {
-        let step = if self.gone.is_empty() { Step::Done } else { end(&mut self.searched_to, &self.gone) };
-        if step == Step::Done {
-            self.gone.clear();
+    /// Returns those sessions once they have no transactions left.
+    pub(crate) fn search(&mut self, end: impl FnOnce(&mut WritePointer, &FxHashSet<u64>) -> Step) -> Vec<u64> {
+        if self.gone.is_empty() {
+            self.has_more = false;
+            return Vec::new();
         }
+        let step = end(&mut self.searched_to, &self.gone);
         self.has_more = step == Step::More;
+        if step == Step::Done { self.gone.drain().collect() } else { Vec::new() }
     }
 
     /// Whether a session without a connection may still have open transactions.

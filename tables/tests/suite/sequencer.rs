@@ -135,6 +135,28 @@ fn transactions_end_with_their_session_and_not_before() {
     });
 }
 
+/// A client that is slow to notice a failed machine would miss the next run's grace period.
+#[test]
+fn session_lasts_through_a_restart_only_if_its_admin_asks() {
+    let owners = |disk: &MemoryStorage| {
+        let (restarted, _) = Embedded::over(Box::new(disk.clone()), &options().pipeline).unwrap();
+        let sessions = restarted
+            .lend_log(|log, _| (Vec::from_iter(log.published().owners().iter().map(|(block, _)| block.session)), log));
+        Vec::from_iter(sessions.unwrap().into_iter().filter(|session| [1, 2].contains(session)))
+    };
+    let disk = MemoryStorage::with_seed(1);
+    let (embedded, _) = Embedded::over(Box::new(disk.clone()), &options().pipeline).unwrap();
+    let served = Served::of(logged(MemoryStore::new(), embedded));
+    for (session, silence_secs) in [(1, 1), (2, 2)] {
+        let options = ClientOptions { session, silence_max: Duration::from_secs(silence_secs), ..Default::default() };
+        let admin = Client::connect_via_tables(served.address, options).unwrap();
+        admin.begin(BeginOptions::default()).unwrap().leave_open();
+        admin.begin(BeginOptions::default()).unwrap().commit(&ChangeSet::of_writes([&b"k"[..]])).unwrap();
+    }
+    drop(served);
+    assert_eq!(owners(&disk), [1]);
+}
+
 #[test]
 fn only_an_admin_who_asks_gets_the_sequencer() {
     let gate = gate(Role::Admin);

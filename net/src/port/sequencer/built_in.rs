@@ -70,7 +70,7 @@ impl BuiltIn {
         // The embedded sequencer counts begins and ends from its log, so the handler must not add to the same counts.
         let handler = Some(Handler::new((), Arc::default(), limits.waiting_bytes_max));
         let of_earlier_runs = |log: EmbeddedLog, now: Now| {
-            (Sessions::of_earlier_runs(log.published(), now.sequencer.plus_ms(limits.grace_ms)), log)
+            (Sessions::of_earlier_runs(log.published(), now.sequencer, limits.grace_ms), log)
         };
         // If the log has failed, the first turn reports that.
         let sessions = embedded.lend_log(of_earlier_runs).unwrap_or_default();
@@ -160,11 +160,14 @@ impl Clients {
             if connection.phase == Phase::Ending && self.known.remove(&connection.id).is_some() {
                 handler.forget(connection);
                 let until = now.sequencer.plus_ms(self.limits.grace_ms);
-                self.sessions.leave(connection.session, connection.has_begun, until);
+                if self.sessions.leave(connection.session, connection.has_begun, until) {
+                    handler.group_commit.set_transient(connection.session, false);
+                }
             }
         }
         self.sessions.start_search(now.sequencer);
-        self.sessions.search(|after, gone| handler.end_orphans(after, |session| gone.contains(&session)));
+        let ended = self.sessions.search(|after, gone| handler.end_orphans(after, |session| gone.contains(&session)));
+        ended.into_iter().for_each(|session| handler.group_commit.set_transient(session, false));
         handler.release(now, |id, write| {
             if let Some(connection) = connections.get_mut(id) {
                 connection.waiting -= 1;
@@ -185,6 +188,9 @@ impl Clients {
 
     fn welcome(&mut self, handler: &mut Handler<EmbeddedLog>, connection: &mut Connection, hello: &Greeting, now: Now) {
         connection.session = self.sessions.join(hello.session, || handler.group_commit.random());
+        if !hello.is_lasting {
+            handler.group_commit.set_transient(connection.session, true);
+        }
         connection.label = handler.group_commit.core().label_id(&hello.label);
         let answer = handler.hello_reply(hello.version, self.limits.body_bytes_max, self.limits.grace_ms, now);
         answer.encode_with(&mut connection.output, hello.request, FEATURES);

@@ -45,8 +45,9 @@ pub trait Upstream: Send + Sync {
     fn shut_down(&self);
 }
 
-/// Connects to the sequencer for a client's session and label, or says why that has failed.
-pub type ConnectUpstream = Arc<dyn Fn(u64, &str) -> Result<Box<dyn Upstream>, String> + Send + Sync>;
+/// Connects to the sequencer for a client's session and label, or says why that has failed. The third argument is the client's
+/// wish for a lasting session.
+pub type ConnectUpstream = Arc<dyn Fn(u64, &str, bool) -> Result<Box<dyn Upstream>, String> + Send + Sync>;
 
 /// The relayed connections.
 pub(super) struct Relay {
@@ -169,7 +170,7 @@ impl FarEnd {
     fn relay(self, connect: &ConnectUpstream, greeting: &Greeting) {
         let FarEnd { requests, replies, waker, body_bytes_max } = self;
         let mut answer = Vec::new();
-        let upstream = match connect(greeting.session, &greeting.label) {
+        let upstream = match connect(greeting.session, &greeting.label, greeting.is_lasting) {
             Ok(upstream) => upstream,
             Err(why) => {
                 let message = format!("the table server cannot reach its sequencer: {why}");

@@ -13,6 +13,8 @@ pub(crate) struct Greeting {
     pub request: u64,
     pub version: u16,
     pub session: u64,
+    /// See [`seriatim_wire::Hello::asks_for_lasting_session`].
+    pub is_lasting: bool,
     pub label: String,
 }
 

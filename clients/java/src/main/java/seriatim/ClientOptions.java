@@ -88,8 +88,9 @@ public final class ClientOptions {
     /**
      * If there are other candidates, a server that owes a reply is pinged after this much silence,
      * and left after twice as much. While transactions are open, a sequencer is pinged even if it
-     * owes no reply or is the only candidate. The default is 1 s. With a higher value, the client
-     * may miss the grace period after a failover.
+     * owes no reply or is the only candidate. The default is 1 s. If this and the reply timeout
+     * exceed 6 s together, a restart of the sequencer or a failover leaves the open transactions to
+     * their timeouts, also if this client has crashed.
      */
     public ClientOptions withSilenceTimeout(Duration timeout) {
         return with(

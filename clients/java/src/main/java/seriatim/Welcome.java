@@ -13,6 +13,9 @@ final class Welcome {
      */
     private static final int WISH_LASTING_SESSION = 4;
 
+    /** The time within which the client of a lasting session has to give up a silent server. */
+    private static final long LASTING_SILENCE_MAX = 6 * Time.SECOND;
+
     static final int VERSION = 1;
 
     private final byte[] sequencerId;
@@ -56,7 +59,11 @@ final class Welcome {
             out.u8(1).bytes(sequencerId);
         }
         out.text(options.label()).text(options.token());
-        out.u8(options.isForTables() ? WISH_TOKEN_NAMES : WISH_LASTING_SESSION);
+        if (options.isForTables()) {
+            out.u8(WISH_TOKEN_NAMES);
+        } else if (options.silenceTimeout() <= LASTING_SILENCE_MAX - options.replyTimeout()) {
+            out.u8(WISH_LASTING_SESSION);
+        }
         out.endFrame(start);
         return out.toArray();
     }

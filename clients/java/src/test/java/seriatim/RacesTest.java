@@ -251,8 +251,7 @@ public final class RacesTest {
                 Peer first = new Peer(options, second)) {
             first.begin();
             first.expect(Op.PING);
-            byte[] hello = second.accept();
-            assertEquals(4, hello[hello.length - 1]);
+            second.accept();
             second.expect(Op.STATUS);
         }
     }

@@ -11,6 +11,7 @@ import org.junit.Test;
 
 import java.io.IOException;
 import java.nio.charset.StandardCharsets;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
@@ -69,6 +70,15 @@ public final class WireTest {
         }
         bytes[bytes.length - 1]++;
         assertNull(View.read(Checkout.decoder(bytes), null, null));
+    }
+
+    /** It would miss the grace period after a failover. */
+    @Test
+    public void patientClientAsksForNoLastingSession() {
+        ClientOptions options = ClientOptions.defaults().withReplyTimeout(Duration.ofSeconds(6));
+        assertArrayEquals(
+                Checkout.frame("hello"),
+                Welcome.hello(0x0123456789abcdefL, null, options.withLabel("bank")));
     }
 
     /** Both directions. The page's Hello ends before the wishes. */
