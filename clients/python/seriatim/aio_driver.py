@@ -14,6 +14,7 @@ from .base import BaseClient
 from .errors import Late, Released, SeriatimError, Unavailable
 from .interrupts import from_handler, reraise_interrupt
 from .keeper import TICK_SECONDS, Keeper
+from .messages import Op
 from .route import Route
 from .session import Ask, Pause, Session, Steps
 from .wire import Reader
@@ -253,6 +254,9 @@ class Driver(BaseClient[_Keeper]):
         seconds = deadline - time.monotonic()
         if seconds <= 0:
             raise Late(sent=False)
+        # A begin in the queue of a hot key may be in flight for seconds, and must not keep others waiting.
+        if step.op is Op.BEGIN and step.queued is None:
+            return await link.begin(step, seconds)
         return await link.ask(step, seconds)
 
     async def _connected(self, keeper: _Keeper, start: float, deadline: float, timeout: Optional[float]) -> Link:

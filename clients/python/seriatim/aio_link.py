@@ -12,6 +12,7 @@ import socket
 from typing import Callable, Optional, cast
 
 from . import link as blocking
+from .aio_turns import BeginTurns
 from .errors import Interrupted, Late, Lost, Released, SeriatimError
 from .interrupts import reraise_interrupt
 from .messages import Op, read_error
@@ -63,6 +64,7 @@ class Link(asyncio.BufferedProtocol):
         self._abandoned: dict[int, Callable[[Reader], Optional[Ask]]] = {}
         self.cleanups: dict[int, Ask] = {}
         self.spares = Spares()
+        self._begin_turns = BeginTurns()
         self._unsent: list[bytes] = []
         self._transport: Optional[asyncio.Transport] = None
         self.lost: Optional[BaseException] = None
@@ -302,6 +304,19 @@ class Link(asyncio.BufferedProtocol):
         data = ask.own_frame(self.features, request_id, seconds)
         self._send(data + ask.chained_frame(self.features, self._ids, self._abandoned), now)
         return request_id, caller
+
+    async def begin(self, ask: Ask, seconds: float) -> Reader:
+        """As `ask`, but waits first while many other begins are in flight."""
+        deadline = self._loop.time() + seconds
+        if not self._begin_turns.try_take():
+            await self._begin_turns.wait(seconds)
+            seconds = deadline - self._loop.time()
+        try:
+            if seconds <= 0:
+                raise Late(sent=False)
+            return await self.ask(ask, seconds)
+        finally:
+            self._begin_turns.give_back()
 
     async def ask(self, ask: Ask, seconds: float) -> Reader:
         """`seconds`: until the deadline of the call."""

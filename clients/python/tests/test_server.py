@@ -209,6 +209,26 @@ class Asyncio(WithServer):
             self.assertEqual(len(store.versions[str(turns)]), committed)
 
     @with_tasks
+    async def test_begins_of_many_tasks_wait_for_turns(self, client: aio.Client) -> None:
+        turns = client._link._begin_turns
+
+        async def count_open(tx: aio.Transaction) -> int:
+            return len(client._session.open) + len(client._link._callers)
+
+        with mock.patch("seriatim.aio_turns.BEGINS_MAX", 4):
+            self.assertLess(max(await asyncio.gather(*(client.run(count_open) for _ in range(200)))), 50)
+            self.assertEqual([turns.try_take() for _ in range(5)], [True] * 4 + [False])
+            with self.assertRaises(seriatim.Unavailable):
+                await client._run(client._session.begin(Begin()), 0.01)
+            cancelled, served = (asyncio.ensure_future(client.run(count_open)) for _ in range(2))
+            while len(turns._waiting) < 3:
+                await asyncio.sleep(0)
+            turns.give_back()
+            cancelled.cancel()
+            await served
+            self.assertEqual([turns.try_take() for _ in range(2)], [True, False])
+
+    @with_tasks
     async def test_begin_cancelled_as_its_reply_arrives_is_aborted(self, client: aio.Client) -> None:
         link = client._link
         assert link is not None
