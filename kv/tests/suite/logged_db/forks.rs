@@ -40,16 +40,34 @@ fn assert_told<T: std::fmt::Debug>(result: Result<T, Error>) {
     assert!(matches!(result, Err(Error::Feed(FeedError::Restored { .. }))), "{result:?}");
 }
 
+/// The rows with the value 1 that a new process reads at the snapshot.
+fn ones(bank: &Bank, snapshot: &Snapshot) -> Result<usize, Error> {
+    let mut ones = 0;
+    let count = |_: &[u8], version: &Version| {
+        ones += usize::from(version.value == Some(vec![1]));
+        Ok::<_, Error>(())
+    };
+    backup::copy(&bank.open(), snapshot, count).map(|()| ones)
+}
+
+/// An older copy of the sequencer knows no later commit. Its pointers follow the clock, so it takes those commits for visible.
+#[test]
+fn snapshot_of_an_older_copy_is_refused_by_the_original() {
+    let bank = Bank::new();
+    // It keeps the entries, as a history would.
+    let _consumer = follow(&bank, "consumer");
+    set(&bank.open(), 1).unwrap();
+    let older = bank.sequencer.snapshot();
+    set(&bank.open(), 2).unwrap();
+    let mut of_copy = Snapshot::clone(&bank.sequencer.snapshot());
+    (of_copy.id.boot, of_copy.csn) = (older.id.boot ^ 1, older.csn);
+    assert_eq!(ones(&bank, &older).unwrap(), 60);
+    let read = ones(&bank, &of_copy);
+    assert!(matches!(read, Err(Error::SnapshotUndone)), "{read:?}");
+}
+
 #[test]
 fn snapshot_outlives_a_restart_but_not_a_restore() {
-    let ones = |bank: &Bank, snapshot: &Snapshot| {
-        let mut ones = 0;
-        let count = |_: &[u8], version: &Version| {
-            ones += usize::from(version.value == Some(vec![1]));
-            Ok::<_, Error>(())
-        };
-        backup::copy(&bank.open(), snapshot, count).map(|()| ones)
-    };
     let bank = Bank::new();
     set(&bank.open(), 1).unwrap();
     let (image, undone) = (image_of(&bank.sequencer), bank.sequencer.snapshot());
