@@ -96,6 +96,17 @@ fn begins_wait_for_ends_and_get_a_snapshot_that_has_them() {
 }
 
 #[test]
+fn lone_caller_never_waits_for_the_debt_of_others() {
+    let (mut server, ..) = saturated();
+    let lone = server.connect(2);
+    for _ in 0..100 {
+        let begin = server.send_begin(lone, SHORT, 1);
+        server.turn();
+        assert!(server.begun(lone, begin).is_some());
+    }
+}
+
+#[test]
 fn slow_transactions_do_not_keep_others_from_beginning() {
     let (mut server, heavy, _) = saturated();
     let waiting = server.send_begin(heavy, SHORT, BLOCK);

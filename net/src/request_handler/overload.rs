@@ -13,6 +13,7 @@
 //! The number of open transactions is not limited: slow transactions leave the thread idle, and so earn credit for others.
 //! Idle time earns little at first, because a client that cannot keep up leaves the thread idle too, and must not get more.
 //! A begin without credit waits, and the connections that have begun least come first. Beyond the bounds below it is refused.
+//! A connection may begin one single transaction in each turn without credit, so that no debt of others stops a lone caller.
 //! Begins need no credit again once the thread has not been late for a second.
 //!
 //! The event loop and each worker have their own credit. A waiting begin has no pointer, and nothing is logged, as for a
@@ -90,6 +91,8 @@ pub(crate) struct BeginQueue {
     waiting: FxHashMap<ConnectionId, VecDeque<Uncredited>>,
     order: FairQueue,
     len: usize,
+    /// The last connection that has begun without credit in this turn. A turn decides the requests of a connection together.
+    last_uncredited: Option<ConnectionId>,
     /// No waiting begin has waited for [`REFUSED_AFTER`] before this time.
     overdue_at: Duration,
     /// A begin is overdue and there is no credit, so all waiting begins are refused.
@@ -139,6 +142,7 @@ impl BeginQueue {
         if !self.is_rationed() {
             self.credit = CREDIT_MAX;
         }
+        self.last_uncredited = None;
         let mut ended = load.ended as f64;
         if load.waited >= LATE_AFTER {
             self.late_at = Some(now);
@@ -161,7 +165,9 @@ impl BeginQueue {
             self.charge(connection, &begin);
             return Verdict::Begins;
         }
-        if oldest.is_none() && is_light {
+        let is_single_of_turn = begin.count == 1 && self.last_uncredited != Some(connection.id);
+        if oldest.is_none() && (is_light || is_single_of_turn) {
+            self.last_uncredited = Some(connection.id);
             // A connection that keeps beginning without credit soon stops being light.
             self.order.charge_contended(&mut connection.begun, begin.count.into());
             self.credit = self.credit.min((self.credit - f64::from(begin.count)).max(-CREDIT_MAX));
