@@ -173,7 +173,7 @@ fn stop_answers_the_waiting_begins() {
 #[test]
 fn connection_has_only_16_requests_waiting() {
     let (mut server, heavy, _) = saturated();
-    let requests: Vec<_> = (0..18).map(|_| server.send_begin(heavy, SHORT, 1)).collect();
+    let requests: Vec<_> = (0..18).map(|_| server.send_begin(heavy, SHORT, 2)).collect();
     server.turn();
     let refused: Vec<_> = (0..18).filter(|place| is_refused(&mut server, heavy, requests[*place])).collect();
     assert_eq!(refused, [16, 17]);

@@ -210,17 +210,24 @@ class Asyncio(WithServer):
 
     @with_tasks
     async def test_begins_of_many_tasks_wait_for_turns(self, client: aio.Client) -> None:
-        turns = client._link._begin_turns
+        turns, ask, in_flight = client._link._begin_turns, client._link.ask, [0]
 
-        async def count_open(tx: aio.Transaction) -> int:
-            return len(client._session.open) + len(client._link._callers)
+        async def count_begins(step: Any, seconds: float) -> Reader:
+            in_flight.append(in_flight[-1] + (step.op is Op.BEGIN))
+            reply = await ask(step, seconds)
+            in_flight.append(in_flight[-1] - (step.op is Op.BEGIN))
+            return reply
 
-        with mock.patch("seriatim.aio_turns.BEGINS_MAX", 4):
-            self.assertLess(max(await asyncio.gather(*(client.run(count_open) for _ in range(200)))), 50)
+        async def nothing(tx: aio.Transaction) -> None:
+            pass
+
+        with mock.patch("seriatim.aio_turns.BEGINS_MAX", 4), mock.patch.object(client._link, "ask", count_begins):
+            await asyncio.gather(*(client.run(nothing) for _ in range(200)))
+            self.assertEqual(max(in_flight), 4)
             self.assertEqual([turns.try_take() for _ in range(5)], [True] * 4 + [False])
             with self.assertRaises(seriatim.Unavailable):
                 await client._run(client._session.begin(Begin()), 0.01)
-            cancelled, served = (asyncio.ensure_future(client.run(count_open)) for _ in range(2))
+            cancelled, served = (asyncio.ensure_future(client.run(nothing)) for _ in range(2))
             while len(turns._waiting) < 3:
                 await asyncio.sleep(0)
             turns.give_back()

@@ -51,7 +51,7 @@ fn transaction_with_a_short_timeout_is_aborted_and_not_invalid() {
     let mut peer = served.connect();
     let brief = Target::New(Begin { timeout_ms: 300, ..Begin::default() });
     let tx = until("a begin is answered in time", || peer.step(brief, &[], Action::Write).ok()).0;
-    wait_until("it has ended", || sequencer.status(tx) != Status::Open);
+    wait_until("it has ended", || !matches!(sequencer.status(tx), Status::Open | Status::Deciding));
     assert_eq!(sequencer.status(tx), Status::Aborted);
     assert_eq!(peer.commit(tx, &[Put("t", b"a", b"1")]).unwrap_err().kind, FailureKind::Lost);
 }
