@@ -183,7 +183,7 @@ func TestEachCallerOfAFrameHasItsOwnDeadline(t *testing.T) {
 	check(t, <-patient)
 }
 
-// Each ring searches all requests under the connection's lock, so many short deadlines would leave no time for calls.
+// Whenever the alarm goes off, it searches all requests under the connection's lock, so many short deadlines would leave no time for calls.
 func TestANearDeadlineDoesNotSetTheAlarm(t *testing.T) {
 	f, client := fakeAndClient(t)
 	f.begin(client)
