@@ -33,6 +33,7 @@
 //! | `hosted/kinds.rs` | guesses at table kinds (plain, counters, expiring), for a database without a catalog |
 //! | `hosted/sizes.rs` | counts or estimates the rows and bytes of a table |
 //! | `hosted/store_calls.rs` | calls the stores on behalf of an operator's command |
+//! | `hosted/timeout_margin.rs` | lengthens a short timeout at the sequencer, so that the server can abort in time |
 //! | `hosted/watch.rs` | decides whether the server reaches enough of its stores to be ready |
 
 mod audience;
@@ -49,6 +50,7 @@ mod rebuilt;
 mod single;
 mod sizes;
 mod store_calls;
+mod timeout_margin;
 mod watch;
 
 use std::collections::BTreeSet;
@@ -59,8 +61,8 @@ use std::time::{Duration, Instant};
 use seriatim_core::feed::{FeedError, FeedPosition, Follow};
 use seriatim_core::retry::{Attempts, Next};
 use seriatim_core::{
-    BeginError, BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber, Full, Isolation,
-    SHORT_TIMEOUT_MS_DEFAULT, Status, StoreName, WritePointer,
+    BeginError, BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber, Full, Isolation, Status, StoreName,
+    WritePointer,
 };
 use seriatim_wire::SequencerId;
 use seriatim_wire::tables::Keys;
@@ -74,6 +76,7 @@ use self::memory::Memory;
 pub use self::memory::{Misses, ReadContext, Recalled};
 pub use self::single::SingleRead;
 pub use self::sizes::{Accuracy, TableSize};
+use self::timeout_margin::TimeoutMargin;
 pub use self::watch::{Reach, StoreTrouble, StoreWatch, Usage};
 use crate::admin::transfer;
 use crate::db::backend::Mode;
@@ -84,8 +87,8 @@ use crate::logged::blocking::ToCommit;
 use crate::logged::follower::{self, Follower};
 pub use crate::read::internal::is_internal_table;
 use crate::read::row::{TABLE_BYTES_MAX, Table};
-use crate::sequencer::TransportError;
 use crate::sequencer::registry::{BuiltInSequencer, ChainedBegin};
+use crate::sequencer::{BeginFailure, TransportError};
 pub use crate::store::calls::encoding::Unreadable;
 use crate::tx::attempt::Beginning;
 use crate::tx::finish::{End, changes_of};
@@ -104,6 +107,7 @@ pub struct Host {
     /// Set when a request has failed in a way that a full disk at the sequencer may have caused, and cleared when
     /// [`Host::probe`] succeeds with a begin. Accesses are relaxed, because the flag only asks for that check.
     lacks_space: AtomicBool,
+    timeout_margin: TimeoutMargin,
 }
 
 /// The options with which a remote client begins a transaction.
@@ -191,17 +195,6 @@ impl Run {
     }
 }
 
-/// The timeout that the sequencer gets for a client's short timeout. The table server ends the transaction on time, and needs a
-/// moment to abort it. A transaction that expires at the sequencer instead stays in every snapshot for minutes, as invalid.
-/// Whole seconds let the begins of callers with different deadlines share a request.
-fn with_time_to_abort(timeout_ms: u64) -> u64 {
-    const MARGIN_MS: u64 = 2_000;
-    match timeout_ms {
-        SHORT_TIMEOUT_MS_DEFAULT.. => timeout_ms,
-        _ => (timeout_ms + MARGIN_MS).next_multiple_of(1_000).min(SHORT_TIMEOUT_MS_DEFAULT),
-    }
-}
-
 impl Host {
     /// Prepares the database for remote transactions. Fails if the sequencer does not answer or does not match the
     /// stores, or if a store of a direct database is down. Empty stores become a direct database. The database's
@@ -231,6 +224,7 @@ impl Host {
             kinds: KnownKinds::default(),
             has_local_sequencer,
             lacks_space: false.into(),
+            timeout_margin: TimeoutMargin::default(),
             offers: Offers::default(),
         };
         host.prepare_fine_marks();
@@ -410,7 +404,8 @@ impl Host {
 
     /// Translates a remote client's options into the form with which a local transaction begins.
     fn beginning<'h, 's>(&'h self, mode: Mode<'h>, start: &'s Start) -> Beginning<'h, 's> {
-        let timeout_ms = if mode.is_logged() { start.timeout_ms.map(with_time_to_abort) } else { start.timeout_ms };
+        let with_margin = |timeout_ms| self.timeout_margin.add_to(timeout_ms);
+        let timeout_ms = if mode.is_logged() { start.timeout_ms.map(with_margin) } else { start.timeout_ms };
         Beginning {
             backend: self.db.backend(),
             mode,
@@ -425,7 +420,14 @@ impl Host {
     /// waits for a turn in that key's queue at the sequencer.
     pub fn begin(&self, start: &Start, run: &mut Run) -> Result<Held<'_>, Error> {
         let mode = self.db.backend().mode()?;
-        let begun = self.beginning(mode, start).begin(&mut run.attempts.contender, None)?;
+        let mut begin = || self.beginning(mode, start).begin(&mut run.attempts.contender, None);
+        let begun = match begin() {
+            Err(Error::Begin(BeginError::TimeoutTooLong { max_ms, .. })) => {
+                self.timeout_margin.limit_to(max_ms);
+                begin()?
+            }
+            begun => begun?,
+        };
         let mut held = Held::new(self, mode, begun, start.isolation);
         Held::prepare_reads([&mut held].into_iter());
         Ok(held)
@@ -452,6 +454,10 @@ impl Host {
         let sent_at = Instant::now();
         let answers = self.built_in().begin_all(&requests);
         let transactions = starts.iter().zip(answers).map(|(start, answer)| {
+            if let Err(BeginFailure::Refused(BeginError::TimeoutTooLong { .. })) = answer {
+                // The margin may be the cause, which a single begin finds out.
+                return self.begin_unqueued(start).map(Box::new);
+            }
             let is_queued = false;
             let begun = self.beginning(mode, start).start(answer?, sent_at, is_queued)?;
             Ok(Box::new(Held::new(self, mode, begun, start.isolation)))

@@ -56,6 +56,20 @@ fn transaction_with_a_short_timeout_is_aborted_and_not_invalid() {
     assert_eq!(peer.commit(tx, &[Put("t", b"a", b"1")]).unwrap_err().kind, FailureKind::Lost);
 }
 
+/// The table server adds a margin to the timeout, which must not take it beyond the limit.
+#[test]
+fn timeout_may_be_as_long_as_the_sequencer_allows() {
+    let mut options = options().pipeline;
+    (options.limits.short_timeout_ms, options.limits.short_timeout_ms_max) = (20_000, 20_000);
+    let served = Served::of(logged(MemoryStore::new(), Embedded::in_memory(&options).unwrap()));
+    let mut peer = served.connect();
+    let mut begin = |timeout_ms| peer.step(Target::New(Begin { timeout_ms, ..Begin::default() }), &[], Action::Write);
+    begin(19_500).unwrap();
+    begin(20_000).unwrap();
+    let refusal = begin(20_001).unwrap_err();
+    assert!(refusal.message.contains("20001"), "{refusal:?}");
+}
+
 #[test]
 fn abandoned_transactions_are_aborted() {
     let sequencer = sequencer();
