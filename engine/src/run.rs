@@ -44,7 +44,7 @@ pub struct StartMark {
 impl StartMark {
     /// The mark of the run that follows `published`. Its boot token comes from `random`, which is not 0.
     pub(crate) fn new(published: &Published, random: u64, now: Now) -> StartMark {
-        let kept = if published.feeds().has_forked() { Timeline::BOOT_BITS } else { 0 };
+        let kept = if published.feeds().is_empty() { 0 } else { Timeline::BOOT_BITS };
         let boot = ((published.boot() & kept) | (random & !kept)).max(1);
         let first = WritePointer(published.first_free().0.max(WritePointer::at_ms(now.wall_ms).0).max(1));
         let window_end = WritePointer::at_ms(now.wall_ms.max(first.ms_since_epoch()) + WINDOW_MS);

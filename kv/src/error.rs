@@ -305,10 +305,10 @@ pub enum Error {
     /// The sequencer refused a request about the feed of a logged database.
     #[error("{0}")]
     Feed(#[source] FeedError),
-    /// The snapshot of a logged database is from before a restore of the sequencer. Or it is from just after the
-    /// restore, when the database's clock still stood at the restore point, and would see values that a store may
-    /// already have removed as expired. Take a new snapshot.
-    #[error("the snapshot is from before a restore of the sequencer: take a new one")]
+    /// The snapshot of a logged database is from before a restore of the sequencer, or from another copy of the
+    /// sequencer's data. Or it is from just after a restore, when the database's clock still stood at the restore
+    /// point, and would see values that a store may already have removed as expired. Take a new snapshot.
+    #[error("the snapshot is from before a restore of the sequencer, or from another copy of its data: take a new one")]
     SnapshotUndone,
     /// A logged database was to be created with no partitions, or with too many.
     #[error("a logged database has 1 to {max} partitions, not {count}")]

@@ -42,8 +42,8 @@ pub struct FeedId(pub u64);
 pub struct Timeline(pub u64);
 
 impl Timeline {
-    /// The bits of a boot token that tell whether two runs of a sequencer are on the same timelines. Once a feed has forked, each
-    /// run takes them from the run before, and only a restore or a forced recovery draws new ones.
+    /// The bits of a boot token that tell whether two runs of a sequencer are on the same timelines. Once there is a feed, each
+    /// run takes them from the run before. Only a restore, a forced recovery or a copy of the data directory draws new ones.
     pub const BOOT_BITS: u64 = u64::MAX << 32;
 }
 

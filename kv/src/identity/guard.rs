@@ -106,14 +106,19 @@ impl RegistryReadings {
         Ok((readings, records))
     }
 
-    /// Fails with a transient error unless the readings come from the sequencer's run `run`. They say nothing about
-    /// another run, because the sequencer may have restarted from an older copy of its data.
+    /// Fails with a transient error unless the readings come from the sequencer's run `run`.
     pub fn check_run(&self, run: u64) -> Result<(), TransportError> {
-        if self.run == 0 || self.run == run {
-            Ok(())
-        } else {
-            Err(TransportError::new("it started another run while the stores were checked", true))
-        }
+        if self.run == 0 { Ok(()) } else { check_same_run(self.run, run) }
+    }
+}
+
+/// Fails with a transient error unless the stores were compared with the sequencer's run `wanted`. The comparison with
+/// one run says nothing about another, because either run may have started from an older copy of the data.
+pub(crate) fn check_same_run(compared: u64, wanted: u64) -> Result<(), TransportError> {
+    if compared == wanted {
+        Ok(())
+    } else {
+        Err(TransportError::new("it started another run while the stores were checked", true))
     }
 }
 

@@ -77,6 +77,7 @@ use self::threads::BackgroundThreads;
 use crate::db::cleaned::{Cleaned, register_alias};
 use crate::error::Error;
 use crate::identity::Identity;
+use crate::identity::guard::check_same_run;
 use crate::identity::shards::Shards;
 use crate::identity::shards::kinds::Kinds;
 use crate::logged::expiry::reaper::Reaper;
@@ -112,6 +113,9 @@ pub(crate) struct Driver {
     /// leader. This field is stored with `Release`, so a thread that sees the new value also sees that `kinds` was
     /// cleared.
     verified_in: AtomicU64,
+    /// The value that `verified_in` had before. A snapshot of that run may arrive late, and cannot be checked any more.
+    /// Accesses are relaxed, because the store of `verified_in` follows.
+    verified_before: AtomicU64,
     /// The feed's timeline when the stores were last compared with the feed. A restore of the sequencer starts a new
     /// timeline.
     timeline: AtomicU64,
@@ -202,6 +206,7 @@ impl Driver {
             opened: Instant::now(),
             second: AtomicU64::new(0),
             verified_in: AtomicU64::new(0),
+            verified_before: AtomicU64::new(0),
             timeline: AtomicU64::new(0),
             is_temporary: shards.is_temporary(),
             fine_marks,
@@ -306,27 +311,40 @@ impl Driver {
         if self.second.load(Ordering::Relaxed) < second {
             self.second.fetch_max(second, Ordering::Relaxed);
         }
-        let boot = snapshot.id.boot.wrapping_add(1);
-        if self.verified_in.load(Ordering::Acquire) != boot {
-            let Process { core, io, .. } = self.process();
-            let without_feed = Glance { timeline: Timeline(0), looks_sound: false };
-            let Glance { timeline: Timeline(timeline), looks_sound } =
-                report::glance(io, core)?.unwrap_or(without_feed);
-            // A store that is down is no error here. The next read from that store compares its position with the feed.
-            if !looks_sound {
-                self.check_mismatches()?;
-            } else {
-                self.look_for_second_layout();
-            }
-            // A new timeline means that the sequencer was restored, which may have undone the commit that stored a
-            // table kind.
-            if self.timeline.load(Ordering::Acquire) != timeline {
-                self.kinds.clear();
-                self.has_all_kinds.store(false, Ordering::Relaxed);
-                self.timeline.store(timeline, Ordering::Release);
-            }
-            self.verified_in.store(boot, Ordering::Release);
+        if self.has_admitted(snapshot) { Ok(()) } else { self.admit_run(snapshot) }
+    }
+
+    /// The slow path of [`Driver::admit`]. Fails with a transient error if the snapshot's run ends before the check.
+    #[cold]
+    fn admit_run(&self, snapshot: &Snapshot) -> Result<(), Error> {
+        let run = snapshot.id.boot.wrapping_add(1);
+        if self.verified_before.load(Ordering::Relaxed) == run {
+            return Ok(());
         }
+        let Process { core, io, .. } = self.process();
+        let without_feed = Glance { timeline: Timeline(0), looks_sound: false };
+        let Glance { timeline: Timeline(timeline), looks_sound } = report::glance(io, core)?.unwrap_or(without_feed);
+        // A store that is down is no error here. The next read from that store compares its position with the feed.
+        if looks_sound {
+            self.look_for_second_layout();
+        } else {
+            self.check_mismatches()?;
+        }
+        // The mirror learns the run while the run lasts (`feed/follow.rs`). A failure is left to the reads.
+        drop(ready(core.cover(io, snapshot)));
+        let current = self.sequencer().snapshot().map_err(Error::Transport)?;
+        check_same_run(current.id.boot, snapshot.id.boot).map_err(Error::Transport)?;
+        // A new timeline means that the sequencer was restored, which may have undone the commit that stored a table kind.
+        if self.timeline.load(Ordering::Acquire) != timeline {
+            self.kinds.clear();
+            self.has_all_kinds.store(false, Ordering::Relaxed);
+            self.timeline.store(timeline, Ordering::Release);
+        }
+        let before = self.verified_in.load(Ordering::Relaxed);
+        if before != run {
+            self.verified_before.store(before, Ordering::Relaxed);
+        }
+        self.verified_in.store(run, Ordering::Release);
         Ok(())
     }
 

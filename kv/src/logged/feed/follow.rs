@@ -4,8 +4,11 @@
 //! A read at a snapshot may use the mirror only if both belong to the same timeline of the feed. A snapshot does not
 //! name its timeline. It names the *run* of the sequencer that made it (the period since a start or an election), by a
 //! number called the *boot* token. A run never changes its timeline. So the first snapshot of each run is checked to be
-//! on the feed's current timeline. If it is not, the read fails; if it is, the mirror remembers the run. Once a restore
-//! has started a new timeline, all runs on one timeline have the same [`Timeline::BOOT_BITS`] in their boot tokens.
+//! on the feed's current timeline. If it is not, the read fails; if it is, the mirror remembers the run. All runs on
+//! one timeline have the same [`Timeline::BOOT_BITS`] in their boot tokens.
+//!
+//! Up to release `d8ee047b`, a sequencer kept those bits only after its first restore. A run of such a sequencer passes
+//! the check only while the run lasts, so a `Db` makes the check as soon as it gets the run's first snapshot.
 
 use std::mem;
 
@@ -170,7 +173,7 @@ impl Logged {
                 let covered = self.mirror().covers(boot, csn);
                 match covered {
                     Ok(_) => {}
-                    Err(Lack::Timeline) => self.admit(io, snapshot).await?,
+                    Err(Lack::Timeline) => self.admit(io, boot).await?,
                     Err(Lack::Entries) => {
                         self.advance(io, Some(csn)).await?;
                     }
@@ -185,49 +188,22 @@ impl Logged {
         Err(unsteady())
     }
 
-    /// Checks that no restore has happened since the sequencer's run that made `snapshot`, and records in the mirror that the
-    /// run is on the feed's current timeline. A run lasts from a start or an election to the next.
+    /// Checks that the sequencer's run `boot` is on the feed's current timeline, and records that in the mirror. A run
+    /// lasts from a start or an election to the next. The run must have made a snapshot before this call.
     ///
-    /// Fails with [`Error::SnapshotUndone`] if the run belongs to another timeline. If the timeline changes during
-    /// the check, nothing is recorded, and the caller tries again.
-    async fn admit(&self, io: &impl Io, snapshot: &Snapshot) -> Result<(), Error> {
-        let FeedPage { timeline, last, .. } = self.restart(io, None).await?;
-        let boot = snapshot.id.boot;
-        let mut current_boot = boot;
-        if timeline != self.manifest.first_timeline() {
-            current_boot = io.snapshot().await?.id.boot;
-            if self.end(io).await?.timeline != timeline {
-                return Ok(());
-            }
-        } else if self.sees_later_entry(io, snapshot, FeedPosition { timeline, csn: last }).await? {
-            return Err(Error::SnapshotUndone);
-        }
+    /// Fails with [`Error::SnapshotUndone`] if a restore has undone the run, or if the run was on another copy of the
+    /// data directory. If the timeline changes during the check, nothing is recorded, and the caller tries again.
+    async fn admit(&self, io: &impl Io, boot: u64) -> Result<(), Error> {
+        let timeline = self.restart(io, None).await?.timeline;
+        let current_boot = io.snapshot().await?.id.boot;
         if (current_boot ^ boot) & Timeline::BOOT_BITS != 0 {
             return Err(Error::SnapshotUndone);
         }
-        self.mirror().admit(timeline, boot);
-        Ok(())
-    }
-
-    /// Whether the snapshot sees an entry that was committed after it, up to `end`. No snapshot of this timeline does.
-    ///
-    /// The boot tokens of the first timeline have nothing in common. So only this check finds a snapshot of an older copy of
-    /// the sequencer, which an operator has started by mistake and has replaced by the original again.
-    async fn sees_later_entry(&self, io: &impl Io, snapshot: &Snapshot, end: FeedPosition) -> Result<bool, Error> {
-        let mut checked = FeedPosition { csn: snapshot.csn, ..end };
-        while checked.csn < end.csn
-            && let Some((entries, page)) = self.fetch(io, checked, None).await?
-        {
-            if entries.iter().any(|entry| snapshot.is_visible(entry.tx)) {
-                return Ok(true);
-            }
-            // From the first transaction that began after the snapshot, the entries are of a later time.
-            if entries.last().is_none_or(|entry| entry.tx > snapshot.read_pointer) {
-                break;
-            }
-            checked.csn = page.complete_to;
+        // A run that still serves has named the timeline itself.
+        if current_boot == boot || self.end(io).await?.timeline == timeline {
+            self.mirror().admit(timeline, boot);
         }
-        Ok(false)
+        Ok(())
     }
 
     /// Adds older entries to the front of the mirror (the in-memory copy of the feed), until it has every entry after

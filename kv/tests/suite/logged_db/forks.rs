@@ -1,19 +1,24 @@
 //! What snapshots and consumers notice of a restore of the sequencer.
 
+use std::fs;
+use std::path::Path;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use seriatim_core::feed::FeedError;
-use seriatim_core::{Snapshot, WritePointer};
-use seriatim_kv::{Db, Error, FollowOptions, Follower, MemoryStore, Version, backup};
+use seriatim_core::{BeginOptions, Snapshot, WritePointer};
+use seriatim_kv::testing::{CoordinatorInterceptor, InterceptedCoordinator};
+use seriatim_kv::{BeginFailure, Begun, Coordinator, Db, Error, FollowOptions, Follower, MemoryStore, Version, backup};
 use seriatim_net::{Embedded, SavedState};
 use seriatim_wal::{DiskOptions, DiskStorage};
 use tempfile::TempDir;
 
+use super::copies::copy;
 use super::failures::image_of;
 use super::restores::restore;
-use super::{Bank, set};
-use crate::support::name;
+use super::{Bank, accounts, set, sum};
 use crate::support::serving::{Serving, small};
+use crate::support::{is_applier, name};
 
 fn directory_of(image: &[u8]) -> TempDir {
     let (image, directory) = (SavedState::read(image).unwrap(), tempfile::tempdir().unwrap());
@@ -50,20 +55,59 @@ fn ones(bank: &Bank, snapshot: &Snapshot) -> Result<usize, Error> {
     backup::copy(&bank.open(), snapshot, count).map(|()| ones)
 }
 
-/// An older copy of the sequencer knows no later commit. Its pointers follow the clock, so it takes those commits for visible.
+/// Runs an older copy of the sequencer for a moment, and then the original again, at which each account has two coins.
+/// Returns a transaction that began at the copy. `prepare` gets the copy's directory before its start.
+fn begin_at_older_copy(prepare: impl FnOnce(&Path)) -> (Begun, Bank, TempDir) {
+    let [original, older] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let bank = Bank::on(Embedded::open(original.path(), &small()).unwrap());
+    set(&bank.open(), 1).unwrap();
+    let Bank { sequencer, a, b } = bank;
+    drop(sequencer);
+    copy(original.path(), older.path());
+    prepare(older.path());
+
+    let bank = Bank { sequencer: Embedded::open(original.path(), &small()).unwrap(), a, b };
+    set(&bank.open(), 2).unwrap();
+    bank.open().catch_up().unwrap();
+    let bank = restart(bank, &older);
+    let begun = Coordinator::begin(&bank.sequencer, BeginOptions::default()).unwrap();
+    (begun, restart(bank, &original), original)
+}
+
 #[test]
 fn snapshot_of_an_older_copy_is_refused_by_the_original() {
-    let bank = Bank::new();
-    // It keeps the entries, as a history would.
-    let _consumer = follow(&bank, "consumer");
-    set(&bank.open(), 1).unwrap();
-    let older = bank.sequencer.snapshot();
-    set(&bank.open(), 2).unwrap();
-    let mut of_copy = Snapshot::clone(&bank.sequencer.snapshot());
-    (of_copy.id.boot, of_copy.csn) = (older.id.boot ^ 1, older.csn);
-    assert_eq!(ones(&bank, &older).unwrap(), 60);
-    let read = ones(&bank, &of_copy);
+    let (begun, bank, _directory) = begin_at_older_copy(|_| ());
+    let read = ones(&bank, &begun.snapshot);
     assert!(matches!(read, Err(Error::SnapshotUndone)), "{read:?}");
+    assert_eq!(sum(&bank.open()).unwrap(), 120);
+}
+
+/// Answers the first begin with a transaction that began earlier.
+struct LateAnswer(Mutex<Option<Begun>>);
+
+impl CoordinatorInterceptor for LateAnswer {
+    fn begin(&self, forward: impl FnOnce() -> Result<Begun, BeginFailure>) -> Result<Begun, BeginFailure> {
+        let late = self.0.lock().unwrap().take_if(|_| !is_applier());
+        late.map_or_else(forward, Ok)
+    }
+}
+
+/// A copy without the file `origin` takes itself for the original, as the snapshot of a volume does.
+#[test]
+fn begin_at_an_unrecognised_copy_is_repeated() {
+    let (begun, bank, _directory) = begin_at_older_copy(|older| fs::remove_file(older.join("origin")).unwrap());
+    let sequencer = InterceptedCoordinator::new(bank.sequencer.clone(), LateAnswer(Mutex::new(Some(begun))));
+    let db = Db::sharded([(name("a"), bank.a.clone()), (name("b"), bank.b.clone())], sequencer);
+    assert_eq!(db.run(|tx| tx.get(&accounts(), &[0])).unwrap(), Some(vec![2]));
+}
+
+#[test]
+fn snapshot_outlives_a_restart_before_any_restore() {
+    let directory = tempfile::tempdir().unwrap();
+    let bank = Bank::on(Embedded::open(directory.path(), &small()).unwrap());
+    set(&bank.open(), 1).unwrap();
+    let kept = bank.sequencer.snapshot();
+    assert_eq!(ones(&restart(bank, &directory), &kept).unwrap(), 60);
 }
 
 #[test]
