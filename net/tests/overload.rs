@@ -107,6 +107,23 @@ fn lone_caller_never_waits_for_the_debt_of_others() {
 }
 
 #[test]
+fn many_lone_callers_do_not_starve_a_waiting_begin() {
+    let (mut server, heavy, _) = saturated();
+    let callers: Vec<_> = (2..102).map(|session| server.connect(session)).collect();
+    let waiting = server.send_begin(heavy, SHORT, 64);
+    for _ in 0..BLOCK as usize / callers.len() {
+        let begins: Vec<_> = callers.iter().map(|caller| server.send_begin(*caller, SHORT, 1)).collect();
+        server.turn();
+        for (caller, begin) in callers.iter().zip(begins) {
+            let tx = server.begun(*caller, begin).unwrap();
+            server.send(*caller, |out, id| request::pointers(out, Op::Abort, id, [tx]));
+        }
+        server.turns(2);
+    }
+    assert!(server.begun(heavy, waiting).is_some());
+}
+
+#[test]
 fn slow_transactions_do_not_keep_others_from_beginning() {
     let (mut server, heavy, _) = saturated();
     let waiting = server.send_begin(heavy, SHORT, BLOCK);

@@ -14,6 +14,7 @@
 //! Idle time earns little at first, because a client that cannot keep up leaves the thread idle too, and must not get more.
 //! A begin without credit waits, and the connections that have begun least come first. Beyond the bounds below it is refused.
 //! A connection may begin one single transaction in each turn without credit, so that no debt of others stops a lone caller.
+//! That begin adds no debt either. Many lone callers would otherwise use up all that they earn, and starve the waiting begins.
 //! Begins need no credit again once the thread has not been late for a second.
 //!
 //! The event loop and each worker have their own credit. A waiting begin has no pointer, and nothing is logged, as for a
@@ -170,7 +171,9 @@ impl BeginQueue {
             self.last_uncredited = Some(connection.id);
             // A connection that keeps beginning without credit soon stops being light.
             self.order.charge_contended(&mut connection.begun, begin.count.into());
-            self.credit = self.credit.min((self.credit - f64::from(begin.count)).max(-CREDIT_MAX));
+            if is_light {
+                self.credit = self.credit.min((self.credit - f64::from(begin.count)).max(-CREDIT_MAX));
+            }
             return Verdict::Begins;
         }
         let is_full = self.len >= WAITING_MAX || self.len_of(connection.id) >= CONNECTION_WAITING_MAX;
