@@ -177,6 +177,17 @@ fn idle_transaction_leaves_its_only_server_if_that_is_silent() {
 }
 
 #[test]
+fn longer_silence_max_keeps_the_only_server() {
+    let silence_max = Duration::from_millis(1_001);
+    let (server, client) = connected_with(ClientOptions { silence_max, ..ClientOptions::default() });
+    let tx = client.begin(SHORT).unwrap();
+    server.on(Op::Ping, ALWAYS, Verdict::Done);
+    let is_back = || (server.count(Op::Hello) > 1).then_some(());
+    assert!(poll(Duration::from_secs(6), Duration::from_millis(20), is_back).is_none());
+    assert_eq!(tx.commit(&ChangeSet::default()).unwrap(), CommitNumber(1));
+}
+
+#[test]
 fn timed_out_commit_is_unknown() {
     let (server, client) = hasty();
     server.on(Op::Commit, 1, Verdict::Done);

@@ -23,7 +23,8 @@ pub struct ClientOptions {
     pub attempts_max: u32,
     /// With several servers: the first time limit for a connect, that for silence while a reply is due, and for the ping that
     /// follows such silence. Then the client tries the next server. While transactions are open, any sequencer is pinged after
-    /// such silence. Default 1 s. With more, a transaction that outlives its sequencer's run ends only by its timeout if this
+    /// such silence, and the client reconnects to its only sequencer after 4 s without a reply. Default 1 s. With more, the client
+    /// stays connected to that sequencer, and a transaction that outlives its sequencer's run ends only by its timeout if this
     /// client has crashed.
     pub silence_max: Duration,
     /// The maximum number of calls in flight; more fail with [`Error::QueueFull`](crate::Error::QueueFull). Default 65

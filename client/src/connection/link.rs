@@ -28,7 +28,7 @@ use seriatim_types::WritePointer;
 use seriatim_wire::{ErrorCode, Features, HelloReply, Op};
 
 use crate::config::address::{Address, Addresses};
-use crate::config::options::ClientOptions;
+use crate::config::options::{ClientOptions, LASTING_SILENCE_MAX};
 use crate::connection::background::{BackgroundQueue, Ending};
 use crate::connection::call::{Call, Done, Failure};
 use crate::connection::handshake::{Opened, ServerKind};
@@ -740,10 +740,11 @@ impl State {
 
     /// The silence after which the server is pinged, and that after which it is given up although it answers pings.
     fn silence_limits(&self, silence_max: Duration, reply_timeout: Option<Duration>) -> [Option<Duration>; 2] {
+        let must_keep_session = silence_max <= LASTING_SILENCE_MAX && !self.waiters.open.is_empty();
         let silence_max = self.route.has_others().then_some(silence_max);
         match self.route.kind {
             ServerKind::Sequencer | ServerKind::SequencerViaTables => {
-                [silence_max.or((!self.waiters.open.is_empty()).then_some(LONE_SILENCE_MAX)), reply_timeout]
+                [silence_max.or(must_keep_session.then_some(LONE_SILENCE_MAX)), reply_timeout]
             }
             // Its replies may wait for a store or a hot key, and its transactions would end with the connection.
             ServerKind::Tables => [silence_max.into_iter().chain(reply_timeout.map(|time| time / 2)).min(), None],

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 const READ_TIME_MIN: Duration = Duration::from_millis(1);
 
 /// The silence after which a client with open transactions pings its only sequencer, and after which it gives the ping up. That
-/// address may lead to a new leader by then, whose grace period is running.
+/// address may lead to a new leader by then, whose grace period is running. It applies only to a lasting session.
 pub(crate) const LONE_SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// The clocks of one link, guarded by its lock.
