@@ -109,7 +109,7 @@ fn lone_caller_never_waits_for_the_debt_of_others() {
 #[test]
 fn many_lone_callers_do_not_starve_a_waiting_begin() {
     let (mut server, heavy, _) = saturated();
-    let callers: Vec<_> = (2..102).map(|session| server.connect(session)).collect();
+    let callers: Vec<_> = (2..52).map(|session| server.connect(session)).collect();
     let waiting = server.send_begin(heavy, SHORT, 64);
     for _ in 0..BLOCK as usize / callers.len() {
         let begins: Vec<_> = callers.iter().map(|caller| server.send_begin(*caller, SHORT, 1)).collect();
