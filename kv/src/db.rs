@@ -52,6 +52,7 @@ use crate::db::nested::warn_of_nested_commit;
 use crate::direct::recorded::{Replayed, replay};
 use crate::error::Error;
 use crate::identity::guard::Guarded;
+use crate::identity::guard::despite_new_run;
 use crate::identity::shards::Shards;
 use crate::identity::{Identity, StoreIdentity};
 use crate::logged::blocking::holds::HeldSnapshot;
@@ -482,6 +483,10 @@ impl Db {
     }
 
     fn view(&self, purpose: Purpose) -> Result<View, Error> {
+        despite_new_run(|| self.try_view(purpose))
+    }
+
+    fn try_view(&self, purpose: Purpose) -> Result<View, Error> {
         let mode = self.backend.mode()?;
         let taken = Instant::now();
         let held = match (mode, purpose) {

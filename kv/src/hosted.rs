@@ -498,8 +498,7 @@ impl Host {
         let Mode::Logged(driver) = self.db.backend().known_mode() else { return Ok(None) };
         let coordinator = &self.db.backend().coordinator;
         let taken = Instant::now();
-        let snapshot = coordinator.snapshot().map_err(Error::Transport)?;
-        driver.admit(&snapshot, taken)?;
+        let snapshot = driver.admitted_snapshot(taken)?;
         driver.prepare_reads(&snapshot);
         let age_max = coordinator.snapshot_age_max();
         Ok(Memory::at(driver, snapshot, true).map(|memory| SingleRead { memory, taken, age_max }))

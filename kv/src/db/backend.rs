@@ -189,8 +189,7 @@ impl Backend {
         Driver::create(&self.store, &self.coordinator, layout, partitions)
             .map_err(|error| self.explain_missing_feed(error))?;
         let driver = self.logged("create a logged database")?;
-        let snapshot = self.coordinator.snapshot().map_err(Error::Transport)?;
-        driver.admit(&snapshot, Instant::now())?;
+        driver.admitted_snapshot(Instant::now())?;
         if is_new && driver.fine_marks.has_seen_second_layout() {
             driver.fine_marks.note_no_coarse_readers();
         }

@@ -84,9 +84,7 @@ impl Host {
         driver: &Driver,
         read: impl FnOnce(&Snapshot) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let taken = Instant::now();
-        let snapshot = self.db.backend().coordinator.snapshot().map_err(Error::Transport)?;
-        driver.admit(&snapshot, taken)?;
+        let snapshot = driver.admitted_snapshot(Instant::now())?;
         read(&snapshot)
     }
 }

@@ -77,7 +77,7 @@ use self::threads::BackgroundThreads;
 use crate::db::cleaned::{Cleaned, register_alias};
 use crate::error::Error;
 use crate::identity::Identity;
-use crate::identity::guard::check_same_run;
+use crate::identity::guard::{check_same_run, despite_new_run};
 use crate::identity::shards::Shards;
 use crate::identity::shards::kinds::Kinds;
 use crate::logged::expiry::reaper::Reaper;
@@ -314,6 +314,15 @@ impl Driver {
         if self.has_admitted(snapshot) { Ok(()) } else { self.admit_run(snapshot) }
     }
 
+    /// Takes a snapshot that has passed [`Driver::admit`]. `now` is a time before this call.
+    pub fn admitted_snapshot(&self, now: Instant) -> Result<Arc<Snapshot>, Error> {
+        despite_new_run(|| {
+            let snapshot = self.sequencer().snapshot().map_err(Error::Transport)?;
+            self.admit(&snapshot, now)?;
+            Ok(snapshot)
+        })
+    }
+
     /// The slow path of [`Driver::admit`]. Fails with a transient error if the snapshot's run ends before the check.
     #[cold]
     fn admit_run(&self, snapshot: &Snapshot) -> Result<(), Error> {
@@ -440,8 +449,7 @@ impl Driver {
         let sequencer = self.sequencer();
         self.verify()?;
         let taken = Instant::now();
-        let snapshot = sequencer.snapshot().map_err(Error::Transport)?;
-        self.admit(&snapshot, taken)?;
+        let snapshot = self.admitted_snapshot(taken)?;
         // One list of all stored kinds spares a round trip for each table that matches.
         let stored: HashSet<_> = self.tables(&snapshot)?.into_iter().collect();
         for table in expiring.iter().filter(|table| !stored.contains(*table)) {

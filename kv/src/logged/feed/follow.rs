@@ -8,7 +8,7 @@
 //! one timeline have the same [`Timeline::BOOT_BITS`] in their boot tokens.
 //!
 //! Up to release `d8ee047b`, a sequencer kept those bits only after its first restore. A run of such a sequencer passes
-//! the check only while the run lasts, so a `Db` makes the check as soon as it gets the run's first snapshot.
+//! the check only while the run lasts, so a `Db` makes the check when the run's first transaction or view begins.
 
 use std::mem;
 
@@ -191,8 +191,8 @@ impl Logged {
     /// Checks that the sequencer's run `boot` is on the feed's current timeline, and records that in the mirror. A run
     /// lasts from a start or an election to the next. The run must have made a snapshot before this call.
     ///
-    /// Fails with [`Error::SnapshotUndone`] if a restore has undone the run, or if the run was on another copy of the
-    /// data directory. If the timeline changes during the check, nothing is recorded, and the caller tries again.
+    /// Fails with [`Error::SnapshotUndone`] if a restore has undone the run, or if the run was on a recognised copy of
+    /// the data directory. If the timeline changes during the check, nothing is recorded, and the caller tries again.
     async fn admit(&self, io: &impl Io, boot: u64) -> Result<(), Error> {
         let timeline = self.restart(io, None).await?.timeline;
         let current_boot = io.snapshot().await?.id.boot;

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use seriatim_core::feed::FeedError;
@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use super::copies::copy;
 use super::failures::image_of;
 use super::restores::restore;
-use super::{Bank, accounts, set, sum};
+use super::{Bank, Node, accounts, set, sum};
 use crate::support::serving::{Serving, small};
 use crate::support::{is_applier, name};
 
@@ -96,9 +96,32 @@ impl CoordinatorInterceptor for LateAnswer {
 #[test]
 fn begin_at_an_unrecognised_copy_is_repeated() {
     let (begun, bank, _directory) = begin_at_older_copy(|older| fs::remove_file(older.join("origin")).unwrap());
+    let at_copy = begun.tx;
     let sequencer = InterceptedCoordinator::new(bank.sequencer.clone(), LateAnswer(Mutex::new(Some(begun))));
     let db = Db::sharded([(name("a"), bank.a.clone()), (name("b"), bank.b.clone())], sequencer);
-    assert_eq!(db.run(|tx| tx.get(&accounts(), &[0])).unwrap(), Some(vec![2]));
+    let (tx, coins) = db.run(|tx| Ok((tx.write_pointer(), tx.get(&accounts(), &[0])?))).unwrap();
+    assert_eq!(coins, Some(vec![2]));
+    assert_ne!(tx, at_copy);
+}
+
+#[test]
+fn view_outlasts_a_restart_during_the_check_of_the_stores() {
+    let directory = tempfile::tempdir().unwrap();
+    let serving = Arc::new(Mutex::new(Serving::start()));
+    let restart = {
+        let (serving, data) = (Arc::clone(&serving), directory.path().to_owned());
+        move || serving.lock().unwrap().replace(&data)
+    };
+    restart();
+    let store = Node::default();
+    let db = Db::new(store.clone(), serving.lock().unwrap().client());
+    db.init_logged().unwrap();
+    set(&db, 1).unwrap();
+    restart();
+    *store.0.before_read.lock().unwrap() = Some(Box::new(restart));
+    let view = db.snapshot().unwrap();
+    assert!(store.0.before_read.lock().unwrap().is_none());
+    assert_eq!(view.get(&accounts(), &[0]).unwrap(), Some(vec![1]));
 }
 
 #[test]
@@ -156,7 +179,7 @@ fn consumer_with_only_a_holder_is_told_of_a_restore() {
 fn running_follower_asks_its_holder_again_after_a_restore() {
     let (mut serving, mut image) = (Serving::start(), Vec::new());
     // The writer's threads take snapshots, and its client ends the connection when one goes back.
-    let store = std::sync::Arc::new(MemoryStore::new());
+    let store = Arc::new(MemoryStore::new());
     let [db, reader] = [(); 2].map(|()| Db::new(store.clone(), serving.client()));
     db.init_logged().unwrap();
     let follow = |after| reader.follow(FollowOptions { holder: Some(name("consumer")), after, limits: None }).unwrap();
