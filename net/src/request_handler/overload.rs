@@ -171,7 +171,7 @@ impl BeginQueue {
             self.last_uncredited = Some(connection.id);
             // A connection that keeps beginning without credit soon stops being light.
             self.order.charge_contended(&mut connection.begun, begin.count.into());
-            if is_light {
+            if !is_single_of_turn {
                 self.credit = self.credit.min((self.credit - f64::from(begin.count)).max(-CREDIT_MAX));
             }
             return Verdict::Begins;
