@@ -24,8 +24,8 @@ pub struct ClientOptions {
     /// With several servers: the first time limit for a connect, that for silence while a reply is due, and for the ping that
     /// follows such silence. Then the client tries the next server. While transactions are open, any sequencer is pinged after
     /// such silence, and the client reconnects to its only sequencer after 4 s without a reply. Default 1 s. With more, the client
-    /// stays connected to that sequencer, and a transaction that outlives its sequencer's run ends only by its timeout if this
-    /// client has crashed.
+    /// stays with that sequencer until a request times out, and a transaction that outlives its sequencer's run ends only by its
+    /// timeout if this client has crashed.
     pub silence_max: Duration,
     /// The maximum number of calls in flight; more fail with [`Error::QueueFull`](crate::Error::QueueFull). Default 65
     /// 536. It also limits the queue of dropped transactions; those over the limit expire at their deadline.
