@@ -17,6 +17,7 @@
 //! | file | job |
 //! |---|---|
 //! | `blocking.rs` | opening and closing, forks, and the check of the stores after a restart of the sequencer |
+//! | `blocking/checked_runs.rs` | remembers the runs of the sequencer for which that check has passed |
 //! | `blocking/io.rs` | the core's I/O, as calls to the coordinator and the stores |
 //! | `blocking/commit.rs` | the commit, and the storing and checking of table kinds |
 //! | `blocking/expiry.rs` | which commits write reminders for the deletion of expired values |
@@ -42,6 +43,7 @@
 
 mod batches;
 pub(crate) mod bookmarks;
+mod checked_runs;
 mod commit;
 mod expiry;
 mod failures;
@@ -68,6 +70,7 @@ use std::time::Instant;
 use seriatim_core::feed::{FeedId, FeedPosition, FeedRequest, Timeline};
 use seriatim_core::{CommitNumber, Snapshot, StoreName};
 
+use self::checked_runs::CheckedRuns;
 pub(crate) use self::commit::ToCommit;
 use self::fine_marks::FineMarks;
 use self::holds::Holds;
@@ -108,14 +111,6 @@ pub(crate) struct Driver {
     /// number changes, and is then read again. Accesses are relaxed, because the number only limits how often table
     /// kinds are read.
     second: AtomicU64,
-    /// The boot ID of the sequencer, plus 1, for which [`Driver::admit`] last checked that no store is ahead of the
-    /// feed or too far behind it; 0 before the first check. The ID changes when the sequencer restarts or elects a
-    /// leader. This field is stored with `Release`, so a thread that sees the new value also sees that `kinds` was
-    /// cleared.
-    verified_in: AtomicU64,
-    /// The value that `verified_in` had before. A snapshot of that run may arrive late, and cannot be checked any more.
-    /// Accesses are relaxed, because the store of `verified_in` follows.
-    verified_before: AtomicU64,
     /// The feed's timeline when the stores were last compared with the feed. A restore of the sequencer starts a new
     /// timeline.
     timeline: AtomicU64,
@@ -131,6 +126,8 @@ struct Process {
     io: Blocking,
     threads: BackgroundThreads,
     holds: Holds,
+    /// The runs that have passed [`Driver::admit`]. A forked child checks again, so that its own mirror learns the run.
+    checked_runs: CheckedRuns,
     /// The state of a forked child. Only the child sets this field, in its own copy of the parent's memory.
     child: OnceLock<Box<Process>>,
 }
@@ -143,6 +140,7 @@ impl Process {
             io,
             threads: BackgroundThreads::default(),
             holds: Holds::default(),
+            checked_runs: CheckedRuns::default(),
             child: OnceLock::new(),
         })
     }
@@ -205,8 +203,6 @@ impl Driver {
             cache_bytes: cache_bytes.into(),
             opened: Instant::now(),
             second: AtomicU64::new(0),
-            verified_in: AtomicU64::new(0),
-            verified_before: AtomicU64::new(0),
             timeline: AtomicU64::new(0),
             is_temporary: shards.is_temporary(),
             fine_marks,
@@ -326,13 +322,13 @@ impl Driver {
     /// The slow path of [`Driver::admit`]. Fails with a transient error if the snapshot's run ends before the check.
     #[cold]
     fn admit_run(&self, snapshot: &Snapshot) -> Result<(), Error> {
-        let run = snapshot.id.boot.wrapping_add(1);
-        if self.verified_before.load(Ordering::Relaxed) == run {
+        let Process { core, io, checked_runs, .. } = self.process();
+        let boot = snapshot.id.boot;
+        if checked_runs.is_previous(boot) {
             return Ok(());
         }
-        let Process { core, io, .. } = self.process();
         let without_feed = Glance { timeline: Timeline(0), looks_sound: false };
-        let Glance { timeline: Timeline(timeline), looks_sound } = report::glance(io, core)?.unwrap_or(without_feed);
+        let Glance { timeline, looks_sound } = report::glance(io, core)?.unwrap_or(without_feed);
         // A store that is down is no error here. The next read from that store compares its position with the feed.
         if looks_sound {
             self.look_for_second_layout();
@@ -341,20 +337,17 @@ impl Driver {
         }
         // The mirror learns the run while the run lasts (`feed/follow.rs`). A failure is left to the reads.
         drop(ready(core.cover(io, snapshot)));
-        let current = self.sequencer().snapshot().map_err(Error::Transport)?;
-        check_same_run(current.id.boot, snapshot.id.boot).map_err(Error::Transport)?;
-        // A new timeline means that the sequencer was restored, which may have undone the commit that stored a table kind.
+        let confirm = || check_same_run(self.sequencer().snapshot()?.id.boot, boot);
+        checked_runs.record(boot, confirm, || self.note_timeline(timeline)).map_err(Error::Transport)
+    }
+
+    /// A new timeline means that the sequencer was restored, which may have undone the commit that stored a table kind.
+    fn note_timeline(&self, Timeline(timeline): Timeline) {
         if self.timeline.load(Ordering::Acquire) != timeline {
             self.kinds.clear();
             self.has_all_kinds.store(false, Ordering::Relaxed);
             self.timeline.store(timeline, Ordering::Release);
         }
-        let before = self.verified_in.load(Ordering::Relaxed);
-        if before != run {
-            self.verified_before.store(before, Ordering::Relaxed);
-        }
-        self.verified_in.store(run, Ordering::Release);
-        Ok(())
     }
 
     /// Returns the database's identity. Fails if a store with partitions is down, was wiped, holds another database, or

@@ -2,7 +2,6 @@
 //!
 //! The server's loop must never wait for the sequencer or a store. Each call here says whether it may wait.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 
 use seriatim_core::Snapshot;
@@ -21,7 +20,7 @@ const LOCK_ATTEMPTS: usize = 100;
 impl Driver {
     /// Whether [`Driver::admit`] has nothing to check for this snapshot. Never waits.
     pub fn has_admitted(&self, snapshot: &Snapshot) -> bool {
-        self.verified_in.load(Ordering::Acquire) == snapshot.id.boot.wrapping_add(1)
+        self.process().checked_runs.is_newest(snapshot.id.boot)
     }
 
     /// Locks the mirror of the feed with its cache. Another thread may hold the lock for milliseconds, for example to
