@@ -218,7 +218,8 @@ class Client(Driver):
 
     For a cluster, pass the members' addresses as a list or separated by commas. The client finds the leader and
     follows failovers. It pings a member that sends nothing for `silence_timeout` seconds while a reply is pending.
-    While a transaction is open, it pings any sequencer that has been silent for a second.
+    While a transaction is open, it pings a sequencer that has been silent for a second. With one address it does so
+    only if `silence_timeout` and `reply_timeout` add up to at most 6 s, as their defaults do.
     """
 
     def transaction(

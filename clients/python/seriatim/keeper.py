@@ -242,9 +242,10 @@ class Keeper:
     def _tend(self, link: Tended) -> None:
         """On a busy connection, callers do all this."""
         quiet, pointer = link.quiet_seconds(), next(iter(self.session.open.copy()), None)
+        must_find_successor = pointer is not None and (link.silence is not None or self.session.may_last())
         if pointer is not None and link.replied <= _OF_FOLLOWERS and not self._is_wanted():
             link.probe(Ask(Op.STATUS, u64(pointer)))
-        elif quiet >= _HEARTBEAT_SECONDS and (link.cleanups or pointer is not None):
+        elif quiet >= _HEARTBEAT_SECONDS and (link.cleanups or must_find_successor):
             self.session.requeue_cleanups(link.cleanups)
             link.probe(Ask(Op.PING, b""))
         elif quiet >= TICK_SECONDS and self.session.cleanups:

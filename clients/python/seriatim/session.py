@@ -199,10 +199,13 @@ class Session:
                 self.clean_up(ask)
             unanswered.pop(key, None)
 
+    def may_last(self) -> bool:
+        """Whether the client leaves a failed sequencer soon enough to reach its successor within the grace period."""
+        return self._gives_up_within <= messages.LASTING_SILENCE_MAX_SECONDS
+
     def hello(self) -> Ask:
         """The first request of every connection."""
-        may_last = self._gives_up_within <= messages.LASTING_SILENCE_MAX_SECONDS
-        wishes = messages.WISH_TOKEN_NAMES if self._tables else messages.WISH_LASTING_SESSION if may_last else b""
+        wishes = messages.WISH_TOKEN_NAMES if self._tables else messages.WISH_LASTING_SESSION if self.may_last() else b""
         return Ask(Op.HELLO, messages.hello(self._id, self._store, self._label, self._token) + wishes)
 
     def welcome(self, reply: Reader) -> int:

@@ -170,6 +170,14 @@ class Threads(WithName):
         hellos = [self.connect(silence_timeout=1, reply_timeout=seconds)._session.hello() for seconds in (5, 6)]
         self.assertEqual([hello.body[-1] for hello in hellos], [4, 0])
 
+    def test_only_a_lasting_session_pings_its_only_sequencer(self) -> None:
+        for silence_timeout, pings in (1, 1), (60, 0):
+            client = self.connect(silence_timeout=silence_timeout)
+            silent = mock.Mock(quiet_seconds=lambda: 5, silence=None, replied={Op.BEGIN}, cleanups={})
+            with client.transaction():
+                client._keeper()._tend(silent)
+            self.assertEqual(silent.probe.call_count, pings)
+
     def test_unanswered_abort_is_sent_again_without_a_call(self) -> None:
         tx = self.connect().transaction().__enter__()
         self.assertRaises(seriatim.Unavailable, tx.abort, timeout=0)
