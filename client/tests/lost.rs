@@ -166,7 +166,7 @@ fn silent_server_times_out_and_client_reconnects() {
     assert_eq!(server.count(Op::Hello), 2);
 }
 
-/// The address may lead to a new leader by then, which waits only 6 s before its grace period.
+/// The address may lead to a new leader by then, whose grace period is only 7 s.
 #[test]
 fn idle_transaction_leaves_its_only_server_if_that_is_silent() {
     let (server, client) = connected();

@@ -11,8 +11,8 @@ use crate::common::{BEGIN, SHORT, read_begun};
 
 /// The longest label, which takes two records.
 const LABEL: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
-/// At the start of a run, the grace period has 6 s more.
-const AFTER_GRACE: Duration = Duration::from_millis(11_200);
+/// At the start of a run, the grace period is 7 s.
+const AFTER_GRACE: Duration = Duration::from_millis(7_200);
 
 /// The transactions of session 1, which returns, and of session 2, which does not.
 struct Open {
@@ -70,7 +70,7 @@ fn restart_keeps_labels_and_ends_only_the_orphans() {
 
         let mut server = machine.start();
         assert_eq!(server.report.image.is_some(), has_image);
-        server.pass(Duration::from_millis(10_900));
+        server.pass(Duration::from_millis(6_900));
         assert_eq!(server.pipeline.inspect_status(open.orphan).0, Status::Open);
         let client = server.connect(1);
         server.pass(AFTER_GRACE);

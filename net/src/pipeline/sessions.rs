@@ -5,9 +5,10 @@ use seriatim_core::{Published, SequencerTime, WritePointer};
 
 use crate::request_handler::Step;
 
-/// A machine that fails closes no connection. The client of a lasting session gives such a server up within this time, which
-/// is therefore added to the grace period at the start of a run.
-const SILENCE_MAX_MS: u64 = 6_000;
+/// The shortest grace period at the start of a run. A machine that fails closes no connection, and the client of a lasting session
+/// may need 6 s to give that machine up. The period cannot be much longer either: the callers of a crashed table server get their
+/// outcomes only after the election and this period, and their default deadline is 10 s.
+const FIRST_GRACE_MIN_MS: u64 = 7_000;
 
 #[derive(Default)]
 pub(crate) struct Sessions {
@@ -31,7 +32,7 @@ struct Live {
 impl Sessions {
     /// The sessions at the start of a run: those with open transactions, which expire unless they reconnect.
     pub(crate) fn of_earlier_runs(published: &Published, now: SequencerTime, grace_ms: u64) -> Sessions {
-        let until = now.plus_ms(SILENCE_MAX_MS).plus_ms(grace_ms);
+        let until = now.plus_ms(grace_ms.max(FIRST_GRACE_MIN_MS));
         let sessions = published.owners().into_iter().map(|(block, _)| block.session).filter(|session| *session != 0);
         let left = sessions.map(|session| (session, until)).collect();
         Sessions { left, ..Sessions::default() }
