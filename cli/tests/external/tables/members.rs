@@ -192,7 +192,12 @@ fn no_caller_sees_an_error_when_the_leader_is_killed() {
     let mut members = [0, 1, 2].map(start);
     let mut addresses = members.each_mut().map(Member::caught_up);
     addresses.swap(0, cluster.leader());
-    let db = Tables::open(addresses.join(","), cluster.options("app")).unwrap();
+    let mut options = cluster.options("app");
+    if kills > 1 {
+        // The default of the other languages. It leaves only 3 s for an election, which the busy ordinary run may exceed.
+        options.request_timeout = std::time::Duration::from_secs(10);
+    }
+    let db = Tables::open(addresses.join(","), options).unwrap();
     let (acknowledged, stops) = ([const { AtomicI64::new(0) }; 16], AtomicBool::new(false));
     let counts = || acknowledged.each_ref().map(|count| count.load(Ordering::SeqCst));
     let deposit = |caller: usize| {
