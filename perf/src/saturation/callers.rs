@@ -110,7 +110,10 @@ impl Connection {
                 Tables::open(address, ClientOptions::default()).map(Connection::Tables).map_err(refused)
             }
             Callee::Seriatim(Servers { address, .. }) => {
-                Client::connect(address, ClientOptions::default()).map(Connection::Sequencer).map_err(refused)
+                let client = Client::connect(address, ClientOptions::default()).map_err(refused)?;
+                // A refusal then counts as latency, and does not end the measurement of all releases.
+                client.set_retry_overloads(true);
+                Ok(Connection::Sequencer(client))
             }
         }
     }
