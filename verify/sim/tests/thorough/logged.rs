@@ -34,6 +34,6 @@ fn same_seed_gives_the_same_logged_run() {
 #[test]
 fn every_injected_bug_of_logged_databases_is_caught() {
     for (_, bug, _) in LOGGED_BUGS {
-        assert_found(&format!("logged {bug:?}"), campaign(1, 100, 0), "", |campaign| campaign.run_logged(Some(*bug)));
+        assert_found(&format!("logged {bug:?}"), campaign(1, 300, 0), "", |campaign| campaign.run_logged(Some(*bug)));
     }
 }
