@@ -54,5 +54,5 @@ if ! [ -s "$recorded.folded" ]; then
     echo "perf has recorded nothing: put the program under load, or allow perf with: sysctl kernel.perf_event_paranoid=1" >&2
     exit 1
 fi
-inferno-flamegraph --title "$title" "$recorded.folded" >"$out"
+inferno-flamegraph --title="$title" "$recorded.folded" >"$out"
 echo "wrote $out"
