@@ -201,7 +201,7 @@ extended() {
     local bug run runs=() code=0
     local -x SERIATIM_REDIS_SERVER=$valkey TMPDIR=$scratch
     # These mostly wait for a replica and for timeouts.
-    for bug in reverse-page-skips-row range-delete-spares-last clearing-unmarked expiry-by-snapshot fine-prefix-unread; do
+    for bug in reverse-page-skips-row range-delete-spares-last clearing-unmarked expiry-by-snapshot scan-unnoted; do
         must_fail logged --secs 1 --kill-every 1 --accounts 32 --shards 1 --nodes 1 --extended-calls --inject-bug "$bug" |
             grep -E '"anomalies": ?[1-9]' &
         runs+=($!)

@@ -130,8 +130,8 @@ mutant "a piece is logged without holding its transaction" staged_piece_goes_wit
 mutant "a bulk checks and takes a tail's space in two steps" racing_writes_keep_the_tail_limit_exact sequencer/bulk.rs \
     'admit_bulk(feed, candidates);' 'admit_bulk(feed, candidates); drop(ledger); let mut ledger = self.ledger();'
 mutant "an entry takes its ticket outside the mutex" entry_has_its_commit_and_precedes_a_removal sequencer/feeds.rs \
-    'let decision = self.decide(tx, held, changes, scratch, Some(record));' \
-    'drop(ledger); let decision = self.decide(tx, held, changes, scratch, Some(record));
+    'let decision = self.decide(tx, held, changes, scratch, Some(entry));' \
+    'drop(ledger); let decision = self.decide(tx, held, changes, scratch, Some(entry));
     let mut ledger = self.ledger(); if ledger.accounts.is_empty() { return Ok(decision); }'
 
 echo "$made mutants, $survived survived"

@@ -13,6 +13,7 @@ mod conflict;
 mod current;
 mod deprecated;
 mod doorbell;
+mod entry_rows;
 pub mod event;
 mod feed_record;
 mod feeds;
@@ -35,6 +36,7 @@ mod pointers;
 mod prefetched_commits;
 mod published;
 mod recent_commits;
+mod recent_rows;
 #[allow(unsafe_code)]
 mod ring;
 mod sequencer;

@@ -16,7 +16,8 @@
 //!   visible.
 //! - **bulk**: the same for many commits or aborts under one ticket (`sequencer/bulk.rs`).
 //! - **large commit**: the same in slices (`sequencer/sliced.rs`), ordered against other commits by `sliced_slot.rs`.
-//! - **commit with writes**: any of these three under the mutex of the feeds (`sequencer/feeds.rs`).
+//! - **commit with writes**: any of these three under the mutex of the feeds (`sequencer/feeds.rs`), after a check of its
+//!   ranges (`sequencer/ranges.rs`).
 //! - **can_commit**: hold → claim → check → release → keep the set. It is advisory: no event, and no ID stays taken.
 //! - **checkpoint**: hold → slot → pointer → count → event. Holding puts its event before that of any end.
 //! - **record**: hold → deadline → hold the IDs → claim → check → slot → state → event → release. The IDs stay held
@@ -34,6 +35,7 @@ mod bulk;
 mod feeds;
 mod owners;
 mod publisher;
+mod ranges;
 mod recovered_conflicts;
 mod reservations;
 mod sliced;
@@ -251,6 +253,13 @@ pub enum End {
     Unknown,
     /// Nothing changed; the reply may be sent at once.
     Denied(CommitError),
+}
+
+/// What a commit with writes brings to its decision.
+struct Entry {
+    record: Box<EncodedRecord>,
+    /// Set for a validating commit: the commit up to which its client has checked its IDs.
+    ids_validated_to: Option<CommitNumber>,
 }
 
 /// Why a transaction cannot be checked, committed or given a checkpoint.
@@ -538,28 +547,30 @@ impl Sequencer {
         Ok(())
     }
 
-    /// Decides the commit of a held transaction that has not expired. `entry` is the record of its writes.
+    /// Decides the commit of a held transaction that has not expired.
     fn decide(
         &self,
         tx: WritePointer,
         held: Held<'_>,
         changes: &ChangeSet,
         scratch: &mut Scratch,
-        entry: Option<Box<EncodedRecord>>,
+        entry: Option<Entry>,
     ) -> Decision {
         // Allocation and blocking happen before the first claim.
         self.drop_pending(tx, &held);
         let label = self.labels.of_committed(held.label());
         let mut stored = changes.stored();
+        let ids_validated_to = entry.as_ref().and_then(|entry| entry.ids_validated_to);
+        let snapshot = held.snapshot().max(ids_validated_to.unwrap_or_default());
         let claims = self.index.claim(changes, scratch);
         let large = self.large.under_way();
-        let checked = check(&claims, large.as_deref(), held.snapshot(), changes);
+        let checked = check(&claims, large.as_deref(), snapshot, changes);
         if let Err(verdict) = checked.and_then(|()| self.check_taken(tx, changes)) {
             drop(large);
             drop(claims);
-            return self.refuse(tx, held, verdict);
+            return self.refuse_or_deny(tx, held, verdict, ids_validated_to.is_some());
         }
-        match self.push_commit(tx, held, label, &mut stored, entry) {
+        match self.push_commit(tx, held, label, &mut stored, entry.map(|entry| entry.record)) {
             Ok((ticket, csn)) => {
                 if let Some(mut large) = large {
                     large.note_commit(csn, changes);
@@ -618,6 +629,14 @@ impl Sequencer {
         if held.has_pending() {
             self.pending.remove(tx);
             held.set_pending(false);
+        }
+    }
+
+    /// Refuses a commit. A validating commit that is too old is only denied, since its client may know more than the index.
+    fn refuse_or_deny(&self, tx: WritePointer, held: Held<'_>, verdict: Verdict, is_validating: bool) -> Decision {
+        match verdict {
+            Verdict::TooOld { .. } if is_validating => Decision::Denied(self.verdict(tx, &held, verdict)),
+            _ => self.refuse(tx, held, verdict),
         }
     }
 

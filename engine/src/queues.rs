@@ -6,6 +6,9 @@
 //! The first in a queue has a *lease*. It ends when the holder's end is published, or when its time is up if the holder is
 //! slow or dead. A holder whose commit waits for the disk keeps it, since its successor would only lose. A waiter with a
 //! [`Priority`] may also reserve change IDs for the time of its lease. A queue covers only one key of a transaction.
+//!
+//! Readers of the ID take one turn together. When a reader is first in the queue, every waiting reader moves to a *seat*: a
+//! queue of its own, in which it gets its own lease and reservation. The next writer waits until all seats are empty.
 
 use std::collections::VecDeque;
 use std::collections::btree_map::{BTreeMap, Entry};
@@ -25,7 +28,7 @@ const PRIORITY_WAIT_MIN: Duration = Duration::from_millis(10);
 /// Queues, and waiters in all of them. A begin beyond either limit does not wait.
 const QUEUES_MAX: usize = 1024;
 const WAITERS_MAX: usize = 16_384;
-/// The IDs that all waiters and holders ask for. A begin beyond it reserves only its queue's ID.
+/// The IDs that all waiters and holders ask for, where 8 bytes of ranges count as an ID. A begin beyond it reserves only its queue's ID.
 const RESERVED_MAX: usize = 1 << 20;
 
 /// The metrics of the queues.
@@ -52,10 +55,10 @@ pub struct Entrant {
 impl Entrant {
     /// A `lease_max` of zero grants no reservation.
     pub fn new(id: ChangeId, mut wait: Duration, mut priority: Option<Priority>, lease_max: Duration) -> Entrant {
-        if let Some(Priority { lease_ms, reserved, .. }) = &mut priority {
+        if let Some(priority) = &mut priority {
             wait = wait.max(PRIORITY_WAIT_MIN);
-            *lease_ms = lease_max.as_millis().min((*lease_ms).into()) as u32;
-            reserved.truncate(if lease_max.is_zero() { 0 } else { RESERVED_IDS_MAX });
+            priority.lease_ms = lease_max.as_millis().min(priority.lease_ms.into()) as u32;
+            priority.limit_reservation(if lease_max.is_zero() { 0 } else { RESERVED_IDS_MAX });
         }
         Entrant { id, wait, priority }
     }
@@ -88,13 +91,21 @@ struct Queue<W> {
     /// `None` while the first waiter waits for its reservation.
     holder: Option<WritePointer>,
     /// That of the holder, or of the first waiter.
-    reservation: Option<Reservation>,
+    reservation: Option<Reserved>,
     /// The end of the last holder's lease, or of the wait for another reservation. Only a stalled disk delays the queue further.
     lease_until: Duration,
     /// The oldest first.
     waiters: VecDeque<Waiter<W>>,
     /// No waiter's time is earlier.
     first_overdue_at: Duration,
+    /// The readers whose turn it is, each alone in a queue without seats.
+    seats: Vec<Queue<W>>,
+}
+
+struct Reserved {
+    reservation: Reservation,
+    /// What it counts in [`Totals::reserved`].
+    size: usize,
 }
 
 struct Waiter<W> {
@@ -129,7 +140,11 @@ impl<W> Queues<W> {
 
     /// The time until a waiter may leave, or a reservation ends, without any publication.
     pub fn due_in(&self, now: Duration) -> Option<Duration> {
-        let awaited = self.all.values().filter(|queue| !queue.waiters.is_empty() || queue.reservation.is_some());
+        let awaited = self.all.values().flat_map(|queue| {
+            let is_awaited =
+                |part: &&Queue<W>| !(queue.waiters.is_empty() && part.waiters.is_empty()) || part.reservation.is_some();
+            queue.with_seats().filter(is_awaited)
+        });
         // A lease that is over waits for the disk.
         let times = awaited.flat_map(|queue| [queue.lease_until, queue.first_overdue_at]);
         times.filter(|at| *at > now && *at < Duration::MAX).min().map(|at| at - now)
@@ -137,7 +152,7 @@ impl<W> Queues<W> {
 
     /// The waiters of all queues.
     pub fn waiters(&self) -> impl Iterator<Item = &W> {
-        self.all.values().flat_map(|queue| &queue.waiters).map(|waiter| &waiter.request)
+        self.all.values().flat_map(Queue::with_seats).flat_map(|queue| &queue.waiters).map(|waiter| &waiter.request)
     }
 
     /// Queues a request and returns true, or passes it to `begin` now. That returns its transaction, if one began.
@@ -157,23 +172,25 @@ impl<W> Queues<W> {
                 return false;
             }
         };
-        if let Some(Priority { reserved, .. }) = &mut priority {
-            if !reserved.is_empty() && self.totals.reserved + reserved.len() > RESERVED_MAX {
-                *reserved = vec![id];
+        if let Some(priority) = &mut priority {
+            if !priority.reserved.is_empty() && self.totals.reserved + reserved_size(priority) > RESERVED_MAX {
+                priority.limit_reservation(0);
+                priority.reserved = vec![id];
+                priority.reserved_reads = priority.is_reader.into();
             }
-            self.totals.reserved += reserved.len();
+            self.totals.reserved += reserved_size(priority);
         }
         self.totals.waiters += 1;
         let answer = |request, _| begin(request);
         let mut serving = Serving { core, counts, totals: &mut self.totals, now, answer };
         let waiter =
             Waiter { request, joined_at: now, overdue_at: now.saturating_add(wait), held_up_at: None, priority };
-        queue.insert(waiter, &mut serving);
-        if !is_new {
-            return true;
+        // Only the new request can be answered here, so it must be the only one that may leave.
+        if is_new || (waiter.is_reader() && queue.holder.is_none() && queue.waiters.is_empty()) {
+            return queue.serve_alone(id, waiter, &mut serving);
         }
-        queue.pass_lease(id, &mut serving);
-        !queue.waiters.is_empty()
+        queue.insert(waiter, &mut serving);
+        true
     }
 
     /// Passes on every lease that has ended, and answers the waiters that are overdue. Call it after each publication, with
@@ -193,26 +210,50 @@ impl<W> Queues<W> {
         for queue in self.all.values_mut() {
             queue.end_lease(&status, &mut serving);
         }
-        for (id, queue) in self.all.iter_mut().filter(|(_, queue)| now >= queue.first_overdue_at) {
-            queue.pass_lease(*id, &mut serving);
-            queue.answer_overdue(&mut serving);
+        for (id, queue) in &mut self.all {
+            if queue.with_seats().any(|part| now >= part.first_overdue_at) {
+                queue.pass_turn(*id, &mut serving);
+                queue.answer_overdue(&mut serving);
+            }
         }
         self.all.retain(|id, queue| {
-            queue.pass_lease(*id, &mut serving);
-            queue.holder.is_some() || !queue.waiters.is_empty()
+            queue.pass_turn(*id, &mut serving);
+            !queue.is_idle()
         });
         counts.waiting.set(self.totals.waiters as u64);
     }
 }
 
+fn reserved_size(priority: &Priority) -> usize {
+    let range_bytes = priority.reserved_ranges.as_ref().map_or(0, |(_, ranges)| ranges.encoded().len());
+    priority.reserved.len() + range_bytes / size_of::<ChangeId>()
+}
+
 impl<W> Waiter<W> {
+    fn is_reader(&self) -> bool {
+        self.priority.as_ref().is_some_and(|priority| priority.is_reader)
+    }
+
+    /// The reservation that the waiter needs before it begins in the queue of `id`, if any.
+    fn reserve(&self, id: ChangeId, core: &Arc<Sequencer>, now: Duration) -> Option<Reserved> {
+        let since = now.as_millis() as i64 - self.age_at(now).as_millis() as i64;
+        if let Some(priority) = self.priority.as_ref().filter(|priority| !priority.reserved.is_empty()) {
+            let (ids, ranges) = (priority.reserved_writes_and_reads(), priority.reserved_ranges.clone());
+            return Some(Reserved {
+                reservation: core.reserve_with_reads(ids, ranges, since),
+                size: reserved_size(priority),
+            });
+        }
+        // A waiter that asks for none needs a place among the reservations, or they could follow each other for ever.
+        core.is_reserved_against(id, self.is_reader()).then(|| {
+            let ids: (&[_], &[_]) = if self.is_reader() { (&[], &[id]) } else { (&[id], &[]) };
+            Reserved { reservation: core.reserve_with_reads(ids, None, since), size: 1 }
+        })
+    }
+
     fn age_at(&self, now: Duration) -> Duration {
         let earlier_ms = self.priority.as_ref().map_or(0, |priority| priority.age_ms);
         now.saturating_sub(self.joined_at) + Duration::from_millis(earlier_ms.into())
-    }
-
-    fn reserved(&self) -> &[ChangeId] {
-        self.priority.as_ref().map_or(&[], |priority| &priority.reserved)
     }
 
     /// Whether what holds it up seems stuck. After a shorter time, asking again is likely to get it a reservation.
@@ -233,24 +274,39 @@ impl<A> Serving<'_, A> {
         A: FnMut(W, Exit) -> Option<WritePointer>,
     {
         self.totals.waiters -= 1;
-        self.totals.reserved -= waiter.reserved().len();
+        self.totals.reserved -= waiter.priority.as_ref().map_or(0, reserved_size);
         (self.answer)(waiter.request, exit)
     }
 
-    fn release(&mut self, reservation: &mut Option<Reservation>) {
-        self.totals.reserved -= reservation.take().map_or(0, |reservation| reservation.ids_len());
+    fn release(&mut self, reservation: &mut Option<Reserved>) {
+        self.totals.reserved -= reservation.take().map_or(0, |reserved| reserved.size);
     }
 }
 
 impl<W> Queue<W> {
     fn new(now: Duration) -> Queue<W> {
         let (waiters, first_overdue_at) = (VecDeque::new(), Duration::MAX);
-        Queue { holder: None, reservation: None, lease_until: now + LEASE, waiters, first_overdue_at }
+        Queue {
+            holder: None,
+            reservation: None,
+            lease_until: now + LEASE,
+            waiters,
+            first_overdue_at,
+            seats: Vec::new(),
+        }
+    }
+
+    fn with_seats(&self) -> impl Iterator<Item = &Queue<W>> {
+        std::iter::once(self).chain(&self.seats)
+    }
+
+    fn is_idle(&self) -> bool {
+        self.holder.is_none() && self.waiters.is_empty() && self.seats.is_empty()
     }
 
     /// The reservation of the first waiter.
     fn awaited(&self) -> Option<&Reservation> {
-        self.reservation.as_ref().filter(|_| self.holder.is_none())
+        self.reservation.as_ref().filter(|_| self.holder.is_none()).map(|reserved| &reserved.reservation)
     }
 
     fn insert<A>(&mut self, waiter: Waiter<W>, serving: &mut Serving<'_, A>) {
@@ -266,7 +322,23 @@ impl<W> Queue<W> {
         self.waiters.insert(index, waiter);
     }
 
-    fn end_lease<A>(&mut self, status: impl Fn(WritePointer) -> Status, serving: &mut Serving<'_, A>) {
+    /// Takes a waiter into a queue that has no holder and no other waiter. Returns true if the waiter still has to wait.
+    fn serve_alone(
+        &mut self,
+        id: ChangeId,
+        waiter: Waiter<W>,
+        serving: &mut Serving<'_, impl FnMut(W, Exit) -> Option<WritePointer>>,
+    ) -> bool {
+        let queue = if waiter.is_reader() { self.seats.push_mut(Queue::new(serving.now)) } else { self };
+        queue.insert(waiter, serving);
+        queue.pass_lease(id, serving);
+        !queue.waiters.is_empty()
+    }
+
+    fn end_lease<A>(&mut self, status: &impl Fn(WritePointer) -> Status, serving: &mut Serving<'_, A>) {
+        for seat in &mut self.seats {
+            seat.end_lease(status, serving);
+        }
         let Some(holder) = self.holder else { return };
         let is_over = serving.now >= self.lease_until;
         match status(holder) {
@@ -279,41 +351,78 @@ impl<W> Queue<W> {
         (self.holder, self.lease_until) = (None, serving.now + LEASE);
     }
 
-    /// Begins the first waiter's transaction, unless there is a holder or it has to wait for a reservation.
-    fn pass_lease(&mut self, id: ChangeId, serving: &mut Serving<'_, impl FnMut(W, Exit) -> Option<WritePointer>>) {
-        while let (None, Some(first)) = (self.holder, self.waiters.front_mut()) {
-            if self.reservation.is_none() && (!first.reserved().is_empty() || serving.core.is_reserved(id)) {
-                // One that asks for none needs a place among the reservations, or they could follow each other for ever.
-                let ids = if first.reserved().is_empty() { vec![id] } else { first.reserved().to_vec() };
-                let since = serving.now.as_millis() as i64 - first.age_at(serving.now).as_millis() as i64;
-                serving.totals.reserved += self.reservation.insert(serving.core.reserve(ids, since)).ids_len();
+    /// Serves the seats, and then the writers, for as long as no lease is in the way.
+    fn pass_turn(&mut self, id: ChangeId, serving: &mut Serving<'_, impl FnMut(W, Exit) -> Option<WritePointer>>) {
+        while self.holder.is_none() {
+            if self.waiters.front().is_some_and(Waiter::is_reader) {
+                self.seat_readers(serving);
             }
-            if let Some(reservation) = &mut self.reservation
-                && !reservation.is_ready()
-            {
-                // Other reservations end in time. Only a wait for the disk may not.
-                if !reservation.awaits_only_disk() {
-                    self.lease_until = serving.now + LEASE;
-                    if reservation.is_in_force() {
-                        let since = *first.held_up_at.get_or_insert(serving.now);
-                        first.overdue_at = first.overdue_at.min(since + first.lease());
-                        self.first_overdue_at = self.first_overdue_at.min(first.overdue_at);
-                    }
-                }
+            for seat in &mut self.seats {
+                seat.pass_lease(id, serving);
+            }
+            self.seats.retain(|seat| !seat.is_idle());
+            // The queue counts as stalled only if its seats are.
+            if let Some(lease_until) = self.seats.iter().map(|seat| seat.lease_until).max() {
+                self.lease_until = lease_until;
                 return;
             }
-            self.lease_until = first.held_up_at.unwrap_or(serving.now) + first.lease();
-            self.holder = self.waiters.pop_front().and_then(|first| serving.answer(first, Exit::Begin));
-            if let (Some(holder), Some(reservation)) = (self.holder, &self.reservation) {
-                reservation.grant(holder);
-                serving.counts.reservations.add(1);
-            } else {
-                serving.release(&mut self.reservation);
+            if !self.pass_lease(id, serving) {
+                return;
             }
         }
     }
 
+    /// Moves every waiting reader to a seat, also from behind writers.
+    fn seat_readers<A>(&mut self, serving: &mut Serving<'_, A>) {
+        debug_assert!(self.reservation.is_none(), "a reader has reserved outside its seat");
+        let (readers, writers) = std::mem::take(&mut self.waiters).into_iter().partition(Waiter::is_reader);
+        self.waiters = writers;
+        for reader in readers {
+            self.seats.push_mut(Queue::new(serving.now)).insert(reader, serving);
+        }
+    }
+
+    /// Answers the first waiter, unless there is a holder or the waiter has to wait for a reservation. Returns true if the
+    /// waiter has left.
+    fn pass_lease(
+        &mut self,
+        id: ChangeId,
+        serving: &mut Serving<'_, impl FnMut(W, Exit) -> Option<WritePointer>>,
+    ) -> bool {
+        let (None, Some(first)) = (self.holder, self.waiters.front_mut()) else { return false };
+        if self.reservation.is_none() {
+            self.reservation = first.reserve(id, serving.core, serving.now);
+            serving.totals.reserved += self.reservation.as_ref().map_or(0, |reserved| reserved.size);
+        }
+        if let Some(Reserved { reservation, .. }) = &mut self.reservation
+            && !reservation.is_ready()
+        {
+            // Other reservations end in time. Only a wait for the disk may not.
+            if !reservation.awaits_only_disk() {
+                self.lease_until = serving.now + LEASE;
+                if reservation.is_in_force() {
+                    let since = *first.held_up_at.get_or_insert(serving.now);
+                    first.overdue_at = first.overdue_at.min(since + first.lease());
+                    self.first_overdue_at = self.first_overdue_at.min(first.overdue_at);
+                }
+            }
+            return false;
+        }
+        self.lease_until = first.held_up_at.unwrap_or(serving.now) + first.lease();
+        self.holder = self.waiters.pop_front().and_then(|first| serving.answer(first, Exit::Begin));
+        if let (Some(holder), Some(Reserved { reservation, .. })) = (self.holder, &self.reservation) {
+            reservation.grant(holder);
+            serving.counts.reservations.add(1);
+        } else {
+            serving.release(&mut self.reservation);
+        }
+        true
+    }
+
     fn answer_overdue(&mut self, serving: &mut Serving<'_, impl FnMut(W, Exit) -> Option<WritePointer>>) {
+        for seat in &mut self.seats {
+            seat.answer_overdue(serving);
+        }
         let now = serving.now;
         let mut is_stuck = false;
         if let Some(reservation) = self.awaited().filter(|_| now >= self.waiters[0].overdue_at) {

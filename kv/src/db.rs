@@ -42,8 +42,8 @@ use std::thread;
 use std::time::Instant;
 
 use seriatim_core::feed::{FeedId, FeedReply, FeedRequest};
-use seriatim_core::retry::{Attempts, Next};
-use seriatim_core::{BeginOptions, ChangeId, CommitError, CommitNumber, StoreName, WritePointer, nesting};
+use seriatim_core::retry::Next;
+use seriatim_core::{BeginOptions, CommitNumber, StoreName, WritePointer, nesting};
 
 use crate::db::backend::{Backend, Mode};
 use crate::db::cleaned::Cleaned;
@@ -68,7 +68,8 @@ use crate::store::BoxError;
 use crate::store::partitions::Layout;
 use crate::tx::Tx;
 use crate::tx::attempt::{Beginning, Origin};
-use crate::tx::finish::{End, changes_of};
+use crate::tx::contest::{Contest, Loss};
+use crate::tx::finish::End;
 use crate::tx::hot_keys::CallSite;
 use crate::tx::options::RunOptions;
 use crate::tx::view::View;
@@ -402,14 +403,11 @@ impl Db {
         mut closure: impl FnMut(&mut Tx<'_>) -> Result<T, Error>,
     ) -> Result<Done<T>, Error> {
         let backend = &*self.backend;
-        let site = CallSite::Local(Location::caller());
         let database = Arc::as_ptr(&self.backend).addr() as u64;
-        let mut attempts = Attempts::new(None);
+        let mut contest = Contest::new(CallSite::Local(Location::caller()), None);
         loop {
-            let contender = &mut attempts.contender;
-            // The hashed keys of this attempt's commit, if the attempt waited in the queue of a contended key. After
-            // repeated conflicts, the next attempt reserves these keys at the sequencer.
-            let mut changes = None;
+            // The attempt's reads and writes. After a conflict they decide how the next attempt queues, and what it reserves.
+            let mut committed = None;
             let result = backend.mode().and_then(|mode| {
                 // A deferred transaction promises that no write reaches a store before its commit is decided.
                 let deferred = options.recorded || mode.is_logged();
@@ -420,25 +418,19 @@ impl Db {
                     options: begin,
                     timeout_ms: begin.timeout_ms,
                     label: self.label.as_deref(),
-                    site,
                 };
-                let attempt = beginning.attempt(contender)?;
+                let attempt = beginning.attempt(&mut contest)?;
                 let mut tx = Tx::new(&backend.store, mode, Origin::Borrowed(&attempt), options.isolation);
                 let value = match nesting::inside(database, || closure(&mut tx)) {
                     Ok(value) => value,
-                    Err(error) => return Err(attempt.fail(error)),
+                    Err(error) => return Err(attempt.fail(error, &mut contest)),
                 };
-                let mut touched = tx.into_touched();
+                let touched = committed.insert(tx.into_touched());
                 if let Some(name) = &self.token_name {
                     touched.token_name = Some(TokenName::new(name, touched.tables.first()));
                 }
-                if let Some(moved) = attempt.moved() {
-                    contender.clone_from(moved);
-                }
-                if contender.is_queued() {
-                    changes = changes_of(&touched.writes, &Default::default(), &touched.reads).ok();
-                }
-                let (open, snapshot) = attempt.into_open()?;
+                let (open, snapshot) = attempt.into_open(&mut contest)?;
+                contest.check_guess(touched);
                 let tx = open.tx();
                 let End { csn, settled, pending } = mode.commit(open, &snapshot, touched, &options)?;
                 Ok(Done { value, tx, csn, attempts: 1, settled, pending })
@@ -449,21 +441,23 @@ impl Db {
                     if has_written && !self.is_independent && nesting::is_inside(database) {
                         warn_of_nested_commit(Location::caller());
                     }
-                    return Ok(Done { attempts: attempts.failures().saturating_add(1), ..done });
+                    return Ok(Done { attempts: contest.attempts.failures().saturating_add(1), ..done });
                 }
                 Err(error) if !error.is_retryable() && !backend.has_become_logged(&error) => return Err(error),
                 Err(error) => error,
             };
-            let lost = contended_id(&error).filter(|_| backend.coordinator.has_queues());
-            if let Some(id) = lost {
-                backend.hot_keys.lost(site, id);
-            }
             let allowed = |failures| options.retry.limits().pause(failures, error.retry_after(), fastrand::u64(..));
-            match attempts.failed(lost, &changes.unwrap_or_default(), Instant::now(), allowed) {
+            let loss = Loss { error: &error, touched: committed.as_ref(), may_reserve_reads: true };
+            let next = contest.failed(backend, loss, allowed);
+            drop(committed);
+            match next {
                 Next::Queue => {}
                 Next::Pause(pause) => thread::sleep(pause),
                 Next::GiveUp => {
-                    return Err(Error::RetriesExhausted { attempts: attempts.failures(), last: Box::new(error) });
+                    return Err(Error::RetriesExhausted {
+                        attempts: contest.attempts.failures(),
+                        last: Box::new(error),
+                    });
                 }
             }
         }
@@ -770,16 +764,5 @@ impl Db {
             }
         }
         Ok(self.shards())
-    }
-}
-
-/// If `error` says that the transaction lost to another transaction, returns the change ID (the hash) of the contended
-/// key or key prefix. The next attempt can wait in the sequencer's queue for that ID.
-pub(crate) fn contended_id(error: &Error) -> Option<ChangeId> {
-    match error {
-        Error::Conflict { table, key, .. } => Table::new(table).change_id(key).ok(),
-        Error::RangeConflict { table, prefix, .. } => Table::new(table).predicate_id(prefix).ok(),
-        Error::Refused(CommitError::Held { change_id, .. }) => Some(ChangeId(*change_id)),
-        _ => None,
     }
 }

@@ -19,7 +19,8 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `hosted.rs` | begins, commits, retries, the probe of the sequencer, and periodic maintenance |
+//! | `hosted.rs` | begins, commits, the probe of the sequencer, and periodic maintenance |
+//! | `hosted/run.rs` | the conflicts of a remote client's attempts at one transaction, and the queue of its next attempt |
 //! | `hosted/held.rs` | one open transaction, with its reads and writes |
 //! | `hosted/query.rs`, `hosted/cursor.rs` | reads of several tables and range deletes in one request; the cursors of pages |
 //! | `hosted/manage.rs` | creates, empties and drops a table |
@@ -47,22 +48,20 @@ mod manage;
 mod memory;
 mod query;
 mod rebuilt;
+mod run;
 mod single;
 mod sizes;
 mod store_calls;
 mod timeout_margin;
 mod watch;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use seriatim_core::feed::{FeedError, FeedPosition, Follow};
-use seriatim_core::retry::{Attempts, Next};
 use seriatim_core::{
-    BeginError, BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber, Full, Isolation, Status, StoreName,
-    WritePointer,
+    BeginError, BeginOptions, CommitError, CommitNumber, Full, Isolation, Status, StoreName, WritePointer,
 };
 use seriatim_wire::SequencerId;
 use seriatim_wire::tables::Keys;
@@ -74,25 +73,26 @@ use self::jobs::Offers;
 use self::kinds::KnownKinds;
 use self::memory::Memory;
 pub use self::memory::{Misses, ReadContext, Recalled};
+pub use self::run::{Run, Turn};
 pub use self::single::SingleRead;
 pub use self::sizes::{Accuracy, TableSize};
 use self::timeout_margin::TimeoutMargin;
 pub use self::watch::{Reach, StoreTrouble, StoreWatch, Usage};
 use crate::admin::transfer;
+use crate::db::Db;
 use crate::db::backend::Mode;
-use crate::db::{Db, contended_id};
 use crate::error::Error;
 use crate::identity::Mismatch;
-use crate::logged::blocking::ToCommit;
+pub use crate::logged::blocking::Postponed;
+use crate::logged::blocking::{Setback, ToCommit};
 use crate::logged::follower::{self, Follower};
 pub use crate::read::internal::is_internal_table;
-use crate::read::row::{TABLE_BYTES_MAX, Table};
+use crate::read::row::Table;
 use crate::sequencer::registry::{BuiltInSequencer, ChainedBegin};
 use crate::sequencer::{BeginFailure, TransportError};
 pub use crate::store::calls::encoding::Unreadable;
 use crate::tx::attempt::Beginning;
-use crate::tx::finish::{End, changes_of};
-use crate::tx::hot_keys::CallSite;
+use crate::tx::finish::End;
 use crate::tx::options::RunOptions;
 use crate::tx::retry::RetryPolicy;
 
@@ -121,26 +121,20 @@ pub struct Start {
     pub label: Option<Arc<str>>,
 }
 
+/// The results of [`Host::commit_all`].
+pub struct Committed<'h> {
+    /// The commit number of each transaction, in their order. A transaction without writes gets the number 0.
+    pub outcomes: Vec<Result<CommitNumber, Error>>,
+    /// The commits that need [`Host::commit_postponed`], each with its index. Their outcomes above have no meaning.
+    pub postponed: Vec<(usize, Box<Postponed<'h>>)>,
+}
+
 /// The results of [`Host::commit_all_and_begin`].
 pub struct Chained<'h> {
     /// As from [`Host::commit_all`].
-    pub committed: Vec<Result<CommitNumber, Error>>,
+    pub committed: Committed<'h>,
     /// The new transaction. `None` if it has not begun, and the caller then begins it in the usual way.
     pub next: Option<Box<Held<'h>>>,
-}
-
-/// A *run*: the attempts that a remote client makes at one transaction, until an attempt commits or the client gives
-/// up. After a conflict over a key, the next attempt waits its turn in the sequencer's queue for that key.
-pub struct Run {
-    /// Identifies the client's transaction function. Hot keys are remembered for each function separately.
-    site: CallSite,
-    attempts: Attempts,
-    /// The change ID (hash) of the contended key in whose queue the next attempt begins. `None` if the attempt begins
-    /// at once.
-    queue: Option<ChangeId>,
-    /// The hashed keys of the last attempt's commit, if that attempt waited in a queue. After repeated conflicts, the
-    /// next attempt reserves these keys at the sequencer, so that no other transaction can change them first.
-    changes: Option<Box<ChangeSet>>,
 }
 
 /// Whether an error says that the sequencer has an older state than it has already shown to this process, as after a
@@ -162,37 +156,9 @@ pub fn has_gone_back(error: &Error) -> bool {
     }
 }
 
-impl Run {
-    /// Whether an earlier attempt of the run has failed.
-    pub fn is_retry(&self) -> bool {
-        self.attempts.failures() > 0
-    }
-
-    /// The change ID (hash) of the contended key in whose queue the next attempt begins. `None` if the attempt begins
-    /// at once.
-    pub fn queue(&self) -> Option<ChangeId> {
-        self.queue
-    }
-
-    /// Keeps the next attempt from reserving the keys that the last attempt has only read. Call it before
-    /// [`Host::note_failure`].
-    pub fn forget_reads(&mut self) {
-        if let Some(changes) = &mut self.changes {
-            changes.reads.clear();
-        }
-    }
-
-    /// Takes the current attempt apart for its commit. If the attempt has waited in the queue of a contended key, its
-    /// hashed keys are kept, so that a later attempt can reserve them if the commit fails.
-    #[inline(always)]
-    fn prepare_commit<'h>(&mut self, held: Box<Held<'h>>) -> ToCommit<'h> {
-        let commit = held.into_commit();
-        if self.queue.is_some() {
-            let no_marks = BTreeSet::new();
-            self.changes = changes_of(&commit.touched.writes, &no_marks, &commit.touched.reads).ok().map(Box::new);
-        }
-        commit
-    }
+/// The policy of a commit that reports its doubt at once. The client then asks for the outcome.
+fn never_settling() -> RetryPolicy {
+    RetryPolicy { settle_for: Duration::ZERO, ..RetryPolicy::default() }
 }
 
 impl Host {
@@ -218,7 +184,7 @@ impl Host {
         };
         let SequencerId(sequencer_id) = built_in.sequencer();
         let has_local_sequencer = built_in.is_local();
-        let host = Host {
+        Ok(Host {
             db,
             id: SequencerId(sequencer_id ^ u128::from(identity.database)),
             kinds: KnownKinds::default(),
@@ -226,18 +192,7 @@ impl Host {
             lacks_space: false.into(),
             timeout_margin: TimeoutMargin::default(),
             offers: Offers::default(),
-        };
-        host.prepare_fine_marks();
-        Ok(host)
-    }
-
-    /// Begins and aborts a transaction if fine marks wait for one, so that the first clients need not mark coarsely.
-    fn prepare_fine_marks(&self) {
-        if matches!(self.db.backend().known_mode(), Mode::Logged(driver) if driver.fine_marks.awaits_begin())
-            && let Ok(mut held) = self.begin_unqueued(&Start::default())
-        {
-            held.abort_at_once();
-        }
+        })
     }
 
     /// The database on which this host runs the remote clients' transactions.
@@ -330,7 +285,6 @@ impl Host {
             Mode::Logged(driver) => {
                 driver.keep_up();
                 driver.keep_catalog()?;
-                driver.look_for_second_layout();
             }
             Mode::Direct(_) => {
                 self.db.clean_in_background().map_err(|error| Error::Transport(TransportError::new(error, true)))?
@@ -341,24 +295,6 @@ impl Host {
             Ok(_) | Err(Error::Unnamed) => Ok(()),
             Err(error) => Err(error),
         }
-    }
-
-    /// Starts a new run (series of attempts) of the client's transaction function `site`, whose first read is of these
-    /// keys. If the function has lately lost a conflict over one of the keys, the first attempt will begin in that
-    /// key's queue. This call does no I/O.
-    pub fn run(&self, site: u64, table: &str, keys: &[&[u8]]) -> Run {
-        /// Only this many keys of the first read are compared with the hot keys.
-        const KEYS_MAX: usize = 8;
-        let site = CallSite::Remote(site);
-        // A change ID does not depend on the table's kind. The name is encoded once, and only while some key is hot.
-        let mut looked_up = None;
-        let mut change_id_of = |key: &[u8]| {
-            let named = looked_up.get_or_insert_with(|| (table.len() <= TABLE_BYTES_MAX).then(|| Table::new(table)));
-            named.as_ref().and_then(|named| named.change_id(key).ok()).unwrap_or(ChangeId(0))
-        };
-        let hot_keys = &self.db.backend().hot_keys;
-        let queue = keys.iter().take(KEYS_MAX).find_map(|key| hot_keys.find(site, || change_id_of(key)));
-        Run { site, attempts: Attempts::new(queue), queue, changes: None }
     }
 
     /// Whether another attempt may succeed after this error.
@@ -388,20 +324,6 @@ impl Host {
         self.db.shards().losses.may_heal(error)
     }
 
-    /// Adds a failed attempt to `run`, the history of a transaction's attempts. Returns true if the next attempt will
-    /// wait in the queue of the contended key, so that the client need not pause before it.
-    pub fn note_failure(&self, run: &mut Run, error: &Error) -> bool {
-        let backend = self.db.backend();
-        run.queue = contended_id(error).filter(|_| backend.coordinator.has_queues());
-        if let Some(contended) = run.queue {
-            backend.hot_keys.lost(run.site, contended);
-        }
-        let changes = run.changes.take().unwrap_or_default();
-        // The client chooses its own pauses and decides when to give up, so the pause given here is always zero.
-        let next = run.attempts.failed(run.queue, &changes, Instant::now(), |_| Some(Duration::ZERO));
-        matches!(next, Next::Queue)
-    }
-
     /// Translates a remote client's options into the form with which a local transaction begins.
     fn beginning<'h, 's>(&'h self, mode: Mode<'h>, start: &'s Start) -> Beginning<'h, 's> {
         let with_margin = |timeout_ms| self.timeout_margin.add_to(timeout_ms);
@@ -412,7 +334,6 @@ impl Host {
             options: BeginOptions { timeout_ms, deferred: mode.is_logged(), ..BeginOptions::default() },
             timeout_ms: start.timeout_ms,
             label: start.label.as_deref(),
-            site: CallSite::Remote(0),
         }
     }
 
@@ -420,7 +341,7 @@ impl Host {
     /// waits for a turn in that key's queue at the sequencer.
     pub fn begin(&self, start: &Start, run: &mut Run) -> Result<Held<'_>, Error> {
         let mode = self.db.backend().mode()?;
-        let mut begin = || self.beginning(mode, start).begin(&mut run.attempts.contender, None);
+        let mut begin = || self.beginning(mode, start).begin(&mut run.contest, None);
         let begun = match begin() {
             Err(Error::Begin(BeginError::TimeoutTooLong { max_ms, .. })) => {
                 self.timeout_margin.limit_to(max_ms);
@@ -436,7 +357,7 @@ impl Host {
     /// Begins a single transaction that has no history of conflicts, and so does not wait in the queue of a contended
     /// key.
     fn begin_unqueued(&self, start: &Start) -> Result<Held<'_>, Error> {
-        self.begin(start, &mut self.run(0, "", &[]))
+        self.begin(start, &mut Run::default())
     }
 
     /// Begins several transactions in one round trip to the sequencer. None of them waits in the queue of a hot key.
@@ -510,13 +431,12 @@ impl Host {
         Misses::fetch_all(self.db.backend().logged("read from memory")?, store, all)
     }
 
-    /// Commits transactions, and returns their commit numbers in the same order. A transaction without writes gets the
-    /// number 0.
+    /// Commits transactions.
     ///
     /// If every transaction [can share](Held::can_share_commit) a round trip to the sequencer, all go in one round
     /// trip. Otherwise they commit one after the other. This call does not wait to resolve a commit in doubt: use
     /// [`Host::settle`] for that.
-    pub fn commit_all(&self, all: Vec<(Box<Held<'_>>, &mut Run)>) -> Vec<Result<CommitNumber, Error>> {
+    pub fn commit_all<'h>(&'h self, all: Vec<(Box<Held<'h>>, &mut Run)>) -> Committed<'h> {
         self.commit_all_before(all, None)
     }
 
@@ -524,7 +444,7 @@ impl Host {
     ///
     /// The new snapshot may include commits of other processes. This call does not fetch those, because the outcomes
     /// would wait for that. The caller fetches them later, with [`Held::prepare_reads`].
-    pub fn commit_all_and_begin(&self, all: Vec<(Box<Held<'_>>, &mut Run)>, start: &Start) -> Chained<'_> {
+    pub fn commit_all_and_begin<'h>(&'h self, all: Vec<(Box<Held<'h>>, &mut Run)>, start: &Start) -> Chained<'h> {
         let mode = self.db.backend().known_mode();
         let beginning = self.beginning(mode, start);
         let mut chained = ChainedBegin { options: beginning.options, label: start.label.clone(), begun: None };
@@ -547,30 +467,48 @@ impl Host {
     }
 
     /// Does the work of [`Host::commit_all`]. The begin in `next` is made only if the commits share a round trip.
-    fn commit_all_before(
-        &self,
-        all: Vec<(Box<Held<'_>>, &mut Run)>,
+    fn commit_all_before<'h>(
+        &'h self,
+        all: Vec<(Box<Held<'h>>, &mut Run)>,
         next: Option<&mut ChainedBegin>,
-    ) -> Vec<Result<CommitNumber, Error>> {
+    ) -> Committed<'h> {
         let can_share = all.iter().all(|(held, _)| held.can_share_commit());
         let first_mode = all.first().map(|(held, _)| held.mode());
-        let retry = RetryPolicy { settle_for: Duration::ZERO, ..RetryPolicy::default() };
-        let options = RunOptions { retry, ..RunOptions::default() };
+        let mut postponed = Vec::new();
         let ends: Vec<Result<End, Error>> = match first_mode {
             Some(Mode::Logged(driver)) if can_share => {
-                let commits = all.into_iter().map(|(held, run)| run.prepare_commit(held));
-                driver.commit_all(self.built_in(), commits, next)
+                let (all, mut runs): (Vec<_>, Vec<_>) = all.into_iter().unzip();
+                let commits = all.into_iter().zip(&mut runs).map(|(held, run)| run.prepare_commit(held));
+                let mut lost = Vec::new();
+                let ends = driver.commit_all(self.built_in(), commits, next, |index, setback| match setback {
+                    Setback::Lost(touched) => lost.push((index, touched)),
+                    Setback::Postponed(commit) => postponed.push((index, commit)),
+                });
+                for (index, touched) in lost {
+                    runs[index].failed_commit = Some(touched);
+                }
+                ends
             }
             _ => {
+                let options = RunOptions { retry: never_settling(), ..RunOptions::default() };
                 let commit_alone = |(held, run): (Box<Held<'_>>, &mut Run)| {
                     let mode = held.mode();
-                    let ToCommit { open, snapshot, touched } = run.prepare_commit(held);
-                    mode.commit(open, &snapshot, *touched, &options)
+                    let ToCommit { open, snapshot, mut touched } = run.prepare_commit(held);
+                    let end = mode.commit(open, &snapshot, &mut touched, &options);
+                    run.failed_commit = end.is_err().then_some(touched);
+                    end
                 };
                 all.into_iter().map(commit_alone).collect()
             }
         };
-        ends.into_iter().map(|end| Ok(end?.csn.unwrap_or_default())).collect()
+        Committed { outcomes: ends.into_iter().map(|end| Ok(end?.csn.unwrap_or_default())).collect(), postponed }
+    }
+
+    /// Finishes a commit that [`Host::commit_all`] has postponed. It may read all of the feed since the transaction's snapshot.
+    pub fn commit_postponed(&self, commit: Box<Postponed<'_>>, run: &mut Run) -> Result<CommitNumber, Error> {
+        let (end, touched) = self.db.backend().logged("check the feed")?.commit_postponed(*commit, &never_settling());
+        run.failed_commit = end.is_err().then_some(touched);
+        Ok(end?.csn.unwrap_or_default())
     }
 
     /// Asks the sequencer for the status of a transaction, to resolve a commit in doubt. With `may_end`, a transaction

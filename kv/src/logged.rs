@@ -35,6 +35,7 @@
 //! | `rebuild/` | bringing a lost store or partition back, from a backup and the feed's history |
 //! | `setup/` | creating, opening and verifying; the manifest; filling partitions from a backup or a direct database |
 //! | `draft.rs` | how a move, an upgrade, a conversion, a rebuild or a restore takes partitions over and writes to them |
+//! | `validation.rs` | the check for conflicts with the commits that the sequencer has forgotten |
 //! | `follower.rs` | the public `Follower`, with which an application consumes the feed |
 //! | `generations.rs` | how a table is emptied or dropped, and which generation of its rows a snapshot sees |
 //! | `intact.rs` | which partitions of a store stay in service while others are lost |
@@ -42,7 +43,7 @@
 //! | `kind_conflicts.rs` | how commits and folds conflict with a change of a table's kind |
 //! | `maintenance.rs` | when to apply, release and collect: periods, idle and hanging stores, help by committers |
 //! | `owners.rs` | which consumer owns a table, and the refusal of other writers |
-//! | `prepared.rs` | the change set and the entry that a transaction's commit carries |
+//! | `prepared.rs` | the change set, the ranges and the entry that a transaction's commit carries |
 //! | `transaction.rs` | how a driver other than `Db`, such as the simulator, collects the writes of a transaction |
 //! | `injected_bugs.rs` | deliberate bugs, with which the simulator and `seriatim check` test their own checks |
 //!
@@ -75,6 +76,7 @@ pub(crate) mod reads;
 pub mod rebuild;
 pub(crate) mod setup;
 mod transaction;
+mod validation;
 
 use std::ops::ControlFlow;
 use std::sync::atomic::AtomicUsize;
@@ -103,6 +105,7 @@ pub use self::moves::CheckedChange;
 pub use self::moves::map::Map;
 pub use self::moves::mover::MOVE_HOLDER;
 use self::moves::routes::Routes;
+pub use self::prepared::Prepared;
 pub use self::reads::gather::{Gathered, Wanted};
 pub use self::reads::merged::Merged;
 use self::reads::overflow::Summaries;
@@ -119,7 +122,6 @@ pub use crate::read::range::Entries;
 pub use crate::read::{Buffer, BufferedWrites, Had, NO_WRITES, Reader, Source, ready};
 use crate::sequencer::TransportError;
 use crate::store::partitions::{Header, Layout, Partition};
-pub use crate::tx::predicate::Rule;
 
 /// How often a call starts over because the feed or a partition has changed while the call was running. After that the
 /// call fails with the error of [`unsteady`].

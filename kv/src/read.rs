@@ -237,6 +237,11 @@ pub trait Source: Copy {
         Ok(())
     }
 
+    /// Learns that the reader has returned the value of this key, which is alive until `deadline`.
+    fn note_alive(&self, _table: &Table, _key: &[u8], _deadline: WritePointer) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// What the reader does with a value that carries its own deadline.
     fn envelopes(&self) -> Envelopes {
         Envelopes::Ignored

@@ -33,6 +33,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use seriatim_core::feed::validation::Validation;
 use seriatim_core::feed::{FeedError, FeedId, FeedReply, FeedRequest};
 use seriatim_core::text::with_causes;
 use seriatim_core::{
@@ -137,7 +138,28 @@ pub trait Coordinator: Send + Sync + 'static {
         writes: &[u8],
     ) -> Result<CommitNumber, WritesFailure> {
         let registry = self.registry_access().ok_or(FeedError::Unsupported)?;
-        registry.built_in().commit_to_feed(tx, &changes, feed, writes)
+        registry.built_in().commit_to_feed(tx, &changes, feed, writes, None)
+    }
+
+    /// As [`Coordinator::commit_with_writes`], as a validating commit. The default implementation calls that method if the
+    /// check is plain, so that a coordinator which overrides it still sees ordinary commits. Not a stable API.
+    ///
+    /// # Errors
+    /// See [`WritesFailure`].
+    #[doc(hidden)]
+    fn commit_validating(
+        &self,
+        tx: WritePointer,
+        changes: &ChangeSet,
+        feed: FeedId,
+        writes: &[u8],
+        validation: &Validation,
+    ) -> Result<CommitNumber, WritesFailure> {
+        if validation.is_plain() {
+            return self.commit_with_writes(tx, changes.clone(), feed, writes);
+        }
+        let registry = self.registry_access().ok_or(FeedError::Unsupported)?;
+        registry.built_in().commit_to_feed(tx, changes, feed, writes, Some(validation))
     }
 
     /// Makes a request about feeds, the sequencer's logs of the writes of logged databases. A request to follow a feed
@@ -429,6 +451,17 @@ impl<C: Coordinator> Coordinator for Arc<C> {
         writes: &[u8],
     ) -> Result<CommitNumber, WritesFailure> {
         (**self).commit_with_writes(tx, changes, feed, writes)
+    }
+
+    fn commit_validating(
+        &self,
+        tx: WritePointer,
+        changes: &ChangeSet,
+        feed: FeedId,
+        writes: &[u8],
+        validation: &Validation,
+    ) -> Result<CommitNumber, WritesFailure> {
+        (**self).commit_validating(tx, changes, feed, writes, validation)
     }
 
     fn feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure> {

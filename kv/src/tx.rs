@@ -20,6 +20,7 @@
 //! | file | job |
 //! |---|---|
 //! | `attempt.rs` | begins one attempt, and moves it into the queue of a hot key |
+//! | `contest.rs` | chooses the queue and the reservation of a run's next attempt |
 //! | `deletes.rs` | deletes in a table without a stored kind, which decide nothing about that kind |
 //! | `expiring.rs` | the put of a value that has a time to live of its own |
 //! | `expiry_marks.rs` | makes an expiry conflict with the serializable readers of the value |
@@ -27,13 +28,15 @@
 //! | `hot_keys.rs` | remembers the keys over which transactions have lately lost conflicts |
 //! | `manage.rs` | creates, empties and drops a table; changes its owner; finds the generation of a table's rows |
 //! | `options.rs`, `retry.rs` | the options of a transaction, and the limits of its retries |
-//! | `predicate.rs` | represents scanned ranges as key prefixes, for the serializable conflict check |
+//! | `predicate.rs` | represents scanned ranges as key prefixes, for direct databases and earlier releases |
 //! | `ranges.rs` | reverse scans, counts and deletions of ranges of keys |
 //! | `scan.rs` | the iterator that a scan returns |
+//! | `scanned.rs` | the parts of their ranges that a serializable transaction's scans have covered |
 //! | `touched.rs` | the read set, and the bundle of reads and writes that goes to the commit |
 //! | `view.rs` | reads at a snapshot, with no commit |
 
 pub(crate) mod attempt;
+pub(crate) mod contest;
 mod deletes;
 mod expiring;
 pub(crate) mod expiry_marks;
@@ -45,12 +48,14 @@ pub(crate) mod predicate;
 mod ranges;
 pub(crate) mod retry;
 pub(crate) mod scan;
+pub(crate) mod scanned;
 pub(crate) mod touched;
 pub(crate) mod view;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::Arc;
 
 use seriatim_core::{ChangeId, Isolation, Snapshot, WritePointer};
 
@@ -67,8 +72,9 @@ use crate::read::{Buffer, Entry, Reader, ready, values};
 use crate::store::DynStore;
 use crate::tx::attempt::{Origin, Started};
 use crate::tx::expiry_marks::ExpiryMarks;
-use crate::tx::predicate::{FINE_MARKS_MAX, Predicate, Rule, mark};
+use crate::tx::predicate::{Predicate, mark};
 use crate::tx::scan::Scan;
+use crate::tx::scanned::ScanNote;
 use crate::tx::touched::{NotedReads, Reads, TX_BYTES_MAX, Touched, WrittenTables};
 
 pub use seriatim_stores::VALUE_BYTES_MAX;
@@ -118,11 +124,10 @@ pub struct Tx<'a> {
     checkpoints: Vec<CheckpointState>,
     /// The number of the checkpoint that was set last. Numbers are not reused, so a discarded checkpoint is recognised.
     last_checkpoint: u64,
-    /// The change IDs of the prefixes of all written keys, by which the commit conflicts with concurrent scans of those
-    /// prefixes. Only a serializable transaction collects them.
+    /// The change IDs of the prefixes of all written keys, if the transaction [marks them](Tx::marks_prefixes).
     marks: BTreeSet<ChangeId>,
-    /// The marks for the expired values that a serializable transaction has met. `None` at the other isolation level.
-    expiry_marks: Option<Box<ExpiryMarks>>,
+    /// The values that can expire which a serializable transaction has met. `None` at the other isolation level.
+    expiry_marks: Option<ExpiryMarks>,
     reads: RefCell<Reads>,
     /// The written tables whose table kind (plain, with adds, or with a time to live) the commit has to store, or
     /// compare with the stored kind. The commit fails if they differ. The list is sorted by [`Table::identity`].
@@ -130,6 +135,9 @@ pub struct Tx<'a> {
     /// The [name ID](Table::name_id) of the table whose generation was looked up last, and that generation.
     last_generation: Cell<Option<(ChangeId, u64)>>,
 }
+
+/// The result of [`Tx::note_scan`].
+type NotedScan = (Range<Vec<u8>>, Option<Arc<ScanNote>>);
 
 /// A savepoint in a transaction. See [`Tx::checkpoint`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -153,7 +161,7 @@ impl<'a> Tx<'a> {
             checkpoints: Vec::new(),
             last_checkpoint: 0,
             marks: BTreeSet::new(),
-            expiry_marks: (isolation == Isolation::Serializable).then(Box::default),
+            expiry_marks: (isolation == Isolation::Serializable).then(ExpiryMarks::default),
             reads: RefCell::default(),
             tables: WrittenTables::new(),
             last_generation: Cell::new(None),
@@ -165,10 +173,14 @@ impl<'a> Tx<'a> {
 
     /// An estimate of the memory that the transaction's writes and noted reads take.
     pub(crate) fn bytes(&self) -> usize {
-        let NotedReads { rows, ranges, adds, counters, bytes } = &**self.reads.borrow();
-        let items = self.writes.len() + self.messages.len() + rows.len() + ranges.len() + adds.len() + counters.len();
-        let written = self.writes_bytes.max(self.writes.bytes());
-        written + bytes + Self::ITEM_BYTES * items + 2 * size_of::<ChangeId>() * self.marks.len()
+        let mut items = self.writes.len() + self.messages.len();
+        let mut bytes = self.writes_bytes.max(self.writes.bytes());
+        let reads = self.reads.borrow();
+        if reads.has_any() {
+            items += reads.rows.len() + reads.predicates.len() + reads.adds.len() + reads.counters.len();
+            bytes += reads.bytes + reads.scans.bytes();
+        }
+        bytes + Self::ITEM_BYTES * items + 2 * size_of::<ChangeId>() * self.marks.len()
     }
 
     pub(crate) fn has_writes(&self) -> bool {
@@ -177,6 +189,18 @@ impl<'a> Tx<'a> {
 
     pub(crate) fn is_serializable(&self) -> bool {
         self.isolation == Isolation::Serializable
+    }
+
+    /// The place at which a serializable transaction notes the values that can expire.
+    pub(crate) fn expiry_marks(&self) -> Option<&ExpiryMarks> {
+        self.expiry_marks.as_ref()
+    }
+
+    /// Whether the commit has to mark the prefixes of its keys, for scans that know only prefixes. Those are the scans of
+    /// a direct database and of earlier releases, and no other program can scan a database that has its own sequencer.
+    #[inline]
+    fn marks_prefixes(&self) -> bool {
+        self.is_serializable() && !(self.mode.is_logged() && self.store.owns_sequencer)
     }
 
     pub(crate) fn writes(&self) -> &Buffer {
@@ -212,7 +236,7 @@ impl<'a> Tx<'a> {
     /// As for [`Tx::get`].
     pub fn entry(&self, table: &Table, key: &[u8]) -> Result<Option<Entry>, Error> {
         let mut row = table.row(key)?;
-        let started = self.source.started_for(&row);
+        let started = self.source.started_for(&mut std::iter::once_with(|| row::change_id(&row)));
         let resolved = self.resolve(table)?;
         if resolved.generation() != table.generation() {
             row = resolved.row(key)?;
@@ -238,9 +262,10 @@ impl<'a> Tx<'a> {
     /// # Errors
     /// As for [`Tx::get`].
     pub fn get_many<K: AsRef<[u8]>>(&self, table: &Table, keys: &[K]) -> Result<Vec<Option<Vec<u8>>>, Error> {
-        let Some(first) = keys.first() else { return Ok(Vec::new()) };
-        // Only the first key decides whether the transaction moves into the queue of a hot key.
-        let started = self.source.started_for(&table.row(first.as_ref())?);
+        if keys.is_empty() {
+            return Ok(Vec::new());
+        }
+        let started = self.source.started_for(&mut keys.iter().filter_map(|key| table.change_id(key.as_ref()).ok()));
         let table = &*self.resolve(table)?;
         for key in keys {
             self.note_read(table, &table.row(key.as_ref())?)?;
@@ -280,33 +305,34 @@ impl<'a> Tx<'a> {
     /// The entries of a range of keys in ascending order, including this transaction's own writes. Pass `..` to scan
     /// the whole table.
     ///
-    /// In a [serializable](Isolation::Serializable) transaction the whole range counts as read, even if the iterator is
-    /// dropped early.
+    /// A [serializable](Isolation::Serializable) transaction has read the range up to the last entry that it has taken, or
+    /// the whole range once the iterator has ended. In a direct database the whole range counts as read at once.
     ///
     /// # Errors
     /// If a bound is too long. A failure of the store comes from the iterator.
     pub fn scan(&self, table: &Table, range: impl KeyRange) -> Result<Scan<'_>, Error> {
         let table = &*self.resolve(table)?;
-        let rows = self.note_scan(table, &range)?;
-        Scan::new(self.reader(self.source.started(), table)?, table, &self.writes, rows)
+        let (rows, note) = self.note_scan(table, &range)?;
+        Ok(Scan::new(self.reader(self.source.started(), table)?, table, &self.writes, rows)?.noting(note))
     }
 
     /// Adds a scanned range of keys to the read set, as far as the commit has to check the range for conflicts. Returns
-    /// the range of encoded rows that holds those keys.
-    pub(crate) fn note_scan(&self, table: &Table, range: &impl KeyRange) -> Result<Range<Vec<u8>>, Error> {
+    /// the range of encoded rows that holds those keys, and the note that has to learn how far the scan comes.
+    pub(crate) fn note_scan(&self, table: &Table, range: &impl KeyRange) -> Result<NotedScan, Error> {
         let (start, end) = table.rows(range)?;
-        if self.isolation == Isolation::Serializable && start < end {
+        let mut note = None;
+        if self.is_serializable() && start < end {
             let mut reads = self.reads.borrow_mut();
-            for rule in Rule::of_writers(self.mode.is_logged()) {
-                if self.mode.hooks().scan_reads(*rule) {
-                    reads.note_range(Predicate::covering(table, range, *rule))?;
-                }
+            if !self.mode.is_logged() {
+                reads.note_predicate(Predicate::covering(table, range))?;
+            } else if self.mode.hooks().notes_scans() {
+                note = Some(reads.scans.add(table, range)?);
             }
         }
         if table.has_adds()? && start < end {
             self.reads.borrow_mut().note_counters(start.clone()..end.clone())?;
         }
-        Ok(start..end)
+        Ok((start..end, note))
     }
 
     /// Sets the value of a key. Other transactions see the value once this transaction has committed.
@@ -469,8 +495,8 @@ impl<'a> Tx<'a> {
         let writes_bytes = self.writes_bytes - replaced + entry_bytes(row, Some(value));
         let undo_bytes = if self.checkpoints.is_empty() { 0 } else { self.undo_bytes + replaced.max(row.len()) };
         check_size(writes_bytes + undo_bytes)?;
-        if self.isolation == Isolation::Serializable {
-            mark(table, key, self.rule_of_marks(self.marks.len()), &mut self.marks)?;
+        if self.marks_prefixes() {
+            mark(table, key, &mut self.marks)?;
         }
         if self.mode.needs_table(table)
             && let Err(place) = self.tables.binary_search_by_key(&table.identity(), Table::identity)
@@ -489,14 +515,6 @@ impl<'a> Tx<'a> {
         Ok(())
     }
 
-    /// The rule by which this serializable transaction marks the prefixes of its next key, once it has `marks` marks.
-    fn rule_of_marks(&self, marks: usize) -> Rule {
-        match self.mode {
-            Mode::Logged(driver) if marks < FINE_MARKS_MAX => driver.fine_marks.rule_at(self.snapshot()),
-            _ => Rule::Coarse,
-        }
-    }
-
     /// Ends the reading and writing, and returns everything that the commit needs.
     #[inline(always)]
     pub(crate) fn into_touched(self) -> Touched {
@@ -510,17 +528,18 @@ impl<'a> Tx<'a> {
                 adds.extend(added_to.range(start.clone()..end.clone()).cloned());
             }
         }
-        let mut marks = self.marks;
+        let Tx { writes, marks, tables, messages, .. } = self;
+        let mut touched = Touched { writes, marks, reads, tables, messages, token_name: None };
         if let Some(expiry_marks) = self.expiry_marks {
-            marks.extend(expiry_marks.into_marks());
+            expiry_marks.add_to(&mut touched);
         }
-        Touched { writes: self.writes, marks, reads, tables: self.tables, messages: self.messages, token_name: None }
+        touched
     }
 
     fn reader<'s>(&'s self, started: &'s Started<'s>, table: &Table) -> Result<Reader<'s, Stores<'s>>, Error> {
         let snapshot = &*started.snapshot;
         let source = self.mode.source(table, snapshot, started.lifetime())?;
-        Ok(Reader { source: source.marking_expiries(self.expiry_marks.as_deref()), snapshot })
+        Ok(Reader { source: source.marking_expiries(self.expiry_marks.as_ref()), snapshot })
     }
 }
 

@@ -9,7 +9,7 @@ use std::mem;
 
 use seriatim_core::feed::FeedPosition;
 use seriatim_core::{BeginError, CommitNumber, Full, Status, WritePointer};
-use seriatim_kv::hosted::{Chained, Held, Host, ReadContext, SingleRead};
+use seriatim_kv::hosted::{Chained, Committed, Held, Host, ReadContext, Run, SingleRead};
 use seriatim_kv::{Error, Table};
 use seriatim_wire::tables::extended::{Answer, ExtendedCall, ExtendedReply, Extension};
 use seriatim_wire::tables::replies::{Found, Reply, TableInfo};
@@ -26,7 +26,6 @@ use crate::{consume, follow, waiting};
 /// Works on the requests of one batch, which was taken from the work queue `lane`.
 pub(crate) fn run<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], context: &mut ReadContext) {
     debug_assert!(lane != Lane::Abort || jobs.is_empty(), "a request among the aborts would get no reply");
-    debug_assert!(lane != Lane::Queue || jobs.len() <= 1, "several begins share one turn at a hot key");
     match lane {
         Lane::Watch => waiting::run_round(host, jobs),
         // This queue has no requests, only transactions to abort, and the worker has already dropped those.
@@ -53,6 +52,11 @@ pub(crate) fn run<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], con
             fetch(host, store, jobs);
             go_on(host, lane, jobs, context);
         }
+        Lane::Alone if jobs.iter().any(|job| job.work.postponed.is_some()) => {
+            for job in jobs {
+                commit_postponed(host, job);
+            }
+        }
         Lane::Begin | Lane::Queue | Lane::Alone | Lane::Store(_) => {
             prepare_returned_spares(jobs);
             let shared_snapshot = begin(host, lane, jobs);
@@ -78,16 +82,23 @@ fn begin<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>]) -> Option<Si
     for job in jobs.iter_mut().filter(|job| !job.work.is_single) {
         if let Some(start) = job.work.start.take() {
             // A single read that needs a transaction after all has no run (series of attempts) yet.
-            let new_run = || ClientRun { number: 0, attempts: host.run(0, "", &[]), label: start.label.clone() };
+            let new_run = || ClientRun { number: 0, attempts: Run::default(), label: start.label.clone() };
             job.work.run.get_or_insert_with(|| Box::new(new_run()));
             starts.push(start);
             beginning_jobs.push(job);
         }
     }
     let results = match beginning_jobs.first_mut().and_then(|job| job.work.run.as_mut()) {
-        // A batch from `Lane::Queue` has only one request, whose begin waits at the sequencer for its turn at a hot
-        // key.
-        Some(run) if lane == Lane::Queue => vec![host.begin(&starts[0], &mut run.attempts).map(Box::new)],
+        // The first begin of a batch from `Lane::Queue` waits at the sequencer for its turn at a hot key. Any further
+        // requests are readers of that key, and begin in the same turn.
+        Some(run) if lane == Lane::Queue => {
+            let mut results = vec![host.begin(&starts[0], &mut run.attempts).map(Box::new)];
+            results.extend(host.begin_all(&starts[1..]));
+            for run in beginning_jobs[1..].iter_mut().filter_map(|job| job.work.run.as_mut()) {
+                run.attempts.note_shared_begin();
+            }
+            results
+        }
         _ => host.begin_all(&starts),
     };
     if let Some(first) = beginning_jobs.first() {
@@ -168,8 +179,8 @@ fn go_on<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], context: &mu
     }
 }
 
-/// Commits the transactions of these requests together, and gives each request its reply. The same round trip
-/// begins the transaction of `spare`. If that begin fails, the spare stays as it is, and returns to its own work queue.
+/// Commits the transactions of these requests together, and gives each request its reply, unless its commit is
+/// postponed. The same round trip begins the transaction of `spare`. If that begin fails, the spare stays as it is, and returns to its own work queue.
 fn commit<'h>(host: &'h Host, mut jobs: Vec<&mut Job<'h>>, spare: Option<&mut Work<'h>>) {
     let Some(counts) = jobs.first().map(|job| job.request.counts) else { return };
     counts.commit_batch.note(jobs.len() as u64);
@@ -185,7 +196,7 @@ fn commit<'h>(host: &'h Host, mut jobs: Vec<&mut Job<'h>>, spare: Option<&mut Wo
         pointers.push(held.tx());
         transactions.push((held, &mut run.attempts));
     }
-    let outcomes = match spare {
+    let Committed { outcomes, postponed } = match spare {
         Some(spare) => {
             let start = spare.start.as_ref().expect("a waiting spare has not begun");
             let Chained { committed, next } = host.commit_all_and_begin(transactions, start);
@@ -199,19 +210,44 @@ fn commit<'h>(host: &'h Host, mut jobs: Vec<&mut Job<'h>>, spare: Option<&mut Wo
         None => host.commit_all(transactions),
     };
     debug_assert_eq!(outcomes.len(), jobs.len(), "each commit needs its outcome");
-    for ((Job { request, work }, tx), outcome) in jobs.into_iter().zip(pointers).zip(outcomes) {
-        match outcome {
-            Ok(csn) => {
-                counts.committed.add(1);
-                work.run = None;
-                if request.op.is_extended() {
-                    answer_with_position(request, tx, host.position_of(csn), &mut work.reply);
-                } else {
-                    request.answer(&Reply::Transaction(Ok((tx, Found::Committed(csn)))), &mut work.reply);
-                }
-            }
-            Err(error) => fail(host, request, work, &error),
+    for (index, commit) in postponed {
+        jobs[index].work.postponed = Some(commit);
+        jobs[index].work.lane = Lane::Alone;
+    }
+    for ((job, tx), outcome) in jobs.into_iter().zip(pointers).zip(outcomes) {
+        if job.work.postponed.is_none() {
+            answer_commit(host, job, tx, outcome);
         }
+    }
+}
+
+/// Finishes a commit for which this server has to check the feed, and gives the request its reply.
+fn commit_postponed<'h>(host: &'h Host, job: &mut Job<'h>) {
+    let commit = job.work.postponed.take().expect("a batch of this work queue has one request");
+    let run = job.work.run.as_mut().expect("a commit has its transaction");
+    let tx = commit.tx();
+    let outcome = host.commit_postponed(commit, &mut run.attempts);
+    answer_commit(host, job, tx, outcome);
+}
+
+#[inline]
+fn answer_commit(
+    host: &Host,
+    Job { request, work }: &mut Job<'_>,
+    tx: WritePointer,
+    outcome: Result<CommitNumber, Error>,
+) {
+    match outcome {
+        Ok(csn) => {
+            request.counts.committed.add(1);
+            work.run = None;
+            if request.op.is_extended() {
+                answer_with_position(request, tx, host.position_of(csn), &mut work.reply);
+            } else {
+                request.answer(&Reply::Transaction(Ok((tx, Found::Committed(csn)))), &mut work.reply);
+            }
+        }
+        Err(error) => fail(host, request, work, &error),
     }
 }
 

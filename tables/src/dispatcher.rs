@@ -5,6 +5,7 @@
 //! transaction aborts it, which may wait. The dispatcher therefore hands each ended transaction to a thread that drops
 //! it without the mutex.
 
+mod begins;
 mod overload;
 mod overview;
 mod periodic;
@@ -16,8 +17,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustc_hash::FxHashMap;
-use seriatim_core::{Isolation, SHORT_TIMEOUT_MS_DEFAULT, WritePointer};
-use seriatim_kv::hosted::{Held, Host, ReadContext, Run, Start};
+use seriatim_core::{SHORT_TIMEOUT_MS_DEFAULT, WritePointer};
+use seriatim_kv::hosted::{Held, Host, ReadContext, Run};
 use seriatim_net::port::{Port, Service};
 use seriatim_net::{ConnectionId, Grant};
 use seriatim_wire::tables::extended::{ExtendedCall, Extension};
@@ -408,13 +409,13 @@ impl<'h> Dispatcher<'h> {
                 }
                 let only_begins = matches!(action, Action::Write) && writes.0.is_empty() && !request.op.is_extended();
                 work.is_spare = only_begins && begin.run == 0 && begin.site == 0;
-                self.begin(request, begin, action, work)
+                self.begin(request, begin, (action, extension), work)
             }
             // A consumer makes its first copy of the tables in a transaction, which counts against the same limits as
             // any other transaction.
             Call::Follow(Follow { action: FollowAction::FirstCopy(timeout_ms), .. }) => {
                 let begin = Begin { timeout_ms: *timeout_ms, ..Begin::default() };
-                self.begin(request, &begin, &Action::Write, work)?;
+                self.begin(request, &begin, (&Action::Write, &Extension::None), work)?;
                 work.lane = Lane::Other;
                 Ok(())
             }
@@ -422,7 +423,7 @@ impl<'h> Dispatcher<'h> {
                 match extension {
                     // The transaction begins anew whenever the request looks for work, and so joins no hot key's queue.
                     Extension::Consume(_, consume) => {
-                        self.begin(request, &Begin { run: 0, ..consume.begin }, &Action::Write, work)?;
+                        self.begin(request, &Begin { run: 0, ..consume.begin }, (&Action::Write, extension), work)?;
                     }
                     _ => self.check_memory(request, 0).map_err(again)?,
                 }
@@ -470,65 +471,6 @@ impl<'h> Dispatcher<'h> {
         if let Some(client) = self.clients.get_mut(&connection) {
             client.bytes -= bytes;
         }
-    }
-
-    /// Prepares the work for a request that begins a transaction. Fails if the server has no room for another
-    /// transaction. That also holds for a single read that has to wait, because it may turn out to need a transaction.
-    fn begin(
-        &mut self,
-        request: &Request<'_>,
-        begin: &Begin<'_>,
-        action: &Action<'_>,
-        work: &mut Work<'h>,
-    ) -> Result<(), Failure> {
-        self.check_memory(request, 0)?;
-        let client = &self.clients[&request.connection];
-        let max = self.limits.open_max;
-        // Both counts are upper bounds. Any unanswered request may be about to open a transaction, and any waiting task
-        // may be the abort of a transaction that is still open at the sequencer.
-        let open_in_server = self.open + self.pending.max(self.lanes.waiting());
-        let open_in_connection = client.transactions.len() + client.pending;
-        if open_in_server >= max || open_in_connection >= max.div_ceil(2) {
-            return Err(again(format!(
-                "too many transactions are open: the limit is {max}, and half of it for a connection"
-            )));
-        }
-        work.start = Some(Start {
-            isolation: if begin.is_serializable { Isolation::Serializable } else { Isolation::Snapshot },
-            timeout_ms: Some(begin.timeout_ms).filter(|ms| *ms > 0),
-            label: label(begin.label).or_else(|| client.label.clone()),
-        });
-        if work.is_single {
-            return Ok(());
-        }
-        // Each client numbers its own transaction functions (call sites), so the session tells those of two clients
-        // apart.
-        let site = begin.site ^ client.session;
-        let run_id = RunId { connection: request.connection, number: begin.run };
-        let failed_run = if self.failed_runs.is_empty() { None } else { self.failed_runs.remove(&run_id) };
-        let attempts = match (failed_run, action) {
-            (Some(failed_run), _) => failed_run.attempts,
-            // If a transaction that may write and retry first reads a hot key, even its first attempt waits in that
-            // key's queue.
-            (None, Action::Get(read) | Action::Count(read))
-                if begin.run != 0
-                    && !begin.is_once
-                    && request.limited().is_none_or(|limited| limited.may_queue(read.table)) =>
-            {
-                self.host.run(site, read.table, &read.keys)
-            }
-            (None, _) => self.host.run(site, "", &[]),
-        };
-        work.lane = if attempts.queue().is_some() {
-            Lane::Queue
-        } else if request.bytes > SMALL_BYTES || has_long_timeout(begin) {
-            Lane::alone(self.host.is_logged())
-        } else {
-            Lane::Begin
-        };
-        let label = work.start.as_ref().and_then(|start| start.label.clone());
-        work.run = Some(Box::new(ClientRun { number: begin.run, attempts, label }));
-        Ok(())
     }
 
     /// Prepares the work for a further request of the transaction `tx`, and moves the transaction into that work.
@@ -586,12 +528,12 @@ impl<'h> Dispatcher<'h> {
     /// Appends a request to the work queue that `job.work.lane` names.
     fn push(&mut self, job: Box<Job<'h>>) {
         debug_assert!(job.work.reply.is_empty(), "an answered request is queued again");
-        let hot_key = match &job.work.run {
-            Some(run) if job.work.lane == Lane::Queue => run.attempts.queue(),
+        let turn = match &job.work.run {
+            Some(run) if job.work.lane == Lane::Queue => run.attempts.turn(),
             _ => None,
         };
         self.watch.note_queued(&job);
-        self.lanes.push(job.work.lane, hot_key, Task::Request(job));
+        self.lanes.push(job.work.lane, turn, Task::Request(job));
     }
 
     /// Removes a transaction from its connection, and has it aborted. Returns `None` if the connection did not have the
@@ -713,6 +655,8 @@ impl<'h> Dispatcher<'h> {
         }
         self.subtract_bytes(connection, request.bytes);
         self.take_back(request, work);
+        // Only a request that has failed without any work still has a postponed commit. Its abort waits for nothing.
+        work.postponed = None;
         self.spare_jobs.keep(job);
     }
 

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use seriatim_core::WritePointer;
 use seriatim_core::feed::FeedPosition;
-use seriatim_kv::hosted::{Held, Misses, Run, SingleRead, Start};
+use seriatim_kv::hosted::{Held, Misses, Postponed, Run, SingleRead, Start};
 use seriatim_net::{ConnectionId, Grant, Histogram};
 use seriatim_wire::tables::extended::{ExtendedCall, ExtendedReply, Extension};
 use seriatim_wire::tables::replies::Reply;
@@ -74,6 +74,8 @@ pub(crate) struct Work<'h> {
     pub start: Option<Start>,
     /// The open transaction that the request works on.
     pub held: Option<Box<Held<'h>>>,
+    /// The transaction's commit, if the sequencer has left a check of the feed to this server.
+    pub postponed: Option<Box<Postponed<'h>>>,
     /// Whether the request is a single read that may do without the transaction that `start` describes. It is
     /// cleared if the read needs that transaction after all.
     pub is_single: bool,

@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use seriatim_core::ChangeId;
+use seriatim_kv::hosted::Turn;
 
 /// In most work queues (lanes), a batch that has run for this long counts as slow. See [`Limits::slow_after`].
 const SLOW_AFTER: Duration = Duration::from_millis(20);
@@ -43,7 +44,8 @@ pub(crate) enum Lane {
     Begin,
     /// Reads whose rows are not cached. A batch of them shares one call to the store with this number.
     Fetch(usize),
-    /// Begins that wait at the sequencer for their turn at a hot key, which is a key with recent conflicts.
+    /// Begins that wait at the sequencer for their turn at a hot key, which is a key with recent conflicts. A batch is one
+    /// writer of the key, or all its waiting readers.
     Queue,
     /// Begins, writes and commits of a logged database that are too large or slow for a batch. They seldom need a store.
     Alone,
@@ -118,8 +120,8 @@ pub(crate) struct Running {
 
 /// A queued piece of work (job) that no thread has taken yet.
 struct Waiting<J> {
-    /// The hot key that the job's begin will wait for, in [`Lane::Queue`]. `None` in all other lanes.
-    hot_key: Option<ChangeId>,
+    /// The turn that the job's begin will wait for, in [`Lane::Queue`]. `None` in all other lanes.
+    turn: Option<Turn>,
     job: J,
 }
 
@@ -165,7 +167,7 @@ impl<J: Queued> Queue<J> {
             return None;
         }
         let waiters_for = |hot_key| self.running.iter().filter(|batch| batch.hot_key == Some(hot_key)).count();
-        self.waiting.iter().position(|job| job.hot_key.is_none_or(|key| waiters_for(key) < WAITERS_PER_KEY))
+        self.waiting.iter().position(|job| job.turn.is_none_or(|turn| waiters_for(turn.queue) < WAITERS_PER_KEY))
     }
 }
 
@@ -195,13 +197,13 @@ impl<J: Queued> Lanes<J> {
         &mut self.queues[place]
     }
 
-    /// Appends a job to the work queue `lane`. A job in [`Lane::Queue`] names the hot key that it waits for; others
+    /// Appends a job to the work queue `lane`. A job in [`Lane::Queue`] names the turn that it waits for; others
     /// pass `None`.
-    pub fn push(&mut self, lane: Lane, hot_key: Option<ChangeId>, job: J) {
-        debug_assert!(hot_key.is_none() || lane == Lane::Queue, "a job in {lane:?} waits for a hot key");
+    pub fn push(&mut self, lane: Lane, turn: Option<Turn>, job: J) {
+        debug_assert!(turn.is_none() || lane == Lane::Queue, "a job in {lane:?} waits for a hot key");
         let queue = self.queue_of(lane);
         queue.transactions += usize::from(job.is_of_transaction());
-        queue.waiting.push_back(Waiting { hot_key, job });
+        queue.waiting.push_back(Waiting { turn, job });
     }
 
     /// The first work queue (lane) that may start a batch now, and the index of that batch's first job among the lane's
@@ -230,10 +232,16 @@ impl<J: Queued> Lanes<J> {
     pub fn take(&mut self, now: Instant) -> Option<(Running, Vec<J>)> {
         let (lane, first) = self.next(now)?;
         let queue = self.queue_of(lane);
-        let (hot_key, end) = (queue.waiting[first].hot_key, first.saturating_add(queue.limits.jobs_per_batch));
-        let jobs: Vec<_> = queue.waiting.drain(first..end.min(queue.waiting.len())).map(|taken| taken.job).collect();
+        let (turn, end) = (queue.waiting[first].turn, first.saturating_add(queue.limits.jobs_per_batch));
+        let jobs: Vec<_> = if turn.is_some_and(|turn| turn.is_shared) {
+            let (readers, others): (VecDeque<_>, _) = queue.waiting.drain(..).partition(|other| other.turn == turn);
+            queue.waiting = others;
+            readers.into_iter().map(|taken| taken.job).collect()
+        } else {
+            queue.waiting.drain(first..end.min(queue.waiting.len())).map(|taken| taken.job).collect()
+        };
         jobs.iter().for_each(|job| queue.note_taken(job));
-        let batch = Running { lane, hot_key, since: now, jobs: jobs.len() as u32 };
+        let batch = Running { lane, hot_key: turn.map(|turn| turn.queue), since: now, jobs: jobs.len() as u32 };
         queue.running.push(batch);
         Some((batch, jobs))
     }
@@ -289,6 +297,20 @@ mod tests {
         }
     }
 
+    fn turn(key: u64, is_shared: bool) -> Option<Turn> {
+        Some(Turn { queue: ChangeId(key), is_shared })
+    }
+
+    #[test]
+    fn readers_of_one_key_form_a_batch_past_its_writers() {
+        let (mut lanes, now) = (Lanes::new(false), Instant::now());
+        for (job, (key, is_shared)) in (0..).zip([(1, false), (1, true), (1, false), (2, true), (1, true)]) {
+            lanes.push(Lane::Queue, turn(key, is_shared), job);
+        }
+        let jobs = Vec::from_iter(std::iter::from_fn(|| lanes.take(now)).map(|(_, jobs)| jobs));
+        assert_eq!(jobs, [vec![0], vec![1, 4], vec![3]]);
+    }
+
     #[test]
     fn commits_start_at_once_only_while_the_volume_is_slow() {
         let (mut lanes, now) = (Lanes::new(true), Instant::now());
@@ -308,7 +330,7 @@ mod tests {
         let (mut lanes, now) = (Lanes::new(false), Instant::now());
         (0..200).for_each(|job| lanes.push(Lane::Fetch(1), None, job));
         lanes.take(now).unwrap();
-        lanes.push(Lane::Queue, Some(ChangeId(1)), 0);
+        lanes.push(Lane::Queue, turn(1, false), 0);
         lanes.push(Lane::Commit, None, 0);
         assert_eq!([lanes.backlog(now), lanes.backlog(now + HANGS_AFTER)], [73, 1]);
     }
@@ -333,7 +355,7 @@ mod tests {
         let mut lanes = Lanes::new(false);
         let now = Instant::now();
         for job in 0..100 {
-            lanes.push(Lane::Queue, Some(ChangeId(job / 99)), job);
+            lanes.push(Lane::Queue, turn(job / 99, false), job);
         }
         let (batches, jobs): (Vec<_>, Vec<_>) = std::iter::from_fn(|| lanes.take(now)).unzip();
         assert_eq!(jobs, [[0], [1], [99]]);

@@ -240,15 +240,10 @@ pub(crate) fn fail(host: &Host, request: &Request<'_>, work: &mut Work<'_>, erro
     if !failure.is_retryable || limited.is_some_and(|limited| !limited.may_queue_after(error)) {
         work.run = None;
     }
-    if let Some(run) = &mut work.run
-        && limited.is_some_and(|limited| !limited.may_reserve_reads())
-    {
-        run.attempts.forget_reads();
-    }
     host.note_error(error);
     work.store_failure = failure::for_another_server(host, error);
     failure.is_at_once = match &mut work.run {
-        Some(run) => host.note_failure(&mut run.attempts, error),
+        Some(run) => host.note_failure(&mut run.attempts, error, limited.is_none_or(Limited::may_reserve_reads)),
         None => false,
     };
     // No user waits for a consumer's transaction, and a consumer should outlast the failover of a store.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use seriatim_types::feed::validation::Validation;
 use seriatim_types::feed::{FeedError, FeedId, FeedReply, FeedRequest, FeedWrites};
 use seriatim_types::{BeginOptions, ChangeSet, CommitNumber, Submission, WritePointer};
 
@@ -29,7 +30,22 @@ impl Client {
         feed: FeedId,
         writes: &[u8],
     ) -> Result<CommitNumber, Error> {
-        poll_once(feed_calls::commit(self.link(), tx, submission.into(), feed, writes, self.connection().deadline()))
+        let deadline = self.connection().deadline();
+        poll_once(feed_calls::commit(self.link(), tx, submission.into(), feed, writes, None, deadline))
+    }
+
+    /// As [`Client::commit_with_writes`], as a validating commit. Not a stable API.
+    #[doc(hidden)]
+    pub fn commit_validating(
+        &self,
+        tx: WritePointer,
+        changes: &ChangeSet,
+        feed: FeedId,
+        writes: &[u8],
+        validation: &Validation,
+    ) -> Result<CommitNumber, Error> {
+        let deadline = self.connection().deadline();
+        poll_once(feed_calls::commit(self.link(), tx, changes.into(), feed, writes, Some(validation), deadline))
     }
 
     /// Several commits of one piece each, in one round trip. Not a stable API.

@@ -5,6 +5,7 @@
 
 use std::time::{Duration, Instant};
 
+use seriatim_types::feed::validation::Validation;
 use seriatim_types::feed::{FeedError, FeedId, FeedLimit, FeedPage, FeedReply, FeedRequest, FeedWrites, Follow};
 use seriatim_types::{ChangeSet, CommitError, CommitNumber, Submission, WritePointer};
 use seriatim_wire::feed::FOLLOW_WAIT_MS_MAX;
@@ -16,20 +17,21 @@ use crate::error::Error;
 use crate::protocol::session::feeds::piece_bytes_max;
 use crate::util::clock::Deadline;
 
-/// Commits with writes of any size.
+/// Commits with writes of any size. With a `validation`, the commit is a validating commit.
 pub(crate) async fn commit(
     caller: &impl Caller,
     tx: WritePointer,
     submission: Submission<'_>,
     feed: FeedId,
     writes: &[u8],
+    validation: Option<&Validation>,
     deadline: Deadline,
 ) -> Result<CommitNumber, Error> {
     // The change set has no part in the first size, so that a repeated call stages the same pieces.
     let mut piece_bytes = piece_bytes_max(&caller.link().hello().limits, (&ChangeSet::default()).into());
     let mut rest = FeedWrites { feed, staged: 0, bytes: writes };
     loop {
-        match commit_in_pieces(caller, tx, submission, &mut rest, piece_bytes, deadline).await {
+        match commit_in_pieces(caller, tx, submission, &mut rest, validation, piece_bytes, deadline).await {
             // Small log segments, or many change IDs, leave less room. What is staged stays.
             Err(Error::Feed(FeedError::OverLimit { what: FeedLimit::PieceBytes, max, .. }))
                 if (1..piece_bytes as u64).contains(&max) =>
@@ -47,6 +49,7 @@ async fn commit_in_pieces(
     tx: WritePointer,
     submission: Submission<'_>,
     rest: &mut FeedWrites<'_>,
+    validation: Option<&Validation>,
     piece_bytes: usize,
     deadline: Deadline,
 ) -> Result<CommitNumber, Error> {
@@ -60,7 +63,12 @@ async fn commit_in_pieces(
         })?;
         *rest = left;
     }
-    call_retry::commit(caller, tx, submission, Some(&*rest), None, deadline, None).await
+    let mut buffer = Vec::new();
+    let last = match validation {
+        Some(validation) => rest.with_validation(validation, &mut buffer),
+        None => *rest,
+    };
+    call_retry::commit(caller, tx, submission, Some(&last), None, deadline, None).await
 }
 
 /// Makes a request within the handle's time limit, which a follow extends by its wait.

@@ -327,7 +327,8 @@ impl Session {
     }
 
     /// As [`Session::begin_queued`]. A priority must name the same queue, and is left out unless the server has
-    /// [`Features::PRIORITY`].
+    /// [`Features::PRIORITY`]. A server without [`Features::QUEUED_READS`] would let readers pass one by one. So a reader
+    /// queues there only for a reservation, and otherwise gets `None`.
     pub fn begin_with_priority(
         &mut self,
         options: BeginOptions,
@@ -335,8 +336,16 @@ impl Session {
         queue: Queue,
         priority: Option<&Priority>,
     ) -> Option<AnswerPlace> {
-        let priority = priority.filter(|_| self.features.contains(Features::PRIORITY));
-        let after = After::Queue(queue, priority.cloned().map(Box::new));
+        let mut priority = priority.cloned().map(Box::new);
+        if let Some(priority) = priority.as_mut().filter(|_| !self.features.contains(Features::QUEUED_READS)) {
+            if priority.is_reader && priority.reserved.is_empty() {
+                return None;
+            }
+            priority.is_reader = false;
+            priority.reserved_reads = 0;
+            priority.reserved_ranges = None;
+        }
+        let after = After::Queue(queue, priority.filter(|_| self.features.contains(Features::PRIORITY)));
         let is_supported = self.features.contains(Features::QUEUED_BEGIN);
         is_supported.then(|| self.requests.begin(options, label, after, 1, &self.limits, self.current.as_ref()))
     }

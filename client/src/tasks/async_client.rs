@@ -268,7 +268,7 @@ impl AsyncClient {
         writes: &[u8],
     ) -> Result<CommitNumber, Error> {
         let deadline = self.client.connection().deadline();
-        feed_calls::commit(&self.caller(), tx, submission.into(), feed, writes, deadline).await
+        feed_calls::commit(&self.caller(), tx, submission.into(), feed, writes, None, deadline).await
     }
 
     /// As [`Client::feed`].

@@ -8,7 +8,7 @@
 //! That includes a bucket of the bulk itself, so its commits cannot conflict with each other. It never waits for a
 //! transaction or a bucket, so it cannot deadlock, and it never refuses: the caller decides such a transaction singly.
 //!
-//! Either no commit of a bulk has writes, or all have one piece for the same feed. Those first wait for the mutex of the feeds.
+//! Either no commit of a bulk has writes, or all have one piece for the same feed, and no ranges. Those first wait for the mutex of the feeds.
 
 use smallvec::SmallVec;
 
@@ -17,7 +17,7 @@ use crate::bulk::{BULK_ENDS_MAX, Decided};
 use crate::change_set::ChangeSet;
 use crate::commit_list::{BULK_IDS_MAX, CommitList};
 use crate::conflict::{AT_ONCE_MAX, BulkClaims, Scratch};
-use crate::feed::FeedId;
+use crate::feed::{FeedId, FeedWrites};
 use crate::feed_record::{EncodedRecord, FeedRecord, LoggedEntry};
 use crate::feeds::piece_size;
 use crate::label_id::LabelId;
@@ -118,6 +118,12 @@ impl Sequencer {
         let (slot, committed) = self.decide_bulk(now, list, (from, admitted), scratch, |label| labels.push(label))?;
         let all_writes = (from..from + committed.count).filter_map(|at| list.writes(at));
         ledger.add_entries(feed, all_writes.map(|writes| piece_size(writes.bytes.len())).sum());
+        if ledger.ranges.is_used() {
+            for (at, csn) in (from..).zip(committed.numbers()) {
+                let writes = list.writes(at).expect("each commit of the bulk has writes");
+                ledger.ranges.add_entry(list.commits[at].tx, csn, &FeedWrites { staged: 0, ..writes });
+            }
+        }
         drop(ledger);
         let record = self.entries_record(feed, list, from, &labels);
         slot.fill_with(Decided::of_commits(list, &list.commits[from..][..committed.count], Some(record)));

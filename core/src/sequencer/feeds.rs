@@ -16,7 +16,8 @@
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
 
-use super::{Decision, End, Publisher, Sequencer};
+use super::ranges::Ranges;
+use super::{Decision, End, Entry, Publisher, Sequencer};
 use crate::InvalidCause;
 use crate::bulk::Decided;
 use crate::change_set::{Changes, Submission};
@@ -42,6 +43,7 @@ pub(super) struct Ledger {
     tail_bytes_max: u64,
     /// The size of the records that one group is certain to take.
     group_bytes_max: usize,
+    pub ranges: Ranges,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -156,12 +158,18 @@ impl Ledger {
         let fits = |(tx, writes, ids): &(WritePointer, FeedWrites<'_>, usize)| {
             used += piece_size(writes.bytes.len());
             logged += logged_bytes(writes.bytes.len(), *ids);
-            (writes.feed, writes.staged) == (feed, 0)
+            (writes.feed, writes.staged & !FeedWrites::IS_VALIDATING) == (feed, 0)
+                && !(self.ranges.has_reservations() && self.is_in_reserved_range(*tx, writes))
                 && !self.staged.contains_key(tx)
                 && used <= bytes_max
                 && logged <= self.group_bytes_max.min(PIECE_BYTES_MAX)
         };
         commits.take_while(fits).count()
+    }
+
+    #[cold]
+    fn is_in_reserved_range(&self, tx: WritePointer, only_piece: &FeedWrites<'_>) -> bool {
+        self.ranges.reserving(tx, &FeedWrites { staged: 0, ..*only_piece }).next().is_some()
     }
 
     /// Notes admitted last pieces of this size, which were committed.
@@ -170,13 +178,23 @@ impl Ledger {
         self.used += size;
     }
 
-    /// Notes admitted writes, if their transaction has committed.
-    pub(super) fn note(&mut self, tx: WritePointer, writes: &FeedWrites<'_>, decision: &Decision) {
-        if matches!(decision, Decision::Committed { .. }) {
+    /// Notes admitted writes, if their transaction has committed. Returns the answer to the commit.
+    pub(super) fn note(
+        &mut self,
+        tx: WritePointer,
+        writes: &FeedWrites<'_>,
+        decision: Decision,
+    ) -> Result<Decision, FeedError> {
+        if let Decision::Committed { csn, .. } = decision {
+            self.ranges.add_entry(tx, csn, writes);
             let staged = self.staged.remove(&tx).map_or(0, |(_, pieces)| size_of_all(&pieces));
             self.account(writes.feed).staged_size -= staged;
             self.used -= staged;
             self.add_entries(writes.feed, staged + piece_size(writes.bytes.len()));
+        }
+        match decision {
+            Decision::Denied(CommitError::TooOld { .. }) => Err(FeedError::NeedsValidation { needs_ids: true }),
+            decision => Ok(decision),
         }
     }
 
@@ -218,7 +236,8 @@ impl Sequencer {
     /// Decides a commit as [`Sequencer::commit`] does. If it commits, its writes become an entry of their feed.
     ///
     /// # Errors
-    /// If the feed does not take the writes. Nothing has changed, and the transaction is open.
+    /// If the feed does not take the writes, or a validating commit needs its client's check. Nothing has changed, and the
+    /// transaction is open.
     pub fn commit_with_writes<'c>(
         &self,
         now: SequencerTime,
@@ -238,7 +257,9 @@ impl Sequencer {
         if let Some(Err(error)) = changes.map(|changes| self.check_len(changes)) {
             return Ok(Decision::Denied(error));
         }
-        let record = self.entry_record(tx, writes);
+        let (writes, validation) = &writes.split_validation()?;
+        let ids_validated_to = validation.as_ref().map(|validation| validation.ids_validated_to);
+        let entry = Entry { record: self.entry_record(tx, writes), ids_validated_to };
         let mut ledger = self.ledger();
         let held = match self.hold_to_commit(now, tx, submission.checkpoints) {
             Ok(held) => held,
@@ -249,9 +270,15 @@ impl Sequencer {
             return Ok(Decision::Denied(CommitError::LongWithChanges { tx }));
         }
         ledger.admit_entry(tx, writes, changes.writes.len() + changes.marks.len())?;
-        let decision = self.decide(tx, held, changes, scratch, Some(record));
-        ledger.note(tx, writes, &decision);
-        Ok(decision)
+        let ranges = &mut ledger.ranges;
+        if let Some(verdict) =
+            self.check_ranges(ranges, (tx, held.snapshot()), (changes, writes), validation.as_ref())?
+        {
+            self.drop_pending(tx, &held);
+            return Ok(self.refuse(tx, held, verdict));
+        }
+        let decision = self.decide(tx, held, changes, scratch, Some(entry));
+        ledger.note(tx, writes, decision)
     }
 
     /// The entries record of one commit. It copies the piece, and so is made before the mutex is taken.
@@ -285,6 +312,7 @@ impl Sequencer {
         ledger.admit(tx, piece, 0, Some(to_stage))?;
         let ticket = self.ring.reserve()?.fill_with(Decided::of_feed(record));
         ledger.add_piece(tx, feed, index as usize, to_stage);
+        ledger.ranges.add_piece(tx, piece);
         Ok(Ok(ticket))
     }
 }
@@ -368,7 +396,10 @@ impl Publisher {
         }
         let sequencer = self.sequencer();
         let mut ledger = sequencer.ledger();
-        let Ledger { accounts, staged, .. } = &mut *ledger;
+        let Ledger { accounts, staged, ranges, .. } = &mut *ledger;
+        if ranges.is_used() {
+            ranges.trim(published.csn(), |feed| accounts.contains_key(feed), sequencer);
+        }
         for (id, feed) in published.feeds().iter() {
             if let Some(account) = accounts.get_mut(&id).filter(|account| account.created < Some(published_to)) {
                 account.note_published(feed);

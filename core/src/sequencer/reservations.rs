@@ -3,10 +3,13 @@
 //! A reservation only refuses commits that would have passed, so no fault here can break isolation, and nothing is logged.
 //!
 //! ```text
-//!  reserve ──▶ first for all its IDs ──▶ in force ──▶ earlier batches and commits published ──▶ its transaction begins ──▶ drop
+//!  reserve ──▶ no rival for any ID ──▶ in force ──▶ earlier batches and commits published ──▶ its transaction begins ──▶ drop
 //! ```
-//! Each ID has a list: the reservation in force, then those that wait, the oldest first. The lists agree on that order, so there
-//! is no deadlock, and the oldest waits only for those in force.
+//! Two reservations of an ID are *rivals* unless both transactions only read that ID. A reservation waits for the rivals that are
+//! in force or older. So there is no deadlock, and the oldest waits only for those in force.
+//!
+//! A reservation may also have ranges of rows, for which it waits for nothing. They do not refuse the transaction of an older
+//! reservation, so the oldest transaction still commits. `ranges.rs` orders them against commits.
 //!
 //! A commit checks here while it holds its bucket claims. A reservation comes into force, then claims its buckets once, and then
 //! reads the last commit number. So a commit either sees it, or has a number that its transaction's snapshot waits for. A batch
@@ -20,8 +23,11 @@ use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 
 use super::Sequencer;
+use crate::RESERVED_IDS_MAX;
 use crate::change_set::{ChangeId, ChangeSet};
 use crate::conflict::{Scratch, Verdict};
+use crate::feed::FeedId;
+use crate::feed::rows::RowRanges;
 use crate::pointer::{CommitNumber, WritePointer};
 use crate::sync::{AtomicU64, Ordering};
 use crate::transaction::Status;
@@ -30,20 +36,34 @@ use crate::transaction::Status;
 pub(super) struct Reservations {
     /// The [`bit`]s of all IDs since there last was none. Other IDs skip the lock. Relaxed: the bucket claims order it.
     filter: AtomicU64,
-    /// No bucket is claimed under it.
+    /// No bucket is claimed under it, and the ledger of feeds is not locked under it.
     lists: Mutex<Lists>,
 }
 
 #[derive(Default)]
 struct Lists {
-    by_id: FxHashMap<ChangeId, SmallVec<[Rank; 2]>>,
-    /// Each with its transaction, once that has begun.
-    in_force: FxHashMap<Rank, Option<WritePointer>>,
+    by_id: FxHashMap<ChangeId, SmallVec<[Share; 2]>>,
+    in_force: FxHashMap<Rank, InForce>,
     last_number: u64,
 }
 
 /// The time since which a reservation's work has waited, and a unique number.
-type Rank = (i64, u64);
+pub(super) type Rank = (i64, u64);
+
+/// One reservation's part in an ID.
+#[derive(Clone, Copy)]
+struct Share {
+    rank: Rank,
+    is_read: bool,
+}
+
+#[derive(Default)]
+struct InForce {
+    /// The reservation's transaction, once that has begun.
+    holder: Option<WritePointer>,
+    /// The IDs of the writers that its ranges have refused. They are reserved too, but only so that those writers wait in their queues.
+    refused: Vec<ChangeId>,
+}
 
 /// A reservation of change IDs. Dropping it releases them.
 #[doc(hidden)]
@@ -52,6 +72,9 @@ pub struct Reservation {
     rank: Rank,
     /// As reads.
     ids: ChangeSet,
+    /// The ranges, until the reservation is in force.
+    ranges: Option<(FeedId, RowRanges)>,
+    has_ranges: bool,
     is_in_force: bool,
     /// The last commit that may have changed an ID; known once the reservation is in force, and nothing that passed earlier will.
     last_commit: Option<CommitNumber>,
@@ -65,38 +88,73 @@ impl Reservations {
     fn lock(&self) -> MutexGuard<'_, Lists> {
         self.lists.lock().unwrap_or_else(PoisonError::into_inner)
     }
+
+    /// Gives a reservation a part in an ID, unless it has a part already. Returns whether the part is new.
+    fn add(&self, lists: &mut Lists, id: ChangeId, share: Share) -> bool {
+        let shares = lists.by_id.entry(id).or_default();
+        let is_new = shares.iter().all(|other| other.rank != share.rank);
+        if is_new {
+            shares.push(share);
+            self.filter.store(self.filter.load(Ordering::Relaxed) | bit(&id), Ordering::Relaxed);
+        }
+        is_new
+    }
 }
 
 impl Lists {
-    fn in_force_for(&self, id: &ChangeId) -> Option<Option<WritePointer>> {
-        self.in_force.get(&self.by_id.get(id)?[0]).copied()
+    /// The reservations of an ID that are in force.
+    fn in_force_for(&self, id: &ChangeId) -> impl Iterator<Item = (&Share, &InForce)> {
+        let shares = self.by_id.get(id).into_iter().flatten();
+        shares.filter_map(|share| Some((share, self.in_force.get(&share.rank)?)))
+    }
+
+    /// Whether the reservation with this rank has to wait for a rival.
+    fn has_rival(&self, id: &ChangeId, rank: Rank) -> bool {
+        let shares = &self.by_id[id];
+        let is_read = shares.iter().any(|share| share.rank == rank && share.is_read);
+        let mut rivals = shares.iter().filter(|other| other.rank != rank && !(is_read && other.is_read));
+        rivals.any(|rival| rival.rank < rank || self.in_force.contains_key(&rival.rank))
     }
 }
 
 impl Sequencer {
     /// Asks for these IDs, for work that has waited since this time on any clock. Poll [`Reservation::is_ready`], and then begin the transaction.
     #[doc(hidden)]
-    pub fn reserve(self: &Arc<Sequencer>, mut ids: Vec<ChangeId>, since: i64) -> Reservation {
-        ids.sort_unstable();
-        ids.dedup();
-        let Lists { by_id, in_force, last_number } = &mut *self.reservations.lock();
-        *last_number += 1;
-        let rank = (since, *last_number);
-        for id in &ids {
-            let ranks = by_id.entry(*id).or_default();
-            ranks.insert(ranks.partition_point(|other| *other < rank || in_force.contains_key(other)), rank);
+    pub fn reserve(self: &Arc<Sequencer>, ids: Vec<ChangeId>, since: i64) -> Reservation {
+        self.reserve_with_reads((&ids, &[]), None, since)
+    }
+
+    /// As [`Sequencer::reserve`], for IDs that the transaction may change, IDs that it only reads, and ranges that it reads.
+    #[doc(hidden)]
+    pub fn reserve_with_reads(
+        self: &Arc<Sequencer>,
+        (writes, reads): (&[ChangeId], &[ChangeId]),
+        ranges: Option<(FeedId, RowRanges)>,
+        since: i64,
+    ) -> Reservation {
+        let lists = &mut *self.reservations.lock();
+        lists.last_number += 1;
+        let rank = (since, lists.last_number);
+        let mut ids = ChangeSet::default();
+        for (list, is_read) in [(writes, false), (reads, true)] {
+            ids.reads
+                .extend(list.iter().copied().filter(|id| self.reservations.add(lists, *id, Share { rank, is_read })));
         }
-        let filter = &self.reservations.filter;
-        filter.store(ids.iter().fold(filter.load(Ordering::Relaxed), |bits, id| bits | bit(id)), Ordering::Relaxed);
-        let ids = ChangeSet { reads: ids.into_iter().collect(), ..ChangeSet::default() };
-        Reservation { sequencer: Arc::clone(self), rank, ids, is_in_force: false, last_commit: None }
+        let (sequencer, has_ranges) = (Arc::clone(self), ranges.is_some());
+        Reservation { sequencer, rank, ids, ranges, has_ranges, is_in_force: false, last_commit: None }
     }
 
     /// Whether a reservation of this ID is in force.
     #[doc(hidden)]
     pub fn is_reserved(&self, id: ChangeId) -> bool {
+        self.is_reserved_against(id, false)
+    }
+
+    /// Whether a rival of a writer or a reader of this ID is in force.
+    #[doc(hidden)]
+    pub fn is_reserved_against(&self, id: ChangeId, is_reader: bool) -> bool {
         self.reservations.filter.load(Ordering::Relaxed) & bit(&id) != 0
-            && self.reservations.lock().in_force_for(&id).is_some()
+            && self.reservations.lock().in_force_for(&id).any(|(share, _)| !(is_reader && share.is_read))
     }
 
     /// The index of an ID for which a batch or a sliced commit has passed the check, and has no commit number yet.
@@ -121,17 +179,39 @@ impl Sequencer {
 
     #[cold]
     fn find_reserved(&self, tx: WritePointer, ids: &mut dyn Iterator<Item = &ChangeId>) -> Result<(), Verdict> {
-        // A holder's caller may learn of its end before the reservation is dropped.
-        let is_other = |holder| holder != tx && matches!(self.look(holder), Some(Status::Open | Status::Deciding));
         let mut lists = None;
         for id in ids {
-            if let Some(holder) = lists.get_or_insert_with(|| self.reservations.lock()).in_force_for(id)
-                && holder.is_none_or(is_other)
-            {
-                return Err(Verdict::Reserved { id: *id, holder });
+            let lists = lists.get_or_insert_with(|| self.reservations.lock());
+            let refusing =
+                lists.in_force_for(id).find(|(_, other)| self.refuses(other, tx) && !other.refused.contains(id));
+            if let Some((_, InForce { holder, .. })) = refusing {
+                return Err(Verdict::Reserved { id: *id, holder: *holder });
             }
         }
         Ok(())
+    }
+
+    /// Whether a reservation is another transaction's than `tx`, and that transaction has not ended.
+    fn refuses(&self, reservation: &InForce, tx: WritePointer) -> bool {
+        // A holder's caller may learn of its end before the reservation is dropped.
+        let is_other = |holder| holder != tx && matches!(self.look(holder), Some(Status::Open | Status::Deciding));
+        reservation.holder.is_none_or(is_other)
+    }
+
+    /// The refusal of `tx`, which would change a row in a range of the reservation `rank`, unless `tx` may pass. `id` is one
+    /// of the IDs of `tx`.
+    pub(super) fn refusal_by_range(&self, tx: WritePointer, rank: Rank, id: ChangeId) -> Option<Verdict> {
+        let lists = &mut *self.reservations.lock();
+        let has_older = lists.in_force.iter().any(|(own, reservation)| reservation.holder == Some(tx) && *own < rank);
+        let reservation =
+            lists.in_force.get(&rank).filter(|reservation| !has_older && self.refuses(reservation, tx))?;
+        let holder = reservation.holder;
+        if reservation.refused.len() < RESERVED_IDS_MAX
+            && self.reservations.add(lists, id, Share { rank, is_read: false })
+        {
+            lists.in_force.get_mut(&rank)?.refused.push(id);
+        }
+        Some(Verdict::Reserved { id, holder })
     }
 }
 
@@ -140,13 +220,17 @@ impl Reservation {
     pub fn is_ready(&mut self) -> bool {
         if !self.is_in_force {
             let mut lists = self.sequencer.reservations.lock();
-            if let Some(taken) = self.ids.reads.iter().position(|id| lists.by_id[id][0] != self.rank) {
+            if let Some(taken) = self.ids.reads.iter().position(|id| lists.has_rival(id, self.rank)) {
                 // The next poll most likely stops there too.
                 self.ids.reads.swap(0, taken);
                 return false;
             }
-            lists.in_force.insert(self.rank, None);
+            lists.in_force.insert(self.rank, InForce::default());
             drop(lists);
+            if let Some(ranges) = self.ranges.take() {
+                let mut ledger = self.sequencer.ledger();
+                ledger.ranges.reserve(self.rank, ranges, self.sequencer.decided_csn());
+            }
             drop(self.sequencer.index.claim(&self.ids, &mut Scratch::new()));
             self.is_in_force = true;
         }
@@ -172,7 +256,7 @@ impl Reservation {
     /// Lets this transaction change the IDs. The reservation must be ready.
     pub fn grant(&self, holder: WritePointer) {
         debug_assert!(self.is_in_force && self.last_commit.is_some(), "the reservation is not ready");
-        self.sequencer.reservations.lock().in_force.insert(self.rank, Some(holder));
+        self.sequencer.reservations.lock().in_force.entry(self.rank).or_default().holder = Some(holder);
     }
 
     /// Number of distinct IDs.
@@ -183,14 +267,17 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
+        if self.has_ranges {
+            self.sequencer.ledger().ranges.release(self.rank);
+        }
         let reservations = &self.sequencer.reservations;
         let Lists { by_id, in_force, .. } = &mut *reservations.lock();
-        in_force.remove(&self.rank);
-        for id in &self.ids.reads {
-            let Entry::Occupied(mut ranks) = by_id.entry(*id) else { continue };
-            ranks.get_mut().retain(|rank| *rank != self.rank);
-            if ranks.get().is_empty() {
-                ranks.remove();
+        let refused = in_force.remove(&self.rank).unwrap_or_default().refused;
+        for id in self.ids.reads.iter().chain(&refused) {
+            let Entry::Occupied(mut shares) = by_id.entry(*id) else { continue };
+            shares.get_mut().retain(|share| share.rank != self.rank);
+            if shares.get().is_empty() {
+                shares.remove();
             }
         }
         if by_id.is_empty() {
@@ -242,6 +329,21 @@ mod tests {
         assert!(matches!(commit(&sequencer, holder, &[1, 2]), Decision::Committed { .. }));
         harness.publish();
         assert_eq!(lost_to(&sequencer, &writes(&[1])), None, "its holder has ended");
+    }
+
+    #[test]
+    fn readers_share_a_reservation_and_a_writer_gets_its_turn() {
+        let (sequencer, _harness) = harness(Limits::default(), 1, 1_000_000);
+        let read = |written| sequencer.reserve_with_reads((&[ChangeId(written)], &[ChangeId(1)]), None, 0);
+        let mut all = vec![read(2), read(3), reserve(&sequencer, &[1]), read(4)];
+        let ready = |all: &mut Vec<Reservation>| all.iter_mut().map(Reservation::is_ready).collect::<Vec<_>>();
+        assert_eq!(ready(&mut all), [true, true, false, false]);
+        assert_eq!([true, false].map(|is_reader| sequencer.is_reserved_against(ChangeId(1), is_reader)), [false, true]);
+        let reader = begin(&sequencer).first;
+        all[0].grant(reader);
+        assert!(matches!(commit(&sequencer, reader, &[1]), Decision::Refused { .. }), "the other reader needs it");
+        all.drain(..2);
+        assert!(!all[1].is_ready() && all[0].is_ready());
     }
 
     #[test]

@@ -123,6 +123,14 @@ impl Sequencer {
 }
 
 impl<C: Borrow<ChangeSet>> LargeCommit<C> {
+    /// Takes note of how far the client of a validating commit has checked its IDs. Call it before the first [`check`](Self::check).
+    pub fn expect_writes(&mut self, writes: &FeedWrites<'_>) {
+        // A malformed check is reported with the decision.
+        if let Ok((_, Some(validation))) = writes.split_validation() {
+            self.snapshot = self.snapshot.max(validation.ids_validated_to);
+        }
+    }
+
     /// Checks at most `ids_max` further IDs. True when all are checked or the commit has lost.
     pub fn check(&mut self, ids_max: usize) -> bool {
         if self.csn.is_some() || self.has_lost() {
@@ -155,7 +163,7 @@ impl<C: Borrow<ChangeSet>> LargeCommit<C> {
         self.check(usize::MAX);
         let sequencer = self.sequencer.clone();
         match sequencer.hold_to_commit(now, self.tx, self.checkpoints) {
-            Ok(held) => self.decide(held, None),
+            Ok(held) => self.decide(held, None, false),
             Err(decision) => decision,
         }
     }
@@ -172,6 +180,7 @@ impl<C: Borrow<ChangeSet>> LargeCommit<C> {
     ) -> Result<Decision, FeedError> {
         self.check(usize::MAX);
         let (sequencer, tx) = (self.sequencer.clone(), self.tx);
+        let (writes, validation) = &writes.split_validation()?;
         let record = sequencer.entry_record(tx, writes);
         let mut ledger = sequencer.ledger();
         let held = match sequencer.hold_to_commit(now, tx, self.checkpoints) {
@@ -180,19 +189,25 @@ impl<C: Borrow<ChangeSet>> LargeCommit<C> {
         };
         // One that has lost logs no IDs.
         ledger.admit_entry(tx, writes, if is_sliced || self.has_lost() { 0 } else { self.stored.len() })?;
-        let decision = self.decide(held, Some(record));
-        ledger.note(tx, writes, &decision);
-        Ok(decision)
+        if !self.has_lost() {
+            let (ranges, changes) = (&mut ledger.ranges, self.changes.borrow());
+            let verdict =
+                sequencer.check_ranges(ranges, (tx, held.snapshot()), (changes, writes), validation.as_ref())?;
+            let mut large = sequencer.large.lock();
+            large.lost = large.lost.or(verdict);
+        }
+        let decision = self.decide(held, Some(record), validation.is_some());
+        ledger.note(tx, writes, decision)
     }
 
-    fn decide(&mut self, held: Held<'_>, entry: Option<Box<EncodedRecord>>) -> Decision {
+    fn decide(&mut self, held: Held<'_>, entry: Option<Box<EncodedRecord>>, is_validating: bool) -> Decision {
         let (sequencer, tx) = (&self.sequencer, self.tx);
         sequencer.drop_pending(tx, &held);
         let label = sequencer.labels.of_committed(held.label());
         let mut large = sequencer.large.lock();
         if let Some(verdict) = large.lost {
             drop(large);
-            return sequencer.refuse(tx, held, verdict);
+            return sequencer.refuse_or_deny(tx, held, verdict, is_validating);
         }
         match sequencer.push_commit(tx, held, label, &mut self.stored, entry) {
             Ok((ticket, csn)) => {

@@ -68,6 +68,20 @@ impl ChangeSet {
         self.reads.push(key.adds());
     }
 
+    /// Whether two transactions with this set would conflict over a key's ID, or over the adds to that key.
+    #[doc(hidden)]
+    pub fn contends_for(&self, id: ChangeId) -> bool {
+        let is_read_and_marked = |id| self.marks.contains(&id) && self.reads.contains(&id);
+        self.writes.contains(&id) || is_read_and_marked(id) || is_read_and_marked(id.adds())
+    }
+
+    /// Whether the set reads an ID, and neither changes nor contends for that ID.
+    #[doc(hidden)]
+    pub fn only_reads(&self, id: ChangeId) -> bool {
+        let is_read = self.reads.contains(&id) || self.reads.contains(&id.adds());
+        is_read && !self.contends_for(id)
+    }
+
     /// Number of IDs in all lists, duplicates counted.
     #[inline]
     pub fn len(&self) -> usize {

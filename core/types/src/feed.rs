@@ -1,9 +1,13 @@
 //! Feeds: the writes that commits carry, kept in commit order until every holder has released them.
 //!
 //! A feed has an *entry* for each commit that names it. Its *tail* is the recent entries, which are in memory on every member. Its
-//! *history* is the older ones on disk. The sequencer does not decode an entry's bytes.
+//! *history* is the older ones on disk. The sequencer decodes an entry's bytes only to check a commit's ranges.
 
 mod history;
+#[doc(hidden)]
+pub mod rows;
+#[doc(hidden)]
+pub mod validation;
 
 use std::fmt;
 use std::str::FromStr;
@@ -500,6 +504,18 @@ pub enum FeedError {
         /// The index.
         index: u32,
     },
+    /// The sequencer has forgotten commits since the snapshot of a validating commit. The transaction stays open. Its client
+    /// checks the published entries itself, and sends the commit again.
+    #[error(
+        "the sequencer no longer has all commits since the transaction's snapshot, and its client has not checked them"
+    )]
+    NeedsValidation {
+        /// Whether the client has to check the commit's change IDs. Otherwise it has to check only the ranges.
+        needs_ids: bool,
+    },
+    /// The ranges of a validating commit are malformed, out of order or over their limits.
+    #[error("the ranges of the commit are malformed, out of order, or over their limits")]
+    MalformedValidation,
     /// A size or a count is over its limit.
     #[error("{what} is {value}, over the limit of {max}{}", what.remedy())]
     OverLimit {

@@ -52,6 +52,9 @@ impl Shared {
             Ok(commit) => commit,
             Err(decision) => return Ok(Ok(decision)),
         };
+        if let Some(writes) = writes {
+            commit.expect_writes(writes);
+        }
         while !commit.check(SLICING.step_ids) {}
         loop {
             let mut writer = self.lock_writer()?;

@@ -297,6 +297,8 @@ impl Counts {
     pub fn note_feed_decision(&self, decision: &Result<Decision, FeedError>) {
         match decision {
             Ok(decision) => self.note_decision(decision),
+            // The same commit comes again.
+            Err(FeedError::NeedsValidation { .. }) => {}
             Err(_) => self.refused[REFUSALS.len() - 1].add(1),
         }
     }

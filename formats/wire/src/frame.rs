@@ -32,6 +32,9 @@ pub const FLAG_REGISTERED: u8 = 16;
 /// Request flag of a queued begin: a [`Priority`](seriatim_types::Priority) follows its queue. Requires
 /// [`Features::PRIORITY`](crate::Features::PRIORITY).
 pub const FLAG_PRIORITY: u8 = 32;
+/// Request flag of a begin with priority: the priority also says what the transaction only reads. Requires
+/// [`Features::QUEUED_READS`](crate::Features::QUEUED_READS).
+pub const FLAG_READS: u8 = 64;
 
 /// A request's operation. A reply carries the same code with the highest bit set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]

@@ -218,6 +218,10 @@ impl Features {
     /// The server is a table server that speaks for its sequencer on this connection, as [`Hello::encode_for_sequencer`]
     /// has asked.
     pub const VIA_TABLES: Features = Features(512);
+    /// A commit with writes may be a validating commit, with ranges.
+    pub const VALIDATING_COMMIT: Features = Features(1024);
+    /// A begin with priority may have [`FLAG_READS`](crate::FLAG_READS).
+    pub const QUEUED_READS: Features = Features(2048);
     /// All that a sequencer has.
     pub const ALL: Features = Features(
         Features::CHAINED_BEGIN.0
@@ -227,7 +231,9 @@ impl Features {
             | Features::PRIORITY.0
             | Features::FEEDS.0
             | Features::HISTORY.0
-            | Features::SHORT_BOUND.0,
+            | Features::SHORT_BOUND.0
+            | Features::VALIDATING_COMMIT.0
+            | Features::QUEUED_READS.0,
     );
 
     /// Whether all of `others` are supported.

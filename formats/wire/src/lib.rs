@@ -51,8 +51,8 @@ pub use deprecated::*;
 pub use error::{DecodeError, ErrorCode};
 pub use error_reply::ErrorReply;
 pub use frame::{
-    FLAG_CHAINED, FLAG_DEFER_SYNC, FLAG_MORE, FLAG_PRIORITY, FLAG_QUEUED, FLAG_REGISTERED, FLAG_REGISTRY, Frame,
-    FrameWriter, Frames, Op,
+    FLAG_CHAINED, FLAG_DEFER_SYNC, FLAG_MORE, FLAG_PRIORITY, FLAG_QUEUED, FLAG_READS, FLAG_REGISTERED, FLAG_REGISTRY,
+    Frame, FrameWriter, Frames, Op,
 };
 pub use frame_buffer::FrameBuffer;
 pub use hello::{Features, Hello, HelloLimits, HelloReply, SequencerId};

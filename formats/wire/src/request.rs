@@ -1,22 +1,26 @@
 //! Encoding and decoding of requests. Each function appends one complete frame.
 
+use seriatim_types::feed::FeedId;
+use seriatim_types::feed::rows::RowRanges;
 use seriatim_types::{
     BeginOptions, ChangeId, ChangeSet, Kind, Priority, RESERVED_IDS_MAX, SnapshotId, Submission, WritePointer,
 };
 
 use crate::admin::ImageRequest;
 use crate::batches::BatchRequest;
-use crate::bytes::{Reader, put_text, put_u64, put_varint};
+use crate::bytes::{Reader, put_blob, put_text, put_u64, put_varint};
 use crate::error::DecodeError;
+use crate::feed::{put_option, take_option};
 use crate::frame::{
-    FLAG_CHAINED, FLAG_DEFER_SYNC, FLAG_PRIORITY, FLAG_QUEUED, FLAG_REGISTERED, FLAG_REGISTRY, FLAGS_AT, Frame,
-    FrameWriter, Op,
+    FLAG_CHAINED, FLAG_DEFER_SYNC, FLAG_PRIORITY, FLAG_QUEUED, FLAG_READS, FLAG_REGISTERED, FLAG_REGISTRY, FLAGS_AT,
+    Frame, FrameWriter, Op,
 };
 use crate::hello::{Hello, SequencerId};
 use crate::items::{Checkpoints, CommitItems, Pointers, put_checkpoint_item, put_commit_item};
 use crate::members::MembersChange;
 use crate::state::ListRequest;
 use crate::stores::StoreRequest;
+use crate::stores::take_bool;
 
 /// Asks for one or more transactions with the same options, on one snapshot, with consecutive pointers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -52,14 +56,14 @@ impl Queue {
             return None;
         }
         let reader = &mut Reader(frame.body);
-        Queue::take(reader).and_then(|queue| queue.take_priority(reader)).ok()
+        Queue::take(reader).and_then(|queue| queue.take_priority(frame.flags, reader)).ok()
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<Queue, DecodeError> {
         Ok(Queue { id: ChangeId(reader.u64()?), wait_ms: reader.varint_u32("time to wait")? })
     }
 
-    fn take_priority(self, reader: &mut Reader<'_>) -> Result<Priority, DecodeError> {
+    fn take_priority(self, flags: u8, reader: &mut Reader<'_>) -> Result<Priority, DecodeError> {
         let mut priority = Priority::new(self.id);
         (priority.age_ms, priority.lease_ms) = (reader.varint_u32("age")?, reader.varint_u32("lease")?);
         let count = reader.varint()?;
@@ -67,8 +71,23 @@ impl Queue {
             return Err(DecodeError::OutOfRange { what: "number of reserved IDs", value: count });
         }
         priority.reserved = reader.words(count)?.iter().map(|id| ChangeId(u64::from_le_bytes(*id))).collect();
+        if flags & FLAG_READS != 0 {
+            priority.is_reader = take_bool(reader)?;
+            let reads = reader.varint()?;
+            if reads > count {
+                return Err(DecodeError::OutOfRange { what: "number of reserved reads", value: reads });
+            }
+            priority.reserved_reads = reads as usize;
+            priority.reserved_ranges = take_option(reader, take_reserved_ranges)?;
+        }
         Ok(priority)
     }
+}
+
+fn take_reserved_ranges(reader: &mut Reader<'_>) -> Result<(FeedId, RowRanges), DecodeError> {
+    let (feed, bytes) = (FeedId(reader.u64()?), reader.blob()?);
+    let malformed = DecodeError::OutOfRange { what: "reserved ranges of this many bytes", value: bytes.len() as u64 };
+    Ok((feed, RowRanges::decode(bytes).ok_or(malformed)?))
 }
 
 /// A decoded request. Its items are borrowed from the frame.
@@ -148,7 +167,8 @@ impl<'a> Request<'a> {
         let op = Op::from_u8(frame.op).ok_or(DecodeError::UnknownOp(frame.op))?;
         let known = match op {
             Op::Begin if frame.flags & FLAG_QUEUED != 0 => {
-                FLAG_DEFER_SYNC | FLAG_QUEUED | FLAG_PRIORITY | FLAG_REGISTERED
+                let reads = if frame.flags & FLAG_PRIORITY != 0 { FLAG_READS } else { 0 };
+                FLAG_DEFER_SYNC | FLAG_QUEUED | FLAG_PRIORITY | FLAG_REGISTERED | reads
             }
             Op::Begin => FLAG_DEFER_SYNC | FLAG_CHAINED | FLAG_REGISTERED,
             Op::Pruning => FLAG_DEFER_SYNC | FLAG_REGISTRY,
@@ -175,7 +195,7 @@ impl<'a> Request<'a> {
                 if frame.flags & FLAG_QUEUED != 0 {
                     let queue = Queue::take(&mut reader)?;
                     if frame.flags & FLAG_PRIORITY != 0 {
-                        queue.take_priority(&mut reader)?;
+                        queue.take_priority(frame.flags, &mut reader)?;
                     }
                 }
                 Request::Begin(take_begin(&mut reader)?)
@@ -224,14 +244,26 @@ pub fn queued_begin(out: &mut Vec<u8>, id: u64, queue: Queue, request: &BeginReq
     put_begin(queued(out, id, queue, FLAG_QUEUED), request);
 }
 
-/// As [`queued_begin`], with [`FLAG_PRIORITY`] set too. IDs beyond [`RESERVED_IDS_MAX`] are left out.
+/// As [`queued_begin`], with [`FLAG_PRIORITY`] set too, and [`FLAG_READS`] if the priority needs that flag. IDs beyond
+/// [`RESERVED_IDS_MAX`] are left out.
 pub fn priority_begin(out: &mut Vec<u8>, id: u64, wait_ms: u32, priority: &Priority, request: &BeginRequest<'_>) {
-    let mut frame = queued(out, id, Queue { id: priority.queue, wait_ms }, FLAG_QUEUED | FLAG_PRIORITY);
+    let has_reads = priority.is_reader || priority.reserved_reads > 0 || priority.reserved_ranges.is_some();
+    let flags = FLAG_QUEUED | FLAG_PRIORITY | if has_reads { FLAG_READS } else { 0 };
+    let mut frame = queued(out, id, Queue { id: priority.queue, wait_ms }, flags);
     let reserved = &priority.reserved[..priority.reserved.len().min(RESERVED_IDS_MAX)];
     for number in [priority.age_ms.into(), priority.lease_ms.into(), reserved.len() as u64] {
         put_varint(frame.body(), number);
     }
     reserved.iter().for_each(|id| put_u64(frame.body(), id.0));
+    if has_reads {
+        let (writes, _) = priority.reserved_writes_and_reads();
+        frame.body().push(priority.is_reader.into());
+        put_varint(frame.body(), reserved.len().saturating_sub(writes.len()) as u64);
+        put_option(frame.body(), priority.reserved_ranges.as_ref(), |body, (feed, ranges)| {
+            put_u64(body, feed.0);
+            put_blob(body, ranges.encoded());
+        });
+    }
     put_begin(frame, request);
 }
 

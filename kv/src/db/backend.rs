@@ -41,7 +41,7 @@ pub(crate) struct Backend {
     /// The stores that the replay of atomic batches skips for a while, because a call to them took long and then
     /// failed, and would delay the other stores again.
     pub backoff: StoreBackoff,
-    pub hot_keys: HotKeys,
+    pub hot_keys: Arc<HotKeys>,
     /// The size of the row cache, which is kept here because a program may set it before the driver exists. Relaxed
     /// ordering is enough: the value is written, and handed to the driver, under the lock of
     /// `store.binding.take_turn()`.
@@ -63,7 +63,7 @@ impl Backend {
             store,
             coordinator,
             backoff: StoreBackoff::default(),
-            hot_keys: HotKeys::default(),
+            hot_keys: Arc::default(),
             cache_bytes: AtomicUsize::new(Settings::default().cache_bytes),
         }
     }
@@ -190,9 +190,6 @@ impl Backend {
             .map_err(|error| self.explain_missing_feed(error))?;
         let driver = self.logged("create a logged database")?;
         driver.admitted_snapshot(Instant::now())?;
-        if is_new && driver.fine_marks.has_seen_second_layout() {
-            driver.fine_marks.note_no_coarse_readers();
-        }
         driver.identity()
     }
 
@@ -293,7 +290,7 @@ impl<'a> Mode<'a> {
         self,
         open: Open<'_>,
         snapshot: &Snapshot,
-        mut touched: Touched,
+        touched: &mut Touched,
         options: &RunOptions,
     ) -> Result<End, Error> {
         open.check_process()?;

@@ -40,15 +40,20 @@ struct WriteFailure {
 
 /// Writes a transaction's buffer to the stores, and then commits the transaction. If a write fails or the transaction
 /// does not commit, the written versions are removed again.
-pub(crate) fn finish(mut open: Open<'_>, store: &Shards, touched: Touched, policy: &RetryPolicy) -> Result<End, Error> {
+pub(crate) fn finish(
+    mut open: Open<'_>,
+    store: &Shards,
+    touched: &Touched,
+    policy: &RetryPolicy,
+) -> Result<End, Error> {
     let Touched { writes, marks, reads, .. } = touched;
-    let changes = changes_of(&writes, &marks, &reads)?;
-    if let Err(failure) = write(&mut open, store, &writes) {
-        roll_back(open, store, &writes, failure.puts);
+    let changes = changes_of(writes, marks, reads)?;
+    if let Err(failure) = write(&mut open, store, writes) {
+        roll_back(open, store, writes, failure.puts);
         return Err(failure.error);
     }
     let answer = open.coordinator().commit(open.tx(), changes);
-    conclude(open, answer, &writes, &reads, policy, |open| roll_back(open, store, &writes, Puts::Final))
+    conclude(open, answer, writes, reads, policy, |open| roll_back(open, store, writes, Puts::Final))
 }
 
 /// Puts the buffered writes into their stores, as versions under the transaction's write pointer, and flushes the

@@ -61,7 +61,7 @@ const ALL_PARTS: u64 = u64::MAX;
 pub(crate) fn record(
     mut open: Open<'_>,
     shards: &Shards,
-    touched: Touched,
+    touched: &Touched,
     options: &RunOptions,
 ) -> Result<End, Error> {
     if !shards.are_named() {
@@ -69,12 +69,12 @@ pub(crate) fn record(
     }
     let Touched { writes, marks, reads, .. } = touched;
     if options.if_available {
-        check_available(shards, &writes)?;
+        check_available(shards, writes)?;
     }
     let tx = open.tx();
     let coordinator = open.coordinator();
-    let changes = changes_of(&writes, &marks, &reads)?;
-    let by_store = by_store(shards, &writes);
+    let changes = changes_of(writes, marks, reads)?;
+    let by_store = by_store(shards, writes);
     let asked = Instant::now();
     let recorded = match coordinator.record(tx, changes, parts_of(&by_store, shards.establish()?)) {
         Ok(()) => Status::Recorded,
@@ -86,7 +86,7 @@ pub(crate) fn record(
         }
         Err(CommitFailure::Refused(CommitError::NotInProgress { ended, .. })) => ended,
         // No store has been written to yet, so no rollback is needed. Dropping `open` aborts the transaction.
-        Err(CommitFailure::Refused(refusal)) => return Err(refused(refusal, &writes, &reads)),
+        Err(CommitFailure::Refused(refusal)) => return Err(refused(refusal, writes, reads)),
         Err(CommitFailure::Transport(transport)) => return Err(Error::Transport(transport)),
         Err(CommitFailure::Unknown(_)) => settle(&mut open, &options.retry)?,
     };

@@ -195,11 +195,6 @@ impl<'h> Held<'h> {
         !self.open.may_linger
     }
 
-    /// Makes dropping the transaction wait for its abort.
-    pub(super) fn abort_at_once(&mut self) {
-        self.open.may_linger = false;
-    }
-
     /// Whether the commit can go to the sequencer in one round trip with other commits. It must have writes, be small,
     /// and need no call to a store, so the database must be logged and each written table must have a stored kind.
     pub fn can_share_commit(&self) -> bool {
@@ -408,7 +403,7 @@ impl<'h> Held<'h> {
         let (Some(memory), Some(known)) = (&self.memory, self.table_in_memory(table).filter(is_plain)) else {
             return Ok(Recalled::NeedsThread);
         };
-        let rows = self.tx.note_scan(&known.table, &bounds)?;
+        let (rows, _note) = self.tx.note_scan(&known.table, &bounds)?;
         if self.tx.writes().range(&rows.start, &rows.end).next().is_some() {
             return Ok(Recalled::NeedsThread);
         }

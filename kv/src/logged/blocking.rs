@@ -27,7 +27,6 @@
 //! | `blocking/own_commits.rs` | lets a reader wait briefly for this process's commits to reach the mirror |
 //! | `blocking/holds.rs` | the holds that keep the values of views from being overwritten |
 //! | `blocking/fork_witness.rs` | notices forked children, whose views still need their parent's holds |
-//! | `blocking/fine_marks.rs` | decides whether an earlier release's serializable scans have to be considered |
 //! | `blocking/batches.rs` | atomic batches that arrive after a direct database was converted |
 //! | `blocking/bookmarks.rs` | what the sequencer remembers of the database, for the day that all stores are wiped |
 //! | `blocking/failures.rs` | warnings about background work, and the check after a store has looked wrong |
@@ -47,7 +46,6 @@ mod checked_runs;
 mod commit;
 mod expiry;
 mod failures;
-mod fine_marks;
 mod fork_witness;
 pub(crate) mod holds;
 pub(crate) mod io;
@@ -71,8 +69,8 @@ use seriatim_core::feed::{FeedId, FeedPosition, FeedRequest, Timeline};
 use seriatim_core::{CommitNumber, Snapshot, StoreName};
 
 use self::checked_runs::CheckedRuns;
-pub(crate) use self::commit::ToCommit;
-use self::fine_marks::FineMarks;
+pub use self::commit::Postponed;
+pub(crate) use self::commit::{Setback, ToCommit};
 use self::holds::Holds;
 use self::io::Blocking;
 use self::report::Glance;
@@ -116,7 +114,6 @@ pub(crate) struct Driver {
     timeline: AtomicU64,
     /// Whether all stores exist only in this process's memory, so that the data ends when the driver is dropped.
     is_temporary: bool,
-    pub fine_marks: Arc<FineMarks>,
 }
 
 /// The state of the database that belongs to one operating system process. A forked child creates its own.
@@ -192,10 +189,6 @@ impl Driver {
         let io = Blocking::of(shards, sequencer);
         let settings = Settings { cache_bytes, bug: INJECTED_BUG.get().copied(), ..Settings::default() };
         let core = ready(Logged::open(&io, &io.names(), io.sequencer_id(), settings))?;
-        let fine_marks = Arc::clone(&io.fine_marks);
-        if shards.owns_sequencer {
-            fine_marks.note_no_coarse_readers();
-        }
         Ok(core.map(|core| Driver {
             first: Some(Process::new(core, io)),
             kinds: Kinds::default(),
@@ -205,7 +198,6 @@ impl Driver {
             second: AtomicU64::new(0),
             timeline: AtomicU64::new(0),
             is_temporary: shards.is_temporary(),
-            fine_marks,
         }))
     }
 
@@ -259,13 +251,6 @@ impl Driver {
     pub fn has_second_layout(&self) -> Result<bool, Error> {
         let Process { core, io, .. } = self.process();
         ready(core.has_second_layout(io))
-    }
-
-    /// Tells [`FineMarks`] if all stores have layout 2 by now. After a failure, writers go on marking coarse prefixes.
-    pub fn look_for_second_layout(&self) {
-        if !self.fine_marks.has_seen_second_layout() && self.has_second_layout().unwrap_or(false) {
-            self.fine_marks.note_second_layout();
-        }
     }
 
     /// The position of a commit that belongs to an admitted snapshot, or to a transaction with such a snapshot.
@@ -330,9 +315,7 @@ impl Driver {
         let without_feed = Glance { timeline: Timeline(0), looks_sound: false };
         let Glance { timeline, looks_sound } = report::glance(io, core)?.unwrap_or(without_feed);
         // A store that is down is no error here. The next read from that store compares its position with the feed.
-        if looks_sound {
-            self.look_for_second_layout();
-        } else {
+        if !looks_sound {
             self.check_mismatches()?;
         }
         // The mirror learns the run while the run lasts (`feed/follow.rs`). A failure is left to the reads.

@@ -79,9 +79,11 @@ pub(crate) fn tables_of<'r>(rows: impl Iterator<Item = &'r [u8]>) -> Vec<Table> 
 
 /// If a write of this reserved row ends a generation, returns the table in that generation.
 pub(crate) fn ended_by(row: &[u8], is_tombstone: bool) -> Option<Table> {
-    if !is_tombstone {
-        return None;
-    }
+    table_of_kind(row).filter(|_| is_tombstone)
+}
+
+/// If this reserved row has the kind of a table, returns the table in that generation.
+pub(crate) fn table_of_kind(row: &[u8]) -> Option<Table> {
     Table::of_prefix(row.strip_prefix(&KIND_ROWS[..])?).ok()
 }
 

@@ -12,7 +12,7 @@ use seriatim_core::{CommitNumber, StoreName, WritePointer};
 use super::feed::entry::{Decoded, Write};
 use super::garbage::{Item, Listed};
 use crate::store::partitions::{Confirmation, Header, Order, Partition, Position, Reach};
-use crate::tx::predicate::Rule;
+use crate::tx::scanned::ScanNote;
 
 /// For checks: the bug of every logged database that this process opens afterwards.
 pub static INJECTED_BUG: OnceLock<LoggedBug> = OnceLock::new();
@@ -103,10 +103,22 @@ pub enum LoggedBug {
     ReaperEarly,
     /// The reaper sets no new reminder for a value that lives on, so nothing ever deletes the value.
     ReminderNotRenewed,
-    /// A serializable scan reads only its coarse predicate, and misses the writers that mark fine prefixes.
-    FinePrefixUnread,
-    /// A serializable scan reads only its fine predicate, and misses the writers of earlier releases.
-    CoarsePrefixUnread,
+    /// A serializable scan is not checked for conflicts.
+    ScanUnnoted,
+    /// A serializable scan that stops early counts as having read nothing.
+    StoppedScanUnnoted,
+    /// A serializable scan that stops early counts as having read its whole range.
+    StoppedScanCoversAll,
+    /// A serializable writer does not mark the prefixes that the scans of earlier releases read.
+    PrefixesUnmarked,
+    /// A validation against the feed overlooks the rows in its ranges.
+    FeedRangesUnchecked,
+    /// A validation against the feed overlooks the keys that it has written or read.
+    FeedIdsUnchecked,
+    /// A validation against the feed overlooks that a table was emptied or dropped.
+    FeedDropsUnchecked,
+    /// A validation against the feed counts for later commits too.
+    ValidationOverstated,
     /// The sum that replaces a counter's adds lacks the newest of these adds.
     FoldDropsAdd,
 }
@@ -226,9 +238,38 @@ impl Hooks {
         !self.has(LoggedBug::ReminderNotRenewed)
     }
 
-    /// Whether a serializable scan reads its predicate of this rule.
-    pub fn scan_reads(self, rule: Rule) -> bool {
-        !self.has(if rule == Rule::Fine { LoggedBug::FinePrefixUnread } else { LoggedBug::CoarsePrefixUnread })
+    pub fn notes_scans(self) -> bool {
+        !self.has(LoggedBug::ScanUnnoted)
+    }
+
+    /// Tells the note of a scan that has stopped early how far it has come, normally by calling `reach`.
+    pub fn stop_scan(self, note: &ScanNote, reach: impl FnOnce()) {
+        match self.0 {
+            Some(LoggedBug::StoppedScanUnnoted) => {}
+            Some(LoggedBug::StoppedScanCoversAll) => note.end(),
+            _ => reach(),
+        }
+    }
+
+    pub fn marks_prefixes(self) -> bool {
+        !self.has(LoggedBug::PrefixesUnmarked)
+    }
+
+    pub fn checks_ranges_in_feed(self) -> bool {
+        !self.has(LoggedBug::FeedRangesUnchecked)
+    }
+
+    pub fn checks_ids_in_feed(self) -> bool {
+        !self.has(LoggedBug::FeedIdsUnchecked)
+    }
+
+    pub fn checks_drops_in_feed(self) -> bool {
+        !self.has(LoggedBug::FeedDropsUnchecked)
+    }
+
+    /// Returns the commit up to which a process claims to have validated a transaction, normally `csn`.
+    pub fn validated_to(self, csn: CommitNumber) -> CommitNumber {
+        if self.has(LoggedBug::ValidationOverstated) { CommitNumber(u64::MAX) } else { csn }
     }
 
     /// Returns the keys that a range delete removes, normally all `keys` of the range.

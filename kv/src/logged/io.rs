@@ -17,7 +17,6 @@ use crate::error::Error;
 use crate::sequencer::{Begun, TransportError};
 use crate::store::StoreError;
 use crate::store::partitions::{Answer, Confirmation, Header, Layout, Partition, Read, Scanned, Step, StoreScan};
-use crate::tx::predicate::Rule;
 
 /// Access to the sequencer, the stores, the clock and randomness, for the logic of a logged database.
 ///
@@ -76,11 +75,6 @@ pub trait Io {
     async fn is_registered(&self, name: &StoreName) -> Result<bool, Error>;
     /// Tells the sequencer's registry of stores that the database `name` has been cleaned up to the pointer `bound`.
     async fn report_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), Error>;
-
-    /// The finest rule by which a transaction with this snapshot may mark the prefixes of its keys.
-    fn rule_of_marks(&self, _snapshot: &Snapshot) -> Rule {
-        Rule::Coarse
-    }
 
     /// Whether this process is shutting down. It then leaves long work, such as the repair of a store, to other
     /// processes.

@@ -23,9 +23,14 @@ const KIND_BITS: u8 = 32;
 
 /// Declares that a transaction stores the kind of `table`.
 pub(crate) fn declare_write(table: &Table, changes: &mut ChangeSet) {
-    changes.marks.extend(ids(table, table.fingerprint()));
+    changes.marks.extend(marks(table));
     changes.marks.push(change_id(&kinds::row_of(table)));
     changes.reads.extend(reads(table));
+}
+
+/// The marks of a transaction that stores the kind of `table`, besides that of the kind's row.
+pub(crate) fn marks(table: &Table) -> impl Iterator<Item = ChangeId> {
+    ids(table, table.fingerprint())
 }
 
 /// The marks of a transaction that removes the kind of `table`, whichever kind that is.

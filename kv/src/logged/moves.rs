@@ -68,7 +68,7 @@ pub(crate) mod transfer;
 
 use std::ops::ControlFlow;
 
-use seriatim_core::StoreName;
+use seriatim_core::{ChangeId, StoreName};
 use seriatim_wire::SequencerId;
 
 use super::applier::PartitionCopy;
@@ -83,6 +83,13 @@ use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::logged::moves::change::{MoveError, Moved, PartitionMove, StoreChange};
 use crate::store::partitions::Partition;
+
+/// The change ID (key hash for conflict checks) that is written by a *marker*: the empty commit that comes before a
+/// partition is moved to another store. Transactions with very long keys read this ID, so they conflict with a move to
+/// a store that may not hold their keys.
+pub(crate) fn marker_id() -> ChangeId {
+    ChangeId::of(b"\xffmove")
+}
 
 /// A request to add or remove a store, which `CheckedChange::new` has found to be possible, with its planned moves.
 pub struct CheckedChange {

@@ -44,6 +44,11 @@ pub(crate) fn is_row(row: &[u8]) -> bool {
     row.starts_with(&OWNER_ROWS)
 }
 
+/// If `row` is that of a table's owner, returns the table.
+pub(crate) fn table_of(row: &[u8]) -> Result<Option<Table>, StoreError> {
+    row.strip_prefix(&OWNER_ROWS[..]).map(Table::of_prefix).transpose()
+}
+
 fn decode(value: Option<&[u8]>) -> Result<Option<Box<str>>, StoreError> {
     let corrupt = |bytes: &[u8]| StoreError::Corrupt { what: "owner of a table", bytes: bytes.to_vec() };
     value
@@ -79,8 +84,7 @@ pub(crate) struct Owners {
 impl Owners {
     /// Enters a version of any reserved row. An older version than the known version changes nothing.
     pub fn enter(&mut self, row: &[u8], writer: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
-        let Some(prefix) = row.strip_prefix(&OWNER_ROWS[..]) else { return Ok(()) };
-        let table = Table::of_prefix(prefix)?;
+        let Some(table) = table_of(row)? else { return Ok(()) };
         if self.by_table.get(table.name()).is_none_or(|known| known.writer < writer) {
             self.by_table.insert(table.name().into(), Ownership { writer, consumer: decode(value)? });
         }

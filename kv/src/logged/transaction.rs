@@ -1,19 +1,20 @@
 //! The writes of a transaction, for a driver that cannot block and so cannot use [`Tx`](crate::Tx).
 //!
 //! The simulator builds its commits here. Every decision about a commit's rows and conflicts is made by the code that
-//! `Tx` calls too: `prepared.rs`, `generations/clearing.rs` and `tx/predicate.rs`. This file has none of the limits and
+//! `Tx` calls too: `prepared.rs`, `generations/clearing.rs`, `tx/scanned.rs` and `tx/predicate.rs`. This file has none of the limits and
 //! savepoints of `Tx`, and does not compare a table with its stored kind.
 
-use seriatim_core::{ChangeSet, Snapshot, WritePointer};
+use seriatim_core::{Isolation, Snapshot, WritePointer};
 
 use super::expiry::{INDEX, has_indexed_time_to_live};
 use super::prepared::Prepared;
-use super::{Clearing, Io, Logged, Reader, Rule, add_row};
+use super::{Clearing, Io, Logged, Reader, add_row};
 use crate::error::Error;
 use crate::read::envelope;
 use crate::read::key_range::KeyRange;
 use crate::read::row::Table;
-use crate::tx::predicate::{Predicate, mark};
+use crate::store::partitions::Order;
+use crate::tx::predicate::mark;
 use crate::tx::touched::Touched;
 
 /// Collects the writes and the scanned ranges of one transaction. Each table must have the generation that
@@ -23,24 +24,32 @@ pub struct Transaction<'a, I> {
     io: &'a I,
     tx: WritePointer,
     snapshot: &'a Snapshot,
-    /// The rule by which a serializable transaction marks the prefixes of its keys. `None` under snapshot isolation.
-    rule: Option<Rule>,
+    isolation: Isolation,
     has_deadlines: bool,
     touched: Touched,
 }
 
 impl<'a, I: Io> Transaction<'a, I> {
-    /// Starts collecting for the open transaction `tx`, which is serializable if it has a `rule` for its marks.
-    pub fn new(db: &'a Logged, io: &'a I, tx: WritePointer, snapshot: &'a Snapshot, rule: Option<Rule>) -> Self {
-        Transaction { db, io, tx, snapshot, rule, has_deadlines: false, touched: Touched::default() }
+    /// Starts collecting for the open transaction `tx`.
+    pub fn new(db: &'a Logged, io: &'a I, tx: WritePointer, snapshot: &'a Snapshot, isolation: Isolation) -> Self {
+        Transaction { db, io, tx, snapshot, isolation, has_deadlines: false, touched: Touched::default() }
     }
 
-    /// Makes the commit conflict with concurrent serializable writes into a range of a table without counters.
-    pub fn note_scan(&mut self, table: &Table, range: &impl KeyRange) -> Result<(), Error> {
-        for rule in Rule::of_writers(true) {
-            if self.db.hooks().scan_reads(*rule) {
-                self.touched.reads.note_range(Predicate::covering(table, range, *rule))?;
-            }
+    /// Makes the commit conflict with concurrent writes into a scanned range of a table without counters. If the scan has
+    /// stopped early, `last` is the last key that it has returned.
+    pub fn note_scan(
+        &mut self,
+        table: &Table,
+        range: &impl KeyRange,
+        last: Option<(&[u8], Order)>,
+    ) -> Result<(), Error> {
+        if !self.db.hooks().notes_scans() {
+            return Ok(());
+        }
+        let note = self.touched.reads.scans.add(table, range)?;
+        match last {
+            Some((key, order)) => self.db.hooks().stop_scan(&note, || note.reach(key, order)),
+            None => note.end(),
         }
         Ok(())
     }
@@ -85,8 +94,9 @@ impl<'a, I: Io> Transaction<'a, I> {
         Ok(true)
     }
 
-    /// Returns the change set of the commit, and its entry for the feed.
-    pub async fn prepare(self) -> Result<(ChangeSet, Vec<u8>), Error> {
+    /// Returns the contents of the commit. With `has_ranges` false, scans are declared by their prefixes, as a program of an
+    /// earlier release declares them.
+    pub async fn prepare(self, has_ranges: bool) -> Result<Prepared, Error> {
         let Transaction { db, io, tx, snapshot, has_deadlines, mut touched, .. } = self;
         let may_expire = has_deadlines || touched.tables.iter().any(has_indexed_time_to_live);
         if may_expire && db.has_second_layout(io).await? {
@@ -98,8 +108,11 @@ impl<'a, I: Io> Transaction<'a, I> {
                 new_kinds.push(table.clone());
             }
         }
-        let Prepared { changes, entry } = Prepared::new(tx, &mut touched, &new_kinds)?;
-        Ok((changes, entry))
+        let mut prepared = Prepared::new(tx, &mut touched, &new_kinds)?;
+        if !has_ranges {
+            prepared.use_predicates(&mut touched.reads)?;
+        }
+        Ok(prepared)
     }
 
     fn write(&mut self, table: &Table, key: &[u8], value: Option<&[u8]>) -> Result<(), Error> {
@@ -111,8 +124,8 @@ impl<'a, I: Io> Transaction<'a, I> {
     }
 
     fn buffer(&mut self, table: &Table, key: &[u8], row: &[u8], value: Option<&[u8]>) -> Result<(), Error> {
-        if let Some(rule) = self.rule {
-            mark(table, key, rule, &mut self.touched.marks)?;
+        if self.isolation == Isolation::Serializable && self.db.hooks().marks_prefixes() {
+            mark(table, key, &mut self.touched.marks)?;
         }
         if !self.touched.tables.contains(table) {
             self.touched.tables.push(table.clone());

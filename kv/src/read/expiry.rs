@@ -109,9 +109,8 @@ impl<S: Source> Reader<'_, S> {
         let envelopes = self.source.envelopes();
         let is_in_envelope = envelopes != Envelopes::Ignored && envelope::is_envelope(stored);
         let deadline = if is_in_envelope { envelope::open(stored).deadline } else { None };
-        if table.expires() || deadline.is_some() {
-            let has_expired_at =
-                |time| version < table.oldest_unexpired(time) || deadline.is_some_and(|deadline| deadline < time);
+        if let Some(deadline) = table.deadline_of(version, deadline) {
+            let has_expired_at = |time| deadline < time;
             if has_expired_at(self.snapshot.settled()) {
                 return Ok(false);
             }
@@ -119,6 +118,7 @@ impl<S: Source> Reader<'_, S> {
                 self.source.note_expired(table, key)?;
                 return Ok(false);
             }
+            self.source.note_alive(table, key, deadline)?;
         }
         if is_in_envelope && envelopes == Envelopes::Opened {
             stored.drain(..HEADER_BYTES);

@@ -66,7 +66,7 @@ impl<'a> Stores<'a> {
         Stores { clock: Some(clock), ..self }
     }
 
-    /// Makes the reads of a logged database note the expired values that they meet.
+    /// Makes the reads of a logged database note the values that they meet which can expire.
     #[inline]
     pub fn marking_expiries(self, expiry_marks: Option<&'a ExpiryMarks>) -> Stores<'a> {
         Stores { expiry_marks, ..self }
@@ -179,11 +179,16 @@ impl Source for Stores<'_> {
     }
 
     fn note_expired(&self, table: &Table, key: &[u8]) -> Result<(), Error> {
-        let (Rows::Logged(driver, snapshot), Some(marks)) = (self.rows, self.expiry_marks) else { return Ok(()) };
+        let (Rows::Logged(driver, _), Some(marks)) = (self.rows, self.expiry_marks) else { return Ok(()) };
         if !driver.hooks().marks_expiries() {
             return Ok(());
         }
-        marks.note(table, key, driver.fine_marks.rule_at(snapshot))
+        marks.note_expired(table, key)
+    }
+
+    fn note_alive(&self, table: &Table, key: &[u8], deadline: WritePointer) -> Result<(), Error> {
+        let (Rows::Logged(..), Some(marks)) = (self.rows, self.expiry_marks) else { return Ok(()) };
+        marks.note_alive(table, key, deadline)
     }
 
     fn envelopes(&self) -> Envelopes {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use seriatim_client::{Client, Error};
+use seriatim_core::feed::validation::Validation;
 use seriatim_core::feed::{FeedError, FeedId, FeedReply, FeedRequest, FeedWrites};
 use seriatim_core::retry::Backoff;
 use seriatim_core::{
@@ -57,6 +58,17 @@ impl Coordinator for Client {
 
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {
         Client::commit(self, tx, &changes).map_err(failure_of)
+    }
+
+    fn commit_validating(
+        &self,
+        tx: WritePointer,
+        changes: &ChangeSet,
+        feed: FeedId,
+        writes: &[u8],
+        validation: &Validation,
+    ) -> Result<CommitNumber, WritesFailure> {
+        self.commit_to_feed(tx, changes, feed, writes, Some(validation))
     }
 
     fn abort(&self, tx: WritePointer) -> Result<Status, TransportError> {
@@ -166,8 +178,13 @@ impl BuiltInSequencer for Client {
         changes: &ChangeSet,
         feed: FeedId,
         writes: &[u8],
+        validation: Option<&Validation>,
     ) -> Result<CommitNumber, WritesFailure> {
-        Client::commit_with_writes(self, tx, changes, feed, writes).map_err(writes_failure_of)
+        let committed = match validation {
+            Some(validation) => Client::commit_validating(self, tx, changes, feed, writes, validation),
+            None => Client::commit_with_writes(self, tx, changes, feed, writes),
+        };
+        committed.map_err(writes_failure_of)
     }
 
     fn begin_all(&self, all: &[(BeginOptions, Option<Arc<str>>)]) -> Vec<Result<Begun, BeginFailure>> {

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
+use seriatim_core::feed::validation::Validation;
 use seriatim_core::feed::{FeedError, FeedId, FeedLimit, FeedReply, FeedRequest, FeedWrites, PIECE_BYTES_MAX};
 use seriatim_core::{
     BATCH_LEASE_MS_MAX, BatchPart, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Priority,
@@ -64,6 +65,17 @@ impl Coordinator for Embedded {
             // sequencer's next start can show whether it did.
             EmbeddedError::Failed(failure) => CommitFailure::Unknown(TransportError::new(failure, false)),
         })
+    }
+
+    fn commit_validating(
+        &self,
+        tx: WritePointer,
+        changes: &ChangeSet,
+        feed: FeedId,
+        writes: &[u8],
+        validation: &Validation,
+    ) -> Result<CommitNumber, WritesFailure> {
+        self.commit_to_feed(tx, changes, feed, writes, Some(validation))
     }
 
     fn abort(&self, tx: WritePointer) -> Result<Status, TransportError> {
@@ -187,6 +199,7 @@ impl BuiltInSequencer for Embedded {
         changes: &ChangeSet,
         feed: FeedId,
         writes: &[u8],
+        validation: Option<&Validation>,
     ) -> Result<CommitNumber, WritesFailure> {
         let mut rest = FeedWrites { feed, staged: 0, bytes: writes };
         // Sends the writes that remain in pieces of `piece_bytes`. The last piece goes with the commit.
@@ -198,7 +211,12 @@ impl BuiltInSequencer for Embedded {
                 })?;
                 rest = left;
             }
-            Embedded::commit_with_writes(self, tx, changes, &rest).map_err(|error| match error {
+            let mut buffer = Vec::new();
+            let last = match validation {
+                Some(validation) => rest.with_validation(validation, &mut buffer),
+                None => rest,
+            };
+            Embedded::commit_with_writes(self, tx, changes, &last).map_err(|error| match error {
                 EmbeddedError::Refused(refusal) => WritesFailure::from(refusal),
                 EmbeddedError::Failed(failure) => CommitFailure::Unknown(TransportError::new(failure, false)).into(),
             })

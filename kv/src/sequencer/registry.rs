@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use seriatim_core::feed::validation::Validation;
 use seriatim_core::feed::{FeedId, FeedReply, FeedRequest, FeedWrites};
 use seriatim_core::{
     BeginOptions, ChangeSet, CommitNumber, RegisteredStore, Status, StoreName, StoreRefusal, WritePointer,
@@ -63,13 +64,14 @@ pub(crate) trait BuiltInSequencer {
     fn outcomes(&self) -> Result<u64, TransportError>;
 
     /// Commits a transaction, and logs its writes as one entry of `feed`. This implements
-    /// [`Coordinator::commit_with_writes`].
+    /// [`Coordinator::commit_with_writes`] and, with a `validation`, [`Coordinator::commit_validating`].
     fn commit_to_feed(
         &self,
         tx: WritePointer,
         changes: &ChangeSet,
         feed: FeedId,
         writes: &[u8],
+        validation: Option<&Validation>,
     ) -> Result<CommitNumber, WritesFailure>;
 
     /// Begins one transaction for each pair of options and label, all in one round trip.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use seriatim_core::feed::validation::Validation;
 use seriatim_core::feed::{FeedId, FeedReply, FeedRequest};
 use seriatim_core::{
     BatchPart, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitNumber, Priority, Snapshot, Status, StoreName,
@@ -158,6 +159,18 @@ impl<C: Coordinator, I: CoordinatorInterceptor> Coordinator for InterceptedCoord
         writes: &[u8],
     ) -> Result<CommitNumber, WritesFailure> {
         self.interceptor.commit(tx, changes, |changes| self.inner.commit_with_writes(tx, changes, feed, writes))
+    }
+
+    fn commit_validating(
+        &self,
+        tx: WritePointer,
+        changes: &ChangeSet,
+        feed: FeedId,
+        writes: &[u8],
+        validation: &Validation,
+    ) -> Result<CommitNumber, WritesFailure> {
+        self.interceptor
+            .commit(tx, changes.clone(), |changes| self.inner.commit_validating(tx, &changes, feed, writes, validation))
     }
 
     fn feed(&self, request: FeedRequest) -> Result<FeedReply, FeedFailure> {

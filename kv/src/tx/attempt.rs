@@ -10,16 +10,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-use seriatim_core::{BeginOptions, ChangeId, Contender, SHORT_TIMEOUT_MS_DEFAULT, Snapshot, WritePointer};
+use seriatim_core::{BeginOptions, ChangeId, SHORT_TIMEOUT_MS_DEFAULT, Snapshot, WritePointer};
 
 use crate::db::backend::{Backend, Mode};
 use crate::error::Error;
 use crate::lock;
-use crate::read::row;
 use crate::read::{Holder, Lifetime};
 use crate::sequencer::Begun;
+use crate::tx::contest::Contest;
 use crate::tx::finish::Open;
-use crate::tx::hot_keys::CallSite;
+use crate::tx::hot_keys::{CallSite, Guess};
 
 /// A transaction that has begun: its ID (write pointer), which is `holder.tx`, and the snapshot that it reads.
 pub(crate) struct Started<'a> {
@@ -57,9 +57,9 @@ impl Origin<'_> {
 
     /// See [`TransactionSource::started_for`].
     #[inline]
-    pub fn started_for(&self, row: &[u8]) -> &Started<'_> {
+    pub fn started_for(&self, ids: &mut dyn Iterator<Item = ChangeId>) -> &Started<'_> {
         match self {
-            Origin::Borrowed(source) => source.started_for(row),
+            Origin::Borrowed(source) => source.started_for(ids),
             Origin::Owned(started) => started,
         }
     }
@@ -72,9 +72,9 @@ pub(crate) trait TransactionSource: Sync {
     /// after this call.
     fn started(&self) -> &Started<'_>;
 
-    /// Returns the transaction in which to read `row`. If this is the first use of the transaction and the row is hot,
-    /// the transaction may first be exchanged for one that has waited in the row's queue.
-    fn started_for(&self, row: &[u8]) -> &Started<'_>;
+    /// Returns the transaction in which to read the keys with these change IDs. If this is the first use of the
+    /// transaction and a key is hot, the transaction may first be exchanged for one that has waited in the key's queue.
+    fn started_for(&self, ids: &mut dyn Iterator<Item = ChangeId>) -> &Started<'_>;
 }
 
 impl TransactionSource for Started<'_> {
@@ -82,7 +82,7 @@ impl TransactionSource for Started<'_> {
         self
     }
 
-    fn started_for(&self, _: &[u8]) -> &Started<'_> {
+    fn started_for(&self, _: &mut dyn Iterator<Item = ChangeId>) -> &Started<'_> {
         self
     }
 }
@@ -97,12 +97,12 @@ pub(crate) struct Beginning<'a, 'l> {
     /// The timeout that this process enforces. That of `options`, for the sequencer, may be longer.
     pub timeout_ms: Option<u64>,
     pub label: Option<&'l str>,
-    pub site: CallSite,
 }
 
 /// One execution of the closure of [`Db::run`](crate::Db::run), with the transaction in which the closure runs.
 pub(crate) struct Attempt<'a> {
     beginning: Beginning<'a, 'a>,
+    site: CallSite,
     /// The transaction that began before the closure was called.
     first: Started<'a>,
     /// The transaction that replaced `first`, if the attempt has moved into the queue of a hot key.
@@ -118,33 +118,34 @@ pub(crate) struct Attempt<'a> {
 /// A transaction that began in the queue of a hot key, in place of an attempt's first transaction.
 struct Queued<'a> {
     started: Started<'a>,
-    /// Records the queue and the time of waiting, from which the priority of later attempts is computed.
-    contender: Contender,
+    /// Records the guess, the queue and the time of waiting, from which the priority of later attempts is computed.
+    contest: Contest,
 }
 
 impl<'a> Beginning<'a, 'a> {
-    /// Begins the transaction of a new attempt. `contender` has the earlier attempts' conflicts, and says whether this
+    /// Begins the transaction of a new attempt. `contest` has the earlier attempts' conflicts, and says whether this
     /// attempt has to wait in the sequencer's queue for a contended key.
-    pub fn attempt(self, contender: &mut Contender) -> Result<Attempt<'a>, Error> {
-        let (first, open) = self.begin(contender, None)?;
+    pub fn attempt(self, contest: &mut Contest) -> Result<Attempt<'a>, Error> {
+        let (first, open) = self.begin(contest, None)?;
         Ok(Attempt {
             beginning: self,
+            site: contest.site,
             first,
             queued: OnceLock::new(),
-            is_fixed: contender.is_queued().into(),
+            is_fixed: contest.attempts.contender.is_queued().into(),
             open: Mutex::new(Ok(open)),
         })
     }
 }
 
 impl<'a> Beginning<'a, '_> {
-    /// Begins a transaction at the sequencer, and waits in a queue first if `contender` names one. Returns the
+    /// Begins a transaction at the sequencer, and waits in a queue first if `contest` names one. Returns the
     /// transaction and the guard that ends it.
     ///
     /// `unused` is an earlier transaction that has written nothing. A begin in a queue aborts that transaction first.
     pub fn begin(
         self,
-        contender: &mut Contender,
+        contest: &mut Contest,
         mut unused: Option<WritePointer>,
     ) -> Result<(Started<'a>, Open<'a>), Error> {
         let coordinator = &*self.backend.coordinator;
@@ -153,7 +154,11 @@ impl<'a> Beginning<'a, '_> {
             // The clock is read before the begin is sent, so that the transaction times out in the client no later than
             // in the sequencer.
             let taken = Instant::now();
-            let begun = match (contender.priority(|| taken), self.label) {
+            // Only a begin in a queue can abort `unused`.
+            if unused.is_none() {
+                contest.drop_outdated_guess();
+            }
+            let begun = match (contest.attempts.contender.priority(|| taken), self.label) {
                 (Some(priority), label) => coordinator.begin_with_priority(options, label, priority, unused.take())?,
                 (None, None) => Some(coordinator.begin(options)?),
                 (None, Some(label)) => Some(coordinator.begin_labeled(options, label)?),
@@ -163,6 +168,7 @@ impl<'a> Beginning<'a, '_> {
                 break (taken, begun);
             }
         };
+        let contender = &mut contest.attempts.contender;
         contender.begun(Instant::now);
         self.start(begun, taken, contender.is_queued())
     }
@@ -179,25 +185,23 @@ impl<'a> Beginning<'a, '_> {
         // direct database, a lost abort leaves an invalid transaction, which all snapshots must exclude until cleaning.
         open.may_linger = self.mode.is_logged() && !is_queued;
         self.mode.admit(&begun.snapshot, taken)?;
-        if let Mode::Logged(driver) = self.mode {
-            driver.fine_marks.note_begin(begun.tx, taken);
-        }
         let holder = Holder { coordinator, tx: begun.tx, timeout, has_doubtful_read: false.into() };
         Ok((Started { holder, snapshot: begun.snapshot, taken, age_max: open.age_max }, open))
     }
 }
 
 impl<'a> Attempt<'a> {
-    /// If the attempt has moved into the queue of a hot key, returns the record of that queue and of the time waited.
-    /// The caller passes that record to the following attempts, whose priority depends on it.
-    pub fn moved(&self) -> Option<&Contender> {
-        self.queued.get().map(|queued| &queued.contender)
-    }
-
     /// Returns the guard and the snapshot of the transaction in which the closure ran, so that the caller can commit
-    /// it. Fails if the attempt tried to move into a queue and that begin failed.
-    pub fn into_open(self) -> Result<(Open<'a>, Arc<Snapshot>), Error> {
-        let started = self.queued.into_inner().map_or(self.first, |queued| queued.started);
+    /// it. If the attempt has moved into the queue of a hot key, `contest` learns of that queue and of the time waited.
+    /// Fails if the attempt tried to move and that begin failed.
+    #[inline]
+    pub fn into_open(self, contest: &mut Contest) -> Result<(Open<'a>, Arc<Snapshot>), Error> {
+        let mut started = self.first;
+        if let Some(queued) = self.queued.into_inner() {
+            started = queued.started;
+            contest.attempts.contender = queued.contest.attempts.contender;
+            contest.guess = queued.contest.guess;
+        }
         let open = self.open.into_inner().unwrap_or_else(PoisonError::into_inner)?;
         Ok((open, started.snapshot))
     }
@@ -208,28 +212,28 @@ impl<'a> Attempt<'a> {
     /// already removed as garbage, and the closure's error may be a result of the wrong data. After such a read the
     /// sequencer has to confirm that the transaction was still open, which protects the versions. If the confirmation
     /// fails, that failure is reported instead.
-    pub fn fail(self, error: Error) -> Error {
+    pub fn fail(self, error: Error, contest: &mut Contest) -> Error {
         if !self.started().holder.has_doubtful_read.load(Ordering::Relaxed) || error.is_retryable() {
             return error;
         }
-        let confirmed = self.into_open().and_then(|(mut open, _)| open.confirm_snapshot());
+        let confirmed = self.into_open(contest).and_then(|(mut open, _)| open.confirm_snapshot());
         confirmed.err().unwrap_or(error)
     }
 
-    /// Replaces the first transaction, which is still unused, with one that begins in the queue of the key with this
-    /// change ID. Does nothing in a forked child, which must not end its parent's transaction.
-    fn move_to_queue(&self, id: ChangeId) {
+    /// Replaces the first transaction, which is still unused, with one that begins in the queue of the guessed
+    /// key. Does nothing in a forked child, which must not end its parent's transaction.
+    fn move_to_queue(&self, guess: Guess) {
         let mut open = lock(&self.open);
         let Ok(first) = open.as_mut() else { return };
         if first.check_process().is_err() {
             return;
         }
-        let mut contender = Contender::new(Some(id));
-        match self.beginning.begin(&mut contender, Some(self.first.holder.tx)) {
+        let mut contest = Contest::new(self.site, Some(guess));
+        match self.beginning.begin(&mut contest, Some(self.first.holder.tx)) {
             Ok((started, next)) => {
                 // The begin in the queue has aborted the first transaction.
                 first.set_ended();
-                self.queued.get_or_init(|| Queued { started, contender });
+                self.queued.get_or_init(|| Queued { started, contest });
                 *open = Ok(next);
             }
             // The closure goes on with the first snapshot, and the attempt fails when the closure has returned.
@@ -244,12 +248,11 @@ impl TransactionSource for Attempt<'_> {
         self.queued.get().map_or(&self.first, |queued| &queued.started)
     }
 
-    fn started_for(&self, row: &[u8]) -> &Started<'_> {
-        let Beginning { backend, site, .. } = self.beginning;
+    fn started_for(&self, ids: &mut dyn Iterator<Item = ChangeId>) -> &Started<'_> {
         if !self.is_fixed.load(Ordering::Relaxed)
-            && let Some(id) = backend.hot_keys.find(site, || row::change_id(row))
+            && let Some(guess) = self.beginning.backend.hot_keys.guess(self.site, ids)
         {
-            self.move_to_queue(id);
+            self.move_to_queue(guess);
         }
         self.started()
     }

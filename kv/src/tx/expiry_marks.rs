@@ -1,10 +1,10 @@
-//! Makes an expiry conflict with serializable readers, as a delete by a serializable writer would.
+//! Makes an expiry conflict with serializable readers, as a delete would.
 //!
 //! A value expires without any commit. So the holder of a lease may have read the lease as alive, while a younger
 //! transaction reads the lease as absent and acts on that. If the younger transaction commits first, the holder must not
-//! commit. The first commit that depends on the expiry therefore *marks* the change IDs of the key and of the key's
-//! prefixes, which the holder has read. That commit is either a serializable transaction that has met the expired value,
-//! or the reaper's delete.
+//! commit. A serializable transaction that has met an expired value therefore *marks* the change ID of the key. The
+//! holder reads that ID, even if it has found the value in a scan, because a mark is no row in any range. The key's
+//! prefixes are marked too, for the scans of earlier releases.
 //!
 //! A value needs no marks if it had expired at the snapshot's settled pointer. Every transaction that can have read the
 //! value as alive has a lower pointer, and so has ended.
@@ -13,49 +13,104 @@
 //! key as absent that a renewal then brings back.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, PoisonError};
 
-use seriatim_core::ChangeId;
+use seriatim_core::{ChangeId, WritePointer};
 
-use super::predicate::{FINE_MARKS_MAX, Rule, mark};
+use super::predicate::{Predicate, mark};
+use super::touched::Touched;
 use crate::error::Error;
-use crate::read::row::Table;
+use crate::lock;
+use crate::read::Buffer;
+use crate::read::row::{Table, change_id};
 
-/// The change ID that stands for the expiry of any values of a table. Every serializable reader of the table reads it.
+/// A scan may pass more values than a commit can name. Beyond this many marks or rows, whole tables stand for them.
+const NOTED_MAX: usize = 1 << 16;
+
+/// The change ID that stands for the expiry of any values of a table. A serializable transaction reads it if it has read
+/// a value of the table that can expire.
 pub(crate) fn whole_table_id(table: &Table) -> ChangeId {
     // The IDs of a drop follow the ID of the name.
     ChangeId(table.name_id().0.wrapping_sub(1))
 }
 
-/// The marks for the expired values that one transaction has met. The transaction's scans share them, and a scan may be
+/// The values that can expire which one transaction has met. The transaction's scans share them, and a scan may be
 /// sent to another thread.
 #[derive(Default)]
-pub(crate) struct ExpiryMarks {
-    marks: Mutex<BTreeSet<ChangeId>>,
+pub(crate) struct ExpiryMarks(Mutex<Option<Box<Met>>>);
+
+#[derive(Default)]
+struct Met {
+    /// The marks for the expired values.
+    marks: BTreeSet<ChangeId>,
+    /// The rows of the values that were alive.
+    alive: Buffer,
+    /// The tables of the values that were alive, each with whether some of its rows had no room in `alive`.
+    tables: Vec<(Table, bool)>,
+    first_expiry: Option<FirstExpiry>,
+}
+
+/// The earliest deadline among the values that a serializable transaction has read as alive.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct FirstExpiry {
+    pub deadline: WritePointer,
+    /// The change ID of the value's key.
+    pub id: ChangeId,
 }
 
 impl ExpiryMarks {
     /// Notes that the value of this key has expired.
-    pub fn note(&self, table: &Table, key: &[u8], rule: Rule) -> Result<(), Error> {
-        let marks = &mut *self.lock();
-        // A scan may pass more expired values than a commit can name.
-        if marks.len() >= FINE_MARKS_MAX {
+    pub fn note_expired(&self, table: &Table, key: &[u8]) -> Result<(), Error> {
+        let mut met = lock(&self.0);
+        let marks = &mut met.get_or_insert_default().marks;
+        if marks.len() >= NOTED_MAX {
             marks.insert(whole_table_id(table));
             return Ok(());
         }
         marks.insert(table.change_id(key)?);
-        mark(table, key, rule, marks)
+        mark(table, key, marks)
     }
 
+    /// Notes that the value of this key is alive, and that `deadline` is the last time at which it is.
+    pub fn note_alive(&self, table: &Table, key: &[u8], deadline: WritePointer) -> Result<(), Error> {
+        let mut met = lock(&self.0);
+        let Met { alive, tables, first_expiry, .. } = &mut **met.get_or_insert_default();
+        let row = table.row(key)?;
+        let expiry = FirstExpiry { deadline, id: change_id(&row) };
+        *first_expiry = Some(first_expiry.map_or(expiry, |first| first.min(expiry)));
+        let has_room = alive.len() < NOTED_MAX && alive.bytes() < 128 * NOTED_MAX;
+        match tables.iter_mut().find(|(known, _)| known == table) {
+            Some((_, lacks_rows)) => *lacks_rows |= !has_room,
+            None => tables.push((table.clone(), !has_room)),
+        }
+        if has_room {
+            alive.insert(&row, None);
+        }
+        Ok(())
+    }
+
+    /// The number of change IDs that these values add to a commit, about.
     pub fn count(&self) -> usize {
-        self.lock().len()
+        lock(&self.0).as_ref().map_or(0, |met| met.marks.len() + met.alive.len() + 3 * met.tables.len())
     }
 
-    pub fn into_marks(self) -> BTreeSet<ChangeId> {
-        self.marks.into_inner().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeSet<ChangeId>> {
-        self.marks.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Adds the marks and the reads for these values to a commit.
+    #[inline]
+    pub fn add_to(self, touched: &mut Touched) {
+        let Some(met) = self.0.into_inner().unwrap_or_else(PoisonError::into_inner) else { return };
+        touched.marks.extend(met.marks);
+        let reads = &mut *touched.reads;
+        for row in met.alive.rows() {
+            reads.rows.insert(row, None);
+        }
+        reads.first_expiry = met.first_expiry;
+        for (table, lacks_rows) in met.tables {
+            // Every expired value of the table marks the empty prefix.
+            let all_keys = Predicate { table, prefix: Vec::new() };
+            let of_prefix = all_keys.logged_ids().into_iter().flatten().filter(|_| lacks_rows);
+            for id in of_prefix.chain([whole_table_id(&all_keys.table)]) {
+                reads.predicates.insert(id, all_keys.clone());
+            }
+        }
     }
 }

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use seriatim_core::feed::rows::RANGES_BYTES_MAX;
 use seriatim_core::{
     BeginOptions, CHANGE_IDS_MAX, ChangeId, ChangeSet, CommitError, CommitNumber, Snapshot, Status, WritePointer, retry,
 };
@@ -26,7 +27,6 @@ use crate::read::Buffer;
 use crate::read::row::{self, Table};
 use crate::sequencer::{CommitFailure, Coordinator, TransportError};
 use crate::store::fork::process_id;
-use crate::tx::expiry_marks::whole_table_id;
 use crate::tx::predicate::Predicate;
 use crate::tx::retry::RetryPolicy;
 use crate::tx::touched::Reads;
@@ -276,9 +276,11 @@ pub(crate) fn conclude<'a>(
 pub(crate) fn changes_of(writes: &Buffer, marks: &BTreeSet<ChangeId>, reads: &Reads) -> Result<ChangeSet, Error> {
     let mut changes = ChangeSet::default();
     // Only a serializable transaction has any of these.
-    if !(reads.rows.is_empty() && reads.ranges.is_empty() && marks.is_empty()) {
-        changes.reads = reads.rows.iter().map(|row| row::change_id(row)).chain(reads.ranges.keys().copied()).collect();
-        changes.marks = marks.iter().copied().collect();
+    if reads.has_any() || !marks.is_empty() {
+        // A written row is checked anyway.
+        changes.reads.extend(reads.rows.rows().filter(|row| !writes.contains(row)).map(row::change_id));
+        changes.reads.extend(reads.predicates.keys().copied());
+        changes.marks.extend(marks.iter().copied());
     }
     for row in writes.rows() {
         match key_row(row) {
@@ -329,9 +331,6 @@ pub(crate) fn refused(refusal: CommitError, writes: &Buffer, reads: &Reads) -> E
     if let Some(table) = used_table(writes, reads, |table| clearing_id(table, tx) == id) {
         return Error::DropConflict { tx, table };
     }
-    if let Some(table) = used_table(writes, reads, |table| whole_table_id(table) == id) {
-        return Error::RangeConflict { tx, table, prefix: Vec::new(), csn, winner, label: label.clone() };
-    }
     match conflicting_range(id, writes, reads) {
         Some(Predicate { table, prefix, .. }) => {
             Error::RangeConflict { tx, table: table.name().to_owned(), prefix, csn, winner, label: label.clone() }
@@ -343,7 +342,7 @@ pub(crate) fn refused(refusal: CommitError, writes: &Buffer, reads: &Reads) -> E
 /// Finds the row of the key that a transaction has written or read, and over which it lost a conflict with this change
 /// ID.
 fn conflicting_row<'t>(id: ChangeId, writes: &'t Buffer, reads: &'t Reads) -> Option<Cow<'t, [u8]>> {
-    for row in writes.rows().chain(reads.rows.iter().map(Vec::as_slice)) {
+    for row in writes.rows().chain(reads.rows.rows()) {
         let row = row_of_key(row);
         let row_id = row::change_id(&row);
         // A commit with an add also declares a second change ID, which stands for all adds to the counter. The
@@ -357,8 +356,10 @@ fn conflicting_row<'t>(id: ChangeId, writes: &'t Buffer, reads: &'t Reads) -> Op
 
 /// Finds the name of a table that a transaction has used, and for which `is_wanted` holds.
 fn used_table(writes: &Buffer, reads: &Reads, is_wanted: impl Fn(&Table) -> bool) -> Option<String> {
-    let of_rows = tables_of(writes.rows().chain(reads.rows.iter().map(Vec::as_slice)));
-    let mut used = of_rows.iter().chain(reads.ranges.values().map(|predicate| &predicate.table));
+    let of_rows = tables_of(writes.rows().chain(reads.rows.rows()));
+    let mut used = of_rows
+        .iter()
+        .chain(reads.scans.notes().map(|scan| &scan.asked).chain(reads.predicates.values()).map(|asked| &asked.table));
     used.find(|table| is_wanted(table)).map(|table| table.name().to_owned())
 }
 
@@ -366,8 +367,12 @@ fn used_table(writes: &Buffer, reads: &Reads, is_wanted: impl Fn(&Table) -> bool
 /// that the transaction has scanned. It can also be a prefix of a written key, if another transaction has reserved that
 /// prefix.
 fn conflicting_range(id: ChangeId, writes: &Buffer, reads: &Reads) -> Option<Predicate> {
-    if let Some(scanned) = reads.ranges.get(&id) {
-        return Some(scanned.clone());
+    if let Some(read) = reads.predicates.get(&id) {
+        return Some(read.clone());
+    }
+    let covered = reads.scans.covered(&[], RANGES_BYTES_MAX).ok()?;
+    if let Some(range) = covered.iter().find(|range| range.id() == id) {
+        return reads.scans.asked_for(range.start).map(|scan| scan.asked.clone());
     }
     writes.rows().find_map(|row| {
         let (table, key) = row::split(&row_of_key(row)).ok()?;
@@ -411,7 +416,7 @@ mod tests {
         let snapshot = sequencer.snapshot().unwrap();
         let [finished, recorded] = [false, true].map(|recorded| {
             let options = RunOptions { recorded, ..options };
-            Mode::Direct(&shards).commit(inherited(Written::Nothing), &snapshot, touched(), &options)
+            Mode::Direct(&shards).commit(inherited(Written::Nothing), &snapshot, &mut touched(), &options)
         });
         assert!(matches!((finished, recorded), (Err(Error::Unknown { .. }), Err(Error::Unknown { .. }))));
         assert!(shards.versions(b"row", tx, 1).unwrap().newest.is_empty());

@@ -1,9 +1,13 @@
-//! Hot keys: the keys over which this process's transactions have lately lost a conflict. A transaction whose first
-//! read is of a hot key waits in that key's queue at the sequencer, instead of running into the same conflict.
+//! Hot keys: the keys that this process's transactions write, and over which they have lately lost a conflict. A
+//! transaction whose first read is of a hot key waits in that key's queue at the sequencer, instead of running into the
+//! same conflict.
+//!
+//! The first read does not show whether the transaction will write the key, so queueing is a *guess*. A reader in the
+//! queue would hold up all others for nothing. So a key is hot only while about four in five of its known users write it.
 
 use std::panic::Location;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use rustc_hash::FxHashMap;
@@ -12,11 +16,18 @@ use seriatim_core::ChangeId;
 /// How long a key counts as hot after a conflict. Transactions that wait in the key's queue have no conflicts, which
 /// hides whether the key is still contended. So after this time they try again without the queue.
 const HOT_FOR: Duration = Duration::from_secs(1);
-/// At most this many hot keys are remembered. When the limit is reached, all of them are forgotten.
+/// At most this many keys are remembered. When the limit is reached, all of them are forgotten.
 const KEYS_MAX: usize = 1024;
+/// Only this many keys of a first read are compared with the hot keys.
+const FIRST_KEYS_MAX: usize = 64;
 /// How often a caller tries to lock the hot keys before it goes on without them. The caller must not block, because a
 /// forked process may have inherited the mutex locked by a thread that does not exist there.
 const LOCK_ATTEMPTS: usize = 100;
+/// A writer raises a key's score by 1, and a reader lowers the score by this much.
+const READER_WEIGHT: i8 = 4;
+/// The limits of a score. Two readers in a row end the queueing, and 17 writers in a row bring it back.
+const SCORE_MAX: i8 = 2 * READER_WEIGHT;
+const SCORE_MIN: i8 = -4 * READER_WEIGHT;
 
 /// The place in a program that runs a transaction. A key is hot only for the place whose transactions lost conflicts
 /// over it, so that a transaction elsewhere, which may only read the key, does not have to queue.
@@ -28,42 +39,96 @@ pub(crate) enum CallSite {
     Remote(u64),
 }
 
-type Keys = FxHashMap<(CallSite, ChangeId), Instant>;
+/// The record of one key at one call site.
+struct Contended {
+    last_conflict: Instant,
+    /// The key is hot while this is above 0.
+    score: i8,
+}
+
+impl Contended {
+    fn is_recent(&self) -> bool {
+        self.last_conflict.elapsed() < HOT_FOR
+    }
+
+    fn note_user(&mut self, is_writer: bool) {
+        self.score = (self.score + if is_writer { 1 } else { -READER_WEIGHT }).clamp(SCORE_MIN, SCORE_MAX);
+    }
+}
+
+type Keys = FxHashMap<(CallSite, ChangeId), Contended>;
 
 #[derive(Default)]
 pub(crate) struct HotKeys {
-    /// The time of the last conflict for each pair of a call site and a key.
     keys: Mutex<Keys>,
     /// True if `keys` may have an entry. While it is false, transactions need not take the lock. It is only a hint, so
     /// relaxed ordering is enough.
     has_any: AtomicBool,
 }
 
+/// The guess that a first attempt will write a hot key. Dropping it counts the attempt as a writer or a reader of the key.
+pub(crate) struct Guess {
+    hot_keys: Arc<HotKeys>,
+    site: CallSite,
+    pub id: ChangeId,
+    /// Whether the attempt writes the key, which is false until it commits. `None` if the attempt must not count.
+    pub is_right: Option<bool>,
+}
+
+impl Guess {
+    /// Whether the key is still hot. Readers may have shown otherwise while the attempt was waiting.
+    pub fn still_holds(&self) -> bool {
+        let keys = self.hot_keys.lock();
+        keys.is_none_or(|keys| keys.get(&(self.site, self.id)).is_none_or(|key| key.score > 0))
+    }
+}
+
+impl Drop for Guess {
+    fn drop(&mut self) {
+        let (Some(is_writer), Some(mut keys)) = (self.is_right, self.hot_keys.lock()) else { return };
+        if let Some(key) = keys.get_mut(&(self.site, self.id)) {
+            key.note_user(is_writer);
+        }
+    }
+}
+
 impl HotKeys {
     /// Notes that a transaction of `site` has just lost a conflict over the key with this change ID.
-    pub fn lost(&self, site: CallSite, id: ChangeId) {
+    pub fn lost(&self, site: CallSite, id: ChangeId, is_writer: bool) {
         let Some(mut keys) = self.lock() else { return };
         if keys.len() >= KEYS_MAX {
             keys.clear();
         }
-        keys.insert((site, id), Instant::now());
+        let last_conflict = Instant::now();
+        let key = keys.entry((site, id)).or_insert(Contended { last_conflict, score: 0 });
+        key.last_conflict = last_conflict;
+        key.note_user(is_writer);
         self.has_any.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the change ID of a key if that key is hot for `site`. The function `id` computes the change ID, and is
-    /// not called while no key is hot.
-    pub fn find(&self, site: CallSite, id: impl FnOnce() -> ChangeId) -> Option<ChangeId> {
+    /// Finds the first of these change IDs whose key is hot for `site`. The iterator is not advanced while no key has had
+    /// a recent conflict.
+    #[inline]
+    pub fn guess(self: &Arc<Self>, site: CallSite, ids: impl Iterator<Item = ChangeId>) -> Option<Guess> {
         if !self.has_any.load(Ordering::Relaxed) {
             return None;
         }
-        let id = id();
+        let id = self.find(site, &Vec::from_iter(ids.take(FIRST_KEYS_MAX)))?;
+        Some(Guess { hot_keys: Arc::clone(self), site, id, is_right: Some(false) })
+    }
+
+    fn find(&self, site: CallSite, ids: &[ChangeId]) -> Option<ChangeId> {
         let mut keys = self.lock()?;
-        let last_conflict = keys.get(&(site, id))?;
-        if last_conflict.elapsed() < HOT_FOR {
-            return Some(id);
+        for id in ids {
+            match keys.get(&(site, *id)) {
+                Some(key) if !key.is_recent() => {
+                    keys.retain(|_, key| key.is_recent());
+                    self.has_any.store(!keys.is_empty(), Ordering::Relaxed);
+                }
+                Some(key) if key.score > 0 => return Some(*id),
+                _ => {}
+            }
         }
-        keys.retain(|_, last_conflict| last_conflict.elapsed() < HOT_FOR);
-        self.has_any.store(!keys.is_empty(), Ordering::Relaxed);
         None
     }
 

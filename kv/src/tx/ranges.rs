@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use seriatim_core::{CHANGE_IDS_MAX, Isolation};
+use seriatim_core::CHANGE_IDS_MAX;
 
 use crate::db::backend::Mode;
 use crate::error::Error;
@@ -62,8 +62,8 @@ impl Tx<'_> {
     /// Deletes the keys that this transaction sees in a range, and returns their number. The feed shows one deletion
     /// for each key.
     ///
-    /// A key that a concurrent transaction inserts into the range is not deleted. If both transactions are
-    /// [serializable](Isolation::Serializable), such an insert is a conflict, because the range counts as read.
+    /// A key that a concurrent transaction inserts into the range is not deleted. If this transaction is
+    /// [serializable](crate::Isolation::Serializable), such an insert is a conflict, because the range counts as read.
     ///
     /// # Errors
     /// As for [`Tx::count`], and [`Error::RangeTooLarge`] if the deletions would exceed the transaction's limits. The
@@ -85,7 +85,7 @@ impl Tx<'_> {
         let reads = self.reads.borrow();
         let mut write_bytes = self.writes_bytes + self.undo_bytes;
         let mut read_bytes = reads.bytes;
-        let mut change_ids = self.writes.len() + reads.rows.len() + reads.ranges.len() + reads.adds.len();
+        let mut change_ids = self.writes.len() + reads.rows.len() + reads.predicates.len() + reads.adds.len();
         let mut marks = BTreeSet::new();
         let mut keys = Vec::new();
         for entry in scan {
@@ -104,8 +104,8 @@ impl Tx<'_> {
                 read_bytes += row.len();
                 change_ids += 1;
             }
-            if self.isolation == Isolation::Serializable {
-                mark(table, &key, self.rule_of_marks(self.marks.len() + marks.len()), &mut marks)?;
+            if self.marks_prefixes() {
+                mark(table, &key, &mut marks)?;
             }
 
             let expiry_marks = self.expiry_marks.as_ref().map_or(0, |marks| marks.count());

@@ -1,6 +1,7 @@
 //! The blocking scan of a range of keys.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use crate::error::Error;
 use crate::read::range::Entries;
@@ -8,12 +9,16 @@ use crate::read::row::Table;
 use crate::read::source::Stores;
 use crate::read::{Buffer, Entry, Reader, ready};
 use crate::store::partitions::Order;
+use crate::tx::scanned::ScanNote;
 
 /// An iterator over the entries of a range of keys, in ascending order or in reverse. It reads from the stores a page
 /// at a time, and ends after the first error.
 pub struct Scan<'a> {
     /// The entries that are still to come. It is `None` once the scan has returned an error.
     entries: Option<Entries<'a, Stores<'a>>>,
+    /// Set if the commit checks the part of the range that the scan has covered.
+    note: Option<Arc<ScanNote>>,
+    order: Order,
 }
 
 impl<'a> Scan<'a> {
@@ -25,12 +30,18 @@ impl<'a> Scan<'a> {
         own: &'a Buffer,
         rows: Range<Vec<u8>>,
     ) -> Result<Scan<'a>, Error> {
-        Ok(Scan { entries: Some(Entries::new(reader, table, own, rows)?) })
+        Ok(Scan { entries: Some(Entries::new(reader, table, own, rows)?), note: None, order: Order::Ascending })
+    }
+
+    /// Makes a new scan tell `note` how far it has come.
+    pub(super) fn noting(self, note: Option<Arc<ScanNote>>) -> Scan<'a> {
+        Scan { note, ..self }
     }
 
     /// Makes a new scan begin at the end of its range, and return the entries in descending order.
     pub(super) fn reversed(self) -> Scan<'a> {
-        Scan { entries: self.entries.map(|entries| entries.in_order(Order::Descending)) }
+        let order = Order::Descending;
+        Scan { entries: self.entries.map(|entries| entries.in_order(order)), order, ..self }
     }
 
     /// Reads the scan to its end, and returns the number of its entries.
@@ -46,15 +57,36 @@ impl<'a> Scan<'a> {
         }
         self
     }
+
+    /// Ends the scan, and returns whether it had a further entry. That entry does not count as read.
+    pub(crate) fn has_more(mut self) -> Result<bool, Error> {
+        let next = self.advance()?;
+        if let Some((note, next)) = self.note.zip(next.as_ref()) {
+            note.see_next(&next.key);
+        }
+        Ok(next.is_some())
+    }
+
+    #[inline]
+    fn advance(&mut self) -> Result<Option<Entry>, Error> {
+        let Some(entries) = &mut self.entries else { return Ok(None) };
+        let result = ready(entries.advance());
+        match (&result, &self.note) {
+            (Err(_), _) => self.entries = None,
+            (Ok(None), Some(note)) => note.end(),
+            _ => {}
+        }
+        result
+    }
 }
 
 impl Iterator for Scan<'_> {
     type Item = Result<Entry, Error>;
 
     fn next(&mut self) -> Option<Result<Entry, Error>> {
-        let result = ready(self.entries.as_mut()?.advance());
-        if result.is_err() {
-            self.entries = None;
+        let result = self.advance();
+        if let (Ok(Some(entry)), Some(note)) = (&result, &self.note) {
+            note.reach(&entry.key, self.order);
         }
         result.transpose()
     }

@@ -10,7 +10,9 @@ use crate::error::Error;
 use crate::logged::feed::entry::TokenName;
 use crate::read::Buffer;
 use crate::read::row::Table;
+use crate::tx::expiry_marks::FirstExpiry;
 use crate::tx::predicate::Predicate;
+use crate::tx::scanned::Scans;
 
 /// The buffer limit of a transaction: 64 MiB of written keys, values and messages. A serializable transaction may also
 /// read 64 MiB of keys.
@@ -28,12 +30,22 @@ pub(crate) type WrittenTables = SmallVec<[Table; 1]>;
 pub(crate) struct Reads(Option<Box<NotedReads>>);
 
 static NO_READS: NotedReads = NotedReads {
-    rows: BTreeSet::new(),
-    ranges: BTreeMap::new(),
+    rows: Buffer::new(),
+    scans: Scans::new(),
+    predicates: BTreeMap::new(),
+    first_expiry: None,
     adds: BTreeSet::new(),
     counters: BTreeSet::new(),
     bytes: 0,
 };
+
+impl Reads {
+    /// False if nothing has been noted.
+    #[inline]
+    pub fn has_any(&self) -> bool {
+        self.0.is_some()
+    }
+}
 
 impl Deref for Reads {
     type Target = NotedReads;
@@ -53,9 +65,13 @@ impl DerefMut for Reads {
 #[derive(Default)]
 pub(crate) struct NotedReads {
     /// The rows of the keys that a serializable transaction has read, whether they were present or not.
-    pub rows: BTreeSet<Vec<u8>>,
-    /// The key prefixes that cover the ranges that a serializable transaction has scanned, by their change IDs.
-    pub ranges: BTreeMap<ChangeId, Predicate>,
+    pub rows: Buffer,
+    /// The scans of a serializable transaction in a logged database.
+    pub scans: Scans,
+    /// The key prefixes that the commit reads, by their change IDs. In a direct database they stand for the scans.
+    pub predicates: BTreeMap<ChangeId, Predicate>,
+    /// The first expiry among the values that a serializable transaction has read.
+    pub first_expiry: Option<FirstExpiry>,
     /// The rows of the counters to which no concurrent transaction may add. If one does, this transaction's commit is
     /// refused.
     pub adds: BTreeSet<Vec<u8>>,
@@ -71,8 +87,7 @@ pub(crate) struct NotedReads {
 #[derive(Default)]
 pub(crate) struct Touched {
     pub writes: Buffer,
-    /// The change IDs of the prefixes of all written keys, by which the commit conflicts with concurrent scans of those
-    /// prefixes. The set is empty unless the transaction is serializable.
+    /// The change IDs that the commit changes besides its keys: of prefixes, of expired values, or of a dropped table.
     pub marks: BTreeSet<ChangeId>,
     pub reads: Reads,
     /// The written tables whose table kind (plain, with adds, or with a time to live) the commit has to store, or
@@ -86,6 +101,7 @@ pub(crate) struct Touched {
 }
 
 impl Touched {
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.writes.is_empty() && self.messages.is_empty()
     }
@@ -93,9 +109,13 @@ impl Touched {
 
 impl NotedReads {
     pub fn note_row(&mut self, row: &[u8]) -> Result<(), Error> {
-        if !self.rows.contains(row) {
-            self.reserve(row.len())?;
-            self.rows.insert(row.to_vec());
+        let known = self.rows.len();
+        self.rows.insert(row, None);
+        if self.rows.len() > known
+            && let Err(error) = self.reserve(row.len())
+        {
+            self.rows.remove(row);
+            return Err(error);
         }
         Ok(())
     }
@@ -120,11 +140,11 @@ impl NotedReads {
         Ok(())
     }
 
-    pub fn note_range(&mut self, predicate: Predicate) -> Result<(), Error> {
+    pub fn note_predicate(&mut self, predicate: Predicate) -> Result<(), Error> {
         let id = predicate.id()?;
-        if !self.ranges.contains_key(&id) {
+        if !self.predicates.contains_key(&id) {
             self.reserve(predicate.prefix.len())?;
-            self.ranges.insert(id, predicate);
+            self.predicates.insert(id, predicate);
         }
         Ok(())
     }

@@ -187,7 +187,11 @@ impl<S: Storage> RequestHandler<S> {
         let (item, writes, bytes) = items(rest).next().expect("an item of a valid request");
         let (core, tx, slicing) = (self.group_commit.core().clone(), item.tx, self.group_commit.slicing());
         let start = |changes, seed| {
-            core.start_large(now.sequencer, tx, item.checkpoints, changes, seed).map(Phase::Committing).map_err(Ok)
+            let mut commit = core.start_large(now.sequencer, tx, item.checkpoints, changes, seed).map_err(Ok)?;
+            if let Some(writes) = &writes {
+                commit.expect_writes(writes);
+            }
+            Ok(Phase::Committing(commit))
         };
         let mut step = Step::More;
         let next = match (request.item.take().map(|(_, phase)| phase), item.checked) {

@@ -39,6 +39,7 @@ pub(crate) const FEED_HISTORY: &str = "the history keeps every entry until it ex
 pub(crate) const GENERATION: &str = "no transaction commits that has used a table which was cleared since its snapshot";
 pub(crate) const REAPER: &str = "the reaper deletes only values that have expired";
 pub(crate) const PHANTOM: &str = "a serializable scan misses no write into its range";
+pub(crate) const REAL_CONFLICT: &str = "a transaction loses only to a commit that changed what it wrote or read";
 pub(crate) const DRAINED: &str = "at rest, the tail is empty and the stores equal the model";
 
 pub(crate) const ONE_LEADER: &str = "each term has at most one leader";

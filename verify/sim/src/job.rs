@@ -183,6 +183,8 @@ impl Job {
                 let keys = job.reading.keys.iter().filter(|_| rng.u8(..4) > 0);
                 let mut priority = Priority::new(change_id(key));
                 priority.reserved = keys.map(|key| change_id(*key)).collect();
+                priority.is_reader = rng.u8(..3) == 0;
+                priority.reserved_reads = rng.usize(..=priority.reserved.len());
                 (priority.age_ms, priority.lease_ms) = (rng.u32(..500), rng.u32(..600));
                 job.priority = Some(priority);
                 // Some have to queue again.

@@ -45,7 +45,14 @@ impl Session {
         if let Changes::Given(changes) = submission.changes {
             self.check_len(changes)?;
         }
-        check_limit(FeedLimit::PieceBytes, writes.bytes.len(), piece_bytes_max(&self.limits, submission))?;
+        let (piece, validation) = writes.without_validation().ok_or(FeedError::MalformedValidation)?;
+        let writes = match self.features.contains(Features::VALIDATING_COMMIT) {
+            true => writes,
+            false if validation.is_empty() => &piece,
+            false => return Err(FeedError::Unsupported),
+        };
+        let piece_max = frame_room(&self.limits, submission).saturating_sub(validation.len()).min(PIECE_BYTES_MAX);
+        check_limit(FeedLimit::PieceBytes, piece.bytes.len(), piece_max)?;
         Ok(self.requests.commit_with_writes(tx, submission, writes, &self.limits))
     }
 
@@ -81,8 +88,13 @@ impl Session {
 
 /// The size of the largest piece that fits into a frame with this submission. A request to stage it is no larger.
 pub(crate) fn piece_bytes_max(limits: &HelloLimits, submission: Submission<'_>) -> usize {
+    frame_room(limits, submission).min(PIECE_BYTES_MAX)
+}
+
+/// The bytes that a frame with this submission has left.
+fn frame_room(limits: &HelloLimits, submission: Submission<'_>) -> usize {
     let rest = feed::commit_item_bytes(submission, &FeedWrites { feed: FeedId(0), staged: 0, bytes: &[] });
-    (limits.body_bytes.min(BODY_BYTES_MAX) as usize).saturating_sub(rest).min(PIECE_BYTES_MAX)
+    (limits.body_bytes.min(BODY_BYTES_MAX) as usize).saturating_sub(rest)
 }
 
 fn check_limit(what: FeedLimit, value: usize, max: usize) -> Result<(), FeedError> {

@@ -6,7 +6,7 @@ use super::{put_position, take_feed, take_position};
 use crate::bytes::{Reader, put_text, put_u64, put_varint};
 use crate::error::DecodeError;
 use crate::outcome::{put_commit_error, take_commit_error, take_full};
-use crate::stores::take_store_name;
+use crate::stores::{take_bool, take_store_name};
 
 /// The tags below this one are those of a plain commit's outcome.
 const FIRST_TAG: u8 = 32;
@@ -75,6 +75,8 @@ pub(super) fn put_error(body: &mut Vec<u8>, error: &FeedError) {
             put_varint(body, (*index).into());
         }
         FeedError::MapChanged => body.push(48),
+        FeedError::NeedsValidation { needs_ids } => body.extend_from_slice(&[49, (*needs_ids).into()]),
+        FeedError::MalformedValidation => body.push(50),
         other => unreachable!("{other:?} has no encoding"),
     }
 }
@@ -132,6 +134,8 @@ pub(super) fn take_result<'a, T>(
         46 => FeedError::Restored { holder: take_store_name(reader)?, at: take_position(reader)? },
         47 => FeedError::OtherPiece { tx: reader.pointer()?, index: reader.varint_u32("index of a piece")? },
         48 => FeedError::MapChanged,
+        49 => FeedError::NeedsValidation { needs_ids: take_bool(reader)? },
+        50 => FeedError::MalformedValidation,
         code => return Err(DecodeError::UnknownNumber { what: "refusal about a feed", code: code.into() }),
     }))
 }

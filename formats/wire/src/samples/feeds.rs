@@ -85,6 +85,8 @@ pub fn errors() -> Vec<FeedError> {
         FeedError::TailFull { cause: TailCause::OtherFeed(FEED), bytes_max: 32 },
         FeedError::ReplicasAbsent { holder: name("bern"), confirmed: 1, replicas: 2 },
         FeedError::Pieces { tx: pointer(4), staged: 2, named: u32::MAX },
+        FeedError::NeedsValidation { needs_ids: true },
+        FeedError::MalformedValidation,
         FeedError::OtherPiece { tx: pointer(4), index: 126 },
         FeedError::MapChanged,
         FeedError::Unsupported,

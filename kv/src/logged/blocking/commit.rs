@@ -10,11 +10,10 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use seriatim_core::feed::{FeedError, FeedWrites};
+use seriatim_core::feed::FeedError;
 use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Snapshot, WritePointer};
 
 use super::holds::HeldSnapshot;
-use super::io::marker_id;
 use super::{Driver, Process};
 use crate::counter::horizon::Horizon;
 use crate::counter::rows::{self, Kind, beside, key_row};
@@ -23,13 +22,14 @@ use crate::identity::Mismatch;
 use crate::identity::shards::kinds::{self, KindStore};
 use crate::logged::garbage::retired::retire_adds;
 use crate::logged::generations::clearing::{Clearing, ClearingCommit};
+use crate::logged::moves::marker_id;
 use crate::logged::prepared::Prepared;
 use crate::read::row::{Table, split};
 use crate::read::{Buffer, Reader, Source, ready};
 use crate::sequencer::registry::{BuiltInSequencer, ChainedBegin};
 use crate::sequencer::{CommitFailure, WritesFailure};
 use crate::store::{DynStore, PageLimits};
-use crate::tx::finish::{End, Open, conclude};
+use crate::tx::finish::{End, Open, conclude, refused};
 use crate::tx::retry::RetryPolicy;
 use crate::tx::touched::{Touched, WrittenTables};
 
@@ -46,6 +46,28 @@ pub(crate) struct ToCommit<'a> {
     pub snapshot: Arc<Snapshot>,
     /// The reads and writes are large, and a batch would copy them at each step if they were not boxed.
     pub touched: Box<Touched>,
+}
+
+/// A commit of a batch that has not succeeded, with what its caller needs to go on.
+pub(crate) enum Setback<'a> {
+    /// The transaction has lost a conflict. These were its reads and writes.
+    Lost(Box<Touched>),
+    /// The commit needs this process to check the feed, and must not delay the batch for that.
+    Postponed(Box<Postponed<'a>>),
+}
+
+/// A commit that the sequencer could not decide by itself. Its transaction is open, and dropping this value aborts it.
+pub struct Postponed<'a> {
+    commit: ToCommit<'a>,
+    prepared: Prepared,
+    refusal: FeedError,
+}
+
+impl Postponed<'_> {
+    /// The transaction's write pointer.
+    pub fn tx(&self) -> WritePointer {
+        self.commit.open.tx()
+    }
 }
 
 /// Separates the two ways in which a commit with writes can fail. The outer error says that the feed has refused the
@@ -65,25 +87,38 @@ impl Driver {
         &self,
         open: Open<'_>,
         snapshot: &Snapshot,
-        mut touched: Touched,
+        touched: &mut Touched,
         policy: &RetryPolicy,
     ) -> Result<End, Error> {
-        self.plan_reminders(&mut touched, snapshot)?;
+        self.plan_reminders(touched, snapshot)?;
         self.check_owners(&touched.tables, &touched.writes, snapshot)?;
-        let new_kinds = self.new_kinds(&touched, snapshot)?;
-        self.send(open, snapshot, touched, &new_kinds, policy)
+        let new_kinds = self.new_kinds(touched, snapshot)?;
+        let prepared = self.prepare(open.tx(), touched, &new_kinds)?;
+        self.send((open, snapshot), touched, prepared, None, policy)
+    }
+
+    /// Goes on with a commit that [`Driver::commit_all`] has postponed. Returns the transaction's reads and writes too.
+    pub fn commit_postponed(
+        &self,
+        postponed: Postponed<'_>,
+        policy: &RetryPolicy,
+    ) -> (Result<End, Error>, Box<Touched>) {
+        let Postponed { commit: ToCommit { open, snapshot, mut touched }, prepared, refusal } = postponed;
+        (self.send((open, &snapshot), &mut touched, prepared, Some(refusal), policy), touched)
     }
 
     /// Commits small transactions in one round trip to the sequencer, and returns their results in the same order.
     /// The begin in `next` shares the round trip.
     ///
     /// No transaction may delay the others. So unlike [`Driver::commit`], this call does not resolve a commit in doubt,
-    /// and does not make room and try again if the sequencer's buffer of unapplied writes (the tail) is full.
+    /// and does not make room and try again if the sequencer's buffer of unapplied writes (the tail) is full. It
+    /// passes a [`Setback`] to `note`, with the commit's index. The result of a postponed commit has no meaning.
     pub fn commit_all<'a>(
         &self,
         built_in: &dyn BuiltInSequencer,
         all: impl Iterator<Item = ToCommit<'a>>,
         next: Option<&mut ChainedBegin>,
+        mut note: impl FnMut(usize, Setback<'a>),
     ) -> Vec<Result<End, Error>> {
         let Process { core, io, .. } = self.process();
         let feed = self.feed();
@@ -91,38 +126,51 @@ impl Driver {
         let mut batch = Vec::with_capacity(all.size_hint().0);
         batch.extend(all);
         let preparations = batch.iter_mut().map(|commit| self.prepare_for_batch(commit, &mut checked_tables));
-        let preparations = Vec::from_iter(preparations);
+        let mut preparations = Vec::from_iter(preparations);
         // A transaction whose preparation has failed is not sent, and keeps its error as its result.
         let mut requests = Vec::with_capacity(batch.len());
-        for (commit, preparation) in batch.iter().zip(&preparations) {
-            if let Ok(Prepared { changes, entry }) = preparation {
-                requests.push((commit.open.tx(), changes, FeedWrites { feed, staged: 0, bytes: entry }));
+        for (commit, preparation) in batch.iter().zip(&mut preparations) {
+            if let Ok(prepared) = preparation {
+                let (changes, writes) = prepared.in_one_piece(feed);
+                requests.push((commit.open.tx(), changes, writes));
             }
         }
         let under_way = io.own_commits.enter();
         let mut outcomes = built_in.commit_all(&requests, next).into_iter();
         let mut ends = Vec::with_capacity(batch.len());
-        ends.extend(batch.into_iter().zip(preparations).map(|(ToCommit { open, snapshot, touched }, preparation)| {
+        ends.extend(batch.into_iter().zip(preparations).enumerate().map(|(index, (commit, preparation))| {
             // The prepared commit is large, so it is borrowed in its place instead of being moved out.
-            let Prepared { changes, entry } = match preparation {
+            let prepared = match preparation {
                 Ok(ref prepared) => prepared,
                 Err(error) => return Err(error),
             };
-            let tx = open.tx();
+            let tx = commit.open.tx();
             let mut outcome = outcomes.next().expect("an outcome for each commit");
             if let Err(WritesFailure::Feed(FeedError::OverLimit { .. })) = outcome {
                 // A sequencer with small log segments may not take the writes in one piece. This call sends the commit
                 // alone, in smaller pieces.
-                outcome = built_in.commit_to_feed(tx, changes, feed, entry);
+                outcome =
+                    built_in.commit_to_feed(tx, &prepared.changes, feed, &prepared.entry, Some(prepared.validation()));
             }
-            let end = match answer_of(outcome)? {
-                Err(CommitFailure::Unknown(cause)) => return Err(Error::Unknown { tx, source: Some(cause) }),
-                answer => conclude(open, answer, &touched.writes, &touched.reads, &RetryPolicy::default(), drop)?,
+            let answer = match outcome {
+                Err(WritesFailure::Feed(refusal @ (FeedError::NeedsValidation { .. } | FeedError::Unsupported))) => {
+                    let postponed = Postponed { commit, prepared: preparation?, refusal: refusal.clone() };
+                    note(index, Setback::Postponed(Box::new(postponed)));
+                    return Err(refusal.into());
+                }
+                Err(WritesFailure::Commit(CommitFailure::Unknown(cause))) => {
+                    return Err(Error::Unknown { tx, source: Some(cause) });
+                }
+                outcome => answer_of(outcome)?,
             };
-            if let Some(csn) = end.csn {
-                core.note_commit(&snapshot, tx, csn, entry);
+            let ToCommit { open, snapshot, touched } = commit;
+            let end = conclude(open, answer, &touched.writes, &touched.reads, &RetryPolicy::default(), drop);
+            match &end {
+                Ok(End { csn: Some(csn), .. }) => core.note_commit(&snapshot, tx, *csn, &prepared.entry),
+                Ok(_) => {}
+                Err(_) => note(index, Setback::Lost(touched)),
             }
-            Ok(end)
+            end
         }));
         drop(under_way);
         self.keep_up();
@@ -225,49 +273,66 @@ impl Driver {
         Ok(prepared)
     }
 
-    /// Sends one commit to the sequencer and waits for its outcome. The commit also stores the kinds (counters, time to
-    /// live) of the tables in `new_kinds`.
+    /// Sends one commit to the sequencer and waits for its outcome. `refusal` is the feed's answer if the commit has been sent
+    /// before. The commit is sent again after each refusal that this process can mend.
     fn send(
         &self,
-        open: Open<'_>,
-        snapshot: &Snapshot,
-        mut touched: Touched,
-        new_kinds: &[Table],
+        (mut open, snapshot): (Open<'_>, &Snapshot),
+        touched: &mut Touched,
+        mut prepared: Prepared,
+        mut refusal: Option<FeedError>,
         policy: &RetryPolicy,
     ) -> Result<End, Error> {
         let Process { core, io, threads, .. } = self.process();
         let tx = open.tx();
-        let Prepared { changes, entry } = self.prepare(tx, &mut touched, new_kinds)?;
-        let send = |changes| {
+        let mut has_made_room = false;
+        let (answer, under_way) = loop {
+            match refusal.take() {
+                None => {}
+                Some(FeedError::NeedsValidation { needs_ids }) => {
+                    if let Some(lost) = ready(core.validate(io, (tx, snapshot), &mut prepared, needs_ids))? {
+                        // The sequencer has refused nothing, so the next transaction in a queue waits for this abort.
+                        open.may_linger = false;
+                        return Err(refused(lost, &touched.writes, &touched.reads));
+                    }
+                }
+                Some(FeedError::Unsupported) if prepared.use_predicates(&mut touched.reads)? => {}
+                Some(full @ FeedError::TailFull { .. }) if !has_made_room => {
+                    // The sequencer's buffer of unapplied writes is full, so make room and send the commit once more. An
+                    // error from making room is dropped: the sequencer's refusal already names the store that is behind,
+                    // and the background threads keep trying that store.
+                    drop(ready(core.shorten_tail(&io.waiting_at_most(open.time_left() / 2))));
+                    threads.note_commit(core, io);
+                    has_made_room = true;
+                    open.check_deadline().map_err(|_| full)?;
+                }
+                Some(unknown @ FeedError::UnknownFeed(_)) => {
+                    // The sequencer does not know this database. Comparing the stores with the sequencer usually gives an
+                    // error that says why.
+                    self.verify()?;
+                    return Err(unknown.into());
+                }
+                Some(other) => return Err(other.into()),
+            }
             open.check_deadline()?;
-            answer_of(open.coordinator().commit_with_writes(tx, changes, self.feed(), &entry))
-        };
-        let under_way = io.own_commits.enter();
-        let answer = match send(changes.clone()) {
-            Err(full @ Error::Feed(FeedError::TailFull { .. })) => {
-                // The sequencer's buffer of unapplied writes is full, so make room and send the commit once more. An
-                // error from making room is dropped: the sequencer's refusal already names the store that is behind,
-                // and the background threads keep trying that store.
-                drop(ready(core.shorten_tail(&io.waiting_at_most(open.time_left() / 2))));
-                threads.note_commit(core, io);
-                if open.check_deadline().is_ok() { send(changes) } else { Err(full) }
+            let under_way = io.own_commits.enter();
+            let Prepared { changes, entry, .. } = &prepared;
+            match open.coordinator().commit_validating(tx, changes, self.feed(), entry, prepared.validation()) {
+                Ok(csn) => break (Ok(csn), under_way),
+                Err(WritesFailure::Commit(failure)) => break (Err(failure), under_way),
+                Err(WritesFailure::Feed(error)) => refusal = Some(error),
             }
-            Err(Error::Feed(FeedError::UnknownFeed(feed))) => {
-                // The sequencer does not know this database. Comparing the stores with the sequencer usually gives an
-                // error that says why.
-                self.verify()?;
-                return Err(FeedError::UnknownFeed(feed).into());
-            }
-            answer => answer,
         };
-        let end = conclude(open, answer?, &touched.writes, &touched.reads, policy, drop)?;
+        let end = conclude(open, answer, &touched.writes, &touched.reads, policy, drop)?;
         if let Some(csn) = end.csn {
-            core.note_commit(snapshot, tx, csn, &entry);
+            core.note_commit(snapshot, tx, csn, &prepared.entry);
         }
         // `keep_up` may take long. Readers must not wait for this commit meanwhile, and its memory is no longer needed.
         drop(under_way);
-        drop(touched);
-        drop(entry);
+        if prepared.entry.len() > KEPT_TWICE_BYTES_MAX {
+            *touched = Touched::default();
+        }
+        drop(prepared);
         self.keep_up();
         Ok(end)
     }
@@ -373,7 +438,9 @@ impl KindStore for Driver {
             if self.generation(table.name(), &snapshot)? != table.generation() {
                 return Err(Error::DropConflict { tx: open.tx(), table: table.name().to_owned() });
             }
-            match self.send(open, &snapshot, Touched::default(), std::slice::from_ref(table), &policy) {
+            let touched = &mut Touched::default();
+            let prepared = self.prepare(open.tx(), touched, std::slice::from_ref(table));
+            match prepared.and_then(|prepared| self.send((open, &snapshot), touched, prepared, None, &policy)) {
                 Err(error) if error.is_retryable() && attempts < policy.attempts_max => {
                     std::thread::sleep(error.retry_after().unwrap_or(policy.pause_first));
                 }

@@ -65,6 +65,6 @@ impl Driver {
         let mut touched = Touched::default();
         touched.writes.insert(&row, Some(&value));
         touched.tables.push(INDEX.clone());
-        self.commit(open, &snapshot, touched, &RetryPolicy::default()).map(drop)
+        self.commit(open, &snapshot, &mut touched, &RetryPolicy::default()).map(drop)
     }
 }

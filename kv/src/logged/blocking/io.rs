@@ -12,14 +12,13 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::feed::{FeedError, FeedId, FeedReply, FeedRequest, FeedWrites};
 use seriatim_core::{
-    BeginOptions, ChangeId, ChangeIds, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot, Status, StoreName,
+    BeginOptions, ChangeIds, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot, Status, StoreName,
     WritePointer,
 };
 use seriatim_wire::SequencerId;
 
 use super::bookmarks::{self, Recorded};
 use super::failures::Failures;
-use super::fine_marks::FineMarks;
 use super::own_commits::OwnCommits;
 use super::shared_reads::{QueuedScan, SharedReads};
 use super::unlisted::Unlisted;
@@ -30,6 +29,7 @@ use crate::identity::shards::losses::Losses;
 use crate::identity::shards::{Connector, Shards};
 use crate::lock;
 use crate::logged::Io;
+use crate::logged::moves::marker_id;
 use crate::logged::setup::manifest::Manifest;
 use crate::sequencer::registry::{BRIEFLY, Entries};
 use crate::sequencer::{Begun, CommitFailure, Coordinator, TransportError, WritesFailure};
@@ -37,7 +37,6 @@ use crate::store::StoreError;
 use crate::store::partitions::{
     Answer, CONFIRM, Confirmation, Header, Layout, Partition, Partitions, Read, Scanned, Step, StoreScan, Unconfirmable,
 };
-use crate::tx::predicate::Rule;
 
 /// Readers take turns to fetch new commits from the sequencer's feed. A reader that has waited this long for its turn
 /// fetches without keeping the turn, so that the next readers go on beside it. Otherwise, while the sequencer is
@@ -45,13 +44,6 @@ use crate::tx::predicate::Rule;
 const TURN_WAIT_MAX: Duration = Duration::from_millis(250);
 /// The longest time that a database waits for the replicas of a store while it is being closed.
 const CLOSING_WAIT_MAX: Duration = Duration::from_millis(100);
-
-/// The change ID (key hash for conflict checks) that is written by a *marker*: the empty commit that comes before a
-/// partition is moved to another store. Transactions with very long keys read this ID, so they conflict with a move to
-/// a store that may not hold their keys.
-pub(super) fn marker_id() -> ChangeId {
-    ChangeId::of(b"\xffmove")
-}
 
 /// The blocking implementation of [`Io`] for one process. Clones share their connections, queues and records of
 /// failures.
@@ -81,7 +73,6 @@ pub(crate) struct Blocking {
     waits_until: Option<Instant>,
     pub(super) failures: Arc<Failures>,
     pub(super) losses: Arc<Losses>,
-    pub fine_marks: Arc<FineMarks>,
     /// Whether no other database uses the sequencer.
     pub owns_sequencer: bool,
     /// The manifest that a rebuild assumes for stores that were all wiped.
@@ -107,7 +98,6 @@ impl Blocking {
             waits_until: None,
             failures: Arc::default(),
             losses: Arc::default(),
-            fine_marks: Arc::new(FineMarks::new()),
             owns_sequencer: false,
             assumed_manifest: None,
         }
@@ -127,11 +117,7 @@ impl Blocking {
     /// A new I/O for a forked child process. This call takes none of the parent's locks, which the child may have
     /// inherited in the locked state.
     pub fn for_child(&self) -> Blocking {
-        Blocking {
-            connector: Arc::clone(&self.connector),
-            fine_marks: Arc::clone(&self.fine_marks),
-            ..Blocking::new(&self.stores, &self.sequencer)
-        }
+        Blocking { connector: Arc::clone(&self.connector), ..Blocking::new(&self.stores, &self.sequencer) }
     }
 
     /// The store with this number. A store that the program did not pass to its `Db` is connected at its first use.
@@ -274,10 +260,6 @@ impl Blocking {
 }
 
 impl Io for Blocking {
-    fn rule_of_marks(&self, snapshot: &Snapshot) -> Rule {
-        self.fine_marks.rule_at(snapshot)
-    }
-
     fn is_ending(&self) -> bool {
         self.is_stopping()
     }

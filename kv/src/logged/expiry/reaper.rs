@@ -339,9 +339,9 @@ impl<'a, I: Io> Batch<'a, I> {
         match deadline_of(table, version, stored) {
             Some(deadline) if deadline < self.db.hooks().reaper_time(self.begun.tx) => {
                 self.writes.insert(row, None);
-                // An older transaction may have scanned the value as alive (`tx/expiry_marks.rs`).
+                // An older transaction of an earlier release may have scanned the value as alive (`tx/predicate.rs`).
                 if deadline >= self.begun.snapshot.settled() {
-                    mark(table, &table.key(row)?, self.io.rule_of_marks(&self.begun.snapshot), &mut self.marks)?;
+                    mark(table, &table.key(row)?, &mut self.marks)?;
                 }
             }
             Some(deadline) if self.db.hooks().renews_reminders() => {

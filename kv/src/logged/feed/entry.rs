@@ -23,6 +23,10 @@
 use std::sync::Arc;
 
 use seriatim_core::feed::FeedPiece;
+use seriatim_core::feed::rows::{
+    ChangedRow, ENTRY_FORMAT as FORMAT, TAG_COUNTER as COUNTER, TAG_EXPIRING as EXPIRING, TAG_FOLD as FOLD,
+    TAG_MESSAGE as MESSAGE,
+};
 use seriatim_core::{CommitNumber, WritePointer};
 use seriatim_wire::{Writes, put_write};
 use smallvec::SmallVec;
@@ -37,12 +41,6 @@ use crate::read::row::{Table, split};
 use crate::read::{Buffer, envelope};
 use crate::store::partitions::{Partition, Put};
 use crate::store::{StoreError, Version, is_reserved};
-
-const FORMAT: u8 = 1;
-const COUNTER: u8 = 0xfb;
-const EXPIRING: u8 = 0xfc;
-const FOLD: u8 = 0xfd;
-const MESSAGE: u8 = 0xfe;
 
 /// The start of the key that has a token's name.
 const TOKEN_KEY: &[u8] = b"\xfftoken\xff";
@@ -233,10 +231,24 @@ fn corrupt(bytes: &[u8]) -> Error {
     StoreError::Corrupt { what: "entry of the feed", bytes: bytes[..bytes.len().min(256)].to_vec() }.into()
 }
 
-fn items(bytes: &[u8]) -> Result<impl Iterator<Item = Result<Item<'_>, Error>>, Error> {
+#[inline]
+fn writes_of(bytes: &[u8]) -> Result<Writes<'_>, Error> {
     let [FORMAT, writes @ ..] = bytes else { return Err(corrupt(bytes)) };
-    let writes = Writes::new(writes).map_err(|_| corrupt(bytes))?;
-    Ok(writes.map(|(key, value)| match untag(key) {
+    Writes::new(writes).map_err(|_| corrupt(bytes))
+}
+
+/// The rows that an entry changes, by the sequencer's rule, each with its value.
+pub(crate) fn changed_rows(bytes: &[u8]) -> Result<impl Iterator<Item = (ChangedRow<'_>, Option<&[u8]>)>, Error> {
+    Ok(writes_of(bytes)?.filter_map(|(key, value)| Some((ChangedRow::of_write(key, value.map(<[u8]>::len))?, value))))
+}
+
+/// Whether an entry has no write and no message, as the marker of a move.
+pub(crate) fn is_empty(bytes: &[u8]) -> bool {
+    bytes == [FORMAT]
+}
+
+fn items(bytes: &[u8]) -> Result<impl Iterator<Item = Result<Item<'_>, Error>>, Error> {
+    Ok(writes_of(bytes)?.map(|(key, value)| match untag(key) {
         Some((kind, row)) => Ok(Item { kind, row, value }),
         None => Err(corrupt(key)),
     }))

@@ -10,10 +10,10 @@
 //! and code that searches for the terminator of the name needs to know nothing of generations.
 
 use seriatim_core::ChangeId;
+use seriatim_core::feed::rows::GENERATION_MARK as MARK;
 
 use super::Table;
 
-const MARK: u8 = 0xf5;
 const DIGIT_BITS: u32 = 6;
 /// The two highest bits of each digit.
 const DIGIT: u8 = 0x80;

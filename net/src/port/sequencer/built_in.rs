@@ -40,6 +40,7 @@ const FEATURES: Features = Features(
         | Features::FEEDS.0
         | Features::HISTORY.0
         | Features::SHORT_BOUND.0
+        | Features::VALIDATING_COMMIT.0
         | Features::VIA_TABLES.0,
 );
 

@@ -133,8 +133,9 @@ pub enum InjectedBug {
     /// A serializable transaction that finds a key expired does not conflict with the key's earlier readers. For `check logged
     /// --extended-calls`; the race is rare, so use --secs 60
     ExpiryUnmarked,
-    /// A serializable scan overlooks inserts under its prefix. For `check logged --extended-calls`
-    FinePrefixUnread,
+    /// A serializable scan overlooks inserts into its range. For `check logged --extended-calls`
+    #[value(alias = "fine-prefix-unread")]
+    ScanUnnoted,
     /// A read of a logged database does not wait for the commits of its snapshot. For `check bank`, `check anomalies` and
     /// `check mistakes`
     SnapshotNotAwaited,
@@ -194,7 +195,7 @@ impl InjectedBug {
             InjectedBug::ClearingUnmarked => LoggedBug::ClearingUnmarked,
             InjectedBug::ExpiryBySnapshot => LoggedBug::ExpiryBySnapshot,
             InjectedBug::ExpiryUnmarked => LoggedBug::ExpiryUnmarked,
-            InjectedBug::FinePrefixUnread => LoggedBug::FinePrefixUnread,
+            InjectedBug::ScanUnnoted => LoggedBug::ScanUnnoted,
             InjectedBug::SnapshotNotAwaited => LoggedBug::SnapshotNotAwaited,
             InjectedBug::PositionUnchecked => LoggedBug::PositionUnchecked,
             InjectedBug::FoldDropsAdd => LoggedBug::FoldDropsAdd,

@@ -89,10 +89,22 @@ logged_bugs! {
         "the reaper deletes a value as soon as its reminder is due",
     ReminderNotRenewed, "reminder-not-renewed", core = ReminderNotRenewed:
         "the reaper forgets a value that outlives its first reminder",
-    FinePrefixUnread, "fine-prefix-unread", core = FinePrefixUnread:
-        "a serializable scan does not conflict with writers that mark fine prefixes",
-    CoarsePrefixUnread, "coarse-prefix-unread", core = CoarsePrefixUnread:
-        "a serializable scan does not conflict with writers that mark coarse prefixes",
+    ScanUnnoted, "scan-unnoted", core = ScanUnnoted:
+        "a serializable scan is not checked for conflicts",
+    StoppedScanUnnoted, "stopped-scan-unnoted", core = StoppedScanUnnoted:
+        "a serializable scan that stops early counts as having read nothing",
+    StoppedScanCoversAll, "stopped-scan-covers-all", core = StoppedScanCoversAll:
+        "a serializable scan that stops early counts as having read its whole range",
+    PrefixesUnmarked, "prefixes-unmarked", core = PrefixesUnmarked:
+        "a serializable writer does not conflict with the scans of earlier releases",
+    FeedRangesUnchecked, "feed-ranges-unchecked", core = FeedRangesUnchecked:
+        "a validation against the feed overlooks the rows in a scanned range",
+    FeedIdsUnchecked, "feed-ids-unchecked", core = FeedIdsUnchecked:
+        "a validation against the feed overlooks the keys that the transaction writes",
+    FeedDropsUnchecked, "feed-drops-unchecked", core = FeedDropsUnchecked:
+        "a validation against the feed overlooks a drop",
+    ValidationOverstated, "validation-overstated", core = ValidationOverstated:
+        "a validation against the feed counts for later commits too",
     ReleaseByOldMap, "release-by-old-map", core = ReleaseByOldMap:
         "a client releases for a store without knowing all its partitions",
     ReleasesStand, "releases-stand", core = ReleasesStand:
@@ -147,11 +159,17 @@ impl LoggedBug {
     pub(crate) fn focus(self) -> Option<Work> {
         use LoggedBug::*;
         match self {
-            DropUnmarked | DropSeenEarly | DroppedRowsStay => Some(Work::Clear),
+            DropUnmarked | DropSeenEarly | DroppedRowsStay | FeedDropsUnchecked => Some(Work::Clear),
             ExpiryBySnapshot | ReaperUnchecked | ReaperEarly | ReminderNotRenewed => Some(Work::Renew),
-            FinePrefixUnread | CoarsePrefixUnread => Some(Work::Comment),
+            ScanUnnoted | StoppedScanUnnoted | StoppedScanCoversAll | PrefixesUnmarked => Some(Work::Comment),
+            FeedRangesUnchecked | FeedIdsUnchecked | ValidationOverstated => Some(Work::Comment),
             _ => None,
         }
+    }
+
+    /// Whether only a conflict index that forgets quickly exposes it.
+    pub(crate) fn needs_small_index(self) -> bool {
+        matches!(self, LoggedBug::FeedIdsUnchecked | LoggedBug::FeedDropsUnchecked | LoggedBug::ValidationOverstated)
     }
 
     pub(crate) fn needs_overwrites(self) -> bool {

@@ -252,9 +252,15 @@ impl LoggedKnobs {
         (work.clients, work.workers) = (work.clients.min(2), work.workers.min(2));
         work.think_us.1 = work.think_us.1.max(self.think_us);
         if self.has_reaper() {
-            // A drop marks about a thousand change IDs. In a smaller index, they would make nearly all open transactions too old.
+            // A drop marks about a thousand change IDs. A small index then makes nearly all open transactions validate.
             options.limits.change_ids_max *= 2;
-            options.limits.conflict_index_bytes <<= 8;
+            if !self
+                .settings
+                .bug
+                .map_or(rng.u8(..3) == 0, |_| LoggedBug::injected().is_some_and(LoggedBug::needs_small_index))
+            {
+                options.limits.conflict_index_bytes <<= 8;
+            }
         }
         if self.restores > 0 {
             // A restored directory has an image from the start, and is refused in another way without it.

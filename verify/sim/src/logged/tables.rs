@@ -17,8 +17,8 @@ pub(crate) const HOT_ITEMS: Range<Key> = ITEMS.start..ITEMS.start + 3;
 pub(crate) const EXPIRING: Range<Key> = ITEMS.end..ITEMS.end + 3;
 /// Two counters. Each has a key for its plain versions, and the next one for its adds.
 pub(crate) const COUNTERS: Range<Key> = EXPIRING.end..EXPIRING.end + 4;
-/// The comments of four articles, which only serializable transactions write. The keys of the first two articles are
-/// tuples, and the others are text. The keys of each pair of articles share their coarse prefixes.
+/// The comments of four articles. The keys of the first two articles are
+/// tuples, and the others are text. The keys of each pair of articles share their marked prefixes.
 pub(crate) const COMMENTS: Range<Key> = COUNTERS.end..COUNTERS.end + 4 * COMMENTS_OF_AN_ARTICLE;
 const COMMENTS_OF_AN_ARTICLE: usize = 2;
 /// Keys whose values mostly have deadlines of their own.
@@ -68,7 +68,7 @@ pub(crate) fn article_of(comment: Key) -> Range<Key> {
     first..first + COMMENTS_OF_AN_ARTICLE
 }
 
-/// The comments of the other article whose keys have the same coarse prefixes as `comment`.
+/// The comments of the other article whose keys have the same marked prefixes as `comment`.
 pub(crate) fn twin_article_of(comment: Key) -> Range<Key> {
     article_of(COMMENTS.start + ((comment - COMMENTS.start) ^ COMMENTS_OF_AN_ARTICLE))
 }

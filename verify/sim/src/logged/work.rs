@@ -16,7 +16,7 @@ pub(crate) enum Work {
     Renew,
     /// Empties or drops a table.
     Clear,
-    /// In a serializable transaction, mostly scans the comments of an article, and then writes.
+    /// Mostly scans some comments in a serializable transaction, and then writes.
     Comment,
     Add,
     /// Sets or deletes a counter.

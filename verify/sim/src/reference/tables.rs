@@ -8,7 +8,8 @@ use std::ops::Range;
 
 use rustc_hash::FxHashMap;
 use seriatim_core::WritePointer;
-use seriatim_kv::logged::{Clearing, Rule};
+use seriatim_kv::logged::Clearing;
+use seriatim_kv::store::partitions::Order;
 
 use super::{Committed, Reference};
 use crate::invariants;
@@ -19,9 +20,15 @@ use crate::violation::{CheckResult, ensure};
 /// What a transaction means to do, beyond the values that it writes.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Intent {
-    /// The rule by which the transaction marks prefixes, if it is serializable.
-    pub rule: Option<Rule>,
-    /// The keys that a serializable transaction has scanned.
+    pub is_serializable: bool,
+    /// Whether the transaction declares its scan by a prefix, as programs of earlier releases do. It then conflicts only with
+    /// serializable writers, and also with some that write beside its range.
+    pub scans_by_prefix: bool,
+    /// The keys that a serializable transaction has asked a scan for.
+    pub asked: Range<Key>,
+    /// The last key that the transaction has taken from that scan, if it has stopped early, and the scan's order.
+    pub stop: Option<(Key, Order)>,
+    /// The keys that the scan has covered.
     pub scanned: Range<Key>,
     /// The last time at which the written values are alive.
     pub deadline: Option<WritePointer>,
@@ -71,6 +78,41 @@ impl Reference {
         self.history[keys].iter().flatten().filter(move |write| write.csn > csn)
     }
 
+    /// Whether the commit `csn` has written into the keys that a scan of `tx` has covered.
+    pub fn is_phantom(&self, tx: WritePointer, csn: u64) -> bool {
+        let scanned = self.tables.intents.get(&tx).map_or(0..0, |intent| intent.scanned.clone());
+        self.writes_after(scanned, csn - 1).any(|write| write.csn == csn)
+    }
+
+    /// A caller's transaction may lose only to a commit that has changed what it wrote or, if it is serializable, what it read.
+    pub fn check_loss(&self, tx: WritePointer, csn: u64) -> CheckResult {
+        let is_exact = |intent: &&Intent| !intent.scans_by_prefix && !intent.is_reaper && intent.clearing.is_none();
+        let Some((intent, known)) = self.tables.intents.get(&tx).filter(is_exact).zip(self.transactions.get(&tx))
+        else {
+            return Ok(());
+        };
+        let written =
+            Vec::from_iter(known.submitted.iter().flat_map(|submitted| &submitted.writes).map(|write| write.key));
+        let has_changed = |key: Key| self.history[key].iter().any(|write| write.csn == csn);
+        let is_rival = |&key: &Key| match key {
+            _ if is_adds(key) => has_changed(key - 1),
+            _ => has_changed(key) || (is_adds(key + 1) && has_changed(key + 1)),
+        };
+        let is_cleared =
+            written.iter().copied().chain(intent.asked.clone()).any(|key| self.clearings(key).contains(&csn));
+        // The reaper may just have deleted the reminder that a writer of an expiring value sets again.
+        let winner = self.commits.get(csn as usize - 1).and_then(|winner| self.tables.intents.get(winner));
+        let sets_reminder = intent.deadline.is_some() || written.iter().any(|key| EXPIRING.contains(key));
+        let is_over_reminder = sets_reminder && winner.is_none_or(|winner| winner.is_reaper);
+        let is_real = written.iter().any(is_rival) || self.is_phantom(tx, csn) || is_cleared || is_over_reminder;
+        ensure(is_real && csn > known.snapshot, invariants::REAL_CONFLICT, || {
+            format!(
+                "{tx} on {} wrote {written:?} and scanned {:?}, and lost to commit {csn}",
+                known.snapshot, intent.scanned
+            )
+        })
+    }
+
     /// Validates the commit of a transaction whose snapshot ends with the commit `snapshot`, before its writes are entered.
     pub(super) fn commit_intent(&mut self, tx: WritePointer, writes: &[Write], snapshot: u64) -> CheckResult {
         let Some(intent) = self.tables.intents.get(&tx) else { return Ok(()) };
@@ -81,7 +123,10 @@ impl Reference {
                 format!("{tx} began on commit {snapshot} and used key {key}, whose table commit {cleared:?} cleared")
             })?;
         }
-        let phantom = self.writes_after(intent.scanned.clone(), snapshot).next();
+        let is_serializable = |write: &&Committed| self.tables.intents[&write.version.pointer].is_serializable;
+        let mut phantoms = self.writes_after(intent.scanned.clone(), snapshot);
+        let phantom = phantoms.find(|write| !intent.scans_by_prefix || is_serializable(write));
+        drop(phantoms);
         ensure(phantom.is_none(), invariants::PHANTOM, || {
             format!("{tx} scanned keys {:?} at commit {snapshot}, and committed after {phantom:?}", intent.scanned)
         })?;

@@ -409,7 +409,7 @@ impl World {
         }
     }
 
-    /// The winner of a conflict must be durable, have written the reported change ID, and have committed after the
+    /// The winner of a conflict must be durable, have written the reported change ID or into a scanned range, and have committed after the
     /// loser began.
     fn check_winner(
         &mut self,
@@ -446,7 +446,7 @@ impl World {
             submitted.changes.writes.iter().chain(&submitted.changes.marks).any(|written| written.0 == id)
         });
         let began = self.reference.transactions.get(&tx).map_or(0, |known| known.snapshot);
-        ensure(wrote && csn > began, invariants::FIRST_COMMITTER, || {
+        ensure((wrote || self.reference.is_phantom(tx, csn)) && csn > began, invariants::FIRST_COMMITTER, || {
             format!("{tx} on {began} lost {id:#x} to {committed}, commit {csn}")
         })?;
         self.received.csn = self.received.csn.max(csn);

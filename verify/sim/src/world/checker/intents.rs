@@ -1,7 +1,6 @@
 //! Counts the rare states of drops, expiry and serializable scans. `reference/tables.rs` judges their commits.
 
 use seriatim_core::WritePointer;
-use seriatim_kv::logged::Rule;
 
 use crate::logged::partition::Contents;
 use crate::logged::tables::{key_and_generation, twin_article_of};
@@ -34,6 +33,9 @@ impl World {
         if has_scanned {
             let mut beside = reference.writes_after(twin_article_of(intent.scanned.start), known.snapshot);
             probes.hit_logged(LoggedProbe::InsertBesideScan, beside.any(|write| write.csn < csn));
+            let mut asked = reference.writes_after(intent.asked.clone(), known.snapshot);
+            let is_beyond_stop = !intent.scans_by_prefix && asked.any(|write| write.csn < csn);
+            probes.hit_logged(LoggedProbe::InsertBeyondStop, is_beyond_stop);
         }
     }
 
@@ -44,11 +46,11 @@ impl World {
         // The number is 0 for a reservation, and a restore may have undone the winner since.
         let winner = (csn as usize).checked_sub(1).and_then(|place| intents.get(reference.commits.get(place)?));
         let Some((loser, winner)) = intents.get(&tx).zip(winner) else { return };
-        let is_phantom = reference.writes_after(loser.scanned.clone(), csn - 1).any(|write| write.csn == csn);
+        let is_phantom = reference.is_phantom(tx, csn);
         probes.hit_logged(LoggedProbe::LostToClearing, winner.clearing.is_some() && loser.clearing.is_none());
         probes.hit_logged(LoggedProbe::ReaperLostToWriter, loser.is_reaper && !winner.is_reaper);
-        probes.hit_logged(LoggedProbe::PhantomOfFineWriter, is_phantom && winner.rule == Some(Rule::Fine));
-        probes.hit_logged(LoggedProbe::PhantomOfCoarseWriter, is_phantom && winner.rule == Some(Rule::Coarse));
+        probes.hit_logged(LoggedProbe::PhantomOfAnyWriter, is_phantom && !winner.is_serializable);
+        probes.hit_logged(LoggedProbe::PhantomByPrefix, is_phantom && loser.scans_by_prefix);
     }
 
     /// Counts the dead values in the primary of a store.

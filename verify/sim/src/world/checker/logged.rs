@@ -7,7 +7,7 @@ use seriatim_core::feed::{
     FeedError, FeedLimit, FeedPage, FeedPiece, FeedPosition, FeedReply, FeedRequest, Follow, HolderKind, Release,
     Timeline,
 };
-use seriatim_core::{CommitNumber, Snapshot, StoreName, StoreRefusal, WritePointer};
+use seriatim_core::{CommitError, CommitNumber, Snapshot, StoreName, StoreRefusal, WritePointer};
 use seriatim_kv::logged::MOVE_HOLDER;
 use seriatim_kv::store::partitions::{Header, Partition};
 use seriatim_kv::{Entry, Error, Mismatch, MoveError, StoreError, Table};
@@ -149,6 +149,11 @@ impl World {
         let is_justified = match error {
             Error::Transport(_) | Error::Store(StoreError::Doubtful { .. }) | Error::Begin(_) => true,
             Error::Store(StoreError::Refused { .. }) => self.logged().knobs.stores_fill,
+            Error::Refused(CommitError::Conflict { tx, csn, .. })
+                if csn.0 > 0 && forks == Some(self.reference.feed.forks.len()) =>
+            {
+                return self.reference.check_loss(*tx, csn.0);
+            }
             Error::Refused(_) | Error::RefusalLost { .. } | Error::StoreRefused(StoreRefusal::NotHandedOut { .. }) => {
                 true
             }
@@ -281,6 +286,9 @@ impl World {
                 let releases_nothing = position.is_some_and(|to| to.csn == CommitNumber(0));
                 let needs_replicas = releases_nothing || !self.may_leave_replicas();
                 (confirmed < replicas && needs_replicas, Some(LoggedProbe::ReplicasAbsent))
+            }
+            (None, Err(FeedError::NeedsValidation { needs_ids })) => {
+                (true, Some(if *needs_ids { LoggedProbe::IdsForgotten } else { LoggedProbe::RowsForgotten }))
             }
             (_, Err(FeedError::TailFull { bytes_max, .. })) => {
                 (*bytes_max == feed.bytes_max && *bytes_max < 1 << 20, Some(LoggedProbe::TailFull))

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use seriatim_core::feed::FeedRequest;
 use seriatim_core::{ChangeId, ChangeSet, POINTERS_PER_MS, Snapshot, StoreName, WritePointer};
-use seriatim_kv::logged::{self, Buffer, Clearing, Gathered, Io, Logged, Merged, Reader, Reaper, Rule, Wanted};
+use seriatim_kv::logged::{self, Buffer, Clearing, Gathered, Io, Logged, Merged, Reader, Reaper, Wanted};
 use seriatim_kv::store::partitions::Order;
 use seriatim_kv::{Begun, Entry, Error, Table, transfer};
 
@@ -314,12 +314,20 @@ async fn choose_writes(
             rng.choice(tables).and_then(|table| deletes(readable(table).collect()))
         }
         Work::Comment => {
-            intent.rule = Some(if rng.u8(..4) == 0 { Rule::Coarse } else { Rule::Fine });
             let mut found = Vec::new();
-            if rng.u8(..4) > 0 {
-                intent.scanned = article_of(rng.usize(COMMENTS));
-                let Some(keys) = view.scan(intent.scanned.clone()).await? else { return Ok(None) };
+            intent.is_serializable = rng.u8(..5) > 0;
+            if intent.is_serializable && rng.u8(..6) > 0 {
+                intent.scans_by_prefix = rng.u8(..4) == 0;
+                intent.asked = if rng.u8(..4) == 0 { COMMENTS } else { article_of(rng.usize(COMMENTS)) };
+                let Some(keys) = view.scan(intent.asked.clone()).await? else { return Ok(None) };
                 found = keys;
+                let order = if rng.bool() { Order::Ascending } else { Order::Descending };
+                intent.stop = rng.choice(&found).filter(|_| rng.bool()).map(|last| (*last, order));
+                intent.scanned = match intent.stop {
+                    Some((last, Order::Ascending)) => intent.asked.start..last + 1,
+                    Some((last, Order::Descending)) => last..intent.asked.end,
+                    None => intent.asked.clone(),
+                };
             }
             match rng.u8(..8) {
                 0 => deletes(found),

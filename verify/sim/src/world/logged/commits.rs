@@ -1,14 +1,15 @@
 //! Builds the commit of a caller's transaction, tells the model what the commit must do, and sends it.
 
 use seriatim_core::feed::FeedError;
-use seriatim_core::{ChangeSet, Snapshot, WritePointer};
+use seriatim_core::{ChangeSet, CommitError, Isolation, Snapshot, WritePointer};
 use seriatim_kv::Error;
-use seriatim_kv::logged::{self, Buffer, Change, Clearing, Logged, Transaction};
+use seriatim_kv::logged::{self, Buffer, Change, Clearing, Logged, Prepared, Transaction};
 
 use super::io::SimIo;
 use crate::logged::bugs::LoggedBug;
 use crate::logged::tables::*;
 use crate::logged::work::Work;
+use crate::probes::LoggedProbe;
 use crate::reference::Intent;
 use crate::store::{Key, Version, Write, change_id};
 
@@ -35,24 +36,46 @@ impl Commit<'_> {
         let Commit { io, db, tx, .. } = *self;
         let is_current_release = io.world.with(|world| world.logged().knobs.is_current_release).await;
         let built = if is_current_release { self.build().await? } else { Some(self.build_as_earlier_release()?) };
-        let Some((mut changes, bytes)) = built else { return Ok(Sent::NoSuchTable) };
+        let Some(mut prepared) = built else { return Ok(Sent::NoSuchTable) };
         if self.work == Work::DeleteRange && LoggedBug::RangeDeleteUnchecked.is_injected() {
-            changes.writes.truncate(1);
+            prepared.changes.writes.truncate(1);
         }
         let (told, intent) = (self.changes_for_consumers(), self.intent.clone());
         io.world.with(move |world| world.logged().changes.insert(tx, told)).await;
         io.world.with(move |world| world.reference.tables.intents.insert(tx, intent)).await;
         let written: Vec<_> =
             self.writes.iter().map(|&(key, value)| Write { key, version: Version { pointer: tx, value } }).collect();
-        let attempt = async || io.commit_as(tx, &changes, written.clone(), db.stage(io, tx, &bytes).await?).await;
-        let csn = match attempt().await {
-            Err(Error::Feed(FeedError::TailFull { .. })) => {
-                db.shorten_tail(io).await?;
-                attempt().await?
+        let is_validating = is_current_release && !self.intent.scans_by_prefix;
+        let (mut has_made_room, mut has_validated) = (false, false);
+        let csn = loop {
+            let attempt = async {
+                let (last, mut buffer) = (db.stage(io, tx, &prepared.entry).await?, Vec::new());
+                let last = if is_validating { last.with_validation(prepared.validation(), &mut buffer) } else { last };
+                io.commit_as(tx, &prepared.changes, written.clone(), last).await
+            };
+            match attempt.await {
+                Err(Error::Feed(FeedError::TailFull { .. })) if !has_made_room => {
+                    db.shorten_tail(io).await?;
+                    has_made_room = true;
+                }
+                Err(Error::Feed(FeedError::NeedsValidation { needs_ids })) => {
+                    if let Some(refusal) = db.validate(io, (tx, self.snapshot), &mut prepared, needs_ids).await? {
+                        let is_conflict = matches!(refusal, CommitError::Conflict { .. });
+                        io.world
+                            .with(move |world| world.probes.hit_logged(LoggedProbe::LostInValidation, is_conflict))
+                            .await;
+                        return Err(refusal.into());
+                    }
+                    has_validated = true;
+                }
+                Err(Error::Refused(too_old @ CommitError::TooOld { .. })) if is_validating => {
+                    panic!("the sequencer did not leave a validating commit to its client: {too_old}")
+                }
+                outcome => break outcome?,
             }
-            outcome => outcome?,
         };
-        db.note_commit(self.snapshot, tx, csn, &bytes);
+        io.world.with(move |world| world.probes.hit_logged(LoggedProbe::CommittedAfterValidation, has_validated)).await;
+        db.note_commit(self.snapshot, tx, csn, &prepared.entry);
         Ok(Sent::Committed)
     }
 
@@ -62,19 +85,22 @@ impl Commit<'_> {
     }
 
     /// Has the product build the change set and the entry. Returns `None` if there is no table to clear.
-    async fn build(&self) -> Result<Option<(ChangeSet, Vec<u8>)>, Error> {
+    async fn build(&self) -> Result<Option<Prepared>, Error> {
         let Commit { io, db, snapshot, tx, writes, ref intent, .. } = *self;
-        let mut transaction = Transaction::new(db, io, tx, snapshot, intent.rule);
+        let isolation = if intent.is_serializable { Isolation::Serializable } else { Isolation::Snapshot };
+        let mut transaction = Transaction::new(db, io, tx, snapshot, isolation);
         let table = &db.resolve(io, snapshot, &table_of(writes[0].0)).await?;
         if let Some(clearing) = intent.clearing {
             if !transaction.clear(table, clearing).await? {
                 return Ok(None);
             }
-            return transaction.prepare().await.map(Some);
+            return transaction.prepare(!intent.scans_by_prefix).await.map(Some);
         }
         if !intent.scanned.is_empty() {
             let scanned_table = db.resolve(io, snapshot, &table_of(intent.scanned.start)).await?;
-            transaction.note_scan(&scanned_table, &scan_bounds(&intent.scanned))?;
+            let stop = intent.stop.map(|(last, order)| (key_bytes(last), order));
+            let stop = stop.as_ref().map(|(last, order)| (&last[..], *order));
+            transaction.note_scan(&scanned_table, &scan_bounds(&intent.asked), stop)?;
         }
         for &(number, amount) in writes {
             let key = &key_bytes(number);
@@ -87,11 +113,11 @@ impl Commit<'_> {
         if let Some((topic, payload)) = self.message() {
             transaction.emit(&topic, &payload);
         }
-        transaction.prepare().await.map(Some)
+        transaction.prepare(!intent.scans_by_prefix).await.map(Some)
     }
 
     /// Builds a change set and an entry without the conflicts of drops, and without reminders.
-    fn build_as_earlier_release(&self) -> Result<(ChangeSet, Vec<u8>), Error> {
+    fn build_as_earlier_release(&self) -> Result<Prepared, Error> {
         let table = table_of(self.writes[0].0);
         let (mut buffer, mut changes) = (Buffer::new(), ChangeSet::default());
         for &(number, amount) in self.writes {
@@ -109,7 +135,7 @@ impl Commit<'_> {
                 changes.check_adds(change_id(number));
             }
         }
-        Ok((changes, logged::encode(&buffer, &[table], self.message().as_slice())))
+        Ok(Prepared::of(changes, logged::encode(&buffer, &[table], self.message().as_slice())))
     }
 
     fn changes_for_consumers(&self) -> Vec<Change> {

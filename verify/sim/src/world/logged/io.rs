@@ -134,9 +134,10 @@ impl SimIo {
         writes: FeedWrites<'_>,
     ) -> Result<CommitNumber, Error> {
         let (sent, FeedWrites { feed, staged, bytes }) = (changes.clone(), writes);
-        let last = bytes.to_vec();
-        self.world.with(move |world| world.submit(tx, sent, written, staged, last)).await;
-        let mut settles = false;
+        let (piece, _) = writes.without_validation().expect("the product has built it");
+        let (index, last) = (piece.staged, piece.bytes.to_vec());
+        self.world.with(move |world| world.submit(tx, sent, written, index, last)).await;
+        let (mut settles, mut is_in_doubt) = (false, false);
         let outcome = loop {
             let job = Job::new(JobKind::Task, if settles { Call::Settle(tx) } else { Call::Commit(tx, false) });
             let payload = Payload::Writes(feed, staged, bytes.to_vec());
@@ -148,10 +149,13 @@ impl SimIo {
                     | CallResult::Status(Status::Committed(csn)),
                 ) => break Ok(csn),
                 Some(CallResult::Committed(Err(error))) => break Err(Error::Refused(error)),
+                // An earlier copy of the commit may still arrive, and the validation would take its entry for a rival's.
+                Some(CallResult::Feed(Err(FeedError::NeedsValidation { .. }))) if is_in_doubt => settles = true,
                 Some(CallResult::Feed(Err(error))) => break Err(error.into()),
                 Some(CallResult::Status(_)) => break Err(Error::RefusalLost { tx }),
                 _ => settles |= self.world.with(|world| world.rng.bool()).await,
             }
+            is_in_doubt = true;
             self.rest().await;
         };
         if let Ok(csn) = outcome {

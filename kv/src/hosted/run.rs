@@ -1,0 +1,94 @@
+//! A remote client's *run*: the attempts that it makes at one transaction, until an attempt commits or the client gives up.
+
+use std::time::{Duration, Instant};
+
+use seriatim_core::ChangeId;
+use seriatim_core::retry::Next;
+use seriatim_wire::tables::Keys;
+
+use super::{Held, Host};
+use crate::error::Error;
+use crate::logged::blocking::ToCommit;
+use crate::read::row::{TABLE_BYTES_MAX, Table};
+use crate::tx::contest::{Contest, Loss};
+use crate::tx::hot_keys::CallSite;
+use crate::tx::touched::Touched;
+
+/// The state of a run. After a conflict over a key, the next attempt waits its turn in the sequencer's queue for that key.
+pub struct Run {
+    pub(super) contest: Contest,
+    /// The reads and writes of an attempt whose commit has failed, until [`Host::note_failure`] has looked at them.
+    pub(super) failed_commit: Option<Box<Touched>>,
+}
+
+/// The turn for which an attempt waits at the sequencer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Turn {
+    /// The change ID (hash) of the contended key.
+    pub queue: ChangeId,
+    /// Whether the attempt only reads the key and reserves nothing. It may then begin together with the attempt of another
+    /// run that has the same turn.
+    pub is_shared: bool,
+}
+
+impl Default for Run {
+    /// A run of no known function, whose first attempt waits in no queue.
+    fn default() -> Run {
+        Run { contest: Contest::new(CallSite::Remote(0), None), failed_commit: None }
+    }
+}
+
+impl Run {
+    /// Whether an earlier attempt of the run has failed.
+    pub fn is_retry(&self) -> bool {
+        self.contest.attempts.failures() > 0
+    }
+
+    /// The turn of the next attempt. `None` if the attempt begins at once.
+    #[inline]
+    pub fn turn(&self) -> Option<Turn> {
+        let next = self.contest.attempts.contender.next()?;
+        Some(Turn { queue: next.queue, is_shared: next.is_reader && next.reserved.is_empty() })
+    }
+
+    /// Notes that the next attempt has begun outside its queue, in the shared turn of another run.
+    pub fn note_shared_begin(&mut self) {
+        let now = Instant::now();
+        let contender = &mut self.contest.attempts.contender;
+        contender.priority(|| now);
+        contender.begun(|| now);
+    }
+
+    /// Takes the current attempt apart for its commit.
+    #[inline(always)]
+    pub(super) fn prepare_commit<'h>(&mut self, held: Box<Held<'h>>) -> ToCommit<'h> {
+        let commit = held.into_commit();
+        self.contest.check_guess(&commit.touched);
+        commit
+    }
+}
+
+impl Host {
+    /// Starts a new run of the client's transaction function `site`, whose first read is of these keys. If the function has
+    /// lately lost conflicts as a writer of one of the keys, the first attempt will begin in that key's queue. This call does
+    /// no I/O.
+    #[inline]
+    pub fn run<'k>(&self, site: u64, first_read: impl Iterator<Item = &'k Keys<'k>>) -> Run {
+        let site = CallSite::Remote(site);
+        // A change ID does not depend on the table's kind. Nothing is encoded unless some key has had a conflict.
+        let ids = first_read.filter(|read| read.table.len() <= TABLE_BYTES_MAX).flat_map(|read| {
+            let table = Table::new(read.table);
+            read.keys.iter().filter_map(move |key| table.change_id(key).ok())
+        });
+        Run { contest: Contest::new(site, self.db.backend().hot_keys.guess(site, ids)), failed_commit: None }
+    }
+
+    /// Adds a failed attempt to its run. Returns true if the next attempt will wait in the queue of the contended key, so that
+    /// the client need not pause before it. Without `may_reserve_reads`, the run never reserves what it has only read.
+    pub fn note_failure(&self, run: &mut Run, error: &Error, may_reserve_reads: bool) -> bool {
+        let touched = run.failed_commit.take();
+        let loss = Loss { error, touched: touched.as_deref(), may_reserve_reads };
+        // The client chooses its own pauses and decides when to give up, so the pause given here is always zero.
+        run.contest.failed(self.db.backend(), loss, |_| Some(Duration::ZERO)) == Next::Queue
+    }
+}
