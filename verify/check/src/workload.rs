@@ -11,8 +11,10 @@
 //! | `soak.rs` | a long run that watches size and read latency |
 //! | `rounds.rs` | alternating rounds |
 //! | `database.rs`, `host.rs` | a database that lasts for one run, and the servers of its stores |
+//! | `table_server.rs`, `calls.rs` | a table server that lasts for one run; plain retries, and counts of attempts and failed calls |
 
 pub mod all;
+mod calls;
 mod database;
 mod host;
 pub mod hot;
@@ -20,6 +22,7 @@ mod rounds;
 mod rows;
 mod smallbank;
 pub mod soak;
+mod table_server;
 mod tpcc;
 pub mod transfer;
 mod ycsb;
@@ -281,6 +284,7 @@ fn repeat<C: Default + Send + AddAssign>(
                 if is_over.load(Ordering::Relaxed) {
                     break;
                 }
+                totals.in_time = totals.ns.len();
             }
             totals.mean_waits_us.push(microseconds(started.elapsed().as_nanos() as u64 / totals.ns.len().max(1)));
             totals
@@ -318,6 +322,8 @@ struct Totals<C> {
     failed: Option<Error>,
     doubt: Option<Error>,
     ns: Histogram<u64>,
+    /// The commits before the workers were told to stop.
+    in_time: u64,
     /// Each worker's time per commit. It includes failed transactions, so that a starved worker stands out.
     mean_waits_us: Vec<f64>,
     retried: u64,
@@ -331,6 +337,7 @@ impl<C: Default + AddAssign> Totals<C> {
         Totals {
             changes: C::default(),
             ns,
+            in_time: 0,
             mean_waits_us: Vec::new(),
             retried: 0,
             given_up: 0,
@@ -357,6 +364,7 @@ impl<C: Default + AddAssign> Totals<C> {
         self.changes += other.changes;
         self.ns.add(other.ns).expect("the same bounds");
         self.mean_waits_us.extend(other.mean_waits_us);
+        self.in_time += other.in_time;
         self.retried += other.retried;
         self.given_up += other.given_up;
         self.pending.extend(other.pending);

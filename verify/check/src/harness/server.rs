@@ -54,6 +54,8 @@ pub struct ServerSetup {
     pub ports_file: PathBuf,
     pub log: PathBuf,
     pub storage: StorageKind,
+    /// Whether the command is `tables serve`, and not `serve`.
+    pub serves_tables: bool,
     pub bug: Option<InjectedBug>,
     pub restrictions: Restrictions,
     /// The initial client address. Restarts reuse the port that was assigned.
@@ -84,6 +86,7 @@ impl ServerSetup {
             ports_file: directory.join("ports.json"),
             log: directory.join("server.log"),
             storage: StorageKind::Disk,
+            serves_tables: false,
             bug: None,
             restrictions: Restrictions::default(),
             listen: ANY_PORT.into(),
@@ -252,6 +255,7 @@ fn launch(
     flags: &[&str],
 ) -> Result<(Process, Ports), CheckError> {
     let mut command = child_process::command(&setup.restrictions).map_err(doing("start the server"))?;
+    command.args(setup.serves_tables.then_some("tables"));
     command.args(["serve", "--listen", listen, "--storage", &value_name(setup.storage), "--data"]).arg(&setup.data);
     if let Some(peers) = peers {
         command.args(["--peers", peers]);
@@ -264,7 +268,7 @@ fn launch(
         command.args(["--inject-bug", &value_name(bug)]);
     }
     // The server reads its number of threads from there. A check's load would rarely reach the further ones.
-    if std::env::var_os("SERIATIM_THREADS").is_some() {
+    if !setup.serves_tables && std::env::var_os("SERIATIM_THREADS").is_some() {
         command.arg("--always-use-workers");
     }
     command.args(&setup.arguments).args(flags).stdout(open_log(&setup.log)?).stderr(open_log(&setup.log)?);

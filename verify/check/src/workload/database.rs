@@ -91,7 +91,7 @@ impl DatabaseArgs {
                 Some(Host::Redis(RedisHost::start_cluster(run, tenant, self.shards.unwrap_or(3))?))
             }
             Product::Redis | Product::Cluster => Some(Host::Redis(RedisHost::start(run, tenant)?)),
-            Product::Postgres => Some(Host::Postgres(PostgresHost::start(run, callers)?)),
+            Product::Postgres => Some(Host::Postgres(PostgresHost::start(run, callers, "")?)),
             Product::Fjall => None,
         })
     }

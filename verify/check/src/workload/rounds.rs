@@ -39,6 +39,13 @@ pub struct RoundsArgs {
     pub warmup_rounds: u32,
 }
 
+impl fmt::Display for RoundsArgs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let RoundsArgs { rounds, round_ms, warmup_rounds } = self;
+        write!(f, "{warmup_rounds} x {round_ms} ms; measured: {rounds} x {round_ms} ms for each side, in turn")
+    }
+}
+
 /// Runs one transaction, with its retries.
 pub type Caller<'a, C> = Box<dyn FnMut(&mut fastrand::Rng) -> Result<Step<C>, Error> + Send + 'a>;
 
@@ -49,6 +56,15 @@ pub trait Side<C> {
 
     /// The CPU seconds so far.
     fn cpu(&self) -> Result<Cpu<f64>, CheckError>;
+
+    /// Whether callers may pause for long between attempts. The last calls of a turn then end on an idle machine, so the rate is
+    /// taken from the calls that have ended before the time was up.
+    fn has_long_pauses(&self) -> bool {
+        false
+    }
+
+    /// Called once, between the warm-up and the first measured round.
+    fn end_warmup(&self) {}
 
     /// Does the work that the transactions so far have deferred.
     fn settle(&self, run: &Run) -> Result<(), CheckError>;
@@ -182,6 +198,11 @@ impl Measured {
     }
 }
 
+/// The word for a target in a report.
+pub fn verdict(is_met: bool) -> &'static str {
+    if is_met { "met" } else { "missed" }
+}
+
 /// Runs the rounds, and then verifies each side.
 pub fn alternate<C: Default + Send + AddAssign>(
     run: &Run,
@@ -199,6 +220,7 @@ pub fn alternate<C: Default + Send + AddAssign>(
         let (seed, mut rates) = (random.u64(..), Vec::new());
         for (side, callers, changes, turns, idle_share) in &mut states {
             if round == args.warmup_rounds {
+                side.end_warmup();
                 let (before, since) = (side.cpu()?.total(), Instant::now());
                 run.wait(load)?;
                 *idle_share = (side.cpu()?.total() - before) / since.elapsed().as_secs_f64();
@@ -226,8 +248,11 @@ fn take_turn<C: Default + Send + AddAssign>(
     (load, idle_share): (Duration, f64),
     seed: u64,
 ) -> Result<Turn, CheckError> {
-    let (before, steal) = (side.cpu()?, Steal::now());
-    let (took, totals) = repeat(callers.iter_mut(), seed, || run.wait(load))?;
+    let (before, steal, began, mut in_time) = (side.cpu()?, Steal::now(), Instant::now(), load);
+    let (mut took, totals) = repeat(callers.iter_mut(), seed, || run.wait(load).map(|()| in_time = began.elapsed()))?;
+    if side.has_long_pauses() && totals.in_time > 0 {
+        took = in_time.mul_f64(totals.ns.len() as f64 / totals.in_time as f64);
+    }
     let (loaded, steal_percent, transactions) = (side.cpu()?, steal.percent_since(), totals.ns.len());
     let counts = |error: &Error| transactions == 0 || !matches!(error, Error::RetriesExhausted { .. });
     if let Some(error) = totals.doubt.or(totals.failed.filter(counts)) {

@@ -186,14 +186,13 @@ impl Report {
 
     /// The cache, the warm-up and the rounds.
     fn method(&self) -> String {
-        let RoundsArgs { rounds, round_ms, warmup_rounds } = self.rounds;
         let cache = self.cache_mb.map_or("default".into(), |mb| format!("{mb} MB"));
         let read = if self.logged {
             format!("cache: {cache}; warm-up: every account read once, then")
         } else {
             "warm-up:".into()
         };
-        format!("{read} {warmup_rounds} x {round_ms} ms; measured: {rounds} x {round_ms} ms for each side, in turn")
+        format!("{read} {}", self.rounds)
     }
 }
 

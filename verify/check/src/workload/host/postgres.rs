@@ -51,12 +51,13 @@ pub struct PostgresHost {
 }
 
 impl PostgresHost {
-    pub fn start(run: &Run, callers: u16) -> Result<PostgresHost, CheckError> {
+    /// `settings` are separated by spaces, and replace the defaults.
+    pub fn start(run: &Run, callers: u16, settings: &str) -> Result<PostgresHost, CheckError> {
         postgres::programs().ok_or(CheckError::Impossible("cannot find initdb and postgres: install PostgreSQL"))?;
         let port = Port::reserve().map_err(doing("reserve a port"))?;
         let (address, connections) = (port.address(), callers + CONNECTIONS_SPARE);
         let listen = format!(r#""listen_addresses='{}'" port={}"#, address.ip(), address.port());
-        let settings = format!("{SETTINGS} max_connections={connections} {listen}");
+        let settings = format!("{SETTINGS} max_connections={connections} {listen} {settings}");
         let server = postgres::start(&settings, Some(&run.directory.join("postgres.log")));
         let (server, url) =
             (server.map_err(doing("start PostgreSQL"))?, format!("postgres://{}@{address}/postgres", postgres::USER));
@@ -105,6 +106,16 @@ impl PostgresHost {
 
     pub fn vacuum(&self) -> Result<(), CheckError> {
         self.each_table(|table| format!("VACUUM {table}"))
+    }
+
+    /// Vacuums only the tables that autovacuum would, with its default thresholds for dead and for inserted rows.
+    pub fn vacuum_where_due(&self) -> Result<(), CheckError> {
+        let due = self.session.ask(&format!(
+            "SELECT oid::regclass FROM pg_stat_user_tables JOIN pg_class ON oid = relid WHERE schemaname = '{}'
+            AND greatest(n_dead_tup - 50, n_ins_since_vacuum - 1000) > 0.2 * reltuples",
+            self.schema
+        ))?;
+        due.iter().try_for_each(|table| self.session.ask(&format!("VACUUM {table}")).map(drop))
     }
 
     fn of_tables(&self, column: &str) -> Result<Vec<String>, CheckError> {

@@ -12,6 +12,7 @@ use super::{CALLERS_DEFAULT, Report, TransferArgs};
 use crate::error::{CheckError, doing};
 use crate::harness::run::Run;
 use crate::workload::database::Product;
+use crate::workload::rounds::verdict;
 
 /// The numbers of callers that have targets.
 const CALLERS: [u16; 2] = [1, CALLERS_DEFAULT];
@@ -85,10 +86,6 @@ pub fn measure(run: &Run, args: &TransferArgs, setups: &[Setup]) -> Result<Table
         }
     }
     Ok(Table { failed: rows.iter().any(|row| row.report.failed), rows })
-}
-
-fn verdict(is_met: bool) -> &'static str {
-    if is_met { "met" } else { "missed" }
 }
 
 impl fmt::Display for Table {
