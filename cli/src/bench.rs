@@ -16,6 +16,7 @@ pub enum BenchCommand {
     #[command(flatten)]
     Workload(WorkloadCommand),
     Hot(workload::hot::HotArgs),
+    HotReaders(workload::hot::readers::ReadersArgs),
     Transfer(workload::transfer::TransferArgs),
     Tables(tables::TablesArgs),
     Workloads(workload::all::AllArgs),
@@ -30,6 +31,7 @@ pub fn run(command: &BenchCommand) -> Outcome {
         BenchCommand::Generator(command) => seriatim_generator::run(command),
         BenchCommand::Workload(command) => workload::run(command),
         BenchCommand::Hot(args) => workload::hot::run(args),
+        BenchCommand::HotReaders(args) => workload::hot::readers::run(args),
         BenchCommand::Transfer(args) => workload::transfer::run(args),
         BenchCommand::Tables(args) => tables::run(args),
         BenchCommand::Workloads(args) => workload::all::run(args),

@@ -8,6 +8,7 @@
 //! | `smallbank.rs`, `ycsb.rs`, `tpcc.rs`, `hot.rs` | the workloads |
 //! | `all.rs` | the first three on a direct and on a logged database |
 //! | `transfer.rs` | transfers, beside the store's own transactions |
+//! | `hot/readers.rs` | callers of a table server that read one row, beside plain retries |
 //! | `soak.rs` | a long run that watches size and read latency |
 //! | `rounds.rs` | alternating rounds |
 //! | `database.rs`, `host.rs` | a database that lasts for one run, and the servers of its stores |

@@ -1,5 +1,7 @@
 //! `seriatim bench hot`: many callers change a few keys, by adds, by updates or from a stock.
 
+pub mod readers;
+
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
