@@ -8,6 +8,7 @@
 //! | `smallbank.rs`, `ycsb.rs`, `tpcc.rs`, `hot.rs` | the workloads |
 //! | `all.rs` | the first three on a direct and on a logged database |
 //! | `transfer.rs` | transfers, beside the store's own transactions |
+//! | `tpcc_full.rs` | all five transactions of TPC-C through a table server, beside PostgreSQL |
 //! | `hot/readers.rs` | callers of a table server that read one row, beside plain retries |
 //! | `soak.rs` | a long run that watches size and read latency |
 //! | `rounds.rs` | alternating rounds |
@@ -25,6 +26,7 @@ mod smallbank;
 pub mod soak;
 mod table_server;
 mod tpcc;
+pub mod tpcc_full;
 pub mod transfer;
 mod ycsb;
 
