@@ -141,6 +141,28 @@ fn workloads_verify_logged_and_direct_databases() {
     }
 }
 
+#[test]
+fn tpcc_full_keeps_its_conditions_on_both_sides() {
+    let line = |flags| {
+        format!("bench tpcc-full --scale-down 100 --terminals 3 --rounds 1 --round-ms 200 --settle-ms 0 {flags}")
+    };
+    let [rows, counters] = run_all([line("-o json"), line("--counters --warehouses 1")]);
+    let report = rows.ok();
+    assert!(is_positive(&report["ratio"]) && report["failed"] == false, "{report}");
+    assert!(["seriatim", "baseline"].iter().all(|side| report[side]["kinds"][4]["name"] == "stock-level"), "{report}");
+    counters.prints(0, "the consistency conditions hold");
+}
+
+#[test]
+fn hot_readers_verifies_the_row_for_each_share() {
+    let [json, text] =
+        run_all(["0,100 -o json", "50"].map(|flags| format!("bench hot-readers {SHORT} --writes {flags}")));
+    let report = json.ok();
+    let [none, all] = [0, 1].map(|place| &report["shares"][place]);
+    assert!(is_positive(&none["ratio"]) && all["writes_percent"] == 100 && report["failed"] == false, "{report}");
+    text.prints(0, "the rows hold what was committed");
+}
+
 /// A real run would first compile the Go clients of Redis and PostgreSQL, which takes too long for a test.
 #[test]
 fn tables_names_what_is_missing() {
