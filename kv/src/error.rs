@@ -64,8 +64,8 @@ pub enum Error {
         /// label.
         label: Option<Arc<str>>,
     },
-    /// This serializable transaction scanned a range. Another serializable transaction has since committed a key with
-    /// the same prefix, which may lie inside the range. Run the transaction again.
+    /// This serializable transaction scanned a range. Another transaction has since committed a key inside that
+    /// range or, in a direct database, a key with the same prefix. Run the transaction again.
     #[error(
         "transaction {tx} conflicts on a scan of table {}{} with {}",
         quote(table), key_prefix(prefix),

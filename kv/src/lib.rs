@@ -44,11 +44,9 @@
 //!
 //! - Under [`Isolation::Snapshot`], the default, two transactions that each read what the other writes may both commit
 //!   (write skew). [`Isolation::Serializable`] refuses one of the two. It checks each key that was read, present or
-//!   not, against all later writers. It checks scanned ranges only against serializable writers, so make all writers of
-//!   a scanned table serializable.
-//! - A range is tracked by a prefix that all its keys share: up to the last separator such as `/`, or the last whole
-//!   element of a tuple. This adds a few hashes to each serializable commit, and causes false conflicts with writes that
-//!   have the same prefix. A direct database, and one with stores of layout 1, use only the first 4, 8, 16 or 32 bytes.
+//!   not, and the part of a range that each scan has covered, against all later commits.
+//! - A direct database tracks a range only by the first 0, 4, 8, 16 or 32 bytes that all its keys share, and checks it only
+//!   against serializable writers. So make all writers of a scanned table serializable there.
 //! - In a logged database the sequencer's log, saved states and backups hold keys and values, so protect them as you do
 //!   the stores. Every `Db` also receives every write of the database.
 //! - In a direct database, obsolete versions and those of clients that died stay until they are cleaned, by

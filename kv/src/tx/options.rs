@@ -8,7 +8,7 @@ use crate::tx::retry::RetryPolicy;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct RunOptions {
     /// The isolation level. The default is [`Isolation::Snapshot`]. With [`Isolation::Serializable`], the commit also
-    /// checks what the transaction has read: keys against all writers, and ranges against serializable writers. See the
+    /// checks the keys and the ranges that the transaction has read. See the
     /// [crate documentation](crate).
     pub isolation: Isolation,
     /// The time within which each attempt must commit, in milliseconds and at most 24 h. `None` means the sequencer's
