@@ -46,8 +46,9 @@ mod total;
 
 use seriatim_core::{Snapshot, WritePointer};
 
+pub(crate) use self::many::entry_from;
 use crate::error::Error;
-use crate::read::row;
+use crate::read::row::{self, Table};
 use crate::read::{Buffer, Entry, Reader, Source};
 use crate::store::{PageLimits, Row, StoreError, Version};
 use rows::Kind;
@@ -142,6 +143,17 @@ pub(crate) fn decode(row: &[u8], value: Option<&[u8]>) -> Result<Option<i64>, Er
 /// the key in an error.
 pub(crate) fn number(row: &[u8], entry: Option<Entry>) -> Result<i64, Error> {
     Ok(decode(row, entry.as_ref().map(|entry| &entry.value[..]))?.unwrap_or(0))
+}
+
+/// Decodes the values that were read for these keys of a table as numbers. An absent counter has the value 0.
+pub(crate) fn numbers<K: AsRef<[u8]>>(
+    table: &Table,
+    keys: &[K],
+    values: Vec<Option<Vec<u8>>>,
+) -> Result<Vec<i64>, Error> {
+    let number =
+        |(key, value): (&K, Option<Vec<u8>>)| Ok(decode(&table.row(key.as_ref())?, value.as_deref())?.unwrap_or(0));
+    keys.iter().zip(values).map(number).collect()
 }
 
 /// Decodes the amount in the row of an add, which is a big-endian `i64`.

@@ -22,6 +22,7 @@
 //! | `hosted.rs` | begins, commits, retries, the probe of the sequencer, and periodic maintenance |
 //! | `hosted/held.rs` | one open transaction, with its reads and writes |
 //! | `hosted/query.rs`, `hosted/cursor.rs` | reads of several tables and range deletes in one request; the cursors of pages |
+//! | `hosted/query/ahead.rs` | reads the parts of a query from the stores together |
 //! | `hosted/manage.rs` | creates, empties and drops a table |
 //! | `hosted/idempotency.rs` | idempotency keys |
 //! | `hosted/jobs.rs`, `hosted/jobs/offers.rs` | adds jobs to queues, and leases them to workers; keeps concurrent leases apart |

@@ -24,6 +24,7 @@
 //!
 //! | file | job |
 //! |---|---|
+//! | `ahead.rs` | reads that are made ahead of their turn, so that they share calls to the stores |
 //! | `buffer.rs` | the write buffer of a transaction, which its reads consult first |
 //! | `catalog.rs` | finds all tables by scanning the rows |
 //! | `internal.rs` | the names of the tables in which the database keeps its own records |
@@ -36,6 +37,7 @@
 //! | `row/generation.rs` | the rows of a table that was emptied or dropped |
 //! | `source.rs` | the [`Source`] that blocking reads use, for both kinds of database |
 
+pub(crate) mod ahead;
 mod buffer;
 pub(crate) mod catalog;
 pub(crate) mod envelope;
@@ -66,8 +68,6 @@ use crate::store::{Page, PageLimits, Row, VERSIONS_FIRST, Version, Versions};
 /// The number of versions that a read requests in a further call, if the snapshot sees none of the versions from the
 /// first call.
 const VERSIONS_MORE: usize = 64;
-/// Fewer counters than this are read one by one. They are often busy ones, for which shared calls would be in vain.
-const SHARING_COUNTERS_MIN: usize = 8;
 
 /// The action in the error with which a direct database refuses a reverse scan.
 pub(crate) const SCAN_IN_REVERSE: &str = "scan in reverse";
@@ -171,9 +171,9 @@ pub trait Source: Copy {
         None
     }
 
-    /// Reads the first page of the adds of each counter with these rows at once. The default returns `None`, as
-    /// [`Source::visible`] does.
-    async fn newest_adds(&self, _rows: &[&[u8]], _limits: PageLimits) -> Option<Result<Vec<Page>, Error>> {
+    /// Reads the counters with these rows at once, each as a version whose value is the counter's sum. The default
+    /// returns `None`, as [`Source::visible`] does.
+    async fn sums(&self, _rows: &[&[u8]]) -> Option<Result<Vec<Option<Version>>, Error>> {
         None
     }
 
@@ -261,6 +261,16 @@ pub struct Had {
 }
 
 impl Had {
+    /// Adds a page that the scan has read.
+    #[inline]
+    fn count(&mut self, page: &Page) {
+        for Row { row, versions } in &page.rows {
+            let values = versions.newest.iter().flat_map(|version| &version.value);
+            self.rows += 1;
+            self.bytes += row.len() + values.map(Vec::len).sum::<usize>();
+        }
+    }
+
     /// The check of a source that can read only in ascending order, as the stores of a direct database do.
     fn require_ascending(self) -> Result<(), Error> {
         match self.order {
@@ -308,7 +318,7 @@ impl<S: Source> Reader<'_, S> {
         own: &Buffer,
     ) -> Result<Vec<Option<Entry>>, Error> {
         let rows = keys.iter().map(|key| table.row(key.as_ref())).collect::<Result<Vec<_>, _>>()?;
-        if rows.len() >= SHARING_COUNTERS_MIN && table.has_adds()? {
+        if rows.len() > 1 && table.has_adds()? {
             // The box keeps the future small for the reads of other tables.
             return Box::pin(self.counters(table, &rows, own)).await;
         }
@@ -374,6 +384,22 @@ impl<S: Source> Reader<'_, S> {
             }
             limit = VERSIONS_MORE.max(2 * limit);
         }
+    }
+
+    /// Reads the next page of a scan of a table, and counts the page in `had`. `unread` is the rest of the scan's range.
+    async fn next_page(&self, table: &Table, unread: &Range<Vec<u8>>, had: &mut Had) -> Result<Page, Error> {
+        let Range { start, end } = unread;
+        let at_most = self.snapshot.read_pointer;
+        let page = if table.expires() {
+            self.source.read_ahead_expiring(start, end, at_most, *had).await?
+        } else if table.is_counters() {
+            self.source.read_ahead(start, end, at_most, *had).await?
+        } else {
+            self.source.read_ahead_plain(start, end, at_most, *had).await?
+        };
+        self.source.check()?;
+        had.count(&page);
+        Ok(page)
     }
 
     /// The versions below this pointer have expired for every reader of the snapshot. The reader's own time may be later.
@@ -473,24 +499,11 @@ impl<'a, S: Source> RowScan<'a, S> {
         let order = self.had.order;
         loop {
             while self.rows.as_slice().is_empty()
-                && let Some(Range { start, end }) = self.unread.take()
+                && let Some(unread) = self.unread.take()
             {
-                let at_most = self.reader.snapshot.read_pointer;
-                let page = if self.table.expires() {
-                    self.reader.source.read_ahead_expiring(&start, &end, at_most, self.had).await?
-                } else if self.table.is_counters() {
-                    self.reader.source.read_ahead(&start, &end, at_most, self.had).await?
-                } else {
-                    self.reader.source.read_ahead_plain(&start, &end, at_most, self.had).await?
-                };
-                self.reader.source.check()?;
-                for Row { row, versions } in &page.rows {
-                    let values = versions.newest.iter().flat_map(|version| &version.value);
-                    self.had.rows += 1;
-                    self.had.bytes += row.len() + values.map(Vec::len).sum::<usize>();
-                }
+                let page = self.reader.next_page(&self.table, &unread, &mut self.had).await?;
                 self.rows = page.rows.into_iter();
-                self.unread = page.next.map(|next| order.rest(start..end, next));
+                self.unread = page.next.map(|next| order.rest(unread, next));
             }
             let own = order.next_of(&mut self.own.clone()).map(|(row, _)| row);
             let stored = self.rows.as_slice().first().map(|stored| &stored.row[..]);

@@ -19,6 +19,7 @@
 //!
 //! | file | job |
 //! |---|---|
+//! | `ahead.rs` | reads that are made ahead of their turn, and note nothing until they are used |
 //! | `attempt.rs` | begins one attempt, and moves it into the queue of a hot key |
 //! | `deletes.rs` | deletes in a table without a stored kind, which decide nothing about that kind |
 //! | `expiring.rs` | the put of a value that has a time to live of its own |
@@ -33,6 +34,7 @@
 //! | `touched.rs` | the read set, and the bundle of reads and writes that goes to the commit |
 //! | `view.rs` | reads at a snapshot, with no commit |
 
+mod ahead;
 pub(crate) mod attempt;
 mod deletes;
 mod expiring;
@@ -223,7 +225,7 @@ impl<'a> Tx<'a> {
     }
 
     /// The values of several keys, in the order of `keys`. A logged database reads all the keys with one round trip to
-    /// each store. Counters take two round trips, which eight or more counters share.
+    /// each store. Counters usually take two round trips, which up to 128 counters share.
     ///
     /// ```
     /// # fn main() -> Result<(), seriatim_kv::Error> {

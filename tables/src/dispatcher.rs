@@ -43,7 +43,7 @@ const PENDING_MAX: usize = 8192;
 const SMALL_BYTES: usize = 64 << 10;
 /// A read is not answered at once while its connection has this many bytes of replies to send. The read is queued, and
 /// then waits until its client has taken enough replies.
-const UNSENT_BYTES_MAX: usize = 2 << 20;
+pub(crate) const UNSENT_BYTES_MAX: usize = 2 << 20;
 /// The most runs (series of attempts at one transaction) that are remembered between a failed attempt and the client's
 /// retry. The retry of a run that was not remembered starts like a first attempt.
 const RUNS_MAX: usize = 4096;

@@ -11,6 +11,7 @@ use seriatim_wire::tables::extended::{Answer, ExtendedReply, Extension};
 use seriatim_wire::tables::replies::{Found, Reply, ResultWriter};
 use seriatim_wire::tables::{Action, Step};
 
+use crate::dispatcher::UNSENT_BYTES_MAX;
 use crate::failure;
 use crate::job::{ClientRun, Request, Work};
 use crate::lanes::Lane;
@@ -126,7 +127,9 @@ impl<'h> Stepper<'_, 'h> {
                 let recalled = self.recall(tx, |context, result| held.scan_from_memory(range, context, result))?;
                 return Ok(recalled.unwrap_or(Outcome::GoesOn(Lane::Store(None))));
             }
-            Action::Write if !matches!(self.extension, Extension::None) => return self.extend(held, run.as_deref()),
+            Action::Write if !matches!(self.extension, Extension::None) => {
+                return self.extend(held, misses, run.as_deref());
+            }
             Action::Write | Action::Abort | Action::Settle => Found::Nothing,
         };
         Ok(self.answer(step, tx, found))
@@ -134,17 +137,24 @@ impl<'h> Stepper<'_, 'h> {
 
     /// Does the action of an extended step. Each such action may need a store, but a query is first tried from memory.
     #[inline(never)]
-    fn extend(&mut self, held: &mut Held<'h>, run: Option<&ClientRun>) -> Result<Outcome, Error> {
+    fn extend(&mut self, held: &mut Held<'h>, misses: &mut Misses, run: Option<&ClientRun>) -> Result<Outcome, Error> {
         if !self.may_read_stores() {
             let Extension::Query(parts) = self.extension else { return Ok(Outcome::GoesOn(Lane::Store(None))) };
-            return Ok(match held.query_from_memory(parts, self.context)? {
+            if self.lane.is_none() && self.out.len() >= UNSENT_BYTES_MAX {
+                return Ok(Outcome::GoesOn(Lane::Begin));
+            }
+            return Ok(match held.query_from_memory(parts, misses, self.context)? {
                 Ok(results) => {
                     let reply = ExtendedReply::Transaction(Ok((held.tx(), Answer::Parts(results))));
                     self.request.answer_extended(&reply, self.out);
                     Outcome::Answered { has_more: false }
                 }
                 Err(Recalled::Busy) => Outcome::GoesOn(Lane::Begin),
-                Err(_) => Outcome::GoesOn(Lane::Store(None)),
+                Err(Recalled::Missing { store }) => Outcome::GoesOn(Lane::Fetch(store)),
+                Err(_) => {
+                    *misses = Misses::default();
+                    Outcome::GoesOn(Lane::Store(None))
+                }
             });
         }
         let mut has_more = false;

@@ -5,6 +5,7 @@ use std::ops::Bound;
 
 use seriatim_core::ChangeId;
 
+use super::numbers;
 use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::read::row::Table;
@@ -107,7 +108,8 @@ impl Stock {
     /// As for [`Tx::counter`].
     pub fn count(&self, tx: &Tx<'_>) -> Result<i64, Error> {
         self.check_shares(tx.scan(&shares_table(), self.more_shares())?)?;
-        self.keys().map(|key| tx.counter(&self.table, &key)).sum()
+        let keys = Vec::from_iter(self.keys());
+        Ok(numbers(&self.table, &keys, tx.get_many(&self.table, &keys)?)?.into_iter().sum())
     }
 
     /// The quantity in the stock, as a view sees it.
@@ -116,7 +118,8 @@ impl Stock {
     /// As for [`View::counter`].
     pub fn count_in(&self, view: &View) -> Result<i64, Error> {
         self.check_shares(view.scan(&shares_table(), self.more_shares())?)?;
-        self.keys().map(|key| view.counter(&self.table, &key)).sum()
+        let keys = Vec::from_iter(self.keys());
+        Ok(numbers(&self.table, &keys, view.get_many(&self.table, &keys)?)?.into_iter().sum())
     }
 
     /// The key in [`shares_table`] which records that this stock was filled with `shares` shares: a hash of the stock's

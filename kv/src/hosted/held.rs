@@ -18,8 +18,10 @@ use smallvec::SmallVec;
 
 use super::Host;
 use super::memory::{Memory, Misses, PageSink, ReadContext, Recalled, SHARED_BYTES_MAX};
+use super::query::PartAhead;
 use super::rebuilt::RebuiltTables;
 use super::single::SingleRead;
+use crate::counter;
 use crate::db::backend::Mode;
 use crate::error::Error;
 use crate::identity::Mismatch;
@@ -34,12 +36,12 @@ use crate::tx::finish::Open;
 
 /// The most keys in the first read that a request makes. It is small because the table may have longer values than this
 /// server has seen, and the first read shows their length.
-const KEYS_IN_FIRST_READ: usize = 16;
+pub(super) const KEYS_IN_FIRST_READ: usize = 16;
 /// The most keys in each further read that a request makes.
-const KEYS_IN_LATER_READ: usize = 64;
-/// The most counters that one request reads, because each counter takes its own calls to a store. The client asks again
-/// for the rest.
-const COUNTERS_MAX: usize = 256;
+pub(super) const KEYS_IN_LATER_READ: usize = 64;
+/// The most counters that one request reads, because each counter may have many adds. The client asks again for the
+/// rest.
+pub(super) const COUNTERS_MAX: usize = 256;
 /// An estimate of the memory that a transaction needs for each table that it uses.
 const TABLE_BYTES: usize = 1 << 10;
 
@@ -64,7 +66,7 @@ pub struct Held<'h> {
     pub(super) tx: Tx<'h>,
     open: Open<'h>,
     /// `None` if the transaction cannot read without waiting, as in a direct database.
-    memory: Option<Memory<'h>>,
+    pub(super) memory: Option<Memory<'h>>,
     /// The tables that the transaction has written, in the order of their names, each with the table kind that the
     /// first write used. Later reads and writes of the transaction use the same table kind.
     written: SmallVec<[Arc<Known>; 2]>,
@@ -418,7 +420,7 @@ impl<'h> Held<'h> {
 
     /// Passes on the outcome of a read from memory, unless the snapshot is past the age for which its versions are
     /// kept. The read then has to ask the sequencer whether the transaction still protects them.
-    fn unless_old(&self, recalled: Recalled) -> Recalled {
+    pub(super) fn unless_old(&self, recalled: Recalled) -> Recalled {
         let lifetime = self.tx.started().lifetime();
         if lifetime.taken.elapsed() <= lifetime.age_max { recalled } else { Recalled::NeedsThread }
     }
@@ -431,7 +433,7 @@ impl<'h> Held<'h> {
     /// Reads the values of the keys in their order, and stops once the values fill one reply ([`PAGE_BYTES`]). The
     /// client asks again for the remaining keys. May wait for the stores.
     pub fn get(&self, keys: &Keys<'_>) -> Result<Found, Error> {
-        self.values(keys, PAGE_BYTES).map(Found::Values)
+        self.values(keys, PAGE_BYTES, &PartAhead::default()).map(Found::Values)
     }
 
     /// Does the work of [`Held::get`], and stops once the values have `bytes_max`.
@@ -439,10 +441,19 @@ impl<'h> Held<'h> {
         &self,
         Keys { table, keys }: &Keys<'_>,
         bytes_max: usize,
+        ahead: &PartAhead,
     ) -> Result<Vec<Option<Vec<u8>>>, Error> {
         self.read(table, |tx, known| {
             let mut values = Vec::new();
             let mut bytes = 0;
+            for (key, stored) in keys.iter().zip(ahead.take_versions(known).unwrap_or_default()) {
+                if bytes < bytes_max {
+                    note_as_counters(tx, known, &[key])?;
+                    let value = tx.get_from(&known.table, key, stored)?;
+                    bytes += value.as_ref().map_or(0, Vec::len);
+                    values.push(value);
+                }
+            }
             while values.len() < keys.len() && bytes < bytes_max {
                 let count_max = if values.is_empty() { KEYS_IN_FIRST_READ } else { KEYS_IN_LATER_READ };
                 let count = (PAGE_BYTES / known.longest().unwrap_or(1)).clamp(1, count_max);
@@ -467,11 +478,11 @@ impl<'h> Held<'h> {
     /// Reads the counters of the keys in their order, but at most 256. The client asks again for the remaining keys.
     /// Fails if the table holds values other than counters.
     pub fn count(&mut self, keys: &Keys<'_>) -> Result<Found, Error> {
-        self.counters(keys).map(Found::Counters)
+        self.counters(keys, &PartAhead::default()).map(Found::Counters)
     }
 
     /// Does the work of [`Held::count`].
-    pub(super) fn counters(&mut self, Keys { table, keys }: &Keys<'_>) -> Result<Vec<i64>, Error> {
+    pub(super) fn counters(&mut self, Keys { table, keys }: &Keys<'_>, ahead: &PartAhead) -> Result<Vec<i64>, Error> {
         let keys = &keys[..keys.len().min(COUNTERS_MAX)];
         self.note_counted(table);
         if let Ok(place) = place_of(&self.written, table) {
@@ -487,7 +498,16 @@ impl<'h> Held<'h> {
         }
         self.read(table, |tx, known| {
             note_as_counters(tx, known, keys)?;
-            keys.iter().map(|key| tx.counter(&known.table, key)).collect()
+            let table = &known.table;
+            let values = match ahead.take_versions(known) {
+                Some(stored) => keys
+                    .iter()
+                    .zip(stored)
+                    .map(|(key, stored)| tx.get_from(table, key, stored))
+                    .collect::<Result<_, _>>()?,
+                None => tx.get_many(table, keys)?,
+            };
+            counter::numbers(table, keys, values)
         })
     }
 
@@ -559,7 +579,7 @@ impl<'h> Held<'h> {
     }
 
     /// The result of [`Held::table`], if that takes no waiting and the transaction or the database knows the table.
-    fn table_in_memory(&self, name: &str) -> Option<Arc<Known>> {
+    pub(super) fn table_in_memory(&self, name: &str) -> Option<Arc<Known>> {
         match place_of(&self.written, name) {
             Ok(place) => Some(Arc::clone(&self.written[place])),
             Err(_) => self.stored_table(name),

@@ -55,6 +55,25 @@ pub enum Recalled {
     NeedsThread,
 }
 
+/// The receiver of the values that a read of single keys finds in memory.
+pub(super) trait ValueSink {
+    /// The bytes that the reply has so far.
+    fn bytes(&self) -> usize;
+    fn value(&mut self, value: Option<&[u8]>);
+}
+
+impl ValueSink for ResultWriter<'_> {
+    #[inline]
+    fn bytes(&self) -> usize {
+        ResultWriter::bytes(self)
+    }
+
+    #[inline]
+    fn value(&mut self, value: Option<&[u8]>) {
+        ResultWriter::value(self, value);
+    }
+}
+
 /// The receiver of the entries that a scan finds in memory.
 pub(super) trait PageSink {
     /// The order in which the receiver wants the entries.
@@ -116,12 +135,13 @@ impl ReadContext {
 /// The rows that one request has missed in the cache, with their values once they have been fetched.
 #[derive(Default)]
 pub struct Misses {
-    /// The table of the rows, and the snapshot at which the request reads. `None` until the first miss.
-    place: Option<(Arc<Known>, Arc<Snapshot>)>,
+    /// The snapshot at which the request reads. `None` until the first miss.
+    snapshot: Option<Arc<Snapshot>>,
     rows: Vec<Miss>,
 }
 
 struct Miss {
+    known: Arc<Known>,
     row: Vec<u8>,
     store: usize,
     /// `None` until the store has been asked.
@@ -132,8 +152,8 @@ impl Misses {
     /// The rows that still have to be fetched from `store`, each with its table.
     fn wanted(&self, store: usize) -> impl Iterator<Item = (Wanted<'_>, &Known)> {
         self.rows.iter().filter(move |miss| miss.is_wanted_from(store)).filter_map(|miss| {
-            let (known, snapshot) = self.place.as_ref()?;
-            Some((Wanted { snapshot, table: &known.table, row: &miss.row }, &**known))
+            let snapshot = self.snapshot.as_ref()?;
+            Some((Wanted { snapshot, table: &miss.known.table, row: &miss.row }, &*miss.known))
         })
     }
 
@@ -234,10 +254,29 @@ impl<'h> Memory<'h> {
         context: &mut ReadContext,
         result: &mut ResultWriter<'_>,
     ) -> Result<Recalled, Error> {
+        if keys.len() > KEYS_MAX {
+            return Ok(Recalled::NeedsThread);
+        }
+        Ok(match self.look_up(known, keys, tx, misses, context, result)? {
+            Recalled::Answered { .. } => self.next_store(misses),
+            unanswered => unanswered,
+        })
+    }
+
+    /// The first half of [`Memory::get`], which a query repeats for each of its tables. [`Recalled::Answered`] only means
+    /// that each key has either its value in `result` or its row in `misses`. [`Memory::next_store`] has to follow.
+    #[inline(always)]
+    pub fn look_up(
+        &self,
+        known: &Arc<Known>,
+        keys: &[&[u8]],
+        tx: Option<&Tx<'_>>,
+        misses: &mut Misses,
+        context: &mut ReadContext,
+        result: &mut impl ValueSink,
+    ) -> Result<Recalled, Error> {
         let table = &known.table;
-        // The table's kind may have changed since the rows were fetched.
-        let is_same_table = misses.place.as_ref().is_none_or(|(missed, _)| Arc::ptr_eq(missed, known));
-        if !known.is_stored || table.is_counters() || keys.len() > KEYS_MAX || !is_same_table {
+        if !known.is_stored || table.is_counters() {
             return Ok(Recalled::NeedsThread);
         }
         let mirror = match self.lock_mirror(context) {
@@ -258,6 +297,8 @@ impl<'h> Memory<'h> {
                 value
             } else if let Some(miss) = misses.rows.iter().find(|miss| miss.row == *row) {
                 match &miss.fetched {
+                    // The table's kind has changed since the row was missed.
+                    _ if !Arc::ptr_eq(&miss.known, known) => return Ok(Recalled::NeedsThread),
                     Some(Gathered::Found(Some(version))) if has_outlived(table, version, tx) => match tx {
                         Some(tx) if must_note_expiries(tx) => return Ok(Recalled::NeedsThread),
                         _ => None,
@@ -269,8 +310,8 @@ impl<'h> Memory<'h> {
             } else if uses_cache && let Some(version) = mirror.cached(row, &self.snapshot) {
                 version.and_then(|version| version.value)
             } else {
-                // The store is looked up below, because the map's lock must not be taken under the mirror's.
-                misses.rows.push(Miss { row: row.clone(), store: usize::MAX, fetched: None });
+                // The store is looked up later, because the map's lock must not be taken under the mirror's.
+                misses.rows.push(Miss { known: Arc::clone(known), row: row.clone(), store: usize::MAX, fetched: None });
                 continue;
             };
             let value = match value {
@@ -292,12 +333,12 @@ impl<'h> Memory<'h> {
             }
             result.value(value);
         }
-        drop(mirror);
-        Ok(self.next_store(known, misses))
+        Ok(Recalled::Answered { has_more: false })
     }
 
     /// Decides how a read goes on that has passed over all its keys.
-    fn next_store(&self, known: &Arc<Known>, misses: &mut Misses) -> Recalled {
+    #[inline]
+    pub fn next_store(&self, misses: &mut Misses) -> Recalled {
         let mut first_store = None;
         for miss in misses.rows.iter_mut().filter(|miss| miss.fetched.is_none()) {
             miss.store = self.driver.store_of(&miss.row);
@@ -306,10 +347,11 @@ impl<'h> Memory<'h> {
         let Some(store) = first_store else { return Recalled::Answered { has_more: false } };
         // Many requests share a call to the store, so each may bring only small values. The first read of a table shows
         // how long its values are.
-        if known.longest().is_none_or(|longest| longest * misses.rows.len() > SHARED_BYTES_MAX) {
+        let expected_bytes: Option<usize> = misses.rows.iter().map(|miss| miss.known.longest()).sum();
+        if expected_bytes.is_none_or(|bytes| bytes > SHARED_BYTES_MAX) {
             return Recalled::NeedsThread;
         }
-        misses.place.get_or_insert_with(|| (Arc::clone(known), Arc::clone(&self.snapshot)));
+        misses.snapshot.get_or_insert_with(|| Arc::clone(&self.snapshot));
         Recalled::Missing { store }
     }
 

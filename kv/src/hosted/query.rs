@@ -2,15 +2,21 @@
 //!
 //! The parts of a query share one [`Budget`], so that neither the reply nor the work of one request is without a limit.
 //! The client asks again for what the budget has left out.
+//!
+//! A query is first tried from memory, where its single keys take the path of a plain get. Otherwise it gets a thread,
+//! which reads several parts from the stores together (`query/ahead.rs`), and then answers the parts in their order.
+
+mod ahead;
 
 use std::ops::Bound;
 
-use seriatim_wire::tables::extended::{EncodedItems, Part, PartResult, Selection};
-use seriatim_wire::tables::{ITEMS_MAX, PAGE_BYTES, Write};
+use seriatim_wire::tables::extended::{EncodedItems, PARTS_MAX, Part, PartResult, Selection};
+use seriatim_wire::tables::{ITEMS_MAX, Keys, PAGE_BYTES, Write};
 
+pub(super) use self::ahead::PartAhead;
 use super::held::bounds_of;
-use super::memory::PageSink;
-use super::{Held, ReadContext, Recalled, cursor};
+use super::memory::{PageSink, ValueSink};
+use super::{Held, Misses, ReadContext, Recalled, cursor};
 use crate::error::Error;
 use crate::read::Entry;
 use crate::read::key_range::end_of_prefix;
@@ -22,6 +28,9 @@ const COUNTED_MAX: usize = 1 << 16;
 
 /// The most bytes of values that one request passes over while it counts, lists or deletes keys.
 const PASSED_BYTES_MAX: usize = 32 << 20;
+
+/// The most single keys of a query that is answered from memory. That is enough for a get in each part.
+const RECALLED_KEYS_MAX: usize = PARTS_MAX;
 
 /// How much the remaining parts of a request may do.
 struct Budget {
@@ -36,6 +45,11 @@ struct Budget {
 }
 
 impl Budget {
+    /// The most keys that the scan of this part may take.
+    fn keys_for(&self, part: &Part<'_>) -> usize {
+        if matches!(part, Part::Size(_)) { self.counted } else { self.entries }
+    }
+
     fn is_spent(&self) -> bool {
         self.bytes == 0 || self.entries == 0 || self.counted == 0 || self.passed_bytes == 0
     }
@@ -101,14 +115,39 @@ impl PageSink for Recollection {
     }
 }
 
+/// The values of one part, as they are found in memory.
+struct RecalledValues {
+    values: Vec<Option<Vec<u8>>>,
+    /// The bytes of the values of this part and of all earlier parts.
+    bytes: usize,
+}
+
+impl ValueSink for RecalledValues {
+    fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn value(&mut self, value: Option<&[u8]>) {
+        self.bytes += value.map_or(0, <[u8]>::len);
+        self.values.push(value.map(<[u8]>::to_vec));
+    }
+}
+
 impl Held<'_> {
-    /// Tries to finish all parts of a query without waiting. That succeeds if the parts only list entries or keys, the
-    /// cache has their ranges, and the reply is short. Otherwise the result says how the request has to go on.
+    /// Tries to finish all parts of a query without waiting. That succeeds if the parts neither read counters nor delete,
+    /// the cache has their ranges, and the reply is short. Otherwise the result says how the request has to go on. The
+    /// single rows that the cache lacks are noted in `misses`, for all parts together.
     pub fn query_from_memory(
         &self,
         parts: &[Part<'_>],
+        misses: &mut Misses,
         context: &mut ReadContext,
     ) -> Result<Result<Vec<PartResult>, Recalled>, Error> {
+        let needs_thread = parts.iter().any(|part| matches!(part, Part::Counters(_) | Part::Delete(_)))
+            || parts.iter().map(Part::key_count).sum::<usize>() > RECALLED_KEYS_MAX;
+        let Some(memory) = self.memory.as_ref().filter(|_| !needs_thread) else {
+            return Ok(Err(Recalled::NeedsThread));
+        };
         let mut results = Vec::with_capacity(parts.len());
         let mut affordable = ITEMS_MAX;
         let mut bytes = 0;
@@ -116,7 +155,18 @@ impl Held<'_> {
             let (selection, keep) = match part {
                 Part::Entries(selection) => (selection, Keep::Entries),
                 Part::Keys(selection) => (selection, Keep::Keys),
-                _ => return Ok(Err(Recalled::NeedsThread)),
+                Part::Size(selection) => (selection, Keep::Nothing),
+                Part::Values(Keys { table, keys }) => {
+                    let Some(known) = self.table_in_memory(table) else { return Ok(Err(Recalled::NeedsThread)) };
+                    let mut found = RecalledValues { values: Vec::with_capacity(keys.len()), bytes };
+                    match memory.look_up(&known, keys, Some(&self.tx), misses, context, &mut found)? {
+                        Recalled::Answered { .. } => bytes = found.bytes,
+                        unanswered => return Ok(Err(unanswered)),
+                    }
+                    results.push(PartResult::Values(found.values));
+                    continue;
+                }
+                Part::Counters(_) | Part::Delete(_) => unreachable!("such a part needs a thread"),
             };
             let Selection { range, is_reverse, .. } = *selection;
             let after = key_of_cursor(selection)?;
@@ -137,9 +187,15 @@ impl Held<'_> {
             let cursor = last_key.map(|key| cursor::encode(range.table, is_reverse, key)).unwrap_or_default();
             affordable -= found.items.count();
             bytes = found.bytes + cursor.len();
-            results.push(PartResult::Encoded(found.items, cursor));
+            results.push(match keep {
+                Keep::Nothing => PartResult::Count(found.items.count() as u64, cursor),
+                Keep::Entries | Keep::Keys => PartResult::Encoded(found.items, cursor),
+            });
         }
-        Ok(Ok(results))
+        Ok(match self.unless_old(memory.next_store(misses)) {
+            Recalled::Answered { .. } => Ok(results),
+            unanswered => Err(unanswered),
+        })
     }
 
     /// Estimates what the reads of a query can add to [`Held::bytes`]. The keys that a range delete finds are counted
@@ -153,8 +209,12 @@ impl Held<'_> {
         let mut budget =
             Budget { bytes: PAGE_BYTES, entries: ITEMS_MAX, counted: COUNTED_MAX, passed_bytes: PASSED_BYTES_MAX };
         let mut results = Vec::with_capacity(parts.len());
-        for part in parts {
-            let result = self.answer_part(part, &mut budget)?;
+        let mut window = Vec::new().into_iter();
+        for (at, part) in parts.iter().enumerate() {
+            if window.as_slice().is_empty() {
+                window = self.read_window(&parts[at..], &budget)?.into_iter();
+            }
+            let result = self.answer_part(part, &window.next().unwrap_or_default(), &mut budget)?;
             // A later part may read what an unfinished delete has yet to delete, so parts finish in their order.
             let is_finished = part.is_finished_by(&result);
             results.push(result);
@@ -165,31 +225,31 @@ impl Held<'_> {
         Ok(results)
     }
 
-    fn answer_part(&mut self, part: &Part<'_>, budget: &mut Budget) -> Result<PartResult, Error> {
+    fn answer_part(&mut self, part: &Part<'_>, ahead: &PartAhead, budget: &mut Budget) -> Result<PartResult, Error> {
         Ok(match part {
             Part::Values(keys) => {
-                let values = self.values(keys, budget.bytes)?;
+                let values = self.values(keys, budget.bytes, ahead)?;
                 let bytes = values.iter().flatten().map(Vec::len).sum();
                 budget.bytes = budget.bytes.saturating_sub(bytes);
                 PartResult::Values(values)
             }
-            Part::Counters(keys) => PartResult::Counters(self.counters(keys)?),
+            Part::Counters(keys) => PartResult::Counters(self.counters(keys, ahead)?),
             Part::Entries(selection) => {
-                let Taken { entries, cursor, .. } = self.take(selection, Keep::Entries, budget)?;
+                let Taken { entries, cursor, .. } = self.take(selection, Keep::Entries, ahead, budget)?;
                 PartResult::Entries(entries, cursor)
             }
             Part::Keys(selection) => {
-                let (keys, cursor) = self.take(selection, Keep::Keys, budget)?.into_keys();
+                let (keys, cursor) = self.take(selection, Keep::Keys, ahead, budget)?.into_keys();
                 PartResult::Keys(keys, cursor)
             }
             Part::Size(selection) => {
-                let Taken { count, cursor, .. } = self.take(selection, Keep::Nothing, budget)?;
+                let Taken { count, cursor, .. } = self.take(selection, Keep::Nothing, ahead, budget)?;
                 PartResult::Count(count as u64, cursor)
             }
             Part::Delete(selection) => {
                 let table = selection.range.table;
                 Held::check_writable(table)?;
-                let (keys, cursor) = self.take(selection, Keep::Keys, budget)?.into_keys();
+                let (keys, cursor) = self.take(selection, Keep::Keys, ahead, budget)?.into_keys();
                 for key in &keys {
                     self.write_one(Write::Delete(table, key))?;
                 }
@@ -199,7 +259,13 @@ impl Held<'_> {
     }
 
     /// Scans the first keys of a selection, up to its limit and the budget, but at least one.
-    fn take(&self, selection: &Selection<'_>, keep: Keep, budget: &mut Budget) -> Result<Taken, Error> {
+    fn take(
+        &self,
+        selection: &Selection<'_>,
+        keep: Keep,
+        ahead: &PartAhead,
+        budget: &mut Budget,
+    ) -> Result<Taken, Error> {
         let Selection { range, is_reverse, .. } = *selection;
         let after = key_of_cursor(selection)?;
         let prefix_end = end_of_prefix(range.prefix);
@@ -211,6 +277,7 @@ impl Held<'_> {
                 tx.note_scan(&known.table.clone().with_adds(), &bounds)?;
             }
             let scan = if is_reverse { tx.scan_reverse(&known.table, bounds)? } else { tx.scan(&known.table, bounds)? };
+            let scan = scan.starting_with(ahead.take_page(known));
             let mut taken = Taken::default();
             let mut last_key = Vec::new();
             // One more entry than the limit shows whether the result needs a cursor.

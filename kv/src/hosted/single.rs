@@ -17,7 +17,7 @@ use super::memory::{KEYS_MAX, Memory, Misses, ReadContext, Recalled};
 use crate::counter;
 use crate::error::Error;
 use crate::read::source::Stores;
-use crate::read::{Lifetime, NO_WRITES, Reader, ready};
+use crate::read::{Lifetime, NO_WRITES, Reader, ready, values};
 
 /// A snapshot for reads that have no transaction.
 #[derive(Clone)]
@@ -57,11 +57,7 @@ impl SingleRead<'_> {
             Err(Error::SnapshotTooOld { .. }) => return Ok(None),
             entries => entries?,
         };
-        let mut counters = Vec::with_capacity(keys.len());
-        for (key, entry) in keys.iter().zip(entries) {
-            counters.push(counter::number(&known.table.row(key)?, entry)?);
-        }
-        Ok(Some(Found::Counters(counters)))
+        Ok(Some(Found::Counters(counter::numbers(&known.table, keys, values(entries))?)))
     }
 
     /// The number of the store that has all these keys, if there is such a store.

@@ -138,6 +138,14 @@ pub trait Io {
     async fn scan(&self, store: usize, scan: &StoreScan<'_>) -> Result<Scanned, StoreError> {
         Ok(scan.merge(self.read(store, &scan.reads()).await?))
     }
+    /// Answers several scans of a store as [`Io::scan`] would. A driver may let them share round trips.
+    async fn scan_many(&self, store: usize, scans: &[StoreScan<'_>]) -> Result<Vec<Scanned>, StoreError> {
+        let mut answers = Vec::with_capacity(scans.len());
+        for scan in scans {
+            answers.push(self.scan(store, scan).await?);
+        }
+        Ok(answers)
+    }
     /// Applies steps, each an atomic change of one partition, to a store. Returns the partition's header after each
     /// step.
     async fn apply(&self, store: usize, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError>;

@@ -21,6 +21,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `merged.rs` | the path of a read, through all the stages above |
+//! | `rounds.rs`, `merged/together.rs` | many reads of one snapshot that run side by side, and share their calls to the stores |
 //! | `stores.rs` | the division of reads and scans among the stores |
 //! | `pages.rs` | the merging of the stores' pages with each other and with the feed's versions |
 //! | `gather.rs` | the reading of many readers' rows with one call to each store |
@@ -38,6 +39,7 @@ pub(crate) mod merged;
 pub(crate) mod overflow;
 mod overwritten;
 mod pages;
+mod rounds;
 pub(crate) mod spans;
 mod stores;
 pub(crate) mod totals;

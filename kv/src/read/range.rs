@@ -7,6 +7,7 @@ use crate::error::Error;
 use crate::read::key_range::KeyRange;
 use crate::read::row::Table;
 use crate::read::{Buffer, Entry, Reader, RowScan, Source};
+use crate::store::Page;
 use crate::store::partitions::Order;
 
 /// A scan that returns the entries of a range of keys, by default in ascending order. It reads from its source a page
@@ -60,6 +61,14 @@ impl<'a, S: Source> Entries<'a, S> {
         match &mut self.scan {
             TableScan::Plain(scan) => scan.expect(rows),
             TableScan::Counters(scan) => scan.expect(rows),
+        }
+    }
+
+    /// Takes the scan's first page, which was read ahead. Call it after [`Entries::in_order`].
+    pub(crate) fn start_with(&mut self, page: Page) {
+        match &mut self.scan {
+            TableScan::Plain(scan) => scan.start_with(page),
+            TableScan::Counters(scan) => scan.start_with(page),
         }
     }
 

@@ -7,6 +7,7 @@ use crate::error::Error;
 use crate::logged::Merged;
 use crate::logged::blocking::Driver;
 use crate::logged::blocking::io::Blocking;
+use crate::read::ahead::{Ahead, Planned};
 use crate::read::expiry::{Envelopes, ViewClock};
 use crate::read::row::Table;
 use crate::read::{Had, Lifetime, Source, ready};
@@ -80,6 +81,20 @@ impl<'a> Stores<'a> {
         }
     }
 
+    /// Makes reads of a logged database ahead of their turn, with shared calls to the stores.
+    pub fn read_together(
+        driver: &'a Driver,
+        snapshot: &'a Snapshot,
+        lifetime: Lifetime<'a>,
+        planned: &[Planned],
+    ) -> Result<Vec<Ahead>, Error> {
+        let merged = Stores::logged(driver, snapshot, lifetime).merged(driver, snapshot);
+        let found = ready(merged.read_together(planned, || lifetime.check()))?;
+        // Some reads may have been answered by the cache, after the last call to a store.
+        lifetime.check()?;
+        Ok(found)
+    }
+
     #[inline]
     fn merged(&self, driver: &'a Driver, snapshot: &'a Snapshot) -> Merged<'a, Blocking> {
         driver.view(snapshot).held_by(self.holder)
@@ -94,9 +109,9 @@ impl Source for Stores<'_> {
         ready(self.merged(driver, snapshot).visible(table, rows))
     }
 
-    async fn newest_adds(&self, rows: &[&[u8]], limits: PageLimits) -> Option<Result<Vec<Page>, Error>> {
+    async fn sums(&self, rows: &[&[u8]]) -> Option<Result<Vec<Option<Version>>, Error>> {
         let Rows::Logged(driver, snapshot) = self.rows else { return None };
-        ready(self.merged(driver, snapshot).newest_adds(rows, limits))
+        Some(ready(self.merged(driver, snapshot).sum_together(rows, || self.check())))
     }
 
     async fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error> {

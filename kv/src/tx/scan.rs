@@ -7,6 +7,7 @@ use crate::read::range::Entries;
 use crate::read::row::Table;
 use crate::read::source::Stores;
 use crate::read::{Buffer, Entry, Reader, ready};
+use crate::store::Page;
 use crate::store::partitions::Order;
 
 /// An iterator over the entries of a range of keys, in ascending order or in reverse. It reads from the stores a page
@@ -36,6 +37,14 @@ impl<'a> Scan<'a> {
     /// Reads the scan to its end, and returns the number of its entries.
     pub(super) fn count_entries(self) -> Result<u64, Error> {
         self.expecting(usize::MAX).try_fold(0, |count, entry| entry.map(|_| count + 1))
+    }
+
+    /// Gives a new scan its first page, if that was read ahead for the same range and order.
+    pub(crate) fn starting_with(mut self, page: Option<Page>) -> Scan<'a> {
+        if let (Some(entries), Some(page)) = (&mut self.entries, page) {
+            entries.start_with(page);
+        }
+        self
     }
 
     /// Tells the scan how many entries the caller expects to take, so that the scan can request pages of a fitting

@@ -6,6 +6,7 @@ mod limits;
 mod reads;
 mod rights;
 mod sequencer;
+mod shared_calls;
 mod store_calls;
 mod support;
 mod transactions;

@@ -426,6 +426,10 @@ impl Io for Blocking {
         self.store(store)?.call_logged(|partitions| self.shared_scans.scan(store, partitions, scan))
     }
 
+    async fn scan_many(&self, store: usize, scans: &[StoreScan<'_>]) -> Result<Vec<Scanned>, StoreError> {
+        self.store(store)?.call_logged(|partitions| self.shared_scans.scan_many(store, partitions, scans))
+    }
+
     async fn apply(&self, store: usize, steps: &[Step<'_>]) -> Result<Vec<Option<Header>>, StoreError> {
         self.store(store)?.call_logged(|store| store.apply(steps))
     }

@@ -9,6 +9,8 @@
 //! A single scan can make a shared call fail, for example by timing out in a range with many deleted rows. So after
 //! such a failure every scan is repeated alone, including that of the caller with the turn.
 //!
+//! A caller that has several scans of its own does not queue, and sends them together.
+//!
 //! **Concurrency.** A caller takes the queued reads before its call begins, so no answer is older than its read. The
 //! mutex guards the queues, and is never held during a call to a store. Turns and answers travel through each caller's
 //! own channel.
@@ -23,7 +25,7 @@ use std::time::Duration;
 use seriatim_core::WritePointer;
 
 use crate::lock;
-use crate::store::partitions::{Answer, Order, Partition, Partitions, Query, Read, Scanned, StoreScan};
+use crate::store::partitions::{Answer, Layout, Order, Partition, Partitions, Query, Read, Scanned, StoreScan};
 use crate::store::{PageLimits, StoreError};
 
 /// The most shared calls for single rows that run against one store at a time.
@@ -201,6 +203,26 @@ impl SharedReads<QueuedScan> {
             None => partitions.scan_partitions(scan),
         }
     }
+
+    /// Returns the answers to one caller's scans, with as few round trips as the store can manage.
+    pub fn scan_many(
+        self: &Arc<Self>,
+        store: usize,
+        partitions: &dyn Partitions,
+        scans: &[StoreScan<'_>],
+    ) -> Result<Vec<Scanned>, StoreError> {
+        if let [only] = scans {
+            return Ok(vec![self.scan(store, partitions, only)?]);
+        }
+        // In the first layout a scan is a read of each partition, and one call can take any number of reads.
+        if !partitions.shares_scans() && partitions.layout()? == Some(Layout::One) {
+            let mut answers = partitions.read(&Vec::from_iter(scans.iter().flat_map(StoreScan::reads)))?.into_iter();
+            let merge = |scan: &StoreScan<'_>| scan.merge(answers.by_ref().take(scan.partitions.len()).collect());
+            return Ok(scans.iter().map(merge).collect());
+        }
+        let shared = partitions.scan_together(scans)?.into_iter().zip(scans);
+        shared.map(|(scanned, scan)| scanned.map_or_else(|| partitions.scan_partitions(scan), Ok)).collect()
+    }
 }
 
 impl<R: Shareable> SharedReads<R> {
@@ -273,7 +295,7 @@ mod tests {
 
     use super::*;
     use crate::store::Page;
-    use crate::store::partitions::{Confirmation, Header, Layout, Step, Wait};
+    use crate::store::partitions::{Confirmation, Header, Step, Wait};
 
     fn read(number: u8) -> [Read; 1] {
         [Read { partition: 0, query: Query::Row { row: vec![number], at_most: WritePointer::MAX, limit: 1 } }]
@@ -415,26 +437,34 @@ mod tests {
         }
     }
 
+    fn starting_at(start: &str) -> StoreScan<'_> {
+        StoreScan {
+            partitions: &[0],
+            start: start.as_bytes(),
+            end: b"z",
+            order: Order::Ascending,
+            at_most: WritePointer::MAX,
+            limits: PageLimits { rows: 1, versions: 1 },
+            bytes: 1,
+        }
+    }
+
+    #[test]
+    fn scans_of_one_caller_share_a_call() {
+        let store = ScanStore::default();
+        let answers = SharedReads::for_scans().scan_many(0, &store, &["a", "hard", "b"].map(starting_at)).unwrap();
+        let ends = Vec::from_iter(answers.into_iter().map(|scanned| scanned.page.next.unwrap()));
+        assert_eq!(ends, ["a 1", "hard 2", "b 1"].map(str::as_bytes));
+        assert_eq!(*lock(&store.calls), [3, 1]);
+    }
+
     /// Scans from each of `starts` on a thread of its own, with only one turn. The first scan calls the store, and the
     /// others queue in their order while its reply is under way. Returns the `next` of each scan's page, or `error`.
     fn scan_concurrently(store: &ScanStore, starts: &[&str]) -> Vec<String> {
         let shared = &Arc::new(SharedReads::<QueuedScan> { turns_max: 1, queues: Mutex::default() });
-        let scan_from = |start: &str| {
-            let limits = PageLimits { rows: 1, versions: 1 };
-            let start = start.as_bytes();
-            let scan = StoreScan {
-                partitions: &[0],
-                start,
-                end: b"z",
-                order: Order::Ascending,
-                at_most: WritePointer::MAX,
-                limits,
-                bytes: 1,
-            };
-            match shared.scan(0, store, &scan) {
-                Ok(scanned) => String::from_utf8(scanned.page.next.unwrap()).unwrap(),
-                Err(_) => "error".to_owned(),
-            }
+        let scan_from = |start: &str| match shared.scan(0, store, &starting_at(start)) {
+            Ok(scanned) => String::from_utf8(scanned.page.next.unwrap()).unwrap(),
+            Err(_) => "error".to_owned(),
         };
         let outcomes = thread::scope(|scope| {
             let replying = lock(&store.replying);

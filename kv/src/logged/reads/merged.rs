@@ -8,7 +8,9 @@
 //!
 //! An answer is also refused if the partition may have overwritten values of the snapshot (`overwritten.rs`).
 
-use std::ops::{ControlFlow, Range};
+mod together;
+
+use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 use std::{mem, slice};
 
@@ -19,6 +21,7 @@ use super::catalog::Catalog;
 use super::overflow::Found;
 use super::overwritten;
 use super::pages::{insert, insert_in_page, merge, only_row};
+use super::rounds::Rounds;
 use super::spans::Reached;
 use crate::counter::horizon::Horizon;
 use crate::counter::rows::{all_of, key_row};
@@ -66,6 +69,8 @@ pub struct Merged<'a, I> {
     is_vouched_for: bool,
     accepts_overwrites: bool,
     envelopes: Envelopes,
+    /// Set if this read shares its calls to the stores with other reads.
+    rounds: Option<&'a Rounds>,
 }
 
 impl<I> Clone for Merged<'_, I> {
@@ -105,6 +110,7 @@ impl Logged {
             is_vouched_for: false,
             accepts_overwrites: false,
             envelopes: Envelopes::Ignored,
+            rounds: None,
         }
     }
 
@@ -325,9 +331,9 @@ impl<I: Io> Merged<'_, I> {
     /// read. If a partition lacks entries that the mirror (the in-memory copy of the feed) lacks too, or looks wrong,
     /// this function deals with that and tries again.
     ///
-    /// Either all reads are of single rows, or all are of ranges, or the first is of a range and the others are of
-    /// headers. For a single row, the mirror's version is inserted into the row's page. For each range, the mirror's
-    /// rows follow as one additional page, after the pages of all reads.
+    /// Either all reads are of single rows, or the first is of a range and any others are of headers. For a single row,
+    /// the mirror's version is inserted into the row's page. For a range, the mirror's rows follow as one additional
+    /// page, after the pages of all reads.
     async fn fetch(&self, reads: &[Read]) -> Result<Vec<Page>, Error> {
         self.fetch_by(reads, None).await
     }
@@ -352,9 +358,10 @@ impl<I: Io> Merged<'_, I> {
                     logged.cover(io, snapshot).await?;
                     let forged_start = logged.hooks().start_at_request(|| logged.mirror().start);
                     let routing = logged.routing();
-                    let answered = match scan {
-                        Some(scan) => logged.scan_all(io, scan).await,
-                        None => logged.read_all(io, reads).await,
+                    let answered = match (self.rounds, scan) {
+                        (Some(rounds), _) => Ok(rounds.ask(reads, scan).await),
+                        (None, Some(scan)) => logged.scan_all(io, scan).await,
+                        (None, None) => logged.read_all(io, reads).await,
                     };
                     match answered {
                         Ok(answers) => (forged_start, answers),
@@ -515,17 +522,14 @@ impl<I: Io> Merged<'_, I> {
                 insert_in_page(page, version);
             }
         }
-        for part in parts(reads) {
-            let query = &reads[part.start].query;
-            let (Query::Range { start, end, at_most, limits, .. }
-            | Query::ReverseRange { start, end, at_most, limits, .. }) = query
-            else {
-                break;
-            };
+        if let Some(Read { query, .. }) = reads.first()
+            && let Query::Range { start, end, at_most, limits, .. }
+            | Query::ReverseRange { start, end, at_most, limits, .. } = query
+        {
             // The search of the mirror ends where the shortest page from a store ends. Without that bound, every
             // page of a scan would pass over all later rows in the mirror that the snapshot does not see.
             let order = query.order();
-            let shortest_page_end = order.nearest(pages[part].iter().filter_map(|page| page.next.as_deref()));
+            let shortest_page_end = order.nearest(pages.iter().filter_map(|page| page.next.as_deref()));
             let rows = order.covered(&start[..]..&end.max(start)[..], shortest_page_end);
             pages.push(mirror.page(rows, order, *at_most, limits.rows, self.snapshot));
         }
@@ -541,23 +545,20 @@ impl<I: Io> Merged<'_, I> {
         answers: Vec<Answer>,
     ) -> Result<Option<Vec<Page>>, Error> {
         let mut pages: Vec<_> = answers.into_iter().map(|answer| answer.page).collect();
-        for part in parts(reads) {
-            let reads = &reads[part.clone()];
-            let page_ends = pages[part.clone()].iter().filter_map(|page| page.next.as_deref());
-            let shortest_page_end = reads[0].query.order().nearest(page_ends);
-            let mut found = Found::new(reads, shortest_page_end, self.snapshot);
-            if !self.logged.search_feed(self.io, lowest, &mut found).await? {
-                return Ok(None);
-            }
-            for (read, page) in reads.iter().zip(&mut pages[part]) {
-                if let Query::Row { row, .. } = &read.query
-                    && let Some(version) = found.version(row)
-                {
-                    insert_in_page(page, version);
-                }
-            }
-            pages.extend(found.into_page());
+        let page_ends = pages.iter().filter_map(|page| page.next.as_deref());
+        let shortest_page_end = reads[0].query.order().nearest(page_ends);
+        let mut found = Found::new(reads, shortest_page_end, self.snapshot);
+        if !self.logged.search_feed(self.io, lowest, &mut found).await? {
+            return Ok(None);
         }
+        for (read, page) in reads.iter().zip(&mut pages) {
+            if let Query::Row { row, .. } = &read.query
+                && let Some(version) = found.version(row)
+            {
+                insert_in_page(page, version);
+            }
+        }
+        pages.extend(found.into_page());
         Ok(Some(pages))
     }
 
@@ -643,20 +644,8 @@ impl<I: Io> Source for Merged<'_, I> {
         Some(self.read_visible(table, rows).await)
     }
 
-    async fn newest_adds(&self, rows: &[&[u8]], limits: PageLimits) -> Option<Result<Vec<Page>, Error>> {
-        let at_most = self.snapshot.read_pointer;
-        let share = Some(PAGE_BYTES_MAX / rows.len().max(1));
-        let read_of = |row: &&[u8]| {
-            let adds = all_of(row);
-            let query = Query::Range { start: adds.start, end: adds.end, at_most, limits, share };
-            Read { partition: self.logged.manifest.partition_of(row), query }
-        };
-        let reads = Vec::from_iter(rows.iter().map(read_of));
-        Some(self.fetch(&reads).await.map(|mut stored| {
-            let recent = stored.split_off(reads.len());
-            let merged = |(stored, recent)| merge(vec![stored, recent], limits.rows, Order::Ascending);
-            stored.into_iter().zip(recent).map(merged).collect()
-        }))
+    async fn sums(&self, rows: &[&[u8]]) -> Option<Result<Vec<Option<Version>>, Error>> {
+        Some(self.sum_together(rows, || self.check()).await)
     }
 
     async fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, Error> {
@@ -726,13 +715,6 @@ impl<I: Io> Source for Merged<'_, I> {
     fn check(&self) -> Result<(), Error> {
         Ok(())
     }
-}
-
-/// The indexes of the reads that are merged with the feed together: each of several ranges alone, and otherwise all.
-fn parts(reads: &[Read]) -> impl Iterator<Item = Range<usize>> {
-    let are_ranges = matches!(reads.last(), Some(Read { query: Query::Range { .. }, .. }));
-    let (count, length) = if are_ranges { (reads.len(), 1) } else { (reads.len().min(1), reads.len()) };
-    (0..count).map(move |first| first..first + length)
 }
 
 /// The most rows in the next page of a scan that has come as far as `had` says.

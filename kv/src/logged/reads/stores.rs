@@ -40,26 +40,37 @@ impl Logged {
     /// order of their numbers. Each answer has the partition's header, and one answer of each store has the store's
     /// page.
     pub(super) async fn scan_all(&self, io: &impl Io, whole: StoreScan<'_>) -> Result<Vec<Answer>, Error> {
-        let count = whole.partitions.len();
-        let mut by_store: BTreeMap<usize, Vec<Partition>> = BTreeMap::new();
-        for &partition in whole.partitions {
-            by_store.entry(self.store_of(partition)).or_default().push(partition);
-        }
-        let mut answers = vec![Answer::default(); count];
-        for (&store, partitions) in &by_store {
-            // The merged page ends where the shortest of the stores' pages ends. Rows are spread by their hashes, so a
-            // store's number of rows seldom exceeds its even share by more than the square root of that share.
-            let even_share = whole.limits.rows.saturating_mul(partitions.len()).div_ceil(count);
-            let rows = whole.limits.rows.min(even_share + even_share.isqrt() + 1);
-            let limits = PageLimits { rows, ..whole.limits };
-            let share = StoreScan { partitions, limits, bytes: whole.bytes / count * partitions.len(), ..whole };
-            let Scanned { headers, page } = io.scan(store, &share).await?;
-            for (&partition, header) in partitions.iter().zip(headers) {
-                answers[usize::from(partition)].header = header;
-            }
-            answers[usize::from(partitions[0])].page = page;
+        let mut answers = vec![Answer::default(); whole.partitions.len()];
+        for (store, partitions) in &self.by_store(whole.partitions) {
+            enter(&mut answers, partitions, io.scan(*store, &share_of(whole, partitions)).await?);
         }
         Ok(answers)
+    }
+
+    /// Does the work of [`Logged::scan_all`] for several scans, which each store gets together.
+    pub(super) async fn scan_all_together(
+        &self,
+        io: &impl Io,
+        scans: &[StoreScan<'_>],
+    ) -> Result<Vec<Vec<Answer>>, Error> {
+        let Some(first) = scans.first() else { return Ok(Vec::new()) };
+        let mut all_answers = vec![vec![Answer::default(); first.partitions.len()]; scans.len()];
+        for (store, partitions) in &self.by_store(first.partitions) {
+            let shares = Vec::from_iter(scans.iter().map(|whole| share_of(*whole, partitions)));
+            for (answers, scanned) in all_answers.iter_mut().zip(io.scan_many(*store, &shares).await?) {
+                enter(answers, partitions, scanned);
+            }
+        }
+        Ok(all_answers)
+    }
+
+    /// Groups partitions by the number of their store.
+    fn by_store(&self, partitions: &[Partition]) -> BTreeMap<usize, Vec<Partition>> {
+        let mut by_store: BTreeMap<usize, Vec<Partition>> = BTreeMap::new();
+        for &partition in partitions {
+            by_store.entry(self.store_of(partition)).or_default().push(partition);
+        }
+        by_store
     }
 
     /// Reads one page of the rows of tables from all stores, for work that passes over every partition. Asking one
@@ -83,4 +94,23 @@ impl Logged {
         let pages = answers.into_iter().map(|answer| answer.page).collect();
         Ok(Scanned { headers, page: merge(pages, limits.rows, order) })
     }
+}
+
+/// The part of a scan of all partitions that the store with these partitions gets.
+fn share_of<'a>(whole: StoreScan<'a>, partitions: &'a [Partition]) -> StoreScan<'a> {
+    let count = whole.partitions.len();
+    // The merged page ends where the shortest of the stores' pages ends. Rows are spread by their hashes, so a store's
+    // number of rows seldom exceeds its even share by more than the square root of that share.
+    let even_share = whole.limits.rows.saturating_mul(partitions.len()).div_ceil(count);
+    let rows = whole.limits.rows.min(even_share + even_share.isqrt() + 1);
+    let limits = PageLimits { rows, ..whole.limits };
+    StoreScan { partitions, limits, bytes: whole.bytes / count * partitions.len(), ..whole }
+}
+
+/// Enters what one store has scanned of these partitions into the answers of all partitions.
+fn enter(answers: &mut [Answer], partitions: &[Partition], Scanned { headers, page }: Scanned) {
+    for (&partition, header) in partitions.iter().zip(headers) {
+        answers[usize::from(partition)].header = header;
+    }
+    answers[usize::from(partitions[0])].page = page;
 }

@@ -1,0 +1,143 @@
+//! Reads the next parts of a query ahead of their turn, with shared calls to the stores (`read/ahead.rs`).
+//!
+//! The parts are still answered one after the other, under the query's budget. The budget may leave out parts that were
+//! read ahead. So only a *window* of parts is read at a time, whose work is about that of one full reply.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use seriatim_wire::tables::PAGE_BYTES;
+use seriatim_wire::tables::extended::Part;
+
+use super::{Budget, key_of_cursor, limit_within, narrow};
+use crate::error::Error;
+use crate::hosted::Held;
+use crate::hosted::held::{COUNTERS_MAX, KEYS_IN_FIRST_READ, KEYS_IN_LATER_READ, bounds_of};
+use crate::logged::reads::catalog::Known;
+use crate::read::ahead::{Ahead, Beginning, Planned};
+use crate::read::key_range::end_of_prefix;
+use crate::store::partitions::Order;
+use crate::store::{Page, StoreError, Version};
+
+/// The bytes of rows and values at which the scans of a window together read no further pages.
+const SCANNED_BYTES_MAX: usize = 4 * PAGE_BYTES;
+/// The most entries that a scan reads ahead in place of those that its transaction may have deleted.
+const OWN_WRITES_MAX: usize = 64;
+
+/// What was read ahead for one part, if anything.
+#[derive(Default)]
+pub(in crate::hosted) struct PartAhead(Cell<Option<(Arc<Known>, Ahead)>>);
+
+impl PartAhead {
+    /// Takes the result, unless the table's kind has changed since it was read.
+    fn take(&self, known: &Known) -> Option<Ahead> {
+        let (read_as, ahead) = self.0.take()?;
+        (read_as.table == known.table).then_some(ahead)
+    }
+
+    /// Takes the stored version of each key of the part.
+    pub fn take_versions(&self, known: &Known) -> Option<Vec<Option<Version>>> {
+        let Ahead::Rows(versions) = self.take(known)? else { return None };
+        Some(versions)
+    }
+
+    /// Takes the first page of the part's scan.
+    pub fn take_page(&self, known: &Known) -> Option<Page> {
+        let Ahead::Scan(page) = self.take(known)? else { return None };
+        Some(page)
+    }
+}
+
+impl Held<'_> {
+    /// Reads a window of the first parts ahead. Returns an item for each part of the window, and at least one item.
+    pub(super) fn read_window(&self, parts: &[Part<'_>], budget: &Budget) -> Result<Vec<PartAhead>, Error> {
+        match self.try_window(parts, budget) {
+            Ok(window) if !window.is_empty() => Ok(window),
+            // A part that fails by itself must not fail a reply that has no room for this part. So the parts are read
+            // alone, and each error is found in its turn.
+            Err(Error::Store(StoreError::Corrupt { .. }) | Error::NotACounter { .. }) => {
+                Ok(parts.iter().map(|_| PartAhead::default()).collect())
+            }
+            Ok(_) => Ok(vec![PartAhead::default()]),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Does the work of [`Held::read_window`]. Returns no items if the first part shares its calls with no other part.
+    fn try_window(&self, parts: &[Part<'_>], budget: &Budget) -> Result<Vec<PartAhead>, Error> {
+        if parts.len() < 2 {
+            return Ok(Vec::new());
+        }
+        let mut tables = Vec::new();
+        let mut planned = Vec::new();
+        let mut weight = 0;
+        for part in parts {
+            let (known, read) = match self.plan(part, budget) {
+                Ok(plan) => plan,
+                Err(error @ (Error::Store(_) | Error::Transport(_))) => return Err(error),
+                // The window ends before a part with a wrong argument, which fails in its turn.
+                Err(_) => break,
+            };
+            weight += part.key_count().max(1) * weight_of_row(&known);
+            if weight > PAGE_BYTES || part.key_count() > COUNTERS_MAX {
+                break;
+            }
+            tables.push(known);
+            planned.push(read);
+        }
+        if planned.len() < 2 {
+            return Ok(Vec::new());
+        }
+        let scans = planned.iter().filter(|read| matches!(read, Planned::Scan(..))).count();
+        for (read, part) in planned.iter_mut().zip(parts) {
+            if let Planned::Scan(_, beginning) = read {
+                beginning.entries = beginning.entries.min(budget.keys_for(part) / scans + 1);
+                beginning.bytes /= scans;
+            }
+        }
+        let mut window = Vec::with_capacity(planned.len());
+        for (known, ahead) in tables.into_iter().zip(self.tx.read_together(&planned)?) {
+            if let Some(len) = ahead.longest_value() {
+                known.note_value(len);
+            }
+            window.push(PartAhead(Cell::new(Some((known, ahead)))));
+        }
+        Ok(window)
+    }
+
+    /// The table of a part, and what to read ahead if the part had the whole budget.
+    fn plan(&self, part: &Part<'_>, budget: &Budget) -> Result<(Arc<Known>, Planned), Error> {
+        let known = self.table(part.table())?;
+        let table = self.tx.table_to_plan(&known.table)?;
+        let planned = match part {
+            Part::Values(keys) | Part::Counters(keys) => {
+                let rows = keys.keys.iter().map(|key| table.row(key)).collect::<Result<_, _>>()?;
+                Planned::Rows(table, rows)
+            }
+            Part::Entries(selection) | Part::Keys(selection) | Part::Size(selection) | Part::Delete(selection) => {
+                let after = key_of_cursor(selection)?;
+                let prefix_end = end_of_prefix(selection.range.prefix);
+                let bounds = bounds_of(&selection.range, prefix_end.as_deref());
+                let (start, end) = table.rows(&narrow(bounds, after.as_deref(), selection.is_reverse))?;
+                let order = if selection.is_reverse { Order::Descending } else { Order::Ascending };
+                // One more entry than the limit shows whether the result needs a cursor. Each write of the transaction
+                // may have deleted a stored entry.
+                let own_writes = self.tx.writes().range(&start, &end).take(OWN_WRITES_MAX).count();
+                let entries = limit_within(selection, budget.keys_for(part)) + 1 + own_writes;
+                Planned::Scan(table, Beginning { rows: start..end, order, entries, bytes: SCANNED_BYTES_MAX })
+            }
+        };
+        Ok((known, planned))
+    }
+}
+
+/// The share of a window that one key of a table takes, where a whole window has [`PAGE_BYTES`]. A scan counts as one
+/// key, because a store limits the bytes of a page, apart from the page's first value. The table may have longer values
+/// than this server has seen, so a window has no more keys than one read of [`Held::get`].
+fn weight_of_row(known: &Known) -> usize {
+    match known.longest() {
+        _ if known.table.is_counters() => PAGE_BYTES / COUNTERS_MAX,
+        Some(longest) => longest.max(PAGE_BYTES / KEYS_IN_LATER_READ),
+        None => PAGE_BYTES / KEYS_IN_FIRST_READ,
+    }
+}
