@@ -8,6 +8,7 @@ use crate::read::range::Entries;
 use crate::read::row::Table;
 use crate::read::source::Stores;
 use crate::read::{Buffer, Entry, Reader, ready};
+use crate::store::Page;
 use crate::store::partitions::Order;
 use crate::tx::scanned::ScanNote;
 
@@ -47,6 +48,14 @@ impl<'a> Scan<'a> {
     /// Reads the scan to its end, and returns the number of its entries.
     pub(super) fn count_entries(self) -> Result<u64, Error> {
         self.expecting(usize::MAX).try_fold(0, |count, entry| entry.map(|_| count + 1))
+    }
+
+    /// Gives a new scan its first page, if that was read ahead for the same range and order.
+    pub(crate) fn starting_with(mut self, page: Option<Page>) -> Scan<'a> {
+        if let (Some(entries), Some(page)) = (&mut self.entries, page) {
+            entries.start_with(page);
+        }
+        self
     }
 
     /// Tells the scan how many entries the caller expects to take, so that the scan can request pages of a fitting
