@@ -133,6 +133,8 @@ mutant "an entry takes its ticket outside the mutex" entry_has_its_commit_and_pr
     'let decision = self.decide(tx, held, changes, scratch, Some(entry));' \
     'drop(ledger); let decision = self.decide(tx, held, changes, scratch, Some(entry));
     let mut ledger = self.ledger(); if ledger.accounts.is_empty() { return Ok(decision); }'
+mutant "a bulk adds its rows after it has unlocked" range_sees_every_entry_before_its_commit sequencer/bulk.rs \
+    'if ledger.ranges.is_used() {' 'drop(ledger); let mut ledger = self.ledger(); if ledger.ranges.is_used() {'
 
 echo "$made mutants, $survived survived"
 ((survived == 0))

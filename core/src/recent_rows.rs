@@ -4,7 +4,7 @@
 //! that block, so a search costs a few comparisons for each block and not for each row. A large entry arrives sorted.
 //!
 //! The rows are a cache of the feed. After a restart, beyond their memory limit, or if a search would take too long, the
-//! committing client checks the entries itself (`seriatim_types::feed::validation`).
+//! committing client validates its transaction against the entries (`seriatim_types::feed::validation`).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -209,7 +209,7 @@ impl RecentRows {
         found.or_else(|| staged?.blocks.iter().find_map(in_block))
     }
 
-    /// Frees the oldest rows beyond the limit, and the pieces of ended transactions. A client can check only published
+    /// Frees the oldest rows beyond the limit, and the pieces of ended transactions. A client can read only published
     /// entries, so the rows of the others stay. Returns false if the rows are not worth keeping any more.
     pub fn trim(&mut self, published: CommitNumber, is_open: impl Fn(WritePointer) -> bool) -> bool {
         while self.bytes > BYTES_MAX

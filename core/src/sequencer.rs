@@ -258,7 +258,7 @@ pub enum End {
 /// What a commit with writes brings to its decision.
 struct Entry {
     record: Box<EncodedRecord>,
-    /// Set for a validating commit: the commit up to which its client has checked its IDs.
+    /// Set for a validating commit: the commit up to which its client has validated its IDs.
     ids_validated_to: Option<CommitNumber>,
 }
 

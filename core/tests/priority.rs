@@ -20,11 +20,12 @@ fn the_third_loss_reserves_what_was_checked() {
     contender.begun(|| at(100));
     assert!(!contender.failed(Some(ChangeId(2)), &changes, at(400)));
     let mut expected = Priority::new(ChangeId(2));
-    (expected.age_ms, expected.lease_ms, expected.reserved) = (450, 600, [1, 2, 1, 2].map(ChangeId).into());
+    (expected.age_ms, expected.lease_ms, expected.reserved) = (450, 600, [1, 1, 2, 2].map(ChangeId).into());
+    (expected.is_reader, expected.reserved_reads) = (true, 2);
     assert_eq!(contender.priority(|| at(450)), Some(&expected));
     contender.begun(|| at(500));
     contender.failed(Some(ChangeId(2)), &changes, at(1_200));
-    (expected.age_ms, expected.lease_ms, expected.reserved) = (1_200, 0, Vec::new());
+    (expected.age_ms, expected.lease_ms, expected.reserved, expected.reserved_reads) = (1_200, 0, Vec::new(), 0);
     assert_eq!(contender.priority(|| at(1_200)), Some(&expected));
 }
 

@@ -507,7 +507,8 @@ impl Host {
 
     /// Finishes a commit that [`Host::commit_all`] has postponed. It may read all of the feed since the transaction's snapshot.
     pub fn commit_postponed(&self, commit: Box<Postponed<'_>>, run: &mut Run) -> Result<CommitNumber, Error> {
-        let (end, touched) = self.db.backend().logged("check the feed")?.commit_postponed(*commit, &never_settling());
+        let (end, touched) =
+            self.db.backend().logged("validate a commit")?.commit_postponed(*commit, &never_settling());
         run.failed_commit = end.is_err().then_some(touched);
         Ok(end?.csn.unwrap_or_default())
     }

@@ -35,7 +35,7 @@
 //! | `rebuild/` | bringing a lost store or partition back, from a backup and the feed's history |
 //! | `setup/` | creating, opening and verifying; the manifest; filling partitions from a backup or a direct database |
 //! | `draft.rs` | how a move, an upgrade, a conversion, a rebuild or a restore takes partitions over and writes to them |
-//! | `validation.rs` | the check for conflicts with the commits that the sequencer has forgotten |
+//! | `validation.rs` | how a transaction is validated against the commits that the sequencer has forgotten |
 //! | `follower.rs` | the public `Follower`, with which an application consumes the feed |
 //! | `generations.rs` | how a table is emptied or dropped, and which generation of its rows a snapshot sees |
 //! | `intact.rs` | which partitions of a store stay in service while others are lost |

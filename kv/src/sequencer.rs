@@ -142,7 +142,7 @@ pub trait Coordinator: Send + Sync + 'static {
     }
 
     /// As [`Coordinator::commit_with_writes`], as a validating commit. The default implementation calls that method if the
-    /// check is plain, so that a coordinator which overrides it still sees ordinary commits. Not a stable API.
+    /// validation is plain, so that a coordinator which overrides it still sees ordinary commits. Not a stable API.
     ///
     /// # Errors
     /// See [`WritesFailure`].

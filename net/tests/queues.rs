@@ -27,6 +27,16 @@ impl Harness {
         self.send(client, |out, id| request::priority_begin(out, id, 1_000, &priority, &BEGIN))
     }
 
+    /// Joins the queue of `k` as a reader. With a lease, it reserves that key.
+    fn join_to_read(&mut self, client: ConnectionId, lease_ms: u32) -> u64 {
+        let mut priority = Priority::new(ChangeId::of(b"k"));
+        (priority.is_reader, priority.lease_ms) = (true, lease_ms);
+        if lease_ms > 0 {
+            (priority.reserved, priority.reserved_reads) = (vec![priority.queue], 1);
+        }
+        self.send(client, |out, id| request::priority_begin(out, id, 1_000, &priority, &BEGIN))
+    }
+
     fn is_still_queued(&mut self, client: ConnectionId, id: u64) -> bool {
         self.turn();
         self.error(client, id) == Some(ErrorCode::StillQueued)
@@ -74,6 +84,46 @@ fn waiters_begin_in_order_and_see_their_predecessor() {
         assert!(snapshot.is_visible(tx));
         tx = next;
     }
+}
+
+#[test]
+fn readers_take_one_turn_together_between_the_writers() {
+    for lease_ms in [0, 500] {
+        let mut server = Machine::new().start();
+        let (client, first_writer) = server.holder();
+        let early = server.join_to_read(client, lease_ms);
+        let writer = server.join(client, "k", 5_000);
+        let behind_the_writer = server.join_to_read(client, lease_ms);
+        assert!(server.turn_of(client, early).is_none());
+        server.commit(client, first_writer, &["k"]).unwrap();
+        let readers = [early, behind_the_writer].map(|id| server.turn_of(client, id).unwrap());
+        assert!(readers.iter().all(|(_, snapshot)| snapshot.is_visible(first_writer)));
+        assert_eq!(server.refused_for(client, "k").is_some(), lease_ms > 0);
+
+        let late = server.join_to_read(client, lease_ms);
+        for (reader, _) in readers {
+            assert!(server.turn_of(client, writer).is_none() && server.turn_of(client, late).is_none());
+            server.commit(client, reader, &[]).unwrap();
+        }
+        let (second_writer, _) = server.turn_of(client, writer).unwrap();
+        assert!(server.turn_of(client, late).is_none());
+        server.commit(client, second_writer, &["k"]).unwrap();
+        let further = server.join_to_read(client, lease_ms);
+        assert!([late, further].into_iter().all(|id| server.turn_of(client, id).is_some()), "no writer is waiting");
+    }
+}
+
+#[test]
+fn dead_reader_holds_up_a_writer_only_for_its_lease() {
+    let mut server = Machine::new().start();
+    let client = server.connect(1);
+    let reader = server.join_to_read(client, 0);
+    server.turn_of(client, reader).unwrap();
+    let writer = server.join(client, "k", 5_000);
+    server.pass(MS(249));
+    assert!(server.turn_of(client, writer).is_none());
+    server.pass(MS(1));
+    assert!(server.turn_of(client, writer).is_some());
 }
 
 #[test]

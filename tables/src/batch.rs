@@ -180,7 +180,8 @@ fn go_on<'h>(host: &'h Host, lane: Lane, jobs: &mut [Box<Job<'h>>], context: &mu
 }
 
 /// Commits the transactions of these requests together, and gives each request its reply, unless its commit is
-/// postponed. The same round trip begins the transaction of `spare`. If that begin fails, the spare stays as it is, and returns to its own work queue.
+/// postponed. The same round trip begins the transaction of `spare`. If that begin fails, the spare stays as it is, and
+/// returns to its own work queue.
 fn commit<'h>(host: &'h Host, mut jobs: Vec<&mut Job<'h>>, spare: Option<&mut Work<'h>>) {
     let Some(counts) = jobs.first().map(|job| job.request.counts) else { return };
     counts.commit_batch.note(jobs.len() as u64);
@@ -221,7 +222,7 @@ fn commit<'h>(host: &'h Host, mut jobs: Vec<&mut Job<'h>>, spare: Option<&mut Wo
     }
 }
 
-/// Finishes a commit for which this server has to check the feed, and gives the request its reply.
+/// Finishes a commit that this server has to validate against the feed, and gives the request its reply.
 fn commit_postponed<'h>(host: &'h Host, job: &mut Job<'h>) {
     let commit = job.work.postponed.take().expect("a batch of this work queue has one request");
     let run = job.work.run.as_mut().expect("a commit has its transaction");

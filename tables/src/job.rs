@@ -74,7 +74,7 @@ pub(crate) struct Work<'h> {
     pub start: Option<Start>,
     /// The open transaction that the request works on.
     pub held: Option<Box<Held<'h>>>,
-    /// The transaction's commit, if the sequencer has left a check of the feed to this server.
+    /// The transaction's commit, if the sequencer has left its validation to this server.
     pub postponed: Option<Box<Postponed<'h>>>,
     /// Whether the request is a single read that may do without the transaction that `start` describes. It is
     /// cleared if the read needs that transaction after all.

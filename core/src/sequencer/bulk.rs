@@ -8,7 +8,8 @@
 //! That includes a bucket of the bulk itself, so its commits cannot conflict with each other. It never waits for a
 //! transaction or a bucket, so it cannot deadlock, and it never refuses: the caller decides such a transaction singly.
 //!
-//! Either no commit of a bulk has writes, or all have one piece for the same feed, and no ranges. Those first wait for the mutex of the feeds.
+//! Either no commit of a bulk has writes, or all have one piece for the same feed, and no ranges. Those first wait for the
+//! mutex of the feeds.
 
 use smallvec::SmallVec;
 

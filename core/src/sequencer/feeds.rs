@@ -236,7 +236,7 @@ impl Sequencer {
     /// Decides a commit as [`Sequencer::commit`] does. If it commits, its writes become an entry of their feed.
     ///
     /// # Errors
-    /// If the feed does not take the writes, or a validating commit needs its client's check. Nothing has changed, and the
+    /// If the feed does not take the writes, or a validating commit needs its validation. Nothing has changed, and the
     /// transaction is open.
     pub fn commit_with_writes<'c>(
         &self,

@@ -123,9 +123,9 @@ impl Sequencer {
 }
 
 impl<C: Borrow<ChangeSet>> LargeCommit<C> {
-    /// Takes note of how far the client of a validating commit has checked its IDs. Call it before the first [`check`](Self::check).
+    /// Takes note of how far the client of a validating commit has validated its IDs. Call it before the first [`check`](Self::check).
     pub fn expect_writes(&mut self, writes: &FeedWrites<'_>) {
-        // A malformed check is reported with the decision.
+        // A malformed validation is reported with the decision.
         if let Ok((_, Some(validation))) = writes.split_validation() {
             self.snapshot = self.snapshot.max(validation.ids_validated_to);
         }

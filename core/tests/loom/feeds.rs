@@ -1,5 +1,7 @@
 //! Models of the mutex of the feeds, beside the decisions that do not take it.
 
+use seriatim_core::feed::rows::{RowRange, RowRanges};
+use seriatim_core::feed::validation::Validation;
 use seriatim_core::feed::{FeedError, FeedId, FeedPiece, FeedPosition, FeedWrites, Follow, Timeline};
 
 use super::*;
@@ -75,6 +77,36 @@ fn entry_has_its_commit_and_precedes_a_removal() {
             Ok(Some(csn)) if entries == [(tx, csn)] => Ok("after the plain commit"),
             Err(FeedError::UnknownFeed(_)) if entries.is_empty() => Ok("too late"),
             other => Err(format!("{other:?} left the entries {entries:?}")),
+        }
+    });
+}
+
+/// Never: a commit whose range has a row that a commit with a lower number has written since its snapshot.
+#[test]
+fn range_sees_every_entry_before_its_commit() {
+    model(2, &["the scan has lost", "the scan needs validating", "the scan came first"], || {
+        let (sequencer, mut harness, [scanner, writer]) = with_feed(8);
+        let writer = spawn(&sequencer, move |sequencer| {
+            let mut list = CommitList::default();
+            list.push(writer, (&writes(&[])).into());
+            list.attach(&FeedWrites { bytes: b"\x01\x01b\0", ..PIECE });
+            sequencer.commit_bulk(NOW, &mut list, 0, &mut Scratch::new()).is_some()
+        });
+        let ranges = RowRanges::covering(vec![RowRange { start: b"a", end: b"c", only_deletes: false }]);
+        let (validation, mut buffer) = (Validation { ranges, ..Validation::default() }, Vec::new());
+        // A first commit with ranges makes the sequencer keep the rows from then on.
+        let first = FeedWrites { bytes: b"\x01", ..PIECE }.with_validation(&validation, &mut buffer);
+        let commit = |tx| sequencer.commit_with_writes(NOW, tx, &writes(&[]), &first, &mut Scratch::new());
+        let _ = commit(begin(&sequencer).first);
+        let outcome = commit(scanner);
+        let has_written = writer.join().unwrap();
+        replay(&mut harness, usize::MAX)?;
+        let written_at = pieces(&harness).iter().find(|entry| entry.bytes.len() > 1).map(|entry| entry.csn);
+        match outcome {
+            Ok(Decision::Committed { csn, .. }) if written_at > Some(csn) => Ok("the scan came first"),
+            Ok(Decision::Refused { .. }) if has_written => Ok("the scan has lost"),
+            Err(FeedError::NeedsValidation { needs_ids: false }) if has_written => Ok("the scan needs validating"),
+            other => Err(format!("{other:?} beside a write at {written_at:?}")),
         }
     });
 }

@@ -505,12 +505,12 @@ pub enum FeedError {
         index: u32,
     },
     /// The sequencer has forgotten commits since the snapshot of a validating commit. The transaction stays open. Its client
-    /// checks the published entries itself, and sends the commit again.
+    /// validates the transaction against the published entries, and sends the commit again.
     #[error(
-        "the sequencer no longer has all commits since the transaction's snapshot, and its client has not checked them"
+        "the sequencer no longer has all commits since the transaction's snapshot, and its client has not validated it"
     )]
     NeedsValidation {
-        /// Whether the client has to check the commit's change IDs. Otherwise it has to check only the ranges.
+        /// Whether the client has to validate the commit's change IDs. Otherwise it has to validate only the ranges.
         needs_ids: bool,
     },
     /// The ranges of a validating commit are malformed, out of order or over their limits.

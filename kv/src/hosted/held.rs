@@ -405,11 +405,12 @@ impl<'h> Held<'h> {
         let (Some(memory), Some(known)) = (&self.memory, self.table_in_memory(table).filter(is_plain)) else {
             return Ok(Recalled::NeedsThread);
         };
-        let (rows, _note) = self.tx.note_scan(&known.table, &bounds)?;
+        let (rows, note) = self.tx.note_scan(&known.table, &bounds)?;
         if self.tx.writes().range(&rows.start, &rows.end).next().is_some() {
             return Ok(Recalled::NeedsThread);
         }
-        let recalled = memory.scan(&known, &rows.start..&rows.end, limit, &self.tx, context, result);
+        let rows = &rows.start[..]..&rows.end[..];
+        let recalled = memory.scan(&known, (rows, limit), (&self.tx, note.as_deref()), context, result);
         Ok(self.unless_old(recalled))
     }
 

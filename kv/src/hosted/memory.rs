@@ -8,7 +8,7 @@
 use std::ops::{ControlFlow, Range};
 use std::sync::{Arc, MutexGuard};
 
-use seriatim_core::Snapshot;
+use seriatim_core::{Snapshot, WritePointer};
 use seriatim_wire::tables::replies::ResultWriter;
 
 use crate::error::Error;
@@ -22,6 +22,7 @@ use crate::read::row::Table;
 use crate::store::partitions::Order;
 use crate::store::{StoreError, Version};
 use crate::tx::Tx;
+use crate::tx::scanned::ScanNote;
 
 /// The most keys of a read that is answered from memory.
 pub(super) const KEYS_MAX: usize = 64;
@@ -83,6 +84,10 @@ pub(super) trait PageSink {
     /// Makes room for about this many entries, with this many bytes together.
     fn reserve_entries(&mut self, count: usize, bytes: usize);
     fn entry(&mut self, key: &[u8], value: &[u8]);
+    /// Whether the receiver uses the last entry that it asks for only to learn that there is one.
+    fn looks_ahead(&self) -> bool {
+        false
+    }
     fn begin_page(&mut self) {}
     fn end_page(&mut self, _has_more: bool) {}
 }
@@ -197,6 +202,15 @@ fn must_note_expiries(tx: &Tx<'_>) -> bool {
     tx.is_serializable()
 }
 
+/// Tells a serializable transaction that it has read a value with this deadline, if the value has a deadline.
+#[inline]
+fn note_alive(tx: Option<&Tx<'_>>, table: &Table, key: &[u8], deadline: Option<WritePointer>) -> Result<(), Error> {
+    match (deadline, tx.and_then(Tx::expiry_marks)) {
+        (Some(deadline), Some(marks)) => marks.note_alive(table, key, deadline),
+        _ => Ok(()),
+    }
+}
+
 /// How many rows of these tables, one table for each row, are expected to fit into one call to a store. At least 1.
 fn rows_in_next_call(tables: &[&Known]) -> usize {
     let mut bytes = 0;
@@ -303,7 +317,11 @@ impl<'h> Memory<'h> {
                         Some(tx) if must_note_expiries(tx) => return Ok(Recalled::NeedsThread),
                         _ => None,
                     },
-                    Some(Gathered::Found(version)) => version.as_ref().and_then(|version| version.value.as_deref()),
+                    Some(Gathered::Found(Some(Version { pointer, value: Some(value) }))) => {
+                        note_alive(tx, table, key, table.deadline_of(*pointer, None))?;
+                        Some(&value[..])
+                    }
+                    Some(Gathered::Found(_)) => None,
                     Some(Gathered::Unsettled) => return Ok(Recalled::NeedsThread),
                     None => continue,
                 }
@@ -319,7 +337,10 @@ impl<'h> Memory<'h> {
                     // A transaction's own write has a deadline that is not before the transaction's pointer.
                     Some(tx) => match envelope::open(stored).alive_at(tx.write_pointer()) {
                         None if must_note_expiries(tx) => return Ok(Recalled::NeedsThread),
-                        alive => alive,
+                        alive => {
+                            note_alive(Some(tx), table, key, envelope::open(stored).deadline)?;
+                            alive
+                        }
                     },
                     // A snapshot alone does not tell the time.
                     None => return Ok(Recalled::NeedsThread),
@@ -356,13 +377,13 @@ impl<'h> Memory<'h> {
     }
 
     /// Writes the first `limit` entries of a range of rows to `result`, if the cache has them. The table must have a
-    /// stored kind without counters or a time to live, and `tx` must have no own writes in the range.
+    /// stored kind without counters or a time to live, and `tx` must have no own writes in the range. `note`
+    /// learns how far the scan has come.
     pub fn scan(
         &self,
         known: &Known,
-        rows: Range<&[u8]>,
-        limit: usize,
-        tx: &Tx<'_>,
+        (rows, limit): (Range<&[u8]>, usize),
+        (tx, note): (&Tx<'_>, Option<&ScanNote>),
         context: &mut ReadContext,
         result: &mut impl PageSink,
     ) -> Recalled {
@@ -380,7 +401,8 @@ impl<'h> Memory<'h> {
         let mut count = 0;
         result.begin_page();
         let reached = mirror.cache.spans.scan(rows, result.order(), self.snapshot.csn, |row, _, stored| {
-            let Some(value) = envelope::open(stored).alive_at(now) else {
+            let opened = envelope::open(stored);
+            let Some(value) = opened.alive_at(now) else {
                 return if must_note_expiries(tx) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
             };
             if result.bytes() + value.len() > SHARED_BYTES_MAX || !known.table.decode_key(row, key) {
@@ -391,8 +413,16 @@ impl<'h> Memory<'h> {
                 let expected = limit.min(RESERVED_BYTES_MAX / entry_bytes.max(1));
                 result.reserve_entries(expected, expected * entry_bytes);
             }
+            if note_alive(Some(tx), &known.table, key, opened.deadline).is_err() {
+                return ControlFlow::Break(());
+            }
             result.entry(key, value);
             count += 1;
+            match note {
+                Some(note) if count == limit && result.looks_ahead() => note.see_next(key),
+                Some(note) if count + 1 >= limit => note.reach(key, result.order()),
+                _ => {}
+            }
             if count < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         let has_more = match reached {
@@ -400,6 +430,9 @@ impl<'h> Memory<'h> {
             Reached::Stop if count == limit => true,
             Reached::Stop | Reached::Gap(_) => return Recalled::NeedsThread,
         };
+        if let Some(note) = note.filter(|_| !has_more) {
+            note.end();
+        }
         result.end_page(has_more);
         Recalled::Answered { has_more }
     }

@@ -106,6 +106,10 @@ impl PageSink for Recollection {
         }
     }
 
+    fn looks_ahead(&self) -> bool {
+        true
+    }
+
     fn entry(&mut self, key: &[u8], value: &[u8]) {
         let value = (self.keep == Keep::Entries).then_some(value);
         self.bytes += key.len() + value.map_or(0, <[u8]>::len);
@@ -277,17 +281,12 @@ impl Held<'_> {
                 tx.note_scan(&known.table.clone().with_adds(), &bounds)?;
             }
             let scan = if is_reverse { tx.scan_reverse(&known.table, bounds)? } else { tx.scan(&known.table, bounds)? };
-            let scan = scan.starting_with(ahead.take_page(known));
+            // One more entry than the limit shows whether the result needs a cursor.
+            let mut scan = scan.starting_with(ahead.take_page(known)).expecting(limit + 1);
             let mut taken = Taken::default();
             let mut last_key = Vec::new();
-            // One more entry than the limit shows whether the result needs a cursor.
-            for entry in scan.expecting(limit + 1) {
-                let Entry { key, value, .. } = entry?;
-                if taken.count >= limit || taken.bytes >= budget.bytes || taken.passed_bytes >= budget.passed_bytes {
-                    let last_key = taken.entries.last().map_or(&last_key, |(key, _)| key);
-                    taken.cursor = cursor::encode(range.table, is_reverse, last_key);
-                    break;
-                }
+            while taken.count < limit && taken.bytes < budget.bytes && taken.passed_bytes < budget.passed_bytes {
+                let Some(Entry { key, value, .. }) = scan.next().transpose()? else { return Ok(taken) };
                 taken.count += 1;
                 if keep != Keep::Entries {
                     taken.passed_bytes += value.len();
@@ -299,6 +298,10 @@ impl Held<'_> {
                 let value = if keep == Keep::Entries { value } else { Vec::new() };
                 taken.bytes += key.len() + value.len();
                 taken.entries.push((key, value));
+            }
+            if scan.has_more()? {
+                let last_key = taken.entries.last().map_or(&last_key, |(key, _)| key);
+                taken.cursor = cursor::encode(range.table, is_reverse, last_key);
             }
             Ok(taken)
         })?;

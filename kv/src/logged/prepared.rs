@@ -37,7 +37,7 @@ pub(super) struct Checks {
     pub first_expiry: Option<FirstExpiry>,
     /// How often the commit has been validated.
     pub rounds: u32,
-    /// The entry with the check behind it, while the commit is in a batch.
+    /// The entry with the validation behind it, while the commit is in a batch.
     piece: Vec<u8>,
 }
 
@@ -85,7 +85,7 @@ impl Prepared {
         Ok(Prepared { changes, entry, checks })
     }
 
-    /// The ranges of the commit, and how far this process has checked the feed.
+    /// The ranges of the commit, and how far this process has validated it.
     #[inline]
     pub fn validation(&self) -> &Validation {
         self.checks.as_ref().map_or_else(|| &*PLAIN_VALIDATION, |checks| &checks.validation)

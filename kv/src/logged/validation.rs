@@ -34,7 +34,7 @@ use crate::tx::expiry_marks::FirstExpiry;
 /// A commit is too old if the sequencer forgets so quickly that this many validations do not catch up with it.
 const ROUNDS_MAX: u32 = 32;
 
-/// What a transaction must not lose to, in the entries that it has not checked yet.
+/// What a transaction must not lose to, in the entries that it is not validated against yet.
 struct Watched<'a> {
     ranges: &'a RowRanges,
     /// The change IDs that the transaction writes or reads. `None` while the sequencer's index still answers for them.
@@ -89,7 +89,7 @@ fn declared_among(
 }
 
 impl Logged {
-    /// Checks the commit of `tx` against the entries that are published now, after the sequencer has answered `NeedsValidation`.
+    /// Validates the commit of `tx` against the entries that are published now, after the sequencer has answered `NeedsValidation`.
     /// Returns the refusal if the transaction has lost, or if an entry is gone. Otherwise `prepared` has to be sent again.
     pub async fn validate(
         &self,
@@ -103,7 +103,7 @@ impl Logged {
         let checks = prepared.checks.get_or_insert_default();
         checks.rounds += 1;
         let validation = &mut checks.validation;
-        // The ranges are checked in every round, so they are never behind the IDs.
+        // The ranges are validated in every round, so they are never behind the IDs.
         let validated_to =
             snapshot.csn.max(if needs_ids { validation.ids_validated_to } else { validation.ranges_validated_to });
         let watched =

@@ -102,6 +102,24 @@ fn only_an_unused_transaction_moves_into_a_queue() {
     }));
 }
 
+#[test]
+fn function_that_only_reads_a_key_never_queues_for_it() {
+    let server = Serving::start();
+    let (db, admin) = (Db::new(MemoryStore::new(), server.client()), server.client());
+    let serializable = RunOptions { isolation: seriatim_kv::core::Isolation::Serializable, ..once() };
+    let read_and = |meanwhile: &dyn Fn()| {
+        db.run_with(serializable, |tx| {
+            tx.get(&Table::new("t"), b"n").map(|_| meanwhile())?;
+            increment(tx, b"own")
+        })
+    };
+    read_and(&|| db.run(|other| increment(other, b"n")).unwrap()).unwrap_err();
+    wait_until("the loser is aborted", || admin.state().unwrap().open == 0);
+    let ended_before = admin.state().unwrap().outcomes;
+    read_and(&|| ()).unwrap();
+    assert_eq!(admin.state().unwrap().outcomes, ended_before + 1, "the transaction was replaced");
+}
+
 /// Writes one key, or adds to it, and stores nothing.
 struct OneKey(fn(&mut KeyedChanges));
 
@@ -225,11 +243,28 @@ fn slow_reader_commits_beside_adds_and_inserts() {
         });
         done.unwrap();
         match refusal {
-            Some(Error::RetriesExhausted { last, .. }) if adds => assert!(matches!(*last, Error::Conflict { .. })),
+            // A reserved range names the writer's key, and a reserved prefix names itself.
+            Some(Error::RetriesExhausted { last, .. }) if adds || db.is_logged().unwrap() => {
+                assert!(matches!(*last, Error::Conflict { csn, .. } if csn.0 == 0), "{last}");
+            }
             Some(Error::RetriesExhausted { last, .. }) => assert!(matches!(*last, Error::RangeConflict { .. })),
             other => panic!("{other:?}"),
         }
     }
+}
+
+#[test]
+fn reserved_range_refuses_only_the_writers_inside_it() {
+    let db = Db::in_memory().unwrap();
+    db.init_logged().unwrap();
+    let (rows, mut passed) = (db.table("rows"), [true; 2]);
+    let serializable = RunOptions { isolation: seriatim_kv::core::Isolation::Serializable, ..RunOptions::default() };
+    let done = db.run_with(serializable, |tx| {
+        tx.count(&rows, b"b".to_vec()..b"c".to_vec())?;
+        passed = [b"b", b"c"].map(|key| db.run_with(once(), |other| other.put(&rows, key, b"")).is_ok());
+        tx.put(&Table::new("sums"), b"sum", b"")
+    });
+    assert_eq!((done.unwrap().attempts, passed), (4, [false, true]));
 }
 
 #[test]

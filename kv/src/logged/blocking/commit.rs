@@ -7,8 +7,8 @@
 //! A *table kind* says whether a table holds ordinary values or counters, and whether its values expire. It is stored
 //! in a reserved row, which the first transaction that puts or adds to the table writes too.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Once};
 
 use seriatim_core::feed::FeedError;
 use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Snapshot, WritePointer};
@@ -52,7 +52,7 @@ pub(crate) struct ToCommit<'a> {
 pub(crate) enum Setback<'a> {
     /// The transaction has lost a conflict. These were its reads and writes.
     Lost(Box<Touched>),
-    /// The commit needs this process to check the feed, and must not delay the batch for that.
+    /// The commit needs this process to validate it against the feed, and must not delay the batch for that.
     Postponed(Box<Postponed<'a>>),
 }
 
@@ -68,6 +68,18 @@ impl Postponed<'_> {
     pub fn tx(&self) -> WritePointer {
         self.commit.open.tx()
     }
+}
+
+/// Tells the operator once that scans are no longer checked against every writer.
+#[cold]
+fn warn_of_old_sequencer() {
+    static WARNED: Once = Once::new();
+    WARNED.call_once(|| {
+        tracing::warn!(
+            "the sequencer is of an earlier release, and checks a serializable scan only against serializable writers: \
+             upgrade the sequencer"
+        );
+    });
 }
 
 /// Separates the two ways in which a commit with writes can fail. The outer error says that the feed has refused the
@@ -296,7 +308,7 @@ impl Driver {
                         return Err(refused(lost, &touched.writes, &touched.reads));
                     }
                 }
-                Some(FeedError::Unsupported) if prepared.use_predicates(&mut touched.reads)? => {}
+                Some(FeedError::Unsupported) if prepared.use_predicates(&mut touched.reads)? => warn_of_old_sequencer(),
                 Some(full @ FeedError::TailFull { .. }) if !has_made_room => {
                     // The sequencer's buffer of unapplied writes is full, so make room and send the commit once more. An
                     // error from making room is dropped: the sequencer's refusal already names the store that is behind,

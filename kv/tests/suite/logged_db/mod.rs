@@ -26,6 +26,7 @@ mod replicas;
 mod restores;
 mod scans;
 mod upgrades;
+mod validation;
 
 use crate::shared::bank::{Bank, Node, tail_bytes};
 use crate::support::accounts::{accounts, assert_mismatch, set, sharded, sum};

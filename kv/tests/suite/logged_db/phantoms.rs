@@ -1,84 +1,183 @@
-//! Serializable scans conflict with inserts under their own prefix, and not with those under a neighbouring prefix.
+//! A serializable scan conflicts with every change of the part of its range that it has read, and with no other.
 
 use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-use seriatim_core::{BeginOptions, tuple};
-use seriatim_kv::{Coordinator, Db, Error, Isolation, MemoryStore, RetryPolicy, RunOptions, Table};
+use seriatim_core::feed::FeedError;
+use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, WritePointer};
+use seriatim_kit::wait_until;
+use seriatim_kv::testing::{CoordinatorInterceptor, InterceptedCoordinator};
+use seriatim_kv::{Coordinator, Db, Error, Isolation, MemoryStore, RunOptions, Table, Tx, WritesFailure};
 
 use super::Bank;
-use crate::support::serving::embedded;
+use crate::support::serving::{Serving, embedded};
+use crate::support::{once, warnings_of};
 
-fn serializable() -> RunOptions {
-    let retry = RetryPolicy { attempts_max: 1, ..RetryPolicy::default() };
-    RunOptions { isolation: Isolation::Serializable, retry, ..RunOptions::default() }
+pub type Work<'a> = &'a dyn Fn(&mut Tx<'_>) -> Result<(), Error>;
+
+pub fn serializable() -> RunOptions {
+    RunOptions { isolation: Isolation::Serializable, ..once() }
 }
 
-/// Whether a scan of `range` by `scanner` conflicts with a concurrent insert of `keys` by `writer`.
-fn conflicts(scanner: &Db, range: &Range<Vec<u8>>, writer: &Db, keys: &[Vec<u8>]) -> bool {
-    let table = Table::new("blog");
-    let scanned = scanner.run_with(serializable(), |tx| {
-        tx.scan(&table, range.clone())?.try_for_each(|entry| entry.map(drop))?;
-        writer.run_with(serializable(), |other| keys.iter().try_for_each(|key| other.put(&table, key, b"new")))?;
-        tx.put(&table, b"summary", b"")
+/// The error of a serializable transaction that does `work`, lets `meanwhile` happen, and then writes a key of its own.
+pub fn loss(db: &Db, work: Work<'_>, meanwhile: &dyn Fn()) -> Option<Error> {
+    let outcome = db.run_with(serializable(), |tx| {
+        work(tx)?;
+        meanwhile();
+        tx.put(&Table::new("summaries"), b"summary", b"")
     });
-    match scanned {
-        Ok(_) => false,
-        Err(Error::RetriesExhausted { last, .. }) if matches!(*last, Error::RangeConflict { .. }) => true,
-        Err(error) => panic!("{error}"),
+    outcome.err().map(|error| if let Error::RetriesExhausted { last, .. } = error { *last } else { error })
+}
+
+/// Whether `scan` loses to a concurrent transaction of the default isolation that does `change`.
+fn loses(db: &Db, scan: Work<'_>, change: Work<'_>) -> bool {
+    match loss(db, scan, &|| db.run(change).unwrap()) {
+        None => false,
+        Some(Error::RangeConflict { .. }) => true,
+        Some(error) => panic!("{error}"),
     }
 }
 
-fn comments_of(article: u32) -> Range<Vec<u8>> {
-    tuple::range(("comments", article))
+pub fn rows() -> Table {
+    Table::new("rows")
 }
 
-fn comment(article: u32, number: u32) -> Vec<u8> {
-    tuple::pack(("comments", article, number))
+pub fn key(number: u32) -> Vec<u8> {
+    number.to_be_bytes().into()
 }
 
-/// A process that has opened the database, and has made two commits since.
-fn running(bank: &Bank) -> Db {
-    let db = bank.open();
-    for _ in 0..2 {
-        db.run(|tx| tx.put(&Table::new("blog"), b"title", b"")).unwrap();
-    }
-    db
+pub fn scan(tx: &Tx<'_>, table: &Table, Range { start, end }: Range<u32>) -> Result<(), Error> {
+    tx.scan(table, key(start)..key(end))?.try_for_each(|entry| entry.map(drop))
+}
+
+/// The keys that make `scan` lose if they are put, and those that make it lose if they are deleted, among the keys below 10.
+/// The table has the even keys.
+fn keys_read_by(db: &Db, scan: Work<'_>) -> [Vec<u32>; 2] {
+    let write = |tx: &mut Tx<'_>, number, is_put| match is_put {
+        true => tx.put(&rows(), &key(number), b""),
+        false => tx.delete(&rows(), &key(number)),
+    };
+    [true, false].map(|is_put| {
+        let is_read = |changed: &u32| {
+            db.run(|tx| (0..10).try_for_each(|number| write(tx, number, number % 2 == 0))).unwrap();
+            loses(db, scan, &|tx| write(tx, *changed, is_put))
+        };
+        (0..10).filter(is_read).collect()
+    })
 }
 
 #[test]
-fn scan_conflicts_only_with_inserts_under_its_prefix() {
-    let bank = Bank::new();
-    let (scanner, writer) = (running(&bank), running(&bank));
-    assert!(!conflicts(&scanner, &comments_of(12345), &writer, &[comment(12346, 1)]));
-    assert!(conflicts(&scanner, &comments_of(12345), &writer, &[comment(12345, 1)]));
-    let text = b"comments/12345/".to_vec()..b"comments/123450".to_vec();
-    assert!(!conflicts(&scanner, &text, &writer, &["comments/12346/1".into(), "comments/123456/1".into()]));
-    assert!(conflicts(&scanner, &text, &writer, &["comments/12345/1".into()]));
-}
-
-#[test]
-fn large_writer_falls_back_to_coarse_prefixes() {
-    let bank = Bank::new();
-    let (scanner, writer) = (running(&bank), running(&bank));
-    let mut keys = Vec::from_iter((0..5_000).map(|number| tuple::pack(("likes", number))));
-    keys.push(comment(12345, 1));
-    assert!(conflicts(&scanner, &comments_of(12345), &writer, &keys));
-}
-
-/// A scan of an earlier release checks only the coarse prefix, which the two articles share.
-#[test]
-fn writer_marks_coarsely_while_an_old_program_may_scan() {
-    let first_layout = Db::new(MemoryStore::new(), embedded());
+fn scan_conflicts_exactly_with_the_part_that_it_has_read() {
+    let (server, first_layout) = (Serving::start(), Db::new(MemoryStore::new(), embedded()));
     first_layout.init_logged_in_first_layout(4).unwrap();
-    for _ in 0..3 {
-        assert!(conflicts(&first_layout, &comments_of(12345), &first_layout, &[comment(12346, 1)]));
+    let [remote, temporary] = [Db::new(MemoryStore::new(), server.client()), Db::in_memory().unwrap()];
+    [&remote, &temporary].into_iter().for_each(|db| drop(db.init_logged().unwrap()));
+    for db in [remote, temporary, first_layout] {
+        let assert_reads = |scan: Work<'_>, expected: Range<u32>| {
+            assert_eq!(keys_read_by(&db, scan), [(); 2].map(|()| Vec::from_iter(expected.clone())));
+        };
+        assert_reads(&|tx| scan(tx, &rows(), 3..7), 3..7);
+        assert_reads(&|tx| tx.count(&rows(), key(1)..=key(5)).map(drop), 1..6);
+        assert_reads(&|tx| tx.scan(&rows(), key(1)..)?.take(2).try_for_each(|entry| entry.map(drop)), 1..5);
+        assert_reads(&|tx| tx.scan_reverse(&rows(), ..key(8))?.take(2).try_for_each(|entry| entry.map(drop)), 4..8);
+        assert_reads(&|tx| tx.scan(&rows(), ..).map(drop), 0..0);
     }
+}
 
+#[test]
+fn size_of_a_writer_makes_no_conflict_coarser() {
+    let db = Bank::new().open();
+    // The writer is staged in pieces, and its commit is sliced.
+    let write_around = |tx: &mut Tx<'_>, gap: u32| {
+        (0..20_000).filter(|number| *number != gap).try_for_each(|number| tx.put(&rows(), &key(number), &[0; 100]))
+    };
+    for read in [7, 19_999] {
+        assert!(!loses(&db, &|tx| scan(tx, &rows(), read..read + 1), &|tx| write_around(tx, read)));
+        assert!(loses(&db, &|tx| scan(tx, &rows(), read..read + 1), &|tx| write_around(tx, read - 1)));
+    }
+}
+
+#[test]
+fn scan_of_counters_conflicts_with_adds_in_its_range() {
+    let (db, counters) = (Bank::new().open(), Table::new("counters").with_adds());
+    let lost_to = |number: &u32| loses(&db, &|tx| scan(tx, &counters, 3..5), &|tx| tx.add(&counters, &key(*number), 1));
+    assert_eq!(Vec::from_iter((0..8).filter(lost_to)), [3, 4]);
+}
+
+#[test]
+fn many_scans_stay_exact_and_too_many_miss_nothing() {
+    let db = Bank::new().open();
+    let lost_to = |scans: u32, written: u32| {
+        let scan_even = |tx: &mut Tx<'_>| (0..scans).try_for_each(|half| scan(tx, &rows(), 2 * half..2 * half + 1));
+        loses(&db, &scan_even, &|tx| tx.put(&rows(), &key(written), b""))
+    };
+    assert_eq!([lost_to(5_000, 1), lost_to(5_000, 9_998)], [false, true]);
+    assert_eq!([lost_to(9_000, 18_000), lost_to(9_000, 17_998)], [false, true]);
+}
+
+#[test]
+fn scan_loses_to_a_commit_that_has_seen_its_value_expire() {
+    let (db, lease) = (Bank::new().open(), key(1));
+    let is_alive = |tx: &Tx<'_>| Ok::<_, Error>(tx.get(&rows(), &lease)?.is_some());
+    let take_over = || {
+        wait_until("the lease has expired", || !db.run(|tx| is_alive(tx)).unwrap());
+        let act = |tx: &mut Tx<'_>| is_alive(tx).and_then(|_| tx.put(&Table::new("guarded"), b"k", b""));
+        // This commit is refused if the reaper has deleted the lease meanwhile, and then so is the holder's.
+        drop(db.run_with(serializable(), act));
+    };
+    let has_held = AtomicBool::new(false);
+    let hold = |tx: &mut Tx<'_>| tx.count(&rows(), ..).map(|count| has_held.store(count == 1, Ordering::SeqCst));
+    let lost = loop {
+        db.run(|tx| tx.put_expiring(&rows(), &lease, b"", Duration::from_millis(100))).unwrap();
+        let lost = loss(&db, &hold, &take_over);
+        // On a busy machine, the holder may have begun too late.
+        if has_held.load(Ordering::SeqCst) {
+            break lost;
+        }
+    };
+    assert!(lost.is_some_and(|error| error.is_conflict()));
+}
+
+/// A scan of an earlier release reads the change ID of a prefix.
+#[test]
+fn serializable_writer_conflicts_with_an_earlier_release() {
     let bank = Bank::new();
-    let scanner = running(&bank);
-    let from_before_the_upgrade = Coordinator::begin(&bank.sequencer, BeginOptions::default()).unwrap().tx;
-    let writer = running(&bank);
-    assert!(conflicts(&scanner, &comments_of(12345), &writer, &[comment(12346, 1)]));
-    Coordinator::abort(&bank.sequencer, from_before_the_upgrade).unwrap();
-    assert!(!conflicts(&scanner, &comments_of(12345), &writer, &[comment(12346, 2)]));
+    let old_scan = Coordinator::begin(&bank.sequencer, BeginOptions::default()).unwrap().tx;
+    bank.open().run_with(serializable(), |tx| tx.put(&rows(), b"comments/1", b"")).unwrap();
+    let mut changes = ChangeSet::of_writes([b"summary".as_slice()]);
+    changes.reads.push(rows().predicate_id(b"comments").unwrap());
+    assert!(matches!(bank.sequencer.commit(old_scan, &changes), Err(error) if error.to_string().contains("conflict")));
+}
+
+/// Refuses the next commit, as the client of a sequencer without validating commits does.
+struct WithoutRanges(Arc<AtomicBool>);
+
+impl CoordinatorInterceptor for WithoutRanges {
+    fn commit(
+        &self,
+        _: WritePointer,
+        changes: ChangeSet,
+        forward: impl FnOnce(ChangeSet) -> Result<CommitNumber, WritesFailure>,
+    ) -> Result<CommitNumber, WritesFailure> {
+        if self.0.swap(false, Ordering::SeqCst) { Err(FeedError::Unsupported.into()) } else { forward(changes) }
+    }
+}
+
+#[test]
+fn earlier_sequencer_checks_a_scan_by_its_prefix() {
+    let refuses = Arc::new(AtomicBool::new(false));
+    let db = Db::new(MemoryStore::new(), InterceptedCoordinator::new(embedded(), WithoutRanges(refuses.clone())));
+    db.init_logged().unwrap();
+    let lost_to = |written: &str| {
+        let insert = || {
+            db.run_with(serializable(), |tx| tx.put(&rows(), written.as_bytes(), b"")).unwrap();
+            refuses.store(true, Ordering::SeqCst);
+        };
+        let lost = loss(&db, &|tx| tx.count(&rows(), b"comments/".to_vec()..b"comments0".to_vec()).map(drop), &insert);
+        lost.inspect(|error| assert!(matches!(error, Error::RangeConflict { .. }), "{error}")).is_some()
+    };
+    let warnings = warnings_of(|| assert_eq!(["comments/1", "likes/1"].map(lost_to), [true, false]));
+    assert!(warnings.contains("upgrade the sequencer"), "{warnings}");
 }

@@ -1,0 +1,83 @@
+//! A transaction that the sequencer cannot check any more is validated against the feed, and loses only to a real conflict.
+
+use seriatim_core::CommitError;
+use seriatim_kv::{Db, Error, MemoryStore, Table, Tx};
+use seriatim_net::{Embedded, Options};
+
+use super::phantoms::{Work, key, loss, rows, scan};
+use super::{Bank, tail_bytes};
+use crate::support::serving::{Serving, small};
+
+/// Settings with an index of four change IDs.
+fn forgetful() -> Options {
+    let mut options = small();
+    options.limits.conflict_index_bytes = 64;
+    options
+}
+
+fn write_unrelated(db: &Db) {
+    db.run(|tx| (0..20).try_for_each(|number| tx.put(&Table::new("unrelated"), &key(number), b""))).unwrap();
+}
+
+/// The error of a transaction that does `work`, while another commits `change` and the index then forgets that change.
+fn loss_to(db: &Db, work: Work<'_>, change: Work<'_>) -> Option<Error> {
+    loss(db, work, &|| {
+        db.run(change).unwrap();
+        write_unrelated(db);
+    })
+}
+
+#[test]
+fn old_transaction_loses_only_to_a_real_conflict() {
+    let directory = tempfile::tempdir().unwrap();
+    let db = Bank::on(Embedded::open(directory.path(), &forgetful()).unwrap()).open();
+    let counters = Table::new("counters").with_adds();
+    let work = |tx: &mut Tx<'_>| {
+        tx.put(&rows(), &key(1), b"")?;
+        tx.get(&rows(), &key(3))?;
+        scan(tx, &rows(), 5..7)?;
+        tx.counter(&counters, &key(1))?;
+        tx.add(&counters, &key(3), 1)
+    };
+    let losing = |write: &dyn Fn(&mut Tx<'_>, &[u8]) -> Result<(), Error>| {
+        let lost_to = |number: &u32| loss_to(&db, &work, &|tx| write(tx, &key(*number)));
+        let loses = |number: &u32| lost_to(number).inspect(|error| assert!(error.is_conflict(), "{error}")).is_some();
+        Vec::from_iter((0..8).filter(loses))
+    };
+    assert_eq!(losing(&|tx, key| tx.put(&rows(), key, b"")), [1, 3, 5, 6]);
+    assert_eq!(losing(&|tx, key| tx.delete(&rows(), key)), [1, 3, 5, 6]);
+    assert_eq!(losing(&|tx, key| tx.add(&counters, key, 1)), [1]);
+    assert_eq!(losing(&|tx, key| tx.delete(&counters, key)), [1, 3]);
+
+    let lost = loss(&db, &work, &|| {
+        db.empty_table("rows").unwrap();
+        write_unrelated(&db);
+    });
+    assert!(matches!(lost, Some(Error::DropConflict { .. })), "{lost:?}");
+}
+
+#[test]
+fn large_transaction_is_validated_through_a_server() {
+    let server = Serving::with(forgetful());
+    let db = Db::new(MemoryStore::new(), server.client());
+    db.init_logged().unwrap();
+    // Without a history, a consumer keeps the entries in the tail.
+    let _holder =
+        db.follow(seriatim_kv::FollowOptions { holder: Some(crate::support::name("slow")), ..Default::default() });
+    let work = |tx: &mut Tx<'_>| (0..20_000).try_for_each(|number| tx.put(&rows(), &key(number), &[0; 100]));
+    assert!(loss_to(&db, &work, &|tx| tx.put(&rows(), &key(20_000), b"")).is_none());
+    let lost = loss_to(&db, &work, &|tx| tx.put(&rows(), &key(19_999), b""));
+    assert!(matches!(&lost, Some(Error::Conflict { key: lost, .. }) if *lost == key(19_999)), "{lost:?}");
+}
+
+#[test]
+fn transaction_is_too_old_once_the_feed_lacks_an_entry() {
+    let bank = Bank::on(Embedded::in_memory(&forgetful()).unwrap());
+    let db = bank.open();
+    let lost = loss(&db, &|tx| tx.put(&rows(), &key(1), b""), &|| {
+        write_unrelated(&db);
+        db.catch_up().unwrap();
+        assert_eq!(tail_bytes(&db), 0);
+    });
+    assert!(matches!(lost, Some(Error::Refused(CommitError::TooOld { .. }))), "{lost:?}");
+}
