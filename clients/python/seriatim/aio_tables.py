@@ -368,22 +368,22 @@ class Tables(Driver):
 
         return decorate
 
-    async def get(self, table: str, key: Key) -> Optional[bytes]:
-        return (await self.get_many(table, (key,)))[0]
+    async def get(self, table: str, key: Key, *, independent: bool = False) -> Optional[bytes]:
+        return (await self.get_many(table, (key,), independent=independent))[0]
 
-    async def get_text(self, table: str, key: Key) -> Optional[str]:
-        return as_text(await self.get(table, key))
+    async def get_text(self, table: str, key: Key, *, independent: bool = False) -> Optional[str]:
+        return as_text(await self.get(table, key, independent=independent))
 
-    async def get_many(self, table: str, keys: Iterable[Key]) -> list[Optional[bytes]]:
+    async def get_many(self, table: str, keys: Iterable[Key], *, independent: bool = False) -> list[Optional[bytes]]:
         keys = arguments.collection("keys", keys)
-        return await self._read_once(lambda tx: self._run(tx._get_many(table, keys, once=True)))
+        return await self._read_once(lambda tx: self._run(tx._get_many(table, keys, once=True)), independent)
 
-    async def counter(self, table: str, key: Key) -> int:
-        return (await self.counters(table, (key,)))[0]
+    async def counter(self, table: str, key: Key, *, independent: bool = False) -> int:
+        return (await self.counters(table, (key,), independent=independent))[0]
 
-    async def counters(self, table: str, keys: Iterable[Key]) -> list[int]:
+    async def counters(self, table: str, keys: Iterable[Key], *, independent: bool = False) -> list[int]:
         keys = arguments.collection("keys", keys)
-        return await self._read_once(lambda tx: self._run(tx._counters(table, keys, once=True)))
+        return await self._read_once(lambda tx: self._run(tx._counters(table, keys, once=True)), independent)
 
     async def scan(
         self,
@@ -394,8 +394,13 @@ class Tables(Driver):
         end: Optional[Key] = None,
         limit: Optional[int] = None,
         reverse: bool = False,
+        independent: bool = False,
     ) -> list[Entry]:
-        return (await self.read(parts.scan(table, prefix=prefix, start=start, end=end, limit=limit, reverse=reverse)))[0]
+        return (
+            await self.read(
+                parts.scan(table, prefix=prefix, start=start, end=end, limit=limit, reverse=reverse), independent=independent
+            )
+        )[0]
 
     async def keys(
         self,
@@ -406,8 +411,13 @@ class Tables(Driver):
         end: Optional[Key] = None,
         limit: Optional[int] = None,
         reverse: bool = False,
+        independent: bool = False,
     ) -> list[bytes]:
-        return (await self.read(parts.keys(table, prefix=prefix, start=start, end=end, limit=limit, reverse=reverse)))[0]
+        return (
+            await self.read(
+                parts.keys(table, prefix=prefix, start=start, end=end, limit=limit, reverse=reverse), independent=independent
+            )
+        )[0]
 
     async def count(
         self,
@@ -417,8 +427,11 @@ class Tables(Driver):
         start: Optional[Key] = None,
         end: Optional[Key] = None,
         limit: Optional[int] = None,
+        independent: bool = False,
     ) -> int:
-        return (await self.read(parts.count(table, prefix=prefix, start=start, end=end, limit=limit)))[0]
+        return (
+            await self.read(parts.count(table, prefix=prefix, start=start, end=end, limit=limit), independent=independent)
+        )[0]
 
     async def page(
         self,
@@ -430,19 +443,21 @@ class Tables(Driver):
         end: Optional[Key] = None,
         reverse: bool = False,
         cursor: Optional[str] = None,
+        independent: bool = False,
     ) -> Page:
         return (
             await self.read(
-                parts.page(table, prefix=prefix, start=start, end=end, limit=limit, reverse=reverse, cursor=cursor)
+                parts.page(table, prefix=prefix, start=start, end=end, limit=limit, reverse=reverse, cursor=cursor),
+                independent=independent,
             )
         )[0]
 
     @_typed_async
-    async def read(self, *wanted: Part[Any]) -> tuple[Any, ...]:
-        return results(wanted, await self._read_once(lambda tx: self._run(tx._query(wanted, once=True))))
+    async def read(self, *wanted: Part[Any], independent: bool = False) -> tuple[Any, ...]:
+        return results(wanted, await self._read_once(lambda tx: self._run(tx._query(wanted, once=True)), independent))
 
-    async def _read_once(self, read: Callable[[TableTransaction], Awaitable[T]]) -> T:
-        return await self._attempts(read, Run(self, read, Options(), reports_attempts=False))
+    async def _read_once(self, read: Callable[[TableTransaction], Awaitable[T]], independent: bool) -> T:
+        return await self._attempts(read, Run(self, read, Options(independent=independent), reports_attempts=False))
 
     async def put(
         self,
@@ -520,8 +535,15 @@ class Tables(Driver):
             table_nesting.refuse_inside(self, call, "call it before or after that transaction")
         return await self.run(lambda tx: tx._read(tx._manage(change)), independent=independent)
 
-    def snapshot(self, *, timeout: Optional[float] = None) -> TableSnapshot:
-        return TableSnapshot(self, timeout, lambda snapshot: self._run(snapshot._open()))
+    def snapshot(self, *, timeout: Optional[float] = None, independent: bool = False) -> TableSnapshot:
+        arguments.flag("independent", independent)
+
+        async def start(snapshot: View) -> None:
+            if not independent:
+                table_nesting.note_read(self)
+            await self._run(snapshot._open())
+
+        return TableSnapshot(self, timeout, start)
 
     async def follow(
         self,

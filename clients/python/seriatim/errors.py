@@ -198,7 +198,7 @@ class AlreadyCommitted(SeriatimError):
 
 
 class NestedTransactionWarning(RuntimeWarning):
-    """A `run` inside the function of another transaction commits writes by itself."""
+    """A call inside the function of a transaction reads outside that transaction, or commits writes by itself."""
 
 
 class FeedError(SeriatimError):

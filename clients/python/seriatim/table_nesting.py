@@ -3,18 +3,33 @@
 A context variable holds those transactions. A task inherits the variable from the task that has created it, and may outlive the
 attempt, so only a transaction that has not ended counts. For the same reason, a decorated function in such a task does not join
 the transaction by itself: the transaction's function need not wait for the task.
+
+A read of the client never joins, because a program may poll with it for a value that the transaction's snapshot will never have. Such
+a read is warned of. If another task or thread has made it, the warning waits for the end of the transaction's function, and is
+dropped if that reader is still at work: a background task has not read on the function's behalf.
 """
 
 from __future__ import annotations
 
+import asyncio
+import functools
+import inspect
 import sys
 import warnings
+from collections.abc import Iterator
 from contextvars import ContextVar, Token
-from types import FrameType
+from types import CodeType, FrameType
 from typing import Any, NamedTuple, Optional
 
 from .errors import InvalidArgument, NestedTransactionWarning, SeriatimError
+from .hot_keys import code_of
 from .table_transaction import Writes
+
+_READ_BESIDE = (
+    "a read inside the function of a transaction is not part of that transaction, so it sees another snapshot, and a change of "
+    "what it has read causes no conflict: read through the transaction, pass it to decorated functions, or pass independent=True"
+)
+_NOT_THE_PROGRAM = (__package__, "asyncio", "concurrent", "threading")
 
 
 class _Entered(NamedTuple):
@@ -75,6 +90,87 @@ def warn_if_inside(db: object) -> None:
         NestedTransactionWarning,
         stacklevel=level,
     )
+
+
+class _Place(NamedTuple):
+    file: str
+    line: int
+    module: str
+
+
+_registries: dict[str, dict[Any, Any]] = {}
+"""For each file, what the module `warnings` needs to show a warning only once for each line."""
+
+
+def note_read(db: object, function: object = None) -> None:
+    """Called for a read outside the caller's transactions. `function` is that of the run which has read."""
+    outer = enclosing(db)
+    if outer is None:
+        return
+    frames, reader = list(_program_frames(sys._getframe())), outer.tx._current_caller()
+    place = _place_of_frame(frames[0]) if frames else _place_of_function(function)
+    if reader == outer.caller and place is not None:
+        _warn_of_read(place)
+    else:
+        outer.tx._reads_beside.append((place, reader, frames[-1] if frames else None))
+
+
+def warn_of_reads_beside(tx: Writes, function: object) -> None:
+    """Called when `function`, that of the transaction, has ended. It is the place of the reads that have none."""
+    reads, tx._reads_beside = tx._reads_beside, []
+    for place, reader, outermost in dict.fromkeys(reads):
+        if not _is_at_work(reader, outermost):
+            _warn_of_read(place or _place_of_function(function) or _Place("<unknown>", 0, "<unknown>"))
+
+
+def _is_at_work(reader: Any, outermost: Optional[FrameType]) -> bool:
+    if isinstance(reader, asyncio.Future):
+        return not reader.done()
+    # The thread of a pool outlives its job, so only the job's frame tells.
+    return outermost is not None and outermost in _frames(sys._current_frames().get(reader))
+
+
+def _frames(frame: Optional[FrameType]) -> Iterator[FrameType]:
+    while frame is not None:
+        yield frame
+        frame = frame.f_back
+
+
+def _program_frames(innermost: FrameType) -> Iterator[FrameType]:
+    """The program's frames in the current task or thread. There are none if that runs only a call of the client."""
+    for frame in _frames(innermost):
+        module = str(frame.f_globals.get("__name__"))
+        if module == "asyncio.events":  # The frames beyond are those of the event loop's caller.
+            return
+        if not _is_library(module):
+            yield frame
+
+
+def _is_library(module: str) -> bool:
+    return any(module == name or module.startswith(f"{name}.") for name in _NOT_THE_PROGRAM)
+
+
+def _place_of_frame(frame: FrameType) -> _Place:
+    return _Place(frame.f_code.co_filename, frame.f_lineno, str(frame.f_globals.get("__name__")))
+
+
+def _place_of_function(function: object) -> Optional[_Place]:
+    code = code_of(function)
+    if not isinstance(code, CodeType):
+        return None
+    module = _module_of(code, code.co_filename)
+    return None if _is_library(module) else _Place(code.co_filename, code.co_firstlineno, module)
+
+
+@functools.lru_cache
+def _module_of(code: CodeType, file: str) -> str:
+    """`file` belongs to the cache's key, because the code objects of different files may be equal."""
+    return getattr(inspect.getmodule(code), "__name__", file)
+
+
+def _warn_of_read(place: _Place) -> None:
+    registry = _registries.setdefault(place.file, {})
+    warnings.warn_explicit(_READ_BESIDE, NestedTransactionWarning, place.file, place.line, place.module, registry)
 
 
 def to_join(db: object, args: tuple[Any, ...], place: int) -> tuple[Optional[Writes], tuple[Any, ...]]:

@@ -150,7 +150,7 @@ class Run:
         if attempts != ATTEMPTS and arguments.integer("attempts", attempts) < 1:
             raise InvalidArgument("attempts must be at least 1")
         arguments.flag("independent", independent)
-        self._client, self._wants_position = client, wants_position
+        self._client, self._function, self._wants_position = client, function, wants_position
         self._on_attempt = client._on_attempt if reports_attempts else None
         self._key = None if key is None else fields.idempotency_key(key)
         if deadline is not None:
@@ -183,12 +183,21 @@ class Run:
         self._called_at = time.monotonic()
         self._entered = table_nesting.enter(self._tx)
 
-    def __exit__(self, kind: object, *error: object) -> None:
+    def __exit__(self, kind: Optional[type[BaseException]], *error: object) -> None:
         table_nesting.leave(self._entered)
         if time.monotonic() - self._called_at >= self._timeout:
             self._slow_attempts += 1
-        if kind is None and not self._options.independent and self._tx._changes() and self._tx._error is None:
+        tx = self._tx
+        if tx._error is not None or kind is not None and not issubclass(kind, Exception):
+            return
+        if tx._reads_beside:
+            table_nesting.warn_of_reads_beside(tx, self._function)
+        if self._options.independent:
+            return
+        if kind is None and tx._changes():
             table_nesting.warn_if_inside(self._client)
+        elif tx._pointer:  # Even an exception of the function tells the caller something about what it has read.
+            table_nesting.note_read(self._client, self._function)
 
     def succeeded(self) -> None:
         self._tx._end()

@@ -63,6 +63,8 @@ class View:
         self._scans: set[weakref.ref[Pages]] = set()
         self._reads: list[None] = []
         """A count that threads can change without a lock."""
+        self._reads_beside: list[Any] = []
+        """The reads that other tasks and threads of a transaction's function have made outside the transaction."""
         self._needs_abort = self._busy = self._ended = False
         self._outcome = Outcome.NOT_COMMITTED
         self._error: Optional[SeriatimError] = None

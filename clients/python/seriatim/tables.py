@@ -284,7 +284,7 @@ class Tables(Driver):
         Conflicts and the feed report `label`. `serializable` also makes the commit fail if another transaction has changed
         what this one has read. If a transaction with this `idempotency_key` has committed in the last 24 hours, the function
         does not run, and the call raises `AlreadyCommitted`. `independent` says that a call inside the function of another
-        transaction is meant to commit by itself.
+        transaction is meant to read and commit by itself.
         """
         options = Options(serializable, timeout, label, attempts, deadline, idempotency_key, independent)
         return self._attempts(function, Run(self, function, options))
@@ -378,27 +378,31 @@ class Tables(Driver):
 
         return decorate
 
-    def get(self, table: str, key: Key) -> Optional[bytes]:
-        """The committed value of a key, or None if it is absent."""
-        return self.get_many(table, (key,))[0]
+    def get(self, table: str, key: Key, *, independent: bool = False) -> Optional[bytes]:
+        """The committed value of a key, or None if it is absent.
 
-    def get_text(self, table: str, key: Key) -> Optional[str]:
+        Inside the function of a transaction, this read and the client's other reads are not part of that transaction, and
+        warn unless they are `independent`.
+        """
+        return self.get_many(table, (key,), independent=independent)[0]
+
+    def get_text(self, table: str, key: Key, *, independent: bool = False) -> Optional[str]:
         """As `get`, decoded as UTF-8."""
-        return as_text(self.get(table, key))
+        return as_text(self.get(table, key, independent=independent))
 
-    def get_many(self, table: str, keys: Iterable[Key]) -> list[Optional[bytes]]:
+    def get_many(self, table: str, keys: Iterable[Key], *, independent: bool = False) -> list[Optional[bytes]]:
         """The committed values from one snapshot, normally in one round trip."""
         keys = arguments.collection("keys", keys)
-        return self._read_once(lambda tx: self._run(tx._get_many(table, keys, once=True)))
+        return self._read_once(lambda tx: self._run(tx._get_many(table, keys, once=True)), independent)
 
-    def counter(self, table: str, key: Key) -> int:
+    def counter(self, table: str, key: Key, *, independent: bool = False) -> int:
         """The committed value of a counter, or 0 if it is absent."""
-        return self.counters(table, (key,))[0]
+        return self.counters(table, (key,), independent=independent)[0]
 
-    def counters(self, table: str, keys: Iterable[Key]) -> list[int]:
+    def counters(self, table: str, keys: Iterable[Key], *, independent: bool = False) -> list[int]:
         """The committed values of counters from one snapshot, normally in one round trip."""
         keys = arguments.collection("keys", keys)
-        return self._read_once(lambda tx: self._run(tx._counters(table, keys, once=True)))
+        return self._read_once(lambda tx: self._run(tx._counters(table, keys, once=True)), independent)
 
     def scan(
         self,
@@ -409,9 +413,12 @@ class Tables(Driver):
         end: Optional[Key] = None,
         limit: Optional[int] = None,
         reverse: bool = False,
+        independent: bool = False,
     ) -> list[Entry]:
         """The entries of a range from one snapshot, as a list. For a range that is too large for that, scan a snapshot."""
-        return self.read(parts.scan(table, prefix=prefix, start=start, end=end, limit=limit, reverse=reverse))[0]
+        return self.read(
+            parts.scan(table, prefix=prefix, start=start, end=end, limit=limit, reverse=reverse), independent=independent
+        )[0]
 
     def keys(
         self,
@@ -422,9 +429,12 @@ class Tables(Driver):
         end: Optional[Key] = None,
         limit: Optional[int] = None,
         reverse: bool = False,
+        independent: bool = False,
     ) -> list[bytes]:
         """The keys of a range from one snapshot, as a list."""
-        return self.read(parts.keys(table, prefix=prefix, start=start, end=end, limit=limit, reverse=reverse))[0]
+        return self.read(
+            parts.keys(table, prefix=prefix, start=start, end=end, limit=limit, reverse=reverse), independent=independent
+        )[0]
 
     def count(
         self,
@@ -434,9 +444,10 @@ class Tables(Driver):
         start: Optional[Key] = None,
         end: Optional[Key] = None,
         limit: Optional[int] = None,
+        independent: bool = False,
     ) -> int:
         """The number of keys in a range, but at most `limit`. The server counts them."""
-        return self.read(parts.count(table, prefix=prefix, start=start, end=end, limit=limit))[0]
+        return self.read(parts.count(table, prefix=prefix, start=start, end=end, limit=limit), independent=independent)[0]
 
     def page(
         self,
@@ -448,20 +459,22 @@ class Tables(Driver):
         end: Optional[Key] = None,
         reverse: bool = False,
         cursor: Optional[str] = None,
+        independent: bool = False,
     ) -> Page:
         """Up to `limit` entries of a range: its first ones, or those after the page that has returned `cursor`."""
-        return self.read(parts.page(table, prefix=prefix, start=start, end=end, limit=limit, reverse=reverse, cursor=cursor))[
-            0
-        ]
+        return self.read(
+            parts.page(table, prefix=prefix, start=start, end=end, limit=limit, reverse=reverse, cursor=cursor),
+            independent=independent,
+        )[0]
 
     @_typed
-    def read(self, *wanted: Part[Any]) -> tuple[Any, ...]:
+    def read(self, *wanted: Part[Any], independent: bool = False) -> tuple[Any, ...]:
         """The result of each part from `seriatim.parts`, from one snapshot and normally in one round trip."""
-        return results(wanted, self._read_once(lambda tx: self._run(tx._query(wanted, once=True))))
+        return results(wanted, self._read_once(lambda tx: self._run(tx._query(wanted, once=True)), independent))
 
-    def _read_once(self, read: Callable[[TableTransaction], T]) -> T:
+    def _read_once(self, read: Callable[[TableTransaction], T], independent: bool) -> T:
         """Retries a read as `run` does. The program has passed no function, so `on_attempt` is not called."""
-        return self._attempts(read, Run(self, read, Options(), reports_attempts=False))
+        return self._attempts(read, Run(self, read, Options(independent=independent), reports_attempts=False))
 
     def put(
         self,
@@ -543,8 +556,10 @@ class Tables(Driver):
             table_nesting.refuse_inside(self, call, "call it before or after that transaction")
         return self.run(lambda tx: tx._read(tx._manage(change)), independent=independent)
 
-    def snapshot(self, *, timeout: Optional[float] = None) -> TableSnapshot:
+    def snapshot(self, *, timeout: Optional[float] = None, independent: bool = False) -> TableSnapshot:
         """A read-only view, which ends after `timeout` seconds, by default 30, or with its connection."""
+        if not arguments.flag("independent", independent):
+            table_nesting.note_read(self)
         snapshot = TableSnapshot(self, begin(timeout))
         self._run(snapshot._open())
         return snapshot

@@ -4,20 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import os
 import pickle
+import threading
 import time
 import unittest
 import warnings
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from functools import partial
+from typing import Any, Callable
 from unittest import mock
 
 import proxy
 from kit import wait_until
 
 import seriatim
-from seriatim import InvalidArgument, NestedTransactionWarning, aio, table_messages, testing
+from seriatim import InvalidArgument, NestedTransactionWarning, aio, parts, table_messages, testing
 from seriatim.messages import Op
 from seriatim.wire import Reader
 
@@ -117,8 +121,7 @@ class Decorators(WithTables):
             warnings.simplefilter("error")
             self.assertRaises(NestedTransactionWarning, self.db.run, lambda _: self.put("refused"))
             self.db.run(lambda _: self.put("independent", independent=True))
-            found = self.db.run(lambda _: self.db.get_many(self.table, ["warned", "refused", "independent"]))
-        self.assertEqual(found, [b"1", None, b"1"])
+        self.assertEqual(self.db.get_many(self.table, ["warned", "refused", "independent"]), [b"1", None, b"1"])
 
     @in_a_loop
     async def test_task_is_inside_only_while_the_attempt_runs(self, db: aio.Tables, _: Any) -> None:
@@ -208,6 +211,134 @@ class Decorators(WithTables):
         self.assertIsInstance(caught.exception.__cause__, seriatim.AlreadyCommitted)
         self.put("order", idempotency_key=self.table)
         self.assertRaises(seriatim.AlreadyCommitted, self.db.run, audit, idempotency_key=self.table)
+
+
+def reads_of(db: Any, table: str) -> list[Callable[..., Any]]:
+    """Each call of a client that reads without a function."""
+    return [
+        *(partial(read, table, "a") for read in (db.get, db.get_text)),
+        partial(db.get_many, table, ["a"]),
+        partial(db.counter, f"{table} sums", "a"),
+        partial(db.counters, f"{table} sums", ["a"]),
+        *(partial(read, table, limit=1) for read in (db.scan, db.keys, db.count, db.page)),
+        partial(db.read, parts.count(table)),
+        db.snapshot,
+    ]
+
+
+class ReadsBeside(WithTables):
+    @contextlib.contextmanager
+    def warns(self, times: int) -> Iterator[None]:
+        """Counts as the default filter does, which shows a warning once for each place."""
+        with warnings.catch_warnings(record=True) as caught:
+            warnings.simplefilter("ignore")
+            warnings.simplefilter("default", NestedTransactionWarning)
+            yield
+        self.assertEqual([each.filename for each in caught], [__file__] * times)
+        for each in caught:
+            self.assertRegex(str(each.message), "read .* independent=True")
+
+    def test_each_read_of_the_client_warns_unless_independent(self) -> None:
+        for read in reads_of(self.db, self.table):
+            with self.subTest(read), self.warns(1):
+                for _ in range(2):
+                    self.db.run(lambda _, read=read: read())
+            with self.subTest(read), self.warns(0):
+                self.db.run(lambda _, read=read: read(independent=True))
+                read()
+
+    def test_nested_run_that_reads_warns_even_if_it_raises(self) -> None:
+        def check(tx: Any) -> None:
+            raise LookupError(tx.get(self.table, "a"))
+
+        def outer(_: Any, independent: bool) -> None:
+            self.db.run(lambda tx: tx.get(self.table, "a"), independent=independent)
+            with contextlib.suppress(LookupError):
+                self.db.run(check, independent=independent)
+
+        with self.warns(2):
+            self.db.run(partial(outer, independent=False))
+        with self.warns(0):
+            self.db.run(partial(outer, independent=True))
+
+    @in_a_loop
+    async def test_each_read_warns_when_awaited_or_gathered(self, db: aio.Tables, _: Any) -> None:
+        async def awaited(read: Any, _: Any) -> None:
+            await read()
+
+        async def gathered(read: Any, _: Any) -> None:
+            await asyncio.gather(read(), read())
+
+        for read in reads_of(db, self.table):
+            for outer in awaited, gathered:
+                with self.subTest(read), self.warns(1):
+                    await db.run(partial(outer, read))
+                with self.subTest(read), self.warns(0):
+                    await db.run(partial(outer, partial(read, independent=True)))
+
+    @in_a_loop
+    async def test_gathered_function_warns_or_gets_the_transaction(self, db: aio.Tables, _: Any) -> None:
+        @db.transactional()
+        async def seats(tx: aio.TableTransaction, kind: str) -> int:
+            return int(await tx.get(self.table, kind) or 0)
+
+        @db.transactional(serializable=True, attempts=1000)
+        async def sell(tx: aio.TableTransaction, passes: bool) -> bool:
+            passed = [tx] * passes
+            sold, capacity = await asyncio.gather(seats(*passed, "sold"), seats(*passed, "capacity"))
+            if sold < capacity:
+                tx.put(self.table, "sold", str(sold + 1))
+            return sold < capacity
+
+        await db.put(self.table, "capacity", "3")
+        with warnings.catch_warnings(), self.assertRaises(NestedTransactionWarning):
+            warnings.simplefilter("error", NestedTransactionWarning)
+            await sell(False)
+        with self.warns(0):
+            self.assertEqual(sum(await asyncio.gather(*(sell(True) for _ in range(8)))), 3)
+        with self.warns(1):
+            await asyncio.gather(sell(False), sell(False))
+
+    @in_a_loop
+    async def test_task_that_outlives_the_function_is_not_warned_of(self, db: aio.Tables, _: Any) -> None:
+        async def background() -> None:
+            await db.get(self.table, "a")
+            has_read.set()
+            await outer_ended.wait()
+            await db.get(self.table, "a")
+
+        async def outer(_: Any) -> None:
+            tasks.append(asyncio.create_task(background()))
+            await has_read.wait()
+
+        tasks: list[Any] = []
+        has_read, outer_ended = asyncio.Event(), asyncio.Event()
+        with self.warns(0):
+            await db.run(outer)
+            outer_ended.set()
+            await asyncio.gather(*tasks)
+
+    def test_thread_is_warned_of_unless_it_outlives_the_function(self) -> None:
+        def background() -> None:
+            self.db.get(self.table, "a")
+            has_read.set()
+            outer_ended.wait(60)
+
+        def starts(_: Any) -> None:
+            pool.submit(contextvars.copy_context().run, background)
+            has_read.wait(60)
+
+        def waits(_: Any) -> None:
+            asyncio.run(asyncio.to_thread(self.db.get, self.table, "a"))
+            pool.submit(contextvars.copy_context().run, background).result()
+
+        has_read, outer_ended = threading.Event(), threading.Event()
+        with ThreadPoolExecutor(1) as pool:
+            with self.warns(0):
+                self.db.run(starts)
+                outer_ended.set()
+            with self.warns(2):
+                self.db.run(waits)
 
 
 class Limits(WithTables):
