@@ -254,8 +254,9 @@ func IdempotencyKey(key string) TxOption {
 	}
 }
 
-// Independent declares that a transaction inside the function of another is meant to commit by itself: it stays if the outer one fails,
-// and runs again with each attempt of that. Without this option, such a [DB.Run] logs a warning, and a write such as [DB.Put] is refused.
+// Independent declares that a transaction inside the function of another is meant to read and commit by itself: it stays if the outer
+// one fails, and runs again with each attempt of that. Without this option, such a [DB.Run] or [DB.Snapshot] logs a warning, and a write
+// such as [DB.Put] is refused.
 func Independent() TxOption {
 	return func(o *txOptions) error {
 		o.independent = true

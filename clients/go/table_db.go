@@ -34,7 +34,8 @@ func (db *DB) Close() error { return db.client.Close() }
 // A TableSnapshot reads all tables as of one moment, until it is closed or its [Lifetime] is over.
 type TableSnapshot struct{ TableReader }
 
-// Snapshot returns a snapshot with all commits so far. The options are [Lifetime] and [Label]. The context governs only this call.
+// Snapshot returns a snapshot with all commits so far. The options are [Lifetime], [Label] and [Independent]. The context governs
+// only this call.
 func (db *DB) Snapshot(ctx context.Context, options ...TxOption) (*TableSnapshot, error) {
 	o, err := newOptionsWithoutKey("Snapshot", options)
 	if err != nil {

@@ -7,14 +7,25 @@ package seriatim
 // the DB's number, and a nested call finds these frames in its own stack. A goroutine that the function has started has another stack,
 // and is recognised only if it uses TableTx.Context.
 //
-// Searching the stack takes about a microsecond. Only writes search, and only while a function of the DB is running.
+// Searching the stack takes about a microsecond, so calls search only while a function of the DB is running. Every write searches then.
+// A read is too cheap for that: beyond a number of searches in each second, only a sample of the reads searches. The warning about a
+// read is logged once for each place anyway, so a busy program merely gets it later.
 
 import (
 	"context"
+	"math/rand"
+	"reflect"
 	"runtime"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
+)
+
+const (
+	readSearchesPerSecond = 1000
+	readsPerSample        = 64
 )
 
 var lastDBNumber atomic.Uint64
@@ -23,7 +34,16 @@ type nesting struct {
 	number  uint64       // of the DB, from 1
 	frames  []uintptr    // the return addresses that spell the number, innermost first
 	running atomic.Int64 // the functions that are running, in all goroutines
-	warned  sync.Map     // the sites that were reported as nested
+	warned  sync.Map     // the sites that were reported as nested, and the readPlaces that were reported
+
+	second       atomic.Int64 // in which the readSearches were made, as Unix time
+	readSearches atomic.Int64
+}
+
+// A readPlace is where the program reads outside a transaction.
+type readPlace struct {
+	function, file string
+	line           int
 }
 
 func (n *nesting) init() {
@@ -73,12 +93,32 @@ func spellFrames(number uint64, tx *TableTx, fn func(*TableTx) error) error {
 func leaveFrames(tx *TableTx, fn func(*TableTx) error) error { return fn(tx) }
 
 func (n *nesting) isInside(ctx context.Context) bool {
-	if n.running.Load() == 0 {
-		return false
+	return n.running.Load() > 0 && (n.isInContext(ctx) || n.isOnStack())
+}
+
+// isReadInside is isInside for a read that has ended at the given time, and may miss a function on the stack.
+func (n *nesting) isReadInside(ctx context.Context, end time.Time) bool {
+	return n.running.Load() > 0 && (n.isInContext(ctx) || n.allowsSearch(end.Unix()) && n.isOnStack())
+}
+
+func (n *nesting) allowsSearch(second int64) bool {
+	if n.second.Load() != second {
+		n.second.Store(second)
+		n.readSearches.Store(0)
 	}
-	if tx, ok := ctx.Value(n).(*TableTx); ok && !tx.run.hasReturned.Load() {
-		return true
+	if n.readSearches.Load() >= readSearchesPerSecond {
+		return rand.Intn(readsPerSample) == 0
 	}
+	n.readSearches.Add(1)
+	return true
+}
+
+func (n *nesting) isInContext(ctx context.Context) bool {
+	tx, ok := ctx.Value(n).(*TableTx)
+	return ok && !tx.run.hasReturned.Load()
+}
+
+func (n *nesting) isOnStack() bool {
 	var onStack [64]uintptr
 	stack := onStack[:]
 	depth := runtime.Callers(2, stack)
@@ -94,14 +134,14 @@ func (n *nesting) isInside(ctx context.Context) bool {
 }
 
 // Context returns the context of the run, marked as being inside this transaction until its function returns. Give it to the
-// goroutines that the function starts, so that a write through the [DB] is noticed there as it is in the function's own goroutine.
+// goroutines that the function starts, so that a call of the [DB] is noticed there as it is in the function's own goroutine.
 func (tx *TableTx) Context() context.Context {
 	return context.WithValue(tx.run.ctx, tx.run.nesting, tx)
 }
 
-// warnIfNested takes a transaction that has succeeded.
+// warnIfNested takes a transaction that has committed writes.
 func (db *DB) warnIfNested(tx *TableTx, site uintptr, o txOptions) {
-	if !tx.receipt.hasWrites || o.independent || !db.nesting.isInside(tx.run.ctx) {
+	if o.independent || !db.nesting.isInside(tx.run.ctx) {
 		return
 	}
 	if _, wasReported := db.nesting.warned.LoadOrStore(site, true); !wasReported {
@@ -110,6 +150,40 @@ func (db *DB) warnIfNested(tx *TableTx, site uintptr, o txOptions) {
 		function := runtime.FuncForPC(site)
 		file, line := function.FileLine(site)
 		db.client.settings.log().WarnContext(tx.run.ctx, message, "function", function.Name(), "file", file, "line", line)
+	}
+}
+
+// warnIfReadBeside takes the last attempt of a run that has committed no writes. A read that ends after the function around it has
+// returned is not reported, because that function cannot have used it.
+func (db *DB) warnIfReadBeside(tx *TableTx, site uintptr, o txOptions) {
+	if tx.id == 0 || o.independent || !db.nesting.isReadInside(tx.run.ctx, tx.run.functionEnd) {
+		return
+	}
+	var place readPlace
+	if tx.run.isLoneRead || tx.outlivesRun {
+		place = callerOfDB()
+	} else {
+		function := runtime.FuncForPC(site)
+		place.function = function.Name()
+		place.file, place.line = function.FileLine(site)
+	}
+	if _, wasReported := db.nesting.warned.LoadOrStore(place, true); !wasReported {
+		const message = "seriatim: a read inside the function of a transaction is not part of that transaction, so it sees another " +
+			"snapshot, and a change of what it has read causes no conflict: read through the transaction, or in a Run or a Snapshot " +
+			"with the option Independent"
+		db.client.settings.log().WarnContext(tx.run.ctx, message, "function", place.function, "file", place.file, "line", place.line)
+	}
+}
+
+// callerOfDB returns the place that has called the methods of DB which are on top of the stack.
+func callerOfDB() readPlace {
+	methods := reflect.TypeOf(readPlace{}).PkgPath() + ".(*DB)."
+	var stack [16]uintptr
+	frames := runtime.CallersFrames(stack[:runtime.Callers(2, stack[:])])
+	for {
+		if frame, more := frames.Next(); !more || !strings.HasPrefix(frame.Function, methods) {
+			return readPlace{frame.Function, frame.File, frame.Line}
+		}
 	}
 }
 

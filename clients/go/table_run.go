@@ -15,7 +15,7 @@ import (
 // happen several times. For that, fn must return nil or an error that wraps the failure. Run never retries after [ErrUnknownOutcome].
 // A deadline of the context limits all attempts together. [LimitOf] says which limit has ended a Run.
 //
-// A Run inside the function of another commits by itself, and logs a warning if it has written: see [Independent].
+// A Run inside the function of another reads and commits by itself, and logs a warning: see [Independent].
 //
 // The options are [Serializable], [Lifetime], [Label], [Retries], [IdempotencyKey] and [Independent].
 func (db *DB) Run(ctx context.Context, fn func(tx *TableTx) error, options ...TxOption) error {
@@ -92,8 +92,12 @@ func (db *DB) run(ctx context.Context, site uintptr, fn func(*TableTx) error, o 
 			retries, err = tries.afterRunFailure(tx, err)
 		}
 		db.observe(tx, &tries, err, retries)
-		if err == nil {
+		if err == nil && tx.receipt.hasWrites {
 			db.warnIfNested(tx, site, o)
+		} else if err == nil || !own { // Even an error of the function tells the caller something about what it has read.
+			db.warnIfReadBeside(tx, site, o)
+		}
+		if err == nil {
 			return Done{Position: tx.receipt.position, ID: tx.id, Attempts: tries.made}, nil
 		} else if !retries {
 			return Done{}, err

@@ -58,8 +58,63 @@ func TestANestedRunThatWritesIsLoggedOnce(t *testing.T) {
 		check(t, db.Run(ctx, func(*TableTx) error { return db.Run(ctx, inner, options...) }))
 		return strings.Count(log.String(), "\n")
 	}
-	equal(t, []int{nest(getOne), nest(putOne, Independent()), nest(putOne), nest(putOne)}, []int{0, 0, 1, 1})
+	equal(t, []int{nest(putOne, Independent()), nest(putOne), nest(putOne)}, []int{0, 1, 1})
 	mentions(t, errors.New(log.String()), "Independent", "seriatim.putOne", "table_test.go")
+}
+
+func TestAReadBesideATransactionIsLoggedOnceForItsPlace(t *testing.T) {
+	option, log := logged()
+	address := realTableServer(t)
+	var db *DB
+	snapshot := func(ctx context.Context, options ...TxOption) error {
+		snapshot, err := db.Snapshot(ctx, options...)
+		if err != nil {
+			return err
+		}
+		return snapshot.Close()
+	}
+	errSoldOut := errors.New("sold out")
+	refuse := func(tx *TableTx) error { return errors.Join(getOne(tx), errSoldOut) }
+	reads := []func(context.Context) error{
+		func(ctx context.Context) error { return errOf(db.Get(ctx, "t", "a")) },
+		func(ctx context.Context) error { return errOf(db.Get(ctx, "t", "b")) },
+		func(ctx context.Context) error { return errOf(db.GetMany(ctx, "t", "a")) },
+		func(ctx context.Context) error { return errOf(db.Counter(ctx, "n", "a")) },
+		func(ctx context.Context) error { return errOf(db.Scan(ctx, "t")) },
+		func(ctx context.Context) error { return errOf(db.Count(ctx, "t")) },
+		func(ctx context.Context) error { return snapshot(ctx) },
+		func(ctx context.Context) error { return db.Run(ctx, getOne) },
+		func(ctx context.Context) error { is(t, db.Run(ctx, refuse), errSoldOut); return nil },
+	}
+	for _, inGoroutine := range []bool{false, true} {
+		db = openTables(t, address, option)
+		for _, read := range reads {
+			log.Reset()
+			check(t, read(ctx))
+			check(t, db.Run(ctx, func(*TableTx) error { return <-inBackground(func() error { return read(ctx) }) }))
+			equal(t, log.String(), "")
+			for i := 0; i < 2; i++ {
+				check(t, db.Run(ctx, func(tx *TableTx) error {
+					if inGoroutine {
+						return <-inBackground(func() error { return read(tx.Context()) })
+					}
+					return read(ctx)
+				}))
+			}
+			equal(t, strings.Count(log.String(), "\n"), 1)
+			mentions(t, errors.New(log.String()), "a read inside", "Independent", "_test.go")
+		}
+	}
+
+	log.Reset()
+	db = openTables(t, address, option)
+	var outlived context.Context
+	check(t, db.Run(ctx, func(tx *TableTx) error {
+		outlived = tx.Context()
+		return errors.Join(getOne(tx), db.Run(ctx, getOne, Independent()), snapshot(ctx, Independent()))
+	}))
+	check(t, db.Run(ctx, func(*TableTx) error { return <-inBackground(func() error { return reads[0](outlived) }) }))
+	equal(t, log.String(), "")
 }
 
 func TestConsumeIsRefusedInsideAFunction(t *testing.T) {
@@ -166,6 +221,33 @@ func TestTheObserverSeesAPanicAndCannotCauseOne(t *testing.T) {
 	}()
 	equal(t, seen, []any{"span", true, nil, nil, false, errPanicked})
 	check(t, db.PutString(ctx, "t", "b", "the panic has left the function"))
+}
+
+func TestOnlyASampleOfManyReadsSearchesTheStack(t *testing.T) {
+	var n nesting
+	searches := func(second int64, reads int) (count int) {
+		for i := 0; i < reads; i++ {
+			count += int(bit(n.allowsSearch(second), 1))
+		}
+		return count
+	}
+	equal(t, searches(1, readSearchesPerSecond), readSearchesPerSecond)
+	sampled := searches(1, 1000*readsPerSample)
+	equal(t, sampled > 500 && sampled < 2000, true)
+	equal(t, searches(2, readSearchesPerSecond), readSearchesPerSecond)
+}
+
+func BenchmarkCheckingAReadForAFunction(b *testing.B) {
+	var n nesting
+	n.init()
+	n.running.Add(1)
+	now := time.Now()
+	atDepth(15, func() error {
+		for i := 0; i < b.N; i++ {
+			n.isReadInside(ctx, now)
+		}
+		return nil
+	})
 }
 
 func BenchmarkSearchingTheStackForAFunction(b *testing.B) {

@@ -17,7 +17,8 @@ func (db *DB) readOnce(ctx context.Context, read func(*TableTx) error) error {
 // each read to the heap.
 const siteOfLoneReads = 1
 
-// Get is [TableReader.Get] on a new snapshot. It takes one round trip.
+// Get is [TableReader.Get] on a new snapshot. It takes one round trip. Inside the function of a transaction it is not part of that
+// transaction, and logs a warning. So do the other reads of a DB.
 func (db *DB) Get(ctx context.Context, table, key string) ([]byte, error) {
 	return only(db.GetMany(ctx, table, key))
 }
