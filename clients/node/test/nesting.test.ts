@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
-import { AlreadyCommittedError, openTables, type SeriatimError, type TableTransaction } from "../src/index.js";
+import { AlreadyCommittedError, openTables, Read, type SeriatimError, type TableTransaction } from "../src/index.js";
 import { captureWarnings, startServer } from "./support.js";
 
 const REFUSED = { name: "InvalidArgumentError", message: /call tx\.put, or pass \{ independent: true \}/ };
@@ -67,13 +67,64 @@ test("nested calls", { timeout: 240_000 }, async (t) => {
   await t.test("a run that writes commits, with one warning", async (t) => {
     const warnings = captureWarnings(t);
     const count = (tx: TableTransaction) => tx.add("n", "nested", 1);
-    await db.run(() => db.run((tx) => tx.get("t", "a")));
     await db.run(() => db.run(count, { independent: true }));
     assert.equal(warnings.length, 0);
     for (let made = 0; made < 2; made++) await db.run(() => db.run(count));
     assert.equal(await db.counter("n", "nested"), 3n);
     assert.equal(warnings.length, 1);
     assert.match(String(warnings[0]), /^SeriatimWarning: .*pass the outer transaction on, or pass \{ independent: true \}/);
+  });
+
+  await t.test("a read beside the transaction warns once for its place", async (t) => {
+    const warnings = captureWarnings(t);
+    const refuse = async (tx: TableTransaction) => assert.fail(`sold ${await tx.get("t", "a")}`);
+    const reads: ((options: { independent?: boolean }) => Promise<unknown>)[] = [
+      (options) => db.get("t", "a", options),
+      (options) => db.get("t", "b", options),
+      (options) => db.getMany("t", ["a"], options),
+      (options) => db.getBytes("t", "a", options),
+      (options) => db.getManyBytes("t", ["a"], options),
+      (options) => db.counter("n", "a", options),
+      (options) => db.counters("n", ["a"], options),
+      (options) => db.scan("t", options),
+      (options) => db.scan("n", options),
+      (options) => db.keys("t", options),
+      (options) => db.count("t", options),
+      (options) => db.page("t", { limit: 1, ...options }),
+      (options) => db.read([Read.count("t")], options),
+      (options) => db.snapshot(options).then((snapshot) => snapshot.close()),
+      (options) => db.run((tx) => tx.get("t", "a"), options),
+      (options) => db.commit((tx) => tx.get("t", "a"), options),
+      (options) => assert.rejects(db.run(refuse, options), /sold/),
+    ];
+    for (const [before, read] of reads.entries()) {
+      await read({});
+      await db.run(() => read({ independent: true }));
+      await setImmediate();
+      assert.equal(warnings.length, before, String(read));
+      await db.run(async (tx) => await Promise.all([tx.get("t", "a"), read({}), read({})]));
+      await setImmediate();
+      assert.equal(warnings.length, before + 1, String(read));
+      assert.match(
+        String(warnings[before]),
+        /a read inside .*nesting\.test\..*read through the transaction, or pass \{ independent: true \}/,
+      );
+    }
+  });
+
+  await t.test("a read that outlives the function is not warned of", async (t) => {
+    const warnings = captureWarnings(t);
+    const runDone = gate();
+    const background: Promise<unknown>[] = [];
+    await db.run(() => {
+      background.push(db.get("t", "a"));
+      background.push(db.run((tx) => tx.get("t", "a")));
+      background.push(runDone.opened.then(() => db.get("t", "a")));
+    });
+    runDone.open();
+    await db.run(() => Promise.all(background));
+    await setImmediate();
+    assert.deepEqual(warnings, []);
   });
 
   await t.test("an inner AlreadyCommittedError is not the outer run's", async () => {

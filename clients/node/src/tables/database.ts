@@ -15,7 +15,7 @@ import { filterOf } from "./filter.js";
 import { Follower } from "./follower.js";
 import { Read, type ReadResults } from "./read.js";
 import { type Begin, decode, readAll, textOf } from "./records.js";
-import { Runner } from "./runner.js";
+import { type Method, Runner } from "./runner.js";
 import { TableSnapshot, TableTransaction } from "./transaction.js";
 import type {
   ConsumeOptions,
@@ -35,6 +35,7 @@ import type {
   TableEntry,
   TableInfo,
   TableKey,
+  TableReadOptions,
   TableRunOptions,
   TableScanOptions,
   TableSnapshotOptions,
@@ -79,88 +80,85 @@ export class Database {
    * again, so side effects may happen several times. If `work` fails or leaves a read pending, nothing is committed.
    */
   async run<T>(work: (tx: TableTransaction) => T | PromiseLike<T>, options: TableRunOptions = check.NO_OPTIONS): Promise<T> {
-    return (await this.#runner.run(work, options, false)).result;
+    return (await this.#runner.run(work, options, false, this.run)).result;
   }
 
   /** Like `run`, and also returns the commit's position in the feed. */
   async commit<T>(work: (tx: TableTransaction) => T | PromiseLike<T>, options: TableRunOptions = check.NO_OPTIONS): Promise<Done<T>> {
-    return await this.#runner.run(work, options, true);
+    return await this.#runner.run(work, options, true, this.commit);
   }
 
   /** A read-only view with all commits so far. Its reads are not retried after a `LostError`. */
   async snapshot(options: TableSnapshotOptions = check.NO_OPTIONS): Promise<TableSnapshot> {
-    return await this.#runner.read({ ...PLAIN, lifetimeMs: arg.lifetimeOf(options) }, options, async (attempt) => {
+    return await this.#runner.read(this.snapshot, { ...PLAIN, lifetimeMs: arg.lifetimeOf(options) }, options, async (attempt) => {
       await attempt.begin();
       return new TableSnapshot(attempt);
     });
   }
 
-  /** The current value as text, or `undefined` if the key is absent. It takes one round trip. */
-  async get(table: string, key: TableKey, options: CallOptions = check.NO_OPTIONS): Promise<string | undefined> {
-    return textOf((await this.#get(VALUES, table, [key], options))[0]);
+  /**
+   * The current value as text, or `undefined` if the key is absent. It takes one round trip. Inside the function of a transaction, this
+   * read and the handle's other reads are not part of that transaction, and warn unless they are `independent`.
+   */
+  async get(table: string, key: TableKey, options: TableReadOptions = check.NO_OPTIONS): Promise<string | undefined> {
+    return textOf((await this.#get(this.get, VALUES, table, [key], options))[0]);
   }
 
   /** Like `get`, from one snapshot and in the order of the keys. */
-  async getMany(table: string, keys: readonly TableKey[], options: CallOptions = check.NO_OPTIONS): Promise<(string | undefined)[]> {
-    return (await this.#get(VALUES, table, keys, options)).map(textOf);
+  async getMany(table: string, keys: readonly TableKey[], options: TableReadOptions = check.NO_OPTIONS): Promise<(string | undefined)[]> {
+    return (await this.#get(this.getMany, VALUES, table, keys, options)).map(textOf);
   }
 
   /** Like `get`, as bytes. */
-  async getBytes(table: string, key: TableKey, options: CallOptions = check.NO_OPTIONS): Promise<Uint8Array | undefined> {
-    return (await this.#get(VALUES, table, [key], options))[0];
+  async getBytes(table: string, key: TableKey, options: TableReadOptions = check.NO_OPTIONS): Promise<Uint8Array | undefined> {
+    return (await this.#get(this.getBytes, VALUES, table, [key], options))[0];
   }
 
   /** Like `getMany`, as bytes. */
   async getManyBytes(
     table: string,
     keys: readonly TableKey[],
-    options: CallOptions = check.NO_OPTIONS,
+    options: TableReadOptions = check.NO_OPTIONS,
   ): Promise<(Uint8Array | undefined)[]> {
-    return await this.#get(VALUES, table, keys, options);
+    return await this.#get(this.getManyBytes, VALUES, table, keys, options);
   }
 
   /** The current value of a counter, or 0 if it is absent. */
-  async counter(table: string, key: TableKey, options: CallOptions = check.NO_OPTIONS): Promise<bigint> {
-    return (await this.#get(COUNTERS, table, [key], options))[0] as bigint;
+  async counter(table: string, key: TableKey, options: TableReadOptions = check.NO_OPTIONS): Promise<bigint> {
+    return (await this.#get(this.counter, COUNTERS, table, [key], options))[0] as bigint;
   }
 
   /** Like `counter`, from one snapshot and in the order of the keys. */
-  async counters(table: string, keys: readonly TableKey[], options: CallOptions = check.NO_OPTIONS): Promise<bigint[]> {
-    return await this.#get(COUNTERS, table, keys, options);
+  async counters(table: string, keys: readonly TableKey[], options: TableReadOptions = check.NO_OPTIONS): Promise<bigint[]> {
+    return await this.#get(this.counters, COUNTERS, table, keys, options);
   }
 
   /** All entries in the range, from one snapshot. For more entries than fit into memory, use the `scan` of a snapshot. */
-  async scan(table: string, options: TableScanOptions & CallOptions = check.NO_OPTIONS): Promise<TableEntry[]> {
-    return (await this.read([Read.scan(table, options)], options))[0];
+  async scan(table: string, options: TableScanOptions & TableReadOptions = check.NO_OPTIONS): Promise<TableEntry[]> {
+    return (await this.#read(this.scan, [Read.scan(table, options)], options))[0];
   }
 
   /** Like `scan`, without the values. */
-  async keys(table: string, options: TableScanOptions & CallOptions = check.NO_OPTIONS): Promise<StoredKey[]> {
-    return (await this.read([Read.keys(table, options)], options))[0];
+  async keys(table: string, options: TableScanOptions & TableReadOptions = check.NO_OPTIONS): Promise<StoredKey[]> {
+    return (await this.#read(this.keys, [Read.keys(table, options)], options))[0];
   }
 
   /** Up to `limit` entries, and a cursor for those that follow. */
-  async page(table: string, options: PageOptions & CallOptions = check.NO_OPTIONS): Promise<Page> {
-    return (await this.read([Read.page(table, options)], options))[0];
+  async page(table: string, options: PageOptions & TableReadOptions = check.NO_OPTIONS): Promise<Page> {
+    return (await this.#read(this.page, [Read.page(table, options)], options))[0];
   }
 
   /** The number of keys in the range, but at most `limit`. The server visits each key that it counts. */
-  async count(table: string, options: RangeOptions & CallOptions = check.NO_OPTIONS): Promise<number> {
-    return (await this.read([Read.count(table, options)], options))[0];
+  async count(table: string, options: RangeOptions & TableReadOptions = check.NO_OPTIONS): Promise<number> {
+    return (await this.#read(this.count, [Read.count(table, options)], options))[0];
   }
 
   /** The results of several reads, also of different tables, from one snapshot and one request. */
   async read<const Reads extends readonly Read<unknown>[]>(
     reads: Reads,
-    options: CallOptions = check.NO_OPTIONS,
+    options: TableReadOptions = check.NO_OPTIONS,
   ): Promise<ReadResults<Reads>> {
-    check.options(options);
-    const checked = Read.checkAll(reads);
-    return await this.#runner.read(SINGLE_READ, options, async (attempt) => {
-      const results = await Read.all(attempt, 0, checked);
-      attempt.close();
-      return results as ReadResults<Reads>;
-    });
+    return await this.#read(this.read, reads, options);
   }
 
   /** Sets a value, in a transaction of its own. */
@@ -320,11 +318,25 @@ export class Database {
     }
   }
 
-  #get<V>(lookup: Lookup<V>, table: string, keys: readonly TableKey[], options: CallOptions): Promise<V[]> {
+  #read<const Reads extends readonly Read<unknown>[]>(
+    method: Method,
+    reads: Reads,
+    options: TableReadOptions,
+  ): Promise<ReadResults<Reads>> {
+    check.options(options);
+    const checked = Read.checkAll(reads);
+    return this.#runner.read(method, SINGLE_READ, options, async (attempt) => {
+      const results = await Read.all(attempt, 0, checked);
+      attempt.close();
+      return results as ReadResults<Reads>;
+    });
+  }
+
+  #get<V>(method: Method, lookup: Lookup<V>, table: string, keys: readonly TableKey[], options: TableReadOptions): Promise<V[]> {
     check.options(options);
     arg.name("table", table);
     const copies = arg.keys(keys);
-    return this.#runner.read(SINGLE_READ, options, async (attempt) => {
+    return this.#runner.read(method, SINGLE_READ, options, async (attempt) => {
       const values = await attempt.getAlone(lookup, table, copies);
       attempt.close();
       return values;

@@ -62,12 +62,16 @@ export class Scope {
     if (removeHooks === undefined) storage ??= workingStorage(this);
   }
 
-  /** Whether the running code belongs to the function of a transaction of this database. */
-  static isInside(database: object): boolean {
+  /** The innermost call of a function of this database to which the running code belongs. */
+  static enclosing(database: object): Scope | undefined {
     for (let scope = currentScope(); scope !== undefined; scope = scope.#outer) {
-      if (scope.#database === database) return true;
+      if (scope.#database === database) return scope;
     }
-    return false;
+    return undefined;
+  }
+
+  get hasEnded(): boolean {
+    return this.#database === undefined;
   }
 
   call<A, T>(work: (argument: A) => T | PromiseLike<T>, argument: A): Promise<T> {

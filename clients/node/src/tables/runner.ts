@@ -16,7 +16,7 @@ import { Scope } from "./nesting.js";
 import type { Begin } from "./records.js";
 import { Spares } from "./spares.js";
 import { TableTransaction } from "./transaction.js";
-import type { AttemptReport, Done, TableConnectOptions, TableRunOptions } from "./types.js";
+import type { AttemptReport, Done, TableConnectOptions, TableReadOptions, TableRunOptions } from "./types.js";
 
 export type Work<T> = (tx: TableTransaction) => T | PromiseLike<T>;
 
@@ -26,6 +26,20 @@ export type Trace = (attempt: Attempt, error: unknown, willRetry: boolean) => vo
 const NESTED_RUN =
   "a transaction has committed by itself inside the function of another, so its writes stay if the outer transaction fails, and " +
   "are repeated if the outer function runs again: pass the outer transaction on, or pass { independent: true } if that is intended";
+
+const READ_BESIDE =
+  "is not part of that transaction, so it sees another snapshot, and a change of what it has read causes no conflict: read through " +
+  "the transaction, or pass { independent: true } if that is intended";
+
+/** A method of the database handle. */
+export type Method = (...args: never[]) => unknown;
+
+/** A call of the handle that has started inside the function of a transaction. */
+interface Inside {
+  readonly scope: Scope;
+  /** The line of the call in a stack trace. */
+  readonly place: string;
+}
 
 export class Runner {
   readonly spares: Spares;
@@ -37,6 +51,8 @@ export class Runner {
   readonly #sites = new Map<string, number>();
   /** The sites of the nested functions that have had their warning. */
   readonly #warned = new Set<number>();
+  /** The places of the reads beside a transaction that have had their warning. */
+  readonly #warnedReads = new Set<string>();
   #runs = 0;
 
   constructor(dispatcher: Dispatcher, { label = "", onAttempt, detectNesting = true }: TableConnectOptions) {
@@ -49,19 +65,28 @@ export class Runner {
 
   /**
    * Runs the program's function. The result has a position only `withPosition`, because that takes an extended request.
+   * @param method The one that the program has called.
    * @param source As for `beginOf`, if `work` only wraps the program's function.
    */
-  run<T>(work: Work<T>, options: TableRunOptions, withPosition: boolean, source?: string): Promise<Done<T>> {
+  run<T>(work: Work<T>, options: TableRunOptions, withPosition: boolean, method: Method, source?: string): Promise<Done<T>> {
     check.callable("work", work);
     const begin = this.beginOf(source ?? identify(work), options);
-    const isNested = this.#isNested(options);
+    const inside = this.#inside(method, options);
     const key = arg.idempotencyKey(options.idempotencyKey);
     return this.#retry(begin, this.boundsOf(begin, options), options, true, async (attempt, number) => {
       if (key !== undefined) await attempt.claim(key);
-      const result = await this.callFunction(attempt, work);
+      let result: T;
+      try {
+        result = await this.callFunction(attempt, work);
+      } catch (error) {
+        // Even an error of the function tells the caller something about what it has read.
+        if (inside !== undefined && attempt.error === undefined && attempt.pointer !== 0n) this.#warnOfRead(inside);
+        throw error;
+      }
       await attempt.commit(number === 1 ? this.spares : undefined, withPosition);
       attempt.close();
-      if (isNested && attempt.committed) this.#warnOfNesting(begin.site);
+      if (inside !== undefined && attempt.committed) this.#warnOfNesting(begin.site);
+      else if (inside !== undefined && attempt.pointer !== 0n) this.#warnOfRead(inside);
       return { result, position: attempt.position, pointer: attempt.pointer || undefined, attempts: number };
     });
   }
@@ -83,10 +108,19 @@ export class Runner {
     });
   }
 
-  /** Repeats a read that needs no function, or the begin of a snapshot. `read` closes the attempt that succeeds. */
-  read<T>(begin: Begin, options: CallOptions, read: (attempt: Attempt) => Promise<T>): Promise<T> {
+  /**
+   * Repeats a read that needs no function, or the begin of a snapshot. `read` closes the attempt that succeeds.
+   * @param method The one that the program has called.
+   */
+  read<T>(method: Method, begin: Begin, options: TableReadOptions, read: (attempt: Attempt) => Promise<T>): Promise<T> {
     const bounds = { deadlineMs: Infinity, timeoutMs: options.timeoutMs ?? this.#dispatcher.timeoutMs, lifetimeMs: begin.lifetimeMs };
-    return this.#retry(begin, bounds, options, false, read);
+    const inside = this.#inside(method, options);
+    if (inside === undefined) return this.#retry(begin, bounds, options, false, read);
+    return this.#retry(begin, bounds, options, false, async (attempt) => {
+      const result = await read(attempt);
+      this.#warnOfRead(inside);
+      return result;
+    });
   }
 
   /**
@@ -111,7 +145,7 @@ export class Runner {
 
   /** Refuses a call that would commit by itself inside the function of a transaction. */
   refuseNesting(call: string, instead: string, options: TableRunOptions): void {
-    if (!this.#isNested(options)) return;
+    if (this.#enclosing(options) === undefined) return;
     const problem = `db.${call} would commit by itself inside the function of a transaction`;
     throw new InvalidArgumentError(`${problem}: ${instead}, or pass { independent: true } if that is intended`);
   }
@@ -194,8 +228,23 @@ export class Runner {
     }
   }
 
-  #isNested(options: TableRunOptions): boolean {
-    return !check.flag("independent", options.independent) && Scope.isInside(this);
+  #enclosing(options: TableReadOptions): Scope | undefined {
+    return check.flag("independent", options.independent) ? undefined : Scope.enclosing(this);
+  }
+
+  #inside(method: Method, options: TableReadOptions): Inside | undefined {
+    const scope = this.#enclosing(options);
+    if (scope === undefined) return undefined;
+    const trace: { stack?: unknown } = {};
+    Error.captureStackTrace(trace, method);
+    return { scope, place: String(trace.stack).split("\n")[1]?.trim() ?? "at an unknown place" };
+  }
+
+  /** Called when a read has its result. A function that has ended by then cannot have used the result. */
+  #warnOfRead({ scope, place }: Inside): void {
+    if (scope.hasEnded || this.#warnedReads.has(place) || this.#warnedReads.size >= FUNCTIONS_MAX) return;
+    this.#warnedReads.add(place);
+    warn(`a read inside the function of a transaction, ${place}, ${READ_BESIDE}`);
   }
 
   #warnOfNesting(site: number): void {

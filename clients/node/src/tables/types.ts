@@ -10,7 +10,7 @@ export type Value = string | Uint8Array;
 export interface TableConnectOptions extends ConnectOptions {
   /** Called after each attempt of a transaction, in the caller's async context. If it fails, the client only emits a warning. */
   onAttempt?: ((report: AttemptReport) => unknown) | undefined;
-  /** Whether the client notices commits inside the function of a transaction, which slows each promise a little. Default: true. */
+  /** Whether the client notices its own reads and commits inside the function of a transaction, which slows each promise a little. Default: true. */
   detectNesting?: boolean | undefined;
 }
 
@@ -31,8 +31,14 @@ export interface AttemptReport {
   readonly willRetry: boolean;
 }
 
+/** The options of a read of the database handle. */
+export interface TableReadOptions extends CallOptions {
+  /** The call is meant to read and commit by itself, although it is made inside the function of another transaction. */
+  independent?: boolean | undefined;
+}
+
 /** `timeoutMs` applies to each call, and `signal` to all of them, also to the later reads. */
-export interface TableSnapshotOptions extends CallOptions {
+export interface TableSnapshotOptions extends TableReadOptions {
   /** The time until the server ends the transaction. Default: 30 s. At most 24 h. */
   lifetimeMs?: number | undefined;
 }
@@ -45,8 +51,6 @@ export interface AttemptOptions extends TableSnapshotOptions {
   label?: string | undefined;
   /** The maximum number of calls of the function. Default: 32. */
   attempts?: number | undefined;
-  /** The call is meant to commit by itself, although it is made inside the function of another transaction. */
-  independent?: boolean | undefined;
 }
 
 export interface ManageOptions extends AttemptOptions {

@@ -169,7 +169,7 @@ export class Worker<R> {
       refuseGenerator(await save?.(tx, result));
       return true;
     };
-    return (await this.#runner.run(work, this.#saveOptions, false, this.#saveSource)).result;
+    return (await this.#runner.run(work, this.#saveOptions, false, this.run, this.#saveSource)).result;
   }
 
   #reportFailure(lease: Lease, where: string, error: unknown): void {
