@@ -106,8 +106,9 @@ public final class TableOptions {
     }
 
     /**
-     * Says that the transaction is meant to commit by itself, even inside the function of another.
-     * Otherwise a run there is logged as a warning, and a single write there is refused.
+     * Says that the transaction is meant to read and commit by itself, even inside the function of
+     * another. Otherwise a run or a read there is logged as a warning, and a single write there is
+     * refused.
      */
     public TableOptions withIndependent(boolean independent) {
         return with(copy -> copy.independent = independent);

@@ -52,6 +52,10 @@ final class TableRunner {
                 boolean again = retries.allowAnotherAfter(tx.sourceOf(e), tx.wasSlow());
                 report(options, retries.attempt(), tx, e, again);
                 if (!again) {
+                    // Even the function's own exception tells something about what it has read.
+                    if (tx.pointer() != 0 && tx.sourceOf(e) == null) {
+                        nesting.noteRead(options);
+                    }
                     retries.giveUp(e);
                     throw e;
                 }
@@ -61,6 +65,8 @@ final class TableRunner {
             report(options, retries.attempt(), tx, null, false);
             if (tx.hasCommitted()) {
                 nesting.noteCommit(options, function.getClass());
+            } else if (tx.pointer() != 0) {
+                nesting.noteRead(options);
             }
             return new Done<>(result, tx.position(), tx.pointer(), retries.attempt());
         }

@@ -107,7 +107,8 @@ public final class Tables extends TableReader implements AutoCloseable {
      * A view, like that of {@link #withTimeout}, whose single writes, calls that manage tables, and
      * runs without options of their own have these options. A run with options of its own takes
      * only the idempotency key and the deadline, unless its options set them. The view's reads take
-     * only the attempts and the deadline, and its snapshots only the attempts.
+     * only the attempts, the deadline and the independence, and its snapshots the same without the
+     * deadline.
      *
      * <pre>{@code
      * db.withOptions(TableOptions.defaults().withIdempotencyKey(requestId)).add("likes", "17", 1);
@@ -306,6 +307,7 @@ public final class Tables extends TableReader implements AutoCloseable {
 
     @Override
     <T> T perform(Reading<T> reading) {
+        runner.nesting().noteRead(defaults);
         return runner.read(
                 timeout,
                 defaults.onlyLimits(),
@@ -337,6 +339,7 @@ public final class Tables extends TableReader implements AutoCloseable {
     }
 
     private TableSnapshot snapshot(TableOptions options) {
+        runner.nesting().noteRead(defaults);
         return runner.read(
                 timeout,
                 options.withAttempts(defaults.attempts()),

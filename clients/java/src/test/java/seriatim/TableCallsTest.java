@@ -25,7 +25,10 @@ import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
 import java.util.concurrent.FutureTask;
+import java.util.function.Consumer;
 import java.util.logging.Logger;
 import java.util.stream.Collectors;
 import java.util.stream.IntStream;
@@ -127,14 +130,11 @@ public final class TableCallsTest {
         assertEquals("[b, c, d]", db.keys(Range.of("inner")).toString());
     }
 
-    /** A run that only reads, or that says it is independent, is no surprise. */
+    /** A run that says it is independent is no surprise. */
     @Test
     public void nestedRunThatCommitsWarnsOnceForItsPlace() {
         TableFunction<?, RuntimeException> harmless =
-                tx -> {
-                    db.run(inner -> inner.get("nest", "k"));
-                    return db.run(INDEPENDENT, inner -> inner.add("nested sums", "n", 1));
-                };
+                tx -> db.run(INDEPENDENT, inner -> inner.add("nested sums", "n", 1));
         TableFunction<?, RuntimeException> nests =
                 tx -> db.run(inner -> inner.add("nested sums", "n", 1));
         assertEquals(List.of(), warningsOf(() -> db.run(harmless)));
@@ -143,6 +143,72 @@ public final class TableCallsTest {
         assertTrue(warnings.get(0).contains("withIndependent"));
         assertEquals(List.of(), warningsOf(() -> db.run(nests)));
         assertEquals(3, db.counter("nested sums", "n"));
+    }
+
+    /** Each lambda is a place of its own. */
+    @Test
+    public void readBesideATransactionWarnsOnceForItsPlace() {
+        TableFunction<?, RuntimeException> refuses =
+                tx -> {
+                    throw new IllegalArgumentException("sold " + tx.get("beside", "k"));
+                };
+        List<Consumer<Tables>> reads =
+                List.of(
+                        view -> view.get("beside", "k"),
+                        view -> view.get("beside", "other"),
+                        view -> view.counter("beside sums", "n"),
+                        view -> view.scan(Range.of("beside")),
+                        view -> view.count(Range.of("beside")),
+                        view -> view.snapshot().close(),
+                        view -> view.run(inner -> inner.get("beside", "k")),
+                        view -> refused(() -> view.run(refuses)));
+        for (Consumer<Tables> read : reads) {
+            Tables independent = db.withOptions(INDEPENDENT);
+            assertEquals(List.of(), warningsOf(() -> read.accept(db)));
+            assertEquals(List.of(), warningsInside(() -> read.accept(independent)));
+            List<String> warnings = warningsInside(() -> read.accept(db));
+            assertEquals(1, warnings.size());
+            assertTrue(warnings.get(0).matches("a read .*TableCallsTest.java.*withIndependent.*"));
+            assertEquals(List.of(), warningsInside(() -> read.accept(db)));
+        }
+    }
+
+    /** A thread that is still alive may be that of a pool, or of a task in the background. */
+    @Test
+    public void readOfAStartedThreadWarnsIfTheThreadHasEnded() {
+        Runnable read = () -> db.get("beside", "k");
+        ExecutorService pool = Executors.newSingleThreadExecutor();
+        try {
+            assertEquals(
+                    List.of(), warningsInside(() -> CompletableFuture.runAsync(read, pool).join()));
+        } finally {
+            pool.shutdown();
+        }
+        TableFunction<?, InterruptedException> waits =
+                tx -> {
+                    Thread thread = new Thread(read);
+                    thread.start();
+                    thread.join();
+                    return null;
+                };
+        Runnable run =
+                () -> {
+                    try {
+                        db.run(waits);
+                    } catch (InterruptedException e) {
+                        throw new AssertionError(e);
+                    }
+                };
+        assertEquals(1, warningsOf(run).size());
+    }
+
+    private List<String> warningsInside(Runnable work) {
+        TableFunction<?, RuntimeException> function =
+                tx -> {
+                    work.run();
+                    return null;
+                };
+        return warningsOf(() -> db.run(function));
     }
 
     /** It runs in the caller's thread, where a tracer keeps the current span. */
