@@ -3,10 +3,11 @@
 use std::io::Write as _;
 use std::net::TcpListener;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::process::Command;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
-use seriatim_client::tables::{Entry, Failure, FailureKind, FollowOptions, RunOptions, Tables};
+use seriatim_client::tables::{Entry, Failure, FailureKind, FollowOptions, RunOptions, Tables, Tx};
 use seriatim_client::{BoxError, Cause, ClientOptions, CommitNumber, Error, WritePointer};
 use seriatim_wire::tables::replies::{Commit, Followed, Found, Reply};
 use seriatim_wire::tables::{Action, Call, Follow, FollowAction, Step, Target};
@@ -222,4 +223,41 @@ fn server_that_closes_without_a_word_may_use_tls() {
     });
     let error = Tables::open(address, ClientOptions::default()).unwrap_err();
     assert!(error.to_string().contains("turn on TLS"), "{error}");
+}
+
+/// The warnings go to standard error, so the test runs its calls in a process of their own.
+#[test]
+fn read_beside_a_transaction_warns_once_for_its_place() {
+    const IS_CHILD: &str = "SERIATIM_TEST_READS_BESIDE";
+    if std::env::var_os(IS_CHILD).is_some() {
+        return read_beside_a_transaction();
+    }
+    let mut child = Command::new(std::env::current_exe().unwrap());
+    let output = child.args(["--exact", std::thread::current().name().unwrap()]).env(IS_CHILD, "1").output().unwrap();
+    let warnings = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(warnings.lines().count(), 5, "{warnings}");
+    assert!(warnings.lines().all(|line| line.contains(file!()) && line.contains("Tables::independent")), "{warnings}");
+}
+
+fn read_beside_a_transaction() {
+    let (db, _aborts) = open(|_| None);
+    let independent = db.independent();
+    db.get("t", "outside").unwrap();
+    for _ in 0..2 {
+        let reads = |tx: &Tx| {
+            tx.get("t", "own")?;
+            independent.get("t", "meant")?;
+            independent.snapshot()?;
+            independent.run(|inner| inner.get("t", "meant"))?;
+
+            db.get("t", "k")?;
+            db.get_many("t", &["k"])?;
+            db.snapshot()?;
+            db.run(|inner| inner.get("t", "k"))?;
+            db.run(|inner| inner.get_as::<i64>("t", "no number")).unwrap_err();
+            Ok::<(), Error>(())
+        };
+        db.run(reads).unwrap();
+    }
 }

@@ -113,8 +113,8 @@ impl Tables {
         Tables { idempotency_key: Some(key.as_ref().into()), ..self.clone() }
     }
 
-    /// A clone whose writes are meant to commit by themselves, even inside the closure of another run. Such writes stay
-    /// if the outer transaction fails, and are repeated with its closure.
+    /// A clone whose calls are meant to read and commit by themselves, even inside the closure of another run. Its
+    /// writes stay if the outer transaction fails, and are repeated with that closure.
     #[must_use]
     pub fn independent(&self) -> Tables {
         Tables { is_independent: true, ..self.clone() }
@@ -140,16 +140,20 @@ impl Tables {
     }
 
     /// A read-only snapshot of the commits so far, which lasts for at most 30 s.
+    #[track_caller]
     pub fn snapshot(&self) -> Result<View, Error> {
         self.view(None)
     }
 
     /// As [`Tables::snapshot`], with another timeout of at most 24 h.
+    #[track_caller]
     pub fn snapshot_for(&self, timeout: Duration) -> Result<View, Error> {
         self.view(Some(timeout))
     }
 
+    #[track_caller]
     fn view(&self, timeout: Option<Duration>) -> Result<View, Error> {
+        self.warn_if_nested();
         let begin = Begin { timeout_ms: timeout_ms(timeout), ..Begin::default() };
         let take_snapshot = |tx: &Tx| tx.attempt().lock()?.act(Action::Write);
         let (_, attempt) = self.retry(begin, Budget::new(ATTEMPTS_DEFAULT, None), None, take_snapshot)?;

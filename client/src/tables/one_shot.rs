@@ -28,64 +28,78 @@ pub enum TableKind {
 }
 
 /// Reads on a new snapshot. Each takes one round trip, unless its keys or its result exceed about 1 MiB, and is
-/// repeated after a transient failure.
+/// repeated after a transient failure. Inside the function of a transaction they are not part of that transaction, and
+/// print a warning unless the client is [independent](Tables::independent).
 impl Tables {
     /// [`View::get`](crate::tables::View::get) on a new snapshot, in one round trip and with retries.
+    #[track_caller]
     pub fn get(&self, table: &str, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
         self.read_once(|tx| tx.get(table, &key))
     }
 
     /// As [`Tables::get`], for [`View::get_many`](crate::tables::View::get_many).
+    #[track_caller]
     pub fn get_many(&self, table: &str, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Vec<u8>>>, Error> {
         self.read_once(|tx| tx.get_many(table, keys))
     }
 
     /// As [`Tables::get`], for [`View::get_as`](crate::tables::View::get_as).
+    #[track_caller]
     pub fn get_as<T: FromStr>(&self, table: &str, key: impl AsRef<[u8]>) -> Result<Option<T>, Error> {
         self.read_once(|tx| tx.get_as(table, &key))
     }
 
     /// As [`Tables::get`], for [`View::get_many_as`](crate::tables::View::get_many_as).
+    #[track_caller]
     pub fn get_many_as<T: FromStr>(&self, table: &str, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<T>>, Error> {
         self.read_once(|tx| tx.get_many_as(table, keys))
     }
 
     /// As [`Tables::get`], for [`View::counter`](crate::tables::View::counter).
+    #[track_caller]
     pub fn counter(&self, table: &str, key: impl AsRef<[u8]>) -> Result<i64, Error> {
         self.read_once(|tx| tx.counter(table, &key))
     }
 
     /// As [`Tables::get`], for [`View::counters`](crate::tables::View::counters).
+    #[track_caller]
     pub fn counters(&self, table: &str, keys: &[impl AsRef<[u8]>]) -> Result<Vec<i64>, Error> {
         self.read_once(|tx| tx.counters(table, keys))
     }
 
     /// As [`Tables::get`], for [`View::read`](crate::tables::View::read).
+    #[track_caller]
     pub fn read<R: Reads>(&self, reads: R) -> Result<R::Output, Error> {
         self.read_once(|tx| tx.read(&reads))
     }
 
     /// All selected entries, from one snapshot. For more than fit into memory, scan a [snapshot](Tables::snapshot).
+    #[track_caller]
     pub fn scan(&self, selection: &Selection) -> Result<Vec<Entry>, Error> {
         self.read(Read::scan(selection))
     }
 
     /// As [`Tables::get`], for [`View::keys`](crate::tables::View::keys).
+    #[track_caller]
     pub fn keys(&self, selection: &Selection) -> Result<Vec<Vec<u8>>, Error> {
         self.read(Read::keys(selection))
     }
 
     /// As [`Tables::get`], for [`View::count`](crate::tables::View::count).
+    #[track_caller]
     pub fn count(&self, selection: &Selection) -> Result<u64, Error> {
         self.read(Read::count(selection))
     }
 
     /// As [`Tables::get`], for [`View::page`](crate::tables::View::page).
+    #[track_caller]
     pub fn page(&self, selection: &Selection, cursor: Option<&str>) -> Result<Page, Error> {
         self.read(Read::page(selection, cursor))
     }
 
+    #[track_caller]
     fn read_once<T>(&self, read: impl FnMut(&Tx) -> Result<T, Error>) -> Result<T, Error> {
+        self.warn_if_nested();
         let begin = Begin { is_once: true, ..Begin::default() };
         self.retry(begin, Budget::new(ATTEMPTS_DEFAULT, self.deadline), None, read).map(|(value, _)| value)
     }

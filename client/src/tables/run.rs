@@ -1,10 +1,12 @@
 //! Running a function in a transaction, again and again until it commits or a limit is reached.
 
 use std::any::type_name_of_val;
+use std::collections::BTreeSet;
 use std::hash::BuildHasher;
 use std::io::{self, Write};
 use std::panic::Location;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use rustc_hash::FxBuildHasher;
@@ -93,7 +95,7 @@ impl Tables {
     /// After a conflict or a transient failure, the closure **runs again** on a new snapshot, at most 32 times in all. So
     /// it should have no effects outside `tx`. If it fails or panics, the transaction is aborted.
     ///
-    /// A run inside the closure of another run commits by itself, and prints a warning unless its client is
+    /// A run inside the closure of another run reads and commits by itself, and prints a warning unless its client is
     /// [independent](Tables::independent).
     ///
     /// # Errors
@@ -140,6 +142,7 @@ impl Tables {
         wants_position: bool,
         mut closure: impl FnMut(&Tx) -> Result<T, E>,
     ) -> Result<(Done<T>, Option<FeedPosition>), E> {
+        self.warn_if_nested();
         let (begin, budget) = (options.begin(site_of(&closure)), Budget::new(options.attempts_max, self.deadline));
         let mut attempts = 0;
         let attempt = |tx: &Tx| -> Result<_, E> {
@@ -153,13 +156,18 @@ impl Tables {
             Ok((Done { value, tx, csn, attempts }, commit.and_then(|commit| commit.position)))
         };
         let ((done, position), _) = self.retry(begin, budget, self.tracer.as_ref(), attempt)?;
-        if done.tx.is_some() && self.is_nested() {
-            warn_of_nested_commit();
-        }
         Ok((done, position))
     }
 
-    /// Whether a write through this client would commit by itself inside another transaction, without the caller's consent.
+    /// Called before a run or a read, which is a transaction of its own.
+    #[track_caller]
+    pub(super) fn warn_if_nested(&self) {
+        if self.is_nested() {
+            warn_of_nested_call(Location::caller());
+        }
+    }
+
+    /// Whether a call of this client would read or commit by itself inside another transaction, without the caller's consent.
     pub(super) fn is_nested(&self) -> bool {
         !self.is_independent && nesting::is_inside(self.database)
     }
@@ -216,18 +224,17 @@ impl Tables {
     }
 }
 
-/// The client has no logger, so the warning goes to standard error, once in a process.
+/// The client has no logger, so the warning goes to standard error, once for each `place`.
 #[cold]
-#[track_caller]
-fn warn_of_nested_commit() {
-    // Relaxed: it guards no other memory.
-    static HAS_WARNED: AtomicBool = AtomicBool::new(false);
-    if !HAS_WARNED.swap(true, Ordering::Relaxed) {
+fn warn_of_nested_call(place: &'static Location<'static>) {
+    static WARNED: Mutex<BTreeSet<&Location<'static>>> = Mutex::new(BTreeSet::new());
+    // In a forked process the lock may be held for ever. A warning that is left out comes with the next such call.
+    if WARNED.try_lock().is_ok_and(|mut places| places.insert(place)) {
         let _ = writeln!(
             io::stderr(),
-            "seriatim: warning: the run at {} has committed by itself inside the function of another transaction, and \
-             does so again if that function is repeated: pass the outer transaction on, or use Tables::independent",
-            Location::caller()
+            "seriatim: warning: the call at {place} is inside the function of a transaction, but not part of that \
+             transaction, so a change of what it reads causes no conflict there, and what it writes commits by itself, \
+             again in each attempt: pass the outer transaction on, or use Tables::independent"
         );
     }
 }
