@@ -21,7 +21,7 @@
 //! | `cleaner.rs` | the thread of [`Db::clean_in_background`], and its pauses between passes |
 //! | `halves.rs` | opening the store and the log of an embedded database, and checking that they match |
 //! | `manage.rs` | creating, emptying and dropping tables |
-//! | `nested.rs` | the warning about a transaction that commits inside the closure of another |
+//! | `nested.rs` | the warning about a run or a snapshot inside the closure of a transaction |
 
 pub(crate) mod backend;
 pub(crate) mod cleaned;
@@ -48,7 +48,6 @@ use seriatim_core::{BeginOptions, ChangeId, CommitError, CommitNumber, StoreName
 use crate::db::backend::{Backend, Mode};
 use crate::db::cleaned::Cleaned;
 use crate::db::cleaner::Cleaner;
-use crate::db::nested::warn_of_nested_commit;
 use crate::direct::recorded::{Replayed, replay};
 use crate::error::Error;
 use crate::identity::guard::Guarded;
@@ -333,9 +332,9 @@ impl Db {
         Db { label: Some(label.into()), ..self.clone() }
     }
 
-    /// Returns a clone whose transactions are meant to commit by themselves, even inside the closure of another
+    /// Returns a clone whose transactions are meant to read and commit by themselves, even inside the closure of another
     /// transaction. Such a commit stays if the outer transaction fails, and is repeated with the outer closure. Without
-    /// this call, the first such commit from each place in the program logs a warning.
+    /// this call, the first such run or snapshot from each place in the program logs a warning.
     #[must_use]
     pub fn independent(&self) -> Db {
         Db { is_independent: true, ..self.clone() }
@@ -403,7 +402,7 @@ impl Db {
     ) -> Result<Done<T>, Error> {
         let backend = &*self.backend;
         let site = CallSite::Local(Location::caller());
-        let database = Arc::as_ptr(&self.backend).addr() as u64;
+        self.warn_if_nested();
         let mut attempts = Attempts::new(None);
         loop {
             let contender = &mut attempts.contender;
@@ -424,7 +423,7 @@ impl Db {
                 };
                 let attempt = beginning.attempt(contender)?;
                 let mut tx = Tx::new(&backend.store, mode, Origin::Borrowed(&attempt), options.isolation);
-                let value = match nesting::inside(database, || closure(&mut tx)) {
+                let value = match nesting::inside(self.nesting_id(), || closure(&mut tx)) {
                     Ok(value) => value,
                     Err(error) => return Err(attempt.fail(error)),
                 };
@@ -444,13 +443,7 @@ impl Db {
                 Ok(Done { value, tx, csn, attempts: 1, settled, pending })
             });
             let error = match result {
-                Ok(done) => {
-                    let has_written = done.csn.is_some() || done.pending;
-                    if has_written && !self.is_independent && nesting::is_inside(database) {
-                        warn_of_nested_commit(Location::caller());
-                    }
-                    return Ok(Done { attempts: attempts.failures().saturating_add(1), ..done });
-                }
+                Ok(done) => return Ok(Done { attempts: attempts.failures().saturating_add(1), ..done }),
                 Err(error) if !error.is_retryable() && !backend.has_become_logged(&error) => return Err(error),
                 Err(error) => error,
             };
@@ -473,7 +466,9 @@ impl Db {
     ///
     /// # Errors
     /// If the sequencer does not answer, or does not [belong](Error::Mismatch) to the stores.
+    #[track_caller]
     pub fn snapshot(&self) -> Result<View, Error> {
+        self.warn_if_nested();
         self.view(Purpose::Rows)
     }
 
