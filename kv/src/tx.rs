@@ -328,7 +328,7 @@ impl<'a> Tx<'a> {
             if !self.mode.is_logged() {
                 reads.note_predicate(Predicate::covering(table, range))?;
             } else if self.mode.hooks().notes_scans() {
-                note = Some(reads.scans.add(table, range)?);
+                note = Some(reads.scans.add(table, range)?).inspect(|note| self.mode.hooks().start_scan(note));
             }
         }
         if table.has_adds()? && start < end {

@@ -242,13 +242,15 @@ impl Hooks {
         !self.has(LoggedBug::ScanUnnoted)
     }
 
-    /// Tells the note of a scan that has stopped early how far it has come, normally by calling `reach`.
-    pub fn stop_scan(self, note: &ScanNote, reach: impl FnOnce()) {
-        match self.0 {
-            Some(LoggedBug::StoppedScanUnnoted) => {}
-            Some(LoggedBug::StoppedScanCoversAll) => note.end(),
-            _ => reach(),
+    /// Gets the note of each new scan, and normally does nothing.
+    pub fn start_scan(self, note: &ScanNote) {
+        if self.has(LoggedBug::StoppedScanCoversAll) {
+            note.end();
         }
+    }
+
+    pub fn notes_stopped_scans(self) -> bool {
+        !self.has(LoggedBug::StoppedScanUnnoted)
     }
 
     pub fn marks_prefixes(self) -> bool {

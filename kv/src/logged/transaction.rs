@@ -47,8 +47,10 @@ impl<'a, I: Io> Transaction<'a, I> {
             return Ok(());
         }
         let note = self.touched.reads.scans.add(table, range)?;
+        self.db.hooks().start_scan(&note);
         match last {
-            Some((key, order)) => self.db.hooks().stop_scan(&note, || note.reach(key, order)),
+            Some((key, order)) if self.db.hooks().notes_stopped_scans() => note.reach(key, order),
+            Some(_) => {}
             None => note.end(),
         }
         Ok(())

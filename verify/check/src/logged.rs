@@ -29,6 +29,7 @@ use serde::Serialize;
 use seriatim_client::{Client, ClientOptions};
 use seriatim_console::output::{Outcome, chain, note};
 use seriatim_core::{CommitNumber, Status, WritePointer};
+use seriatim_history::Conflicts;
 use seriatim_kit::TIMEOUT;
 use seriatim_kv::{Db, Error};
 
@@ -119,6 +120,9 @@ struct Results {
     anomalies: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     extended_calls: Option<Calls>,
+    /// With the extended calls. No loss may be needless, and no conflict missed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    conflicts: Option<Conflicts>,
     /// Counted while the faults go on.
     #[serde(flatten)]
     writes: Writes,
@@ -245,7 +249,10 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
         results.extended_calls = Some(lock(&tally).calls());
         record.add(extended::read_everything(&fresh).map_err(running("read all tables"))?);
         let client = harness.connect()?;
-        record.check_settled(|tx| final_status(harness, &client, tx))?
+        let (history, conflicts) = record.check_settled(|tx| final_status(harness, &client, tx))?;
+        conflicts.examples.iter().for_each(|example| violations.add(example));
+        results.conflicts = Some(conflicts);
+        history
     } else {
         record.check()?
     };
@@ -276,6 +283,9 @@ fn check(args: &LoggedArgs, harness: &Harness) -> Result<Results, CheckError> {
     if violations.count() == 0 && results.extended_calls.is_some_and(|calls| !calls.has_each_kind()) {
         note!("{results}");
         return Err(CheckError::Inconclusive("one kind of the extended calls has never committed"));
+    }
+    if violations.count() == 0 && results.conflicts.as_ref().is_some_and(|conflicts| conflicts.losses == 0) {
+        return Err(CheckError::Inconclusive("no transaction has lost a conflict"));
     }
     if violations.count() == 0 && args.extended_calls && results.leaders_killed.min(results.clients_killed) == 0 {
         return Err(CheckError::Inconclusive("no leader or no client was killed"));
@@ -427,6 +437,12 @@ impl fmt::Display for Results {
             }
             None => write_counts(f, counts),
         }?;
+        if let Some(Conflicts { losses, needless, missed, .. }) = self.conflicts {
+            write_counts(
+                f,
+                [("lost conflicts", losses), ("  of these needless", needless), ("missed conflicts", missed)],
+            )?;
+        }
         self.extended_calls.map_or(Ok(()), |calls| calls.fmt(f))
     }
 }

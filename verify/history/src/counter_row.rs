@@ -31,7 +31,7 @@ impl From<CounterRow> for FullRow {
 
 impl<'de> Deserialize<'de> for CounterRow {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<CounterRow, D::Error> {
-        let FullRow { row, counters, scans, range_deletes, clears, expiries } = FullRow::deserialize(deserializer)?;
+        let FullRow { row, counters, scans, range_deletes, clears, expiries, .. } = FullRow::deserialize(deserializer)?;
         if !(scans.is_empty() && range_deletes.is_empty() && clears.is_empty() && expiries.is_empty()) {
             return Err(D::Error::custom("the row has ranges or expiries: read it as a `FullRow`"));
         }

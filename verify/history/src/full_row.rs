@@ -8,7 +8,7 @@ use serde::de::value::{MapAccessDeserializer, StrDeserializer};
 use serde::de::{DeserializeSeed, Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::number;
+use crate::number::{self, Number};
 use crate::row::{CounterUse, Read, Row};
 
 /// One transaction with every field of `FORMAT.md`, as one line of JSON. Start with `FullRow::from(row)`, and then set
@@ -35,6 +35,9 @@ pub struct FullRow {
     /// The deadlines of the written values that expire.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub expiries: Vec<Expiry>,
+    /// The number of the commit to which the transaction has lost a conflict, if the store reports it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lost_to: Option<u64>,
 }
 
 /// A range of keys, which are ordered by their UTF-8 bytes.
@@ -120,6 +123,7 @@ impl<'de> Visitor<'de> for RowVisitor {
             range_deletes: further.range_deletes.unwrap_or_default(),
             clears: further.clears.unwrap_or_default(),
             expiries: further.expiries.unwrap_or_default(),
+            lost_to: further.lost_to.flatten().map(|csn| csn.0),
         })
     }
 }
@@ -132,6 +136,7 @@ struct FurtherFields {
     range_deletes: Option<Vec<RangeDelete>>,
     clears: Option<Vec<KeyRange>>,
     expiries: Option<Vec<Expiry>>,
+    lost_to: Option<Option<Number>>,
 }
 
 /// Passes on the fields of a [`Row`], and keeps the further fields.
@@ -155,6 +160,7 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for RowFields<'_, A> {
                 "range_deletes" => keep(fields, "range_deletes", &mut further.range_deletes)?,
                 "clears" => keep(fields, "clears", &mut further.clears)?,
                 "expiries" => keep(fields, "expiries", &mut further.expiries)?,
+                "lost_to" => keep(fields, "lost_to", &mut further.lost_to)?,
                 _ => return seed.deserialize(StrDeserializer::new(&name)).map(Some),
             }
         }

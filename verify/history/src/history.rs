@@ -27,6 +27,8 @@ pub struct History {
     scans: Vec<Scanned>,
     range_deletes: Vec<(u32, RangeDelete)>,
     clears: Vec<(u32, KeyRange)>,
+    /// Each transaction that has lost a conflict, with the number of the winner's commit.
+    losses: Vec<(u32, u64)>,
     /// By transaction and key.
     deadlines: FxHashMap<(u32, u32), u64>,
     keys: Vec<Arc<str>>,
@@ -216,8 +218,9 @@ impl History {
     /// As for [`History::push`].
     pub fn push_full(&mut self, full: FullRow) -> Result<(), RowError> {
         self.validate(&full)?;
-        let FullRow { row, counters, scans, range_deletes, clears, expiries } = full;
+        let FullRow { row, counters, scans, range_deletes, clears, expiries, lost_to } = full;
         let number = self.transactions.len() as u32;
+        self.losses.extend(lost_to.map(|csn| (number, csn)));
         for CounterUse { key, read, set, add } in counters {
             let key = self.number(key);
             self.counters.push(Counted { by: number, key, read, set, add });
@@ -277,7 +280,7 @@ impl History {
     }
 
     fn validate(&self, full: &FullRow) -> Result<(), RowError> {
-        let FullRow { row, counters, scans, range_deletes, clears, expiries } = full;
+        let FullRow { row, counters, scans, range_deletes, clears, expiries, .. } = full;
         let changes_counter = counters.iter().any(|used| used.set.or(used.add).is_some());
         let changes_keys = !(row.writes.is_empty() && row.deletes.is_empty() && range_deletes.is_empty());
         if row.tx.is_none() && (changes_counter || changes_keys || !clears.is_empty()) {
@@ -458,6 +461,14 @@ impl History {
 
     pub(crate) fn counters(&self) -> &[Counted] {
         &self.counters
+    }
+
+    pub(crate) fn counters_of(&self, number: u32) -> &[Counted] {
+        items_of(&self.counters, number, |used| used.by)
+    }
+
+    pub(crate) fn losses(&self) -> &[(u32, u64)] {
+        &self.losses
     }
 
     pub(crate) fn overwrites(&self) -> &[Replaced] {

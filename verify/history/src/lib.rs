@@ -64,6 +64,7 @@ pub use anomaly::{Anomaly, Kind, Member};
 pub use counter_row::CounterRow;
 pub use full_row::{Expiry, FullRow, KeyRange, RangeDelete, Scan};
 pub use history::{COUNT_MAX, History, RowError};
+pub use ranges::Conflicts;
 pub use reader::{LINE_BYTES_MAX, ReadError};
 pub use report::{Order, Report};
 pub use row::{CounterUse, Interval, Isolation, Outcome, Overwrite, Read, Row, SnapshotPoint};

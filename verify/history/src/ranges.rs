@@ -18,7 +18,9 @@
 //! | `ranges/state.rs` | the keys that exist at one point of the replay |
 //! | `ranges/expiry.rs` | reads after a deadline, and the transactions that depend on an expiry |
 //! | `ranges/phantoms.rs` | the anti-dependencies of scanned ranges and of expiries, for the search for cycles |
+//! | `ranges/conflicts.rs` | the separate check that transactions lose exactly to real conflicts |
 
+mod conflicts;
 mod expiry;
 mod order;
 mod phantoms;
@@ -28,6 +30,7 @@ use std::ops::Range;
 
 use rustc_hash::FxHashSet;
 
+pub use self::conflicts::Conflicts;
 use self::expiry::ExpiredReads;
 use self::order::KeyOrder;
 use self::state::{State, Version};

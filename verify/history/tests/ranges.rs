@@ -300,3 +300,27 @@ fn example_of_ranges_in_the_format_has_no_anomaly() {
     let report = History::read(example.as_bytes(), |_| ()).unwrap().check(10);
     assert_eq!((report.transactions, report.anomalies), (4, vec![]));
 }
+
+/// The losses, the needless losses and the missed conflicts of a history that starts with [`opening`].
+fn conflicts(rows: impl IntoIterator<Item = Value>) -> [u64; 3] {
+    let lines: String = [opening()].into_iter().chain(rows).map(|row| format!("{row}\n")).collect();
+    let found = History::read(lines.as_bytes(), |_| ()).unwrap().check_conflicts(10);
+    assert_eq!(found.examples.len() as u64, found.needless + found.missed);
+    [found.losses, found.needless, found.missed]
+}
+
+#[test]
+fn transaction_must_lose_exactly_to_a_change_of_what_it_used() {
+    let work = || with(scan("ab", json!({"limited": true})), put("own"));
+    let lost = |row| with(row, json!({"outcome": "refused", "lost_to": 2}));
+    for (changed, is_read) in [("a", true), ("ab", true), ("b", true), ("ba", false), ("x", false)] {
+        let beside = |row| conflicts([commit(20, 1, 2, put(changed)), row]);
+        assert_eq!(beside(serializable(lost(reader(30, 1, work())))), [1, u64::from(!is_read), 0], "{changed}");
+        assert_eq!(beside(serializable(commit(30, 1, 3, work()))), [0, 0, u64::from(is_read)], "{changed}");
+        assert_eq!(beside(lost(reader(30, 1, work()))), [1, 1, 0], "it is not serializable");
+    }
+    let loser = || lost(reader(30, 1, put("own")));
+    assert_eq!(conflicts([commit(20, 1, 2, put("own")), loser()]), [1, 0, 0]);
+    assert_eq!(conflicts([commit(20, 1, 2, json!({"clears": [{"from": "o"}]})), loser()]), [1, 0, 0]);
+    assert_eq!(conflicts([loser()]), [0, 0, 0], "the winner has no row");
+}

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use seriatim_core::feed::FeedError;
-use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, WritePointer};
+use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitNumber, WritePointer};
 use seriatim_kit::wait_until;
 use seriatim_kv::testing::{CoordinatorInterceptor, InterceptedCoordinator};
 use seriatim_kv::{Coordinator, Db, Error, Isolation, MemoryStore, RunOptions, Table, Tx, WritesFailure};
@@ -147,7 +147,7 @@ fn serializable_writer_conflicts_with_an_earlier_release() {
     let old_scan = Coordinator::begin(&bank.sequencer, BeginOptions::default()).unwrap().tx;
     bank.open().run_with(serializable(), |tx| tx.put(&rows(), b"comments/1", b"")).unwrap();
     let mut changes = ChangeSet::of_writes([b"summary".as_slice()]);
-    changes.reads.push(rows().predicate_id(b"comments").unwrap());
+    changes.reads.push(ChangeId::of(b"rows\0\x01comments\0\x03"));
     assert!(matches!(bank.sequencer.commit(old_scan, &changes), Err(error) if error.to_string().contains("conflict")));
 }
 

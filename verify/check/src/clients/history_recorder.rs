@@ -87,6 +87,13 @@ impl HistoryRecorder {
         match answer {
             Ok(csn) => self.ended(tx, sent, Outcome::Committed, Some(csn.0)),
             Err(CommitFailure::Refused(CommitError::NotInProgress { ended, .. })) => self.settled(tx, sent, *ended),
+            // The commit number 0 stands for a reservation.
+            Err(CommitFailure::Refused(CommitError::Conflict { csn, .. })) if csn.0 > 0 => {
+                if let Some(full) = lock(&self.row).as_mut().filter(|full| full.row.tx == Some(tx.0)) {
+                    full.lost_to = Some(csn.0);
+                }
+                self.ended(tx, sent, Outcome::Refused, None);
+            }
             Err(CommitFailure::Refused(_)) => self.ended(tx, sent, Outcome::Refused, None),
             Err(CommitFailure::Transport(_)) => self.ended(tx, sent, Outcome::Aborted, None),
             Err(CommitFailure::Unknown(_)) => {

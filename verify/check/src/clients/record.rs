@@ -11,7 +11,7 @@ use std::sync::Mutex;
 
 use rustix::time::{ClockId, clock_gettime};
 use seriatim_core::{Snapshot, Status, WritePointer};
-use seriatim_history::{FullRow, History, Interval, Outcome, Report, SnapshotPoint};
+use seriatim_history::{Conflicts, FullRow, History, Interval, Outcome, Report, SnapshotPoint};
 
 use crate::error::{CheckError, doing};
 use crate::harness::threads::lock;
@@ -52,18 +52,22 @@ impl HistoryFile {
 
     /// Closes the file, and runs the history checker on it.
     pub fn check(&self) -> Result<Report, CheckError> {
+        Ok(self.read()?.check(EXAMPLES))
+    }
+
+    fn read(&self) -> Result<History, CheckError> {
         self.finish()?;
         let file = File::open(&self.path).map_err(doing("read the history"))?;
-        let history = History::read(BufReader::with_capacity(1 << 20, file), |_| ()).map_err(CheckError::History)?;
-        Ok(history.check(EXAMPLES))
+        History::read(BufReader::with_capacity(1 << 20, file), |_| ()).map_err(CheckError::History)
     }
 
     /// As [`HistoryFile::check`], after replacing each unknown outcome by the status that `settle` returns. The checker
-    /// concludes nothing from the absence of a key that a transaction with an unknown outcome may have deleted.
+    /// concludes nothing from the absence of a key that a transaction with an unknown outcome may have deleted. The second
+    /// result says whether transactions have lost exactly to real conflicts.
     pub fn check_settled(
         &self,
         mut settle: impl FnMut(WritePointer) -> Result<Status, CheckError>,
-    ) -> Result<Report, CheckError> {
+    ) -> Result<(Report, Conflicts), CheckError> {
         self.finish()?;
         let unsettled = File::open(&self.path).map_err(doing("read the history"))?;
         fs::remove_file(&self.path).map_err(doing("replace the history"))?;
@@ -76,7 +80,8 @@ impl HistoryFile {
             }
             settled.add(full);
         }
-        settled.check()
+        let history = settled.read()?;
+        Ok((history.check(EXAMPLES), history.check_conflicts(EXAMPLES as usize)))
     }
 }
 

@@ -136,6 +136,8 @@ pub enum InjectedBug {
     /// A serializable scan overlooks inserts into its range. For `check logged --extended-calls`
     #[value(alias = "fine-prefix-unread")]
     ScanUnnoted,
+    /// A serializable scan that stops early conflicts with writes into its whole range. For `check logged --extended-calls`
+    StoppedScanCoversAll,
     /// A read of a logged database does not wait for the commits of its snapshot. For `check bank`, `check anomalies` and
     /// `check mistakes`
     SnapshotNotAwaited,
@@ -196,6 +198,7 @@ impl InjectedBug {
             InjectedBug::ExpiryBySnapshot => LoggedBug::ExpiryBySnapshot,
             InjectedBug::ExpiryUnmarked => LoggedBug::ExpiryUnmarked,
             InjectedBug::ScanUnnoted => LoggedBug::ScanUnnoted,
+            InjectedBug::StoppedScanCoversAll => LoggedBug::StoppedScanCoversAll,
             InjectedBug::SnapshotNotAwaited => LoggedBug::SnapshotNotAwaited,
             InjectedBug::PositionUnchecked => LoggedBug::PositionUnchecked,
             InjectedBug::FoldDropsAdd => LoggedBug::FoldDropsAdd,
