@@ -40,6 +40,8 @@ class Attempts:
     """The attempts of one call of `run`."""
 
     _priority: Optional[Priority] = None
+    _chosen: Optional[int] = None
+    """The caller's queue, in which every attempt waits."""
     _begun_at = 0.0
     _failures = 0
     _lost: frozenset[int] = frozenset()
@@ -54,7 +56,7 @@ class Attempts:
     def prepare(self, tx: Changes) -> None:
         """Sets the queue of an attempt that has not begun, unless the caller has chosen one."""
         if tx._options.queue is not None:
-            self._queue = tx._options.queue
+            self._queue = self._chosen = tx._options.queue
         if self._queue is not None:
             self._priority = self._priority or Priority(time.monotonic())
             tx._options = tx._options._replace(queue=self._queue, priority=self._priority)
@@ -85,16 +87,28 @@ class Attempts:
         self._failures += 1
         if lost is not None:
             self._lost |= {lost}
-        if self._priority is not None:
-            had_reserved, self._priority = self._priority.reserved, Priority(self._priority.since)
-            if self._queue is not None and lost is not None and not had_reserved and self._failures >= _FAILURES_MIN:
-                # The queue did not help: the winner is outside it, or the lease was too short.
-                checked = itertools.chain(self._lost, tx._writes, tx._reads_and_marks()[0])
-                lease = 2 * (time.monotonic() - self._begun_at)
-                self._priority = Priority(self._priority.since, lease, tuple(itertools.islice(checked, _RESERVED_MAX)))
-        joins_queue = self._queue is None and lost is not None
+        last = self._priority
+        if last is None and lost is None:
+            return jitter(next(self._pauses))
+        is_reader = lost is not None and self._chosen in (None, lost) and tx._only_reads(lost)
+        self._priority = Priority(time.monotonic() if last is None else last.since, is_reader=is_reader)
+        had_reserved = last is not None and last.reserved
+        if self._queue is not None and lost is not None and not had_reserved and self._failures >= _FAILURES_MIN:
+            # The queue did not help: the winner is outside it, or the lease was too short.
+            self._priority = self._reserving(self._priority, tx)
+        joins_queue = self._queue is None and lost is not None and not self._priority.skips_queue(tx._session.features)
         self._queue, longest = lost, next(self._pauses)
         return 0.0 if joins_queue else jitter(longest)
+
+    def _reserving(self, priority: Priority, tx: Changes) -> Priority:
+        """Reserves the IDs of all conflicts, and as many other IDs of the failed attempt as fit."""
+        reads, marks = tx._reads_and_marks()
+        changed: list[int] = []
+        only_read: list[int] = []
+        for change in itertools.islice(itertools.chain(self._lost, tx._writes, reads), _RESERVED_MAX):
+            (changed if change in tx._writes or change in marks else only_read).append(change)
+        lease = 2 * (time.monotonic() - self._begun_at)
+        return priority._replace(lease=lease, reserved=(*changed, *only_read), reserved_reads=len(only_read))
 
 
 def stems_from(error: object, test: Callable[[SeriatimError], bool], depth: int = 0) -> bool:

@@ -92,6 +92,8 @@ PRIORITY_BEGIN = 16
 """The feature bit of a server that accepts a priority with them."""
 TABLES = 64
 """The feature bit of a table server."""
+QUEUED_READS = 2048
+"""The feature bit of a server that lets readers share a turn and a reservation."""
 
 
 def read_features(reader: Reader) -> int:
@@ -118,6 +120,20 @@ class Priority(NamedTuple):
     """When the run first queued, on the monotonic clock."""
     lease: float = 0.0
     reserved: tuple[int, ...] = ()
+    reserved_reads: int = 0
+    """How many IDs at the end of `reserved` the transaction only reads."""
+    is_reader: bool = False
+    """Whether the transaction only reads the queue's ID."""
+
+    def skips_queue(self, features: int) -> bool:
+        """An older server would let readers pass one by one, so a reader queues there only to reserve."""
+        return self.is_reader and not self.reserved and not features & QUEUED_READS
+
+    def encode_reads(self) -> bytes:
+        """The fields of the flag READS, without ranges. Empty if the begin does not need that flag."""
+        if not self.is_reader and not self.reserved_reads:
+            return b""
+        return bytes((self.is_reader,)) + varint(self.reserved_reads) + b"\0"
 
     def encode(self) -> bytes:
         age_ms, lease_ms = (min(int(seconds * 1000), 2**32 - 1) for seconds in (time.monotonic() - self.since, self.lease))

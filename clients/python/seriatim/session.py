@@ -37,7 +37,7 @@ from .interrupts import reraise_interrupt
 from .lifetime import LONG_SECONDS_DEFAULT, SHORT_SECONDS_DEFAULT, EndedPointer, Lifetime, Unremoved
 from .messages import Batch, Begin, CleanBound, HotId, Op, ServerState, State, Status, Welcome
 from .snapshot import Mismatch, Snapshot, read_snapshot
-from .wire import CHAINED, PRIORITY, QUEUED, Reader, frame, text, u64, varint
+from .wire import CHAINED, PRIORITY, QUEUED, READS, Reader, frame, text, u64, varint
 
 T = TypeVar("T")
 
@@ -65,9 +65,13 @@ class Ask(NamedTuple):
         if self.queued is None or not features & messages.QUEUED_BEGIN:
             return frame(self.op, request_id, self.body)
         queue, priority = messages.queue(self.queued, seconds), self.queued.priority
+        if priority is not None and priority.skips_queue(features):
+            return frame(self.op, request_id, self.body)
         if priority is None or not features & messages.PRIORITY_BEGIN:
             return frame(self.op, request_id, queue + self.body, QUEUED)
-        return frame(self.op, request_id, queue + priority.encode() + self.body, QUEUED | PRIORITY)
+        reads = priority.encode_reads() if features & messages.QUEUED_READS else b""
+        flags = QUEUED | PRIORITY | (READS if reads else 0)
+        return frame(self.op, request_id, queue + priority.encode() + reads + self.body, flags)
 
     def chained_frame(
         self, features: int, ids: Iterator[int], abandoned: dict[int, Callable[[Reader], Optional[Ask]]]

@@ -370,6 +370,12 @@ class Changes:
         reads, marks = self._reads_and_marks()
         return change in self._writes or change in marks and change in reads
 
+    def _only_reads(self, change: int) -> bool:
+        """Whether it reads this change ID or its adds, and two such transactions conflict over neither."""
+        reads, marks = self._reads_and_marks()
+        read = [each for each in (change, adds_id(change)) if each in reads]
+        return bool(read) and change not in self._writes and not any(each in marks for each in read)
+
     def _check_process(self) -> None:
         if self._pointer is not None:
             self._session.check_process()

@@ -16,6 +16,7 @@ ERROR = 0xFF
 CHAINED = 2
 QUEUED = 4
 PRIORITY = 32
+READS = 64
 _MORE = 1
 _u16, _u32, _u64 = Struct("<H"), Struct("<I"), Struct("<Q")
 u64: Callable[[int], bytes] = _u64.pack

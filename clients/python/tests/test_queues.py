@@ -173,6 +173,19 @@ class Runs(WithQueues):
         self.connect().run(self.change)
         self.assertEqual((self.queues(), self.jitter.call_count), ([None] * 3, 2))
 
+    def test_reader_pauses_if_the_server_cannot_queue_readers(self) -> None:
+        def read(tx: Any) -> None:
+            tx.read("k")
+            tx.write("own")
+            if len(self.begins) == 1:
+                self.other.run(lambda other: other.write("k"), label="other")
+
+        self.client.run(read)
+        self.assertEqual((self.queues(), self.jitter.call_count), ([None, K], 0))
+        self.patch(messages, "read_features", return_value=messages.QUEUED_BEGIN | messages.PRIORITY_BEGIN)
+        self.connect().run(read)
+        self.assertEqual((self.queues(), self.jitter.call_count), ([None, None], 1))
+
     def test_function_queues_while_it_changes_the_key(self) -> None:
         def run(key: str = "k") -> None:
             self.client.run(lambda tx: self.change(tx, key=key))
