@@ -94,6 +94,13 @@ func (s *changeSet) contendsFor(id uint64) bool {
 	return lists&useWrite != 0 || lists&(useRead|useMark) == useRead|useMark
 }
 
+// onlyReads reports whether the set reads this ID or its adds, and two such transactions conflict over neither.
+func (s *changeSet) onlyReads(id uint64) bool {
+	_, own := s.lookUp(id)
+	_, adds := s.lookUp(addsID(id))
+	return (own|adds)&useRead != 0 && !s.contendsFor(id) && !s.contendsFor(addsID(id))
+}
+
 // commitItem encodes the commit of this set.
 func (s *changeSet) commitItem(pointer uint64, checkpoints int) []byte {
 	order := [...]use{useWrite, useRead, useMark}

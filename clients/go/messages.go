@@ -11,6 +11,7 @@ const (
 	featureQueued   = 2
 	featurePriority = 16
 	featureTables   = 64
+	featureReads    = 2048
 )
 
 // A SequencerID identifies a data directory, or a cluster, for its whole life.

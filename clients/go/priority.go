@@ -16,9 +16,24 @@ const (
 
 // A priority is what a queued attempt of Run asks for. It never changes, because the writer may still read it.
 type priority struct {
-	since    time.Time // when the run first queued
-	lease    time.Duration
-	reserved []uint64
+	since         time.Time // when the run first queued
+	lease         time.Duration
+	reserved      []uint64
+	reservedReads int  // how many IDs at the end of reserved the transaction only reads
+	isReader      bool // the transaction only reads the queue's ID
+}
+
+// skipsQueue reports whether the begin is an ordinary one. An older server would let readers pass one by one, so a reader queues
+// there only to reserve. p may be nil.
+func (p *priority) skipsQueue(features uint64) bool {
+	return p != nil && p.isReader && len(p.reserved) == 0 && features&featureReads == 0
+}
+
+func (p *priority) hasReads() bool { return p.isReader || p.reservedReads > 0 }
+
+// appendReads appends the fields of flagReads, without ranges.
+func (p *priority) appendReads(body []byte) []byte {
+	return append(appendVarint(append(body, bit(p.isReader, 1)), uint64(p.reservedReads)), 0)
 }
 
 func (p *priority) append(body []byte, now time.Time) []byte {
@@ -60,30 +75,57 @@ func (c *contender) begin(ctx context.Context, client *Client, chain *Chain, o b
 	}
 }
 
-// failed makes the next attempt reserve its keys if the queue did not help: the winner is outside it, or the lease was too short.
-func (c *contender) failed(tx *Tx, lost uint64, hasLost, wasQueued bool) {
+// failed chooses the priority of the next attempt. That attempt reserves its keys if the queue did not help: the winner is outside
+// it, or the lease was too short.
+func (c *contender) failed(tx *Tx, lost uint64, hasLost, wasQueued, queuesForLost bool) {
 	c.failures++
-	if hasLost && !slices.Contains(c.lost, lost) {
+	last := c.next
+	if last != nil {
+		c.next = &priority{since: last.since}
+	}
+	if !hasLost {
+		return
+	}
+	if last == nil {
+		c.next = &priority{since: time.Now()}
+	}
+	if !slices.Contains(c.lost, lost) {
 		c.lost = append(c.lost, lost)
 	}
-	if c.next == nil {
-		return
-	}
-	hadReserved := len(c.next.reserved) > 0
-	if c.next = (&priority{since: c.next.since}); !hasLost || !wasQueued || hadReserved || c.failures < failuresMin {
-		return
-	}
-	reserved := slices.Clone(c.lost)
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	for _, change := range tx.changes.all {
-		own, adds := change.lists()
-		if own&(useWrite|useRead) != 0 {
-			reserved = append(reserved, change.id)
+	c.next.isReader = queuesForLost && tx.changes.onlyReads(lost)
+	if wasQueued && len(last.reserved) == 0 && c.failures >= failuresMin {
+		c.next.lease = 2 * time.Since(c.begun)
+		c.next.reserve(c.lost, &tx.changes)
+	}
+}
+
+// reserve reserves the IDs of these conflicts, and as many other IDs of the change set as fit.
+func (p *priority) reserve(lost []uint64, changes *changeSet) {
+	checked, isChanged := slices.Clone(lost), map[uint64]bool{}
+	note := func(id uint64, lists use) {
+		if lists&(useWrite|useRead) != 0 {
+			checked = append(checked, id)
 		}
-		if adds&useRead != 0 {
-			reserved = append(reserved, addsID(change.id))
+		if lists&(useWrite|useMark) != 0 {
+			isChanged[id] = true
 		}
 	}
-	c.next.lease, c.next.reserved = 2*time.Since(c.begun), reserved[:min(len(reserved), reservedMax)]
+	for _, change := range changes.all {
+		own, adds := change.lists()
+		note(change.id, own)
+		if adds != 0 {
+			note(addsID(change.id), adds)
+		}
+	}
+	var onlyRead []uint64
+	for _, id := range checked[:min(len(checked), reservedMax)] {
+		if isChanged[id] {
+			p.reserved = append(p.reserved, id)
+		} else {
+			onlyRead = append(onlyRead, id)
+		}
+	}
+	p.reserved, p.reservedReads = append(p.reserved, onlyRead...), len(onlyRead)
 }

@@ -17,7 +17,7 @@ import (
 // side effects of fn may happen several times. Run never retries while the outcome is unknown, nor after [ErrUnavailable].
 //
 // After a conflict, the next attempt waits in the key's [Queue] instead of pausing. So does every first attempt for as long as
-// the transactions of this function keep changing that key.
+// the transactions of this function keep changing that key. Attempts that only read the key take their turn together.
 func (c *Client) Run(ctx context.Context, fn func(tx *Tx) error, options ...TxOption) error {
 	o, err := newTxOptions(options)
 	if err != nil {
@@ -66,8 +66,8 @@ func (c *Client) run(ctx context.Context, chain *Chain, fn func(*Tx) error, o *t
 		if attempt >= o.retries || !IsRetryable(err) || errors.Is(err, ErrUnavailable) {
 			return err
 		}
-		place.failed(tx, lost, hasLost, next.hasQueue)
-		if pause := pauses.next(); next.hasQueue || !hasLost {
+		place.failed(tx, lost, hasLost, next.hasQueue, !o.hasQueue || o.queue == lost)
+		if pause := pauses.next(); next.hasQueue || !hasLost || place.next.skipsQueue(c.features.Load()) {
 			c.wait(ctx, c.life.Done(), time.Now().Add(pause))
 		}
 		if !o.hasQueue {

@@ -45,6 +45,7 @@ const (
 	flagChained  = 2  // of a begin
 	flagQueued   = 4  // of a begin
 	flagPriority = 32 // of a queued begin
+	flagReads    = 64 // of a begin with priority
 
 	headerBytes   = 16
 	bodyBytesMax  = 16 << 20

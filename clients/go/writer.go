@@ -94,11 +94,15 @@ func (w *writer) encodeWithBase(req *request) (flags byte) {
 		req.before.base = nil
 	}
 	base, body := req.before.base, w.body[:0]
-	if req.options.hasQueue && w.server.features&featureQueued != 0 {
+	p := req.options.priority
+	if req.options.hasQueue && w.server.features&featureQueued != 0 && !p.skipsQueue(w.server.features) {
 		flags = flagQueued
 		body = appendVarint(appendU64(body, req.options.queue), uint64(w.queueWait(req).Milliseconds()))
-		if p := req.options.priority; p != nil && w.server.features&featurePriority != 0 {
+		if p != nil && w.server.features&featurePriority != 0 {
 			flags, body = flagQueued|flagPriority, p.append(body, w.now)
+			if p.hasReads() && w.server.features&featureReads != 0 {
+				flags, body = flags|flagReads, p.appendReads(body)
+			}
 		}
 	}
 	if req.op == opBegin {
