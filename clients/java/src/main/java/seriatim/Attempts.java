@@ -121,7 +121,7 @@ final class Attempts {
             queue = options.queue();
         }
         if (queue != null && priority == null) {
-            priority = new Priority(Time.now());
+            priority = new Priority(Time.now(), false);
         }
         return begin.apply(queue == null ? options : options.withPriority(queue, priority))
                 .delayedBy(pause);
@@ -158,13 +158,19 @@ final class Attempts {
                 || tx != null && tx.outcome() != Outcome.NOT_COMMITTED) {
             return false;
         }
-        if (queue != null && lost != null && !priority.reserves() && failures + 1 >= FAILURES_MIN) {
+        Priority last = priority;
+        if (last != null || lost != null) {
+            boolean queuesForLost =
+                    lost != null && (options.queue() == null || lost.equals(options.queue()));
+            boolean isReader = queuesForLost && tx.lifecycle().changes().onlyReads(lost);
+            priority = new Priority(last == null ? Time.now() : last.since(), isReader);
+        }
+        if (queue != null && lost != null && !last.reserves() && failures + 1 >= FAILURES_MIN) {
             // The queue did not help: the winner is outside it, or the lease was too short.
             priority = priority.reserving(allLost, tx.lifecycle().changes(), Time.now() - begunAt);
-        } else if (priority != null) {
-            priority = priority.withoutReservation();
         }
-        boolean joinsQueue = queue == null && lost != null;
+        boolean joinsQueue =
+                queue == null && lost != null && !priority.skipsQueue(engine.session().server());
         queue = lost;
         pause = joinsQueue ? 0 : Time.pause(failures);
         failures++;

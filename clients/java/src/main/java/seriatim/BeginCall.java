@@ -7,6 +7,7 @@ final class BeginCall extends Call<BeginCall.Begun> {
     private static final int CHAINED = 2;
     private static final int QUEUED = 4;
     private static final int PRIORITY = 32;
+    private static final int READS = 64;
     private static final long QUEUE_WAIT_MAX = 5 * Time.SECOND;
 
     /** A transaction that the server has begun. */
@@ -57,7 +58,14 @@ final class BeginCall extends Call<BeginCall.Begun> {
         if (options.queue() == null || !server.hasQueues()) {
             return 0;
         }
-        return options.priority() != null && server.hasPriorities() ? QUEUED | PRIORITY : QUEUED;
+        Priority priority = options.priority();
+        if (priority != null && priority.skipsQueue(server)) {
+            return 0;
+        }
+        if (priority == null || !server.hasPriorities()) {
+            return QUEUED;
+        }
+        return QUEUED | PRIORITY | (priority.hasReads() && server.hasQueuedReads() ? READS : 0);
     }
 
     /**
@@ -83,6 +91,9 @@ final class BeginCall extends Call<BeginCall.Begun> {
         }
         if ((flags & PRIORITY) != 0) {
             options.priority().encode(out, exchange.sentAt());
+        }
+        if ((flags & READS) != 0) {
+            options.priority().encodeReads(out);
         }
         options.encode(out, exchange.calls().size(), mismatched ? null : exchange.known().base());
     }

@@ -79,4 +79,13 @@ final class ChangeSet {
     boolean contendsFor(long id) {
         return writes().containsKey(id) || marks().containsKey(id) && reads().containsKey(id);
     }
+
+    /**
+     * Whether it reads this change ID or its adds, and two such transactions conflict over neither.
+     */
+    boolean onlyReads(long id) {
+        Map<Long, Serializable> reads = reads();
+        boolean isRead = reads.containsKey(id) || reads.containsKey(addsId(id));
+        return isRead && !contendsFor(id) && !contendsFor(addsId(id));
+    }
 }

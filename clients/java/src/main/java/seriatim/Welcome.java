@@ -103,4 +103,9 @@ final class Welcome {
     boolean hasPriorities() {
         return (features & 16) != 0;
     }
+
+    /** Whether readers can share a turn and a reservation. */
+    boolean hasQueuedReads() {
+        return (features & 2048) != 0;
+    }
 }
