@@ -6,12 +6,12 @@ import type { Connection, Request } from "./connection.js";
 import type { Dispatcher } from "./dispatcher.js";
 import { OverloadedError, ProtocolError, type SeriatimError } from "./errors.js";
 import { deadlineOf } from "./lifetime.js";
-import { type Refusal, readBeginRefusal } from "./replies.js";
+import { type Refusal, readBeginRefusal, type Welcome } from "./replies.js";
 import type { Known } from "./session.js";
 import { Snapshot } from "./snapshot.js";
 import type { BeginOptions } from "./types.js";
 import type { View } from "./view.js";
-import { Op, PRIORITY, QUEUED, type Reader, type Writer } from "./wire.js";
+import { Op, PRIORITY, QUEUED, READS, type Reader, type Writer } from "./wire.js";
 import { changeId } from "./xxh3.js";
 
 export const LONG = 1;
@@ -39,6 +39,15 @@ export interface Priority {
   readonly since: number;
   readonly leaseMs: number;
   readonly reserved: readonly bigint[];
+  /** How many IDs at the end of `reserved` the transaction only reads. */
+  readonly reservedReads: number;
+  /** Whether the transaction only reads the queue's ID. */
+  readonly isReader: boolean;
+}
+
+/** An older server would let readers pass one by one, so a reader queues there only to reserve. */
+export function skipsQueue(priority: Priority | undefined, server: Welcome | undefined): boolean {
+  return priority?.isReader === true && priority.reserved.length === 0 && !server?.queuedReads;
 }
 
 export interface Begun {
@@ -98,12 +107,14 @@ export class BeginCall extends ViewCall<Begun> {
 
   send(connection: Connection, now: number): void {
     const { terms, dispatcher } = this;
-    const queue = connection.server?.queues ? terms.queue : undefined;
+    const queue = connection.server?.queues && !skipsQueue(terms.priority, connection.server) ? terms.queue : undefined;
     const shares = queue === undefined && this.withBase && !this.alone;
     if (shares && connection.shared instanceof BeginRequest && connection.shared.join(this, connection)) return;
     const request = new BeginRequest(dispatcher, this, dispatcher.session.known(this.withBase), now);
     const priority = connection.server?.priorities ? terms.priority : undefined;
-    const out = connection.start(request, queue === undefined ? 0 : priority === undefined ? QUEUED : QUEUED | PRIORITY);
+    const hasReads = priority !== undefined && (priority.isReader || priority.reservedReads > 0) && connection.server?.queuedReads;
+    const flags = QUEUED | (priority === undefined ? 0 : PRIORITY) | (hasReads ? READS : 0);
+    const out = connection.start(request, queue === undefined ? 0 : flags);
     if (queue !== undefined) {
       // The wait ends well before the call, the connection or the transaction would time out.
       const limit = Math.min(this.deadline - now, dispatcher.replyMs, terms.lifetimeMs || Infinity);
@@ -112,6 +123,12 @@ export class BeginCall extends ViewCall<Begun> {
         for (const ms of [now - priority.since, priority.leaseMs]) out.varint(Math.floor(Math.min(Math.max(ms, 0), 2 ** 32 - 1)));
         out.varint(priority.reserved.length);
         for (const id of priority.reserved) out.u64(id);
+        // The last byte says that it reserves no ranges.
+        if (hasReads)
+          out
+            .u8(priority.isReader ? 1 : 0)
+            .varint(priority.reservedReads)
+            .u8(0);
       }
     }
     request.countAt = out.size + 1;

@@ -30,6 +30,12 @@ export class ChangeSet {
     return this.writes.has(id) || (this.marks.has(id) && this.reads.has(id));
   }
 
+  /** Whether it reads this change ID or its adds, and two such transactions conflict over neither. */
+  onlyReads(id: bigint): boolean {
+    const ids = [id, addsId(id)];
+    return ids.some((each) => this.reads.has(each)) && !ids.some((each) => this.contendsFor(each));
+  }
+
   writeItem(out: Writer, pointer: bigint, checkpoints: number): void {
     const { writes, reads, marks } = this;
     out.u64(pointer).u8((reads.size > 0 ? 1 : 0) | (marks.size > 0 ? 2 : 0) | (checkpoints > 0 ? 4 : 0));

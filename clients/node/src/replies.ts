@@ -30,6 +30,8 @@ export interface Welcome {
   readonly queues: boolean;
   readonly priorities: boolean;
   readonly tables: boolean;
+  /** Whether readers can share a turn and a reservation. */
+  readonly queuedReads: boolean;
 }
 
 export function readWelcome(reader: Reader): Welcome {
@@ -43,7 +45,7 @@ export function readWelcome(reader: Reader): Welcome {
   const beginsMax = reader.u32();
   const snapshotAgeMs = reader.u32();
   reader.skip(4); // Grace period.
-  const features = reader.remaining >= 8 ? reader.u8() : 0;
+  const features = reader.remaining >= 8 ? reader.u16() : 0; // No higher bit concerns this client.
   return {
     sequencerId,
     boot,
@@ -54,6 +56,7 @@ export function readWelcome(reader: Reader): Welcome {
     queues: (features & 2) !== 0,
     priorities: (features & 16) !== 0,
     tables: (features & 64) !== 0,
+    queuedReads: (features & 2048) !== 0,
   };
 }
 

@@ -2,8 +2,9 @@
 
 import * as check from "./arguments.js";
 import { backoff } from "./backoff.js";
-import type { Priority, Terms } from "./begin.js";
+import { type Priority, skipsQueue, type Terms } from "./begin.js";
 import { pause } from "./call.js";
+import type { ChangeSet } from "./changes.js";
 import type { Dispatcher } from "./dispatcher.js";
 import { AbortError, ConflictError, SeriatimError, ServerError, UnavailableError } from "./errors.js";
 import type { Transaction } from "./transaction.js";
@@ -49,7 +50,7 @@ export class Runner {
       try {
         if (queue === undefined) tx = await begin(terms, options);
         else {
-          priority ??= { since: performance.now(), leaseMs: 0, reserved: [] };
+          priority ??= unreserved(performance.now(), false);
           tx = await beginInQueue(begin, { ...terms, queue, priority }, options);
           begunAt = performance.now();
         }
@@ -78,13 +79,16 @@ export class Runner {
         if (lost !== undefined) this.#conflicted(work, lost);
         if (!retryable || attempt >= retries || (tx !== undefined && tx.outcome !== "not-committed")) throw tx?.report(error) ?? error;
         if (lost !== undefined) allLost = new Set(allLost).add(lost);
-        const mayReserve = attempt + 1 >= FAILURES_MIN && queue !== undefined;
-        if (mayReserve && priority?.reserved.length === 0 && lost !== undefined && tx !== undefined) {
+        const mayReserve = attempt + 1 >= FAILURES_MIN && queue !== undefined && priority?.reserved.length === 0;
+        if (lost !== undefined && tx !== undefined) {
+          const changes = tx.changeSet();
+          const isReader = (terms.queue ?? lost) === lost && changes.onlyReads(lost);
+          priority = unreserved(priority?.since ?? performance.now(), isReader);
           // The queue did not help: the winner is outside it, or the lease was too short.
-          const reserved = [...(allLost ?? []), ...tx.checkedIds()].slice(0, RESERVED_MAX);
-          priority = { since: priority.since, leaseMs: 2 * (performance.now() - begunAt), reserved };
-        } else priority &&= { since: priority.since, leaseMs: 0, reserved: [] };
-        if (queue !== undefined || lost === undefined) await pause(this.#dispatcher, backoff(attempt), options.signal);
+          if (mayReserve) priority = reserving(priority, allLost ?? [], changes, performance.now() - begunAt);
+        } else priority &&= unreserved(priority.since, false);
+        const joinsQueue = queue === undefined && lost !== undefined && !skipsQueue(priority, this.#dispatcher.session.server);
+        if (!joinsQueue) await pause(this.#dispatcher, backoff(attempt), options.signal);
         queue = lost;
       }
     }
@@ -94,7 +98,7 @@ export class Runner {
     const name = identify(work);
     const hot = this.#hot.get(name);
     if (hot === undefined) return;
-    if (tx.contendsFor(hot.id)) hot.commits++;
+    if (tx.changeSet().contendsFor(hot.id)) hot.commits++;
     else this.#hot.delete(name);
   }
 
@@ -104,6 +108,18 @@ export class Runner {
     if (this.#hot.size >= FUNCTIONS_MAX) this.#hot.clear(); // Functions that are still hot return with their next conflict.
     this.#hot.set(name, { id, commits: 0 });
   }
+}
+
+function unreserved(since: number, isReader: boolean): Priority {
+  return { since, leaseMs: 0, reserved: [], reservedReads: 0, isReader };
+}
+
+/** Reserves the IDs of these conflicts, and as many other IDs of the failed attempt as fit. */
+function reserving(priority: Priority, lost: Iterable<bigint>, { writes, reads, marks }: ChangeSet, tookMs: number): Priority {
+  const checked = [...lost, ...writes.keys(), ...reads.keys()].slice(0, RESERVED_MAX);
+  const isChanged = (id: bigint): boolean => writes.has(id) || marks.has(id);
+  const onlyRead = checked.filter((id) => !isChanged(id));
+  return { ...priority, leaseMs: 2 * tookMs, reserved: [...checked.filter(isChanged), ...onlyRead], reservedReads: onlyRead.length };
 }
 
 /** Asks again for as long as the server says that the attempt is still queued. */

@@ -1,6 +1,6 @@
 import * as check from "./arguments.js";
 import { type Begun, DEFERRED, DETACHED, LONG, type Terms } from "./begin.js";
-import { Changes, type Kind } from "./changes.js";
+import { type ChangeSet, Changes, type Kind } from "./changes.js";
 import { CommitCall, encodeParts } from "./commit.js";
 import type { Dispatcher } from "./dispatcher.js";
 import {
@@ -372,14 +372,8 @@ export class Transaction {
   }
 
   /** @internal */
-  contendsFor(id: bigint): boolean {
-    return this.#changes.toChangeSet().contendsFor(id);
-  }
-
-  /** @internal */
-  checkedIds(): bigint[] {
-    const { writes, reads } = this.#changes.toChangeSet();
-    return [...writes.keys(), ...reads.keys()];
+  changeSet(): ChangeSet {
+    return this.#changes.toChangeSet();
   }
 
   #declare(kind: Kind, key: Key): void {

@@ -50,6 +50,7 @@ export const ERROR = 0xff;
 export const CHAINED = 2;
 export const QUEUED = 4;
 export const PRIORITY = 32;
+export const READS = 64;
 
 const MORE = 1;
 const HEADER_BYTES = 16;

@@ -72,6 +72,7 @@ test("replies are decoded as in the protocol's page", () => {
     chains: false,
     queues: false,
     priorities: false,
+    queuedReads: false,
   });
 
   for (const [name, number] of Object.entries({ "begin reply, unchanged": 41n, "begin reply, difference": 42n })) {
