@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 from typing import Optional
 
-from proxy import Frame
+from proxy import ALWAYS, REPLY, Frame, replace
 
 from seriatim import change_id
 from seriatim.messages import Op
-from seriatim.wire import PRIORITY, QUEUED, Reader
+from seriatim.wire import PRIORITY, QUEUED, READS, Reader
 
 from ..adapter import StepError
-from ..handles import Client, Transaction
+from ..handles import PATIENT, Client, Transaction
 from ..scenario import Stage, equal, expect, fails, scenario
 from ..servers import until
 
@@ -48,11 +49,11 @@ async def run_retries_conflicts(stage: Stage) -> None:
     equal(proxy.seen(Op.BEGIN)[-1].flags, QUEUED | PRIORITY, "the flags of the begin after a conflict")
 
 
-def priority_of(begin: Frame) -> tuple[int, list[int]]:
-    """The age and the reserved IDs."""
+def priority_of(begin: Frame) -> tuple[int, list[int], Reader]:
+    """The age, the reserved IDs, and the fields after them."""
     request = Reader(begin.body)
     _queue, _wait, age, _lease = request.u64(), request.varint(), request.varint(), request.varint()
-    return age, [request.u64() for _ in range(request.varint())]
+    return age, [request.u64() for _ in range(request.varint())], request
 
 
 async def loses(rival: Client, key: str, **options: object) -> bool:
@@ -145,3 +146,86 @@ async def large_run_reserves_the_keys_it_lost(stage: Stage) -> None:
         return None
 
     await client.run(large)
+
+
+@scenario(timed=True)
+async def readers_of_a_hot_key_share_a_turn(stage: Stage) -> None:
+    """A queue also passes on after 250 ms, so readers that took turns would need 4 s to be open together."""
+    server, client = await stage.direct()
+    rival, readers = await stage.connect(server.address), 17
+    attempts = [0] * readers
+    has_written, all_retry = asyncio.Event(), asyncio.Event()
+
+    async def run(number: int) -> None:
+        async def read(tx: Transaction) -> Optional[str]:
+            await tx.change(reads=["hot"], writes=[f"own {number}"])
+            attempts[number] += 1
+            if attempts == [1] * readers:
+                await rival.committed("hot")
+                has_written.set()
+            await has_written.wait()
+            if min(attempts) == 2:
+                all_retry.set()
+            if attempts[number] == 2:
+                with contextlib.suppress(asyncio.TimeoutError):
+                    await asyncio.wait_for(all_retry.wait(), 3)
+                expect(all_retry.is_set(), f"all second attempts are open together: {attempts}")
+            return None
+
+        await client.run(read)
+
+    await asyncio.gather(*map(run, range(readers)))
+    equal(attempts, [2] * readers, "the attempts of each reader")
+
+
+async def lose(client: Client, rival: Client, times: int, **keys: list[str]) -> None:
+    """A run that declares these keys, and loses its first attempts to a writer of the key "hot"."""
+    attempts = itertools.count()
+
+    async def function(tx: Transaction) -> Optional[str]:
+        await tx.change(**keys)
+        if next(attempts) < times:
+            await rival.committed("hot")
+        return None
+
+    await client.run(function)
+
+
+@scenario()
+async def queued_begin_says_what_it_only_reads(stage: Stage) -> None:
+    server, proxy, client = await stage.proxied()
+    rival, hot = await stage.connect(server.address), ["hot"]
+
+    await lose(client, rival, 3, reads=["hot", "marked"], writes=["own"], marks=["marked"])
+    equal([begin.flags for begin in proxy.seen(Op.BEGIN)], [0] + [QUEUED | PRIORITY | READS] * 3, "the flags")
+    _, reserved, rest = priority_of(proxy.seen(Op.BEGIN)[1])
+    equal((reserved, rest.take(3)), ([], bytes((1, 0, 0))), "a reader without a reservation")
+    _, reserved, rest = priority_of(proxy.seen(Op.BEGIN)[3])
+    is_reader, reads, has_ranges = rest.u8(), rest.varint(), rest.u8()
+    equal((is_reader, has_ranges), (1, 0), "a reader with a reservation")
+    equal(set(reserved[:-reads]), {change_id("own"), change_id("marked")}, "the IDs that it may change")
+    equal(set(reserved[-reads:]), {change_id("hot")}, "the IDs that it only reads")
+
+    await lose(client, rival, 3, reads=["other"], writes=hot)
+    _, reserved, rest = priority_of(proxy.seen(Op.BEGIN)[-1])
+    equal((reserved[-1], rest.take(3)), (change_id("other"), bytes((0, 1, 0))), "a writer that reserves a read")
+
+    for uses, flag in (("adds", READS), ("reads writes", 0), ("reads marks", 0), ("reads adds", 0)):
+        await lose(client, rival, 1, **dict.fromkeys(uses.split(), hot))
+        equal(proxy.seen(Op.BEGIN)[-1].flags, QUEUED | PRIORITY | flag, f"the flags after {uses}")
+
+
+@scenario()
+async def old_server_queues_readers_to_reserve(stage: Stage) -> None:
+    """A server without feature bit 11 would let readers pass one by one, so they queue for nothing else."""
+
+    def without_bit_11(welcome: bytes) -> bytes:
+        at = 55  # The second byte of the features.
+        return welcome[:at] + bytes((welcome[at] & ~8,)) + welcome[at + 1 :]
+
+    proxy = await stage.proxy(await stage.server())
+    proxy.trap(Op.HELLO + REPLY, replace(without_bit_11), ALWAYS)
+    client = await stage.connect(proxy.address, timeout_ms=PATIENT, reply_timeout_ms=PATIENT)
+    await lose(client, await stage.connect(proxy.server.address), 3, reads=["hot"], writes=["own"])
+    equal([begin.flags for begin in proxy.seen(Op.BEGIN)], [0, 0, 0, QUEUED | PRIORITY], "the flags")
+    equal(set(priority_of(proxy.seen(Op.BEGIN)[-1])[1]), {change_id("hot"), change_id("own")}, "the reserved IDs")
