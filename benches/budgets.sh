@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Counts the instructions of three whole operations under valgrind, and fails if one is over its limit. See README.md.
+# Counts the instructions of four whole operations under valgrind, and fails if one is over its limit. See README.md.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 programs=${CARGO_TARGET_DIR:-target}/release
@@ -22,14 +22,16 @@ count_sequencer() {
 }
 
 count_tables() {
-    local attempt counts
+    local attempt counts transfer
     # Exit code 75 says that the machine has stalled the server until a transaction timed out.
     for attempt in 1 2 3; do
         mkdir "$scratch/tables-$attempt"
         counts=$("$programs/table-instructions" "$scratch/tables-$attempt") && break
         (($? == 75 && attempt < 3)) || exit 1
     done
-    hold "a transfer in the table server, with its applying" "$(sed -n 's/^transfer //p' <<<"$counts")" 35000
+    transfer=$(sed -n 's/^transfer //p' <<<"$counts")
+    hold "a transfer in the table server, with its applying" "$transfer" 35000
+    hold "the same transfer if it is serializable" "$(sed -n 's/^serializable //p' <<<"$counts")" $((transfer * 115 / 100))
     hold "a cached get in the table server" "$(sed -n 's/^get //p' <<<"$counts")" 3000
 }
 

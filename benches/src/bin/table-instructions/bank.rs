@@ -56,7 +56,7 @@ impl Bank {
             last_transaction: WritePointer(0),
         };
         for accounts in Vec::from_iter(0..ACCOUNTS).chunks(10 * DEPTH) {
-            let begun = bank.connection.round(&[without_writes(transaction(0), Action::Write)]);
+            let begun = bank.connection.round(&[without_writes(transaction(0, false), Action::Write)]);
             bank.commit(&begun, &[bank.puts_of(accounts)]);
         }
         bank
@@ -69,12 +69,12 @@ impl Bank {
 
     /// Moves one unit from the first account to the second, from the third to the fourth, and so on. No account may
     /// occur twice, so that nothing conflicts.
-    pub fn transfer_in_pairs(&mut self, accounts: &[usize]) {
+    pub fn transfer_in_pairs(&mut self, accounts: &[usize], is_serializable: bool) {
         for round in accounts.chunks(2 * DEPTH) {
             let mut reads = Vec::new();
             for pair in round.chunks(2) {
                 self.runs += 1;
-                reads.push(without_writes(transaction(self.runs), get(&self.keys, pair)));
+                reads.push(without_writes(transaction(self.runs, is_serializable), get(&self.keys, pair)));
             }
             let begun = self.connection.round(&reads);
             let mut writes = Vec::new();
@@ -129,8 +129,8 @@ impl Bank {
     }
 }
 
-fn transaction(run: u64) -> Target<'static> {
-    Target::New(Begin { run, site: 1, ..Begin::default() })
+fn transaction(run: u64, is_serializable: bool) -> Target<'static> {
+    Target::New(Begin { run, is_serializable, site: 1, ..Begin::default() })
 }
 
 fn get<'a>(keys: &'a [String], accounts: &[usize]) -> Action<'a> {

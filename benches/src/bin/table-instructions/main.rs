@@ -1,6 +1,6 @@
-//! Counts the instructions that an embedded table server takes for a transfer and for a cached get.
+//! Counts the instructions that an embedded table server takes for a transfer, for a cached get and for a serializable transfer.
 //!
-//! `table-instructions DIRECTORY` prints both counts, and `benches/budgets.sh` compares them with their limits. The
+//! `table-instructions DIRECTORY` prints the counts, and `benches/budgets.sh` compares them with their limits. The
 //! program starts a copy of itself as the server, under callgrind. It sends the load from its own process, so the
 //! counts have all threads of the server and nothing of the client. The directory must be empty.
 //!
@@ -51,19 +51,20 @@ fn measure(directory: &Path) {
     counter.apply_up_to(bank.last_transaction());
     // These reads fill the cache.
     bank.check_balances(&bank::shuffled_accounts(0));
-    println!("transfer {}", count_transfer(&mut counter, &mut bank));
+    println!("transfer {}", count_transfer(&mut counter, &mut bank, false));
     println!("get {}", count_get(&mut counter, &mut bank));
+    println!("serializable {}", count_transfer(&mut counter, &mut bank, true));
     counter.stop();
 }
 
 /// The instructions of a transfer: its begin with two reads, its commit with two writes, and their way to the store.
-fn count_transfer(counter: &mut Counter, bank: &mut Bank) -> u64 {
+fn count_transfer(counter: &mut Counter, bank: &mut Bank, is_serializable: bool) -> u64 {
     let mut counts = Vec::new();
     for sample in 0..TRANSFER_SAMPLES {
         // Each account is written once. The applier would leave out the first of two writes to a row.
         let accounts = bank::shuffled_accounts(sample);
         counter.take_instructions();
-        bank.transfer_in_pairs(&accounts);
+        bank.transfer_in_pairs(&accounts, is_serializable);
         let overwrites = counter.apply_up_to(bank.last_transaction());
         let instructions = counter.take_instructions();
         // A write that is no overwrite leaves garbage, whose collection a minute later would escape the count.

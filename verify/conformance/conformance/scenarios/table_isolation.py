@@ -137,6 +137,19 @@ async def table_g2_phantoms(db: Tables, first: Scope, second: Scope, serializabl
 
 
 @scenario()
+async def table_scans_lose_only_within_their_limit(stage: Stage) -> None:
+    db = await stage.tables()
+    await db.put(a="", c="", e="", g="", i="")
+    for reverse, read, unread in ((False, "c", "d"), (True, "g", "f")):
+        for written in (read, unread):
+            tx = await db.run(serializable=True, attempts=1)
+            equal(len(await tx.scan(limit=2, reverse=reverse)), 2, "the entries")
+            await tx.do("put", table=f"{db.table}-totals", key="total", value="")
+            await db.put(**{written: "changed"})
+            await _loses_if(written == read, tx, table=db.table, range=True)
+
+
+@scenario()
 async def table_conflicts_name_the_winner(stage: Stage) -> None:
     proxy, rival, db = await stage.proxied_tables(label="billing")
     await db.put(a="0")
