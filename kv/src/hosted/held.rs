@@ -446,13 +446,14 @@ impl<'h> Held<'h> {
         self.read(table, |tx, known| {
             let mut values = Vec::new();
             let mut bytes = 0;
-            for (key, stored) in keys.iter().zip(ahead.take_versions(known).unwrap_or_default()) {
-                if bytes < bytes_max {
-                    note_as_counters(tx, known, &[key])?;
-                    let value = tx.get_from(&known.table, key, stored)?;
-                    bytes += value.as_ref().map_or(0, Vec::len);
-                    values.push(value);
-                }
+            while bytes < bytes_max
+                && let Some(key) = keys.get(values.len())
+                && let Some(stored) = ahead.version_of(known, key)
+            {
+                note_as_counters(tx, known, &[key])?;
+                let value = tx.get_from(&known.table, key, stored)?;
+                bytes += value.as_ref().map_or(0, Vec::len);
+                values.push(value);
             }
             while values.len() < keys.len() && bytes < bytes_max {
                 let count_max = if values.is_empty() { KEYS_IN_FIRST_READ } else { KEYS_IN_LATER_READ };
@@ -499,7 +500,8 @@ impl<'h> Held<'h> {
         self.read(table, |tx, known| {
             note_as_counters(tx, known, keys)?;
             let table = &known.table;
-            let values = match ahead.take_versions(known) {
+            let stored: Option<Vec<_>> = keys.iter().map(|key| ahead.version_of(known, key)).collect();
+            let values = match stored {
                 Some(stored) => keys
                     .iter()
                     .zip(stored)

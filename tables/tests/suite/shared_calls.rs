@@ -185,8 +185,9 @@ fn parts_of_every_kind_share_calls_and_keep_their_results() {
         assert_eq!(expected[18], PartResult::Counters(vec![0, 13, 7, 0]));
         let (results, [reads, scans]) = meter.during(|| peer.query(together, &parts).unwrap().1);
         assert_eq!(results, expected);
-        // A store in memory has no round trips to save, and in the second layout it takes each scan alone.
-        assert!(reads <= 50 && (scans <= 10 || !has_first_layout), "{reads} reads, {scans} scans");
+        // A scan goes on alone if an earlier part has deleted some of the entries that were read ahead. A store in
+        // memory has no round trips to save, and in the second layout it takes each scan alone.
+        assert!(reads <= 50 && (scans <= 20 || !has_first_layout), "{reads} reads, {scans} scans");
     }
 }
 

@@ -4,6 +4,8 @@
 //! read ahead. So only a *window* of parts is read at a time, whose work is about that of one full reply.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use seriatim_wire::tables::PAGE_BYTES;
@@ -24,27 +26,45 @@ const SCANNED_BYTES_MAX: usize = 4 * PAGE_BYTES;
 /// The most entries that a scan reads ahead in place of those that its transaction may have deleted.
 const OWN_WRITES_MAX: usize = 64;
 
-/// What was read ahead for one part, if anything.
-#[derive(Default)]
-pub(in crate::hosted) struct PartAhead(Cell<Option<(Arc<Known>, Ahead)>>);
+/// The result that was read ahead for one part, if any. The parts with single keys of one table share a result.
+#[derive(Clone, Default)]
+pub(in crate::hosted) struct PartAhead(Option<Rc<TableAhead>>);
+
+struct TableAhead {
+    known: Arc<Known>,
+    /// The stored version of each single row.
+    versions: BTreeMap<Vec<u8>, Option<Version>>,
+    /// The first page of a scan, until the scan takes it.
+    page: Cell<Option<Page>>,
+}
 
 impl PartAhead {
-    /// Takes the result, unless the table's kind has changed since it was read.
-    fn take(&self, known: &Known) -> Option<Ahead> {
-        let (read_as, ahead) = self.0.take()?;
-        (read_as.table == known.table).then_some(ahead)
+    fn new(known: Arc<Known>, planned: Planned, ahead: Ahead) -> PartAhead {
+        if let Some(len) = ahead.longest_value() {
+            known.note_value(len);
+        }
+        let mut found = TableAhead { known, versions: BTreeMap::new(), page: Cell::new(None) };
+        match (planned, ahead) {
+            (Planned::Rows(_, rows), Ahead::Rows(versions)) => found.versions.extend(rows.into_iter().zip(versions)),
+            (_, Ahead::Scan(page)) => found.page.set(Some(page)),
+            (Planned::Scan(..), Ahead::Rows(_)) => unreachable!("a scan returns a page"),
+        }
+        PartAhead(Some(Rc::new(found)))
     }
 
-    /// Takes the stored version of each key of the part.
-    pub fn take_versions(&self, known: &Known) -> Option<Vec<Option<Version>>> {
-        let Ahead::Rows(versions) = self.take(known)? else { return None };
-        Some(versions)
+    /// The result, unless the table's kind has changed since it was read.
+    fn of(&self, known: &Known) -> Option<&TableAhead> {
+        self.0.as_deref().filter(|found| found.known.table == known.table)
+    }
+
+    /// A copy of the stored version of a key, if the key was read ahead.
+    pub fn version_of(&self, known: &Known, key: &[u8]) -> Option<Option<Version>> {
+        self.of(known)?.versions.get(&known.table.row(key).ok()?).cloned()
     }
 
     /// Takes the first page of the part's scan.
     pub fn take_page(&self, known: &Known) -> Option<Page> {
-        let Ahead::Scan(page) = self.take(known)? else { return None };
-        Some(page)
+        self.of(known)?.page.take()
     }
 }
 
@@ -56,7 +76,7 @@ impl Held<'_> {
             // A part that fails by itself must not fail a reply that has no room for this part. So the parts are read
             // alone, and each error is found in its turn.
             Err(Error::Store(StoreError::Corrupt { .. }) | Error::NotACounter { .. }) => {
-                Ok(parts.iter().map(|_| PartAhead::default()).collect())
+                Ok(vec![PartAhead::default(); parts.len()])
             }
             Ok(_) => Ok(vec![PartAhead::default()]),
             Err(error) => Err(error),
@@ -68,8 +88,10 @@ impl Held<'_> {
         if parts.len() < 2 {
             return Ok(Vec::new());
         }
-        let mut tables = Vec::new();
+        let mut tables: Vec<Arc<Known>> = Vec::new();
         let mut planned = Vec::new();
+        // For each part of the window, the index of its read in `planned`.
+        let mut places = Vec::new();
         let mut weight = 0;
         for part in parts {
             let (known, read) = match self.plan(part, budget) {
@@ -82,27 +104,40 @@ impl Held<'_> {
             if weight > PAGE_BYTES || part.key_count() > COUNTERS_MAX {
                 break;
             }
-            tables.push(known);
-            planned.push(read);
+            let is_of_same_table = |(table, earlier): (&Arc<Known>, &Planned)| {
+                matches!((earlier, &read), (Planned::Rows(..), Planned::Rows(..))) && table.table == known.table
+            };
+            let place = tables.iter().zip(&planned).position(is_of_same_table).unwrap_or(planned.len());
+            places.push(place);
+            match (planned.get_mut(place), read) {
+                (Some(Planned::Rows(_, earlier)), Planned::Rows(_, rows)) => earlier.extend(rows),
+                (_, read) => {
+                    tables.push(known);
+                    planned.push(read);
+                }
+            }
         }
-        if planned.len() < 2 {
+        if places.len() < 2 {
             return Ok(Vec::new());
         }
         let scans = planned.iter().filter(|read| matches!(read, Planned::Scan(..))).count();
-        for (read, part) in planned.iter_mut().zip(parts) {
-            if let Planned::Scan(_, beginning) = read {
-                beginning.entries = beginning.entries.min(budget.keys_for(part) / scans + 1);
-                beginning.bytes /= scans;
+        for (&place, part) in places.iter().zip(parts) {
+            match &mut planned[place] {
+                // Each row is read once. Otherwise a request could have one long value copied many times.
+                Planned::Rows(_, rows) => {
+                    rows.sort_unstable();
+                    rows.dedup();
+                }
+                Planned::Scan(_, beginning) => {
+                    beginning.entries = beginning.entries.min(budget.keys_for(part) / scans + 1);
+                    beginning.bytes /= scans;
+                }
             }
         }
-        let mut window = Vec::with_capacity(planned.len());
-        for (known, ahead) in tables.into_iter().zip(self.tx.read_together(&planned)?) {
-            if let Some(len) = ahead.longest_value() {
-                known.note_value(len);
-            }
-            window.push(PartAhead(Cell::new(Some((known, ahead)))));
-        }
-        Ok(window)
+        let found = self.tx.read_together(&planned)?;
+        let reads = tables.into_iter().zip(planned).zip(found);
+        let results = Vec::from_iter(reads.map(|((known, planned), ahead)| PartAhead::new(known, planned, ahead)));
+        Ok(places.into_iter().map(|place| results[place].clone()).collect())
     }
 
     /// The table of a part, and what to read ahead if the part had the whole budget.
