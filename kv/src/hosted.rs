@@ -23,7 +23,7 @@
 //! | `hosted/run.rs` | the conflicts of a remote client's attempts at one transaction, and the queue of its next attempt |
 //! | `hosted/held.rs` | one open transaction, with its reads and writes |
 //! | `hosted/query.rs`, `hosted/cursor.rs` | reads of several tables and range deletes in one request; the cursors of pages |
-//! | `hosted/query/ahead.rs` | reads the parts of a query from the stores together |
+//! | `hosted/query/ahead.rs`, `hosted/part_ahead.rs` | reads the parts of a query from the stores together; keeps each part's result |
 //! | `hosted/manage.rs` | creates, empties and drops a table |
 //! | `hosted/idempotency.rs` | idempotency keys |
 //! | `hosted/jobs.rs`, `hosted/jobs/offers.rs` | adds jobs to queues, and leases them to workers; keeps concurrent leases apart |
@@ -47,6 +47,7 @@ mod jobs;
 mod kinds;
 mod manage;
 mod memory;
+mod part_ahead;
 mod query;
 mod rebuilt;
 mod run;

@@ -35,16 +35,13 @@ use crate::job::{ClientRun, Job, Request, SpareJobs, Task, Work, memory_for};
 use crate::lanes::{Lane, Lanes, Running};
 use crate::monitoring::transactions::Origin;
 use crate::rights::{Limited, RightsCheck};
-use crate::step::{Progress, Stepper};
+use crate::step::{Progress, Stepper, UNSENT_BYTES_MAX};
 
 /// The most requests of one connection that may be waiting for their replies. The client is told to send a further
 /// request again later.
 const PENDING_MAX: usize = 8192;
 /// A request that takes more memory than this is worked on alone, so that it does not delay a batch of small requests.
 const SMALL_BYTES: usize = 64 << 10;
-/// A read is not answered at once while its connection has this many bytes of replies to send. The read is queued, and
-/// then waits until its client has taken enough replies.
-pub(crate) const UNSENT_BYTES_MAX: usize = 2 << 20;
 /// The most runs (series of attempts at one transaction) that are remembered between a failed attempt and the client's
 /// retry. The retry of a run that was not remembered starts like a first attempt.
 const RUNS_MAX: usize = 4096;

@@ -11,11 +11,14 @@ use seriatim_wire::tables::extended::{Answer, ExtendedReply, Extension};
 use seriatim_wire::tables::replies::{Found, Reply, ResultWriter};
 use seriatim_wire::tables::{Action, Step};
 
-use crate::dispatcher::UNSENT_BYTES_MAX;
 use crate::failure;
 use crate::job::{ClientRun, Request, Work};
 use crate::lanes::Lane;
 use crate::rights::Limited;
+
+/// A read is not answered at once while its connection has this many bytes of replies to send. The read is queued, and
+/// then waits until its client has taken enough replies.
+pub(crate) const UNSENT_BYTES_MAX: usize = 2 << 20;
 
 /// The pointer in the reply to a read without a transaction. The protocol has no reply without a pointer, and no
 /// sequencer issues this one.

@@ -18,7 +18,7 @@ use smallvec::SmallVec;
 
 use super::Host;
 use super::memory::{Memory, Misses, PageSink, ReadContext, Recalled, SHARED_BYTES_MAX};
-use super::query::PartAhead;
+use super::part_ahead::PartAhead;
 use super::rebuilt::RebuiltTables;
 use super::single::SingleRead;
 use crate::counter;

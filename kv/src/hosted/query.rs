@@ -13,9 +13,9 @@ use std::ops::Bound;
 use seriatim_wire::tables::extended::{EncodedItems, PARTS_MAX, Part, PartResult, Selection};
 use seriatim_wire::tables::{ITEMS_MAX, Keys, PAGE_BYTES, Write};
 
-pub(super) use self::ahead::PartAhead;
 use super::held::bounds_of;
 use super::memory::{PageSink, ValueSink};
+use super::part_ahead::PartAhead;
 use super::{Held, Misses, ReadContext, Recalled, cursor};
 use crate::error::Error;
 use crate::read::Entry;

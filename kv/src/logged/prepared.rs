@@ -13,10 +13,9 @@ use super::{encode, expiry, kind_conflicts, kind_write};
 use crate::counter::rows::is_in;
 use crate::error::Error;
 use crate::read::row::Table;
-use crate::tx::expiry_marks::FirstExpiry;
 use crate::tx::finish::changes_of;
 use crate::tx::predicate::Predicate;
-use crate::tx::touched::{Reads, Touched};
+use crate::tx::touched::{FirstExpiry, Reads, Touched};
 
 static PLAIN_VALIDATION: LazyLock<Validation> = LazyLock::new(Validation::default);
 

@@ -43,3 +43,6 @@ mod rounds;
 pub(crate) mod spans;
 mod stores;
 pub(crate) mod totals;
+
+/// One page of a scan takes at most this many bytes from all partitions together, apart from a single larger value.
+const SCAN_BYTES_MAX: usize = 16 << 20;

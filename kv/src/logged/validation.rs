@@ -29,7 +29,7 @@ use crate::counter::rows::key_row;
 use crate::error::Error;
 use crate::read::row::change_id;
 use crate::store::is_reserved;
-use crate::tx::expiry_marks::FirstExpiry;
+use crate::tx::touched::FirstExpiry;
 
 /// A commit is too old if the sequencer forgets so quickly that this many validations do not catch up with it.
 const ROUNDS_MAX: u32 = 32;

@@ -18,7 +18,7 @@ use std::sync::{Mutex, PoisonError};
 use seriatim_core::{ChangeId, WritePointer};
 
 use super::predicate::{Predicate, mark};
-use super::touched::Touched;
+use super::touched::{FirstExpiry, Touched};
 use crate::error::Error;
 use crate::lock;
 use crate::read::Buffer;
@@ -48,14 +48,6 @@ struct Met {
     /// The tables of the values that were alive, each with whether some of its rows had no room in `alive`.
     tables: Vec<(Table, bool)>,
     first_expiry: Option<FirstExpiry>,
-}
-
-/// The earliest deadline among the values that a serializable transaction has read as alive.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct FirstExpiry {
-    pub deadline: WritePointer,
-    /// The change ID of the value's key.
-    pub id: ChangeId,
 }
 
 impl ExpiryMarks {

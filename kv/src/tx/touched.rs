@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut, Range};
 
-use seriatim_core::ChangeId;
+use seriatim_core::{ChangeId, WritePointer};
 use smallvec::SmallVec;
 
 use crate::error::Error;
 use crate::logged::feed::entry::TokenName;
 use crate::read::Buffer;
 use crate::read::row::Table;
-use crate::tx::expiry_marks::FirstExpiry;
 use crate::tx::predicate::Predicate;
 use crate::tx::scanned::Scans;
 
@@ -38,6 +37,14 @@ static NO_READS: NotedReads = NotedReads {
     counters: BTreeSet::new(),
     bytes: 0,
 };
+
+/// The earliest deadline among the values that a serializable transaction has read as alive.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct FirstExpiry {
+    pub deadline: WritePointer,
+    /// The change ID of the value's key.
+    pub id: ChangeId,
+}
 
 impl Reads {
     /// False if nothing has been noted.

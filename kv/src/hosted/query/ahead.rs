@@ -3,9 +3,6 @@
 //! The parts are still answered one after the other, under the query's budget. The budget may leave out parts that were
 //! read ahead. So only a *window* of parts is read at a time, whose work is about that of one full reply.
 
-use std::cell::Cell;
-use std::collections::BTreeMap;
-use std::rc::Rc;
 use std::sync::Arc;
 
 use seriatim_wire::tables::PAGE_BYTES;
@@ -15,58 +12,17 @@ use super::{Budget, key_of_cursor, limit_within, narrow};
 use crate::error::Error;
 use crate::hosted::Held;
 use crate::hosted::held::{COUNTERS_MAX, KEYS_IN_FIRST_READ, KEYS_IN_LATER_READ, bounds_of};
+use crate::hosted::part_ahead::PartAhead;
 use crate::logged::reads::catalog::Known;
-use crate::read::ahead::{Ahead, Beginning, Planned};
+use crate::read::ahead::{Beginning, Planned};
 use crate::read::key_range::end_of_prefix;
+use crate::store::StoreError;
 use crate::store::partitions::Order;
-use crate::store::{Page, StoreError, Version};
 
 /// The bytes of rows and values at which the scans of a window together read no further pages.
 const SCANNED_BYTES_MAX: usize = 4 * PAGE_BYTES;
 /// The most entries that a scan reads ahead in place of those that its transaction may have deleted.
 const OWN_WRITES_MAX: usize = 64;
-
-/// The result that was read ahead for one part, if any. The parts with single keys of one table share a result.
-#[derive(Clone, Default)]
-pub(in crate::hosted) struct PartAhead(Option<Rc<TableAhead>>);
-
-struct TableAhead {
-    known: Arc<Known>,
-    /// The stored version of each single row.
-    versions: BTreeMap<Vec<u8>, Option<Version>>,
-    /// The first page of a scan, until the scan takes it.
-    page: Cell<Option<Page>>,
-}
-
-impl PartAhead {
-    fn new(known: Arc<Known>, planned: Planned, ahead: Ahead) -> PartAhead {
-        if let Some(len) = ahead.longest_value() {
-            known.note_value(len);
-        }
-        let mut found = TableAhead { known, versions: BTreeMap::new(), page: Cell::new(None) };
-        match (planned, ahead) {
-            (Planned::Rows(_, rows), Ahead::Rows(versions)) => found.versions.extend(rows.into_iter().zip(versions)),
-            (_, Ahead::Scan(page)) => found.page.set(Some(page)),
-            (Planned::Scan(..), Ahead::Rows(_)) => unreachable!("a scan returns a page"),
-        }
-        PartAhead(Some(Rc::new(found)))
-    }
-
-    /// The result, unless the table's kind has changed since it was read.
-    fn of(&self, known: &Known) -> Option<&TableAhead> {
-        self.0.as_deref().filter(|found| found.known.table == known.table)
-    }
-
-    /// A copy of the stored version of a key, if the key was read ahead.
-    pub fn version_of(&self, known: &Known, key: &[u8]) -> Option<Option<Version>> {
-        self.of(known)?.versions.get(&known.table.row(key).ok()?).cloned()
-    }
-
-    /// Takes the first page of the part's scan.
-    pub fn take_page(&self, known: &Known) -> Option<Page> {
-        self.of(known)?.page.take()
-    }
-}
 
 impl Held<'_> {
     /// Reads a window of the first parts ahead. Returns an item for each part of the window, and at least one item.

@@ -7,8 +7,8 @@
 //! A *table kind* says whether a table holds ordinary values or counters, and whether its values expire. It is stored
 //! in a reserved row, which the first transaction that puts or adds to the table writes too.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Once};
 
 use seriatim_core::feed::FeedError;
 use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Snapshot, WritePointer};
@@ -68,18 +68,6 @@ impl Postponed<'_> {
     pub fn tx(&self) -> WritePointer {
         self.commit.open.tx()
     }
-}
-
-/// Tells the operator once that scans are no longer checked against every writer.
-#[cold]
-fn warn_of_old_sequencer() {
-    static WARNED: Once = Once::new();
-    WARNED.call_once(|| {
-        tracing::warn!(
-            "the sequencer is of an earlier release, and checks a serializable scan only against serializable writers: \
-             upgrade the sequencer"
-        );
-    });
 }
 
 /// Separates the two ways in which a commit with writes can fail. The outer error says that the feed has refused the
@@ -285,6 +273,17 @@ impl Driver {
         Ok(prepared)
     }
 
+    /// Tells the operator once that scans are not checked against every writer.
+    #[cold]
+    fn warn_of_predicates(&self) {
+        if !self.has_used_predicates.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                "the sequencer cannot check ranges, so a serializable scan conflicts only with serializable writers: \
+                 upgrade the sequencer, and give the database its client without a wrapper"
+            );
+        }
+    }
+
     /// Sends one commit to the sequencer and waits for its outcome. `refusal` is the feed's answer if the commit has been sent
     /// before. The commit is sent again after each refusal that this process can mend.
     fn send(
@@ -308,7 +307,9 @@ impl Driver {
                         return Err(refused(lost, &touched.writes, &touched.reads));
                     }
                 }
-                Some(FeedError::Unsupported) if prepared.use_predicates(&mut touched.reads)? => warn_of_old_sequencer(),
+                Some(FeedError::Unsupported) if prepared.use_predicates(&mut touched.reads)? => {
+                    self.warn_of_predicates()
+                }
                 Some(full @ FeedError::TailFull { .. }) if !has_made_room => {
                     // The sequencer's buffer of unapplied writes is full, so make room and send the commit once more. An
                     // error from making room is dropped: the sequencer's refusal already names the store that is behind,

@@ -17,6 +17,7 @@ use std::{mem, slice};
 use seriatim_core::feed::FeedPosition;
 use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 
+use super::SCAN_BYTES_MAX;
 use super::catalog::Catalog;
 use super::overflow::Found;
 use super::overwritten;
@@ -43,8 +44,6 @@ use crate::store::{PAGE_BYTES_MAX, Page, PageLimits, Row, VERSIONS_FIRST, Versio
 /// The size of a scan's first page, from all partitions together. Later pages grow with the amount that the caller has
 /// already taken, so that a scan that stops early reads little.
 const SCAN_FIRST: Had = Had { rows: 32, bytes: 1 << 20, expected: 0, order: Order::Ascending };
-/// One page of a scan takes at most this many bytes from all partitions together, apart from a single larger value.
-pub(super) const SCAN_BYTES_MAX: usize = 16 << 20;
 /// A read of many single rows asks the stores for at most this many rows in one call.
 const ROWS_PER_CALL: usize = 512;
 /// A scan stops caching its pages once it has read `1 / SCAN_SHARE_MAX` of the cache's memory, so that an export does

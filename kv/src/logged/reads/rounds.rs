@@ -15,7 +15,7 @@ use std::pin::pin;
 use std::sync::Mutex;
 use std::task::Poll;
 
-use super::merged::SCAN_BYTES_MAX;
+use super::SCAN_BYTES_MAX;
 use crate::error::Error;
 use crate::lock;
 use crate::logged::io::Io;

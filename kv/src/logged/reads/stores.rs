@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use seriatim_core::WritePointer;
 
-use super::merged::SCAN_BYTES_MAX;
+use super::SCAN_BYTES_MAX;
 use super::pages::merge;
 use crate::error::Error;
 use crate::logged::Logged;

@@ -199,9 +199,10 @@ fn serializable_writers_agree_on_an_expiry() {
     }
 }
 
+/// This sequencer has no ranges, so `phantoms.rs` has the case of a scan.
 #[test]
 fn expiry_of_other_keys_is_no_conflict() {
-    for finds in FINDS {
+    for finds in FINDS.into_iter().take(2) {
         let it = with_lease(&plain(), None);
         it.put(&plain(), "b/1", Some(MINUTE / 6));
         let used = use_lease(&it, &plain(), finds, || {
@@ -215,7 +216,7 @@ fn expiry_of_other_keys_is_no_conflict() {
 #[test]
 fn scan_of_many_expired_values_conflicts_in_a_small_commit() {
     let it = with_lease(&plain(), Some(MINUTE / 6));
-    let mut earlier_keys = (0..5_000).map(|number| format!("a/0{number}"));
+    let mut earlier_keys = (0..66_000).map(|number| format!("a/0{number}"));
     let put =
         it.db.run(|tx| earlier_keys.try_for_each(|key| tx.put_expiring(&plain(), key.as_bytes(), b"", MINUTE / 6)));
     put.unwrap();

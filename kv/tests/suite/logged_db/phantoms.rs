@@ -129,15 +129,14 @@ fn scan_loses_to_a_commit_that_has_seen_its_value_expire() {
     };
     let has_held = AtomicBool::new(false);
     let hold = |tx: &mut Tx<'_>| tx.count(&rows(), ..).map(|count| has_held.store(count == 1, Ordering::SeqCst));
-    let lost = loop {
+    let loss_of = |work: Work<'_>| {
         db.run(|tx| tx.put_expiring(&rows(), &lease, b"", Duration::from_millis(100))).unwrap();
-        let lost = loss(&db, &hold, &take_over);
-        // On a busy machine, the holder may have begun too late.
-        if has_held.load(Ordering::SeqCst) {
-            break lost;
-        }
+        loss(&db, work, &take_over)
     };
+    // On a busy machine, the holder may have begun too late.
+    let lost = std::iter::repeat_with(|| loss_of(&hold)).find(|_| has_held.load(Ordering::SeqCst)).unwrap();
     assert!(lost.is_some_and(|error| error.is_conflict()));
+    assert!(loss_of(&|tx| scan(tx, &rows(), 2..9)).is_none(), "the lease is outside this range");
 }
 
 /// A scan of an earlier release reads the change ID of a prefix.
