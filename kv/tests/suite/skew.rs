@@ -137,7 +137,7 @@ fn every_kind_of_write_into_a_scanned_range_is_refused(db: &Db) {
     db.run(|tx| ["key/0001", "key/0003"].iter().try_for_each(|key| tx.put(&table, key.as_bytes(), b""))).unwrap();
     for (what, write) in writes {
         let scan = |tx: &mut Tx<'_>| {
-            tx.count(&table, "key/".."key0")?;
+            tx.scan(&table, "key/".."key0")?.count();
             tx.put(&table, b"elsewhere", b"")
         };
         let refused = overlapping(db, Isolation::Serializable, scan, |tx| write(tx, &table));
