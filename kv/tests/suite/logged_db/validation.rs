@@ -8,6 +8,8 @@ use super::phantoms::{Work, key, loss, rows, scan};
 use super::{Bank, tail_bytes};
 use crate::support::serving::{Serving, small};
 
+type WriteOf<'a> = &'a dyn Fn(&mut Tx<'_>, &[u8]) -> Result<(), Error>;
+
 /// Settings with an index of four change IDs.
 fn forgetful() -> Options {
     let mut options = small();
@@ -39,7 +41,7 @@ fn old_transaction_loses_only_to_a_real_conflict() {
         tx.counter(&counters, &key(1))?;
         tx.add(&counters, &key(3), 1)
     };
-    let losing = |write: &dyn Fn(&mut Tx<'_>, &[u8]) -> Result<(), Error>| {
+    let losing = |write: WriteOf<'_>| {
         let lost_to = |number: &u32| loss_to(&db, &work, &|tx| write(tx, &key(*number)));
         let loses = |number: &u32| lost_to(number).inspect(|error| assert!(error.is_conflict(), "{error}")).is_some();
         Vec::from_iter((0..8).filter(loses))
