@@ -51,7 +51,7 @@ impl Watched<'_> {
                 return Ok(Some(range.id()));
             }
             if let Some(ids) = self.ids.as_ref().filter(|_| self.hooks.checks_ids_in_feed())
-                && let Some(id) = declared_among(ids, change, value, self.hooks)?
+                && let Some(id) = declared_among(ids, entry, (change, value), self.hooks)?
             {
                 return Ok(Some(id));
             }
@@ -67,8 +67,8 @@ impl Watched<'_> {
 /// other code that builds change sets, apart from marks of prefixes and of expiries.
 fn declared_among(
     ids: &FxHashSet<ChangeId>,
-    ChangedRow { row, .. }: ChangedRow<'_>,
-    value: Option<&[u8]>,
+    entry: &FeedPiece,
+    (ChangedRow { row, .. }, value): (ChangedRow<'_>, Option<&[u8]>),
     hooks: Hooks,
 ) -> Result<Option<ChangeId>, Error> {
     let own = key_row(row).map_or_else(|| change_id(row), |counter| change_id(&counter).adds());
@@ -81,7 +81,11 @@ fn declared_among(
     let owned = owners::table_of(row)?.filter(|_| value.is_some_and(|owner| !owner.is_empty()));
     let marks = match (Generation::table_of(row)?.or(owned), generations::table_of_kind(row), value) {
         (Some(cleared), ..) => Vec::from_iter(all_clearing_ids(&cleared)),
-        (_, Some(table), Some(kind)) => Vec::from_iter(kind_conflicts::marks(&table.with_stored_kind(kind)?)),
+        (_, Some(table), Some(kind)) => {
+            let table = table.with_stored_kind(kind)?;
+            let may_be_altered = table.expires() && changed_rows(&entry.bytes)?.count() == 1;
+            kind_conflicts::marks(&table).chain(all_clearing_ids(&table).filter(|_| may_be_altered)).collect()
+        }
         (_, Some(table), None) => Vec::from_iter(kind_conflicts::marks_of_removal(&table)),
         _ => Vec::new(),
     };

@@ -158,8 +158,8 @@ impl Scans {
             }
         }
         self.merged = Some(bounds.union_with(&self.merged.take().unwrap_or_default(), RANGES_BYTES_MAX));
+        self.new_bytes = 0;
         for table in tables {
-            self.new_bytes = 0;
             self.add(&table, &..)?;
         }
         Ok(())

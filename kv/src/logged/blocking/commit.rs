@@ -21,6 +21,7 @@ use crate::error::Error;
 use crate::identity::Mismatch;
 use crate::identity::shards::kinds::{self, KindStore};
 use crate::logged::garbage::retired::retire_adds;
+use crate::logged::generations::all_clearing_ids;
 use crate::logged::generations::clearing::{Clearing, ClearingCommit};
 use crate::logged::moves::marker_id;
 use crate::logged::prepared::Prepared;
@@ -452,6 +453,10 @@ impl KindStore for Driver {
                 return Err(Error::DropConflict { tx: open.tx(), table: table.name().to_owned() });
             }
             let touched = &mut Touched::default();
+            // A new time to live can end values that an open transaction has read without noting their deadlines.
+            if table.expires() {
+                touched.marks.extend(all_clearing_ids(table));
+            }
             let prepared = self.prepare(open.tx(), touched, std::slice::from_ref(table));
             match prepared.and_then(|prepared| self.send((open, &snapshot), touched, prepared, None, &policy)) {
                 Err(error) if error.is_retryable() && attempts < policy.attempts_max => {

@@ -1,6 +1,10 @@
 //! A transaction that the sequencer cannot check any more is validated against the feed, and loses only to a real conflict.
 
+use std::thread;
+use std::time::Duration;
+
 use seriatim_core::CommitError;
+use seriatim_kit::wait_until;
 use seriatim_kv::{Db, Error, MemoryStore, Table, Tx};
 use seriatim_net::{Embedded, Options};
 
@@ -56,6 +60,26 @@ fn old_transaction_loses_only_to_a_real_conflict() {
         write_unrelated(&db);
     });
     assert!(matches!(lost, Some(Error::DropConflict { .. })), "{lost:?}");
+}
+
+#[test]
+fn reader_loses_to_a_new_time_to_live_of_its_table() {
+    for options in [small(), forgetful()] {
+        let directory = tempfile::tempdir().unwrap();
+        let db = Bank::on(Embedded::open(directory.path(), &options).unwrap()).open();
+        db.run(|tx| tx.put(&rows(), &key(1), b"")).unwrap();
+        let altered = rows().with_time_to_live(Duration::from_secs(1));
+        thread::scope(|scope| {
+            // The change returns only when the reader has ended.
+            let alter = || {
+                scope.spawn(|| db.alter_table(&altered).unwrap());
+                wait_until("the new kind is stored", || db.independent().tables().unwrap().contains(&altered));
+                write_unrelated(&db);
+            };
+            let lost = loss(&db, &|tx| scan(tx, &rows(), 0..9), &alter);
+            assert!(matches!(lost, Some(Error::DropConflict { .. })), "{lost:?}");
+        });
+    }
 }
 
 #[test]
