@@ -15,8 +15,11 @@ use crate::support::postgres::Server;
 use crate::support::redis::{RedisServer, command};
 use crate::support::{Case, IS_LOGGED, SHORTEN_BY};
 
-/// Each case meets a fault before its store calls with these numbers.
-const FAULT_BEFORE: [usize; 8] = [1, 2, 3, 5, 8, 16, 64, 256];
+/// Each case meets a fault before its store calls with these numbers. A logged database makes fewer calls, because its reads
+/// share them.
+fn fault_before() -> [usize; 8] {
+    if IS_LOGGED.get() { [1, 2, 3, 5, 8, 16, 32, 64] } else { [1, 2, 3, 5, 8, 16, 64, 256] }
+}
 
 fn cases<S: Store>() -> Vec<Case<S>> {
     [cleaning::cases(), counters::cases(), endings::cases(), isolation::cases(), model::cases(), stress::cases()]
@@ -67,17 +70,18 @@ fn with_hook<S>(store: S, hook: impl FnMut(bool) + Send + 'static) -> Intercepte
     Intercepted::new(store, Exclusive(Mutex::new(Box::new(hook))))
 }
 
-/// Runs all cases so that they share each fault: each runs up to its next call in `FAULT_BEFORE` and waits there.
+/// Runs all cases so that they share each fault: each runs up to its next call in [`fault_before`] and waits there.
 fn run_with_faults<S: Store>(store: impl Fn(usize) -> S, mut fault: impl FnMut(usize)) {
     // `Some` carries the sender that resumes a waiting case; `None` is the end of a case.
     let (events, received) = mpsc::channel::<Option<mpsc::Sender<()>>>();
     let (mut waiting, mut threads) = (Vec::new(), Vec::new());
+    let fault_before = fault_before();
     let stores: Vec<S> = (0..cases::<S>().len()).map(store).collect();
     for ((name, case), store) in cases().into_iter().zip(stores) {
         let (paused, ended, mut calls) = (events.clone(), events.clone(), 0);
         let store = with_hook(store, move |_| {
             calls += 1;
-            if FAULT_BEFORE.contains(&calls) {
+            if fault_before.contains(&calls) {
                 let (resume, resumed) = mpsc::channel();
                 paused.send(Some(resume)).unwrap();
                 resumed.recv().unwrap();
@@ -94,7 +98,7 @@ fn run_with_faults<S: Store>(store: impl Fn(usize) -> S, mut fault: impl FnMut(u
         threads.push(thread::Builder::new().name(name.into()).spawn(run).unwrap());
         waiting.extend(received.recv().unwrap());
     }
-    for round in 0..FAULT_BEFORE.len() {
+    for round in 0..fault_before.len() {
         assert!(!waiting.is_empty(), "no case meets fault {round}");
         fault(round);
         println!("fault {round} hit {} of {} cases", waiting.len(), threads.len());
@@ -194,5 +198,5 @@ pub fn pgbouncer_transaction_mode() {
 pub fn postgres_restart() {
     let server = Server::start();
     run_with_faults(|_| server.store(&server.new_role()), |round| server.restart(["INT", "QUIT"][round % 2]));
-    assert_eq!(server.log().matches("automatic recovery in progress").count(), FAULT_BEFORE.len() / 2);
+    assert_eq!(server.log().matches("automatic recovery in progress").count(), fault_before().len() / 2);
 }
