@@ -144,7 +144,7 @@ async def table_scans_lose_only_within_their_limit(stage: Stage) -> None:
         for written in (read, unread):
             tx = await db.run(serializable=True, attempts=1)
             equal(len(await tx.scan(limit=2, reverse=reverse)), 2, "the entries")
-            await tx.do("put", table=f"{db.table}-totals", key="total", value="")
+            await tx.do("put", table=f"{db.table}-totals", keys=["total"], value="")
             await db.put(**{written: "changed"})
             await _loses_if(written == read, tx, table=db.table, range=True)
 
