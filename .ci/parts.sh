@@ -206,8 +206,8 @@ extended() {
             grep -E '"anomalies": ?[1-9]' &
         runs+=($!)
     done
-    must_fail logged --secs 1 --kill-every 1 --accounts 32 --shards 1 --nodes 1 --extended-calls --inject-bug stopped-scan-covers-all |
-        grep -E '"needless": ?[1-9]' &
+    must_fail logged --secs 20 --kill-every 4 --rate 100 --accounts 32 --shards 1 --nodes 1 --extended-calls \
+        --inject-bug stopped-scan-covers-all | grep -E '"needless": ?[1-9]' &
     runs+=($!)
     for run in "${runs[@]}"; do wait "$run" || code=$?; done
     ((code == 0))

@@ -84,7 +84,7 @@ fn entry_has_its_commit_and_precedes_a_removal() {
 /// Never: a commit whose range has a row that a commit with a lower number has written since its snapshot.
 #[test]
 fn range_sees_every_entry_before_its_commit() {
-    model(2, &["the scan has lost", "the scan needs validating", "the scan came first"], || {
+    model(2, &["the scan came first", "the scan has lost", "the scan needs validating"], || {
         let (sequencer, mut harness, [scanner, writer]) = with_feed(8);
         let writer = spawn(&sequencer, move |sequencer| {
             let mut list = CommitList::default();

@@ -203,7 +203,9 @@ fn comment(tx: &mut Recording<'_, '_>, random: &mut Rng) -> Result<(), Error> {
     if comments.table == REPLIES {
         tx.relabel(label::INSERT_TUPLE);
     }
-    tx.scan(&comments, any_direction(random), any_limit(random, COMMENTS_OF_ARTICLE))?;
+    // A short scan leaves much of its range unread, where an insert must not conflict.
+    let limit = if random.bool() { random.usize(1..3) } else { any_limit(random, COMMENTS_OF_ARTICLE) };
+    tx.scan(&comments, any_direction(random), limit)?;
     think(random);
     tx.put(comments.table, &new_comment, None)
 }
