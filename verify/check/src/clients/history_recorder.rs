@@ -89,7 +89,9 @@ impl HistoryRecorder {
             Err(CommitFailure::Refused(CommitError::NotInProgress { ended, .. })) => self.settled(tx, sent, *ended),
             // The commit number 0 stands for a reservation.
             Err(CommitFailure::Refused(CommitError::Conflict { csn, .. })) if csn.0 > 0 => {
-                if let Some(full) = lock(&self.row).as_mut().filter(|full| full.row.tx == Some(tx.0)) {
+                // A transfer has no label. Its row leaves out its coupons and counters, and so cannot explain a loss.
+                let is_complete = |full: &&mut FullRow| full.row.tx == Some(tx.0) && full.row.label.is_some();
+                if let Some(full) = lock(&self.row).as_mut().filter(is_complete) {
                     full.lost_to = Some(csn.0);
                 }
                 self.ended(tx, sent, Outcome::Refused, None);
