@@ -199,10 +199,11 @@ impl<'a> Tx<'a> {
     }
 
     /// Whether the commit has to mark the prefixes of its keys, for scans that know only prefixes. Those are the scans of
-    /// a direct database and of earlier releases, and no other program can scan a database that has its own sequencer.
+    /// a direct database and of earlier releases, and no other program can open a database that is wholly embedded.
     #[inline]
     fn marks_prefixes(&self) -> bool {
-        self.is_serializable() && !(self.mode.is_logged() && self.store.owns_sequencer)
+        self.is_serializable()
+            && !matches!(self.mode, Mode::Logged(driver) if self.store.owns_sequencer && driver.is_in_first_store())
     }
 
     pub(crate) fn writes(&self) -> &Buffer {

@@ -48,7 +48,7 @@ const NEW_ORDER: &str = "
         (SELECT ARRAY[discount, last_name, bad_credit] FROM customer WHERE (w, d, c) = ($1, $2, $3))
     FROM wanted JOIN taken USING (n)";
 
-/// The customer in warehouse `$1` and district `$2` who has the ID `$3`, or if that is 0 the last name `$4`.
+/// Selects a customer of warehouse `$1` and district `$2` by the ID `$3`, or by the last name `$4` if the ID is 0.
 const CHOSEN: &str = "(c.w, c.d, c.c) = ($1, $2, CASE WHEN $3 > 0 THEN $3 ELSE (
     SELECT (array_agg(c ORDER BY first_name, c))[(count(*) + 1) / 2] FROM customer WHERE (w, d, last_name) = ($1, $2, $4)) END)";
 
