@@ -92,6 +92,8 @@ struct CatchUp<'a> {
     entries: Vec<Decoded>,
     /// The commit number that the first of `entries` follows.
     entries_after: CommitNumber,
+    /// The last entry that counts as progress already.
+    counted_to: CommitNumber,
     /// The way in which `entries` are to be written.
     terms: Terms,
     /// The number of versions removed so far because a restore of the sequencer has undone their commits.
@@ -102,6 +104,13 @@ impl CatchUp<'_> {
     /// Whether the entries that were fetched earlier include the entry after `csn`.
     fn has_entry_after(&self, csn: CommitNumber) -> bool {
         self.entries_after <= csn && self.entries.last().is_some_and(|last| last.csn > csn)
+    }
+
+    /// The written bytes of the fetched entries up to `lowest` that no earlier call has counted.
+    fn count_progress(&mut self, lowest: CommitNumber) -> usize {
+        let after = std::mem::replace(&mut self.counted_to, lowest);
+        let uncounted = &self.entries[self.entries.partition_point(|entry| entry.csn <= after)..];
+        uncounted.iter().take_while(|entry| entry.csn <= lowest).map(Decoded::written_bytes).sum()
     }
 }
 
@@ -183,6 +192,7 @@ impl<'a, I: Io> Applier<'a, I> {
             if headers.iter().any(|header| header.timeline != end.timeline) {
                 break;
             }
+            self.db.maintenance.note_progress(store, catch_up.count_progress(lowest));
             let reached = FeedPosition { csn: lowest, ..end };
             self.repairs.watch(self.db, self.io, store, released, reached).await;
             // A process that is ending does not finish the repair of a store, which can take minutes. The store keeps
@@ -258,6 +268,7 @@ impl<'a, I: Io> Applier<'a, I> {
             answered,
             entries: Vec::new(),
             entries_after: CommitNumber(0),
+            counted_to: CommitNumber(0),
             terms,
             undone: 0,
         })

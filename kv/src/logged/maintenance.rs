@@ -3,7 +3,8 @@
 //! A logged database has three recurring *duties* for each store: to *apply* new entries of the feed to the store, to
 //! *release* the entries that the store has durably so that the sequencer can drop them (both in `applier/`), and to
 //! *collect* old versions (`garbage/`). This file has only their schedule: periods, pauses after failures, and the
-//! backlog at which a committing thread helps. `maintenance/turn.rs` follows that schedule, and the threads are in `blocking/`.
+//! backlog at which a committing thread helps. `maintenance/turn.rs` follows that schedule, and the threads themselves
+//! are in `blocking/`.
 //!
 //! A background thread does the duties by the clock. A committing thread does them when the bytes that its process has
 //! committed show that no background thread keeps up, but collects only in a process without such threads. Each store
@@ -22,11 +23,12 @@
 //! lost data, so the store's positions are still read now and then, with growing pauses ([`IdleCheck`]).
 //!
 //! **Stores that hang.** A committing thread does not apply entries to a store on which a background thread is working.
-//! It waits for that thread instead, which slows a fast writer just as well, and stops waiting once the store is silent
-//! (`maintenance/attendance.rs`). From then on the store is left to the background threads until it works again. These
-//! rules do not hold in a process that has no such threads, or has not started them yet.
+//! It waits for that thread instead, which slows a fast writer just as well (`maintenance/pace.rs`), and stops waiting
+//! once the store is silent (`maintenance/attendance.rs`). From then on the store is left to the background threads
+//! until it works again. These rules do not hold in a process that has no such threads, or has not started them yet.
 
 mod attendance;
+mod pace;
 mod turn;
 
 use std::sync::Mutex;
@@ -37,6 +39,7 @@ use seriatim_core::feed::{FeedError, FeedInfo, FeedPosition, HolderKind, PIECE_O
 use seriatim_core::{CommitNumber, WritePointer};
 
 use self::attendance::Attendance;
+use self::pace::{Pace, Wait};
 pub(crate) use self::turn::Turn;
 use super::Settings;
 use super::applier::release::ReleaseTerms;
@@ -198,6 +201,7 @@ struct StoreSchedule {
     /// When a background thread asks again for replicas that have not confirmed the last release.
     replica_retry: IdleCheck,
     attendance: Attendance,
+    pace: Pace,
     /// The end of the feed when a background thread last let the sequencer drop entries for this store. The next time,
     /// such a thread lets it drop no entry beyond this one.
     releasable: CommitNumber,
@@ -318,12 +322,18 @@ impl Maintenance {
         Visit { maintenance: self, store }
     }
 
-    /// Whether a store has not reached its goal, and answers the background threads that are working on it.
-    fn is_worth_awaiting(&self, store: usize, goal: Goal, now: Duration) -> bool {
+    /// Whether a store has reached neither its goal nor the end of `wait`, and answers the background threads that are
+    /// working on it.
+    fn is_worth_awaiting(&self, store: usize, goal: Goal, wait: &Wait, now: Duration) -> bool {
         let mut schedule = lock(&self.schedule);
-        let StoreSchedule { last_seen, takes_overwrites, attendance, .. } = schedule.of(store);
+        let StoreSchedule { last_seen, takes_overwrites, attendance, pace, .. } = schedule.of(store);
         let is_behind = *last_seen < Some(goal.target(*takes_overwrites).csn);
-        is_behind && attendance.is_attended() && !attendance.is_silent(now)
+        is_behind && !pace.has_reached(wait) && attendance.is_attended() && !attendance.is_silent(now)
+    }
+
+    /// Notes that all partitions of a store have got further entries, whose rows and values have this many bytes.
+    pub fn note_progress(&self, store: usize, bytes: usize) {
+        lock(&self.schedule).of(store).pace.note_applied(bytes as u64);
     }
 
     /// Notes that a store has answered a write of entries that was sent at `sent`.
@@ -455,16 +465,34 @@ mod tests {
     const END: FeedPosition = FeedPosition { timeline: Timeline(1), csn: CommitNumber(9) };
     const GOAL: Goal = Goal { end: END, due: CommitNumber(5), short_bound: Some(WritePointer(1)) };
 
+    fn begin_wait(maintenance: &Maintenance, bytes: u64) -> Wait {
+        lock(&maintenance.schedule).of(0).pace.begin_wait(bytes)
+    }
+
     #[test]
     fn committer_does_not_wait_for_entries_that_are_held_back() {
         let maintenance = Maintenance::new();
         let _visit = maintenance.visit(0, Duration::ZERO);
+        let wait = begin_wait(&maintenance, 100);
         for takes_overwrites in [false, true] {
             let mut schedule = lock(&maintenance.schedule);
             schedule.of(0).last_seen = Some(GOAL.due);
             schedule.of(0).takes_overwrites = takes_overwrites;
             drop(schedule);
-            assert_eq!(maintenance.is_worth_awaiting(0, GOAL, Duration::ZERO), !takes_overwrites);
+            assert_eq!(maintenance.is_worth_awaiting(0, GOAL, &wait, Duration::ZERO), !takes_overwrites);
+        }
+    }
+
+    #[test]
+    fn committers_wait_for_their_own_bytes_of_a_long_backlog() {
+        let maintenance = Maintenance::new();
+        let _visit = maintenance.visit(0, Duration::ZERO);
+        let is_waiting = |wait| maintenance.is_worth_awaiting(0, GOAL, wait, Duration::ZERO);
+        maintenance.note_progress(0, 7_000);
+        let waits = [100, 50].map(|bytes| begin_wait(&maintenance, bytes));
+        for (bytes, expected) in [(99, [true, true]), (1, [false, true]), (50, [false, false])] {
+            maintenance.note_progress(0, bytes);
+            assert_eq!(waits.each_ref().map(is_waiting), expected);
         }
     }
 
@@ -474,14 +502,15 @@ mod tests {
         let maintenance = Maintenance::new();
         let running = maintenance.enter_background();
         let _visit = maintenance.visit(0, ms(0));
+        let wait = begin_wait(&maintenance, 100);
         for answered in (1..=10).map(|write| ms(100 * write)) {
-            assert!(maintenance.is_worth_awaiting(0, GOAL, answered));
+            assert!(maintenance.is_worth_awaiting(0, GOAL, &wait, answered));
             maintenance.note_write(0, answered - ms(100), answered);
         }
 
         let later = ms(1_500);
         let may = |store, duty, cause| maintenance.claim(store, duty, cause, later);
-        assert!(!maintenance.is_worth_awaiting(0, GOAL, later));
+        assert!(!maintenance.is_worth_awaiting(0, GOAL, &wait, later));
         assert!(!may(0, Duty::Apply(GOAL), Cause::Backlog) && !may(0, Duty::Release, Cause::Clock));
         assert!(may(1, Duty::Apply(GOAL), Cause::Backlog) && may(1, Duty::Release, Cause::Clock));
         assert!(may(0, Duty::Apply(GOAL), Cause::Urgency));

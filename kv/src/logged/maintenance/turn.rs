@@ -21,10 +21,10 @@ const COLLECTIONS_PER_REPORT: u32 = 5;
 /// How often a committing thread that waits for a background thread looks whether it may go on.
 const AWAIT_POLL: Duration = Duration::from_millis(1);
 
-/// Resets a count of bytes to zero if it is over `limit`, and returns whether it was. Of several threads that find the
-/// count over its limit only one gets true, so only that thread does the work.
-fn take_if_over(backlog: &AtomicU64, limit: u64) -> bool {
-    backlog.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |bytes| (bytes > limit).then_some(0)).is_ok()
+/// Resets a count of bytes to zero if it is over `limit`, and then returns the count. Of several threads that find the
+/// count over its limit only one gets it, so only that thread does the work.
+fn take_if_over(backlog: &AtomicU64, limit: u64) -> Option<u64> {
+    backlog.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |bytes| (bytes > limit).then_some(0)).ok()
 }
 
 /// One thread's turn at maintenance: goes through the stores, and writes entries, syncs and collects garbage as far as
@@ -37,19 +37,22 @@ pub(crate) struct Turn<'a, I> {
     io: &'a I,
     maintenance: &'a Maintenance,
     cause: Cause,
+    /// The unapplied bytes that a committing thread has found. It waits for a store to take as many.
+    found_bytes: u64,
 }
 
 impl<'a, I: Io> Turn<'a, I> {
     pub fn new(db: &'a Logged, io: &'a I, cause: Cause) -> Turn<'a, I> {
-        Turn { db, io, maintenance: &db.maintenance, cause }
+        Turn { db, io, maintenance: &db.maintenance, cause, found_bytes: 0 }
     }
 
     /// Syncs the stores if this process has committed too many bytes since it last did so, or only
     /// writes entries to the stores if it has committed too many since it last did that. Usually neither is the case,
     /// and the call does nothing.
-    pub async fn reduce_backlog(&self) -> Result<(), Error> {
+    pub async fn reduce_backlog(mut self) -> Result<(), Error> {
         let settings = &self.db.settings;
-        if take_if_over(&self.maintenance.unreleased, self.maintenance.unreleased_max(settings)) {
+        if take_if_over(&self.maintenance.unreleased, self.maintenance.unreleased_max(settings)).is_some() {
+            self.found_bytes = self.maintenance.unapplied_bytes().max(settings.backlog_bytes);
             // The backlog may be inherited. If its entries waited, one short-lived process after the other would sync
             // the stores and free next to nothing.
             self.db.mirror().make_older_due();
@@ -60,7 +63,8 @@ impl<'a, I: Io> Turn<'a, I> {
             } else {
                 self.do_all().await?;
             }
-        } else if take_if_over(&self.maintenance.unapplied, settings.backlog_bytes) {
+        } else if let Some(bytes) = take_if_over(&self.maintenance.unapplied, settings.backlog_bytes) {
+            self.found_bytes = bytes;
             self.apply().await?;
         }
         Ok(())
@@ -108,7 +112,7 @@ impl<'a, I: Io> Turn<'a, I> {
 
     /// Brings the mirror up to the end of the feed, and decides which of its entries the stores are to get now.
     async fn choose_goal(&self) -> Result<Goal, Error> {
-        let Turn { db, io, maintenance, cause } = *self;
+        let Turn { db, io, maintenance, cause, .. } = *self;
         let known_timeline = db.mirror().timeline;
         let earlier_timeline = match known_timeline {
             Some(timeline) => timeline,
@@ -162,7 +166,7 @@ impl<'a, I: Io> Turn<'a, I> {
     /// Does the maintenance task `duty` for each store whose schedule allows it. Returns what was removed, which is
     /// nothing unless the duty is [`Duty::Collect`].
     async fn for_each_store(&self, duty: Duty) -> Result<Cleaned, Error> {
-        let Turn { db, io, maintenance, cause } = *self;
+        let Turn { db, io, maintenance, cause, .. } = *self;
         let mut cleaned = Cleaned::default();
         let mut first_failure = None;
         if cause == Cause::Request {
@@ -206,9 +210,9 @@ impl<'a, I: Io> Turn<'a, I> {
         }
     }
 
-    /// If a background thread is working on a store, waits until the store has reached its goal, the background
-    /// threads have left it, it is silent, or they begin to repair it. Returns false at once if no background thread is
-    /// there.
+    /// If a background thread is working on a store, waits until the store has reached its goal or has taken the bytes
+    /// that this thread has found. The wait also ends if the store is silent, or if the background threads leave the store
+    /// or begin to repair it. Returns false at once if no background thread is there.
     async fn await_background(&self, store: usize, goal: Goal) -> bool {
         let Turn { db, io, maintenance, .. } = *self;
         let is_attended = lock(&maintenance.schedule).of(store).attendance.is_attended();
@@ -218,9 +222,11 @@ impl<'a, I: Io> Turn<'a, I> {
         // This turn has reset the backlog, although it applies nothing. The applying thread must not take the load for
         // light, or it would make a long pause.
         maintenance.unapplied.fetch_max(db.settings.backlog_bytes / 2, Ordering::Relaxed);
-        while maintenance.is_worth_awaiting(store, goal, io.now()) && !db.repairs.is_under_way(store) {
+        let wait = lock(&maintenance.schedule).of(store).pace.begin_wait(self.found_bytes);
+        while maintenance.is_worth_awaiting(store, goal, &wait, io.now()) && !db.repairs.is_under_way(store) {
             io.pause(AWAIT_POLL).await;
         }
+        lock(&maintenance.schedule).of(store).pace.end_wait(wait);
         true
     }
 
@@ -234,7 +240,7 @@ impl<'a, I: Io> Turn<'a, I> {
     }
 
     async fn apply_store(&self, store: usize, goal: Goal) -> Result<(), Error> {
-        let Turn { db, io, maintenance, cause } = *self;
+        let Turn { db, io, maintenance, cause, .. } = *self;
         let partitions = db.partitions_in(store);
         let mut last_seen = None;
         if cause == Cause::Clock {

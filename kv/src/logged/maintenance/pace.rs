@@ -1,0 +1,41 @@
+//! Slows committing threads down to the speed of a store that is behind.
+//!
+//! While entries are held back, no commit waits, so a fast writer can leave a backlog that takes the store longer than a
+//! client's timeout. A committing thread therefore does not wait for the whole backlog. It waits until the store has
+//! taken as many bytes as the thread has found unapplied, after those of the threads that are waiting already. That
+//! keeps the backlog from growing, and the wait does not depend on the backlog's length.
+
+/// The progress of one store, and the committing threads that wait for it.
+#[derive(Clone, Default)]
+pub(super) struct Pace {
+    /// The bytes of all entries that this process has applied to the store.
+    applied: u64,
+    /// The bytes of all waits that have not ended.
+    awaited: u64,
+}
+
+/// The wait of one committing thread.
+pub(super) struct Wait {
+    bytes: u64,
+    /// The value of [`Pace::applied`] at which the thread may go on.
+    until: u64,
+}
+
+impl Pace {
+    pub fn note_applied(&mut self, bytes: u64) {
+        self.applied += bytes;
+    }
+
+    pub fn begin_wait(&mut self, bytes: u64) -> Wait {
+        self.awaited += bytes;
+        Wait { bytes, until: self.applied + self.awaited }
+    }
+
+    pub fn has_reached(&self, wait: &Wait) -> bool {
+        self.applied >= wait.until
+    }
+
+    pub fn end_wait(&mut self, wait: Wait) {
+        self.awaited -= wait.bytes;
+    }
+}
