@@ -267,8 +267,22 @@ impl Embedded {
     ) -> Result<Begun, EmbeddedError<BeginError>> {
         match queue {
             Some(id) => self.begin_in_queue(options, Writer::Registered, label, id),
-            None => self.begin_for(options, Writer::Registered, 1, self.inner.shared.check_process()?.owner(label)),
+            None => self.begin_many_registered(options, label, 1),
         }
+    }
+
+    /// Begins `count` transactions on one snapshot, with consecutive pointers, as [`Embedded::begin_registered`] does.
+    ///
+    /// # Errors
+    /// See [`BeginError`].
+    #[doc(hidden)]
+    pub fn begin_many_registered(
+        &self,
+        options: &BeginOptions,
+        label: Option<&str>,
+        count: u32,
+    ) -> Result<Begun, EmbeddedError<BeginError>> {
+        self.begin_for(options, Writer::Registered, count, self.inner.shared.check_process()?.owner(label))
     }
 
     fn begin_for(

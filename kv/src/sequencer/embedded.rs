@@ -238,7 +238,20 @@ impl BuiltInSequencer for Embedded {
     }
 
     fn begin_all(&self, all: &[(BeginOptions, Option<Arc<str>>)]) -> Vec<Result<Begun, BeginFailure>> {
-        all.iter().map(|(options, label)| begun(self.begin_registered(options, label.as_deref(), None))).collect()
+        let mut answers = Vec::with_capacity(all.len());
+        for alike in all.chunk_by(PartialEq::eq) {
+            let (options, label) = (&alike[0].0, alike[0].1.as_deref());
+            match self.begin_many_registered(options, label, alike.len() as u32) {
+                Ok(block) => {
+                    let pointers = (block.first.0..).take(alike.len()).map(WritePointer);
+                    answers.extend(pointers.map(|tx| Ok(Begun { tx, snapshot: Arc::clone(&block.snapshot) })));
+                }
+                Err(refusal) if alike.len() == 1 => answers.push(begun(Err(refusal))),
+                // The sequencer may have room for some of the transactions.
+                Err(_) => answers.extend(alike.iter().map(|_| begun(self.begin_many_registered(options, label, 1)))),
+            }
+        }
+        answers
     }
 
     fn commit_all(
