@@ -95,19 +95,16 @@ impl Recent {
     pub fn pop_front(&mut self) -> Option<Decoded> {
         let entry = self.entries.pop_front()?;
         self.first_entry += 1;
-        for _ in 0..entry.write_count() {
+        for place in 0..entry.write_count() {
             let link = self.links.pop_front().expect("every write has a link");
+            // If a later write of another row has the same hash, the row stays in `ordered`, where it has no write.
             if let Entry::Occupied(latest) = self.latest.entry(link.hash)
                 && *latest.get() == self.first_link
             {
                 latest.remove();
+                self.ordered.remove(entry.write(place).row);
             }
             self.first_link += 1;
-        }
-        for write in entry.writes() {
-            if self.ordered.contains(write.row) && self.newest(write.row, WritePointer(u64::MAX), |_| true).is_none() {
-                self.ordered.remove(write.row);
-            }
         }
         Some(entry)
     }
