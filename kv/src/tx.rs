@@ -74,7 +74,7 @@ use crate::read::{Buffer, Entry, Reader, ready, values};
 use crate::store::DynStore;
 use crate::tx::attempt::{Origin, Started};
 use crate::tx::expiry_marks::ExpiryMarks;
-use crate::tx::predicate::{Predicate, mark};
+use crate::tx::predicate::{Predicate, mark, mark_rows};
 use crate::tx::scan::Scan;
 use crate::tx::scanned::ScanNote;
 use crate::tx::touched::{NotedReads, Reads, TX_BYTES_MAX, Touched, WrittenTables};
@@ -128,6 +128,8 @@ pub struct Tx<'a> {
     last_checkpoint: u64,
     /// The change IDs of the prefixes of all written keys, if the transaction [marks them](Tx::marks_prefixes).
     marks: BTreeSet<ChangeId>,
+    /// Whether each write adds to `marks`, for the scans that know only prefixes.
+    marks_prefixes: bool,
     /// The values that can expire which a serializable transaction has met. `None` at the other isolation level.
     expiry_marks: Option<ExpiryMarks>,
     reads: RefCell<Reads>,
@@ -148,6 +150,13 @@ pub struct Checkpoint {
     number: u64,
 }
 
+/// Whether the database is logged, and its sequencer and its only store are in this process. No program of an earlier release
+/// can open such a database, so its writers need not mark predicates.
+#[inline]
+fn is_wholly_embedded(store: &Shards, mode: Mode<'_>) -> bool {
+    matches!(mode, Mode::Logged(driver) if store.owns_sequencer && driver.is_in_first_store())
+}
+
 impl<'a> Tx<'a> {
     pub(crate) fn new(store: &'a Shards, mode: Mode<'a>, source: Origin<'a>, isolation: Isolation) -> Tx<'a> {
         Tx {
@@ -163,6 +172,7 @@ impl<'a> Tx<'a> {
             checkpoints: Vec::new(),
             last_checkpoint: 0,
             marks: BTreeSet::new(),
+            marks_prefixes: isolation == Isolation::Serializable && !is_wholly_embedded(store, mode),
             expiry_marks: (isolation == Isolation::Serializable).then(ExpiryMarks::default),
             reads: RefCell::default(),
             tables: WrittenTables::new(),
@@ -196,14 +206,6 @@ impl<'a> Tx<'a> {
     /// The place at which a serializable transaction notes the values that can expire.
     pub(crate) fn expiry_marks(&self) -> Option<&ExpiryMarks> {
         self.expiry_marks.as_ref()
-    }
-
-    /// Whether the commit has to mark the prefixes of its keys, for scans that know only prefixes. Those are the scans of
-    /// a direct database and of earlier releases, and no other program can open a database that is wholly embedded.
-    #[inline]
-    fn marks_prefixes(&self) -> bool {
-        self.is_serializable()
-            && !matches!(self.mode, Mode::Logged(driver) if self.store.owns_sequencer && driver.is_in_first_store())
     }
 
     pub(crate) fn writes(&self) -> &Buffer {
@@ -498,7 +500,7 @@ impl<'a> Tx<'a> {
         let writes_bytes = self.writes_bytes - replaced + entry_bytes(row, Some(value));
         let undo_bytes = if self.checkpoints.is_empty() { 0 } else { self.undo_bytes + replaced.max(row.len()) };
         check_size(writes_bytes + undo_bytes)?;
-        if self.marks_prefixes() {
+        if self.marks_prefixes {
             mark(table, key, &mut self.marks)?;
         }
         if self.mode.needs_table(table)
@@ -520,7 +522,11 @@ impl<'a> Tx<'a> {
 
     /// Ends the reading and writing, and returns everything that the commit needs.
     #[inline(always)]
-    pub(crate) fn into_touched(self) -> Touched {
+    pub(crate) fn into_touched(mut self) -> Touched {
+        // The database may have moved to external stores since the transaction's begin.
+        if self.is_serializable() && !self.marks_prefixes && !is_wholly_embedded(self.store, self.mode) {
+            mark_rows(&self.writes, &mut self.marks);
+        }
         let mut reads = self.reads.into_inner();
         if !reads.counters.is_empty() {
             // If the transaction has both read a counter and added to it, the add may depend on the value that was

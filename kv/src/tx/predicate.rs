@@ -18,9 +18,11 @@ use std::ops::Bound;
 
 use seriatim_core::ChangeId;
 
+use crate::counter::rows::key_row;
 use crate::error::Error;
+use crate::read::Buffer;
 use crate::read::key_range::KeyRange;
-use crate::read::row::Table;
+use crate::read::row::{Table, split};
 
 /// The lengths of the prefixes that have predicates. All readers and writers of a table must agree on them.
 const PREFIX_BYTES: [usize; 5] = [0, 4, 8, 16, 32];
@@ -74,6 +76,15 @@ pub(crate) fn mark(table: &Table, key: &[u8], marks: &mut BTreeSet<ChangeId>) ->
         marks.insert(table.predicate_id(prefix)?);
     }
     Ok(())
+}
+
+/// Does [`mark`] for the key of each written row.
+#[cold]
+pub(crate) fn mark_rows(writes: &Buffer, marks: &mut BTreeSet<ChangeId>) {
+    for row in writes.rows() {
+        let (table, key) = split(key_row(row).as_deref().unwrap_or(row)).expect("a table has encoded the row");
+        mark(&Table::new(&table), &key, marks).expect("the write has checked the table and the key");
+    }
 }
 
 /// Returns a prefix that every key within the bounds starts with. The prefix is empty if the range is unbounded on

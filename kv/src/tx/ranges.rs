@@ -104,7 +104,7 @@ impl Tx<'_> {
                 read_bytes += row.len();
                 change_ids += 1;
             }
-            if self.marks_prefixes() {
+            if self.marks_prefixes {
                 mark(table, &key, &mut marks)?;
             }
 
