@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import unittest
 
+import kit
 from cluster import Cluster
 from direct import NEW_PROGRAM, OLD_PROGRAM, Database, Program
 from logged import Shop
@@ -28,13 +29,19 @@ class TableServers(Case):
             shop.assert_consumer_gets_every_round(server)
 
     def test_no_phantom_passes_between_old_and_new_table_servers(self) -> None:
-        stores, sequencer = {"bern": self.box.start_redis()}, self.box.serve(NEW, "data")
+        self.assert_no_phantom_passes(self.box.serve(NEW, "data"))
+
+    def test_no_phantom_passes_before_the_sequencer_is_upgraded(self) -> None:
+        self.assert_no_phantom_passes(self.box.serve(OLD, "data"))
+
+    def assert_no_phantom_passes(self, sequencer: kit.Server) -> None:
+        stores = {"bern": self.box.start_redis()}
         servers = [self.box.serve_stores(release, stores, sequencer.address) for release in (OLD, NEW)]
         with (
             seriatim.open_tables(servers[0].address, timeout=60) as old,
             seriatim.open_tables(servers[1].address, timeout=60) as new,
         ):
-            for number, (scanner, writer) in enumerate([(old, new), (new, old)] * 2):
+            for number, (scanner, writer) in enumerate([(old, new), (new, old), (new, new), (old, old)]):
 
                 def scan(tx: seriatim.TableTransaction, writer: seriatim.Tables = writer, number: int = number) -> None:
                     tx.put("blog", "summary", str(len(list(tx.scan("blog", prefix="comments/12345/")))))
