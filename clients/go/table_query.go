@@ -69,6 +69,7 @@ func (q *Query) Keys(table string, options ...ScanOption) *Result[[]string] {
 // Page adds a [TableReader.Page].
 func (q *Query) Page(table, cursor string, options ...ScanOption) *Result[Page] {
 	part := entriesPart(table, append([]ScanOption{Limit(pageEntriesDefault)}, options...))
+	part.isPage = true
 	switch part.cursor = cursor; {
 	case part.err != nil:
 	case part.rest.limit == 0:
@@ -95,7 +96,7 @@ func addPart[T any](q *Query, part queryPart, valueOf func(*queryPart) T) *Resul
 	return result
 }
 
-// Read makes all reads of a query, and stores their results. It takes one round trip for up to 256 reads, 4 096 keys and about 1 MiB.
+// Read makes all reads of a query, and stores their results. It takes one round trip for up to 255 reads, 4 096 keys and about 1 MiB.
 func (r *TableReader) Read(ctx context.Context, query *Query) error {
 	if query == nil {
 		return errorf(ErrInvalidArgument, "the query is nil")
@@ -173,6 +174,7 @@ type queryPart struct {
 	keys    []string  // of Values and Counters
 	rest    scanRange // Values and Counters use only its table.
 	cursor  string
+	isPage  bool
 	isAtEnd bool // the range has no further key
 
 	values   [][]byte
@@ -217,11 +219,15 @@ func (r *TableReader) finishParts(call *call, parts []queryPart) error {
 		if open = slices.DeleteFunc(open, (*queryPart).isFinished); len(open) == 0 {
 			break
 		}
-		fields, keyCounts, hasAll := encodeParts(open, min(pageBytes, r.capacity()))
+		mark := limitMarkFor(open)
+		fields, keyCounts, hasAll := encodeParts(mark, open, min(pageBytes, r.capacity()))
 		r.begin.once = r.begin.once && hasAll && requests == 0
 		d, err := r.read(call, actionQuery, fields)
 		if err != nil {
 			return err
+		}
+		if mark != nil {
+			d.countUpTo(0)
 		}
 		hasProgress := false
 		for i := 0; i < len(keyCounts) && len(d.rest) > 0; i++ {
@@ -240,9 +246,25 @@ func (r *TableReader) finishParts(call *call, parts []queryPart) error {
 	return nil
 }
 
-// encodeParts returns the fields of a Query with as many of the parts as fit, and the number of keys that it has for each of those.
-func encodeParts(parts []*queryPart, space int) (fields []byte, keyCounts []int, hasAll bool) {
-	var encoded []byte
+// limitMarkFor returns the limit mark if one of the parts has a limit, or else nil. Only a page has to know whether further keys follow.
+func limitMarkFor(parts []*queryPart) []byte {
+	parts = parts[:min(len(parts), queryPartsMax)]
+	limited := slices.IndexFunc(parts, func(p *queryPart) bool { return !p.hasKeys() && p.rest.limit != noLimit })
+	if limited < 0 || slices.ContainsFunc(parts, func(p *queryPart) bool { return p.isPage }) {
+		return nil
+	}
+	return appendLimitMark(nil, parts[limited].rest.table)
+}
+
+// appendLimitMark appends the first part of a Query whose scans stop at their limits. The result of that part is a count of 0.
+func appendLimitMark(b []byte, table string) []byte {
+	return appendKeys(append(b, partValues), table, nil)
+}
+
+// encodeParts returns the fields of a Query with the limit mark, if any, and as many of the parts as fit. It also returns the number of
+// keys that the Query has for each of those parts.
+func encodeParts(mark []byte, parts []*queryPart, space int) (fields []byte, keyCounts []int, hasAll bool) {
+	encoded, marks := mark, min(len(mark), 1)
 	keysLeft := itemsMax
 	hasAll = true
 	for _, part := range parts {
@@ -254,14 +276,14 @@ func encodeParts(parts []*queryPart, space int) (fields []byte, keyCounts []int,
 		} else {
 			next = part.rest.appendSelection(next, part.rest.limit, part.cursor)
 		}
-		if len(keyCounts) == queryPartsMax || len(keyCounts) > 0 && (len(next)+2 > space || part.hasKeys() && len(keys) == 0) {
+		if marks+len(keyCounts) == queryPartsMax || len(keyCounts) > 0 && (len(next)+2 > space || part.hasKeys() && len(keys) == 0) {
 			hasAll = false
 			break
 		}
 		encoded, keyCounts, keysLeft = next, append(keyCounts, len(keys)), keysLeft-len(keys)
 		hasAll = hasAll && len(keys) == len(part.keys)
 	}
-	return append(appendVarint(nil, uint64(len(keyCounts))), encoded...), keyCounts, hasAll
+	return append(appendVarint(nil, uint64(marks+len(keyCounts))), encoded...), keyCounts, hasAll
 }
 
 // readResult returns whether the result has brought the part any further.

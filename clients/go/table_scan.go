@@ -227,9 +227,11 @@ func (s *Scan) fetchByQuery(call *call, most int) (err error) {
 		kind = partKeys
 	}
 	for cursor := ""; ; {
-		if s.page, err = s.reader.read(call, actionQuery, s.rest.appendSelection([]byte{1, kind}, most, cursor)); err != nil {
+		head := append(appendLimitMark([]byte{2}, s.rest.table), kind)
+		if s.page, err = s.reader.read(call, actionQuery, s.rest.appendSelection(head, most, cursor)); err != nil {
 			return err
 		}
+		s.page.countUpTo(0)
 		next, count := s.page.text(), s.page.countUpTo(most)
 		if s.more = next != ""; s.more && next == cursor || (count == 0) != (len(s.page.rest) == 0) {
 			s.page.fail("a page of a scan lacks its entries")

@@ -186,18 +186,38 @@ impl State {
     fn ask_for_next_pieces(&mut self, unfinished: &[&mut Progress<'_>]) -> Result<Vec<PartResult>, Error> {
         // The part that uses up the room may exceed it, and the request also carries writes.
         let mut room = Room { keys: ITEMS_MAX, bytes: self.page_bytes() / 2 };
-        let mut request = Vec::new();
-        for progress in unfinished.iter().take(PARTS_MAX) {
+        let mut request = Vec::from_iter(limit_mark(unfinished));
+        let marks = request.len();
+        for progress in unfinished.iter().take(PARTS_MAX - marks) {
             request.push(progress.next_request(&mut room));
             if room.is_used_up() {
                 break;
             }
         }
-        let last = request.len() - 1;
-        if request.len() < unfinished.len() || !unfinished[last].is_covered_by(&request[last]) {
+        let asked = &request[marks..];
+        let last = asked.len() - 1;
+        if asked.len() < unfinished.len() || !unfinished[last].is_covered_by(&asked[last]) {
             self.keep_open();
         }
-        let Answer::Parts(results) = self.act_extended(&Extension::Query(request))? else { other_reply() };
+        let Answer::Parts(mut results) = self.act_extended(&Extension::Query(request))? else { other_reply() };
+        results.drain(..marks);
         Ok(results)
     }
+}
+
+/// The limit mark for these parts, if one of them has a limit. Only a page has to know whether further keys follow.
+fn limit_mark<'p>(parts: &[&mut Progress<'p>]) -> Option<extended::Part<'p>> {
+    let mut mark = None;
+    for progress in parts {
+        match progress.part {
+            Part::Page(..) => return None,
+            Part::Entries(selection) | Part::Keys(selection) | Part::Size(selection) | Part::Delete(selection)
+                if selection.limit.is_some() =>
+            {
+                mark = mark.or_else(|| Some(extended::Part::limit_mark(selection.range(0).table)));
+            }
+            _ => {}
+        }
+    }
+    mark
 }

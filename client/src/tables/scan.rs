@@ -142,7 +142,8 @@ impl<'a> Scan<'a> {
             return Ok(Page { entries: entries.into(), asked, is_last: !has_more });
         }
         let part = Part::Entries(extended::Selection { range, is_reverse: true, cursor: "" });
-        let Answer::Parts(mut results) = state.act_extended(&Extension::Query(vec![part]))? else { other_reply() };
+        let query = Extension::Query(vec![Part::limit_mark(range.table), part]);
+        let Answer::Parts(mut results) = state.act_extended(&query)? else { other_reply() };
         let Some(PartResult::Entries(entries, cursor)) = results.pop() else { other_reply() };
         Ok(Page { entries: entries.into(), asked, is_last: cursor.is_empty() })
     }

@@ -75,7 +75,7 @@ impl View {
         self.read(Read::page(selection, cursor))
     }
 
-    /// Makes several reads, of any tables, in one round trip. More than 256 reads, 4 096 keys or about 1 MiB take
+    /// Makes several reads, of any tables, in one round trip. More than 255 reads, 4 096 keys or about 1 MiB take
     /// further round trips.
     ///
     /// ```no_run

@@ -194,22 +194,29 @@ test("onAttempt has the caller's context, and may fail", async (t) => {
   );
 });
 
+const afterLimitMark = (out: Writer) => ok(out).varint(0);
+
 test("a query asks again for what a reply has left out", async () => {
   await using server = await Scripted.startTables();
   const read = server.db.read([Read.getMany("t", ["first", "second"]), Read.count("t", { limit: 5 })]);
-  (await server.next(Op.extendedTransaction)).reply((out) => ok(out).varint(1).u8(1).text("1"));
+  (await server.next(Op.extendedTransaction)).reply((out) => afterLimitMark(out).varint(1).u8(1).text("1"));
   const rest = await server.next(Op.extendedTransaction);
   assert.deepEqual([rest.body.includes("first"), rest.body.includes("second")], [false, true]);
-  rest.reply((out) => ok(out).varint(1).u8(0).text("place").varint(3));
+  rest.reply((out) => afterLimitMark(out).varint(1).u8(0).text("place").varint(3));
   const last = await server.next(Op.extendedTransaction);
   assert.ok(last.body.toString("latin1").endsWith("\x02\x00\x05place"), "two more keys, from the cursor");
-  last.reply((out) => ok(out).text("").varint(1));
+  last.reply((out) => afterLimitMark(out).text("").varint(1));
   assert.deepEqual(await read, [["1", undefined], 4]);
 });
 
 test("a query's reply with too many results is refused", async () => {
   await using server = await Scripted.startTables();
-  const replies = [(out: Writer) => ok(out).text("").varint(3), (out: Writer) => ok(out).text("").varint(1).text("").varint(1), ok];
+  const replies = [
+    (out: Writer) => afterLimitMark(out).text("").varint(3),
+    (out: Writer) => afterLimitMark(out).text("").varint(1).text("").varint(1),
+    afterLimitMark,
+    ok,
+  ];
   for (const reply of replies) {
     const count = server.db.count("t", { limit: 2 });
     (await server.next(Op.extendedTransaction)).reply(reply);

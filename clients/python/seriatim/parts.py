@@ -106,7 +106,7 @@ def page(
     if arguments.integer("limit", limit) < 1:
         raise InvalidArgument("the limit of a page must be at least 1")
     selection = select(table, prefix, start, end, limit, reverse)._replace(cursor=fields.cursor(cursor))
-    return range_part(table_query.ENTRIES, selection, lambda found: Page(found.items, found.cursor or None))
+    return range_part(table_query.ENTRIES, selection, lambda found: Page(found.items, found.cursor or None), is_page=True)
 
 
 class _Read(Protocol):

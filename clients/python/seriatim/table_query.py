@@ -82,6 +82,9 @@ class Progress:
         self.count = 0
         self.cursor = ""
         self.is_finished = False
+        self.is_page = False
+        self.limited_table: Optional[bytes] = None
+        """The encoded name of the table, if the part is a range with a limit."""
 
     def encode(self, room: int, keys_max: int) -> tuple[bytes, int, bool]:
         """The next request for the part, the number of keys in it, and whether it asks for all that is missing."""
@@ -113,9 +116,11 @@ class KeysProgress(Progress):
 
 
 class RangeProgress(Progress):
-    def __init__(self, kind: bytes, selection: Selection) -> None:
+    def __init__(self, kind: bytes, selection: Selection, is_page: bool = False) -> None:
         super().__init__()
         self._kind, self._selection = kind, selection
+        self.is_page = is_page
+        self.limited_table = None if selection.limit is None else selection.table
         self.cursor = selection.cursor
         self.is_finished = selection.limit == 0  # On the wire, 0 means all keys.
 
@@ -143,12 +148,18 @@ class Part(Generic[T_co]):
         self._start, self._result = start, result
 
 
-def range_part(kind: bytes, selection: Selection, result: Callable[[Progress], T]) -> Part[T]:
-    return Part(lambda: RangeProgress(kind, selection), result)
+def range_part(kind: bytes, selection: Selection, result: Callable[[Progress], T], is_page: bool = False) -> Part[T]:
+    return Part(lambda: RangeProgress(kind, selection, is_page), result)
 
 
 def results(parts: Sequence[Part[Any]], found: list[Progress]) -> tuple[Any, ...]:
     return tuple([part._result(progress) for part, progress in zip(parts, found)])
+
+
+def _limit_mark(parts: list[Progress]) -> list[bytes]:
+    """The limit mark for these parts, if one of them has a limit. Only a page has to know whether further keys follow."""
+    tables = [part.limited_table for part in parts if part.limited_table]
+    return [VALUES + tables[0] + varint(0)] if tables and not any(part.is_page for part in parts) else []
 
 
 class Query:
@@ -156,13 +167,15 @@ class Query:
 
     def __init__(self, unfinished: list[Progress], room: int) -> None:
         self._parts: list[Progress] = []
-        self.is_complete = len(unfinished) <= _PARTS_MAX
+        encoded = _limit_mark(unfinished[:_PARTS_MAX])
+        self._has_mark = bool(encoded)
+        parts_max = _PARTS_MAX - len(encoded)
+        self.is_complete = len(unfinished) <= parts_max
         """Whether it asks for all that is missing."""
-        room, keys_left = min(room, REQUEST_BYTES), ITEMS_MAX
-        encoded: list[bytes] = []
-        for part in unfinished[:_PARTS_MAX]:
+        room, keys_left = min(room, REQUEST_BYTES) - sum(map(len, encoded)), ITEMS_MAX
+        for part in unfinished[:parts_max]:
             data, keys, is_whole = part.encode(room, keys_left)
-            if encoded and (len(data) > room or keys > keys_left):
+            if self._parts and (len(data) > room or keys > keys_left):
                 self.is_complete = False
                 break
             self._parts.append(part)
@@ -176,6 +189,8 @@ class Query:
 
     def read(self, reply: Reader) -> None:
         before = self._state()
+        if self._has_mark and reply.varint():
+            raise ProtocolError("received values for no keys")
         for part in self._parts:
             if reply.more():
                 part.read(reply)

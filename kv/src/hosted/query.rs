@@ -42,6 +42,8 @@ struct Budget {
     counted: usize,
     /// The bytes of values that may still be read without being returned.
     passed_bytes: usize,
+    /// Whether a scan looks for one more key than it takes, to tell whether its result needs a cursor.
+    looks_ahead: bool,
 }
 
 impl Budget {
@@ -70,7 +72,7 @@ struct Taken {
     count: usize,
     bytes: usize,
     passed_bytes: usize,
-    /// Empty if the selection's range has no further key.
+    /// Empty if the scan has found the end of the selection's range.
     cursor: String,
 }
 
@@ -84,8 +86,10 @@ impl Taken {
 struct Recollection {
     order: Order,
     keep: Keep,
-    /// The most entries that the result gets. The scan may pass one more.
+    /// The most entries that the result gets.
     limit: usize,
+    /// Whether the scan may pass one more.
+    looks_ahead: bool,
     items: EncodedItems,
     /// The bytes of the entries of this part and of all earlier parts.
     bytes: usize,
@@ -107,7 +111,7 @@ impl PageSink for Recollection {
     }
 
     fn looks_ahead(&self) -> bool {
-        true
+        self.looks_ahead
     }
 
     fn entry(&mut self, key: &[u8], value: &[u8]) {
@@ -152,7 +156,7 @@ impl Held<'_> {
         let Some(memory) = self.memory.as_ref().filter(|_| !needs_thread) else {
             return Ok(Err(Recalled::NeedsThread));
         };
-        let mut results = Vec::with_capacity(parts.len());
+        let (parts, mut results, looks_ahead) = answer_limit_mark(parts);
         let mut affordable = ITEMS_MAX;
         let mut bytes = 0;
         for part in parts {
@@ -178,9 +182,9 @@ impl Held<'_> {
             let bounds = narrow(bounds_of(&range, prefix_end.as_deref()), after.as_deref(), is_reverse);
             let limit = limit_within(selection, affordable);
             let order = if is_reverse { Order::Descending } else { Order::Ascending };
-            let mut found = Recollection { order, keep, limit, items: EncodedItems::default(), bytes };
-            // One more entry than the limit shows whether the result needs a cursor.
-            let has_more = match self.page_from_memory(range.table, bounds, limit + 1, context, &mut found)? {
+            let mut found = Recollection { order, keep, limit, looks_ahead, items: EncodedItems::default(), bytes };
+            let scanned = limit + usize::from(looks_ahead);
+            let has_more = match self.page_from_memory(range.table, bounds, scanned, context, &mut found)? {
                 Recalled::Answered { has_more: true } if range.limit == 0 || range.limit > limit as u64 => {
                     return Ok(Err(Recalled::NeedsThread));
                 }
@@ -210,9 +214,14 @@ impl Held<'_> {
 
     /// Does the first parts of a query, as far as they fit into one reply. May wait for the stores.
     pub fn query(&mut self, parts: &[Part<'_>]) -> Result<Vec<PartResult>, Error> {
-        let mut budget =
-            Budget { bytes: PAGE_BYTES, entries: ITEMS_MAX, counted: COUNTED_MAX, passed_bytes: PASSED_BYTES_MAX };
-        let mut results = Vec::with_capacity(parts.len());
+        let (parts, mut results, looks_ahead) = answer_limit_mark(parts);
+        let mut budget = Budget {
+            bytes: PAGE_BYTES,
+            entries: ITEMS_MAX,
+            counted: COUNTED_MAX,
+            passed_bytes: PASSED_BYTES_MAX,
+            looks_ahead,
+        };
         let mut window = Vec::new().into_iter();
         for (at, part) in parts.iter().enumerate() {
             if window.as_slice().is_empty() {
@@ -281,8 +290,8 @@ impl Held<'_> {
                 tx.note_scan(&known.table.clone().with_adds(), &bounds)?;
             }
             let scan = if is_reverse { tx.scan_reverse(&known.table, bounds)? } else { tx.scan(&known.table, bounds)? };
-            // One more entry than the limit shows whether the result needs a cursor.
-            let mut scan = scan.starting_with(ahead.take_page(known)).expecting(limit + 1);
+            let mut scan =
+                scan.starting_with(ahead.take_page(known)).expecting(limit + usize::from(budget.looks_ahead));
             let mut taken = Taken::default();
             let mut last_key = Vec::new();
             while taken.count < limit && taken.bytes < budget.bytes && taken.passed_bytes < budget.passed_bytes {
@@ -299,7 +308,7 @@ impl Held<'_> {
                 taken.bytes += key.len() + value.len();
                 taken.entries.push((key, value));
             }
-            if scan.has_more()? {
+            if !budget.looks_ahead || scan.has_more()? {
                 let last_key = taken.entries.last().map_or(&last_key, |(key, _)| key);
                 taken.cursor = cursor::encode(range.table, is_reverse, last_key);
             }
@@ -313,6 +322,19 @@ impl Held<'_> {
             budget.entries -= taken.count;
         }
         Ok(taken)
+    }
+}
+
+/// Takes the limit mark off a query that has one. Returns the other parts, the results so far, and whether the scans have to
+/// look ahead. A serializable transaction has read what its scans have looked at, and so could lose over it for nothing.
+fn answer_limit_mark<'p, 'a>(parts: &'p [Part<'a>]) -> (&'p [Part<'a>], Vec<PartResult>, bool) {
+    let mut results = Vec::with_capacity(parts.len());
+    match parts {
+        [first, others @ ..] if first.is_limit_mark() && !others.is_empty() => {
+            results.push(PartResult::Values(Vec::new()));
+            (others, results, false)
+        }
+        _ => (parts, results, true),
     }
 }
 

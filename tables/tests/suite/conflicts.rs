@@ -76,6 +76,20 @@ fn query_has_also_read_whether_a_further_key_exists() {
 }
 
 #[test]
+fn query_with_a_limit_mark_has_read_only_up_to_its_limits() {
+    let query = |part: fn(Selection<'static>) -> Part<'static>, limit, is_reverse| {
+        let range = tables::Range { start: &[1], end: Some(&[8]), limit, ..whole("t") };
+        let selection = Selection { is_reverse, ..ascending(range) };
+        let parts = [Part::limit_mark("t"), part(selection), Part::Values(keys("t", &["absent"]))];
+        move |peer: &mut Peer| peer.query(serializable(), &parts).unwrap().0
+    };
+    assert_reads(query(Part::Keys, 1, false), 1..3, &[1, 2]);
+    assert_reads(query(Part::Entries, 2, true), 4..8, &[4, 5, 6, 7]);
+    assert_reads(query(Part::Size, 3, false), 1..7, &[1, 2, 3, 4, 5, 6]);
+    assert_reads(query(Part::Keys, 4, false), 1..8, &[1, 2, 3, 4, 5, 6, 7]);
+}
+
+#[test]
 fn scan_from_memory_loses_to_the_reader_of_an_expiry() {
     let served = Served::start();
     let (mut holder, mut successor) = (served.connect(), served.connect());

@@ -2,7 +2,7 @@
 
 import type { Key } from "../types.js";
 import { Action, malformed, type Reader, type Writer } from "../wire.js";
-import { type Attempt, ITEMS_MAX, type Lookup, pageEnd, sizeOfKey } from "./attempt.js";
+import { type Attempt, ITEMS_MAX, type Lookup, pageEnd, sizeOfKey, VALUES } from "./attempt.js";
 import { type Selection, sizeOfSelection, writeSelection } from "./selection.js";
 
 export const PartKind = { values: 0, counters: 1, entries: 2, keys: 3, size: 4, delete: 5 } as const;
@@ -69,18 +69,24 @@ export class KeysPart<V> implements Part {
 export class RangePart<Item> implements Part {
   readonly items: Item[] = [];
   count = 0;
+  /** The place to go on from. An empty cursor after a result says that the selection has no further key. */
+  cursor: string;
+  readonly isPage: boolean;
   #exhausted = false;
 
   /**
    * @param readItem Absent for the kinds whose result is only a number.
-   * @param cursor The place to go on from. After a result it is empty if the selection has no further key.
+   * @param pageCursor Present only for a page, and empty for the first page.
    */
   constructor(
     private readonly kind: number,
-    private readonly selection: Selection,
+    readonly selection: Selection,
     private readonly readItem?: (reader: Reader) => Item,
-    public cursor = "",
-  ) {}
+    pageCursor?: string,
+  ) {
+    this.cursor = pageCursor ?? "";
+    this.isPage = pageCursor !== undefined;
+  }
 
   get finished(): boolean {
     return this.#exhausted || this.count === this.selection.limit;
@@ -121,7 +127,7 @@ export async function query(attempt: Attempt, written: number, parts: readonly P
 /** The first parts, as far as they fit into one request, and whether that request asks for everything. */
 function planRequest(parts: readonly Part[], bytes: number): { asked: Part[]; isAll: boolean } {
   const room = { keys: ITEMS_MAX, bytes };
-  const asked: Part[] = [];
+  const asked = limitMarkFor(parts.slice(0, PARTS_MAX));
   for (const part of parts) {
     if (asked.length === PARTS_MAX || room.keys === 0 || room.bytes <= 0) return { asked, isAll: false };
     asked.push(part);
@@ -130,15 +136,24 @@ function planRequest(parts: readonly Part[], bytes: number): { asked: Part[]; is
   return { asked, isAll: true };
 }
 
+/** The limit mark for these parts, if one of them has a limit. Only a page has to know whether further keys follow. */
+export function limitMarkFor(parts: readonly Part[]): Part[] {
+  const ranges = parts.filter((part) => part instanceof RangePart);
+  const limited = ranges.find((range) => range.selection.limit !== Infinity);
+  if (limited === undefined || ranges.some((range) => range.isPage)) return [];
+  return [new KeysPart(PartKind.values, VALUES, limited.selection.table, [])];
+}
+
 export function writeQuery(out: Writer, parts: readonly Part[]): void {
   out.u8(Action.query).varint(parts.length);
   for (const part of parts) part.write(out);
 }
 
 /** A reply has the results of the first parts, and at least one. */
-function readQuery(reader: Reader, parts: readonly Part[]): void {
+export function readQuery(reader: Reader, parts: readonly Part[]): void {
   for (const part of parts) {
+    const isLimitMark = part.finished;
     part.read(reader);
-    if (reader.remaining === 0) return;
+    if (reader.remaining === 0 && !isLimitMark) return;
   }
 }

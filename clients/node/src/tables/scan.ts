@@ -2,7 +2,7 @@
 
 import { Action, malformed, type Reader, type Writer } from "../wire.js";
 import { type Attempt, ITEMS_MAX } from "./attempt.js";
-import { PartKind, RangePart, writeQuery } from "./query.js";
+import { limitMarkFor, PartKind, RangePart, readQuery, writeQuery } from "./query.js";
 import { type Keyed, Kind, readAll, type Write } from "./records.js";
 import { after, contains, type Selection, writeRange } from "./selection.js";
 
@@ -105,8 +105,9 @@ export class Scan<Item extends Keyed> implements AsyncIterableIterator<Item> {
   /** Takes the first result that has an item, because a whole page of large values could exhaust the memory. */
   async #fetchByQuery(written: number, selection: Selection): Promise<Item[]> {
     const part = new RangePart(this.#kind, selection, this.#readItem);
-    const write = (out: Writer) => writeQuery(out, [part]);
-    while (part.count === 0 && !part.finished) await this.#attempt.request(written, write, (reader) => part.read(reader), true);
+    const parts = [...limitMarkFor([part]), part];
+    const write = (out: Writer) => writeQuery(out, parts);
+    while (part.count === 0 && !part.finished) await this.#attempt.request(written, write, (reader) => readQuery(reader, parts), true);
     this.#more = part.cursor !== "";
     return part.items;
   }

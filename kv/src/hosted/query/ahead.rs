@@ -111,10 +111,10 @@ impl Held<'_> {
                 let bounds = bounds_of(&selection.range, prefix_end.as_deref());
                 let (start, end) = table.rows(&narrow(bounds, after.as_deref(), selection.is_reverse))?;
                 let order = if selection.is_reverse { Order::Descending } else { Order::Ascending };
-                // One more entry than the limit shows whether the result needs a cursor. Each write of the transaction
-                // may have deleted a stored entry.
+                // Each write of the transaction may have deleted a stored entry.
                 let own_writes = self.tx.writes().range(&start, &end).take(OWN_WRITES_MAX).count();
-                let entries = limit_within(selection, budget.keys_for(part)) + 1 + own_writes;
+                let entries =
+                    limit_within(selection, budget.keys_for(part)) + usize::from(budget.looks_ahead) + own_writes;
                 Planned::Scan(table, Beginning { rows: start..end, order, entries, bytes: SCANNED_BYTES_MAX })
             }
         };

@@ -150,6 +150,27 @@ async def table_scans_lose_only_within_their_limit(stage: Stage) -> None:
 
 
 @scenario()
+async def table_only_a_page_reads_beyond_its_limit(stage: Stage) -> None:
+    db = await stage.tables()
+    reads: dict[str, Callable[[Scope], Awaitable[object]]] = {
+        "keys": lambda tx: tx.do("keys", limit=1),
+        "count": lambda tx: tx.do("count", limit=1),
+        "delete_range": lambda tx: tx.do("delete_range", prefix="", limit=1),
+        "reverse": lambda tx: tx.scan(limit=1, reverse=True),
+        "read": lambda tx: tx.do("read", parts=[{"op": "scan", "table": db.table, "limit": 1}]),
+        "page": lambda tx: tx.do("page", limit=1),
+    }
+    for name, read in reads.items():
+        db.table = f"{stage.name}-{name}"
+        await db.put(m="")
+        tx = await db.run(serializable=True, attempts=1)
+        await read(tx)
+        await tx.do("put", table=f"{db.table}-totals", keys=["total"], value="")
+        await db.put(**{"a" if name == "reverse" else "z": "beyond the limit"})
+        await _loses_if(name == "page", tx, table=db.table, range=True)
+
+
+@scenario()
 async def table_conflicts_name_the_winner(stage: Stage) -> None:
     proxy, rival, db = await stage.proxied_tables(label="billing")
     await db.put(a="0")

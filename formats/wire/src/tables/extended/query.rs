@@ -38,7 +38,7 @@ pub struct Selection<'a> {
     pub cursor: &'a str,
 }
 
-/// The result of a [`Part`]. It may cover only the first keys. A cursor is empty if the range has no further key.
+/// The result of a [`Part`]. It may cover only the first keys. An empty cursor says that the range has no further key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PartResult {
     /// The values of the first keys.
@@ -94,6 +94,17 @@ impl EncodedItems {
 }
 
 impl<'a> Part<'a> {
+    /// The first part of a query whose client need not know whether further keys follow a limit. A server of an earlier
+    /// release takes it for a read of no values, so `table` must be one that the client may read.
+    pub fn limit_mark(table: &'a str) -> Part<'a> {
+        Part::Values(Keys { table, keys: Vec::new() })
+    }
+
+    /// Whether this part, as the first of several, is a [limit mark](Part::limit_mark).
+    pub fn is_limit_mark(&self) -> bool {
+        matches!(self, Part::Values(Keys { keys, .. }) if keys.is_empty())
+    }
+
     /// The name of the part's table.
     pub fn table(&self) -> &'a str {
         match self {

@@ -153,7 +153,8 @@ fn take_results(parts: &[Part<'_>], reader: &mut Reader<'_>) -> Result<Vec<PartR
             break;
         }
         let result = PartResult::take(part, reader)?;
-        has_progress |= result.count() > 0 || part.is_finished_by(&result);
+        let is_limit_mark = results.is_empty() && parts.len() > 1 && part.is_limit_mark();
+        has_progress |= !is_limit_mark && (result.count() > 0 || part.is_finished_by(&result));
         results.push(result);
     }
     if has_progress { Ok(results) } else { Err(DecodeError::TooShort) }

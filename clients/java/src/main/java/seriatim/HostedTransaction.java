@@ -263,7 +263,7 @@ final class HostedTransaction {
 
     /** Deletes the keys of a range, and returns their number. */
     long deleteRange(Range range) {
-        Query.Selection deletion = new Query.Selection(Query.DELETE, range, "");
+        Query.Selection deletion = new Query.Selection(Query.DELETE, range);
         return use(
                 () -> {
                     hasServerWrites |= !deletion.isFinished();

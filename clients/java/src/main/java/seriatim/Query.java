@@ -23,6 +23,9 @@ final class Query {
     /** The number of parts in the latest request. */
     private int asked;
 
+    /** The latest request starts with a limit mark. */
+    private boolean marked;
+
     /** The latest request has all that is unfinished. */
     private boolean askedForAll;
 
@@ -93,15 +96,25 @@ final class Query {
     static final class Selection extends Part {
         private final int kind;
         private final Range range;
+        private final boolean page;
         private final List<TableEntry> entries = new ArrayList<>();
         private String cursor;
         private long count;
         private boolean exhausted;
 
-        Selection(int kind, Range range, String cursor) {
+        Selection(int kind, Range range) {
+            this(kind, range, false, "");
+        }
+
+        private Selection(int kind, Range range, boolean page, String cursor) {
             this.kind = kind;
             this.range = range;
+            this.page = page;
             this.cursor = cursor;
+        }
+
+        static Selection page(Range range, String cursor) {
+            return new Selection(ENTRIES, range, true, cursor);
         }
 
         List<TableEntry> entries() {
@@ -153,6 +166,32 @@ final class Query {
         return new TableEntry(in.sized(), kind == ENTRIES ? in.sized() : null);
     }
 
+    static void readLimitMark(Decoder in) {
+        if (in.varint() != 0) {
+            throw Decoder.malformed("values for no keys");
+        }
+    }
+
+    /**
+     * A range with a limit, if the next request needs a limit mark, or else null. Only a page has
+     * to know whether further keys follow.
+     */
+    private Range rangeToMark() {
+        Range limited = null;
+        for (Part part : unfinished.subList(0, Math.min(unfinished.size(), PARTS_MAX))) {
+            if (part instanceof Selection) {
+                Selection selection = (Selection) part;
+                if (selection.page) {
+                    return null;
+                }
+                if (limited == null && selection.range.mostKeys() != Range.UNLIMITED) {
+                    limited = selection.range;
+                }
+            }
+        }
+        return limited;
+    }
+
     boolean isFinished() {
         return unfinished.isEmpty();
     }
@@ -167,8 +206,14 @@ final class Query {
         Room room = new Room();
         room.bytes = bytes;
         boolean whole = true;
+        Range limited = rangeToMark();
+        marked = limited != null;
+        if (marked) {
+            limited.encodeLimitMark(parts);
+        }
+        int marks = marked ? 1 : 0;
         asked = 0;
-        while (whole && asked < Math.min(unfinished.size(), PARTS_MAX) && room.bytes > 0) {
+        while (whole && asked < Math.min(unfinished.size(), PARTS_MAX - marks) && room.bytes > 0) {
             Part part = unfinished.get(asked);
             if (part instanceof Lookup && room.keys == 0) {
                 break;
@@ -178,11 +223,14 @@ final class Query {
             asked++;
         }
         askedForAll = whole && asked == unfinished.size();
-        return new Encoder().u8(StepCall.QUERY).varint(asked).append(parts);
+        return new Encoder().u8(StepCall.QUERY).varint(marks + asked).append(parts);
     }
 
     Void read(Decoder in) {
         List<Part> parts = unfinished.subList(0, asked);
+        if (marked) {
+            readLimitMark(in);
+        }
         boolean progress = false;
         for (int index = 0; index < asked && in.remaining() > 0; index++) {
             progress |= parts.get(index).read(in);

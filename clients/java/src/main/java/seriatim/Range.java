@@ -180,4 +180,9 @@ public final class Range {
         encodeBounds(out, last).varint(most == UNLIMITED ? 0 : most);
         return out.u8(reverse ? 1 : 0).text(cursor);
     }
+
+    /** The first part of a query whose scans stop at their limits: a read of no values. */
+    Encoder encodeLimitMark(Encoder out) {
+        return out.u8(Query.VALUES).sized(table).varint(0);
+    }
 }

@@ -140,7 +140,7 @@ public final class Read<T> {
 
     /** All entries of a range. */
     public static Read<List<TableEntry>> scan(Range range) {
-        return select(Query.ENTRIES, range, "", Query.Selection::entries);
+        return select(Query.ENTRIES, range, Query.Selection::entries);
     }
 
     /** All keys of a range. */
@@ -148,7 +148,6 @@ public final class Read<T> {
         return select(
                 Query.KEYS,
                 range,
-                "",
                 part -> TableReader.map(part.entries(), entry -> new TableKey(entry.keyBytes())));
     }
 
@@ -161,21 +160,20 @@ public final class Read<T> {
     public static Read<Page> page(Range range, String cursor) {
         long limit = Objects.requireNonNull(range, "the range").mostKeys();
         Arguments.require(limit > 0, "the limit of a page must be at least 1");
-        return select(
-                Query.ENTRIES,
-                limit == Range.UNLIMITED ? range.limit(PAGE_SIZE) : range,
-                cursor == null ? "" : Arguments.cursor(cursor),
+        Range limited = limit == Range.UNLIMITED ? range.limit(PAGE_SIZE) : range;
+        String checked = cursor == null ? "" : Arguments.cursor(cursor);
+        return of(
+                () -> Query.Selection.page(limited, checked),
                 part -> new Page(part.entries(), part.cursor()));
     }
 
     /** The number of keys in a range. */
     public static Read<Long> count(Range range) {
-        return select(Query.SIZE, range, "", Query.Selection::count);
+        return select(Query.SIZE, range, Query.Selection::count);
     }
 
-    private static <T> Read<T> select(
-            int kind, Range range, String cursor, Function<Query.Selection, T> result) {
+    private static <T> Read<T> select(int kind, Range range, Function<Query.Selection, T> result) {
         Objects.requireNonNull(range, "the range");
-        return of(() -> new Query.Selection(kind, range, cursor), result);
+        return of(() -> new Query.Selection(kind, range), result);
     }
 }

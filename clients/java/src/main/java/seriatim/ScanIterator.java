@@ -108,8 +108,8 @@ final class ScanIterator implements Iterator<TableEntry> {
             Encoder action = range.encodeBounds(new Encoder().u8(StepCall.SCAN), last);
             page = tx.request(action.varint(most), false, this::readScan);
         } else {
-            Encoder action = new Encoder().u8(StepCall.QUERY).varint(1).u8(kind);
-            range.encodeSelection(action, last, most, cursor);
+            Encoder action = new Encoder().u8(StepCall.QUERY).varint(2);
+            range.encodeSelection(range.encodeLimitMark(action).u8(kind), last, most, cursor);
             page = tx.request(action, false, this::readQuery);
         }
         pageSize = Math.min(4 * pageSize, HostedTransaction.ITEMS_MAX);
@@ -122,6 +122,7 @@ final class ScanIterator implements Iterator<TableEntry> {
     }
 
     private ArrayDeque<TableEntry> readQuery(Decoder in) {
+        Query.readLimitMark(in);
         String before = cursor;
         cursor = in.text();
         more = !cursor.isEmpty();

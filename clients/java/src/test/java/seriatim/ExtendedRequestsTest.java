@@ -151,10 +151,11 @@ public final class ExtendedRequestsTest {
                                                 tx.keys(range)
                                                         .map(TableKey::text)
                                                         .collect(Collectors.toList())));
-        peer.reply(peer.expect(Op.TRANSACTION_EXTENDED), ok().text("x").varint(0));
+        // Each reply starts with the result of the limit mark.
+        peer.reply(peer.expect(Op.TRANSACTION_EXTENDED), ok().varint(0).text("x").varint(0));
         Peer.Request second = peer.expect(Op.TRANSACTION_EXTENDED);
         assertEndsWith(new Encoder().u8(1).text("x"), second);
-        peer.reply(second, ok().text("").varint(2).text("b").text("a"));
+        peer.reply(second, ok().varint(0).text("").varint(2).text("b").text("a"));
         assertEquals(List.of("b", "a"), keys.join());
     }
 
