@@ -154,7 +154,8 @@ pub struct Checkpoint {
 /// can open such a database, so its writers need not mark predicates.
 #[inline]
 fn is_wholly_embedded(store: &Shards, mode: Mode<'_>) -> bool {
-    matches!(mode, Mode::Logged(driver) if store.owns_sequencer && driver.is_in_first_store())
+    // A move sets the connector before its first step. The process may learn the new map of partitions much later.
+    mode.is_logged() && store.owns_sequencer && store.connector.get().is_none()
 }
 
 impl<'a> Tx<'a> {

@@ -256,11 +256,6 @@ impl Driver {
         ready(core.has_second_layout(io))
     }
 
-    /// Whether all partitions are in the store with the number 0, which in an embedded database is the embedded store.
-    pub fn is_in_first_store(&self) -> bool {
-        self.process().core.routes.are_all_in(0)
-    }
-
     /// The position of a commit that belongs to an admitted snapshot, or to a transaction with such a snapshot.
     pub fn position_of(&self, csn: CommitNumber) -> FeedPosition {
         FeedPosition { timeline: Timeline(self.timeline.load(Ordering::Acquire)), csn }

@@ -72,11 +72,6 @@ impl Routes {
         self.places[usize::from(partition)].load(Ordering::Relaxed)
     }
 
-    /// Whether this store has every partition.
-    pub fn are_all_in(&self, store: usize) -> bool {
-        self.places.iter().all(|place| place.load(Ordering::Relaxed) == store)
-    }
-
     /// The partitions of a store, in ascending order. A store that is joining or leaving the database may have none.
     pub fn partitions_in(&self, store: usize) -> Vec<Partition> {
         (0..self.places.len() as Partition).filter(|partition| self.store_of(*partition) == store).collect()
