@@ -76,8 +76,8 @@ use crate::tx::attempt::{Origin, Started};
 use crate::tx::expiry_marks::ExpiryMarks;
 use crate::tx::predicate::{Predicate, mark, mark_rows};
 use crate::tx::scan::Scan;
-use crate::tx::scanned::ScanNote;
-use crate::tx::touched::{NotedReads, Reads, TX_BYTES_MAX, Touched, WrittenTables};
+use crate::tx::scanned::{ScanNote, Scans};
+use crate::tx::touched::{Reads, TX_BYTES_MAX, Touched, WrittenTables};
 
 pub use seriatim_stores::VALUE_BYTES_MAX;
 
@@ -154,7 +154,7 @@ pub struct Checkpoint {
 /// can open such a database, so its writers need not mark predicates.
 #[inline]
 fn is_wholly_embedded(store: &Shards, mode: Mode<'_>) -> bool {
-    // A move sets the connector before its first step. The process may learn the new map of partitions much later.
+    // The process reaches any other store through its connector, which a move to external stores sets before its first step.
     mode.is_logged() && store.owns_sequencer && store.connector.get().is_none()
 }
 
@@ -327,18 +327,30 @@ impl<'a> Tx<'a> {
     pub(crate) fn note_scan(&self, table: &Table, range: &impl KeyRange) -> Result<NotedScan, Error> {
         let (start, end) = table.rows(range)?;
         let mut note = None;
-        if self.is_serializable() && start < end {
-            let mut reads = self.reads.borrow_mut();
+        if (table.has_adds()? || self.is_serializable()) && start < end {
             if !self.mode.is_logged() {
-                reads.note_predicate(Predicate::covering(table, range))?;
+                self.note_direct_scan(table, range)?;
             } else if self.mode.hooks().notes_scans() {
-                note = Some(reads.scans.add(table, range)?).inspect(|note| self.mode.hooks().start_scan(note));
+                let added = self.reads.borrow_mut().scans.add(table, range)?;
+                self.mode.hooks().start_scan(&added);
+                note = Some(added);
             }
         }
-        if table.has_adds()? && start < end {
-            self.reads.borrow_mut().note_counters(start.clone()..end.clone())?;
-        }
         Ok((start..end, note))
+    }
+
+    /// In a direct database, a scan has read its whole range, however far it comes.
+    fn note_direct_scan(&self, table: &Table, range: &impl KeyRange) -> Result<(), Error> {
+        if self.is_serializable() {
+            self.reads.borrow_mut().note_predicate(Predicate::covering(table, range))?;
+        }
+        if table.has_adds()? { self.note_counters_in(table, range) } else { Ok(()) }
+    }
+
+    /// Notes that the transaction has read all counters in a range of keys.
+    pub(crate) fn note_counters_in(&self, table: &Table, range: &impl KeyRange) -> Result<(), Error> {
+        let (start, end) = table.rows(range)?;
+        if start < end { self.reads.borrow_mut().note_counters(start..end) } else { Ok(()) }
     }
 
     /// Sets the value of a key. Other transactions see the value once this transaction has committed.
@@ -529,13 +541,10 @@ impl<'a> Tx<'a> {
             mark_rows(&self.writes, &mut self.marks);
         }
         let mut reads = self.reads.into_inner();
-        if !reads.counters.is_empty() {
-            // If the transaction has both read a counter and added to it, the add may depend on the value that was
-            // read. Concurrent adds to that counter must then be a conflict.
-            let added_to: BTreeSet<_> = self.writes.rows().filter_map(rows::key_row).collect();
-            let NotedReads { counters, adds, .. } = &mut *reads;
-            for (start, end) in counters.iter() {
-                adds.extend(added_to.range(start.clone()..end.clone()).cloned());
+        if reads.has_any() {
+            reads.check_adds_to_read_counters(&self.writes);
+            if self.isolation != Isolation::Serializable {
+                reads.scans = Scans::new();
             }
         }
         let Tx { writes, marks, tables, messages, .. } = self;

@@ -517,7 +517,7 @@ impl<'h> Held<'h> {
         let limit = limit_of(range);
         self.read(range.table, |tx, known| {
             if !known.is_stored {
-                tx.note_scan(&known.table.clone().with_adds(), &bounds)?;
+                tx.note_counters_in(&known.table, &bounds)?;
             }
             let mut entries = Vec::new();
             let mut bytes = 0;

@@ -287,7 +287,7 @@ impl Held<'_> {
         let limit = limit_within(selection, affordable);
         let taken = self.read(range.table, |tx, known| {
             if !known.is_stored {
-                tx.note_scan(&known.table.clone().with_adds(), &bounds)?;
+                tx.note_counters_in(&known.table, &bounds)?;
             }
             let scan = if is_reverse { tx.scan_reverse(&known.table, bounds)? } else { tx.scan(&known.table, bounds)? };
             let mut scan =

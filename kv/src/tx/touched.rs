@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut, Range};
 
+use seriatim_core::feed::rows::{ChangedRow, RANGES_BYTES_MAX};
 use seriatim_core::{ChangeId, WritePointer};
 use smallvec::SmallVec;
 
+use crate::counter::rows::key_row;
 use crate::error::Error;
 use crate::logged::feed::entry::TokenName;
 use crate::read::Buffer;
@@ -73,7 +75,8 @@ impl DerefMut for Reads {
 pub(crate) struct NotedReads {
     /// The rows of the keys that a serializable transaction has read, whether they were present or not.
     pub rows: Buffer,
-    /// The scans of a serializable transaction in a logged database.
+    /// The scans in a logged database. A transaction that is not serializable notes only its scans of counters, and drops them
+    /// before its commit.
     pub scans: Scans,
     /// The key prefixes that the commit reads, by their change IDs. In a direct database they stand for the scans.
     pub predicates: BTreeMap<ChangeId, Predicate>,
@@ -82,8 +85,8 @@ pub(crate) struct NotedReads {
     /// The rows of the counters to which no concurrent transaction may add. If one does, this transaction's commit is
     /// refused.
     pub adds: BTreeSet<Vec<u8>>,
-    /// The ranges of rows in which the transaction has read counters, each as a start and an excluded end. If the
-    /// transaction also adds to a counter in such a range, the counter is entered into `adds` before the commit.
+    /// The ranges of rows in which the transaction has read counters, besides `scans`, each as a start and an excluded end.
+    /// If the transaction also adds to a counter that it has read, the counter is entered into `adds` before the commit.
     pub counters: BTreeSet<(Vec<u8>, Vec<u8>)>,
     /// The bytes of all noted rows and prefixes together, which may be at most [`TX_BYTES_MAX`].
     pub bytes: usize,
@@ -145,6 +148,23 @@ impl NotedReads {
             self.counters.insert(bounds);
         }
         Ok(())
+    }
+
+    /// If the transaction has both read a counter and added to it, the add may depend on the value that was read. This call
+    /// makes concurrent adds to such a counter a conflict.
+    pub fn check_adds_to_read_counters(&mut self, writes: &Buffer) {
+        if self.counters.is_empty() && self.scans.is_empty() {
+            return;
+        }
+        let added_to: BTreeSet<_> = writes.rows().filter_map(key_row).collect();
+        for (start, end) in &self.counters {
+            self.adds.extend(added_to.range(start.clone()..end.clone()).cloned());
+        }
+        if !added_to.is_empty() && !self.scans.is_empty() {
+            let covered = self.scans.covered(&[], RANGES_BYTES_MAX).expect("a scan returns only keys that have a row");
+            let is_covered = |row: &Vec<u8>| covered.hit_by(ChangedRow { row, is_delete: false }).is_some();
+            self.adds.extend(added_to.into_iter().filter(is_covered));
+        }
     }
 
     pub fn note_predicate(&mut self, predicate: Predicate) -> Result<(), Error> {

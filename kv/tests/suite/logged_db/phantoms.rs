@@ -107,6 +107,23 @@ fn scan_of_counters_conflicts_with_adds_in_its_range() {
 }
 
 #[test]
+fn add_conflicts_with_adds_only_if_a_scan_has_reached_it() {
+    let (db, counters) = (Bank::new().open(), Table::new("counters").with_adds());
+    db.run(|tx| (0..4).try_for_each(|number| tx.add(&counters, &key(number), 1))).unwrap();
+    for options in [once(), serializable()] {
+        let loses_over = |number: &u32| {
+            let outcome = db.run_with(options, |tx| {
+                tx.scan(&counters, ..)?.take(2).try_for_each(|entry| entry.map(drop))?;
+                tx.add(&counters, &key(*number), 1)?;
+                db.run(|other| other.add(&counters, &key(*number), 1))
+            });
+            outcome.is_err()
+        };
+        assert_eq!(Vec::from_iter((0..4).filter(loses_over)), [0, 1], "{:?}", options.isolation);
+    }
+}
+
+#[test]
 fn many_scans_stay_exact_and_too_many_miss_nothing() {
     let db = Bank::new().open();
     let lost_to = |scans: u32, written: u32| {
