@@ -18,7 +18,7 @@ use std::ops::Bound;
 
 use seriatim_core::ChangeId;
 
-use crate::counter::rows::key_row;
+use crate::counter::rows::{is_of_a_table, key_row};
 use crate::error::Error;
 use crate::read::Buffer;
 use crate::read::key_range::KeyRange;
@@ -78,10 +78,10 @@ pub(crate) fn mark(table: &Table, key: &[u8], marks: &mut BTreeSet<ChangeId>) ->
     Ok(())
 }
 
-/// Does [`mark`] for the key of each written row.
+/// Does [`mark`] for the key of each written row of a table.
 #[cold]
 pub(crate) fn mark_rows(writes: &Buffer, marks: &mut BTreeSet<ChangeId>) {
-    for row in writes.rows() {
+    for row in writes.rows().filter(|row| is_of_a_table(row)) {
         let (table, key) = split(key_row(row).as_deref().unwrap_or(row)).expect("a table has encoded the row");
         mark(&Table::new(&table), &key, marks).expect("the write has checked the table and the key");
     }
@@ -106,6 +106,16 @@ pub(crate) fn shared_prefix<'k>((start, end): (Bound<&'k [u8]>, Bound<&'k [u8]>)
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rows_get_the_marks_of_their_keys_and_reserved_rows_none() {
+        let table = Table::new("t");
+        let (mut of_key, mut of_rows) = (BTreeSet::new(), BTreeSet::new());
+        mark(&table, b"comments/1", &mut of_key).unwrap();
+        let rows = [table.row(b"comments/1").unwrap(), vec![0xff; 12]];
+        mark_rows(&Buffer::from_iter(rows.map(|row| (row, None))), &mut of_rows);
+        assert_eq!((of_rows.len(), of_rows), (3, of_key));
+    }
 
     fn covering(range: impl KeyRange) -> Vec<u8> {
         Predicate::covering(&Table::new("t"), &range).prefix
