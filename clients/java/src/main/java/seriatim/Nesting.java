@@ -43,10 +43,13 @@ final class Nesting {
         private volatile Map<Thread, Set<String>> reads;
 
         synchronized void addRead(String place) {
-            if (reads == null) {
-                reads = new ConcurrentHashMap<>();
+            // The function's thread may clear the field at any moment.
+            Map<Thread, Set<String>> noted = reads;
+            if (noted == null) {
+                noted = new ConcurrentHashMap<>();
+                reads = noted;
             }
-            reads.computeIfAbsent(Thread.currentThread(), key -> ConcurrentHashMap.newKeySet())
+            noted.computeIfAbsent(Thread.currentThread(), key -> ConcurrentHashMap.newKeySet())
                     .add(place);
         }
     }
